@@ -3,49 +3,27 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
-mod attach;
-mod attached;
-mod compose;
-mod container_arguments;
+mod cluster;
 mod containers;
-mod copy;
-mod detach;
-mod detached;
-mod details;
 mod doctor;
-mod doctor_host;
-mod environment;
-mod events;
 mod failure;
-mod hosts;
-mod interpolation;
-mod line;
-mod lists;
-mod logs;
-mod man;
-mod metrics;
-mod named_signals;
-mod nodes;
+mod monitor;
 mod output;
-mod ports;
-mod quantities;
-mod remote;
+mod project;
 mod run;
-mod shares;
-mod ssh;
-mod stats;
-mod stdio;
-mod terminal;
-mod times;
-mod top;
-mod up;
-mod volumes;
+mod streams;
 
 use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, NetworkCommand};
 use clap::{CommandFactory, Parser};
+use cluster::{nodes, remote};
+use containers::{copy, details, lists, logs, volumes};
 use failure::{EXIT_DVS, Failure};
+use monitor::{events, metrics, stats, top};
+use project::up;
+use run::ports;
 use std::io::IsTerminal;
 use std::process::ExitCode;
+use streams::attached;
 
 fn main() -> ExitCode {
     // Before the grammar is built: a container waits for its keeper.
@@ -115,7 +93,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Up(arguments) => up::up(&arguments.project, arguments.remove_orphans),
         Command::Down(arguments) => up::down(&arguments.project, arguments.volumes),
         Command::Diff(arguments) => up::diff(&arguments),
-        Command::Man { folder } => man::man(folder.as_deref()),
+        Command::Man { folder } => arguments::man::man(folder.as_deref()),
         Command::Fs(FsCommand::Check(arguments)) => containers::check_files(&arguments),
         Command::Dc(command) => lists::dc(command),
         Command::Volume(command) => volumes::volume(&command),

@@ -1,13 +1,13 @@
 //! `dvs attach`: the terminal or streams of a detached container's first program, until it ends or the
 //! detach keys are typed.
 
-use crate::attach::Signals;
-use crate::container_arguments::AttachArguments;
-use crate::detach::DetachKeys;
+use crate::arguments::containers::AttachArguments;
+use crate::containers::logs::Form;
 use crate::failure::Failure;
-use crate::line::Line;
-use crate::logs::Form;
-use crate::terminal::{self, Raw};
+use crate::streams::attach::Signals;
+use crate::streams::detach::DetachKeys;
+use crate::streams::line::Line;
+use crate::streams::terminal::{self, Raw};
 use dvs_node::managing::{ManageRequest, ManageResponse};
 use dvs_node::protocol::{Request, Response};
 use dvs_sys::descriptor::{self, Poll};

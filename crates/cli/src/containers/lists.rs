@@ -1,11 +1,11 @@
 //! `dvs ps`, `dvs dc` and `dvs network`.
 
+use crate::arguments::containers::ContainersArguments;
 use crate::arguments::{DcCommand, ListArguments, PsArguments};
-use crate::container_arguments::ContainersArguments;
+use crate::cluster::nodes;
 use crate::containers;
-use crate::details;
+use crate::containers::details;
 use crate::failure::{Failure, print_warning};
-use crate::nodes;
 use crate::output::{self, Table};
 use dvs_node::client::Client;
 use dvs_node::cluster;

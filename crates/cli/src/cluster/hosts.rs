@@ -1,11 +1,12 @@
 //! Clusters of hosts: made by the first node, joined by a token, left, and kept clean.
 
+use crate::arguments::quantities;
 use crate::arguments::{
     ListArguments, NodeJoinArguments, NodeStartArguments, NodeTokenArguments, PlaceArguments,
 };
+use crate::cluster::nodes::{check_machine, print_nodes, staying};
 use crate::failure::Failure;
-use crate::nodes::{check_machine, print_nodes, staying};
-use crate::{output, quantities};
+use crate::output;
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::{Folders, reason};

@@ -2,9 +2,11 @@
 //! served over HTTP. It asks the daemons at each request and keeps nothing, so that no daemon listens
 //! for anybody's HTTP. The table of names is in docs/metrics.md.
 
-use crate::container_arguments::MetricsArguments;
+use crate::arguments::containers::MetricsArguments;
+use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
-use crate::{nodes, output, stats};
+use crate::monitor::stats;
+use crate::output;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::managing::Usage;
 use dvs_node::protocol::NodeInfo;
@@ -246,7 +248,7 @@ mod tests {
 
     #[test]
     fn every_name_is_in_the_documentation() {
-        let table = include_str!("../../../docs/metrics.md");
+        let table = include_str!("../../../../docs/metrics.md");
         let names = NODES.iter().map(|(name, ..)| name);
         let names = names.chain(LINKS.iter().map(|(name, ..)| name));
         for name in names.chain(CONTAINERS.iter().map(|(name, ..)| name)) {

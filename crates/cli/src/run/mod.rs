@@ -1,15 +1,20 @@
 //! `dvs run` and `dvs exec`.
 
+pub(crate) mod detached;
+pub(crate) mod environment;
+pub(crate) mod ports;
+pub(crate) mod shares;
+
+use crate::arguments::named_signals;
+use crate::arguments::quantities;
 use crate::arguments::{
     ExecArguments, NetworkArgument, ProgramArguments, RunArguments, StatsArgument,
 };
-use crate::attach::{self, Signals, Streams};
-use crate::detached;
-use crate::environment::{self, Sources};
+use crate::cluster::nodes::{self, Reached};
+use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
-use crate::line::{self, Line};
-use crate::nodes::{self, Reached};
-use crate::{named_signals, ports, quantities, shares, ssh};
+use crate::streams::attach::{self, Signals, Streams};
+use crate::streams::line::{self, Line};
 use dvs_node::cluster::Ephemeral;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::names;
@@ -18,6 +23,7 @@ use dvs_node::protocol::{
     Publish, Request, ShareOption, Statistics, Text,
 };
 use dvs_sys::process;
+use environment::Sources;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 

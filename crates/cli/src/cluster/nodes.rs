@@ -1,8 +1,8 @@
 //! `dvs node`, and finding the daemons that run.
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
+use crate::cluster::hosts;
 use crate::failure::{Failure, print_warning};
-use crate::hosts;
 use crate::output::{self, Table};
 use dvs_node::client::{Client, identify};
 use dvs_node::cluster;

@@ -1,9 +1,9 @@
 //! Following one program: its terminal or standard streams, signals to it, its end.
 
 use crate::failure::{Failure, print_warning};
-use crate::line::Line;
-use crate::stdio::{self, Stdio, Target};
-use crate::terminal::{self, Raw};
+use crate::streams::line::Line;
+use crate::streams::stdio::{self, Stdio, Target};
+use crate::streams::terminal::{self, Raw};
 use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::signals::{self, SignalFd};

@@ -1,10 +1,10 @@
 //! `dvs events`: what happens to containers, told by all nodes.
 
-use crate::container_arguments::EventsArguments;
+use crate::arguments::containers::EventsArguments;
+use crate::arguments::times;
+use crate::cluster::nodes;
 use crate::failure::Failure;
-use crate::nodes;
 use crate::output;
-use crate::times;
 use dvs_node::client::Client;
 use dvs_node::folders::Folders;
 use dvs_node::managing::{Event, ManageRequest, ManageResponse};

@@ -2,12 +2,12 @@
 //! output is no terminal. A screen of two tables needs no library for terminals: it is drawn whole.
 
 use crate::arguments::ListArguments;
+use crate::cluster::nodes;
 use crate::containers;
 use crate::failure::{Failure, one_line};
-use crate::nodes;
+use crate::monitor::stats::{self, Meter, Row};
 use crate::output::{self, Table};
-use crate::stats::{self, Meter, Row};
-use crate::terminal::{self, Raw};
+use crate::streams::terminal::{self, Raw};
 use dvs_node::client::Client;
 use dvs_node::folders::Folders;
 use dvs_node::managing::ContainerDetails;

@@ -1,14 +1,20 @@
 //! Commands about containers that are there: each name is sent to the daemon that is its home.
 
+pub(crate) mod copy;
+pub(crate) mod details;
+pub(crate) mod lists;
+pub(crate) mod logs;
+pub(crate) mod volumes;
+
 use crate::arguments::ListArguments;
-use crate::container_arguments::{
+use crate::arguments::containers::{
     KillArguments, NamesArguments, RemoveArguments, StopArguments, UpdateArguments,
 };
+use crate::arguments::named_signals;
+use crate::arguments::quantities;
+use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
-use crate::named_signals;
-use crate::nodes;
 use crate::output;
-use crate::quantities;
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::Folders;

@@ -5,7 +5,7 @@
 //! without it, and refused where they do not.
 
 use crate::failure::Failure;
-use crate::interpolation::interpolate;
+use crate::project::interpolation::interpolate;
 use serde_norway::{Mapping, Value};
 use std::collections::BTreeMap;
 
@@ -200,7 +200,7 @@ fn one(
             }
             "stop_signal" => option("--stop-signal", word(value, &at)?),
             "stop_grace_period" => {
-                let time = crate::times::duration(&at, &word(value, &at)?)?;
+                let time = crate::arguments::times::duration(&at, &word(value, &at)?)?;
                 option("--stop-timeout", time.as_secs().to_string());
             }
             "ulimits" => {

@@ -1,11 +1,11 @@
 //! Lists of containers (`dvs dc ls`) and everything about one (`dvs inspect`).
 
-use crate::container_arguments::{ContainersArguments, NamesArguments};
+use crate::arguments::containers::{ContainersArguments, NamesArguments};
+use crate::arguments::times;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
-use crate::ports;
-use crate::times;
+use crate::run::ports;
 use dvs_node::managing::{ContainerDetails, ContainerState, Health};
 use dvs_node::protocol::{NetworkOption, ShareMode, Text};
 

@@ -1,12 +1,12 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
+use crate::arguments::containers::ProjectArguments;
 use crate::arguments::{Command, CommandLine, ListArguments};
-use crate::compose::{self, Condition, MARK, PROJECT, Project, SERVICE, Service};
-use crate::container_arguments::ProjectArguments;
 use crate::containers;
-use crate::detached;
 use crate::failure::{Failure, of_clap, print_warning};
 use crate::output;
+use crate::project::compose::{self, Condition, MARK, PROJECT, Project, SERVICE, Service};
+use crate::run::detached;
 use clap::Parser;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::managing::{ContainerDetails, ContainerState, Health, ManageRequest};
@@ -284,7 +284,7 @@ pub(crate) fn down(arguments: &ProjectArguments, with_volumes: bool) -> Result<u
         let state = Folders::of_process().state;
         let there = volumes::all(&state)?;
         for name in own_volumes(&project).into_iter().filter(|name| there.contains(name)) {
-            crate::volumes::remove(&state, &name)?;
+            crate::containers::volumes::remove(&state, &name)?;
         }
     }
     print(&todo, &arguments.list)?;

@@ -1,9 +1,9 @@
 //! `dvs logs`: what detached containers have written.
 
-use crate::container_arguments::LogsArguments;
+use crate::arguments::containers::LogsArguments;
+use crate::arguments::times;
 use crate::containers;
 use crate::failure::Failure;
-use crate::times;
 use dvs_node::client::Client;
 use dvs_node::managing::{ManageRequest, ManageResponse, OutputPiece};
 use dvs_node::protocol::{Request, Response};

@@ -3,9 +3,9 @@
 //! What comes out was written by a guest: only plain files, folders and links are taken from it, with
 //! the permission bits alone, and never outside the target (`tar::Archive` sees to that).
 
-use crate::container_arguments::CopyArguments;
+use crate::arguments::containers::CopyArguments;
 use crate::failure::Failure;
-use crate::line::{self, Line};
+use crate::streams::line::{self, Line};
 use dvs_node::folders::reason;
 use dvs_node::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
 use std::ffi::OsStr;
@@ -200,12 +200,12 @@ fn stream(
     let end = |given: Option<std::io::Result<OwnedFd>>| match given {
         Some(fd) => {
             let fd = fd.map_err(|error| streams(&error))?;
-            match crate::stdio::kind(fd.as_fd()).map_err(|error| streams(&error))? {
-                crate::stdio::Kind::Harmless => Ok(fd),
-                crate::stdio::Kind::Terminal => Err(Failure::new(
+            match crate::streams::stdio::kind(fd.as_fd()).map_err(|error| streams(&error))? {
+                crate::streams::stdio::Kind::Harmless => Ok(fd),
+                crate::streams::stdio::Kind::Terminal => Err(Failure::new(
                     "a tar stream is no text for a terminal; connect a pipe or file",
                 )),
-                crate::stdio::Kind::Refused(what) => {
+                crate::streams::stdio::Kind::Refused(what) => {
                     Err(Failure::new(format!("the stream is {what}; put a pipe between (cat)")))
                 }
             }

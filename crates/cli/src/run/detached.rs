@@ -1,11 +1,13 @@
 //! `dvs run -d`: a container that its node keeps.
 
 use crate::arguments::RunArguments;
-use crate::container_arguments::LifeArguments;
+use crate::arguments::containers::LifeArguments;
+use crate::arguments::quantities;
+use crate::arguments::times;
+use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
-use crate::nodes;
 use crate::output;
-use crate::{quantities, run, times};
+use crate::run;
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::{Folders, reason};

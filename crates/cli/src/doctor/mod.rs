@@ -2,9 +2,11 @@
 //!
 //! Prints no file contents, environment or names of others: a report can be shown to anybody.
 
+pub(crate) mod host;
+
 use crate::arguments::ListArguments;
+use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
-use crate::nodes;
 use crate::output;
 use dvs_node::folders::Folders;
 use dvs_sys::process;
@@ -123,7 +125,7 @@ fn look() -> Vec<Line> {
     lines.push(open_files(descriptors));
     lines.push(pid_space(&read("/proc/sys/kernel/pid_max")));
     lines.push(user(process::effective_ids().0, &read("/etc/subuid")));
-    lines.extend(crate::doctor_host::look(process::effective_ids().0));
+    lines.extend(host::look(process::effective_ids().0));
     lines.push(daemons(&folders));
     lines
 }

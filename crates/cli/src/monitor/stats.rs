@@ -1,9 +1,9 @@
 //! `dvs stats`: what containers use on each node, looked at again and again.
 
-use crate::container_arguments::StatsArguments;
+use crate::arguments::containers::StatsArguments;
+use crate::cluster::nodes;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
-use crate::nodes;
 use crate::output::{self, Table};
 use dvs_node::client::Client;
 use dvs_node::folders::Folders;

@@ -1,11 +1,17 @@
 //! The command line's grammar: one definition for parsing, help and completions.
 
-use crate::container_arguments::{
+pub(crate) mod containers;
+pub(crate) mod man;
+pub(crate) mod named_signals;
+pub(crate) mod quantities;
+pub(crate) mod times;
+
+use crate::arguments::containers::{
     AttachArguments, ContainersArguments, CopyArguments, DownArguments, EventsArguments,
     KillArguments, LifeArguments, LogsArguments, MetricsArguments, NamesArguments,
     ProjectArguments, RemoveArguments, StatsArguments, StopArguments, UpArguments, UpdateArguments,
 };
-use crate::ports::PortArguments;
+use crate::run::ports::PortArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use dvs_pm::placement::Policy;
 use std::ffi::OsString;

@@ -1,0 +1,8 @@
+//! A program's terminal, standard streams and signals, between the caller and a daemon.
+
+pub(crate) mod attach;
+pub(crate) mod attached;
+pub(crate) mod detach;
+pub(crate) mod line;
+pub(crate) mod stdio;
+pub(crate) mod terminal;
