@@ -8,6 +8,7 @@ use crate::ids::{Lane, NodeId};
 use crate::listen::{HANDSHAKE, Reader, foreign_user, prepare, read};
 use crate::node::{Range, Shared};
 use crate::peer::Peer;
+use crate::route::announce;
 use crate::stream::Stream;
 use crate::tls::TlsStream;
 use std::net::{SocketAddr, TcpStream};
@@ -105,6 +106,7 @@ impl LinkAddress {
                 if let Some(uid) = foreign_user(&stream) {
                     return Err(ConnectError::WrongUser { path: self.to_string(), uid });
                 }
+                announce(&stream, shared.config.route).map_err(failed)?;
                 Ok(Stream::Unix(stream))
             }
             LinkAddress::Through(connector) => connector().map(Stream::Unix).map_err(failed),
@@ -112,6 +114,7 @@ impl LinkAddress {
                 let tls = shared.tls().ok_or(ConnectError::NoCredentials)?;
                 let socket = TcpStream::connect_timeout(address, CONNECT).map_err(failed)?;
                 prepare(&socket).map_err(failed)?;
+                announce(&socket, shared.config.route).map_err(failed)?;
                 let stream = TlsStream::connect(&tls, peer, socket).map_err(|error| {
                     if error.kind() == std::io::ErrorKind::InvalidData {
                         return ConnectError::Tls { address: self.to_string(), error };

@@ -10,6 +10,7 @@ use crate::ids::Lane;
 use crate::lead;
 use crate::node::{Range, Shared};
 use crate::peer::Peer;
+use crate::route::Accepted;
 use crate::stream::Stream;
 use crate::tls::{self, JOIN, LINK, TlsStream};
 use dvs_sys::descriptor::{Poll, peer_credentials, poll};
@@ -52,17 +53,11 @@ enum Socket {
     Tcp(TcpListener),
 }
 
-/// A connection of which nothing is known yet.
-enum Fresh {
-    Unix(UnixStream),
-    Tcp(TcpStream),
-}
-
 impl Socket {
-    fn accept(&self) -> std::io::Result<Fresh> {
+    fn accept(&self) -> std::io::Result<Accepted> {
         match self {
-            Socket::Unix(listener) => listener.accept().map(|(stream, _)| Fresh::Unix(stream)),
-            Socket::Tcp(listener) => listener.accept().map(|(stream, _)| Fresh::Tcp(stream)),
+            Socket::Unix(listener) => listener.accept().map(|(stream, _)| Accepted::Unix(stream)),
+            Socket::Tcp(listener) => listener.accept().map(|(stream, _)| Accepted::Tcp(stream)),
         }
     }
 }
@@ -138,15 +133,7 @@ fn accept(shared: &Arc<Shared>, listener: &Socket, stopped: &UnixStream) {
             return;
         }
         match listener.accept() {
-            Ok(fresh) => welcome(shared, |shared| match fresh {
-                Fresh::Unix(stream) => match foreign_user(&stream) {
-                    Some(uid) => {
-                        Err(format!("connection of uid {uid}, which is neither ours nor root"))
-                    }
-                    None => greet(shared, Stream::Unix(stream)).map(Some),
-                },
-                Fresh::Tcp(stream) => greet_host(shared, stream),
-            }),
+            Ok(connection) => take(shared, connection),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
             Err(error) => {
                 // No descriptors left, most likely: the connection stays in the queue meanwhile.
@@ -155,6 +142,28 @@ fn accept(shared: &Arc<Shared>, listener: &Socket, stopped: &UnixStream) {
             }
         }
     }
+}
+
+/// Takes a connection from anybody.
+pub(crate) fn take(shared: &Arc<Shared>, mut connection: Accepted) {
+    welcome(shared, |shared| {
+        if let Accepted::Unix(stream) = &connection
+            && let Some(uid) = foreign_user(stream)
+        {
+            return Err(format!("connection of uid {uid}, which is neither ours nor root"));
+        }
+        let silent = |error| format!("connection without a handshake: {error}");
+        if let Some(router) = shared.router.get()
+            && let Some(number) = connection.route(HANDSHAKE).map_err(silent)?
+        {
+            let unknown = || format!("connection for {number:x}, which is not here");
+            return router(number, connection).then_some(None).ok_or_else(unknown);
+        }
+        match connection {
+            Accepted::Unix(stream) => greet(shared, Stream::Unix(stream)).map(Some),
+            Accepted::Tcp(stream) => greet_host(shared, stream),
+        }
+    });
 }
 
 /// Takes a connection that the caller vouches for: only a node of the cluster can be at its other

@@ -15,6 +15,7 @@ use crate::ids::{Address, DcId, Lane, NodeId, Place};
 use crate::moving::Events;
 use crate::peer::Peer;
 use crate::region::table::Regions;
+use crate::route::{Accepted, Router};
 use crate::timer::Timer;
 use crate::tls::{Credentials, CredentialsError, Fingerprint, Revoked, Tls, Visitor};
 use crate::{attach, dial, listen};
@@ -24,7 +25,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Condvar, Mutex, RwLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,8 @@ pub struct NodeConfig {
     pub reconnect: Duration,
     /// The same three, and how long a connection may bring nothing, for peers on other hosts.
     pub hosts: HostTimes,
+    /// Its peers do not listen themselves: those who do pass its connections on by this number ([`Node::set_router`]).
+    pub route: Option<u64>,
 }
 
 /// Times of links between hosts.
@@ -104,6 +107,7 @@ impl NodeConfig {
             silence: SILENCE,
             reconnect: RECONNECT,
             hosts: HostTimes::default(),
+            route: None,
         }
     }
 }
@@ -174,6 +178,7 @@ pub(crate) struct Shared {
     pub(crate) strangers: AtomicUsize,
     tls: RwLock<Option<Arc<Tls>>>,
     pub(crate) revoked: Revoked,
+    pub(crate) router: OnceLock<Router>,
     /// The carrier of an attached process, which has no links of its own.
     pub(crate) hub: Option<Hub>,
     pub(crate) processes: Processes,
@@ -218,6 +223,7 @@ impl Node {
             strangers: AtomicUsize::new(0),
             tls: RwLock::default(),
             revoked: Revoked::default(),
+            router: OnceLock::new(),
             hub,
             processes: Processes::default(),
             hosted: Hosts::default(),
@@ -287,6 +293,17 @@ impl Node {
     /// cluster can be at its other end.
     pub fn adopt(&self, connection: UnixStream) {
         listen::adopt(self.shared(), connection);
+    }
+
+    /// Has connections that name a [`NodeConfig::route`] given to `router`, which says whether anybody has that
+    /// number. Only the first router counts.
+    pub fn set_router(&self, router: impl Fn(u64, Accepted) -> bool + Send + Sync + 'static) {
+        self.shared().router.get_or_init(|| Box::new(router));
+    }
+
+    /// Takes a connection that a router has passed on, and checks it like one that it has accepted itself.
+    pub fn take_routed(&self, connection: Accepted) {
+        listen::take(self.shared(), connection);
     }
 
     /// Connects to another node, all lanes, and waits until the session is there. The connections

@@ -314,3 +314,29 @@ fn who_has_no_certificate_may_ask_one_question() {
     assert!(ask(to, &Invitation { node: NodeId(2), ..invitation.clone() }, b"?secret").is_err());
     assert!(ask(to, &Invitation { cluster: [9; 16], ..invitation }, b"?secret").is_err());
 }
+
+#[test]
+fn a_routed_link_is_checked_by_its_taker_and_outlives_the_listener() {
+    let hosts = Hosts::new(1);
+    let routed = |id, route, authority: &Authority| {
+        let node = Node::new(NodeConfig { route: Some(route), ..config(id) });
+        node.set_credentials(&credentials(authority, id), None).unwrap();
+        node
+    };
+    let (listener, address) = (&hosts.nodes[0], hosts.addresses[0]);
+    let behind = routed(1, 7, &hosts.authority);
+    let taker = behind.clone();
+    listener.set_router(move |route, connection| {
+        (route == 7).then(|| taker.take_routed(connection)).is_some()
+    });
+    assert!(routed(2, 8, &hosts.authority).connect(1, address, SHORT).is_err());
+    refused(listener, 1);
+    assert!(routed(2, 7, &Authority::create(CLUSTER).unwrap()).connect(1, address, LONG).is_err());
+    refused(&behind, 1);
+    let caller = routed(2, 7, &hosts.authority);
+    caller.connect(1, address, LONG).unwrap();
+    assert_eq!(listener.peers(), []);
+    listener.close();
+    let bound = behind.dc(common::DC, 1).bind("here").unwrap();
+    assert_eq!(caller.dc(common::DC, 1).resolve("here", LONG).unwrap(), bound.address());
+}

@@ -273,6 +273,9 @@ pub fn send(
     }
 }
 
+/// Flags of [`receive`]: wait until the buffer can be filled, and leave the bytes in the socket.
+pub const PEEK_WHOLE: i32 = libc::MSG_PEEK | libc::MSG_WAITALL;
+
 /// Receives one message (or the next bytes of a stream) and at most `limit` descriptors; more
 /// descriptors than that are closed and reported as truncated.
 ///
