@@ -42,6 +42,8 @@ pub(crate) fn measure(bench: &Bench, seconds: u64, report: &mut Report) -> anyho
         list.as_array().into_iter().flatten().filter_map(|node| node["pid"].as_u64()).collect();
     ensure!(pids.len() == 3, "three daemons expected, not {}", pids.len());
     std::thread::sleep(Duration::from_secs(2));
+    // With their shims and keepers.
+    let cpu = |pid| family(pid).into_iter().map(cpu).sum::<f64>();
     let before: Vec<f64> = pids.iter().map(|pid| cpu(*pid)).collect();
     let started = Instant::now();
     std::thread::sleep(Duration::from_secs(seconds));
@@ -52,12 +54,12 @@ pub(crate) fn measure(bench: &Bench, seconds: u64, report: &mut Report) -> anyho
     dvs_sys::process::kill(pid, libc::SIGTERM)?;
     holder.wait()?;
     dvs(&["node", "stop", "--all", "--force"])?;
-    let lines = vec![("each of three daemons".to_owned(), shares, Some("below 0.2"))];
-    report.group("an idle daemon that holds a container, % of a core", "%", Compare::Ratio, lines);
+    let lines = vec![("each of three nodes".to_owned(), shares, Some("below 0.2"))];
+    report.group("an idle node that holds a container, % of a core", "%", Compare::Ratio, lines);
     Ok(())
 }
 
-/// Memory of a daemon alone, and of each of so many containers in which a program sleeps: everything that
+/// Memory of a daemon with its spare shim, and of each of so many containers in which a program sleeps: everything that
 /// the daemon and its descendants have more than without them, that program included.
 pub(crate) fn containers(bench: &Bench, count: u32, report: &mut Report) -> anyhow::Result<()> {
     let folder = bench.dvs.own_folder("work")?;
@@ -73,14 +75,14 @@ pub(crate) fn containers(bench: &Bench, count: u32, report: &mut Report) -> anyh
         let pid = list[0]["pid"].as_u64().context("a daemon without a pid")?;
         // Until the next container is prepared.
         std::thread::sleep(SETTLING);
-        let (alone, before) = (memory(&[pid]), memory(&family(pid)));
+        let alone = memory(&family(pid));
         let started = Instant::now();
         for _ in 0..count {
             dvs(&["run", "-d", "--", "sleep", "86400"])?;
         }
         let took = started.elapsed().as_secs_f64() * 1e3 / f64::from(count);
         std::thread::sleep(SETTLING);
-        let each = (memory(&family(pid)) - before) / f64::from(count);
+        let each = (memory(&family(pid)) - alone) / f64::from(count);
         let (used, since) = (cpu(pid), Instant::now());
         std::thread::sleep(OBSERVED);
         let share = 100.0 * (cpu(pid) - used) / since.elapsed().as_secs_f64();

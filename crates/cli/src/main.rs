@@ -106,6 +106,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
             Ok(u8::try_from(dvs_node::uplink::run(std::io::stdin(), std::io::stdout()))
                 .unwrap_or(EXIT_DVS))
         }
+        Command::Internal(InternalCommand::Shim { .. }) => dvs_node::shim::main().map(|()| 0),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))
         }

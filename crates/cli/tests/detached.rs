@@ -29,11 +29,6 @@ impl Cluster {
     fn until_logged(&self, name: &str, text: &str) {
         eventually(text, || self.0.output(&["logs", name]).out.contains(text));
     }
-
-    fn end(self) {
-        self.0.output(&["node", "stop", "--all", "--force"]).good();
-        self.0.nothing_left();
-    }
 }
 
 const FOREVER: &str = "echo up; exec sleep 1000";

@@ -284,7 +284,12 @@ fn prepared_containers_that_are_killed_are_made_anew() {
     world.output(&["node", "start"]).good();
     let daemon = daemon(&world, "n1");
     for _ in 0..3 {
-        let prepared = || children(daemon, "dvs-keeper");
+        let prepared = || {
+            children(daemon, "dvs-shim")
+                .into_iter()
+                .flat_map(|shim| children(shim, "dvs-keeper"))
+                .collect::<Vec<_>>()
+        };
         eventually("two containers are prepared", || prepared().len() == 2);
         for keeper in prepared() {
             let gone = process::pidfd_open(keeper.cast_unsigned()).unwrap();
@@ -302,22 +307,35 @@ fn prepared_containers_that_are_killed_are_made_anew() {
 fn a_node_keeps_nothing_of_containers_that_ended() {
     needs_containers!();
     let world = World::new();
-    world.output(&["node", "start"]).good();
-    let daemon = daemon(&world, "n1");
-    let count = |what: &str| std::fs::read_dir(format!("/proc/{daemon}/{what}")).unwrap().count();
-    let held = || (count("task"), count("fd"));
-    for _ in 0..3 {
-        world.run(&["--", "true"]).good();
-    }
-    let before = held();
-    for _ in 0..24 {
-        world.run(&["--", "true"]).good();
-    }
+    world.output(&["node", "start", "--count", "2"]).good();
+    let daemons = ["n1", "n2"].map(|node| daemon(&world, node));
+    // Of a daemon with its shims, which serve one container after the other.
+    let held = |daemon| {
+        let all = [vec![daemon], children(daemon, "dvs-shim")].concat();
+        let count = |what| {
+            all.iter()
+                .flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/{what}")))
+                .map(Iterator::count)
+                .sum::<usize>()
+        };
+        (count("task"), count("fd"))
+    };
+    let run = |rounds| {
+        for nodes in ["1", "2"].repeat(rounds) {
+            world.run(&["--nodes", nodes, "--", "true"]).good();
+        }
+    };
+    run(2);
+    let before = daemons.map(held);
+    run(24);
     // Each of them has more than one thread and a dozen descriptors. Two that are prepared for the next
     // commands, with 8 threads and 30 descriptors each, may be there now and not have been before.
     eventually("threads and descriptors of ended containers are gone", || {
-        let now = held();
-        now.0 < before.0 + 24 && now.1 < before.1 + 80
+        daemons
+            .map(held)
+            .iter()
+            .zip(before)
+            .all(|(now, before)| now.0 < before.0 + 24 && now.1 < before.1 + 80)
     });
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();

@@ -2,9 +2,9 @@
 
 mod world;
 
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use world::net::{self, Net};
-use world::{World, eventually, wait};
+use world::{REBUILD, World, eventually, kill_for_good, owner, serving_shims, wait};
 
 /// Skips a test where hosts cannot be made.
 macro_rules! needs_hosts {
@@ -107,12 +107,8 @@ fn cut_cables_lose_nothing() {
     net.end();
 }
 
-#[test]
-fn a_host_that_is_gone_is_a_lost_node_and_can_return() {
-    needs_hosts!();
-    let world = World::new();
-    let net = Net::new(&world, 2);
-    net.cluster();
+/// A container whose first program waits for one on n2.
+fn sleeps_on_n2(net: &Net) -> Child {
     let script = "echo up; sleep 1000; echo $?; /bin/echo goes on";
     let mut command =
         net.dvs(1, &["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", script]);
@@ -124,14 +120,95 @@ fn a_host_that_is_gone_is_a_lost_node_and_can_return() {
             .iter()
             .any(|process| process["command"] == "sleep 1000" && process["node"] == "n2")
     });
-    let list = net.output(2, &["node", "ls", "--json"]).json();
-    let pid =
-        list.as_array().unwrap().iter().find(|node| node["node"] == "n2").unwrap()["pid"].as_i64();
-    dvs_sys::process::kill(i32::try_from(pid.unwrap()).unwrap(), libc::SIGKILL).unwrap();
-    // Its guard starts it again. The new life is told from the old one, whose programs are gone.
+    child
+}
+
+fn has_lost_n2(child: Child) {
     let ran = wait(child);
     assert!(ran.out.contains("137\ngoes on\n"), "{ran:?}");
     assert!(ran.err.contains("node n2 was lost"), "{ran:?}");
+}
+
+/// Pid of a host's daemon, once it answers.
+fn daemon(net: &Net, host: u16) -> i32 {
+    net.output(host, &["dc", "ls"]).good();
+    owner(&net.run_folder(host).join(format!("nodes/n{host}"))).unwrap()
+}
+
+fn kill(pid: i32) {
+    dvs_sys::process::kill(pid, libc::SIGKILL).unwrap();
+}
+
+#[test]
+fn a_build_goes_on_while_the_daemons_of_its_hosts_crash_and_are_restarted() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.cluster();
+    let mut command = net.dvs(
+        1,
+        &["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", REBUILD, "sh", "4"],
+    );
+    let build = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    world.builds_on();
+    for host in [1, 2] {
+        kill(daemon(&net, host));
+        world.builds_on();
+        net.output(host, &["node", "restart", "--all"]).good();
+    }
+    all_linked(&net, &[1, 2], &["n1", "n2"]);
+    // The shims connect anew, through the new daemons and with new certificates.
+    for host in [2, 1] {
+        net.output(host, &["node", "rotate"]).good();
+    }
+    world.finish_builds(build);
+    net.end();
+}
+
+#[test]
+fn a_container_loses_a_host_whose_shim_dies_or_whose_certificate_is_revoked() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.cluster();
+    let child = sleeps_on_n2(&net);
+    serving_shims(&net.run_folder(2), "n2").into_iter().for_each(kill);
+    has_lost_n2(child);
+    let child = sleeps_on_n2(&net);
+    net.output(1, &["node", "restart", "--all"]).good();
+    net.output(1, &["node", "rm", "n2"]).good();
+    has_lost_n2(child);
+    net.end();
+}
+
+#[test]
+fn a_host_that_can_only_call_out_takes_part() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
+    let token = net.output(1, &["node", "token"]).good().to_owned();
+    net.output_of(2, &["node", "join", "--advertise", "10.77.0.2:9", "--token-file", "-"], &token)
+        .good();
+    let ran = net.output(
+        1,
+        &["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", "echo $(uname)"],
+    );
+    assert_eq!(ran.good(), "Linux\n");
+    net.end();
+}
+
+#[test]
+fn a_host_that_is_gone_is_a_lost_node_and_can_return() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.cluster();
+    let child = sleeps_on_n2(&net);
+    kill_for_good(daemon(&net, 2));
+    serving_shims(&net.run_folder(2), "n2").into_iter().for_each(kill);
+    net.output(2, &["node", "start"]).good();
+    has_lost_n2(child);
     all_linked(&net, &[1, 2], &["n1", "n2"]);
     let ran = net.output(1, &["run", "--nodes", "2", "--place", "spread", "--", "echo", "again"]);
     assert_eq!(ran.good(), "again\n");

@@ -17,18 +17,6 @@ impl Cluster {
         self.good(&["run", "-d", "--name", name, "--", "sh", "-c", script]);
         eventually("it is up", || self.good(&["logs", name]).starts_with("up\n"));
     }
-
-    /// A command with pipes to and from it.
-    fn begin(&self, words: &[&str]) -> Child {
-        let mut command = self.0.dvs(words);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().unwrap()
-    }
-
-    fn end(self) {
-        self.good(&["node", "stop", "--all", "--force"]);
-        self.0.nothing_left();
-    }
 }
 
 fn signal(child: &Child, signal: i32) {
@@ -142,31 +130,6 @@ fn a_change_that_its_daemon_died_over_is_asked_for_once() {
     assert_eq!(cluster.inspect("stays")["state"], "running");
     assert_eq!(asked(), "asked\n");
     cluster.good(&["rm", "-f", "stays"]);
-    cluster.end();
-}
-
-#[test]
-fn what_cannot_go_on_ends_with_its_daemon() {
-    needs_containers!();
-    let cluster = Cluster::new("1");
-    // A shell that waits in a read of its own asks us for nothing when the daemon ends.
-    let script = "mkfifo in; exec 3<>in; : >up; read line <&3";
-    let mut command = cluster.0.dvs(&["run", "--name", "fore", "--", "sh", "-c", script]);
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("it runs", || cluster.0.work().join("up").exists());
-    let refused = cluster.0.output(&["node", "restart", "--all"]);
-    refused.complains(125, &["fore", "--force"]);
-    cluster.good(&["node", "restart", "--all", "--force"]);
-    wait(child).complains(125, &["node n1", "ended unexpectedly"]);
-    cluster.good(&["node", "stop", "--all"]);
-    // Over several nodes.
-    cluster.good(&["node", "start", "--count", "2"]);
-    cluster.keep("wide", "echo up; exec sleep 1000");
-    cluster.0.kill_daemon();
-    let lost = cluster.inspect("wide");
-    assert_eq!((&lost["state"], &lost["exit_code"]), (&"exited".into(), &137.into()));
-    assert!(lost["error"].as_str().unwrap().contains("daemon"), "{lost}");
-    cluster.good(&["rm", "wide"]);
     cluster.end();
 }
 

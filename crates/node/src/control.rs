@@ -1,10 +1,10 @@
 //! The daemon's end of a control connection: who may speak, what is asked, what is answered.
 
 use crate::client::check_hello;
-use crate::dc::home::Follower;
-use crate::host::{Host, Program};
+use crate::dc::home::{Follower, Notify};
+use crate::host::{Host, Program, Served};
 use crate::hosts;
-use crate::protocol::{Ended, Failure, Hello, Request, Response, Ticket};
+use crate::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response, Ticket};
 use crate::streams;
 use crate::uplink;
 use crate::wire::{self, WireError};
@@ -53,6 +53,16 @@ pub(crate) fn may_command(daemon: u32, peer: u32) -> bool {
 pub(crate) struct Answers(Arc<Mutex<UnixStream>>);
 
 impl Answers {
+    /// Tells the user.
+    fn notify(&self) -> Notify {
+        let notices = self.clone();
+        Box::new(move |text| {
+            if let Err(error) = notices.send(&Response::Notice(text), &[]) {
+                log::debug!("a notice was not delivered: {error}");
+            }
+        })
+    }
+
     pub(crate) fn send(
         &self,
         response: &Response,
@@ -99,41 +109,29 @@ fn converse(
         };
         log::debug!("asked: {}", brief(&request));
         match request {
-            Request::Signal { signal, group } => {
-                if let Some(program) = running.as_ref() {
-                    program.signal(signal, group);
-                }
-                answers.send(&Response::Heard, &[])?;
-            }
-            Request::EndNow => {
-                if let Some(program) = running.as_ref() {
-                    program.end_now();
-                }
-                answers.send(&Response::Heard, &[])?;
+            Request::Signal { .. } | Request::EndNow => {
+                steer(&request, running.as_deref(), answers)?;
             }
             Request::Run(..) | Request::Exec(..) if running.is_some() => {
                 let failure = Failure::new("one connection runs one program at a time");
                 answers.send(&Response::Failed(failure), &[])?;
             }
             Request::Run(options, program) => {
-                let notices = answers.clone();
-                let notify = Box::new(move |text: String| {
-                    if let Err(error) = notices.send(&Response::Notice(text), &[]) {
-                        log::debug!("a notice was not delivered: {error}");
+                let started = match host.nodes_for_shims(&options, false) {
+                    Some(nodes) => host
+                        .run_for_command(&nodes, (*options, *program), &descriptors, stream.as_fd())
+                        .map(|()| None),
+                    None => {
+                        host.run(*options, *program, descriptors, answers.notify(), None).map(Some)
                     }
-                });
-                let started = host.run(*options, *program, descriptors, notify, None);
+                };
+                // None: the connection is a shim's now.
+                let Some(started) = started.transpose() else { return Ok(()) };
                 *running = follow(answers, started)?;
             }
             Request::Exec(container, program, ticket) => {
-                let started = match host.exec_again(&container, ticket) {
-                    Ok(None) => {
-                        let follower = follower(stream, ticket);
-                        host.exec_told(&container, *program, descriptors, follower)
-                    }
-                    Ok(Some(started)) => Ok(started),
-                    Err(failure) => Err(failure),
-                };
+                let started = exec(host, stream, (&container, ticket), *program, descriptors);
+                let Some(started) = started.transpose() else { return Ok(()) };
                 *running = follow(answers, started)?;
             }
             Request::Manage(manage) => {
@@ -160,6 +158,68 @@ fn converse(
             }
         }
     }
+}
+
+/// Does what a command may ask while its program runs.
+fn steer(
+    request: &Request,
+    program: Option<&dyn Program>,
+    answers: &Answers,
+) -> Result<(), WireError> {
+    match request {
+        Request::Signal { signal, group } => program.inspect(|it| it.signal(*signal, *group)),
+        Request::EndNow => program.inspect(|it| it.end_now()),
+        _ => {
+            let failure = Failure::new("this connection follows a program, and does nothing else");
+            return answers.send(&Response::Failed(failure), &[]);
+        }
+    };
+    answers.send(&Response::Heard, &[])
+}
+
+/// In a shim: serves a connection whose `Run` or `Exec` the daemon has read. `held` is dropped when that is answered.
+pub(crate) fn take_over<H>(
+    stream: &UnixStream,
+    held: H,
+    start: impl FnOnce(Notify) -> Result<Started, Failure>,
+) {
+    let serve = || {
+        let answers = Answers(Arc::new(Mutex::new(stream.try_clone()?)));
+        let Some(program) = follow(&answers, start(answers.notify()))? else { return Ok(()) };
+        drop(held);
+        let next = || steer(&wire::receive(stream)?.0, Some(&*program), &answers);
+        while next().is_ok() {}
+        program.abandon();
+        Ok::<(), WireError>(())
+    };
+    if let Err(error) = serve() {
+        log::debug!("control connection: {error}");
+    }
+}
+
+/// Runs a program for a command, or goes on with it. None: the connection is a shim's now.
+fn exec(
+    host: &Arc<Host>,
+    stream: &UnixStream,
+    (container, ticket): (&str, Ticket),
+    program: ProgramOptions,
+    descriptors: Vec<OwnedFd>,
+) -> Result<Option<Started>, Failure> {
+    if let Some(started) = host.exec_again(container, ticket)? {
+        return Ok(Some(started));
+    }
+    let word = program.arguments.first().map(|word| String::from_utf8_lossy(&word.0).into_owned());
+    let (started, runs) = match host.home(container)? {
+        Served::Here(home) => {
+            (Some(home.exec(&program, descriptors, follower(stream, ticket))?), true)
+        }
+        Served::Shim(remote) => (None, remote.exec(program, &descriptors, stream.as_fd())?),
+    };
+    if runs {
+        let more = word.map(|word| ("program".to_owned(), word));
+        host.events().tell("exec_start", container, more.into_iter().collect());
+    }
+    Ok(started)
 }
 
 /// The command at the other end, for a program that may outlive this daemon.

@@ -5,7 +5,7 @@
 
 use crate::client::check_hello;
 use crate::control;
-use crate::folders::{Folders, Session, link_socket, number_file, reason};
+use crate::folders::{Folders, Session, link_socket, reason};
 use crate::guard;
 use crate::host::Host;
 use crate::journal;
@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Who a daemon is.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct DaemonConfig {
     /// Its folder: sockets, lock, log.
     pub folder: PathBuf,
@@ -161,29 +161,8 @@ struct Ready {
 
 impl Ready {
     fn make(config: DaemonConfig, place: Option<Place>) -> Result<Self, Failure> {
-        let what = |what: &str, error: dvs_sys::error::SysError| {
-            Failure::new(format!("node {}: {what}: {error}", config.name))
-        };
-        for signal in ENDING {
-            signals::set_default(signal).map_err(|error| what("signals", error))?;
-        }
-        signals::ignore(libc::SIGPIPE).map_err(|error| what("signals", error))?;
-        signals::block(&ENDING).map_err(|error| what("signals", error))?;
-        // What the command blocked for its own use.
-        let others = [libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGWINCH, libc::SIGTSTP];
-        signals::unblock(&others).map_err(|error| what("signals", error))?;
-        let signals = SignalFd::new(&ENDING).map_err(|error| what("signals", error))?;
-        process::set_umask(0o077);
-        dvs_sys::limits::raise_hard();
-        // Before the process becomes undumpable: then its own /proc files belong to root.
-        if config.clock_offset != 0 {
-            shift_clocks(config.clock_offset).map_err(|error| what("shifting its clock", error))?;
-        }
-        process::set_dumpable(false).map_err(|error| what("protecting the process", error))?;
-        let title = std::ffi::CString::new(format!("dvs-{}", config.name)).unwrap_or_default();
-        process::set_name(&title).map_err(|error| what("naming the process", error))?;
-        std::env::set_current_dir("/")
-            .map_err(|error| Failure::new(format!("cannot change to /: {}", reason(&error))))?;
+        let signals =
+            set_process_up(&config.name, &format!("dvs-{}", config.name), config.clock_offset)?;
         let place = match place {
             Some(place) => place,
             None => Place::make(&config)?,
@@ -191,14 +170,7 @@ impl Ready {
         let folder = &place.folder.path;
         journal::start(&config.name, folder);
         if config.session.is_none() {
-            let who = format!("{} {}", config.id, std::process::id());
-            std::fs::write(number_file(folder), who).map_err(|error| {
-                Failure::new(format!("cannot write in {}: {}", folder.display(), reason(&error)))
-            })?;
-        }
-        process::map_allocations_from(MAPPED);
-        if let Err(error) = make_room_for_descriptors() {
-            log::warn!("room for descriptors: {error}");
+            place.sign(&config)?;
         }
         // A daemon that was killed leaves its socket.
         let old = link_socket(folder);
@@ -212,7 +184,7 @@ impl Ready {
     /// Serves until it is told to end. True: a new life is to begin.
     fn serve(self, control: Option<UnixStream>, lifeline: Option<&OwnedFd>) -> bool {
         let Ready { host, place: Place { folder, listener }, signals } = self;
-        host.adopt_all();
+        host.shims().adopt(&host, || host.adopt_all());
         log::info!("node {} serves at {}", host.config().name, folder.path.display());
         if let Some(control) = control {
             control::start(&host, control);
@@ -252,6 +224,42 @@ impl Ready {
         drop(folder);
         host.is_renewing()
     }
+}
+
+/// Makes this process, which has one thread, fit to serve containers; returns the signals that end it.
+pub(crate) fn set_process_up(
+    node: &str,
+    title: &str,
+    clock_offset: i64,
+) -> Result<SignalFd, Failure> {
+    let what = |what: &str, error: dvs_sys::error::SysError| {
+        Failure::new(format!("node {node}: {what}: {error}"))
+    };
+    for signal in ENDING {
+        signals::set_default(signal).map_err(|error| what("signals", error))?;
+    }
+    signals::ignore(libc::SIGPIPE).map_err(|error| what("signals", error))?;
+    signals::block(&ENDING).map_err(|error| what("signals", error))?;
+    // What the command blocked for its own use.
+    let others = [libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGWINCH, libc::SIGTSTP];
+    signals::unblock(&others).map_err(|error| what("signals", error))?;
+    let signals = SignalFd::new(&ENDING).map_err(|error| what("signals", error))?;
+    process::set_umask(0o077);
+    dvs_sys::limits::raise_hard();
+    // Before the process becomes undumpable: then its own /proc files belong to root.
+    if clock_offset != 0 {
+        shift_clocks(clock_offset).map_err(|error| what("shifting its clock", error))?;
+    }
+    process::set_dumpable(false).map_err(|error| what("protecting the process", error))?;
+    let title = std::ffi::CString::new(title).unwrap_or_default();
+    process::set_name(&title).map_err(|error| what("naming the process", error))?;
+    std::env::set_current_dir("/")
+        .map_err(|error| Failure::new(format!("cannot change to /: {}", reason(&error))))?;
+    process::map_allocations_from(MAPPED);
+    if let Err(error) = make_room_for_descriptors() {
+        log::warn!("room for descriptors: {error}");
+    }
+    Ok(signals)
 }
 
 /// Puts the whole process into a time namespace whose clocks are ahead.

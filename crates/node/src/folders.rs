@@ -4,6 +4,7 @@
 //! ```text
 //! RUN/                      0700; $XDG_RUNTIME_DIR/dvs, /run/dvs for root, else /tmp/dvs-UID
 //!   nodes/NAME/             one daemon that stays: lock, number, control, link (sockets), log
+//!   shims/NAME.ID/          one shim of that node: lock, number, control (for the next daemon), dc-ID (what it serves)
 //!   sessions/ID/            one `dvs run` with nothing running: lock
 //!     nodes/NAME/           its daemons
 //! STATE/                    0700; /var/lib/dvs for root, else $XDG_STATE_HOME/dvs
@@ -34,6 +35,8 @@ const MAX_TRIES: usize = 100;
 const LEAVING: std::time::Duration = std::time::Duration::from_millis(2);
 /// Most daemons looked at in one folder.
 pub const MAX_NODES: usize = 256;
+/// Most shims of one node: for as many homes as it may have, and as many parts of other containers.
+pub(crate) const MAX_SHIMS: usize = 2 * crate::host::MAX_CONTAINERS;
 
 /// Where everything of one user is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,6 +127,38 @@ impl Folders {
         self.run.join("nodes")
     }
 
+    /// The folders that those of a daemon which stays lie in.
+    pub(crate) fn of_node(config: &crate::daemon::DaemonConfig) -> Self {
+        Folders::of_session(&config.folder, &config.state)
+    }
+
+    fn shims(&self) -> PathBuf {
+        self.run.join("shims")
+    }
+
+    fn all_shims(&self) -> impl Iterator<Item = PathBuf> {
+        std::fs::read_dir(self.shims()).into_iter().flatten().flatten().map(|entry| entry.path())
+    }
+
+    /// The folder of a new shim of a node, which does not exist yet.
+    pub(crate) fn new_shim(&self, node: &str) -> PathBuf {
+        self.shims().join(format!("{node}.{:08x}", fresh_number(0) >> 32))
+    }
+
+    /// Folders of the shims of a node that are alive.
+    #[must_use]
+    pub fn live_shims(&self, node: &str) -> Vec<PathBuf> {
+        let ours =
+            |path: &PathBuf| path.file_stem().is_some_and(|name| name == node) && is_live(path);
+        self.all_shims().filter(ours).take(MAX_SHIMS).collect()
+    }
+
+    /// Whether a shim serves the container of this number.
+    #[must_use]
+    pub fn is_in_shim(&self, number: &str) -> bool {
+        self.all_shims().any(|shim| container_folder(&shim, number).exists() && is_live(&shim))
+    }
+
     /// Folder of the sessions.
     #[must_use]
     pub fn sessions(&self) -> PathBuf {
@@ -160,7 +195,7 @@ impl Folders {
 
     /// Removes the folders that hold nothing, so that after the last command nothing is left.
     pub fn tidy(&self) {
-        for folder in [self.nodes(), self.sessions(), self.state.clone()] {
+        for folder in [self.nodes(), self.shims(), self.sessions(), self.state.clone()] {
             if folder.exists() {
                 tidy(&folder);
             }
@@ -174,6 +209,7 @@ impl Folders {
     /// next command tries again.
     pub fn clean_stale(&self) {
         clean_below(&self.nodes(), |_| true);
+        clean_below(&self.shims(), |_| true);
         clean_below(&self.sessions(), |_| true);
         clean_below(&self.state, |name| name.starts_with("dc-"));
     }
@@ -308,6 +344,11 @@ pub fn control_socket(node: &Path) -> PathBuf {
 #[must_use]
 pub fn number_file(node: &Path) -> PathBuf {
     node.join("number")
+}
+
+/// Where programs of the host attach to a container.
+pub(crate) fn programs_socket(node: &Path, id: u64) -> PathBuf {
+    node.join(format!("dvk-{id:x}"))
 }
 
 /// Socket of a daemon for other daemons.

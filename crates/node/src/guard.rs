@@ -118,9 +118,7 @@ pub(crate) fn link_again(host: &Arc<Host>) {
     let host = Arc::clone(host);
     let spawned = std::thread::Builder::new().name("link-again".into()).spawn(move || {
         let own = &host.config().folder;
-        let run = own.ancestors().nth(2).unwrap_or(own).to_owned();
-        let folders = Folders { run, state: host.config().state.clone() };
-        let mut others = folders.live_nodes();
+        let mut others = Folders::of_node(host.config()).live_nodes();
         others.retain(|folder| folder != own);
         let (reached, failures) = cluster::connect_folders(&others);
         failures.iter().for_each(|failure| log::warn!("{failure}"));

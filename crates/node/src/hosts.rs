@@ -117,6 +117,7 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
         Call::Info => Answer::Info(Box::new(host.info())),
         Call::Roster(roster) => done(membership(host).map(|membership| {
             membership.follow(from, *roster, host.dvk());
+            host.shims().spread_trust(host);
             for (node, name, _) in membership.members() {
                 host.name_node(node, name);
             }
@@ -129,9 +130,7 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
                 Err(failure) => Answer::Failed(failure.message),
             }
         }
-        Call::Renewed => {
-            done(membership(host).and_then(|membership| membership.retire(from, host.dvk())))
-        }
+        Call::Renewed => done(retire(host, from)),
         _ => Answer::Failed("a question that has no place here".into()),
     }
 }
@@ -141,7 +140,16 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
 /// # Errors
 /// When it is none, or this node does not decide.
 pub(crate) fn remove(host: &Host, name: &str) -> Result<(), Failure> {
-    membership(host)?.remove(name, host.dvk()).map(drop)
+    membership(host)?.remove(name, host.dvk())?;
+    host.shims().spread_trust(host);
+    Ok(())
+}
+
+/// Revokes the certificate that a member has replaced.
+fn retire(host: &Host, node: u16) -> Result<(), Failure> {
+    membership(host)?.retire(node, host.dvk())?;
+    host.shims().spread_trust(host);
+    Ok(())
 }
 
 /// Replaces the node's certificate and key, makes its links anew with them, and has the old
@@ -153,9 +161,10 @@ pub(crate) fn rotate(host: &Host) -> Result<(), Failure> {
     let membership = membership(host)?;
     replace_certificate(host, membership)?;
     relink(host.dvk());
+    host.shims().relink();
     let registrar = membership.registrar();
     if registrar == host.node() {
-        return membership.retire(registrar, host.dvk());
+        return retire(host, registrar);
     }
     match ask(host, registrar, || Call::Renewed)? {
         Answer::Done => Ok(()),
@@ -187,12 +196,13 @@ fn replace_certificate(host: &Host, membership: &Arc<Membership>) -> Result<(), 
         }
     };
     membership.replace(host.dvk(), key.private(), issued)?;
+    host.shims().spread_trust(host);
     log::info!("the certificate was replaced");
     Ok(())
 }
 
 /// Cuts all connections, one after the other's return; sessions go on.
-fn relink(dvk: &Node) {
+pub(crate) fn relink(dvk: &Node) {
     let counts = |node: NodeId| -> Vec<u64> {
         let lanes = Lane::ALL.iter().filter_map(|lane| dvk.link_statistics(node, *lane));
         lanes.map(|lane| lane.connections).collect()

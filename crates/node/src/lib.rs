@@ -27,6 +27,7 @@ pub mod membership;
 pub mod names;
 mod place;
 pub mod protocol;
+pub mod shim;
 mod streams;
 pub mod uplink;
 pub mod volumes;

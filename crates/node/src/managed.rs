@@ -3,17 +3,14 @@
 //! Each works on detached containers, and, as far as that makes sense, on those that a command
 //! follows.
 
-use crate::control::Started;
-use crate::dc::home::{Follower, Home};
+use crate::dc::home::Facts;
 use crate::detached::{Entry, Phase};
-use crate::host::Host;
+use crate::host::{Host, Served};
 use crate::managing::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_LABELS,
     MAX_STOP_SECONDS, NewLimits, STOP_SECONDS, Usage,
 };
-use crate::protocol::{
-    ContainerInfo, ContainerOptions, EndedHow, Failure, ProgramOptions, Response,
-};
+use crate::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +22,7 @@ enum Found {
     /// Kept by this daemon; with its home while it runs.
     Detached(Arc<Entry>),
     /// Followed by a command.
-    Followed(Arc<Home>),
+    Followed(Served),
 }
 
 impl Host {
@@ -131,33 +128,27 @@ impl Host {
         self.events().tell("destroy", &name, Vec::new());
     }
 
-    /// What lists show of a running container.
-    pub(crate) fn info_of(&self, name: &str) -> Option<ContainerInfo> {
-        self.home(name).ok().map(|home| home.info())
-    }
-
     /// Containers, by name.
     pub(crate) fn details(&self, all: bool) -> Vec<ContainerDetails> {
-        let running = self.running();
-        let frozen =
-            |name: &str| running.iter().any(|home| home.name() == name && home.is_frozen());
+        let running: Vec<Facts> = self.running().iter().filter_map(Served::facts).collect();
         let mut list: Vec<ContainerDetails> = self
             .detached()
             .all()
             .iter()
             .map(|entry| {
                 let name = entry.name();
-                let mut details = entry.details(frozen(&name));
-                if let Some(home) = running.iter().find(|home| home.name() == name) {
-                    details.info.ports = home.info().ports;
+                let facts = running.iter().find(|facts| facts.info.name == name);
+                let mut details = entry.details(facts.is_some_and(|facts| facts.frozen));
+                if let Some(facts) = facts {
+                    details.info.ports.clone_from(&facts.info.ports);
                 }
                 details
             })
             .filter(|details| all || details.state != ContainerState::Exited)
             .collect();
-        for home in running {
-            if self.detached().get(&home.name()).is_none() {
-                list.push(followed_details(&home));
+        for facts in running {
+            if self.detached().get(&facts.info.name).is_none() {
+                list.push(followed_details(facts));
             }
         }
         list.sort_by(|left, right| left.info.name.cmp(&right.info.name));
@@ -203,7 +194,7 @@ impl Host {
                 "container {name} is followed by the command that started it and ends with it; only those of dvs run -d can be started again"
             ))),
             Found::Followed(home) => {
-                let options = home.options().clone();
+                let options = home.facts().map(|facts| facts.options).unwrap_or_default();
                 if !self.end_in_order(Some(&home), &options, signal, seconds, |patience| {
                     self.wait_gone(&home, patience)
                 }) {
@@ -218,7 +209,7 @@ impl Host {
     /// Signal, wait, end by force, wait; false: it is still there.
     fn end_in_order(
         &self,
-        home: Option<&Arc<Home>>,
+        home: Option<&Served>,
         options: &ContainerOptions,
         signal: Option<i32>,
         seconds: Option<u32>,
@@ -305,8 +296,7 @@ impl Host {
             Found::Followed(home) => {
                 home.end();
                 // Not by its name, which another one may have by now.
-                self.leaves(&home);
-                self.has_left(&home);
+                self.release(home.id());
                 self.events().tell("destroy", name, Vec::new());
                 Ok(())
             }
@@ -336,8 +326,7 @@ impl Host {
         match awaited {
             Awaited::Detached(entry, life) => entry.wait_exit(*life, patience),
             Awaited::Followed(home) => self.wait_gone(home, patience).then(|| {
-                let ended = home.first().and_then(dvs_linux::ProgramRef::ended);
-                let code = ended.map(|ended| EndedHow::of_status(ended.status).exit_code());
+                let code = home.outcome().map(|how| how.exit_code());
                 code.ok_or_else(|| {
                     Failure::new(format!("container {} has no exit status", home.name()))
                 })
@@ -409,22 +398,6 @@ impl Host {
         self.events().tell("update", name, Vec::new());
         Ok(warnings)
     }
-
-    /// Runs one more program for a connection; told as an event.
-    pub(crate) fn exec_told(
-        self: &Arc<Self>,
-        container: &str,
-        program: ProgramOptions,
-        descriptors: Vec<std::os::fd::OwnedFd>,
-        follower: Follower,
-    ) -> Result<Started, Failure> {
-        let word =
-            program.arguments.first().map(|word| String::from_utf8_lossy(&word.0).into_owned());
-        let started = self.exec(container, program, descriptors, follower)?;
-        let more = word.map(|word| ("program".to_owned(), word));
-        self.events().tell("exec_start", container, more.into_iter().collect());
-        Ok(started)
-    }
 }
 
 /// Whose end is awaited.
@@ -432,7 +405,7 @@ pub(crate) enum Awaited {
     /// The run of this number of a detached container.
     Detached(Arc<Entry>, u64),
     /// One that a command follows.
-    Followed(Arc<Home>),
+    Followed(Served),
 }
 
 fn runs(name: &str) -> Failure {
@@ -448,19 +421,18 @@ fn does_not_end(name: &str) -> Failure {
     ))
 }
 
-fn followed_details(home: &Arc<Home>) -> ContainerDetails {
-    let info = home.info();
+fn followed_details(Facts { info, options, pid, frozen }: Facts) -> ContainerDetails {
     ContainerDetails {
-        state: if home.is_frozen() { ContainerState::Paused } else { ContainerState::Running },
+        state: if frozen { ContainerState::Paused } else { ContainerState::Running },
         detached: false,
-        pid: home.first().map(|first| first.pid),
+        pid,
         exit: None,
         error: None,
         started: Some(info.created),
         finished: None,
         restarts: 0,
         health: Health::None,
-        options: home.options().clone(),
+        options,
         detached_options: DetachedOptions { remove_at_end: true, ..DetachedOptions::default() },
         program: None,
         info,

@@ -50,6 +50,17 @@ impl Place {
         Ok(Place { folder, listener })
     }
 
+    /// Writes down which process has it; see [`crate::client::identify`].
+    ///
+    /// # Errors
+    /// When the folder does not take it.
+    pub(crate) fn sign(&self, config: &DaemonConfig) -> Result<(), Failure> {
+        let (folder, who) = (&self.folder.path, format!("{} {}", config.id, std::process::id()));
+        std::fs::write(folders::number_file(folder), who).map_err(|error| {
+            Failure::new(format!("cannot write in {}: {}", folder.display(), reason(&error)))
+        })
+    }
+
     /// Leaves the place to a daemon that is yet to be born.
     ///
     /// # Errors

@@ -13,7 +13,8 @@ use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Version of these messages; different versions refuse each other with a sentence.
+/// Version of these messages; different versions refuse each other with a sentence. Also that of the messages
+/// between a daemon and its shims.
 pub const PROTOCOL: u32 = 6;
 /// First field of a hello.
 pub const MAGIC: u32 = 0x6476_7321;
@@ -211,7 +212,7 @@ pub struct NodeInfo {
 }
 
 /// One node's link to another, by its lanes together.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LinkInfo {
     /// The other node.
     pub node: u16,

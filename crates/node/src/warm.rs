@@ -1,5 +1,6 @@
 //! Containers that are prepared before anybody asks: most of the time of a start is the same for every
-//! container, and a daemon that stays spends it while its user thinks.
+//! container, and a node that stays spends it while its user thinks: in its spare shim, and in its daemon once that has
+//! served a container itself.
 //!
 //! There are at most [`STOCK`], so what an idle daemon keeps is bounded: three small processes that sleep for
 //! each, and the one that keepers are forked from. The next is prepared when the program of the last one has
@@ -10,9 +11,12 @@
 //! They are prepared for what was wanted last: with its file tree ([`Ahead`]), or without, for containers of
 //! several nodes or another image; and with its network, which gets its ways to other nodes when it is taken.
 
+use crate::daemon::DaemonConfig;
 use crate::dc::ahead::Ahead;
+use crate::dc::part;
 use crate::protocol::NetworkOption;
 use dvs_container::{ContainerSpec, KeeperProgram, Network, Prepared, StartError, Zygote};
+use dvs_fs::messages::ClientId;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,7 +31,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const COURTESY: Duration = Duration::from_millis(50);
 
 /// What the next container will probably be: as the last one was.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Guess {
     /// Its first pid.
     pub(crate) first_pid: Option<u32>,
@@ -37,6 +41,12 @@ pub(crate) struct Guess {
     pub(crate) tree: bool,
     /// The word that its first program is called by.
     pub(crate) program: Option<Vec<u8>>,
+}
+
+impl Default for Guess {
+    fn default() -> Self {
+        Guess { first_pid: None, network: NetworkOption::default(), tree: true, program: None }
+    }
 }
 
 /// A prepared container, perhaps with its tree.
@@ -69,19 +79,18 @@ struct State {
 }
 
 impl Warm {
-    pub(crate) fn new(prepare: Prepare) -> Arc<Self> {
+    /// For a life of a node; nothing is prepared before [`Warm::fill`].
+    pub(crate) fn of(config: &DaemonConfig, incarnation: u64, guess: Guess) -> Arc<Self> {
+        let (client, folder) = (ClientId { node: config.id, incarnation }, config.state.clone());
+        let prepare: Prepare =
+            Box::new(move |keeper, guess| part::prepare(keeper, guess, (client, &folder)));
         let state = State {
             ready: VecDeque::new(),
             useless: Vec::new(),
             preparing: false,
             hurry: false,
             awaited: false,
-            guess: Guess {
-                first_pid: None,
-                network: NetworkOption::default(),
-                tree: true,
-                program: None,
-            },
+            guess,
             ended: false,
         };
         let (zygote, changed) = (Arc::default(), Condvar::new());
@@ -176,6 +185,11 @@ impl Warm {
             state.awaited = false;
         }
         state
+    }
+
+    /// What it prepares for.
+    pub(crate) fn guess(&self) -> Guess {
+        self.state().guess.clone()
     }
 
     /// The next container will have no tree ahead.

@@ -528,7 +528,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     /// Stop daemons and end all that runs on them.
     #[command(after_help = "Examples:\n  dvs node stop n1\n  dvs node stop --all --force")]
     Stop(NodeStopArguments),
-    /// Replace daemons by new ones of this dvs; containers of `dvs run -d` on one node go on.
+    /// Replace daemons by new ones of this dvs; their containers go on.
     #[command(after_help = "Examples:
   dvs node restart --all             after an upgrade
   dvs node restart n1 --force        also if containers end with it")]
@@ -655,6 +655,11 @@ pub(crate) struct NodeStopArguments {
 /// `dvs internal ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum InternalCommand {
+    /// Serves one container for the daemon at standard input.
+    Shim {
+        /// Its node, for who looks at the list of processes.
+        node: String,
+    },
     /// A node whose only way to the others is its standard input and output; started over ssh.
     Host,
     /// The keeper of one container on one node; started by its daemon with a socket.

@@ -1,8 +1,8 @@
 //! The way to the daemon that serves what a command follows: a program, or a container's output.
 //!
-//! A detached container on one node outlives its daemon, and so do the commands that follow something in it: the
-//! next daemon is asked to go on, and told the signals that the last one has not answered. Anything else ends with
-//! its daemon.
+//! A container on a node that stays outlives its daemon, and so do the commands that follow something in it: the next
+//! daemon is asked to go on, and told the signals that the last one has not answered. A connection that a daemon has
+//! given to a shim does not notice the daemon's end.
 
 use crate::containers;
 use crate::failure::Failure;
@@ -142,7 +142,8 @@ impl Line {
         let since = Instant::now();
         let (client, details) = loop {
             // Looked at first: one that has ended since is known to its next daemon.
-            let waits = container.door.exists();
+            let waits =
+                container.door.exists() || Folders::of_process().is_in_shim(&container.number);
             let unreached = match containers::find_run(&container.number) {
                 Ok(found) => break found,
                 Err(unreached) => unreached,
@@ -150,7 +151,10 @@ impl Line {
             if !waits {
                 return Err(Failure {
                     exit: EXIT_KILLED,
-                    message: format!("container {} ended with its node's daemon", container.name),
+                    message: format!(
+                        "container {} ended with the daemon or shim that served it",
+                        container.name
+                    ),
                 });
             }
             if since.elapsed() > PATIENCE {

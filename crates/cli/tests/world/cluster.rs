@@ -2,6 +2,7 @@
 
 use super::World;
 use serde_json::Value;
+use std::process::{Child, Stdio};
 
 /// A world with nodes that stay.
 pub struct Cluster(pub World);
@@ -15,6 +16,18 @@ impl Cluster {
 
     pub fn good(&self, words: &[&str]) -> String {
         self.0.output(words).good().to_owned()
+    }
+
+    /// A command with pipes to and from it.
+    pub fn begin(&self, words: &[&str]) -> Child {
+        let mut command = self.0.dvs(words);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().unwrap()
+    }
+
+    pub fn end(self) {
+        self.good(&["node", "stop", "--all", "--force"]);
+        self.0.nothing_left();
     }
 
     pub fn inspect(&self, name: &str) -> Value {

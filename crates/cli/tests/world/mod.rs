@@ -25,6 +25,9 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 /// A program that watches its current folder.
 pub const WATCHER: &str = include_str!("watcher.py");
 
+/// Builds in its current folder until it is told to stop.
+pub const REBUILD: &str = include_str!("../../../../tests/src/rebuild.sh");
+
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// See the module.
@@ -122,11 +125,33 @@ impl World {
         process::kill(self.daemon_of(node).expect("the daemon's pid"), libc::SIGKILL).unwrap();
     }
 
-    /// Kills that daemon, and waits for the one that its guard starts.
+    /// Kills the first daemon, and waits for the one that its guard starts.
     pub fn kill_daemon(&self) {
-        let old = self.daemon().unwrap();
+        self.kill_daemon_of("n1");
+    }
+
+    /// The same for any node that stays.
+    pub fn kill_daemon_of(&self, node: &str) {
+        let old = self.daemon_of(node).unwrap();
         process::kill(old, libc::SIGKILL).unwrap();
-        eventually("another daemon serves", || self.daemon().is_some_and(|pid| pid != old));
+        eventually("another daemon serves", || self.daemon_of(node).is_some_and(|pid| pid != old));
+    }
+
+    fn built(&self) -> String {
+        fs::read_to_string(self.work().join("built")).unwrap_or_default()
+    }
+
+    /// Waits until [`REBUILD`] has made one more build.
+    pub fn builds_on(&self) {
+        let before = self.built();
+        eventually("one more build", || self.built() != before);
+    }
+
+    /// Has it stop after one more: all its builds were right, and nothing else was said.
+    pub fn finish_builds(&self, command: Child) {
+        self.builds_on();
+        fs::write(self.work().join("stop"), "").unwrap();
+        assert_eq!(wait(command).good(), self.built());
     }
 
     /// The children that this process has now: what commands have left.
@@ -219,7 +244,7 @@ pub fn files(folder: &Path) -> Vec<String> {
         let path = entry.path();
         if path.is_dir() && !path.is_symlink() {
             found.extend(files(&path));
-            if !["nodes", "sessions"].iter().any(|name| path.ends_with(name)) {
+            if !["nodes", "shims", "sessions"].iter().any(|name| path.ends_with(name)) {
                 found.push(path.display().to_string());
             }
         } else {
@@ -298,6 +323,24 @@ pub fn kill_for_good(daemon: i32) {
     for process in &both {
         assert!(descriptor::wait_readable(process.as_fd(), Some(60_000)).unwrap(), "it stays");
     }
+}
+
+/// The process that has the folder of a daemon or shim.
+pub fn owner(folder: &Path) -> Option<i32> {
+    dvs_node::client::identify(folder).ok().map(|(_, pid)| pid.cast_signed())
+}
+
+/// The shims of a node: their pids, and whether they serve a container.
+pub fn shims(run: &Path, node: &str) -> Vec<(i32, bool)> {
+    let folders = dvs_node::folders::Folders { run: run.to_owned(), state: PathBuf::new() };
+    let serves = |folder| files(folder).iter().any(|file| file.contains("/dc-"));
+    let all = folders.live_shims(node);
+    all.iter().filter_map(|folder| Some((owner(folder)?, serves(folder)))).collect()
+}
+
+/// Those that do.
+pub fn serving_shims(run: &Path, node: &str) -> Vec<i32> {
+    shims(run, node).into_iter().filter_map(|(pid, serves)| serves.then_some(pid)).collect()
 }
 
 /// Waits until something is so.

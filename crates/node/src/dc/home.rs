@@ -3,16 +3,18 @@
 use super::ahead::{Ahead, PlannedFolder};
 use super::files::{FileService, Files, connect, fit_standard};
 use super::followed::{self, Command, Waiting};
-use super::lasting::{Found, Lasting, Saved};
+use super::lasting::{Found, KeptStreams, Lasting, STREAM, Saved};
 use super::links::Clients;
 use super::manager::{Listener, ManagerClient, ManagerService, Way, remote_listener};
 use super::messages::{Answer, Call, Description, PartAddresses, PartStatistics};
+use super::neighbours::Resident;
 use super::network::NetService;
 use super::part::{LastingSite, Part, Ready, Site};
 use super::post::Poster;
 use super::program;
 use super::programs::Programs;
 use super::users;
+use crate::control::Started;
 use crate::folders::{OwnedFolder, reason};
 use crate::host::{Host, Program};
 use crate::managing::{NewLimits, Usage};
@@ -26,7 +28,7 @@ use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
 use dvs_sys::clock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -66,6 +68,17 @@ pub(crate) struct Plan {
     pub(crate) lasting: Option<Lasting>,
     /// Where what its programs write is to stay when it ends.
     pub(crate) kept: Option<PathBuf>,
+}
+
+/// What lists and commands need to know of a running container.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Facts {
+    pub(crate) info: ContainerInfo,
+    /// What it was made with.
+    pub(crate) options: ContainerOptions,
+    /// Of its first program, once that runs.
+    pub(crate) pid: Option<u32>,
+    pub(crate) frozen: bool,
 }
 
 /// See the module.
@@ -144,7 +157,7 @@ impl Home {
         let program = lasting.first().cloned();
         let program = program.ok_or_else(|| Failure::new("its first program is not known"))?;
         let _ = home.first.set(program.clone());
-        home.seal();
+        home.seal(&Vec::new());
         home.part.personality.find_watchers();
         followed::look_after(&home);
         let running = Running::new(&home, program, Follower::First, None);
@@ -336,10 +349,7 @@ impl Home {
         let begun = begun.and_then(|()| {
             home.part
                 .publish(reserved)
-                .and_then(|()| match home.options.networks.is_empty() {
-                    true => Ok(()),
-                    false => host.neighbourhood().join(&home),
-                })
+                .and_then(|()| home.meet_neighbours())
                 .map_err(|error| Failure::new(format!("container {name}: {error}")))
         });
         if let Err(failure) = begun {
@@ -359,16 +369,15 @@ impl Home {
         self.description.members.iter().any(|(member, _)| *member == node)
     }
 
-    /// Whether both are in one named network.
-    pub(crate) fn shares_network(&self, other: &Home) -> bool {
-        self.options.networks.iter().any(|name| other.options.networks.contains(name))
-    }
-
-    /// Whether neighbours know it by this name.
-    pub(crate) fn is_called(&self, name: &str) -> bool {
-        let own = [&self.description.name, &self.description.hostname];
-        let mut all = own.into_iter().chain(&self.options.aliases);
-        all.any(|own| own.eq_ignore_ascii_case(name))
+    /// Its programs find its neighbours from now on, if it is in a named network.
+    fn meet_neighbours(self: &Arc<Self>) -> Result<(), String> {
+        let Some(resident) = Resident::of(&self.description.name, &self.options) else {
+            return Ok(());
+        };
+        self.part.meet(match self.host.duty() {
+            Some(duty) => duty.neighbours(),
+            None => self.host.neighbourhood().join(self.id(), resident, self)?,
+        })
     }
 
     /// This node's part.
@@ -421,24 +430,25 @@ impl Home {
         self.info.lock().unwrap_or_else(PoisonError::into_inner).name = to.to_owned();
     }
 
-    /// What it was made with.
-    pub(crate) fn options(&self) -> &ContainerOptions {
-        &self.options
+    /// As it is now.
+    pub(crate) fn facts(&self) -> Facts {
+        let pid = self.first.get().map(|first| first.pid);
+        Facts { info: self.info(), options: self.options.clone(), pid, frozen: self.is_frozen() }
     }
 
-    /// The program whose end is the container's, once it runs.
-    pub(crate) fn first(&self) -> Option<&ProgramRef> {
-        self.first.get()
+    /// How its first program has ended, if it has.
+    pub(crate) fn outcome(&self) -> Option<EndedHow> {
+        Some(EndedHow::of_status(self.first.get()?.ended()?.status))
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to its first program, or to that one's group.
     ///
     /// # Errors
     /// When it does not run (any more).
-    pub(crate) fn signal_first(&self, signal: i32) -> Result<(), Failure> {
+    pub(crate) fn signal_first(&self, signal: i32, group: bool) -> Result<(), Failure> {
         let gone = || Failure::new(format!("container {} does not run", self.name()));
         let first = self.first.get().ok_or_else(gone)?;
-        match self.part.personality.signal_program(first, signal, false) {
+        match self.part.personality.signal_program(first, signal, group) {
             Ok(()) => Ok(()),
             Err(libc::ESRCH | libc::ESHUTDOWN) => Err(gone()),
             Err(errno) => Err(Failure::new(format!(
@@ -530,10 +540,13 @@ impl Home {
         self.lasting.as_ref()
     }
 
-    /// Its first program runs, and what belongs to it is kept: from now on it outlives this daemon, if it
+    /// Its first program runs, and these streams of it are to be kept: from now on it outlives this daemon, if it
     /// is to.
-    pub(crate) fn seal(&self) {
+    pub(crate) fn seal(&self, streams: &KeptStreams) {
         let (Some(lasting), Some(first)) = (&self.lasting, self.first.get()) else { return };
+        for (number, all) in streams {
+            lasting.keeping.keep(STREAM, *number, &all.iter().map(AsFd::as_fd).collect::<Vec<_>>());
+        }
         let info = self.info();
         let saved = Saved {
             options: ContainerOptions {
@@ -603,6 +616,26 @@ impl Home {
             self.part.personality.release_program(&program);
         }
         Ok((Arc::new(Running::new(self, program, follower, master.as_ref())), master))
+    }
+
+    /// Runs one more program.
+    ///
+    /// # Errors
+    /// Why it did not start.
+    pub(crate) fn exec(
+        self: &Arc<Self>,
+        program: &ProgramOptions,
+        descriptors: Vec<OwnedFd>,
+        follower: Follower,
+    ) -> Result<Started, Failure> {
+        let container = self.name();
+        if self.is_frozen() {
+            return Err(Failure::new(format!(
+                "container {container} is paused; let it go on first: dvs unpause {container}"
+            )));
+        }
+        let (program, terminal) = self.start(program, descriptors, follower)?;
+        Ok(Started { container, pid: program.pid(), warnings: Vec::new(), terminal, program })
     }
 
     /// A program that a daemon before has started for the command with this ticket, and its terminal.

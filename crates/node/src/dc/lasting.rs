@@ -8,7 +8,7 @@
 //! | what the container was made with | the journal, see [`Saved`] |
 //! | connections of commands, links to other nodes | made anew |
 //!
-//! Only containers of one node last: of others more than one daemon knows a part. Connections to the outside
+//! Only detached containers of one node last in this way; others have a [`crate::shim`]. Connections to the outside
 //! are the daemon's own, and end with it.
 
 use super::followed::{self, Command, Followed, Known, Waiting};

@@ -30,6 +30,7 @@ pub(crate) fn join(host: &Host, description: Description) -> Result<Part, Failur
 }
 
 fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Result<Part, Failure> {
+    host.duty().map_or(Ok(()), |duty| duty.link(host))?;
     let behind_home = one_time::behind_home(host, description.home)?;
     let node = host.node();
     let failed = |error: &dyn std::fmt::Display| {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub(crate) const VERSION: u16 = 6;
+pub(crate) const VERSION: u16 = 7;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -147,6 +147,22 @@ pub(crate) enum Call {
         /// To what.
         limits: NewLimits,
     },
+    /// Have a shim wait for the home's; all calls about the container go between the shims then. Answer: `Done`.
+    Assign {
+        /// The container.
+        dc: u64,
+        /// Its name.
+        name: String,
+        /// Numbers and names of its nodes, the home first.
+        nodes: Vec<(u16, String)>,
+    },
+    /// The container has no shim on the asking node any more. Answer: `Done`.
+    ShimLost {
+        /// The container.
+        dc: u64,
+    },
+    /// Which of these containers have no shim there? Answer: `Missing`.
+    Missing(Vec<u64>),
 }
 
 /// An answer.
@@ -189,6 +205,8 @@ pub(crate) enum Answer {
     },
     /// Facts.
     Info(Box<NodeInfo>),
+    /// Containers that have no shim.
+    Missing(Vec<u64>),
 }
 
 /// What one part did.

@@ -22,7 +22,7 @@ impl Programs {
         let dc = host.dvk().dc(DcId(!description.id), NodeId(description.home));
         let members = description.members.iter().map(|(node, _)| NodeId(*node));
         dc.restrict(&members.collect::<Vec<_>>());
-        let path = host.programs_socket(description.id);
+        let path = crate::folders::programs_socket(&host.config().folder, description.id);
         // A convenience: who can enter the folder can reach the daemon anyway.
         if let Err(error) = dc.listen(&path, 0o600) {
             log::warn!(

@@ -3,7 +3,6 @@
 //! The counting is pure ([`Judge`]); the thread ends with the run that it looks after.
 
 use super::Entry;
-use crate::dc::home::Follower;
 use crate::host::Host;
 use crate::managing::{Health, HealthOptions};
 use crate::protocol::{ProgramOptions, Text};
@@ -83,7 +82,7 @@ fn check(entry: &Entry, host: &Arc<Host>, options: &HealthOptions) -> bool {
         umask: 0o22,
         ..ProgramOptions::default()
     };
-    let started = match host.exec(&entry.name(), program, streams, Follower::Daemon) {
+    let started = match host.exec(&entry.name(), program, streams) {
         Ok(started) => started,
         Err(failure) => {
             log::debug!("a health check did not start: {failure}");

@@ -216,6 +216,7 @@ impl Entry {
 }
 
 /// All detached containers whose home is one node.
+#[derive(Default)]
 pub(crate) struct Registry {
     folder: PathBuf,
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,

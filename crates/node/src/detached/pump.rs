@@ -3,10 +3,10 @@
 //! Where the container outlives its daemon nothing of it may be lost or kept twice. The kernel moves the
 //! bytes from the pipe into a spool, a file in memory whose own position says how much has come; from
 //! there they are appended to the output, and one word in the journal says how far. Pipe and spool are
-//! kept by the container's keeper, so the next daemon goes on at that word.
+//! kept by the container's keeper or shim, so the next daemon goes on at that word.
 
 use super::output::{Mark, Output};
-use crate::dc::lasting::{Lasting, OUTPUT, STREAM};
+use crate::dc::lasting::{Lasting, OUTPUT};
 use dvs_journal::store::Key;
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::{clock, hostfile, pipe};
@@ -50,18 +50,24 @@ impl Source {
     ///
     /// # Errors
     /// When there is no descriptor or memory.
-    pub(crate) fn lasting(
-        stream: u8,
-        from: OwnedFd,
-        is_pipe: bool,
-        lasting: &Lasting,
-    ) -> std::io::Result<Source> {
+    pub(crate) fn lasting(stream: u8, from: OwnedFd, is_pipe: bool) -> std::io::Result<Source> {
         let file = File::from(descriptor::memory_file(c"dvs-output")?);
         let relay = if is_pipe { None } else { Some(descriptor::pipe()?) };
-        let mut kept: Vec<BorrowedFd<'_>> = vec![from.as_fd(), file.as_fd()];
-        kept.extend(relay.iter().flat_map(|(reader, writer)| [reader.as_fd(), writer.as_fd()]));
-        lasting.keeping.keep(STREAM, stream.into(), &kept);
         Ok(Source { stream, from: from.into(), spool: Some(Spool { file, relay, done: 0 }) })
+    }
+
+    /// Its number and copies of its descriptors, for [`find`] in the next daemon.
+    ///
+    /// # Errors
+    /// When there is no descriptor.
+    pub(crate) fn to_keep(&self) -> std::io::Result<(u64, Vec<OwnedFd>)> {
+        let mut kept = vec![self.from.as_fd()];
+        if let Some(Spool { file, relay, .. }) = &self.spool {
+            kept.push(file.as_fd());
+            kept.extend(relay.iter().flat_map(|(reader, writer)| [reader.as_fd(), writer.as_fd()]));
+        }
+        let copies = kept.iter().map(BorrowedFd::try_clone_to_owned);
+        Ok((self.stream.into(), copies.collect::<Result<_, _>>()?))
     }
 
     /// One that an earlier daemon has moved up to here.
@@ -105,8 +111,12 @@ pub(crate) fn start(
     lasting: Option<Arc<Lasting>>,
 ) -> std::io::Result<Receiver<()>> {
     let (done, end) = channel();
+    // Not on the thread: the caller may let the container outlive this daemon next.
+    let mut first = Pump { output: &output, lasting: lasting.as_deref(), done: [0; 3] };
+    first.begin(&sources);
+    let kept = first.done;
     std::thread::Builder::new().name("output".into()).spawn(move || {
-        Pump { output: &output, lasting: lasting.as_deref(), done: [0; 3] }.run(sources);
+        Pump { output: &output, lasting: lasting.as_deref(), done: kept }.run(sources);
         // Nobody waits any more where the time was over.
         let _ = done.send(());
     })?;
@@ -121,18 +131,18 @@ struct Pump<'a> {
 }
 
 impl Pump<'_> {
+    /// Before anything is appended there must be a place to go back to.
+    fn begin(&mut self, sources: &[Source]) {
+        for source in sources {
+            self.note(source.stream, source.spool.as_ref().map_or(0, |spool| spool.done));
+        }
+        self.commit(self.output.mark());
+    }
+
     fn run(&mut self, mut sources: Vec<Source>) {
-        if self.lasting.is_some() {
-            let mark = self.output.mark();
-            for source in &mut sources {
-                self.note(source.stream, source.spool.as_ref().map_or(0, |spool| spool.done));
-            }
-            // Before anything is appended there must be a place to go back to.
-            self.commit(mark);
-            // What an earlier daemon has moved, and not kept.
-            for source in &mut sources {
-                self.keep(source);
-            }
+        // What an earlier daemon has moved, and not kept.
+        for source in &mut sources {
+            self.keep(source);
         }
         let mut buffer = vec![0; CHUNK];
         while !sources.is_empty() {
@@ -248,7 +258,7 @@ mod tests {
             let (out, mut to_out) = std::io::pipe().unwrap();
             let (err, mut to_err) = std::io::pipe().unwrap();
             let source = |stream, from: OwnedFd| match &lasting {
-                Some(lasting) => Source::lasting(stream, from, true, lasting).unwrap(),
+                Some(_) => Source::lasting(stream, from, true).unwrap(),
                 None => Source::new(stream, from),
             };
             let sources = vec![source(1, out.into()), source(2, err.into())];
@@ -268,12 +278,8 @@ mod tests {
         let lasting = Lasting::new().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let (from, mut to) = std::io::pipe().unwrap();
-        let source = Source::lasting(1, from.into(), true, &lasting).unwrap();
-        let again = || {
-            let spool = source.spool.as_ref().unwrap();
-            let copy = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().unwrap();
-            vec![(1, vec![copy(source.from.as_fd()), copy(spool.file.as_fd())])]
-        };
+        let source = Source::lasting(1, from.into(), true).unwrap();
+        let again = || vec![source.to_keep().unwrap()];
         let mut expected = String::new();
         let mut journal = lasting.journal.as_fd().try_clone_to_owned().unwrap();
         drop(lasting);

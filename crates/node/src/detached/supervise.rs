@@ -5,12 +5,11 @@ use super::pump::Source;
 use super::restart::{Next, Run};
 use super::{Entry, Exit, Phase, pump, seconds};
 use crate::control::Started;
-use crate::dc::lasting::STREAM;
 use crate::host::Host;
 use crate::managing::{Health, UNSEEN_TERMINAL};
-use crate::protocol::{EndedHow, Failure};
+use crate::protocol::{EXIT_KILLED, EndedHow, Failure};
 use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -98,7 +97,7 @@ impl Entry {
         })
     }
 
-    /// Goes on with it after its daemon has died, if its keeper still waits.
+    /// Goes on with it after its daemon has died, if its keeper or shim still waits.
     ///
     /// # Errors
     /// Why not.
@@ -274,16 +273,16 @@ impl Entry {
         let lasting = home.as_ref().and_then(|home| home.lasting());
         let is_pipe = !is_terminal;
         let sources = sources.into_iter().map(|(stream, from)| match lasting {
-            Some(lasting) => Source::lasting(stream, from, is_pipe, lasting),
+            Some(_) => Source::lasting(stream, from, is_pipe),
             None => Ok(Source::new(stream, from)),
         });
         let sources = sources.collect::<Result<Vec<_>, _>>().map_err(io)?;
-        if let (Some(lasting), Some(input)) = (lasting, &input) {
-            lasting.keeping.keep(STREAM, INPUT, &[input.as_fd()]);
-        }
+        let kept_input = input.iter().map(|input| Ok((INPUT, vec![input.try_clone()?])));
+        let kept = sources.iter().map(Source::to_keep).chain(kept_input);
+        let kept = kept.collect::<Result<_, _>>().map_err(io)?;
         let pumped = self.follow_output(host, &started, input, sources)?;
         if let Some(home) = home {
-            home.seal();
+            home.seal(&kept);
         }
         Ok((started, pumped))
     }
@@ -306,7 +305,6 @@ impl Entry {
                 return Err(Failure::new(format!("no thread for its output: {error}")));
             }
         };
-        let info = host.info_of(&started.container);
         let mut state = self.lock();
         state.program = Some(Arc::clone(&started.program));
         state.pid = Some(started.pid);
@@ -321,9 +319,9 @@ impl Entry {
         }
         state.record.exit = None;
         state.record.ending = None;
-        if let Some(info) = info {
-            state.record.number = info.id;
-            state.record.nodes = info.nodes;
+        if let Some(home) = home {
+            state.record.number = format!("{:x}", home.id());
+            state.record.nodes = home.node_names();
         }
         self.save(&state);
         let asked = state.asked;
@@ -354,10 +352,10 @@ impl Entry {
         }
         // Written down before the container ends: should the daemon die meanwhile, its successor finds no
         // container that could tell.
-        let code = started.program.outcome().exit_code();
+        let exit = exit_of(started.program.outcome());
         {
             let mut state = self.lock();
-            state.record.ending = Some(Exit { code, error: None, at: seconds() });
+            state.record.ending = Some(exit);
             self.save(&state);
         }
         let ended = started.program.wait();
@@ -366,11 +364,9 @@ impl Entry {
         if output.recv_timeout(OUTPUT_PATIENCE).is_err() {
             log::warn!("container {}: somebody still holds its output", self.name());
         }
-        let error = match &ended.how {
-            EndedHow::Lost(why) => Some(why.clone()),
-            _ => None,
-        };
-        Exit { code: ended.how.exit_code(), error, at: seconds() }
+        // A shim holds the outcome and the output until now.
+        started.program.abandon();
+        exit_of(ended.how)
     }
 
     /// Notes what the health check says of the run of this number; false: that is over.
@@ -393,6 +389,13 @@ impl Entry {
         let runs = |state: &mut super::State| state.life == life && state.phase == Phase::Running;
         let waited = self.changed.wait_timeout_while(self.lock(), pause, runs);
         runs(&mut waited.unwrap_or_else(std::sync::PoisonError::into_inner).0)
+    }
+}
+
+fn exit_of(how: EndedHow) -> Exit {
+    match how {
+        EndedHow::Lost(why) => Exit { code: EXIT_KILLED, error: Some(why), at: seconds() },
+        how => Exit { code: how.exit_code(), error: None, at: seconds() },
     }
 }
 

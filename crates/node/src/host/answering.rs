@@ -1,6 +1,6 @@
 //! What a daemon answers those of other nodes: its parts of containers whose home is elsewhere.
 
-use super::{Host, lock};
+use super::{Host, Served, lock};
 use crate::dc::member;
 use crate::dc::messages::{Answer, Call, Description, decode, encode};
 use crate::dc::one_time;
@@ -62,6 +62,7 @@ impl Host {
             Call::Begin { dc, parts } => match self.part_of(dc, from) {
                 Some(part) => {
                     part.begin(&parts);
+                    self.duty().inspect(|duty| duty.begun());
                     Answer::Done
                 }
                 None => unknown(dc),
@@ -99,6 +100,15 @@ impl Host {
             Call::Limit { dc, limits } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Limited(part.limit(&limits))),
+            Call::Assign { dc, name, nodes } => match self.assign_part(from, (dc, name), &nodes) {
+                Ok(()) => Answer::Done,
+                Err(failure) => Answer::Failed(failure.message),
+            },
+            Call::ShimLost { dc } => {
+                self.shims.lost(dc, from);
+                Answer::Done
+            }
+            Call::Missing(containers) => Answer::Missing(self.shims.missing(self, containers)),
             Call::Join(_) => Answer::Failed("only a container's home may ask to join it".into()),
         }
     }
@@ -124,7 +134,8 @@ impl Host {
         }
         let built = member::join(self, description);
         let mut parts = lock(&self.parts);
-        let cancelled = matches!(parts.get(&id), Some(PartSlot::Cancelled) | None);
+        let cancelled =
+            self.is_stopping() || matches!(parts.get(&id), Some(PartSlot::Cancelled) | None);
         match built {
             Ok(part) if !cancelled => {
                 self.fill_warm();
@@ -160,16 +171,21 @@ impl Host {
         };
         let statistics = part.end();
         lock(&self.parts).remove(&dc);
+        self.duty().inspect(|duty| duty.left());
         Answer::Left(statistics)
     }
 
     /// A node is gone: containers at home here go on without it, parts of its containers end.
     pub(super) fn node_lost(self: &Arc<Self>, node: u16) {
-        log::warn!("node {node} is gone");
-        if self.config.session.is_some() && self.streams.is_uplink(node) {
+        // The links of a shim end with every container.
+        let level = if self.duty.is_some() { log::Level::Debug } else { log::Level::Warn };
+        log::log!(level, "node {node} is gone");
+        let is_home = self.duty().is_some_and(|duty| duty.is_home(node));
+        if is_home || (self.config.session.is_some() && self.streams.is_uplink(node)) {
             self.stop();
         }
-        for home in self.running() {
+        // Shims have links of their own.
+        for home in self.running().into_iter().filter_map(Served::here) {
             home.node_lost(node);
         }
         let ending: Vec<(u64, Arc<Part>)> = lock(&self.parts)

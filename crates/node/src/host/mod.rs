@@ -3,6 +3,11 @@
 
 mod answering;
 mod asking;
+mod making;
+mod served;
+
+pub(crate) use making::{link_config, new_incarnation};
+pub(crate) use served::Served;
 
 use crate::clocks::Clocks;
 use crate::control::Started;
@@ -12,39 +17,34 @@ use crate::dc::home::{Follower, Home, Notify, Plan};
 use crate::dc::lasting::{KeptStreams, Lasting};
 use crate::dc::messages::{Answer, Call};
 use crate::dc::neighbours::Neighbourhood;
-use crate::dc::part::{self, Part, missing_network};
+use crate::dc::part::{Part, missing_network};
 use crate::folders::{DOOR, OwnedFolder, container_folder, fresh_number, link_socket};
 use crate::hosts;
 use crate::machine::Machine;
 use crate::membership::Membership;
-use crate::membership::store::Store;
 use crate::names;
 use crate::protocol::{
     ContainerInfo, ContainerOptions, EXIT_KILLED, Ended, EndedHow, Failure, NetworkOption,
     NodeInfo, Peer, ProcessInfo, ProgramOptions, Ticket,
 };
+use crate::shim::{Duty, Pool};
 use crate::uplink::Streams;
 use crate::warm::Warm;
 use answering::PartSlot;
 use dvs_container::Prepared;
 use dvs_container::succession::take_over;
-use dvs_dvk::{DcId, Endpoint, Node, NodeConfig, NodeEvent, NodeId};
-use dvs_fs::messages::ClientId;
+use dvs_dvk::{Endpoint, Node};
 use dvs_sys::clock;
 use dvs_sys::poll::EventFd;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// How long connecting to another daemon may take.
 const LINK_PATIENCE: Duration = Duration::from_secs(10);
-/// Something is written on every link at least this often.
-const HEARTBEAT: Duration = Duration::from_secs(4);
-/// A daemon that was silent for so long is given up.
-const SILENCE: Duration = Duration::from_secs(15);
 /// How long an ending daemon waits for containers that are being made. Building takes no longer.
 const END_PATIENCE: Duration = Duration::from_secs(25);
 /// Most containers with their home on one node.
@@ -53,6 +53,9 @@ pub(crate) const MAX_CONTAINERS: usize = 1000;
 const ENDPOINT: &str = "daemon";
 /// Numbers of containers are above these; below are the daemons' own, one for each node.
 const FIRST_CONTAINER: u64 = 1 << 32;
+
+/// Why this machine cannot give a container the network of a DC, once that is known.
+static NO_NETWORK: OnceLock<String> = OnceLock::new();
 
 /// A program that a connection follows.
 pub(crate) trait Program: Send + Sync {
@@ -77,7 +80,16 @@ enum Slot {
     /// Being made, with this number: the name is taken.
     Reserved(u64),
     /// Running.
-    Running(Arc<Home>),
+    Running(Served),
+}
+
+impl Slot {
+    fn id(&self) -> u64 {
+        match self {
+            Slot::Reserved(id) => *id,
+            Slot::Running(served) => served.id(),
+        }
+    }
 }
 
 /// See the module.
@@ -106,84 +118,26 @@ pub(crate) struct Host {
     streams: Streams,
     /// Its life was given up by others: it is to begin a new one.
     renewing: AtomicBool,
-    /// Why this machine cannot give a container the network of a DC, once that is known.
-    no_network: OnceLock<String>,
+    shims: Pool,
+    duty: Option<Duty>,
     /// A container that is prepared; a daemon that lives for one command has none.
     warm: Option<Arc<Warm>>,
 }
 
 impl Host {
-    /// Makes it and listens for other daemons.
-    pub(crate) fn make(config: DaemonConfig) -> Result<Arc<Host>, Failure> {
-        let failed =
-            |error: &dyn std::fmt::Display| Failure::new(format!("node {}: {error}", config.name));
-        let stop = EventFd::new().map_err(|error| failed(&error))?;
-        let incarnation = u64::try_from(clock::real()).unwrap_or(1).max(1);
-        // The kernel cuts a unix socket the moment that its process ends; heartbeats are for daemons
-        // that live and answer nothing, and every one of them wakes an idle machine.
-        let dvk = Node::new(NodeConfig {
-            heartbeat: HEARTBEAT,
-            silence: SILENCE,
-            ..NodeConfig::new(config.id, config.cluster, incarnation)
-        });
-        dvk.listen(link_socket(&config.folder)).map_err(|error| failed(&error))?;
-        let own = dvk.dc(DcId(u64::from(config.id)), NodeId(config.id));
-        let endpoint = own.bind(ENDPOINT).map_err(|error| failed(&error))?;
-        let store = config.member.then(|| Store::below(&config.state));
-        let membership = store.map(|store| Membership::open(store, &dvk)).transpose()?;
-        let client = ClientId { node: config.id, incarnation };
-        let state = config.state.clone();
-        let prepare = move |keeper: &_, guess: &_| part::prepare(keeper, guess, (client, &state));
-        let warm = config.session.is_none().then(|| Warm::new(Box::new(prepare)));
-        if let Some(warm) = &warm {
-            warm.fill();
-        }
-        let host = Arc::new(Host {
-            stop,
-            warm,
-            machine: Machine::look(),
-            started: u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0),
-            dvk,
-            endpoint,
-            homes: Mutex::default(),
-            leaving: Mutex::default(),
-            homes_changed: Condvar::new(),
-            neighbourhood: Arc::default(),
-            detached: crate::detached::Registry::load(&config),
-            events: crate::events::Events::new(&config.name),
-            ending: AtomicBool::new(false),
-            parts: Mutex::default(),
-            names: Mutex::new(BTreeMap::from([(config.id, config.name.clone())])),
-            clocks: Clocks::default(),
-            membership,
-            streams: Streams::default(),
-            renewing: AtomicBool::new(false),
-            no_network: OnceLock::new(),
-            config,
-        });
-        let weak = Arc::downgrade(&host);
-        host.endpoint.set_handler(move |message| {
-            if let Some(host) = weak.upgrade() {
-                host.asked(message);
-            }
-        });
-        let weak: Weak<Host> = Arc::downgrade(&host);
-        host.dvk.on_peer(move |event| {
-            if let NodeEvent::Refused { reason } = event {
-                log::warn!("link: {reason}");
-                return;
-            }
-            log::debug!("link: {event:?}");
-            let Some(host) = weak.upgrade() else { return };
-            if let NodeEvent::NodeDown { node, .. } = event {
-                host.node_lost(node.0);
-            }
-            if let Some(membership) = &host.membership {
-                membership.wake();
-            }
-        });
-        hosts::keep_linked(&host)?;
-        Ok(host)
+    /// Its shims; only a daemon that stays has any.
+    pub(crate) fn shims(&self) -> &Pool {
+        &self.shims
+    }
+
+    /// What it is told, if it is the host of a container in a shim.
+    pub(crate) fn duty(&self) -> Option<&Duty> {
+        self.duty.as_ref()
+    }
+
+    /// How many containers of other homes have a part here.
+    pub(crate) fn parts(&self) -> usize {
+        self.shims.parts().len() + lock(&self.parts).len()
     }
 
     /// Its place in a cluster of hosts.
@@ -312,11 +266,12 @@ impl Host {
                 log::warn!("cannot remove {}: {error}", path.display());
             }
         }
-        if let Some(warm) = &self.warm {
+        // That of a shim serves the next container, too.
+        if let (Some(warm), None) = (&self.warm, &self.duty) {
             warm.end();
         }
-        let mut homes: Vec<Arc<Home>> = self.running();
-        homes.extend(lock(&self.leaving).iter().cloned());
+        let mut homes = self.running();
+        homes.extend(lock(&self.leaving).iter().cloned().map(Served::Here));
         let parts: Vec<Arc<Part>> = lock(&self.parts)
             .values()
             .filter_map(|slot| match slot {
@@ -333,13 +288,14 @@ impl Host {
             }
         });
         self.settle_detached(END_PATIENCE);
+        self.shims.end();
         self.dvk.close();
     }
 
-    pub(crate) fn running(&self) -> Vec<Arc<Home>> {
+    pub(crate) fn running(&self) -> Vec<Served> {
         let homes = lock(&self.homes);
         let running = homes.values().filter_map(|slot| match slot {
-            Slot::Running(home) => Some(Arc::clone(home)),
+            Slot::Running(home) => Some(home.clone()),
             Slot::Reserved(_) => None,
         });
         running.collect()
@@ -347,7 +303,7 @@ impl Host {
 
     /// Facts.
     pub(crate) fn info(&self) -> NodeInfo {
-        let containers = lock(&self.homes).len() + lock(&self.parts).len();
+        let containers = self.parts() + lock(&self.homes).len();
         let linked: Vec<u16> = self.dvk.peers().into_iter().map(|(node, _)| node.0).collect();
         let refused = self.membership.as_ref().and_then(|member| member.warning());
         let warning = refused.or_else(|| self.clocks.warning(&linked, |node| self.name_of(node)));
@@ -365,7 +321,7 @@ impl Host {
             ephemeral: self.config.session.is_some(),
             link: link_socket(&self.config.folder),
             address: self.membership.as_ref().map(|member| member.address().to_string()),
-            links: hosts::links(&self.dvk),
+            links: self.shims.with_traffic(hosts::links(&self.dvk)),
             down: false,
             refused: self.dvk.refused_connections(),
             warning,
@@ -413,9 +369,13 @@ impl Host {
         notify: Notify,
         kept: Option<PathBuf>,
     ) -> Result<Started, Failure> {
+        if let Some(kept) = &kept
+            && let Some(nodes) = self.nodes_for_shims(&options, true)
+        {
+            return self.run_kept(&nodes, (options, program), &descriptors, kept.clone());
+        }
         let (name, home, lacking) = self.make_container(options, &program, notify, kept)?;
-        lock(&self.homes).insert(name.clone(), Slot::Running(Arc::clone(&home)));
-        self.homes_changed.notify_all();
+        self.enter(&name, Served::Here(Arc::clone(&home)));
         match home.start(&program, descriptors, Follower::First) {
             Ok((running, terminal)) => {
                 self.fill_warm();
@@ -447,7 +407,7 @@ impl Host {
     ) -> Result<(String, Arc<Home>, Option<String>), Failure> {
         let notify = Arc::new(notify);
         let may_lack = options.network == NetworkOption::Dc && !options.network_needed;
-        let mut lacks = self.no_network.get().filter(|_| may_lack);
+        let mut lacks = NO_NETWORK.get().filter(|_| may_lack);
         // Twice at most.
         loop {
             if lacks.is_some() {
@@ -478,7 +438,7 @@ impl Host {
                     self.forget(&name);
                     let why = if may_lack && lacks.is_none() { missing_network() } else { None };
                     let Some(why) = why else { return Err(failure) };
-                    lacks = Some(self.no_network.get_or_init(|| why));
+                    lacks = Some(NO_NETWORK.get_or_init(|| why));
                 }
             }
         }
@@ -553,11 +513,6 @@ impl Host {
         warm.take_with_tree(network, program)
     }
 
-    /// Where programs of the host attach to a container.
-    pub(crate) fn programs_socket(&self, id: u64) -> std::path::PathBuf {
-        self.config.folder.join(format!("dvk-{id:x}"))
-    }
-
     /// Goes on with a container of a daemon that has died: its first program, and the streams that were
     /// kept of it.
     ///
@@ -570,13 +525,16 @@ impl Host {
     ) -> Result<(Started, KeptStreams), Failure> {
         let id = u64::from_str_radix(number, 16)
             .map_err(|_| Failure::new(format!("{number:?} is no number of a container")))?;
+        if let Some(remote) = self.shims.get(id) {
+            return remote.adopt(self, name);
+        }
         let folder = self.container_folder(id);
         let orphan =
             take_over(&folder.join(DOOR)).map_err(|error| Failure::new(error.to_string()))?;
         let mut found = Lasting::find(orphan).map_err(Failure::new)?;
         let streams = std::mem::take(&mut found.streams);
         let (home, running) = Home::adopt(self, (id, name, folder), found)?;
-        lock(&self.homes).insert(name.to_owned(), Slot::Running(home));
+        self.enter(name, Served::Here(home));
         let started = Started {
             container: name.to_owned(),
             pid: running.pid(),
@@ -592,7 +550,10 @@ impl Host {
     }
 
     /// This node and as many others as asked for; none asked for: all.
-    fn members(&self, wanted: Option<u16>) -> Result<Vec<(u16, String)>, Failure> {
+    pub(crate) fn members(&self, wanted: Option<u16>) -> Result<Vec<(u16, String)>, Failure> {
+        if let Some(duty) = &self.duty {
+            return Ok(duty.members());
+        }
         let mut linked: Vec<u16> = self.dvk.peers().into_iter().map(|(node, _)| node.0).collect();
         linked.sort_unstable();
         let available = linked.len() + 1;
@@ -613,7 +574,11 @@ impl Host {
     }
 
     /// Takes a name and a number. `kept`: the name is a detached container's own.
-    fn reserve(&self, wanted: Option<&str>, kept: bool) -> Result<(String, u64), Failure> {
+    pub(crate) fn reserve(
+        &self,
+        wanted: Option<&str>,
+        kept: bool,
+    ) -> Result<(String, u64), Failure> {
         let mut homes = lock(&self.homes);
         if self.ending.load(Ordering::SeqCst) {
             return Err(self.is_ending());
@@ -623,7 +588,8 @@ impl Host {
                 "{MAX_CONTAINERS} containers run on this node, which is the limit; end some: dvs dc rm DC"
             )));
         }
-        let id = (fresh_number(u64::from(self.config.id)) >> 8).max(FIRST_CONTAINER);
+        let fresh = || (fresh_number(u64::from(self.config.id)) >> 8).max(FIRST_CONTAINER);
+        let id = self.duty().map_or_else(fresh, |duty| duty.id);
         let name = match wanted {
             Some(name) => {
                 names::check("container", name)?;
@@ -658,6 +624,18 @@ impl Host {
         self.reserve(wanted, false).map(|(name, _)| name)
     }
 
+    /// A container runs under this name.
+    pub(crate) fn enter(&self, name: &str, served: Served) {
+        lock(&self.homes).insert(name.to_owned(), Slot::Running(served));
+        self.homes_changed.notify_all();
+    }
+
+    /// The container of this number is gone: its name is free, whichever it has by now.
+    pub(crate) fn release(&self, id: u64) {
+        lock(&self.homes).retain(|_, slot| slot.id() != id);
+        self.homes_changed.notify_all();
+    }
+
     /// The container is gone: its name is free.
     pub(crate) fn forget(&self, name: &str) {
         lock(&self.homes).remove(name);
@@ -669,18 +647,23 @@ impl Host {
         &self.neighbourhood
     }
 
-    /// The container of this home that has a number.
+    /// Whether the container of a number has its home here, also if it is being made.
+    pub(crate) fn is_home_of(&self, dc: u64) -> bool {
+        lock(&self.homes).values().any(|slot| slot.id() == dc)
+    }
+
+    /// The container of a number whose home this process serves.
     pub(crate) fn home_of(&self, dc: u64) -> Option<Arc<Home>> {
         let homes = lock(&self.homes);
         homes.values().find_map(|slot| match slot {
-            Slot::Running(home) if home.id() == dc => Some(Arc::clone(home)),
+            Slot::Running(Served::Here(home)) if home.id() == dc => Some(Arc::clone(home)),
             _ => None,
         })
     }
 
     /// A container has ended: its name is free, and [`Host::has_left`] will follow.
     pub(crate) fn leaves(&self, home: &Arc<Home>) {
-        let same = |slot: &Slot| matches!(slot, Slot::Running(other) if Arc::ptr_eq(other, home));
+        let same = |slot: &Slot| slot.id() == home.id();
         let mut homes = lock(&self.homes);
         let name = homes.iter().find(|(_, slot)| same(slot)).map(|(name, _)| name.clone());
         if let Some(name) = name {
@@ -696,13 +679,13 @@ impl Host {
         lock(&self.leaving).retain(|other| !Arc::ptr_eq(other, home));
     }
 
-    fn is_ending(&self) -> Failure {
+    pub(crate) fn is_ending(&self) -> Failure {
         Failure::new(format!("node {} is being stopped; try another one", self.config.name))
     }
 
-    pub(crate) fn home(&self, name: &str) -> Result<Arc<Home>, Failure> {
+    pub(crate) fn home(&self, name: &str) -> Result<Served, Failure> {
         match lock(&self.homes).get(name) {
-            Some(Slot::Running(home)) => Ok(Arc::clone(home)),
+            Some(Slot::Running(home)) => Ok(home.clone()),
             Some(Slot::Reserved(_)) => {
                 Err(Failure::new(format!("container {name} is being made; try again in a moment")))
             }
@@ -715,28 +698,17 @@ impl Host {
         }
     }
 
-    /// Runs one more program in a container.
+    /// Runs one more program in a container, for this daemon itself.
     pub(crate) fn exec(
         self: &Arc<Self>,
         container: &str,
         program: ProgramOptions,
         descriptors: Vec<OwnedFd>,
-        follower: Follower,
     ) -> Result<Started, Failure> {
-        let home = self.home(container)?;
-        if home.is_frozen() {
-            return Err(Failure::new(format!(
-                "container {container} is paused; let it go on first: dvs unpause {container}"
-            )));
+        match self.home(container)? {
+            Served::Here(home) => home.exec(&program, descriptors, Follower::Daemon),
+            Served::Shim(remote) => remote.exec_for_daemon(program, &descriptors),
         }
-        let (running, terminal) = home.start(&program, descriptors, follower)?;
-        Ok(Started {
-            container: container.to_owned(),
-            pid: running.pid(),
-            warnings: Vec::new(),
-            terminal,
-            program: running,
-        })
     }
 
     /// Goes on with a program that a daemon before has started for a command. None: it has never run, and may now.
@@ -748,7 +720,7 @@ impl Host {
         container: &str,
         ticket: Ticket,
     ) -> Result<Option<Started>, Failure> {
-        match self.home(container).ok().and_then(|home| home.claim(ticket.number)) {
+        match self.home(container).ok().and_then(|home| home.here()?.claim(ticket.number)) {
             Some((running, terminal)) => Ok(Some(Started {
                 container: container.to_owned(),
                 pid: running.pid(),
@@ -758,7 +730,9 @@ impl Host {
             })),
             None if ticket.started => Err(Failure {
                 exit: EXIT_KILLED,
-                message: format!("container {container} ended with its node's daemon"),
+                message: format!(
+                    "container {container} ended with the daemon or shim that served it"
+                ),
             }),
             None => Ok(None),
         }
@@ -766,7 +740,11 @@ impl Host {
 
     /// Whether everything that runs here would go on with another daemon.
     pub(crate) fn may_restart(&self) -> Result<(), Failure> {
-        let lasts = |slot: &Slot| matches!(slot, Slot::Running(home) if home.lasting().is_some());
+        let lasts = |slot: &Slot| match slot {
+            Slot::Running(Served::Here(home)) => home.lasting().is_some(),
+            Slot::Running(Served::Shim(_)) => true,
+            Slot::Reserved(_) => false,
+        };
         let mut ending: Vec<String> = lock(&self.homes)
             .iter()
             .filter(|(_, slot)| !lasts(slot))
@@ -777,7 +755,7 @@ impl Host {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "node {} cannot be restarted without ending containers that a command follows or that span nodes ({}); end them first, or add --force",
+            "node {} cannot be restarted without ending containers that are being made ({}); try again in a moment, or add --force",
             self.config.name,
             ending.join(", ")
         )))
@@ -786,7 +764,7 @@ impl Host {
     /// Whether the daemon may be ended.
     pub(crate) fn may_stop(&self, force: bool) -> Result<(), Failure> {
         let names: Vec<String> = lock(&self.homes).keys().cloned().collect();
-        let parts = lock(&self.parts).len();
+        let parts = self.parts();
         if force || (names.is_empty() && parts == 0) {
             return Ok(());
         }
@@ -812,16 +790,13 @@ impl Host {
 
     /// Containers whose home this is.
     pub(crate) fn containers(&self) -> Vec<ContainerInfo> {
-        self.running().iter().map(|home| home.info()).collect()
+        self.running().iter().filter_map(|home| Some(home.facts()?.info)).collect()
     }
 
     /// Waits until a container is no longer here; false: it still is after this time.
-    pub(crate) fn wait_gone(&self, home: &Arc<Home>, patience: Duration) -> bool {
-        let here = |homes: &mut BTreeMap<String, Slot>| {
-            homes
-                .values()
-                .any(|slot| matches!(slot, Slot::Running(other) if Arc::ptr_eq(other, home)))
-        };
+    pub(crate) fn wait_gone(&self, home: &Served, patience: Duration) -> bool {
+        let here =
+            |homes: &mut BTreeMap<String, Slot>| homes.values().any(|slot| slot.id() == home.id());
         let waited = self.homes_changed.wait_timeout_while(lock(&self.homes), patience, here);
         !here(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
     }

@@ -180,6 +180,12 @@ impl Membership {
         self.lock().roster.clone()
     }
 
+    /// What shims need for their own links.
+    pub(crate) fn trust(&self) -> crate::shim::Trust {
+        let state = self.lock();
+        crate::shim::Trust { identity: state.identity.clone(), revoked: revoked(&state.roster) }
+    }
+
     /// Names and numbers of all members.
     pub(crate) fn members(&self) -> Vec<(u16, String, Option<SocketAddr>)> {
         let state = self.lock();
