@@ -9,7 +9,7 @@ use dvs_tests::census::Census;
 use dvs_tests::command::{Cluster, Dvs, User};
 use dvs_tests::machine::{Scope, Snapshot, left_over};
 use dvs_tests::observe::{self, End, Observation};
-use dvs_tests::{compare, descend};
+use dvs_tests::{compare, crashes, descend};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
@@ -40,10 +40,11 @@ enum Part {
     Commands,
     /// Kills of the daemon under a container that goes on.
     Restarts,
+    /// Kills and rolling restarts of daemons under builds that span their nodes.
+    Crashes,
+    /// The same with hosts that are linked by TLS.
+    HostCrashes,
 }
-
-const ALL: [Part; 6] =
-    [Part::Programs, Part::Kills, Part::Daemons, Part::Build, Part::Commands, Part::Restarts];
 
 #[derive(Debug, Parser)]
 #[command(
@@ -105,7 +106,11 @@ fn run(options: Options) -> anyhow::Result<usize> {
     let user = options.user.as_deref().map(User::find).transpose()?;
     let dvs = Dvs::new(options.dvs.as_deref(), user)?;
     let cluster = Cluster { nodes: options.nodes, place: Some("spread".to_owned()) };
-    let parts = if options.parts.is_empty() { ALL.to_vec() } else { options.parts.clone() };
+    let parts = if options.parts.is_empty() {
+        Part::value_variants().to_vec()
+    } else {
+        options.parts.clone()
+    };
     let stress = Stress { options, dvs, cluster, scope: Scope::default() };
     let mut failures = 0;
     for part in parts {
@@ -118,6 +123,7 @@ fn run(options: Options) -> anyhow::Result<usize> {
             Part::Build => stress.build(),
             Part::Commands => stress.commands(),
             Part::Restarts => stress.restarts(),
+            Part::Crashes | Part::HostCrashes => stress.crashes(part),
         };
         let outcome = outcome.and_then(|told| {
             if let Some(before) = &before {
@@ -416,6 +422,20 @@ impl Stress {
         Ok(format!(
             "{kills} daemons killed under {} programs in a row, and {programs} of dvs exec",
             numbers.len()
+        ))
+    }
+
+    fn crashes(&self, part: Part) -> anyhow::Result<String> {
+        let (kills, restarts) = (self.count(6, 100), self.count(1, 20));
+        let nodes = crashes::Nodes {
+            dvs: &self.dvs,
+            count: self.options.nodes,
+            hosts: part == Part::HostCrashes,
+        };
+        let builds = nodes.disturb(kills, restarts, &mut self.random(part, 0))?;
+        self.nothing_left()?;
+        Ok(format!(
+            "{kills} crashes and {restarts} rolling restarts of all nodes under {builds} builds"
         ))
     }
 

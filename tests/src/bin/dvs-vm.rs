@@ -56,13 +56,14 @@ struct Machines {
 type Part = (&'static str, fn(&mut Machines) -> anyhow::Result<String>);
 
 /// In this order: the last ones lose machines.
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 8] = [
     ("each kernel is good enough", doctor),
     ("a cluster over all kernels", cluster),
     ("limits by cgroup v2", limits),
     ("one time on all nodes", one_time),
     ("one tree on all nodes", one_tree),
     ("cases as natively", cases),
+    ("crashes and restarts of daemons under builds", |it| dvs_tests::vm::restarts(&mut it.guests)),
     ("power cuts of both other nodes during a build", power_cuts),
 ];
 

@@ -4,6 +4,8 @@
 
 pub mod guest;
 pub mod hub;
+mod restarts;
 
 pub use guest::{Answer, Guest, Images};
 pub use hub::Hub;
+pub use restarts::restarts;
