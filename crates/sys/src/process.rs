@@ -455,6 +455,13 @@ pub fn id() -> u32 {
     (unsafe { libc::getpid() }) as u32
 }
 
+/// The calling thread's id.
+#[must_use]
+pub fn thread_id() -> u32 {
+    // SAFETY: the call takes no arguments and cannot fail.
+    unsafe { libc::gettid() }.cast_unsigned()
+}
+
 /// The parent's pid, 0 when the parent is outside the own pid namespace.
 #[must_use]
 pub fn parent_id() -> u32 {

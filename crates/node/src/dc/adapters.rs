@@ -29,6 +29,10 @@ impl Attacher for AttachPort {
         let description = Arc::new(Description { shared: request.description, foreign, known });
         Ok(self.0.attach(description, like)?.path().into_bytes())
     }
+
+    fn settle(&self) {
+        self.0.settle_releases();
+    }
 }
 
 /// A description kept by a carrier, as the file-system client wants it.

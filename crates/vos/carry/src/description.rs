@@ -370,8 +370,11 @@ impl Workers {
     pub(crate) fn stop(&self) {
         let mut queue = self.queue.lock().unwrap();
         queue.stopped = true;
-        queue.jobs.clear();
+        // Dropped without the lock: what a job holds may call the engine.
+        let jobs = std::mem::take(&mut queue.jobs);
+        drop(queue);
         self.wake.notify_all();
+        drop(jobs);
     }
 
     fn work(&self) {

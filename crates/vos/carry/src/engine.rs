@@ -426,7 +426,7 @@ impl Engine {
                 state.home_description_moved(from, program, description, position, this, effects);
             }
             CarryMessage::DescriptionDropped { description } => {
-                state.home_description_dropped(from, description, effects);
+                state.home_description_dropped(from, description, this, effects);
             }
         });
     }

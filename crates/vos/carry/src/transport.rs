@@ -43,6 +43,9 @@ pub struct AttachRequest {
 pub trait Attacher: Send + Sync {
     /// The path that the new process opens to get it, or an errno.
     fn attach(&self, request: AttachRequest) -> Result<Vec<u8>, i32>;
+
+    /// Waits, for a bounded time, until the descriptions whose last descriptor was closed have been dropped.
+    fn settle(&self) {}
 }
 
 /// For carriers without a file system: every regular file is refused (the launch fails with

@@ -239,7 +239,7 @@ impl Client {
     pub fn deliver(&self, notice: Notice) {
         let (number, stale, locked) = match &notice {
             Notice::Recall { number, stale, locked } => (number, stale, locked),
-            Notice::Changed { .. } | Notice::Watched(_) => return self.hear(notice),
+            _ => return self.hear(notice),
         };
         let delegations: Vec<InodeId> = stale
             .iter()
@@ -276,8 +276,21 @@ impl Client {
             Notice::Watched(elsewhere) => {
                 self.watching.elsewhere.store(elsewhere, Ordering::Relaxed);
             }
+            Notice::SettleLocks { number } => {
+                let Some(client) = self.itself.upgrade() else { return };
+                // Without a thread the server goes on after its time.
+                self.waiters.run(Box::new(move || {
+                    client.settle_releases();
+                    client.tell(&Operation::RecallDone { notice: number });
+                }));
+            }
             Notice::Recall { .. } => {}
         }
+    }
+
+    /// Waits, for a bounded time, until the files that programs of this node have closed are released.
+    pub fn settle_releases(&self) {
+        self.invalidators().iter().for_each(|kernel| kernel.settle_releases());
     }
 
     /// Lets the kernel drop what is recalled, and tells the server.

@@ -31,6 +31,8 @@ pub trait Invalidator: Send + Sync {
     fn name(&self, parent: InodeId, name: &[u8]);
     /// Drop a hidden name of a socket, and what lies below it.
     fn hidden(&self, _name: &[u8]) {}
+    /// Wait until the files that programs have closed are released.
+    fn settle_releases(&self) {}
 }
 
 #[derive(Default)]

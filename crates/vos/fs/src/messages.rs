@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 6;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -566,6 +566,12 @@ pub enum Operation {
         /// Directory.
         inode: InodeId,
     },
+    /// Asked by who has met a lock. Answer: [`Outcome::Done`], when the clients that hold locks of the object have
+    /// released the files that their programs had closed.
+    SettleLocks {
+        /// Object.
+        inode: InodeId,
+    },
 }
 
 /// A request.
@@ -731,4 +737,9 @@ pub enum Notice {
     },
     /// Whether another client is told of changes, and so wants to hear of every closing soon.
     Watched(bool),
+    /// Release the files that programs have closed, then send `RecallDone`: see [`Operation::SettleLocks`].
+    SettleLocks {
+        /// Number, for `RecallDone`.
+        number: u64,
+    },
 }

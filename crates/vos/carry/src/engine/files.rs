@@ -9,11 +9,13 @@ use super::{Effects, Engine, State};
 use crate::description;
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes,
+    ProgramKey,
 };
 
 /// A description kept for another node.
 pub(super) struct Description {
     pub(super) to: u16,
+    pub(super) program: ProgramKey,
     pub(super) file: Arc<File>,
     pub(super) lock: Arc<DescriptionLock>,
 }
@@ -125,10 +127,11 @@ impl State {
         &mut self,
         from: u16,
         number: DescriptionId,
+        engine: Weak<Engine>,
         effects: &mut Effects,
     ) {
         if self.home.descriptions.get(&number).is_some_and(|found| found.to == from) {
-            effects.close(self.home.descriptions.remove(&number));
+            self.home_close_description(number, engine, effects);
         } else if self.home_has_reader(from, number) {
             self.home_reader_closed(number, effects);
         }

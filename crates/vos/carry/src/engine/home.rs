@@ -60,7 +60,7 @@ pub(super) struct Placed {
     pub(super) descriptions: Vec<DescriptionId>,
     /// The other side has sent everything; how far each stream must be written.
     marks: Option<Vec<(StreamId, u64)>>,
-    /// Offsets that are being set (see `offsets`).
+    /// Offsets that are being set and files that are being closed (see `offsets`).
     pub(super) moving: usize,
     lost: bool,
     done: Option<Done>,
@@ -167,7 +167,7 @@ impl State {
         let number = DescriptionId(self.home.number());
         self.home.descriptions.insert(
             number,
-            Description { to, file: Arc::new(File::from(fd)), lock: Arc::default() },
+            Description { to, program, file: Arc::new(File::from(fd)), lock: Arc::default() },
         );
         self.home.placed(program, to).descriptions.push(number);
         number

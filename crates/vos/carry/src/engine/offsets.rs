@@ -65,35 +65,32 @@ impl OpenFile {
 }
 
 impl Engine {
-    /// The body has ended: its offsets are settled, then its streams.
+    /// The body has ended: its offsets are settled and its files closed, then its streams. So who sees its end
+    /// finds the locks gone that ended with its files.
     pub(crate) fn body_ended(&self, program: ProgramKey, sent: Sent) {
         let files = self.locked(|state, _| state.away_take_files(program));
-        if files.iter().all(OpenFile::is_in_place) {
-            self.locked(|state, effects| {
-                if !files.is_empty() {
-                    effects.close(files);
-                }
-                state.away_body_ended(program, sent, effects);
-            });
-            return;
+        if files.is_empty() {
+            return self.locked(|state, effects| state.away_body_ended(program, sent, effects));
         }
         let engine = self.weak();
         self.locked(|_, effects| {
             effects.closing.push(Box::new(move || {
                 let moved: Vec<(DescriptionId, u64)> = files
                     .iter()
+                    .filter(|file| !file.is_in_place())
                     .filter_map(|file| Some((file.description, file.sought()?)))
                     .collect();
                 let Some(engine) = engine.upgrade() else { return };
-                engine.locked(|state, effects| {
+                engine.locked(|_, effects| {
                     for (description, position) in moved {
                         let message =
                             CarryMessage::DescriptionMoved { program, description, position };
                         effects.post(program.home, message);
                     }
-                    effects.close(files);
-                    state.away_body_ended(program, sent, effects);
                 });
+                drop(files);
+                engine.attacher.settle();
+                engine.locked(|state, effects| state.away_body_ended(program, sent, effects));
             }));
         });
     }
@@ -162,9 +159,26 @@ impl State {
             drop(moving);
         }));
     }
+
+    /// Home: closes a description that nobody away has any more, before its program's end is shown.
+    pub(super) fn home_close_description(
+        &mut self,
+        number: DescriptionId,
+        engine: Weak<Engine>,
+        effects: &mut Effects,
+    ) {
+        let Some(description) = self.home.descriptions.remove(&number) else { return };
+        let program = description.program;
+        let moving = self.home.programs.get_mut(&program).map(|placed| {
+            placed.moving += 1;
+            Moving { engine, program }
+        });
+        // Dropped in this order.
+        effects.close((description, moving));
+    }
 }
 
-/// An offset that is being set: the program's drain waits for it.
+/// An offset that is being set, or a file that is being closed: the program's drain waits for it.
 struct Moving {
     engine: Weak<Engine>,
     program: ProgramKey,

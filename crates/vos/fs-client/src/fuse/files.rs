@@ -8,7 +8,7 @@ use crate::cache::Until;
 use crate::deferred::{is_deferred, only_reads};
 use dvs_fs::bytes::SharedBytes;
 use dvs_fs::messages::{
-    AttributeChanges, Handle, Lease, MAX_IO, MAX_NAME, Operation as Ask, Outcome,
+    AttributeChanges, Handle, Lease, LockOwner, MAX_IO, MAX_NAME, Operation as Ask, Outcome,
 };
 use dvs_sys::fuse::abi::{flag, open};
 use dvs_sys::fuse::reply::Body;
@@ -324,11 +324,9 @@ impl Session {
             // No record lock can be held: nothing to tell.
             return Ok(Answer::Body);
         };
-        let handle = match self.attached.get(handle) {
-            Some(file) => self.side_handle(h, inode, &file)?,
-            None => Handle(handle),
-        };
-        self.done(h, Ask::Flush { inode, handle, owner: dvs_fs::messages::LockOwner(owner) })
+        self.owners.flushed(handle, LockOwner(owner));
+        let handle = self.tree_handle(h, inode, handle)?;
+        self.done(h, Ask::Flush { inode, handle, owner: LockOwner(owner) })
     }
 
     pub(super) fn release(
@@ -338,17 +336,16 @@ impl Session {
         release_flags: u32,
         owner: u64,
     ) -> Served {
+        for owner in self.owners.take(handle) {
+            // The file is released whatever becomes of this.
+            let _ = self.flush(h, handle, owner.0);
+        }
         if attached::is_attached(handle) {
             self.release_attached(h, handle);
             return Ok(Answer::Body);
         }
         let inode = self.inode(h.node)?;
-        for owner in self.unflushed.take(handle) {
-            let operation = Ask::Flush { inode, handle: Handle(handle), owner };
-            self.client.perform(convert::credentials(h), operation)?;
-        }
-        let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0)
-            .then_some(dvs_fs::messages::LockOwner(owner));
+        let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
         let done = self.done(h, Ask::Release { inode, handle: Handle(handle), owner });
         self.note_closed(handle);
         done

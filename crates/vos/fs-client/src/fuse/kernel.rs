@@ -77,6 +77,13 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn settle_releases(&self) {
+        // A kernel that opens files by itself tells of no closing.
+        if let Some(session) = self.session.upgrade().filter(|it| it.unopened.is_none()) {
+            session.releases.settle(&self.device);
+        }
+    }
+
     fn knows(&self, inode: InodeId) -> bool {
         !self.ids(inode).is_empty()
     }

@@ -24,7 +24,7 @@ impl Session {
         let operation = Ask::TestLock { inode, handle, owner: LockOwner(given.owner), lock };
         let mut outcome = self.client.perform(convert::credentials(h), operation.clone())?.outcome;
         if matches!(outcome, Outcome::Lock(Some(_))) {
-            self.releases.settle();
+            self.client.tell(&Ask::SettleLocks { inode });
             outcome = self.client.perform(convert::credentials(h), operation)?.outcome;
         }
         match outcome {
@@ -52,7 +52,7 @@ impl Session {
         let handle = self.tree_handle(h, inode, given.handle)?;
         if !flock {
             self.node(h.node, |node| node.locked = true)?;
-            self.unflushed.locks(given.handle, LockOwner(given.owner))?;
+            self.owners.locks(given.handle, LockOwner(given.owner))?;
         }
         let family = if flock { LockFamily::Flock } else { LockFamily::Record };
         let lock = if flock { LockRange { start: 0, end: u64::MAX, ..lock } } else { lock };
@@ -62,7 +62,7 @@ impl Session {
         if !wait {
             return match self.done(h, operation.clone()) {
                 Err(libc::EAGAIN) => {
-                    self.releases.settle();
+                    self.client.tell(&Ask::SettleLocks { inode });
                     self.done(h, operation)
                 }
                 other => other,

@@ -14,6 +14,7 @@ mod lasting;
 mod locks;
 mod names;
 mod nodes;
+mod owners;
 mod priming;
 mod readers;
 mod releases;
@@ -22,7 +23,6 @@ mod serve;
 mod shown;
 mod sockets;
 mod streams;
-mod unflushed;
 mod unopened;
 
 use crate::client::Client;

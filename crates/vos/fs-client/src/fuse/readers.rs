@@ -11,6 +11,7 @@
 
 use super::kernel::Kernel;
 use super::lasting::{Desk, Lasting, MAX_SEATS};
+use super::releases::{Phase, Reader};
 use super::serve::{Answer, Session};
 use dvs_fs::messages::MAX_IO;
 use dvs_sys::fuse::abi::{self, init};
@@ -316,6 +317,7 @@ impl Readers {
 
     /// Reads, does and answers until the mount is over or this thread is one too many.
     fn read(self: &Arc<Self>, device: &Arc<Device>) {
+        let reader = self.session.releases.reader();
         let mut buffer = Arc::new(vec![0; BUFFER]);
         let mut body = Body::new();
         while self.take_turn() {
@@ -324,12 +326,15 @@ impl Readers {
                 buffer = Arc::new(vec![0; BUFFER]);
             }
             let room = Arc::get_mut(&mut buffer).map(Vec::as_mut_slice).unwrap_or_default();
+            reader.enter(Phase::Reading);
             let length = device.read(room);
+            reader.enter(Phase::Holding);
             let over = length.as_ref().is_err_and(device::is_over);
             let last = self.give_turn(over);
             if let Ok(length) = length {
-                self.answer(device, (&buffer, length), last, &mut body);
+                self.answer(device, &reader, (&buffer, length), last, &mut body);
             }
+            reader.enter(Phase::Other);
         }
     }
 
@@ -375,6 +380,7 @@ impl Readers {
     fn answer(
         self: &Arc<Self>,
         device: &Arc<Device>,
+        reader: &Reader,
         (buffer, length): (&Arc<Vec<u8>>, usize),
         last: bool,
         body: &mut Body,
@@ -383,6 +389,9 @@ impl Readers {
         let Some(request) = Request::decode(bytes, self.session.setxattr_extended()) else {
             return;
         };
+        if !matches!(request.operation, Some(Operation::Release { .. })) {
+            reader.enter(Phase::Other);
+        }
         let unique = request.header.unique;
         body.clear();
         // A bug in one operation must not take the whole tree away.

@@ -1,41 +1,116 @@
-//! Closings that are under way. The kernel tells of a closed file without waiting for the answer, and
-//! its locks end only then; so a lock that is tried at once after its holder's end would still find
-//! it. Who meets a conflict lets what is being closed be closed first, and tries once more.
+//! A barrier behind the closings that the kernel has begun.
+//!
+//! `close` returns when the kernel has queued a RELEASE, and `flock` and OFD locks end only when that is served.
+//! So a lock that is tried right after its holder's end could still find it. Who has to be sure waits here, first
+//! until the kernel's queue was empty, then for each reader that may have a RELEASE in its hands.
+//!
+//! Files are closed all the time and barriers are rare, so a reader only writes a word of its own.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use dvs_sys::descriptor::{Poll, poll};
+use dvs_sys::fuse::Device;
+use dvs_sys::task::TaskStat;
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-/// Time for a closing that was read from the device to be counted here, and pause between two looks.
-const PAUSE: Duration = Duration::from_millis(1);
-/// Longest wait for those that are counted.
-const WAIT: Duration = Duration::from_millis(200);
+/// Pause between two looks.
+const PAUSE: Duration = Duration::from_micros(20);
+/// Longest wait at the barrier.
+const WAIT: Duration = Duration::from_secs(1);
 
-/// How many. Files are closed all the time and conflicts are rare, so only who waits pays for it.
-#[derive(Debug, Default)]
-pub(super) struct Releases(AtomicUsize);
+/// What a reader does.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Phase {
+    /// Nothing that concerns the barrier.
+    Other,
+    /// It is in `read`: asleep, or taking a request.
+    Reading,
+    /// It has a request that is, or may be, a RELEASE.
+    Holding,
+}
 
-impl Releases {
-    /// Does a closing.
-    pub(super) fn during<T>(&self, close: impl FnOnce() -> T) -> T {
-        struct Under<'a>(&'a AtomicUsize);
-        impl Drop for Under<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Ordering::AcqRel);
-            }
-        }
-        self.0.fetch_add(1, Ordering::AcqRel);
-        let _under = Under(&self.0);
-        close()
+/// Room for the phase in a reader's word; above it its reads are counted.
+const PHASES: u64 = 4;
+
+/// One thread that reads the device.
+#[derive(Debug)]
+pub(super) struct Reader {
+    thread: u32,
+    word: AtomicU64,
+}
+
+impl Reader {
+    /// Called by the thread itself.
+    pub(super) fn enter(&self, phase: Phase) {
+        let reads = self.word.load(SeqCst) / PHASES + u64::from(matches!(phase, Phase::Reading));
+        self.word.store(reads * PHASES + phase as u64, SeqCst);
     }
 
-    /// Waits for those under way, not for long.
-    pub(super) fn settle(&self) {
-        let end = Instant::now() + WAIT;
-        loop {
-            std::thread::sleep(PAUSE);
-            if self.0.load(Ordering::Acquire) == 0 || Instant::now() >= end {
-                return;
-            }
+    /// Whether it has no RELEASE left from the read with this number.
+    fn is_past(&self, read: u64) -> bool {
+        let word = self.word.load(SeqCst);
+        if word / PHASES != read || word % PHASES == Phase::Other as u64 {
+            return true;
         }
+        // One that has taken a request does not sleep before it has said so.
+        word % PHASES == Phase::Reading as u64
+            && TaskStat::read(self.thread).map_or(true, |stat| stat.state == b'S')
+            && self.word.load(SeqCst) == word
+    }
+}
+
+/// The readers of one mount.
+#[derive(Debug, Default)]
+pub(super) struct Releases(Mutex<Vec<Weak<Reader>>>);
+
+impl Releases {
+    /// The calling thread reads the device, as long as it keeps the result.
+    pub(super) fn reader(&self) -> Arc<Reader> {
+        let thread = dvs_sys::process::thread_id();
+        let reader = Arc::new(Reader { thread, word: AtomicU64::new(0) });
+        let mut readers = self.0.lock().unwrap();
+        readers.retain(|other| other.strong_count() > 0);
+        readers.push(Arc::downgrade(&reader));
+        reader
+    }
+
+    /// Waits until the files that were closed before now are released, for [`WAIT`] at most.
+    pub(super) fn settle(&self, device: &Device) {
+        let end = Instant::now() + WAIT;
+        wait_until(end, || {
+            let mut queue = [Poll::readable(device.as_fd())];
+            poll(&mut queue, Some(0)).is_ok() && queue[0].ready & libc::POLLIN == 0
+        });
+        let readers: Vec<_> = self.0.lock().unwrap().iter().filter_map(Weak::upgrade).collect();
+        let reads: Vec<_> = readers.iter().map(|it| it.word.load(SeqCst) / PHASES).collect();
+        for (reader, read) in readers.iter().zip(reads) {
+            wait_until(end, || reader.is_past(read));
+        }
+    }
+}
+
+fn wait_until(end: Instant, done: impl Fn() -> bool) {
+    while !done() && Instant::now() < end {
+        std::thread::sleep(PAUSE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_is_waited_for_while_it_may_have_a_release() {
+        let reader = Releases::default().reader();
+        assert!(reader.is_past(0));
+        reader.enter(Phase::Reading);
+        assert!(!reader.is_past(1), "it runs, so it may have taken one");
+        reader.enter(Phase::Holding);
+        assert!(!reader.is_past(1));
+        reader.enter(Phase::Other);
+        assert!(reader.is_past(1));
+        reader.enter(Phase::Reading);
+        assert!(reader.is_past(1), "later requests are not waited for");
     }
 }

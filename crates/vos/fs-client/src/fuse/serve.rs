@@ -5,9 +5,9 @@ use super::convert;
 use super::interrupts::Interrupts;
 use super::lasting::Lasting;
 use super::nodes::{Node, Nodes};
+use super::owners::Owners;
 use super::priming::Priming;
 use super::releases::Releases;
-use super::unflushed::Unflushed;
 use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
@@ -50,7 +50,7 @@ pub(super) struct Session {
     pub(super) attached: AttachedTable,
     pub(super) releases: Releases,
     pub(super) priming: Priming,
-    pub(super) unflushed: Unflushed,
+    pub(super) owners: Owners,
     /// See [`super::MountOptions`].
     pub(super) alone: bool,
     /// It outlives this process.
@@ -81,7 +81,7 @@ impl Session {
             attached: AttachedTable::default(),
             releases: Releases::default(),
             priming: Priming::default(),
-            unflushed: Unflushed::default(),
+            owners: Owners::default(),
             alone,
             lasting,
             unopened: None,
@@ -205,7 +205,7 @@ impl Session {
                 if self.client.close_here(Handle(*handle)) =>
             {
                 // Without an open file at the server there are no locks.
-                self.unflushed.take(*handle);
+                self.owners.take(*handle);
                 self.note_closed(*handle);
                 Some(Ok(Answer::Body))
             }
@@ -307,8 +307,7 @@ impl Session {
                 self.flush(h, handle, owner)
             }
             Operation::Release { handle, release_flags, owner } => {
-                let close = || self.release(h, handle, release_flags, owner);
-                let done = self.releases.during(close);
+                let done = self.release(h, handle, release_flags, owner);
                 self.client.watching.closings.closed(handle);
                 done
             }

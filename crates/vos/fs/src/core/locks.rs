@@ -6,7 +6,7 @@
 //! `EDEADLK`. The two families do not see each other.
 
 use crate::messages::{ClientId, InodeId, LockFamily, LockKind, LockOwner, LockRange};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Most locks that one client can hold; more are refused with `ENOLCK`.
 pub const MAX_LOCKS: usize = 65536;
@@ -67,6 +67,14 @@ impl Locks {
         }
         let held = self.held.get(&(inode, LockFamily::Record))?;
         held.iter().find(|lock| conflict(lock, owner, wish)).map(|lock| lock.range)
+    }
+
+    /// The clients that hold locks of an object.
+    #[must_use]
+    pub fn holders(&self, inode: InodeId) -> BTreeSet<ClientId> {
+        let families = [LockFamily::Record, LockFamily::Flock];
+        let held = families.iter().filter_map(|family| self.held.get(&(inode, *family)));
+        held.flatten().map(|lock| lock.owner.0).collect()
     }
 
     /// Sets, waits for, or releases a lock. Answers, and the tickets that are granted by it.

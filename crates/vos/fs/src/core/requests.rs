@@ -94,6 +94,18 @@ impl Core {
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);
             }
             Operation::Settle => self.settle_telling(now, client, sequence, out),
+            Operation::SettleLocks { inode } => {
+                let holders = self.locks.holders(inode);
+                self.answer_when_confirmed(
+                    now,
+                    (client, sequence),
+                    holders,
+                    out,
+                    |_, holder, number| {
+                        Some(Command::Notify(holder, Notice::SettleLocks { number }))
+                    },
+                );
+            }
             Operation::TestLock { inode, handle, owner, lock } => {
                 let result = self
                     .check_open(client, handle, inode)

@@ -87,12 +87,28 @@ impl Core {
         sequence: u64,
         out: &mut Vec<Command>,
     ) {
+        let others = self.watching.those_but(client).collect();
+        self.answer_when_confirmed(now, (client, sequence), others, out, |core, other, number| {
+            core.watching.add_question(other, number);
+            None
+        });
+    }
+
+    /// Answers a request when each of `others` has confirmed the number that `ask` passes on to it, or its time is over.
+    pub(super) fn answer_when_confirmed(
+        &mut self,
+        now: Instant,
+        (client, sequence): (ClientId, u64),
+        others: BTreeSet<ClientId>,
+        out: &mut Vec<Command>,
+        ask: impl Fn(&mut Core, ClientId, u64) -> Option<Command>,
+    ) {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
         let mut recalls = BTreeSet::new();
-        for other in self.watching.those_but(client).collect::<Vec<_>>() {
+        for other in others {
             let number = self.await_telling(now, ticket, other, Vec::new());
-            self.watching.add_question(other, number);
+            out.extend(ask(self, other, number));
             recalls.insert(number);
         }
         if recalls.is_empty() {

@@ -180,6 +180,7 @@ pub(crate) fn run(
         | Operation::Cancel { .. }
         | Operation::RecallDone { .. }
         | Operation::Watch { .. }
+        | Operation::SettleLocks { .. }
         | Operation::Settle => return Err(libc::ENOSYS),
     })
 }
