@@ -103,6 +103,8 @@ pub mod flag {
     pub const LK_FLOCK: u32 = 1;
     /// RELEASE ends the owner's `flock`.
     pub const RELEASE_FLOCK_UNLOCK: u32 = 1 << 1;
+    /// A READ names its process, which only direct ones do.
+    pub const READ_LOCKOWNER: u32 = 1 << 1;
     /// A WRITE from the page cache; its handle is guessed.
     pub const WRITE_CACHE: u32 = 1;
     /// A WRITE that clears set-uid and set-gid.

@@ -64,6 +64,8 @@ pub struct ReadArguments {
     pub size: u32,
     /// The open file's `O_*` flags now.
     pub flags: u32,
+    /// It bypasses the page cache.
+    pub direct: bool,
 }
 
 /// Arguments of POLL.
@@ -419,8 +421,9 @@ fn set_attr(c: &mut Cursor<'_>) -> Option<SetAttr> {
 
 fn read_arguments(c: &mut Cursor<'_>) -> Option<ReadArguments> {
     let (handle, offset, size) = (c.u64()?, c.u64()?, c.u32()?);
-    let (_read_flags, _lock_owner) = (c.u32()?, c.u64()?);
-    Some(ReadArguments { handle, offset, size, flags: c.u32()? })
+    let (read_flags, _lock_owner) = (c.u32()?, c.u64()?);
+    let direct = read_flags & super::abi::flag::READ_LOCKOWNER != 0;
+    Some(ReadArguments { handle, offset, size, flags: c.u32()?, direct })
 }
 
 fn lock_arguments(c: &mut Cursor<'_>) -> Option<LockArguments> {

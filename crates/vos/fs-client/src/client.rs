@@ -5,6 +5,7 @@ use crate::cache::{Cache, KeptName, Mark, Until};
 use crate::deferred::{self, DeferredTable};
 use crate::fifo::FifoNames;
 use crate::gather::Gathering;
+use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
 use crate::pool::Waiters;
@@ -112,6 +113,7 @@ pub struct Client {
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
     pub(crate) watching: Arc<Watching>,
+    pub(crate) mapped: Mapped,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
     /// Where the second mount of this client is, if it has one.
     pub(crate) part: OnceLock<&'static str>,
@@ -153,6 +155,7 @@ impl Client {
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
             watching: Arc::default(),
+            mapped: Mapped::default(),
             invalidators: RwLock::default(),
             part: OnceLock::new(),
             queue: Arc::default(),
@@ -255,16 +258,20 @@ impl Client {
         if !delegations.is_empty() && self.recall_gathered(*number, delegations) {
             return;
         }
-        if locked.contains(&true)
-            && let Some(client) = self.itself.upgrade()
-        {
+        if locked.contains(&true) {
             let notice = notice.clone();
-            if self.waiters.run(Box::new(move || client.obey(notice))) {
+            if self.in_background(move |client| client.obey(notice)) {
                 return;
             }
         }
         // A full queue: see `MAX_NOTICES`.
         let _ = self.queue.notice(notice);
+    }
+
+    /// Does something that may wait, on a thread of its own. False: there is none.
+    pub(crate) fn in_background(&self, work: impl FnOnce(&Client) + Send + 'static) -> bool {
+        let client = self.itself.upgrade();
+        client.is_some_and(|client| self.waiters.run(Box::new(move || work(&client))))
     }
 
     /// What is no recall.
@@ -277,13 +284,13 @@ impl Client {
                 self.watching.elsewhere.store(elsewhere, Ordering::Relaxed);
             }
             Notice::SettleLocks { number } => {
-                let Some(client) = self.itself.upgrade() else { return };
                 // Without a thread the server goes on after its time.
-                self.waiters.run(Box::new(move || {
+                self.in_background(move |client| {
                     client.settle_releases();
                     client.tell(&Operation::RecallDone { notice: number });
-                }));
+                });
             }
+            Notice::TokenWanted(inode) => self.give_token_up(inode),
             Notice::Recall { .. } => {}
         }
     }
@@ -301,11 +308,14 @@ impl Client {
                 self.watching.leave(*inode);
             }
         }
+        let has_pages = self.mapped.begin_recall(number, &stale);
         for invalidator in self.invalidators() {
             for (what, locked) in stale.iter().zip(&locked) {
                 match what {
-                    Stale::Attributes(inode) => invalidator.attributes(*inode),
-                    Stale::Content(inode) => invalidator.content(*inode),
+                    Stale::Content(inode) if has_pages => invalidator.content(*inode),
+                    Stale::Attributes(inode) | Stale::Content(inode) => {
+                        invalidator.attributes(*inode);
+                    }
                     // Where the kernel keeps no such name its lock must not be waited for: another node
                     // may hold it that waits for this one.
                     Stale::Name(parent, name) if *locked => invalidator.name(*parent, name),
@@ -314,6 +324,7 @@ impl Client {
                 }
             }
         }
+        self.mapped.end_recall(number);
         self.tell(&Operation::RecallDone { notice: number });
     }
 

@@ -26,6 +26,7 @@ pub mod fuse;
 mod gather;
 mod held;
 pub mod hooks;
+mod mapped;
 pub mod notices;
 pub mod numbering;
 mod pool;

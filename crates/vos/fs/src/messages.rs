@@ -572,6 +572,17 @@ pub enum Operation {
         /// Object.
         inode: InodeId,
     },
+    /// Asks for the right to have pages of a file that is mapped for writing. Answer: [`Outcome::Done`], when no other
+    /// client has it any more.
+    TakeToken {
+        /// File.
+        inode: InodeId,
+    },
+    /// The client has no pages of the file any more. Answer: [`Outcome::Done`].
+    ReturnToken {
+        /// File.
+        inode: InodeId,
+    },
 }
 
 /// A request.
@@ -737,6 +748,8 @@ pub enum Notice {
     },
     /// Whether another client is told of changes, and so wants to hear of every closing soon.
     Watched(bool),
+    /// Another client waits for this file's token: see [`Operation::TakeToken`].
+    TokenWanted(InodeId),
     /// Release the files that programs have closed, then send `RecallDone`: see [`Operation::SettleLocks`].
     SettleLocks {
         /// Number, for `RecallDone`.

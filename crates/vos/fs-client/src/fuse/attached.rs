@@ -342,11 +342,23 @@ impl Session {
         let Some((file, last)) = removed else { return };
         let side = file.side.lock().unwrap().take();
         if let (Some(handle), Ok(inode)) = (side, self.inode(h.node)) {
+            self.client.unmapped(inode, handle);
             let _ = self.done(h, Ask::Release { inode, handle, owner: None });
         }
         if last {
             file.description.closed();
         }
+    }
+
+    /// The description that does a read or write. Not for `pages` of a mapping, where the file is the tree's: these
+    /// must leave the shared offset alone, and the server must know who has them.
+    pub(super) fn description_for(
+        &self,
+        h: &Header,
+        handle: u64,
+        pages: bool,
+    ) -> Option<Arc<AttachedFile>> {
+        self.attached.get(handle).filter(|_| !pages || self.inode(h.node).is_err())
     }
 
     /// The server's handle of an open file, attached or not.

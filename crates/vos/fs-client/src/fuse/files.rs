@@ -256,17 +256,23 @@ impl Session {
         arguments: ReadArguments,
     ) -> Served {
         let length = arguments.size.min(u32::try_from(MAX_IO).unwrap_or(u32::MAX));
-        if let Some(file) = self.attached.get(arguments.handle) {
+        if let Some(file) = self.description_for(h, arguments.handle, !arguments.direct) {
             if file.description.is_stream() {
                 return self.receive_attached(device, h, file, length, arguments.flags);
             }
             return self.read_attached(device, h, file, arguments.offset, length);
         }
         let inode = self.inode(h.node)?;
-        let used = self.used(h, (h.node, inode), arguments.handle, false)?;
+        let handle = self.tree_handle(h, inode, arguments.handle)?;
+        let used = self.used(h, (h.node, inode), handle.0, false)?;
         let (handle, offset) = (used.handle, arguments.offset);
         let operation = Ask::Read { inode, handle, offset, length };
-        self.data(h, operation, length as usize)
+        let read = || self.data(h, operation, length as usize);
+        if arguments.direct || self.alone || self.unopened.is_some() || !self.writes_directly() {
+            return read();
+        }
+        // A file that is open for writing bypasses the page cache, unless it is mapped.
+        self.client.fill_pages(inode, writes(arguments.flags).then_some(handle), read)
     }
 
     pub(super) fn write(
@@ -281,16 +287,17 @@ impl Session {
         if data.len() > MAX_IO {
             return Err(libc::EINVAL);
         }
-        if let Some(file) = self.attached.get(handle) {
+        // Pages written back belong where they are, whatever file the kernel found to write them.
+        let from_pages = write_flags & flag::WRITE_CACHE != 0;
+        if let Some(file) = self.description_for(h, handle, from_pages) {
             return self.write_attached(device, h, file, offset, data);
         }
         let held = whole.filter(|_| data.len() >= MIN_HELD);
         let held = held.and_then(|whole| SharedBytes::of(whole, data));
         let shared = held.unwrap_or_else(|| data.to_vec().into());
-        // Pages written back belong where they are, whatever file the kernel found to write them.
-        let from_pages = write_flags & flag::WRITE_CACHE != 0;
         let inode = self.inode(h.node)?;
-        let used = self.used(h, (h.node, inode), handle, true)?;
+        let handle = self.tree_handle(h, inode, handle)?;
+        let used = self.used(h, (h.node, inode), handle.0, true)?;
         let append = has(flags, libc::O_APPEND) && !from_pages;
         let operation = Ask::Write {
             inode,
@@ -345,6 +352,7 @@ impl Session {
             return Ok(Answer::Body);
         }
         let inode = self.inode(h.node)?;
+        self.client.unmapped(inode, Handle(handle));
         let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
         let done = self.done(h, Ask::Release { inode, handle: Handle(handle), owner });
         self.note_closed(handle);

@@ -170,6 +170,8 @@ impl Stub {
                 self.changed.notify_all();
                 Ok(Outcome::Done)
             }
+            // No test maps one file on two nodes at once over this server.
+            Operation::TakeToken { .. } | Operation::ReturnToken { .. } => Ok(Outcome::Done),
             Operation::Cancel { sequence } => {
                 let key = (request.client, *sequence);
                 if state.waiting_requests.contains(&key) {

@@ -38,6 +38,7 @@ pub mod session;
 mod simulation;
 pub mod subject;
 mod telling;
+mod tokens;
 pub mod watching;
 
 use crate::messages::{
@@ -52,6 +53,7 @@ use locks::Locks;
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use subject::Subject;
+use tokens::Tokens;
 use watching::Watching;
 
 /// Lease of what only the server changes, milliseconds.
@@ -205,6 +207,7 @@ pub struct Core {
     ended: VecDeque<ClientId>,
     interests: Interests,
     locks: Locks,
+    tokens: Tokens,
     next_ticket: Ticket,
     running: BTreeMap<Ticket, Running>,
     waiting: BTreeMap<Ticket, Waiting>,
@@ -259,6 +262,7 @@ impl Core {
             ended: VecDeque::new(),
             interests: Interests::default(),
             locks: Locks::default(),
+            tokens: Tokens::default(),
             next_ticket: 0,
             running: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -664,6 +668,8 @@ impl Core {
         self.blocked.retain(|_, (owner, _)| *owner != client);
         let granted = self.locks.release_client(client);
         self.grant_locks(granted, out);
+        let effects = self.tokens.end_client(client);
+        self.pass_tokens(effects, out);
         let mut objects: Vec<InodeId> = session.references.into_keys().collect();
         objects.sort();
         for inode in objects {

@@ -106,6 +106,15 @@ impl Core {
                     },
                 );
             }
+            Operation::TakeToken { inode } => {
+                let effect = self.tokens.take(inode, (client, sequence));
+                self.pass_tokens(effect, out);
+            }
+            Operation::ReturnToken { inode } => {
+                let effects = self.tokens.give(inode, client);
+                self.pass_tokens(effects, out);
+                self.reply(client, sequence, Ok(Outcome::Done), true, out);
+            }
             Operation::TestLock { inode, handle, owner, lock } => {
                 let result = self
                     .check_open(client, handle, inode)

@@ -181,6 +181,8 @@ pub(crate) fn run(
         | Operation::RecallDone { .. }
         | Operation::Watch { .. }
         | Operation::SettleLocks { .. }
+        | Operation::TakeToken { .. }
+        | Operation::ReturnToken { .. }
         | Operation::Settle => return Err(libc::ENOSYS),
     })
 }

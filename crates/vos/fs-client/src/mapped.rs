@@ -1,0 +1,209 @@
+//! Memory that programs of several nodes share by mapping one file.
+//!
+//! Of the nodes that have a file mapped for writing, only the one with its *token* has pages of it. A page fault
+//! elsewhere waits for the token; the holder *sweeps* (its kernel unmaps the pages, writes the dirty ones back and
+//! drops them all) and returns it. So there is one copy of each byte, and loads, stores and atomic instructions
+//! mean what they mean on one machine.
+//!
+//! A page that is being faulted in is locked, and a sweep waits for locked pages. Two rules keep that from deadlocking:
+//! - A holder serves faults also during its sweep, after a pause that lets the sweep finish if it can, and sweeps again.
+//! - A node that waits for the token has no pages, so it confirms recalls of them without asking its kernel.
+
+use crate::client::{Client, OWN};
+use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
+use std::collections::{HashMap, HashSet};
+use std::sync::{Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// How long the token stays after its first page has come, so that programs get something done with it.
+const STAY: Duration = Duration::from_millis(2);
+/// How long a fault lets the first sweep go on; each further sweep gets as much more.
+const SWEEP_PAUSE: Duration = Duration::from_millis(1);
+/// Most sweeps that faults may spoil; then these fail, and their programs get `SIGBUS`.
+const MAX_SWEEPS: u32 = 200;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Token {
+    #[default]
+    Away,
+    Asked,
+    /// Since then; `None`: its first page is still on its way.
+    Here(Option<Instant>),
+    /// In the sweep with this number, which is spoilt if a fault was served meanwhile.
+    Leaving {
+        sweep: u32,
+        spoilt: bool,
+    },
+    Returning,
+}
+
+#[derive(Debug, Default)]
+struct File {
+    token: Token,
+    /// The open files through which it is mapped.
+    handles: HashSet<Handle>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    files: HashMap<InodeId, File>,
+    /// Recalls of pages that the kernel is busy with, by number.
+    recalls: HashMap<u64, InodeId>,
+}
+
+impl State {
+    fn token(&self, inode: InodeId) -> Token {
+        self.files.get(&inode).map_or(Token::Away, |file| file.token)
+    }
+}
+
+/// The mapped files of a client; there are no more of them than open files.
+#[derive(Debug, Default)]
+pub(crate) struct Mapped {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+impl Mapped {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    fn set(&self, state: &mut State, inode: InodeId, token: Token) {
+        let file = state.files.entry(inode).or_default();
+        file.token = token;
+        if token == Token::Away && file.handles.is_empty() {
+            state.files.remove(&inode);
+        }
+        self.changed.notify_all();
+    }
+
+    /// A recall is about to be obeyed. False: it is about pages of which the kernel has none, and must not be asked.
+    pub(crate) fn begin_recall(&self, number: u64, stale: &[Stale]) -> bool {
+        let pages = |it: &Stale| if let Stale::Content(inode) = it { Some(*inode) } else { None };
+        // What a client changes is one file's content.
+        let [inode] = stale.iter().filter_map(pages).collect::<Vec<_>>()[..] else { return true };
+        let mut state = self.lock();
+        state.recalls.insert(number, inode);
+        state.token(inode) != Token::Asked
+    }
+
+    pub(crate) fn end_recall(&self, number: u64) {
+        self.lock().recalls.remove(&number);
+    }
+}
+
+impl Client {
+    /// Reads pages for the kernel by `read`, under the token if the file is mapped here. `mapping`: they are for a
+    /// mapping of this open file, which can write.
+    ///
+    /// # Errors
+    /// errno, positive: that of `read`, or why there is no token.
+    pub(crate) fn fill_pages<T>(
+        &self,
+        inode: InodeId,
+        mapping: Option<Handle>,
+        read: impl FnOnce() -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        let (mapped, began) = (&self.mapped, Instant::now());
+        let mut state = mapped.lock();
+        if let Some(handle) = mapping {
+            state.files.entry(inode).or_default().handles.insert(handle);
+        }
+        while let Some(file) = state.files.get_mut(&inode).filter(|it| !it.handles.is_empty()) {
+            state = match file.token {
+                Token::Here(_) => break,
+                Token::Away => return self.take_token(state, inode, read),
+                Token::Asked | Token::Returning => mapped.changed.wait(state).unwrap(),
+                Token::Leaving { sweep, .. } if sweep > MAX_SWEEPS => return Err(libc::EIO),
+                Token::Leaving { sweep, .. } => {
+                    let Some(pause) = (SWEEP_PAUSE * sweep).checked_sub(began.elapsed()) else {
+                        file.token = Token::Leaving { sweep, spoilt: true };
+                        break;
+                    };
+                    mapped.changed.wait_timeout(state, pause).unwrap().0
+                }
+            };
+        }
+        drop(state);
+        read()
+    }
+
+    fn take_token<T>(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        inode: InodeId,
+        read: impl FnOnce() -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        self.mapped.set(&mut state, inode, Token::Asked);
+        let blocked: Vec<_> = state.recalls.extract_if(|_, of| *of == inode).collect();
+        drop(state);
+        for (notice, _) in blocked {
+            self.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
+            self.tell(&Operation::RecallDone { notice });
+        }
+        // What is written back must reach the server before the token does.
+        self.end_gathering_of(inode);
+        if let Err(errno) = self.perform(OWN, Operation::TakeToken { inode }) {
+            self.return_token(inode);
+            return Err(errno);
+        }
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(None));
+        let pages = read();
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now())));
+        pages
+    }
+
+    /// An open file is released: with the last one that was mapped the token goes.
+    pub(crate) fn unmapped(&self, inode: InodeId, handle: Handle) {
+        let mut state = self.mapped.lock();
+        let Some(file) = state.files.get_mut(&inode) else { return };
+        if file.handles.remove(&handle) && file.handles.is_empty() {
+            let token = file.token;
+            self.mapped.set(&mut state, inode, token);
+            drop(state);
+            self.give_token_up(inode);
+        }
+    }
+
+    /// Sweeps and returns the token, on a thread of its own.
+    pub(crate) fn give_token_up(&self, inode: InodeId) {
+        if !self.in_background(move |client| client.sweep(inode)) {
+            log::error!("no thread to give up the pages of {inode:?}: other nodes wait for them");
+        }
+    }
+
+    fn sweep(&self, inode: InodeId) {
+        let mapped = &self.mapped;
+        let mut state = mapped.lock();
+        loop {
+            state = match state.token(inode) {
+                // The wish for it has overtaken the token.
+                Token::Asked | Token::Here(None) => mapped.changed.wait(state).unwrap(),
+                Token::Here(Some(since)) => match STAY.checked_sub(since.elapsed()) {
+                    Some(rest) => mapped.changed.wait_timeout(state, rest).unwrap().0,
+                    None => break,
+                },
+                Token::Away | Token::Leaving { .. } | Token::Returning => return,
+            };
+        }
+        for sweep in 1..=MAX_SWEEPS + 1 {
+            let clean = Token::Leaving { sweep, spoilt: false };
+            mapped.set(&mut state, inode, clean);
+            drop(state);
+            self.invalidators().iter().for_each(|kernel| kernel.content(inode));
+            state = mapped.lock();
+            if state.token(inode) == clean {
+                break;
+            }
+        }
+        mapped.set(&mut state, inode, Token::Returning);
+        drop(state);
+        self.return_token(inode);
+    }
+
+    fn return_token(&self, inode: InodeId) {
+        self.tell(&Operation::ReturnToken { inode });
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Away);
+    }
+}
