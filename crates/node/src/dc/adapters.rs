@@ -30,6 +30,10 @@ impl Attacher for AttachPort {
         Ok(self.0.attach(description, like)?.path().into_bytes())
     }
 
+    fn has_record_locks(&self, object: u64) -> bool {
+        self.0.has_record_locks(object)
+    }
+
     fn settle(&self) {
         self.0.settle_releases();
     }

@@ -189,6 +189,8 @@ pub enum Kind {
     Anonymous,
     /// A file opened with `O_DIRECT`.
     DirectFile,
+    /// A file with `fcntl` locks of this node.
+    LockedFile,
     /// A memfd.
     MemoryFile,
     /// A file from outside the tree that has been carried here: what it is cannot be asked here.
@@ -210,6 +212,7 @@ impl std::fmt::Display for Kind {
             Kind::CharacterDevice => "a character device",
             Kind::BlockDevice => "a block device",
             Kind::Anonymous => "an epoll, eventfd, signalfd, timerfd, inotify or pidfd",
+            Kind::LockedFile => "a file with record locks",
             Kind::DirectFile => "a file opened with O_DIRECT",
             Kind::MemoryFile => "a memfd",
             Kind::ForeignFile => {

@@ -144,6 +144,12 @@ impl Exporter {
                     size: terminal_size(size),
                 }
             }
+            // Elsewhere the program would be another owner, and meet its own lock.
+            Class::File
+                if tree_inode.is_some_and(|it| self.engine.attacher.has_record_locks(it)) =>
+            {
+                return Err(Refusal::Unsupported { number, kind: Kind::LockedFile });
+            }
             Class::File => {
                 let flags = flags.cast_unsigned();
                 Prepared::File { fd, flags, position, attributes, inode: tree_inode, path }

@@ -46,6 +46,11 @@ pub trait Attacher: Send + Sync {
 
     /// Waits, for a bounded time, until the descriptions whose last descriptor was closed have been dropped.
     fn settle(&self) {}
+
+    /// Whether programs of this node may hold `fcntl` locks of the object with this number.
+    fn has_record_locks(&self, _object: u64) -> bool {
+        false
+    }
 }
 
 /// For carriers without a file system: every regular file is refused (the launch fails with

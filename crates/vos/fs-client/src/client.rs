@@ -300,6 +300,12 @@ impl Client {
         self.invalidators().iter().for_each(|kernel| kernel.settle_releases());
     }
 
+    /// Whether programs of this node may hold `fcntl` locks of the object with this number.
+    #[must_use]
+    pub fn has_record_locks(&self, object: u64) -> bool {
+        self.invalidators().iter().any(|kernel| kernel.has_record_locks(object))
+    }
+
     /// Lets the kernel drop what is recalled, and tells the server.
     pub(crate) fn obey(&self, notice: Notice) {
         let Notice::Recall { number, stale, locked } = notice else { return };

@@ -33,6 +33,10 @@ pub trait Invalidator: Send + Sync {
     fn hidden(&self, _name: &[u8]) {}
     /// Wait until the files that programs have closed are released.
     fn settle_releases(&self) {}
+    /// Whether programs of this node may hold `fcntl` locks of the object with this number.
+    fn has_record_locks(&self, _object: u64) -> bool {
+        false
+    }
 }
 
 #[derive(Default)]

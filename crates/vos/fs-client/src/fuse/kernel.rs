@@ -84,6 +84,10 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn has_record_locks(&self, object: u64) -> bool {
+        self.session.upgrade().is_some_and(|session| session.owners.any_of(object))
+    }
+
     fn knows(&self, inode: InodeId) -> bool {
         !self.ids(inode).is_empty()
     }

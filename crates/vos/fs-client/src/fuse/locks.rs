@@ -52,7 +52,7 @@ impl Session {
         let handle = self.tree_handle(h, inode, given.handle)?;
         if !flock {
             self.node(h.node, |node| node.locked = true)?;
-            self.owners.locks(given.handle, LockOwner(given.owner))?;
+            self.owners.locks(given.handle, inode.number, LockOwner(given.owner))?;
         }
         let family = if flock { LockFamily::Flock } else { LockFamily::Record };
         let lock = if flock { LockRange { start: 0, end: u64::MAX, ..lock } } else { lock };

@@ -66,7 +66,10 @@ impl Locks {
             return None;
         }
         let held = self.held.get(&(inode, LockFamily::Record))?;
-        held.iter().find(|lock| conflict(lock, owner, wish)).map(|lock| lock.range)
+        let lock = held.iter().find(|lock| conflict(lock, owner, wish))?;
+        // A pid is its host's: on another one it would name some other process.
+        let pid = if lock.owner.0 == owner.0 { lock.range.pid } else { 0 };
+        Some(LockRange { pid, ..lock.range })
     }
 
     /// The clients that hold locks of an object.
