@@ -95,8 +95,11 @@ pub const TRAPPED_TERMINAL_REQUESTS: &[u32] =
 
 /// Operations of `prctl` that are trapped where `prctl` is; the others never are, because programs
 /// name their threads and memory with it all the time.
-pub const TRAPPED_OPERATIONS: &[u32] =
-    &[libc::PR_SET_PDEATHSIG as u32, libc::PR_SET_SECUREBITS as u32];
+pub const TRAPPED_OPERATIONS: &[u32] = &[
+    libc::PR_SET_PDEATHSIG as u32,
+    libc::PR_SET_SECUREBITS as u32,
+    libc::PR_SET_CHILD_SUBREAPER as u32,
+];
 
 /// Calls that are trapped, where they are, only if they name another process than the caller: the
 /// argument that does, which is 0 for the caller itself.

@@ -2,6 +2,7 @@
 //!
 //! `/proc` shows the processes of its own node. Where a script asks for its children, by `ps` or `pkill -P $$`,
 //! they are on the node of the script: as themselves, or as their ghosts. So whoever looks stays there, too.
+//! The same holds for `/dev/pts`, where one number means another terminal on each node.
 
 use dvs_sys::words::Words;
 
@@ -11,15 +12,20 @@ const OBSERVERS: [&[u8]; 12] = [
     b"pmap", b"lsof", b"fuser",
 ];
 
-/// Whether a program looks at other processes: by its name, or since it is given the folder of one
-/// (`/proc/123/…`).
+/// Folders whose numbered entries are a node's own.
+const NUMBERED: [&[u8]; 2] = [b"/proc/", b"/dev/pts/"];
+
+/// Whether a program looks at other processes: by its name, or since an argument mentions the folder of one or a
+/// terminal (`/proc/123/…`, `of=/dev/pts/4`).
 #[must_use]
 pub fn looks_at_processes(path: &[u8], arguments: &Words) -> bool {
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let is_numbered = |text: &[u8]| {
+        let mut rests = NUMBERED.iter().filter_map(|folder| text.strip_prefix(*folder));
+        rests.any(|rest| rest.first().is_some_and(u8::is_ascii_digit))
+    };
     let of_process = |argument: &[u8]| {
-        argument
-            .strip_prefix(b"/proc/")
-            .is_some_and(|rest| rest.first().is_some_and(u8::is_ascii_digit))
+        (0..argument.len()).any(|at| argument[at] == b'/' && is_numbered(&argument[at..]))
     };
     OBSERVERS.contains(&name) || arguments.iter().any(of_process)
 }
@@ -37,6 +43,7 @@ mod tests {
         assert!(looks(b"ps", &["ps"]));
         assert!(looks(b"/bin/cat", &["cat", "/proc/12/status"]));
         assert!(!looks(b"/bin/cat", &["cat", "/proc/cpuinfo", "/proc/self/status", "/proc/"]));
+        assert!(looks(b"/bin/sh", &["sh", "-c", "echo >/dev/pts/3"]));
         assert!(!looks(b"/usr/bin/psql", &["ps"]));
     }
 }

@@ -138,11 +138,11 @@ impl fmt::Display for Reason {
                 "has a scheduling policy, capabilities or pending signals that are not carried"
             }
             Reason::Pinned => {
-                "has Landlock, a memory policy, another root or the like, or may have inherited it"
+                "it or an ancestor is a subreaper, or has Landlock, another root or the like"
             }
             Reason::Sharing => "shares memory, FIFOs or sockets with programs here",
             Reason::Terminal => "a shell with a terminal",
-            Reason::Observer => "looks at processes, which are here",
+            Reason::Observer => "looks at processes or terminals, which are here",
             Reason::Descriptors => "has open sockets or other descriptors that are not carried",
             Reason::TooLarge => "too many descriptors or too long arguments",
             Reason::Busy => "too many programs were being placed",

@@ -21,8 +21,11 @@ pub const TRAPS: [(i64, &str); 31] = [
     (libc::SYS_landlock_restrict_self, "leaves no trace that could be carried"),
     (libc::SYS_set_mempolicy, "leaves no trace that could be carried"),
     (libc::SYS_mbind, "leaves no trace that could be carried"),
-    // The container's filter traps two of its operations only.
-    (libc::SYS_prctl, "signals at a parent's end; secure bits, which leave no trace"),
+    // The container's filter traps three of its operations only.
+    (
+        libc::SYS_prctl,
+        "signals at a parent's end; secure bits and subreapers, which leave no trace",
+    ),
     // The container's filter traps changes of a terminal's attributes only.
     (libc::SYS_ioctl, "terminals of placed programs"),
     // The container's filter traps the usage of children only.

@@ -41,7 +41,9 @@ impl Personality {
         if death_signal && self.body_of_thread(call.pid).is_some() {
             return false;
         }
-        if !death_signal {
+        // A subreaper must get the orphans below it, which a kernel gives to one of its own node only.
+        let no_subreaper = call.arguments[..2] == [libc::PR_SET_CHILD_SUBREAPER as u64, 0];
+        if !death_signal && !no_subreaper {
             self.pin(call.pid);
         }
         let _ = self.listener.proceed(call.id);
