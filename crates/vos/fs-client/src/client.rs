@@ -240,10 +240,7 @@ impl Client {
     /// Takes a notice of the server. Never blocks for long: what is stale is dropped from the cache
     /// at once; the kernel is told, and the server answered, by another thread.
     pub fn deliver(&self, notice: Notice) {
-        let (number, stale, locked) = match &notice {
-            Notice::Recall { number, stale, locked } => (number, stale, locked),
-            _ => return self.hear(notice),
-        };
+        let Notice::Recall { number, stale, locked } = &notice else { return self.hear(notice) };
         let delegations: Vec<InodeId> = stale
             .iter()
             .filter_map(|it| if let Stale::Delegation(inode) = it { Some(*inode) } else { None })
