@@ -149,31 +149,6 @@ fn a_connection_to_a_node_that_dies_ends() {
     world.nothing_left();
 }
 
-#[test]
-fn what_cannot_be_reached_is_said() {
-    needs_python!();
-    let world = World::new();
-    // IPv6's localhost alone.
-    let server = "import socket, time\n\
-                  s = socket.socket(socket.AF_INET6); s.bind(('::1', 8000)); s.listen()\n\
-                  open('port', 'w').close(); time.sleep(1000)";
-    let client = "import socket; socket.create_connection(('::1', 8000), 20)";
-    fs::write(world.work().join("server.py"), server).unwrap();
-    fs::write(world.work().join("client.py"), client).unwrap();
-    if std::net::TcpListener::bind("[::1]:0").is_err() {
-        println!("SKIPPED: no IPv6 here");
-        return;
-    }
-    // Without a program between them, so that they go to different nodes.
-    let script = "python3 server.py & until [ -e port ]; do :; done\n\
-                  python3 client.py; echo $?; kill -9 %1; wait";
-    let ran = world.run(&[&SPREAD[..], &["--", "bash", "-c", script]].concat());
-    assert_eq!(ran.out, "137\n", "{ran:?}");
-    let line = ran.err.lines().find(|line| line.starts_with("dvs: ")).unwrap_or_default();
-    assert!(line.contains("[::1]:8000 is on node") && line.contains("0.0.0.0"), "{ran:?}");
-    world.nothing_left();
-}
-
 /// An address of this machine that is not its loopback's.
 fn host_address() -> Option<std::net::IpAddr> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;

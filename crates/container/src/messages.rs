@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// Version of what keepers and launchers say to a successor of their daemon, which may be of another
 /// version of DVS, and of what it finds in the journal.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 
 /// Daemon to keeper.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use support::{Running, possible, spec, start_from};
 
-/// A port of node 2's part of the ephemeral ports, of two nodes.
-const PORT: u16 = 60_000;
+/// A port of node 2's share of the ephemeral ports, of two nodes.
+const PORT: u16 = 46_000;
 
 /// The first is made for both nodes; the second was prepared alone, and gets the other one.
 fn node(number: u16) -> Running {
@@ -136,14 +136,16 @@ fn two_nodes_have_one_localhost() {
     // The ends of sockets are heard of, and existing ones listed.
     let mut ends = Vec::new();
     support::eventually("the end of the server's socket", || {
-        diag::ends(&second.ends, |end| ends.push(end.port)).unwrap();
+        diag::ends(&second.ends, |end| ends.push(end.own.port())).unwrap();
         ends.contains(&PORT)
     });
     let listen = "import socket\ns = socket.create_server(('127.0.0.1', 4000))\nprint(s.fileno())";
     python(&one, listen);
     let mut listed = Vec::new();
-    diag::list(&first.sockets, libc::AF_INET, libc::IPPROTO_TCP, |found| listed.push(found.port))
-        .unwrap();
+    diag::list(&first.sockets, libc::AF_INET, libc::IPPROTO_TCP, |found| {
+        listed.push(found.own.port());
+    })
+    .unwrap();
     assert_eq!(listed.len(), 1, "only the way outside listens: {listed:?}");
     assert!(!listed.contains(&4000));
 
@@ -151,7 +153,7 @@ fn two_nodes_have_one_localhost() {
     let port =
         "import socket\ns = socket.create_server(('127.0.0.1', 0))\nprint(s.getsockname()[1])";
     let chosen: Vec<u16> = [&one, &two].map(|node| python(node, port).parse().unwrap()).to_vec();
-    assert!(chosen[0] < 46_884 && chosen[1] >= 46_884, "{chosen:?}");
+    assert!(chosen[0] < 39_828 && chosen[1] >= 39_828, "{chosen:?}");
     drop(wire);
     one.finish();
     two.finish();

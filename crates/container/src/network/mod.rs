@@ -7,8 +7,8 @@
 //! lead through a device of ours to that node. Programs cannot set marks. Connections get theirs when
 //! they are made, and answers that of what they answer: what arrives is marked with its sender.
 //!
-//! Datagrams can be sent to anybody at any time, so they go by their destination port: each node has
-//! its own part of the ephemeral ports, and further rules name the node of a port that was bound.
+//! Datagrams can be sent to anybody at any time, so they go by their destination port ([`ports`]).
+//! IPv6's localhost takes a detour ([`ipv6`]).
 //!
 //! | preference | packets | table |
 //! |---|---|---|
@@ -17,7 +17,7 @@
 //! | 3 | of a client outside, and what answers it | taken for local |
 //! | 10 | with the mark of a node | that node's |
 //! | 20 | UDP to a port that is bound on a node | that node's |
-//! | 30 | UDP to a node's part of the ephemeral ports | that node's |
+//! | 30 | UDP to ephemeral ports that a node holds | that node's |
 //! | 100 | all | local |
 //!
 //! Everything else goes to the *gateway*, which is no node but the daemon's way outside: connections
@@ -28,16 +28,19 @@
 //!
 //! The namespace belongs to the container's user namespace and ends with it, and so does all of this.
 
+pub mod ipv6;
+pub mod ports;
+
 use crate::keeper::{BuildError, Step};
 use dvs_sys::inet;
 use dvs_sys::netdevice;
 use dvs_sys::netlink::route::{self, LOCAL_TABLE, MAIN_TABLE, Mac, Route, Rule};
 use dvs_sys::netlink::{Netlink, nft};
+use ports::{EPHEMERAL, Scope};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::FileExt;
 
 /// The container's device.
 pub const DEVICE: &str = "eth0";
@@ -51,10 +54,6 @@ pub const MAX_NODES: usize = 1024;
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 /// The DC's name server, which is reached through the gateway.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 53);
-/// Ports that the kernel chooses from, as Linux has them.
-pub const EPHEMERAL: (u16, u16) = (32_768, 60_999);
-/// First preference of the rules for bound UDP ports.
-const BOUND_PREFERENCE: u32 = 20;
 const TABLES: u32 = 100_000;
 /// Takes every address for a local one.
 const ALL_LOCAL: u32 = TABLES - 1;
@@ -70,7 +69,7 @@ pub const CLIENTS_MARK: u32 = 0xffff_fffd;
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 255, 254);
 const MARKS: u32 = 0x1_0000;
 /// How many descriptors [`Handles`] are.
-pub(crate) const HANDLES: usize = 7;
+pub(crate) const HANDLES: usize = 8;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,8 +128,11 @@ impl DcNetwork {
         let mut rules = Vec::new();
         for peer in self.peers() {
             rules.push(Rule { mark: Some(mark_of(peer)), ..Rule::new(10, table_of(peer)) });
-            let ports = ephemeral_ports(&self.members, peer);
-            rules.extend(datagram_rules(30, table_of(peer), None, ports));
+            rules.extend(ports::range_rules(
+                peer,
+                ports::share_of(&self.members, peer),
+                Scope::AnyIpv4,
+            ));
         }
         rules
     }
@@ -153,47 +155,6 @@ impl DcNetwork {
     }
 }
 
-/// A node's part of the ephemeral ports, of all nodes in ascending order: first and last.
-#[must_use]
-pub fn ephemeral_ports(members: &[u16], node: u16) -> (u16, u16) {
-    let all = usize::from(EPHEMERAL.1 - EPHEMERAL.0) + 1;
-    let part = all / members.len().max(1);
-    let place = members.iter().position(|member| *member == node).unwrap_or(0);
-    let first = usize::from(EPHEMERAL.0) + place * part;
-    let port = |number: usize| u16::try_from(number).unwrap_or(EPHEMERAL.1);
-    (port(first), port(first + part - 1))
-}
-
-/// UDP to these ports of the DC's own addresses (or of one of them).
-fn datagram_rules(
-    preference: u32,
-    table: u32,
-    only: Option<Ipv4Addr>,
-    ports: (u16, u16),
-) -> Vec<Rule> {
-    let all = [(Ipv4Addr::new(127, 0, 0, 0), 8), (ADDRESS, 32)];
-    let rule = |to| Rule {
-        to: Some(to),
-        protocol: Some(libc::IPPROTO_UDP as u8),
-        ports: Some(ports),
-        ..Rule::new(preference, table)
-    };
-    match only {
-        Some(address) => vec![rule((address, 32))],
-        None => all.into_iter().map(rule).collect(),
-    }
-}
-
-/// The rules that lead datagrams for a bound port, of all local addresses or of one, to its node, on
-/// the node `here`.
-#[must_use]
-pub fn bound_port_rules(here: u16, node: u16, only: Option<Ipv4Addr>, port: u16) -> Vec<Rule> {
-    let table = if node == here { LOCAL_TABLE } else { table_of(node) };
-    // One for one address comes before one for all.
-    let preference = BOUND_PREFERENCE + u32::from(only.is_none());
-    datagram_rules(preference, table, only, (port, port))
-}
-
 /// The mark of sockets whose other end is on a node.
 #[must_use]
 pub fn mark_of(node: u16) -> u32 {
@@ -209,6 +170,11 @@ pub fn mac_of(node: u16) -> Mac {
 
 fn table_of(node: u16) -> u32 {
     TABLES + u32::from(node)
+}
+
+/// The table that leads from one node to another, or to itself.
+fn table_from(here: u16, node: u16) -> u32 {
+    if node == here { LOCAL_TABLE } else { table_of(node) }
 }
 
 /// Stands for a node in routes; no packet ever has it.
@@ -232,8 +198,8 @@ pub struct Handles {
     pub outside: OwnedFd,
     /// The packet filter, which must be attached before the first frame is given to the device ([`nft::attach`]).
     pub filter: Netlink,
-    /// This node's part of the ephemeral ports (`ip_local_port_range`).
-    pub ports: File,
+    /// Which ports the kernel chooses.
+    pub ports: ports::Settings,
 }
 
 impl Handles {
@@ -245,7 +211,8 @@ impl Handles {
             self.ends.as_fd(),
             self.outside.as_fd(),
             self.filter.as_fd(),
-            self.ports.as_fd(),
+            self.ports.range.as_fd(),
+            self.ports.reserved.as_fd(),
         ]
     }
 
@@ -258,14 +225,15 @@ impl Handles {
         if network.peers().next().is_none() {
             return Ok(());
         }
-        let (first, last) = ephemeral_ports(&network.members, network.node);
         self.ports
-            .write_at(format!("{first} {last}").as_bytes(), 0)
+            .choose_from(ports::share_of(&network.members, network.node))
             .step("choose the ephemeral ports")?;
         let routes = &self.routes;
+        // What is sized for the loopback device may have to leave after all.
+        route::set_up(routes, route::LOOPBACK, None, MTU).step("set the loopback device's MTU")?;
         let device = route::find_device(routes, DEVICE).step("find the network device")?;
         for peer in network.peers() {
-            route::add_neighbour(routes, device, neighbour_of(peer), mac_of(peer))
+            route::add_neighbour(routes, device, neighbour_of(peer).into(), mac_of(peer))
                 .step("add a neighbour")?;
         }
         for route in network.peer_routes(device) {
@@ -296,7 +264,10 @@ impl Handles {
             ends: descriptors.next()?.into(),
             outside: descriptors.next()?,
             filter: descriptors.next()?.into(),
-            ports: descriptors.next()?.into(),
+            ports: ports::Settings {
+                range: descriptors.next()?.into(),
+                reserved: descriptors.next()?.into(),
+            },
         })
     }
 }
@@ -310,13 +281,13 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
         let path = format!("/proc/sys/net/{name}");
         std::fs::write(&path, value).step(&format!("set {path}"))?;
     }
-    // Kernels without one of these have no such file: the device carries IPv4 alone, and connections
-    // over several ways at once are not followed here (programs that ask for them take TCP then).
+    // Kernels without MPTCP have no such file. Its subflows would not be marked; programs that ask for it
+    // take TCP instead.
     let _ = std::fs::write("/proc/sys/net/mptcp/enabled", "0");
-    let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{DEVICE}/disable_ipv6"), "1");
+    ipv6::prepare();
     route::set_up(&routes, index, Some(mac_of(network.node)), MTU).step("set the device up")?;
     route::add_address(&routes, index, ADDRESS).step("add the address")?;
-    route::add_neighbour(&routes, index, GATEWAY, GATEWAY_MAC).step("add the gateway")?;
+    route::add_neighbour(&routes, index, GATEWAY.into(), GATEWAY_MAC).step("add the gateway")?;
     route::add_all_local(&routes, ALL_LOCAL).step("take all addresses")?;
     let anywhere = (Ipv4Addr::UNSPECIFIED, 0);
     let outside =
@@ -333,7 +304,6 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     let port = inet::local_address(&outside).step("listen for connections to the outside")?.port();
     nft::prepare(&filter, index, (GATEWAY_MARK, port))
         .step("mark arriving packets (needs nf_tables and nft_tproxy)")?;
-    let ports = File::options().write(true).open("/proc/sys/net/ipv4/ip_local_port_range");
     let handles = Handles {
         device,
         routes,
@@ -341,7 +311,7 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
         ends: Netlink::open(libc::NETLINK_SOCK_DIAG).step("open sock_diag")?,
         outside,
         filter,
-        ports: ports.step("open the range of ephemeral ports")?,
+        ports: ports::Settings::open().step("open the range of ephemeral ports")?,
     };
     handles.meet(network)?;
     Ok(handles)
@@ -399,20 +369,6 @@ mod tests {
     }
 
     #[test]
-    fn ephemeral_ports_are_disjoint_and_within_the_usual_ones() {
-        for count in [1, 2, 3, 64, MAX_NODES] {
-            let members: Vec<u16> = (1..=count as u16).collect();
-            let mut next = EPHEMERAL.0;
-            for member in &members {
-                let (first, last) = ephemeral_ports(&members, *member);
-                assert!(first == next && last >= first, "{count}: {first} {last}");
-                next = last + 1;
-            }
-            assert!(next <= EPHEMERAL.1 + 1);
-        }
-    }
-
-    #[test]
     fn the_local_table_comes_last_and_every_peer_has_its_own() {
         let network = network(2, &[1, 2, 3]);
         assert_eq!(DcNetwork::own_rules().last(), Some(&Rule::new(100, LOCAL_TABLE)));
@@ -424,17 +380,6 @@ mod tests {
         assert!(rules.iter().all(|rule| rule.mark != Some(mark_of(2)) && rule.mark != Some(0)));
         assert_eq!(network.peer_routes(9).len(), 4);
         assert_eq!(mac_of(0x0102), [2, 0xdc, 0, 1, 1, 2]);
-    }
-
-    #[test]
-    fn a_bound_port_leads_to_its_node() {
-        let elsewhere = bound_port_rules(1, 2, None, 53);
-        assert_eq!(elsewhere.len(), 2);
-        assert!(elsewhere.iter().all(|rule| rule.table == table_of(2)));
-        let one = bound_port_rules(1, 2, Some(Ipv4Addr::LOCALHOST), 53);
-        assert_eq!(one.len(), 1);
-        assert!(one[0].preference < elsewhere[0].preference);
-        assert_eq!(bound_port_rules(1, 1, None, 53)[0].table, LOCAL_TABLE);
     }
 
     #[test]

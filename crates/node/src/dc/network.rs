@@ -12,7 +12,7 @@ use dvs_container::launch::SocketRequest;
 use dvs_container::{DcNetwork, Launcher, NetworkHandles};
 use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind, ReplyTo};
 use dvs_net::core::{Command, Event, Server};
-use dvs_net::messages::{Answer, Ask, Confirmation, Place, Protocol, decode, encode};
+use dvs_net::messages::{Answer, Ask, Confirmation, Protocol, decode, encode};
 use dvs_net::{Member, MemberConfig, SendError, Transport, Unreachable};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -67,7 +67,7 @@ impl NetService {
     }
 
     /// Who takes what a program of this node sends to an address.
-    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Place> {
+    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<u16> {
         let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
         core.find(self.endpoint.address().node.0, protocol, target)
     }
@@ -166,7 +166,7 @@ impl Transport for Links {
         })
     }
 
-    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<Place>> {
+    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<u16>> {
         self.service.as_ref().map(|service| service.find(protocol, target))
     }
 
@@ -236,7 +236,7 @@ impl NetPart {
                     Err(error) => log::error!("the net server: {error}"),
                 },
                 None if message.kind == MessageKind::Post => {
-                    member.deliver(message.source.node.0, &message.body);
+                    member.deliver(message.source.node.0, &mut message.body);
                 }
                 None => {}
             }

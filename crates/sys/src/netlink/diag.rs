@@ -3,6 +3,7 @@
 
 use super::{ANSWERED, Netlink, Request};
 use crate::error::Result;
+use std::net::{IpAddr, SocketAddr};
 
 const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;
@@ -11,6 +12,7 @@ const DESTROY_GROUPS: std::ops::RangeInclusive<i32> = 1..=4;
 /// Sockets in every state, also those that are only bound (Linux 6.8; ignored before).
 const ALL_STATES: u32 = u32::MAX;
 const ID: usize = 48;
+const TIME_WAIT: u8 = 6;
 /// `INET_DIAG_MARK`: comes without being asked for.
 const MARK: u16 = 15;
 
@@ -21,10 +23,12 @@ pub struct Found {
     pub family: u8,
     /// Its number, never given twice (`SO_COOKIE`).
     pub cookie: u64,
-    /// Own port.
-    pub port: u16,
-    /// The other end's port, 0 when not connected.
-    pub peer_port: u16,
+    /// Own address.
+    pub own: SocketAddr,
+    /// The other end's, with port 0 when not connected.
+    pub peer: SocketAddr,
+    /// It is what remains of a closed connection.
+    pub time_wait: bool,
     /// `SO_MARK`, for who has `CAP_NET_ADMIN` over the namespace.
     pub mark: Option<u32>,
     id: [u8; ID],
@@ -90,11 +94,16 @@ fn parse(body: &[u8]) -> Option<Found> {
     let id: [u8; ID] = *body.get(4..)?.first_chunk()?;
     let port = |at: usize| u16::from_be_bytes([id[at], id[at + 1]]);
     let half = |at: usize| u32::from_ne_bytes([id[at], id[at + 1], id[at + 2], id[at + 3]]);
+    let address = |at: usize| match i32::from(*body.first()?) {
+        libc::AF_INET => id[at..].first_chunk::<4>().copied().map(IpAddr::from),
+        _ => id[at..].first_chunk::<16>().copied().map(IpAddr::from),
+    };
     let mut found = Found {
         family: *body.first()?,
         cookie: u64::from(half(40)) | u64::from(half(44)) << 32,
-        port: port(0),
-        peer_port: port(2),
+        own: SocketAddr::new(address(4)?, port(0)),
+        peer: SocketAddr::new(address(20)?, port(2)),
+        time_wait: *body.get(1)? == TIME_WAIT,
         mark: None,
         id,
     };
@@ -122,7 +131,7 @@ mod tests {
         let netlink = Netlink::open(libc::NETLINK_SOCK_DIAG).unwrap();
         let ports = |protocol| {
             let mut ports = Vec::new();
-            list(&netlink, libc::AF_INET, protocol, |found| ports.push(found.port)).unwrap();
+            list(&netlink, libc::AF_INET, protocol, |found| ports.push(found.own.port())).unwrap();
             ports
         };
         assert!(ports(libc::IPPROTO_TCP).contains(&listener.local_addr().unwrap().port()));

@@ -62,35 +62,22 @@ fn expression(name: &str, data: &[u8]) -> Vec<u8> {
 /// # Errors
 /// `EPERM`; `EOPNOTSUPP`, `ENOENT` where the kernel has no nf_tables or no tproxy.
 pub fn prepare(netlink: &Netlink, device: u32, (outside, port): (u32, u16)) -> Result<()> {
-    let iif = meta_is(4, &device.to_ne_bytes()); // NFT_META_IIF
-    // Bytes 8 to 11 of the Ethernet header end the sender's address.
-    let sender = expression("payload", &numbers(&[(1, REGISTER), (2, 0), (3, 8), (4, 4)]));
-    let order =
-        expression("byteorder", &numbers(&[(1, REGISTER), (2, REGISTER), (3, 0), (4, 4), (5, 4)]));
-    let mark = expression("meta", &numbers(&[(2, 3), (3, REGISTER)])); // NFT_META_MARK
-    let by_sender = [iif, sender, order, mark].concat();
-
     let marked = meta_is(3, &outside.to_ne_bytes()); // NFT_META_MARK
     let tcp = meta_is(16, &[libc::IPPROTO_TCP as u8]); // NFT_META_L4PROTO
-    let mut value = Vec::new();
-    attribute(&mut value, 1, &port.to_be_bytes());
-    let mut immediate = numbers(&[(1, REGISTER)]);
-    attribute(&mut immediate, 2 | NESTED, &value);
-    let immediate = expression("immediate", &immediate);
     let ipv4 = libc::AF_INET as u32; // NFPROTO_IPV4
     let take = expression("tproxy", &numbers(&[(1, ipv4), (3, REGISTER)]));
-    let connections = [marked, tcp, immediate, take].concat();
+    let connections = [marked, tcp, load(&port.to_be_bytes()), take].concat();
 
     let ip = header(libc::AF_INET, 0);
     transaction(
         netlink,
         vec![
-            Request::new(NEW_TABLE, ANSWERED | CREATE, &ip).with(1, &text(TABLE)),
+            table(libc::AF_INET),
             Request::new(NEW_CHAIN, ANSWERED | CREATE, &ip)
                 .with(1, &text(TABLE))
                 .with(3, &text(CHAIN)),
-            rule(CHAIN, &by_sender),
-            rule(CHAIN, &connections),
+            marking(device),
+            rule(libc::AF_INET, CHAIN, &connections),
         ],
     )
 }
@@ -110,18 +97,68 @@ pub fn attach(netlink: &Netlink) -> Result<()> {
     let done = transaction(
         netlink,
         vec![
-            Request::new(NEW_CHAIN, ANSWERED | CREATE | EXCLUSIVE, &header(libc::AF_INET, 0))
-                .with(1, &text(TABLE))
-                .with(3, &text(ENTRANCE))
-                .with(4 | NESTED, &hook)
-                .with(7, &text("filter")),
-            rule(ENTRANCE, &expression("immediate", &jump)),
+            base_chain(libc::AF_INET, ENTRANCE, "filter", &hook),
+            rule(libc::AF_INET, ENTRANCE, &expression("immediate", &jump)),
         ],
     );
     match done {
         Err(error) if error.errno == libc::EEXIST => Ok(()),
         done => done,
     }
+}
+
+/// Lets IPv6's localhost pass a device. Every IPv6 packet that is sent is routed a second time, with the
+/// bit `flag` in its mark; what arrives by the device is marked as in [`prepare`] and handed to the
+/// loopback device, from which alone the kernel takes `::1`.
+///
+/// # Errors
+/// `EPERM`, `EEXIST`; `EOPNOTSUPP`, `ENOENT` where the kernel has no `nft_fwd_netdev`.
+pub fn pass_ipv6(netlink: &Netlink, device: &str, flag: u32) -> Result<()> {
+    const NETDEV: i32 = 5;
+    let ipv6 = libc::AF_INET6;
+    let mut toggle = numbers(&[(1, REGISTER), (2, REGISTER), (3, 4)]);
+    attribute(&mut toggle, 4 | NESTED, &data(&u32::MAX.to_ne_bytes())); // NFTA_BITWISE_MASK
+    attribute(&mut toggle, 5 | NESTED, &data(&flag.to_ne_bytes())); // NFTA_BITWISE_XOR
+    let toggle = [load_meta(3), expression("bitwise", &toggle), set_meta(3)].concat(); // NFT_META_MARK
+    let output = |priority| numbers(&[(1, 3), (2, priority)]); // NF_INET_LOCAL_OUT
+    let mut ingress = numbers(&[(1, 0), (2, 0)]); // NF_NETDEV_INGRESS
+    attribute(&mut ingress, 3, &text(device));
+    let to_loopback = [
+        meta_is(1, &(libc::ETH_P_IPV6 as u16).to_be_bytes()), // NFT_META_PROTOCOL
+        mark_by_sender(),
+        load(&[libc::PACKET_HOST]),
+        set_meta(19), // NFT_META_PKTTYPE
+        load(&super::route::LOOPBACK.to_ne_bytes()),
+        expression("fwd", &numbers(&[(1, REGISTER)])),
+    ];
+    transaction(
+        netlink,
+        vec![
+            table(ipv6),
+            // A chain of this type routes a packet again whose mark it has changed.
+            base_chain(ipv6, "flag", "route", &output(0)),
+            rule(ipv6, "flag", &toggle),
+            base_chain(ipv6, "unflag", "filter", &output(1)),
+            rule(ipv6, "unflag", &toggle),
+            table(NETDEV),
+            base_chain(NETDEV, CHAIN, "filter", &ingress),
+            rule(NETDEV, CHAIN, &to_loopback.concat()),
+        ],
+    )
+}
+
+/// The rule that marks the IPv4 packets of a device.
+fn marking(device: u32) -> Request {
+    let arrived = meta_is(4, &device.to_ne_bytes()); // NFT_META_IIF
+    rule(libc::AF_INET, CHAIN, &[arrived, mark_by_sender()].concat())
+}
+
+fn mark_by_sender() -> Vec<u8> {
+    // Bytes 8 to 11 of the Ethernet header end the sender's address.
+    let sender = expression("payload", &numbers(&[(1, REGISTER), (2, 0), (3, 8), (4, 4)]));
+    let order =
+        expression("byteorder", &numbers(&[(1, REGISTER), (2, REGISTER), (3, 0), (4, 4), (5, 4)]));
+    [sender, order, set_meta(3)].concat() // NFT_META_MARK
 }
 
 /// All or nothing.
@@ -133,16 +170,47 @@ fn transaction(netlink: &Netlink, requests: Vec<Request>) -> Result<()> {
 
 /// Ends the rule unless this property of the packet is so.
 fn meta_is(key: u32, wanted: &[u8]) -> Vec<u8> {
-    let mut value = Vec::new();
-    attribute(&mut value, 1, wanted);
     let mut equal = numbers(&[(1, REGISTER), (2, 0)]);
-    attribute(&mut equal, 3 | NESTED, &value);
-    let load = expression("meta", &numbers(&[(1, REGISTER), (2, key)]));
-    [load, expression("cmp", &equal)].concat()
+    attribute(&mut equal, 3 | NESTED, &data(wanted));
+    [load_meta(key), expression("cmp", &equal)].concat()
 }
 
-fn rule(chain: &str, expressions: &[u8]) -> Request {
-    Request::new(NEW_RULE, ANSWERED | CREATE | APPEND, &header(libc::AF_INET, 0))
+fn data(bytes: &[u8]) -> Vec<u8> {
+    let mut value = Vec::new();
+    attribute(&mut value, 1, bytes);
+    value
+}
+
+/// Puts a constant into the register.
+fn load(bytes: &[u8]) -> Vec<u8> {
+    let mut immediate = numbers(&[(1, REGISTER)]);
+    attribute(&mut immediate, 2 | NESTED, &data(bytes));
+    expression("immediate", &immediate)
+}
+
+fn load_meta(key: u32) -> Vec<u8> {
+    expression("meta", &numbers(&[(1, REGISTER), (2, key)]))
+}
+
+fn set_meta(key: u32) -> Vec<u8> {
+    expression("meta", &numbers(&[(2, key), (3, REGISTER)]))
+}
+
+fn table(family: i32) -> Request {
+    Request::new(NEW_TABLE, ANSWERED | CREATE, &header(family, 0)).with(1, &text(TABLE))
+}
+
+/// A chain that the kernel leads packets into.
+fn base_chain(family: i32, name: &str, kind: &str, hook: &[u8]) -> Request {
+    Request::new(NEW_CHAIN, ANSWERED | CREATE | EXCLUSIVE, &header(family, 0))
+        .with(1, &text(TABLE))
+        .with(3, &text(name))
+        .with(4 | NESTED, hook)
+        .with(7, &text(kind))
+}
+
+fn rule(family: i32, chain: &str, expressions: &[u8]) -> Request {
+    Request::new(NEW_RULE, ANSWERED | CREATE | APPEND, &header(family, 0))
         .with(1, &text(TABLE))
         .with(2, &text(chain))
         .with(4 | NESTED, expressions)

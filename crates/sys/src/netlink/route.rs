@@ -1,15 +1,23 @@
 //! Devices, addresses, neighbours, routes and rules (rtnetlink(7)), as far as a container's network
-//! needs them. IPv4 only.
+//! needs them.
 
 use super::{ANSWERED, Netlink, Request, attribute};
 use crate::error::{Result, SysError, check};
 use std::ffi::CString;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const CREATE: u16 = 0x400;
 const EXCLUSIVE: u16 = 0x200;
 const ANY_FAMILY: u8 = 0;
 const IPV4: u8 = libc::AF_INET as u8;
+const IPV6: u8 = libc::AF_INET6 as u8;
+/// Of routes: made by hand, and leading to one host.
+const STATIC: u8 = 4;
+const UNICAST: u8 = 1;
+/// Index of the loopback device in every namespace.
+pub const LOOPBACK: u32 = 1;
+/// In a [`Rule`], in place of a table: the packet is dropped.
+pub const BLACKHOLE: u32 = 0;
 /// The table of the addresses of this host.
 pub const LOCAL_TABLE: u32 = 255;
 /// The table of ordinary routes.
@@ -100,16 +108,20 @@ pub fn add_address(netlink: &Netlink, index: u32, address: Ipv4Addr) -> Result<(
 ///
 /// # Errors
 /// `EPERM`, `ENODEV`, `EEXIST`.
-pub fn add_neighbour(netlink: &Netlink, index: u32, address: Ipv4Addr, mac: Mac) -> Result<()> {
+pub fn add_neighbour(netlink: &Netlink, index: u32, address: IpAddr, mac: Mac) -> Result<()> {
     const PERMANENT: u16 = 0x80;
     const NDA_DST: u16 = 1;
     const NDA_LLADDR: u16 = 2;
     let mut header = [0; 12];
-    header[0] = IPV4;
+    let (family, address) = match address {
+        IpAddr::V4(address) => (IPV4, address.octets().to_vec()),
+        IpAddr::V6(address) => (IPV6, address.octets().to_vec()),
+    };
+    header[0] = family;
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..10].copy_from_slice(&PERMANENT.to_ne_bytes());
     let request = Request::new(libc::RTM_NEWNEIGH, ANSWERED | CREATE | EXCLUSIVE, &header)
-        .with(NDA_DST, &address.octets())
+        .with(NDA_DST, &address)
         .with(NDA_LLADDR, &mac);
     netlink.ask("RTM_NEWNEIGH", request)
 }
@@ -135,8 +147,6 @@ pub struct Route {
 /// `EPERM`, `ENODEV`, `EEXIST`, `EINVAL` for a source that is no address of this host.
 pub fn add_route(netlink: &Netlink, route: Route) -> Result<()> {
     const ONLINK: u32 = 4;
-    const STATIC: u8 = 4;
-    const UNICAST: u8 = 1;
     let mut header = [IPV4, route.to.1, 0, 0, 0, STATIC, 0, UNICAST, 0, 0, 0, 0];
     header[8..12].copy_from_slice(&ONLINK.to_ne_bytes());
     let mut request = Request::new(libc::RTM_NEWROUTE, ANSWERED | CREATE | EXCLUSIVE, &header)
@@ -150,32 +160,57 @@ pub fn add_route(netlink: &Netlink, route: Route) -> Result<()> {
     netlink.ask("RTM_NEWROUTE", request)
 }
 
+/// Adds a table's default route for IPv6, through a link-local neighbour.
+///
+/// # Errors
+/// `EPERM`, `ENODEV`, `EEXIST`; `EACCES` where the device has no IPv6.
+pub fn add_ipv6_default(
+    netlink: &Netlink,
+    table: u32,
+    device: u32,
+    through: Ipv6Addr,
+) -> Result<()> {
+    let header = [IPV6, 0, 0, 0, 0, STATIC, 0, UNICAST, 0, 0, 0, 0];
+    let request = Request::new(libc::RTM_NEWROUTE, ANSWERED | CREATE | EXCLUSIVE, &header)
+        .with_u32(libc::RTA_TABLE, table)
+        .with_u32(libc::RTA_OIF, device)
+        .with(libc::RTA_GATEWAY, &through.octets());
+    netlink.ask("RTM_NEWROUTE(IPv6)", request)
+}
+
 /// Has a table take every address for one of this host.
 ///
 /// # Errors
 /// `EPERM`, `EEXIST`.
 pub fn add_all_local(netlink: &Netlink, table: u32) -> Result<()> {
-    const STATIC: u8 = 4;
     const HOST: u8 = 254;
     const LOCAL: u8 = 2;
     let header = [IPV4, 0, 0, 0, 0, STATIC, HOST, LOCAL, 0, 0, 0, 0];
     let request = Request::new(libc::RTM_NEWROUTE, ANSWERED | CREATE | EXCLUSIVE, &header)
         .with_u32(libc::RTA_TABLE, table)
-        .with_u32(libc::RTA_OIF, index_of("lo")?);
+        .with_u32(libc::RTA_OIF, LOOPBACK);
     netlink.ask("RTM_NEWROUTE(local)", request)
 }
 
 /// A rule: which packets look into which table (ip-rule(8)). What is `None` is not looked at.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
+    /// It is for IPv6, and names no addresses.
+    pub ipv6: bool,
     /// Rules are tried from the lowest on.
     pub preference: u32,
-    /// The table.
+    /// The table, or [`BLACKHOLE`].
     pub table: u32,
     /// The device that the packet came from.
     pub arrived_by: Option<String>,
     /// Its mark.
     pub mark: Option<u32>,
+    /// The bits of the mark that count; `None`: all.
+    pub mask: Option<u32>,
+    /// Its source address.
+    pub from: Option<Ipv4Addr>,
+    /// Its source port.
+    pub from_port: Option<u16>,
     /// Where it goes: address and prefix length.
     pub to: Option<(Ipv4Addr, u8)>,
     /// Its protocol (`IPPROTO_*`).
@@ -188,29 +223,26 @@ impl Rule {
     /// A rule for every packet.
     #[must_use]
     pub fn new(preference: u32, table: u32) -> Self {
-        Rule {
-            preference,
-            table,
-            arrived_by: None,
-            mark: None,
-            to: None,
-            protocol: None,
-            ports: None,
-        }
+        Rule { preference, table, ..Rule::default() }
     }
 
     fn request(&self, kind: u16, flags: u16) -> Request {
         const TO_TABLE: u8 = 1;
+        const DROP: u8 = 6;
         const FRA_DST: u16 = 1;
+        const FRA_SRC: u16 = 2;
         const FRA_IIFNAME: u16 = 3;
         const FRA_PRIORITY: u16 = 6;
         const FRA_FWMARK: u16 = 10;
         const FRA_TABLE: u16 = 15;
         const FRA_FWMASK: u16 = 16;
         const FRA_IP_PROTO: u16 = 22;
+        const FRA_SPORT_RANGE: u16 = 23;
         const FRA_DPORT_RANGE: u16 = 24;
         let length = self.to.map_or(0, |to| to.1);
-        let header = [IPV4, length, 0, 0, 0, 0, 0, TO_TABLE, 0, 0, 0, 0];
+        let family = if self.ipv6 { IPV6 } else { IPV4 };
+        let action = if self.table == BLACKHOLE { DROP } else { TO_TABLE };
+        let header = [family, length, self.from.map_or(0, |_| 32), 0, 0, 0, 0, action, 0, 0, 0, 0];
         let mut request = Request::new(kind, ANSWERED | flags, &header)
             .with_u32(FRA_PRIORITY, self.preference)
             .with_u32(FRA_TABLE, self.table);
@@ -218,7 +250,15 @@ impl Rule {
             request = request.with(FRA_IIFNAME, &[name.as_bytes(), b"\0"].concat());
         }
         if let Some(mark) = self.mark {
-            request = request.with_u32(FRA_FWMARK, mark).with_u32(FRA_FWMASK, u32::MAX);
+            request = request
+                .with_u32(FRA_FWMARK, mark)
+                .with_u32(FRA_FWMASK, self.mask.unwrap_or(u32::MAX));
+        }
+        if let Some(address) = self.from {
+            request = request.with(FRA_SRC, &address.octets());
+        }
+        if let Some(port) = self.from_port {
+            request = request.with(FRA_SPORT_RANGE, &port.to_ne_bytes().repeat(2));
         }
         if let Some((address, _)) = self.to {
             request = request.with(FRA_DST, &address.octets());

@@ -3,11 +3,12 @@
 //! Requests name their socket, and a socket has one entry: repeating a request changes nothing, so no
 //! numbers of requests and no kept answers are needed.
 
+use dvs_container::network::ports::Scope;
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 1;
+pub const VERSION: u16 = 2;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
@@ -75,15 +76,10 @@ pub enum Ask {
         /// The address.
         target: SocketAddr,
     },
-}
-
-/// Where somebody listens, and how it is reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// The node.
-    pub node: u16,
-    /// Whether packets of IPv4 reach it.
-    pub takes_v4: bool,
+    /// The node wants this block of ephemeral ports. Answer: `Done` once every node knows, or `InUse`.
+    Lease(u8),
+    /// It has no socket in this block any more. Answer: `Done`.
+    Return(u8),
 }
 
 /// Server to member, in answer.
@@ -95,12 +91,18 @@ pub enum Answer {
     InUse,
     /// No room in the server's tables.
     Full,
-    /// There, or nowhere.
-    At(Option<Place>),
+    /// On this node, or nowhere.
+    At(Option<u16>),
 }
 
-/// A way for datagrams: the port, and the address if it is one alone.
-pub type RouteKey = (u16, Option<Ipv4Addr>);
+/// A way for datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RouteKey {
+    /// To a bound port.
+    Port(u16, Scope),
+    /// To a block of ephemeral ports.
+    Block(u8),
+}
 
 /// Server to member, unasked; confirmed with a [`Confirmation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //! The address is read once. A bind or listen is carried out here, on the program's own socket, after
 //! the net server has granted it, so that what was granted is what happens. A connect only needs its
 //! socket to be marked with the other end's node; then the program's own call goes on, and waits, is
-//! interrupted and fails as it would anywhere. Where the address itself has to be another one (`::1`
+//! interrupted and fails as it would anywhere. Where the address itself has to be another one (0.0.0.0
 //! cannot leave a node), the connection is begun here and the program's call waits for it.
 
 use super::Personality;
@@ -81,6 +81,7 @@ impl Personality {
             Some(Some(address)) => {
                 let socket = self.last_caller.duplicate(call.pid, call.arguments[0] as u32 as i32);
                 socket.is_some_and(|socket| leads(network, &socket, address))
+                    && network.expect_port(false)
             }
         };
         if leads {
@@ -130,6 +131,7 @@ impl Personality {
             return Outcome::Proceed;
         }
         if address.port() == 0 {
+            network.expect_port(true);
             return bind_anywhere(network, socket, &bytes);
         }
         let cookie = socket.info.cookie;
@@ -151,6 +153,7 @@ impl Personality {
         let claim = |address| network.claim(socket.info.cookie, binding(socket, address), true);
         if address.port() == 0 {
             // The kernel chooses a port now; it is this node's own.
+            network.expect_port(true);
             if let Err(error) = listen() {
                 return Outcome::Done(error.errno);
             }
@@ -173,12 +176,13 @@ impl Personality {
 
     fn connect(&self, network: &dyn Sockets, socket: &SocketCall<'_>) -> Outcome {
         let Some((_, address)) = self.address_of(socket) else { return Outcome::Proceed };
+        network.expect_port(true);
         let way = match socket.protocol {
             // A connection that exists keeps its way.
             Protocol::Tcp if !inet::is_unconnected(&socket.socket) => return Outcome::Proceed,
             _ if !network.is_own(address.ip()) => Way::Here,
             // The routes of this node know where datagrams go.
-            Protocol::Udp if travels(address.ip()) => return Outcome::Proceed,
+            Protocol::Udp if travels(network, address.ip()) => return Outcome::Proceed,
             protocol => network.find(protocol, address),
         };
         match way {
@@ -186,8 +190,8 @@ impl Personality {
                 stay_here(&socket.socket);
                 Outcome::Proceed
             }
-            Way::There { node, mark, takes_v4 } => {
-                if !travels(address.ip()) && (!takes_v4 || socket.info.only_v6) {
+            Way::There { node, mark } => {
+                if address.ip().to_canonical().is_ipv6() && !network.carries_ipv6() {
                     self.end_for(socket, address, node);
                     return Outcome::Ended;
                 }
@@ -196,7 +200,7 @@ impl Personality {
                 {
                     return Outcome::Done(error.errno);
                 }
-                if travels(address.ip()) {
+                if travels(network, address.ip()) {
                     return Outcome::Proceed;
                 }
                 begin(socket, address.port())
@@ -215,8 +219,8 @@ impl Personality {
     /// Ends a program that cannot reach what it would reach on one machine, with one line that says so.
     fn end_for(&self, socket: &SocketCall<'_>, address: SocketAddr, node: u16) {
         let line = format!(
-            "dvs: {}: {address} is on node {node} and takes IPv6 alone, which does not leave a node; \
-             let it listen on 127.0.0.1 or 0.0.0.0, or run with --place home\n",
+            "dvs: {}: {address} is on node {node}, and this kernel cannot send ::1 there; load the \
+             module nft_fwd_netdev, connect to 127.0.0.1, or run with --place home\n",
             String::from_utf8_lossy(&socket.status.name),
         );
         let Ok(process) = pidfd_open(socket.status.process) else { return };
@@ -238,7 +242,7 @@ fn leads(network: &dyn Sockets, socket: &OwnedFd, address: SocketAddr) -> bool {
     let way = match protocol {
         Protocol::Tcp if !inet::is_unconnected(socket) => return true,
         _ if !network.is_own(address.ip()) => Some(Way::Here),
-        Protocol::Udp if travels(address.ip()) => return true,
+        Protocol::Udp if travels(network, address.ip()) => return true,
         protocol => network.known(protocol, address),
     };
     match way {
@@ -246,7 +250,9 @@ fn leads(network: &dyn Sockets, socket: &OwnedFd, address: SocketAddr) -> bool {
             stay_here(socket);
             true
         }
-        Some(Way::There { mark, .. }) if protocol == Protocol::Tcp && travels(address.ip()) => {
+        Some(Way::There { mark, .. })
+            if protocol == Protocol::Tcp && travels(network, address.ip()) =>
+        {
             inet::set_mark(socket, mark).is_ok()
         }
         _ => false,
@@ -313,11 +319,11 @@ fn binding(socket: &SocketCall<'_>, address: SocketAddr) -> Binding {
     }
 }
 
-/// Whether packets to an address of the DC can leave a node: those of IPv4 that name an address.
-fn travels(address: IpAddr) -> bool {
-    match address {
+/// Whether packets to an address of the DC can leave this node.
+fn travels(network: &dyn Sockets, address: IpAddr) -> bool {
+    match address.to_canonical() {
         IpAddr::V4(address) => !address.is_unspecified(),
-        IpAddr::V6(address) => address.to_ipv4_mapped().is_some_and(|v4| !v4.is_unspecified()),
+        IpAddr::V6(_) => network.carries_ipv6(),
     }
 }
 
@@ -368,20 +374,5 @@ mod tests {
             LastCaller::default().duplicate(own, 0).is_some()
         });
         assert!(thread.join().unwrap());
-    }
-
-    #[test]
-    fn only_what_names_an_address_of_ipv4_travels() {
-        for (text, expected) in [
-            ("127.0.0.1", true),
-            ("10.77.0.1", true),
-            ("0.0.0.0", false),
-            ("::1", false),
-            ("::", false),
-            ("::ffff:127.0.0.1", true),
-            ("::ffff:0.0.0.0", false),
-        ] {
-            assert_eq!(travels(text.parse().unwrap()), expected, "{text}");
-        }
     }
 }

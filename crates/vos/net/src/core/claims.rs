@@ -1,7 +1,8 @@
 //! When two claims on a port exclude each other, and which of them takes a packet: the rules of
 //! Linux (`inet_csk_get_port`, `udp_lib_get_port`, `ipv6_rcv_saddr_equal`; socket(7), ip(7), ipv6(7)).
 
-use crate::messages::{Binding, Protocol};
+use crate::messages::{Binding, Protocol, RouteKey};
+use dvs_container::network::ports::Scope;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The IPv4 address that a socket is bound to, unspecified included; `None` if it takes no IPv4.
@@ -79,16 +80,19 @@ pub fn fits(binding: &Binding, protocol: Protocol, target: std::net::SocketAddr)
     }
 }
 
-/// Whether packets of IPv4 reach it.
+/// The ways by which datagrams reach it; none for TCP.
 #[must_use]
-pub fn takes_v4(binding: &Binding) -> bool {
-    v4(binding).is_some()
-}
-
-/// For which IPv4 addresses it takes datagrams: all, or one. `None` if it takes no IPv4.
-#[must_use]
-pub fn datagrams_for(binding: &Binding) -> Option<Option<Ipv4Addr>> {
-    v4(binding).map(|address| (!address.is_unspecified()).then_some(address))
+pub fn route_keys(binding: &Binding) -> Vec<RouteKey> {
+    if binding.protocol != Protocol::Udp {
+        return Vec::new();
+    }
+    let ipv4 =
+        v4(binding).map(|own| if own.is_unspecified() { Scope::AnyIpv4 } else { Scope::Only(own) });
+    let ipv6 = binding.address.ip().to_canonical().is_ipv6().then_some(Scope::Ipv6);
+    ipv4.into_iter()
+        .chain(ipv6)
+        .map(|scope| RouteKey::Port(binding.address.port(), scope))
+        .collect()
 }
 
 #[cfg(test)]
@@ -159,8 +163,10 @@ mod tests {
         assert_eq!(fit("[::1]:1", "127.0.0.1:1"), None);
         assert_eq!(fit("0.0.0.0:1", "[::1]:1"), None);
         assert_eq!(fit("0.0.0.0:1", "[::ffff:127.0.0.1]:1"), Some(0));
-        assert_eq!(datagrams_for(&claim("[::]:1")), Some(None));
-        assert_eq!(datagrams_for(&claim("127.0.0.1:1")), Some(Some(Ipv4Addr::LOCALHOST)));
-        assert_eq!(datagrams_for(&claim("[::1]:1")), None);
+        let keys = |text| route_keys(&Binding { protocol: Protocol::Udp, ..claim(text) });
+        let key = |scope| RouteKey::Port(1, scope);
+        assert_eq!(keys("[::]:1"), [key(Scope::AnyIpv4), key(Scope::Ipv6)]);
+        assert_eq!(keys("[::ffff:127.0.0.1]:1"), [key(Scope::Only(Ipv4Addr::LOCALHOST))]);
+        assert_eq!(keys("[::1]:1"), [key(Scope::Ipv6)]);
     }
 }

@@ -1,6 +1,7 @@
 //! The server and the members' routes as pure state machines: no I/O, clock, thread or randomness.
 
 pub mod claims;
+pub mod ephemeral;
 pub mod routes;
 pub mod server;
 #[cfg(test)]

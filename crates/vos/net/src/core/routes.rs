@@ -46,6 +46,14 @@ impl Routes {
         self.known.get(&key).and_then(|(_, node)| *node)
     }
 
+    /// The ports that are bound on other nodes than this one.
+    pub fn ports_elsewhere(&self, here: u16) -> impl Iterator<Item = u16> + '_ {
+        self.known.iter().filter_map(move |(key, (_, node))| match key {
+            RouteKey::Port(port, _) if (*node)? != here => Some(*port),
+            _ => None,
+        })
+    }
+
     fn forget(&mut self) {
         if self.known.len() <= MAX_REMEMBERED {
             return;
@@ -60,11 +68,12 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dvs_container::network::ports::Scope;
 
     #[test]
     fn later_versions_win() {
         let mut routes = Routes::default();
-        let key = (53, None);
+        let key = RouteKey::Port(53, Scope::AnyIpv4);
         assert_eq!(routes.apply(2, key, Some(1)), [Change::Add(key, 1)]);
         assert_eq!(routes.apply(1, key, Some(3)), []);
         assert_eq!(routes.apply(2, key, None), []);
@@ -79,7 +88,7 @@ mod tests {
     fn the_table_is_bounded() {
         let mut routes = Routes::default();
         for number in 0..(MAX_REMEMBERED as u64 + 50) {
-            let key = ((number % 65_536) as u16, None);
+            let key = RouteKey::Port(number as u16, Scope::AnyIpv4);
             routes.apply(number + 1, key, None);
         }
         assert!(routes.known.len() <= MAX_REMEMBERED);

@@ -5,9 +5,9 @@
 //! port is granted when every node has confirmed its new way for datagrams, so that whoever hears of
 //! the port afterwards reaches it.
 
-use super::claims::{datagrams_for, exclude, fits, takes_v4};
-use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Place, Protocol, RouteKey};
-use dvs_container::network::ephemeral_ports;
+use super::claims::{exclude, fits, route_keys};
+use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol, RouteKey};
+use dvs_container::network::ports::{BLOCKS, block_of, ports_of, share_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most sockets with a claim.
@@ -99,12 +99,14 @@ enum About {
 /// State of the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Server {
-    /// All nodes that there ever were, which have their parts of the ephemeral ports for ever.
+    /// All nodes that there ever were, which have their shares of the ephemeral ports for ever.
     parts: Vec<u16>,
     members: BTreeSet<u16>,
     claims: BTreeMap<SocketKey, Claim>,
     by_port: BTreeMap<(Protocol, u16), BTreeSet<SocketKey>>,
     routes: BTreeMap<RouteKey, u16>,
+    /// Who holds which block of ephemeral ports.
+    leases: BTreeMap<u8, u16>,
     pending: BTreeMap<u64, Pending>,
     tickets: BTreeMap<u64, Ticket>,
     next: u64,
@@ -143,7 +145,9 @@ impl Server {
 
     fn ask(&mut self, from: u16, number: u64, ask: Ask, commands: &mut Vec<Command>) {
         let answer = match ask {
-            Ask::Bind { .. } | Ask::Listen { .. } if self.pending.len() >= MAX_PENDING => {
+            Ask::Bind { .. } | Ask::Listen { .. } | Ask::Lease(_)
+                if self.pending.len() >= MAX_PENDING =>
+            {
                 Some(Answer::Full)
             }
             Ask::Bind { socket, binding } => {
@@ -158,6 +162,17 @@ impl Server {
             }
             Ask::Find { protocol, target } => Some(Answer::At(self.find(from, protocol, target))),
             Ask::Spread { protocol, target } => Some(Answer::At(self.spread(protocol, target))),
+            Ask::Lease(block)
+                if block < BLOCKS && *self.leases.entry(block).or_insert(from) == from =>
+            {
+                let waits = self.reroute([RouteKey::Block(block)], Some(number), commands);
+                self.done_after(number, Pending { from, ask, waits })
+            }
+            Ask::Lease(_) => Some(Answer::InUse),
+            Ask::Return(block) => {
+                self.end_lease(from, block, commands);
+                Some(Answer::Done)
+            }
         };
         if let Some(answer) = answer {
             commands.push(Command::Answer { number, answer });
@@ -196,18 +211,37 @@ impl Server {
         let port = (binding.protocol, binding.address.port());
         self.by_port.entry(port).or_default().insert(key);
         let bindings = old.into_iter().map(|old| old.binding).chain([binding]);
-        let keys: BTreeSet<RouteKey> =
-            bindings.filter_map(|binding| self.route_key(from, &binding)).collect();
+        let keys: BTreeSet<RouteKey> = bindings.flat_map(|binding| route_keys(&binding)).collect();
+        let before = self.routes.len();
         let waits = self.reroute(keys, Some(number), commands);
-        if self.routes.len() > MAX_ROUTES {
+        if self.routes.len() > MAX_ROUTES.max(before) {
             self.release(key, commands);
             return Some(Answer::Full);
         }
-        if waits.is_empty() {
+        self.done_after(number, Pending { from, ask, waits })
+    }
+
+    /// `Done`, unless the request has confirmations to wait for.
+    fn done_after(&mut self, number: u64, pending: Pending) -> Option<Answer> {
+        if pending.waits.is_empty() {
             return Some(Answer::Done);
         }
-        self.pending.insert(number, Pending { from, ask, waits });
+        self.pending.insert(number, pending);
         None
+    }
+
+    /// Takes a block back if this node holds it. What is still bound in it gets a way of its own.
+    fn end_lease(&mut self, node: u16, block: u8, commands: &mut Vec<Command>) {
+        if self.leases.get(&block) != Some(&node) {
+            return;
+        }
+        self.leases.remove(&block);
+        let (first, last) = ports_of(block);
+        let ports = self.by_port.range((Protocol::Udp, first)..=(Protocol::Udp, last));
+        let claims = ports.flat_map(|(_, sockets)| sockets).filter_map(|key| self.claims.get(key));
+        let mut keys: Vec<RouteKey> = claims.flat_map(|claim| route_keys(&claim.binding)).collect();
+        keys.push(RouteKey::Block(block));
+        self.reroute(keys, None, commands);
     }
 
     /// A socket of another node that excludes this claim.
@@ -244,7 +278,7 @@ impl Server {
         from: u16,
         protocol: Protocol,
         target: std::net::SocketAddr,
-    ) -> Option<Place> {
+    ) -> Option<u16> {
         // The best fit; among equals the own node's, which costs nothing to reach, then the youngest.
         let best = self
             .takers(protocol, target)
@@ -254,19 +288,17 @@ impl Server {
             // Where several share a port, none of them here, each gets its turn.
             return self.spread(protocol, target);
         }
-        Some(Place { node, takes_v4: takes_v4(&claim.binding) })
+        Some(node)
     }
 
     /// The next in turn of the nodes on which somebody fits best.
-    fn spread(&mut self, protocol: Protocol, target: std::net::SocketAddr) -> Option<Place> {
+    fn spread(&mut self, protocol: Protocol, target: std::net::SocketAddr) -> Option<u16> {
         let best = self.takers(protocol, target).map(|(fit, ..)| fit).max()?;
         let equals = self.takers(protocol, target).filter(|(fit, ..)| *fit == best);
-        let nodes: BTreeMap<u16, bool> =
-            equals.map(|(_, node, claim)| (node, takes_v4(&claim.binding))).collect();
+        let nodes: BTreeSet<u16> = equals.map(|(_, node, _)| node).collect();
         self.turn = self.turn.wrapping_add(1);
         let next = self.turn.checked_rem(nodes.len())?;
-        let (node, takes_v4) = nodes.into_iter().nth(next)?;
-        Some(Place { node, takes_v4 })
+        nodes.into_iter().nth(next)
     }
 
     fn confirmed(
@@ -308,6 +340,9 @@ impl Server {
         for key in gone {
             self.release(key, commands);
         }
+        for block in 0..BLOCKS {
+            self.end_lease(node, block, commands);
+        }
         let unanswered: Vec<u64> = self
             .tickets
             .iter()
@@ -322,7 +357,7 @@ impl Server {
     fn release(&mut self, key: SocketKey, commands: &mut Vec<Command>) {
         let Some(claim) = self.claims.remove(&key) else { return };
         self.unlist(key, &claim.binding);
-        self.reroute(self.route_key(key.0, &claim.binding), None, commands);
+        self.reroute(route_keys(&claim.binding), None, commands);
     }
 
     fn unlist(&mut self, key: SocketKey, binding: &Binding) {
@@ -345,13 +380,7 @@ impl Server {
     ) -> BTreeSet<u64> {
         let mut waits = BTreeSet::new();
         for key in keys {
-            let sockets = self.by_port.get(&(Protocol::Udp, key.0)).into_iter().flatten();
-            let takers = sockets.filter_map(|socket| {
-                let claim = self.claims.get(socket)?;
-                let its = self.route_key(socket.0, &claim.binding);
-                (its == Some(key)).then_some((claim.age, socket.0))
-            });
-            let node = takers.max().map(|(_, node)| node);
+            let node = self.destination(key);
             if self.routes.get(&key).copied() == node {
                 let Some(number) = request else { continue };
                 for (ticket, told) in &mut self.tickets {
@@ -377,13 +406,21 @@ impl Server {
         waits
     }
 
-    /// The way for datagrams that a node's claim needs; none if the port is in the node's own part of
-    /// the ephemeral ports, to which the way is known.
-    fn route_key(&self, node: u16, binding: &Binding) -> Option<RouteKey> {
-        let only = (binding.protocol == Protocol::Udp).then(|| datagrams_for(binding)).flatten()?;
-        let port = binding.address.port();
-        let (first, last) = ephemeral_ports(&self.parts, node);
-        (!(first..=last).contains(&port)).then_some((port, only))
+    /// Where a way has to lead: to the youngest socket that takes its datagrams. Nowhere if its node holds
+    /// the port as an ephemeral one, since that way is known.
+    fn destination(&self, key: RouteKey) -> Option<u16> {
+        let port = match key {
+            RouteKey::Port(port, _) => port,
+            RouteKey::Block(block) => return self.leases.get(&block).copied(),
+        };
+        let takers = self.by_port.get(&(Protocol::Udp, port))?.iter().filter_map(|socket| {
+            let claim = self.claims.get(socket)?;
+            route_keys(&claim.binding).contains(&key).then_some((claim.age, socket.0))
+        });
+        let (_, node) = takers.max()?;
+        let (first, last) = share_of(&self.parts, node);
+        let leased = block_of(port).is_some_and(|block| self.leases.get(&block) == Some(&node));
+        (!leased && !(first..=last).contains(&port)).then_some(node)
     }
 
     fn ticket(&mut self, node: u16, about: About, request: Option<u64>) -> u64 {
@@ -400,177 +437,4 @@ impl Server {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn claim(protocol: Protocol, text: &str) -> Binding {
-        Binding {
-            protocol,
-            address: text.parse().unwrap(),
-            only_v6: false,
-            reuse_address: false,
-            reuse_port: false,
-            user: 0,
-        }
-    }
-
-    /// Asks, and confirms all that is told; notices of existence with this.
-    fn ask(server: &mut Server, from: u16, number: u64, ask: Ask, exists: bool) -> Option<Answer> {
-        let mut commands = server.step(Event::Ask { from, number, ask });
-        let mut answer = None;
-        while let Some(command) = commands.pop() {
-            match command {
-                Command::Answer { number: which, answer: given } => {
-                    assert_eq!((which, answer), (number, None));
-                    answer = Some(given);
-                }
-                Command::Tell { ticket, notice, .. } => {
-                    let verify = matches!(notice, Notice::Verify { .. });
-                    let confirmation =
-                        if verify && !exists { Confirmation::Gone } else { Confirmation::Yes };
-                    let confirmation = Some(confirmation);
-                    commands.extend(server.step(Event::Confirmed { ticket, confirmation }));
-                }
-            }
-        }
-        answer
-    }
-
-    fn find(server: &mut Server, from: u16, target: &str) -> Option<u16> {
-        let ask_ = Ask::Find { protocol: Protocol::Tcp, target: target.parse().unwrap() };
-        match ask(server, from, 999, ask_, true) {
-            Some(Answer::At(place)) => place.map(|place| place.node),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn listeners_are_found_until_they_go() {
-        let mut server = Server::new([1, 2, 3]);
-        let binding = claim(Protocol::Tcp, "0.0.0.0:80");
-        let bind = Ask::Bind { socket: 7, binding };
-        assert_eq!(ask(&mut server, 1, 1, bind, true), Some(Answer::Done));
-        assert_eq!(find(&mut server, 2, "127.0.0.1:80"), None, "not before it listens");
-        let listen = Ask::Listen { socket: 7, binding };
-        assert_eq!(ask(&mut server, 1, 2, listen, true), Some(Answer::Done));
-        assert_eq!(ask(&mut server, 1, 3, listen, true), Some(Answer::Done), "again");
-        assert_eq!(find(&mut server, 2, "127.0.0.1:80"), Some(1));
-        assert_eq!(find(&mut server, 2, "127.0.0.1:81"), None);
-        // Another node's claim: refused while the socket exists, granted when it is gone after all.
-        let rival = Ask::Bind { socket: 8, binding };
-        assert_eq!(ask(&mut server, 2, 4, rival, true), Some(Answer::InUse));
-        assert_eq!(ask(&mut server, 2, 5, rival, false), Some(Answer::Done));
-        assert_eq!(find(&mut server, 3, "127.0.0.1:80"), None);
-        assert_eq!(ask(&mut server, 2, 6, Ask::Release { socket: 8 }, true), None);
-        assert_eq!(server.sockets(), 0);
-        // Strangers are not heard.
-        assert_eq!(ask(&mut server, 9, 7, bind, true), None);
-    }
-
-    #[test]
-    fn the_own_node_comes_first_among_equals() {
-        let mut server = Server::new([1, 2, 3]);
-        let binding = Binding { reuse_port: true, ..claim(Protocol::Tcp, "0.0.0.0:80") };
-        for node in [1, 2] {
-            let listen = Ask::Listen { socket: 7, binding };
-            let number = u64::from(node);
-            assert_eq!(ask(&mut server, node, number, listen, true), Some(Answer::Done));
-        }
-        assert_eq!(find(&mut server, 1, "127.0.0.1:80"), Some(1));
-        assert_eq!(find(&mut server, 2, "127.0.0.1:80"), Some(2));
-        let turns: BTreeSet<_> = (0..4).map(|_| find(&mut server, 3, "127.0.0.1:80")).collect();
-        assert_eq!(turns, [Some(1), Some(2)].into(), "in turns for all others");
-        server.step(Event::NodeLost(1));
-        assert_eq!(find(&mut server, 3, "127.0.0.1:80"), Some(2));
-    }
-
-    #[test]
-    fn clients_from_outside_are_spread() {
-        let mut server = Server::new([1, 2, 3]);
-        let target = "10.77.0.1:80".parse().unwrap();
-        let spread = Ask::Spread { protocol: Protocol::Tcp, target };
-        let next = |server: &mut Server| match ask(server, 1, 99, spread, true) {
-            Some(Answer::At(place)) => place.map(|place| place.node),
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(next(&mut server), None);
-        let binding = Binding { reuse_port: true, ..claim(Protocol::Tcp, "0.0.0.0:80") };
-        for node in [1, 2, 3] {
-            // Two sockets of one node are one turn.
-            for socket in [7, 8] {
-                let number = u64::from(node) * 2 + socket;
-                let listen = Ask::Listen { socket, binding };
-                assert_eq!(ask(&mut server, node, number, listen, true), Some(Answer::Done));
-            }
-        }
-        let mut turns: Vec<_> = (0..6).map(|_| next(&mut server)).collect();
-        turns.sort_unstable();
-        assert_eq!(turns, [1, 1, 2, 2, 3, 3].map(Some));
-        server.step(Event::NodeLost(2));
-        assert!((0..6).all(|_| next(&mut server) != Some(2)));
-        let localhost = Binding { address: "127.0.0.1:81".parse().unwrap(), ..binding };
-        ask(&mut server, 1, 50, Ask::Listen { socket: 9, binding: localhost }, true);
-        let target = "10.77.0.1:81".parse().unwrap();
-        let outside = Ask::Spread { protocol: Protocol::Tcp, target };
-        assert_eq!(ask(&mut server, 1, 51, outside, true), Some(Answer::At(None)));
-    }
-
-    #[test]
-    fn a_udp_port_is_granted_when_all_know_the_way() {
-        let mut server = Server::new([1, 2, 3]);
-        let binding = claim(Protocol::Udp, "127.0.0.1:53");
-        let bind = Ask::Bind { socket: 7, binding };
-        let commands = server.step(Event::Ask { from: 2, number: 1, ask: bind });
-        let tickets: Vec<u64> = commands
-            .iter()
-            .filter_map(|command| match command {
-                Command::Tell { ticket, notice: Notice::Route { node: Some(2), .. }, .. } => {
-                    Some(*ticket)
-                }
-                _ => None,
-            })
-            .collect();
-        assert_eq!((commands.len(), tickets.len()), (3, 3));
-        let yes = Some(Confirmation::Yes);
-        for ticket in &tickets[..2] {
-            let event = Event::Confirmed { ticket: *ticket, confirmation: yes };
-            assert_eq!(server.step(event), []);
-        }
-        // The third node is lost instead of confirming.
-        let done = [Command::Answer { number: 1, answer: Answer::Done }];
-        assert_eq!(server.step(Event::NodeLost(3)), done);
-        // Release takes the way back.
-        let commands =
-            server.step(Event::Ask { from: 2, number: 2, ask: Ask::Release { socket: 7 } });
-        assert_eq!(commands.len(), 2);
-    }
-
-    #[test]
-    fn tables_are_bounded() {
-        let mut server = Server::new([1]);
-        for port in 1..=MAX_ROUTES as u16 + 1 {
-            let binding = claim(Protocol::Udp, &format!("0.0.0.0:{port}"));
-            let bind = Ask::Bind { socket: u64::from(port), binding };
-            let expected = if usize::from(port) > MAX_ROUTES { Answer::Full } else { Answer::Done };
-            let answer = ask(&mut server, 1, u64::from(port), bind, true);
-            assert_eq!(answer, Some(expected), "{port}");
-        }
-        assert_eq!(server.sockets(), MAX_ROUTES);
-        let mut server = Server::new([1]);
-        let binding = claim(Protocol::Tcp, "0.0.0.0:80");
-        for socket in 0..MAX_SOCKETS as u64 + 1 {
-            let answer = ask(&mut server, 1, socket, Ask::Bind { socket, binding }, true);
-            let full = socket == MAX_SOCKETS as u64;
-            assert_eq!(answer, Some(if full { Answer::Full } else { Answer::Done }));
-        }
-        // Requests that wait for a rival's node.
-        let mut server = Server::new([1, 2]);
-        ask(&mut server, 1, 0, Ask::Listen { socket: 0, binding }, true);
-        for number in 1..=MAX_PENDING as u64 + 1 {
-            let bind = Ask::Bind { socket: number, binding };
-            let commands = server.step(Event::Ask { from: 2, number, ask: bind });
-            let full = Command::Answer { number, answer: Answer::Full };
-            assert_eq!(commands == [full], number > MAX_PENDING as u64);
-        }
-    }
-}
+mod tests;

@@ -179,10 +179,14 @@ impl World {
         if binding.protocol != Protocol::Udp || binding.reuse_address || binding.reuse_port {
             return;
         }
-        let Some(only) = super::claims::datagrams_for(&binding) else { return };
-        for (member, routes) in &self.members {
-            let to = routes.get((binding.address.port(), only));
-            assert_eq!(to, Some(node), "node {member} does not know the way to {binding:?}");
+        for key in super::claims::route_keys(&binding) {
+            for (member, routes) in &self.members {
+                assert_eq!(
+                    routes.get(key),
+                    Some(node),
+                    "node {member} does not know the way to {binding:?}"
+                );
+            }
         }
     }
 }

@@ -63,7 +63,7 @@ impl Member {
         }
         let target = SocketAddr::from((ADDRESS, port));
         match self.transport.ask(&Ask::Spread { protocol, target }) {
-            Ok(Answer::At(place)) => place.map(|place| place.node),
+            Ok(Answer::At(place)) => place,
             _ => None,
         }
     }

@@ -6,18 +6,19 @@
 
 mod apart;
 mod inside;
+mod ports;
 mod wire;
 
+use crate::core::Routes;
 use crate::core::claims::fits;
-use crate::core::{Change, Routes};
-use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Place, Protocol};
+use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol};
 use crate::outside::neighbours::Neighbours;
 use crate::outside::tcp::Connections;
 use crate::outside::udp::Datagrams;
-use dvs_container::network::{DcNetwork, EPHEMERAL, Handles, bound_port_rules, mark_of};
+use dvs_container::network::{DcNetwork, Handles, ipv6, mark_of};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
-use dvs_sys::netlink::{Netlink, diag, route};
+use dvs_sys::netlink::{Netlink, diag};
 use dvs_sys::poll::EventFd;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -26,13 +27,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use inside::{Inbound, MakeSocket};
 pub use wire::Traffic;
 
 /// Most jobs that wait for the worker.
 const MAX_JOBS: usize = 4096;
+/// How often a node of several looks for what it no longer needs, milliseconds.
+const TIDY_EVERY: u32 = 5000;
 
 /// The other nodes or the server cannot be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +59,7 @@ pub trait Transport: Send + Sync {
     /// [`Unreachable`].
     fn ask(&self, ask: &Ask) -> Result<Answer, Unreachable>;
     /// The answer to an [`Ask::Find`], if the server is in this process.
-    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<Place>> {
+    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<u16>> {
         let _ = (protocol, target);
         None
     }
@@ -85,8 +88,6 @@ pub enum Way {
         node: u16,
         /// The mark by which packets get there.
         mark: u32,
-        /// Whether it takes IPv4, by which alone it can be reached.
-        takes_v4: bool,
     },
 }
 
@@ -106,6 +107,11 @@ pub trait Sockets: Send + Sync {
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Way;
     /// Whether an address is the DC's own.
     fn is_own(&self, address: IpAddr) -> bool;
+    /// Whether this node's kernel lets `::1` pass to other nodes.
+    fn carries_ipv6(&self) -> bool;
+    /// A call is about to take an ephemeral port: sees to it that there is one. False if that needs
+    /// waiting, which is not allowed.
+    fn expect_port(&self, may_wait: bool) -> bool;
 }
 
 /// What a member is made from.
@@ -204,6 +210,9 @@ pub struct Member {
     filters: Once,
     claims: Mutex<Claims>,
     routes: Mutex<Routes>,
+    ports: ports::Ports,
+    /// `::1` passes to other nodes.
+    ipv6: bool,
     wire: wire::Wire,
     pub(crate) connections: Connections,
     pub(crate) datagrams: Datagrams,
@@ -232,12 +241,18 @@ impl Member {
         config: MemberConfig,
         transport: Arc<dyn Transport>,
     ) -> Result<Arc<Member>, SysError> {
-        let Handles { device, routes, sockets, ends, outside, filter, ports: _ } = config.handles;
+        let Handles { device, routes, sockets, ends, outside, filter, ports } = config.handles;
+        let ipv6 = config.network.members.len() > 1
+            && ipv6::meet(&routes, &filter, &config.network)
+                .inspect_err(|error| log::warn!("::1 does not leave this node: {error}"))
+                .is_ok();
         let outside = TcpListener::from(outside);
         let (datagrams, stop) = (Datagrams::new()?, EventFd::new()?);
         let member = Arc::new_cyclic(|own| Member {
             own: Weak::clone(own),
             wire: wire::Wire::new(&config.network),
+            ports: ports::Ports::new(&config.network, ports),
+            ipv6,
             network: config.network,
             transport,
             device,
@@ -369,31 +384,6 @@ impl Member {
         !self.is_stopped()
     }
 
-    fn change_route(&self, version: u64, key: crate::messages::RouteKey, node: Option<u16>) {
-        let mut routes = self.routes.lock().unwrap();
-        let netlink = self.routing.lock().unwrap();
-        for change in routes.apply(version, key, node) {
-            let (Change::Add((port, only), node) | Change::Remove((port, only), node)) = change;
-            let here = self.network.node;
-            // Without any rule a port is this node's, unless it is in another one's part of the
-            // ephemeral ports.
-            if node == here && !(EPHEMERAL.0..=EPHEMERAL.1).contains(&port) {
-                continue;
-            }
-            for rule in bound_port_rules(here, node, only, port) {
-                let (done, harmless) = match change {
-                    Change::Add(..) => (route::add_rule(&netlink, &rule), libc::EEXIST),
-                    Change::Remove(..) => (route::remove_rule(&netlink, &rule), libc::ENOENT),
-                };
-                if let Err(error) = done
-                    && error.errno != harmless
-                {
-                    log::warn!("the way for UDP port {port}: {error}");
-                }
-            }
-        }
-    }
-
     /// Whether a socket with a claim exists.
     fn verify(&self, socket: u64, protocol: Protocol) -> Confirmation {
         match self.claims.lock().unwrap().by_socket.get(&socket) {
@@ -417,13 +407,21 @@ impl Member {
     /// All sockets of a protocol.
     fn existing(&self, protocol: Protocol) -> Result<HashSet<u64>, SysError> {
         let mut cookies = HashSet::new();
-        let netlink = self.sockets.lock().unwrap();
-        for family in [libc::AF_INET, libc::AF_INET6] {
-            diag::list(&netlink, family, number_of(protocol), |found| {
-                cookies.insert(found.cookie);
-            })?;
-        }
+        self.list_sockets(protocol, |found| {
+            cookies.insert(found.cookie);
+        })?;
         Ok(cookies)
+    }
+
+    fn list_sockets(
+        &self,
+        protocol: Protocol,
+        mut each: impl FnMut(diag::Found),
+    ) -> Result<(), SysError> {
+        let netlink = self.sockets.lock().unwrap();
+        [libc::AF_INET, libc::AF_INET6]
+            .into_iter()
+            .try_for_each(|family| diag::list(&netlink, family, number_of(protocol), &mut each))
     }
 
     /// A socket is gone. True if it had a claim.
@@ -438,12 +436,18 @@ impl Member {
     /// Takes news until the member ends: sockets that have gone, connections that were made outside,
     /// answers from there.
     fn hear(self: &Arc<Self>, outside: &TcpListener) {
+        let timeout = (self.network.members.len() > 1).then_some(TIDY_EVERY);
+        let mut tidied = Instant::now();
         while !self.is_stopped() {
             let answers = self.datagrams.ready();
             let mut waits = [self.ends.as_fd(), outside.as_fd(), answers, self.stop.as_fd()]
                 .map(Poll::readable);
-            if poll(&mut waits, None).is_err() {
+            if poll(&mut waits, timeout).is_err() {
                 return;
+            }
+            if timeout.is_some_and(|every| tidied.elapsed().as_millis() >= every.into()) {
+                tidied = Instant::now();
+                self.run(Member::return_blocks);
             }
             let [ended, connected, answered, _] = waits.map(|wait| wait.ready != 0);
             if ended {
@@ -491,11 +495,9 @@ impl Member {
         }
     }
 
-    fn way_to(&self, place: Option<Place>) -> Way {
+    fn way_to(&self, place: Option<u16>) -> Way {
         match place {
-            Some(place) if place.node != self.network.node => {
-                Way::There { node: place.node, mark: mark_of(place.node), takes_v4: place.takes_v4 }
-            }
+            Some(node) if node != self.network.node => Way::There { node, mark: mark_of(node) },
             _ => Way::Here,
         }
     }
@@ -576,16 +578,20 @@ impl Sockets for Member {
         })
     }
 
-    fn is_own(&self, address: IpAddr) -> bool {
-        match address {
-            IpAddr::V4(address) => {
-                address.is_unspecified() || crate::switch::frame::is_own(address)
-            }
-            IpAddr::V6(address) => match address.to_ipv4_mapped() {
-                Some(address) => self.is_own(IpAddr::V4(address)),
-                None => address.is_loopback() || address.is_unspecified(),
-            },
+    fn carries_ipv6(&self) -> bool {
+        self.ipv6
+    }
+
+    fn expect_port(&self, may_wait: bool) -> bool {
+        if may_wait {
+            self.provide_port();
         }
+        may_wait || self.ports.spend()
+    }
+
+    fn is_own(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        address.is_unspecified() || crate::switch::frame::is_own(address)
     }
 }
 

@@ -3,9 +3,9 @@
 use super::{Member, SendError, Transport};
 use crate::outside::packet::{self, Packet};
 use crate::switch::batch::{Batch, Frames};
-use crate::switch::frame::{MAX_FRAME, Refused, To, arriving, leaving};
+use crate::switch::frame::{self, MAX_FRAME, Refused, To, arriving, leaving};
 use crate::switch::queue::Queue;
-use dvs_container::network::DcNetwork;
+use dvs_container::network::{DcNetwork, mac_of};
 use dvs_sys::netdevice::{read_frame, write_frame};
 use dvs_sys::netlink::nft;
 use std::collections::BTreeMap;
@@ -20,6 +20,9 @@ const READ_AT_ONCE: usize = 64;
 const HOLD: Duration = Duration::from_millis(200);
 /// How long one message may wait for room on its link.
 const SEND_LIMIT: Duration = Duration::from_secs(5);
+
+/// What is being packed for each node, and how many frames that is.
+type Batches = BTreeMap<u16, (Batch, u64)>;
 
 /// Counts of frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -86,6 +89,10 @@ impl Wire {
         outgoing.lost = true;
         outgoing.queue.clear();
         peer.room.notify_all();
+    }
+
+    fn is_lost(&self, node: u16) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.outgoing.lock().unwrap().lost)
     }
 
     pub(super) fn wake(&self) {
@@ -169,8 +176,8 @@ fn send_waiting(peer: &Peer, transport: &dyn Transport, node: u16) {
 impl Member {
     pub(super) fn read_device(self: &Arc<Self>) {
         let mut buffer = vec![0; MAX_FRAME + 1];
-        let mut batches: BTreeMap<u16, (Batch, u64)> = BTreeMap::new();
-        let flush = |batches: &mut BTreeMap<u16, (Batch, u64)>| {
+        let mut batches: Batches = BTreeMap::new();
+        let flush = |batches: &mut Batches| {
             for (node, (batch, frames)) in batches.iter_mut() {
                 if !batch.is_empty() {
                     let count = std::mem::take(frames);
@@ -192,13 +199,11 @@ impl Member {
                 let frame = buffer.get_mut(..length).unwrap_or_default();
                 match leaving(frame, self.network.node) {
                     Ok(To::Outside) => self.leave(frame),
-                    Ok(To::Node(node)) => {
-                        let (batch, frames) = batches.entry(node).or_default();
-                        batch.push(frame);
-                        *frames += 1;
-                        if batch.is_full() {
-                            let count = std::mem::take(frames);
-                            self.wire.send(&self.transport, node, batch.take(), count);
+                    Ok(To::Node(node)) if self.wire.is_lost(node) => self.answer_for(node, frame),
+                    Ok(To::Node(node)) => self.pack(&mut batches, node, frame),
+                    Ok(To::All) => {
+                        for node in self.wire.peers.keys() {
+                            self.pack(&mut batches, *node, frame);
                         }
                     }
                     Err(reason) => self.refuse(reason),
@@ -208,8 +213,25 @@ impl Member {
         }
     }
 
+    fn pack(&self, batches: &mut Batches, node: u16, frame: &[u8]) {
+        let (batch, frames) = batches.entry(node).or_default();
+        batch.push(frame);
+        *frames += 1;
+        if batch.is_full() {
+            self.wire.send(&self.transport, node, batch.take(), std::mem::take(frames));
+        }
+    }
+
+    /// Has this node's kernel answer a frame for a node that is lost: it knows no such socket, so the
+    /// sender is refused or reset instead of waiting.
+    fn answer_for(&self, lost: u16, frame: &mut [u8]) {
+        frame::address(frame, mac_of(lost), mac_of(self.here()));
+        frame::address_for_device(frame);
+        self.give(frame);
+    }
+
     /// Frames of another node, which the transport vouches for. Does not wait.
-    pub fn deliver(&self, from: u16, message: &[u8]) {
+    pub fn deliver(&self, from: u16, message: &mut [u8]) {
         if self.is_stopped() {
             return;
         }
@@ -218,6 +240,7 @@ impl Member {
                 self.refuse(reason);
                 continue;
             }
+            frame::address_for_device(frame);
             self.give(frame);
         }
     }

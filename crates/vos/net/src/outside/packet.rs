@@ -97,11 +97,7 @@ pub fn read(frame: &[u8]) -> Option<Packet<'_>> {
 
 /// Turns a frame that left around: it comes from the gateway, for this node's device.
 pub fn turn_around(frame: &mut [u8], here: u16) {
-    if let Some(addresses) = frame.get_mut(FRAME_HEADER..FRAME_HEADER + 12) {
-        let (to, from) = addresses.split_at_mut(6);
-        to.copy_from_slice(&mac_of(here));
-        from.copy_from_slice(&GATEWAY_MAC);
-    }
+    crate::switch::frame::address(frame, GATEWAY_MAC, mac_of(here));
 }
 
 /// A datagram from outside.

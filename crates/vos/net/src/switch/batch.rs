@@ -40,19 +40,19 @@ impl Batch {
 
 /// The frames of a message; ends at what is none.
 #[derive(Debug)]
-pub struct Frames<'a>(pub &'a [u8]);
+pub struct Frames<'a>(pub &'a mut [u8]);
 
 impl<'a> Iterator for Frames<'a> {
-    type Item = &'a [u8];
+    type Item = &'a mut [u8];
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (length, rest) = self.0.split_first_chunk()?;
+        let (length, rest) = std::mem::take(&mut self.0).split_first_chunk_mut()?;
         let length = u32::from_le_bytes(*length) as usize;
         if length > MAX_FRAME {
             return None;
         }
-        let frame = rest.get(..length)?;
-        self.0 = rest.get(length..).unwrap_or_default();
+        let (frame, rest) = rest.split_at_mut_checked(length)?;
+        self.0 = rest;
         Some(frame)
     }
 }
@@ -69,14 +69,14 @@ mod tests {
             batch.push(&vec![length as u8; length]);
         }
         assert!(!batch.is_full());
-        let message = batch.take();
+        let mut message = batch.take();
         assert!(batch.is_empty());
-        let lengths: Vec<usize> = Frames(&message).map(<[u8]>::len).collect();
+        let lengths: Vec<usize> = Frames(&mut message).map(|frame| frame.len()).collect();
         assert_eq!(lengths, [1, 60, MAX_FRAME]);
         for cut in 0..70 {
-            assert!(Frames(&message[..cut]).count() <= 2);
+            assert!(Frames(&mut message[..cut]).count() <= 2);
         }
-        assert_eq!(Frames(&u32::MAX.to_le_bytes()).count(), 0);
+        assert_eq!(Frames(&mut u32::MAX.to_le_bytes()).count(), 0);
         let mut batch = Batch::default();
         while !batch.is_full() {
             batch.push(&[0; MAX_FRAME]);

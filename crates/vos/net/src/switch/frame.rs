@@ -1,16 +1,19 @@
 //! Checks of single frames, on their way out and in: nothing passes that another node, another DC or
 //! a guest could not have had a reason to send. A frame is `struct virtio_net_hdr`, an Ethernet
-//! header, and one IPv4 packet.
+//! header, and one IP packet.
 
 use dvs_container::network::{ADDRESS, GATEWAY_MAC, mac_of};
 use dvs_sys::netdevice::FRAME_HEADER;
-use std::net::Ipv4Addr;
+use dvs_sys::netlink::route::Mac;
+use std::net::IpAddr;
 
 const ETHERNET: usize = 14;
 const IP_HEADER: usize = 20;
-/// Longest frame with its header: an IP packet is at most 65,535 bytes.
-pub const MAX_FRAME: usize = FRAME_HEADER + ETHERNET + 65_535;
+const IPV6_HEADER: usize = 40;
+/// Longest frame with its header: IPv6 counts up to 65,535 bytes after its own.
+pub const MAX_FRAME: usize = FRAME_HEADER + ETHERNET + IPV6_HEADER + 65_535;
 const IPV4: [u8; 2] = [0x08, 0x00];
+const IPV6: [u8; 2] = [0x86, 0xdd];
 
 /// Why a frame is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
@@ -18,13 +21,13 @@ pub enum Refused {
     /// Too short, too long, or its lengths contradict each other.
     #[error("malformed")]
     Malformed,
-    /// Not IPv4: what a device sends on its own, such as neighbour discovery.
-    #[error("not IPv4")]
+    /// Not IP, or of a kind that is not carried.
+    #[error("of a protocol that is not carried")]
     OtherProtocol,
     /// Its hardware address is not that of the node it comes from.
     #[error("from another hardware address than its node's")]
     Spoofed,
-    /// For a node that is not of this network, or to several.
+    /// For a node that is not of this network.
     #[error("for no node of this network")]
     NoNode,
     /// Addresses that are not the DC's.
@@ -34,7 +37,7 @@ pub enum Refused {
 
 /// Whether an address is the DC's own: its one address, or one of localhost.
 #[must_use]
-pub fn is_own(address: Ipv4Addr) -> bool {
+pub fn is_own(address: IpAddr) -> bool {
     address == ADDRESS || address.is_loopback()
 }
 
@@ -43,6 +46,8 @@ pub fn is_own(address: Ipv4Addr) -> bool {
 pub enum To {
     /// To a node.
     Node(u16),
+    /// To all other nodes: a datagram by broadcast or multicast.
+    All,
     /// Out of the DC; its destination address has not been looked at.
     Outside,
 }
@@ -52,17 +57,18 @@ pub enum To {
 /// # Errors
 /// Why it is dropped.
 pub fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
+    let packet = check(frame, here)?;
     let to = address_at(frame, 0)?;
-    if to == GATEWAY_MAC {
-        check(frame, here, |_| true)?;
-        return Ok(To::Outside);
-    }
-    check(frame, here, is_own)?;
     let node = u16::from_be_bytes([to[4], to[5]]);
-    if to != mac_of(node) || node == here {
-        return Err(Refused::NoNode);
-    }
-    Ok(To::Node(node))
+    let (way, allowed) = match to {
+        GATEWAY_MAC => (To::Outside, packet.source.is_ipv4() && is_own(packet.source)),
+        _ if packet.is_for_all(to) => (To::All, is_own(packet.source)),
+        _ if to == mac_of(node) && node != here => {
+            (To::Node(node), is_own(packet.source) && is_own(packet.target))
+        }
+        _ => return Err(Refused::NoNode),
+    };
+    if allowed { Ok(way) } else { Err(Refused::Address) }
 }
 
 /// Checks a frame that a node has sent, before it is given to this node's device.
@@ -70,49 +76,99 @@ pub fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
 /// # Errors
 /// Why it is dropped.
 pub fn arriving(frame: &[u8], from: u16, here: u16) -> Result<(), Refused> {
-    check(frame, from, is_own)?;
-    if address_at(frame, 0)? != mac_of(here) || from == here {
-        return Err(Refused::NoNode);
+    match leaving(frame, from)? {
+        To::Node(node) if node == here => Ok(()),
+        To::All if from != here => Ok(()),
+        _ => Err(Refused::NoNode),
     }
-    Ok(())
 }
 
-fn check(frame: &[u8], from: u16, target: fn(Ipv4Addr) -> bool) -> Result<(), Refused> {
+/// Gives a frame other hardware addresses.
+pub fn address(frame: &mut [u8], from: Mac, to: Mac) {
+    if let Some(addresses) = frame.get_mut(FRAME_HEADER..FRAME_HEADER + 12) {
+        addresses.copy_from_slice([to, from].as_flattened());
+    }
+}
+
+/// Makes a frame ready for this node's device: IPv6 is for the loopback device behind it.
+pub fn address_for_device(frame: &mut [u8]) {
+    if let Some(header) = frame.get_mut(FRAME_HEADER..FRAME_HEADER + ETHERNET)
+        && header.ends_with(&IPV6)
+    {
+        header[..6].fill(0);
+    }
+}
+
+/// What the header of a packet says.
+struct Packet {
+    source: IpAddr,
+    target: IpAddr,
+    protocol: i32,
+}
+
+impl Packet {
+    fn is_for_all(&self, to: Mac) -> bool {
+        let group = matches!(self.target, IpAddr::V4(target) if target.is_multicast() || target.is_broadcast());
+        group && to[0] & 1 != 0 && self.protocol == libc::IPPROTO_UDP
+    }
+}
+
+fn check(frame: &[u8], from: u16) -> Result<Packet, Refused> {
     if frame.len() > MAX_FRAME {
         return Err(Refused::Malformed);
     }
-    let packet = frame.get(FRAME_HEADER + ETHERNET..).ok_or(Refused::Malformed)?;
     if address_at(frame, 6)? != mac_of(from) {
         return Err(Refused::Spoofed);
     }
-    if frame.get(FRAME_HEADER + 12..FRAME_HEADER + ETHERNET) != Some(&IPV4) {
-        return Err(Refused::OtherProtocol);
-    }
-    let header = packet.first_chunk::<IP_HEADER>().ok_or(Refused::Malformed)?;
+    offload(frame)?;
+    read(frame)
+}
+
+fn read(frame: &[u8]) -> Result<Packet, Refused> {
+    let rest = frame.get(FRAME_HEADER + 12..).and_then(<[u8]>::split_first_chunk);
+    let packet = match rest.ok_or(Refused::Malformed)? {
+        (&IPV4, packet) => read_ipv4(packet),
+        (&IPV6, packet) => read_ipv6(packet),
+        _ => return Err(Refused::OtherProtocol),
+    };
+    packet.ok_or(Refused::Malformed)
+}
+
+fn read_ipv4(packet: &[u8]) -> Option<Packet> {
+    let header = packet.first_chunk::<IP_HEADER>()?;
     let header_length = usize::from(header[0] & 15) * 4;
     let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
     // A packet that is still to be segmented may leave its length to who does that.
-    let lengths = header[0] >> 4 == 4
+    let right = header[0] >> 4 == 4
         && header_length >= IP_HEADER
         && header_length <= packet.len()
         && (length == 0 || length >= header_length)
         && length <= packet.len();
-    if !lengths {
-        return Err(Refused::Malformed);
-    }
-    offload(frame)?;
-    let address =
-        |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
-    if !is_own(address(12)) || !target(address(16)) {
-        return Err(Refused::Address);
-    }
-    Ok(())
+    let address = |at: usize| header[at..].first_chunk::<4>().copied().map(IpAddr::from);
+    right.then_some(Packet {
+        source: address(12)?,
+        target: address(16)?,
+        protocol: header[9].into(),
+    })
+}
+
+fn read_ipv6(packet: &[u8]) -> Option<Packet> {
+    let (header, body) = packet.split_first_chunk::<IPV6_HEADER>()?;
+    let length = usize::from(u16::from_be_bytes([header[4], header[5]]));
+    let right = header[0] >> 4 == 6 && length <= body.len();
+    let address = |at: usize| header[at..].first_chunk::<16>().copied().map(IpAddr::from);
+    right.then_some(Packet {
+        source: address(8)?,
+        target: address(24)?,
+        protocol: header[6].into(),
+    })
 }
 
 /// What the header leaves for later must lie within the frame.
 fn offload(frame: &[u8]) -> Result<(), Refused> {
     const NEEDS_CHECKSUM: u8 = 1;
     const SEGMENT_TCP: u8 = 1;
+    const SEGMENT_TCP_IPV6: u8 = 4;
     const SEGMENT_CONGESTED: u8 = 0x80;
     let header = frame.first_chunk::<FRAME_HEADER>().ok_or(Refused::Malformed)?;
     let number = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
@@ -122,7 +178,7 @@ fn offload(frame: &[u8]) -> Result<(), Refused> {
     }
     match header[1] & !SEGMENT_CONGESTED {
         0 => Ok(()),
-        SEGMENT_TCP if number(4) > 0 && number(2) <= body => Ok(()),
+        SEGMENT_TCP | SEGMENT_TCP_IPV6 if number(4) > 0 && number(2) <= body => Ok(()),
         _ => Err(Refused::Malformed),
     }
 }
@@ -156,6 +212,24 @@ pub(crate) mod tests {
         outside[FRAME_HEADER + ETHERNET + 12] = 8;
         assert_eq!(leaving(&outside, 1), Err(Refused::Address));
         assert_eq!(arriving(&frame(1, 2), 1, 2), Ok(()));
+    }
+
+    #[test]
+    fn of_ipv6_only_localhost_passes() {
+        let localhost = std::net::Ipv6Addr::LOCALHOST.octets();
+        let header = [0x60, 0, 0, 0, 0, 4, 6, 64];
+        let right =
+            [&frame(1, 2)[..FRAME_HEADER + 12], &IPV6, &header, &localhost, &localhost, b"data"]
+                .concat();
+        assert_eq!(arriving(&right, 1, 2), Ok(()));
+        for length in 0..right.len() {
+            assert!(arriving(&right[..length], 1, 2).is_err(), "cut to {length}");
+        }
+        for at in [8, 24] {
+            let mut foreign = right.clone();
+            foreign[FRAME_HEADER + ETHERNET + at] = 0x20;
+            assert_eq!(arriving(&foreign, 1, 2), Err(Refused::Address));
+        }
     }
 
     #[test]

@@ -1,0 +1,175 @@
+//! This node's ephemeral ports (see [`crate::core::ephemeral`]), and its ways to the ports of others.
+
+use super::Member;
+use crate::core::Change;
+use crate::core::ephemeral::{Usage, choose};
+use crate::messages::{Answer, Ask, Protocol, RouteKey};
+use dvs_container::network::DcNetwork;
+use dvs_container::network::ports::{self, BLOCKS, EPHEMERAL, Scope, Settings};
+use dvs_sys::error::SysError;
+use dvs_sys::netlink::route;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+pub(super) struct Ports {
+    settings: Settings,
+    share: (u16, u16),
+    /// Calls that may take a port until the next look.
+    budget: AtomicUsize,
+    held: Mutex<Held>,
+    /// What the kernel was told to leave out.
+    reserved: Mutex<BTreeSet<u16>>,
+}
+
+struct Held {
+    blocks: BTreeSet<u8>,
+    /// What the kernel chooses from.
+    range: (u16, u16),
+}
+
+impl Ports {
+    pub(super) fn new(network: &DcNetwork, settings: Settings) -> Ports {
+        let share = ports::share_of(&network.members, network.node);
+        let blocks = BTreeSet::new();
+        let budget = match network.members.len() {
+            // It has all ports.
+            1 => usize::MAX,
+            _ => choose(share, &blocks, &Usage::default()).budget,
+        };
+        let held = Mutex::new(Held { blocks, range: share });
+        Ports { settings, share, budget: budget.into(), held, reserved: Mutex::default() }
+    }
+
+    /// Counts a call that may take a port; false if it is time for a look.
+    pub(super) fn spend(&self) -> bool {
+        self.budget
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+            .is_ok()
+    }
+}
+
+impl Member {
+    /// Counts a call that may take a port, and sees to it that there is one. May wait for the server.
+    pub(super) fn provide_port(&self) {
+        let mut held = self.ports.held.lock().unwrap();
+        if !self.ports.spend()
+            && let Err(error) = self.review_ports(&mut held, true)
+        {
+            log::warn!("looking for free ephemeral ports: {error}");
+        }
+    }
+
+    /// Returns the blocks that are not needed any more.
+    pub(super) fn return_blocks(&self) {
+        // Who has the lock may wait for this thread to confirm a lease.
+        if let Ok(mut held) = self.ports.held.try_lock()
+            && !held.blocks.is_empty()
+            && let Err(error) = self.review_ports(&mut held, false)
+        {
+            log::warn!("looking for unused ephemeral ports: {error}");
+        }
+    }
+
+    fn review_ports(&self, held: &mut Held, may_lease: bool) -> std::io::Result<()> {
+        let usage = self.usage()?;
+        // In the range that it has, the kernel may choose a port at this very moment.
+        let in_range = held.range.0..=held.range.1;
+        held.blocks.retain(|block| {
+            let needed = may_lease
+                || in_range.contains(&ports::ports_of(*block).0)
+                || !usage.is_unused(*block);
+            if !needed {
+                // A server that does not answer is gone, and its leases with it.
+                let _ = self.transport.ask(&Ask::Return(*block));
+            }
+            needed
+        });
+        let mut choice = choose(self.ports.share, &held.blocks, &usage);
+        if choice.crowded && !may_lease {
+            // The budget runs out as planned, and that call leases.
+            return Ok(());
+        }
+        for block in 0..BLOCKS {
+            let free = self.routes.lock().unwrap().get(RouteKey::Block(block)).is_none();
+            if choice.crowded && free && self.transport.ask(&Ask::Lease(block)) == Ok(Answer::Done)
+            {
+                held.blocks.insert(block);
+                choice = choose(self.ports.share, &held.blocks, &usage);
+            }
+        }
+        self.ports.settings.choose_from(choice.range)?;
+        held.range = choice.range;
+        self.ports.budget.store(choice.budget, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn usage(&self) -> Result<Usage, SysError> {
+        let mut live = self.ports.reserved.lock().unwrap().clone();
+        // Kernels before 6.8 do not list sockets that are only bound.
+        live.extend(self.claims.lock().unwrap().by_port.keys().map(|(_, port)| port));
+        let mut usage = Usage { taken: live.clone(), live };
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            self.list_sockets(protocol, |found| {
+                usage.taken.insert(found.own.port());
+                if !found.time_wait {
+                    usage.live.insert(found.own.port());
+                }
+            })?;
+        }
+        Ok(usage)
+    }
+
+    /// Keeps the kernel from choosing ports that sockets of other nodes have.
+    pub(super) fn reserve_ports(&self) {
+        let mut reserved = self.ports.reserved.lock().unwrap();
+        let mut wanted: BTreeSet<u16> =
+            self.routes.lock().unwrap().ports_elsewhere(self.here()).collect();
+        wanted.retain(|port| is_ephemeral(*port));
+        if wanted != *reserved
+            && let Err(error) = self.ports.settings.reserve(wanted.iter().copied())
+        {
+            log::warn!("reserving ports of other nodes: {error}");
+        }
+        *reserved = wanted;
+    }
+
+    /// The server's news of a way for datagrams.
+    pub(super) fn change_route(&self, version: u64, key: RouteKey, node: Option<u16>) {
+        let changes = self.routes.lock().unwrap().apply(version, key, node);
+        let here = self.here();
+        for change in changes {
+            let (Change::Add(_, node) | Change::Remove(_, node)) = change;
+            let rules = match key {
+                // Without any rule a port is this node's, unless a wider rule gives it to another.
+                RouteKey::Block(_) if node == here => continue,
+                RouteKey::Port(port, Scope::AnyIpv4 | Scope::Ipv6)
+                    if node == here && !is_ephemeral(port) =>
+                {
+                    continue;
+                }
+                RouteKey::Port(port, scope) => ports::bound_rules(here, node, port, scope),
+                RouteKey::Block(block) => [Scope::AnyIpv4, Scope::Ipv6]
+                    .map(|scope| ports::range_rules(node, ports::ports_of(block), scope))
+                    .concat(),
+            };
+            let netlink = self.routing.lock().unwrap();
+            for rule in rules.iter().filter(|rule| self.ipv6 || !rule.ipv6) {
+                let (done, harmless) = match change {
+                    Change::Add(..) => (route::add_rule(&netlink, rule), libc::EEXIST),
+                    Change::Remove(..) => (route::remove_rule(&netlink, rule), libc::ENOENT),
+                };
+                if let Err(error) = done
+                    && error.errno != harmless
+                {
+                    log::warn!("the way for datagrams to {key:?}: {error}");
+                }
+            }
+        }
+        self.reserve_ports();
+    }
+}
+
+fn is_ephemeral(port: u16) -> bool {
+    (EPHEMERAL.0..=EPHEMERAL.1).contains(&port)
+}
