@@ -59,11 +59,15 @@ pub fn protocol(socket: &impl AsFd) -> Result<(i32, i32)> {
 }
 
 /// A type whose every bit pattern is a value, for socket options.
-trait Plain: Copy + Default {}
+pub(crate) trait Plain: Copy + Default {}
 impl Plain for i32 {}
 impl Plain for u64 {}
+impl Plain for u32 {}
+impl Plain for [u8; 8] {}
+impl Plain for [u32; 2] {}
+impl Plain for [u32; 5] {}
 
-fn get<T: Plain>(socket: &impl AsFd, level: i32, option: i32) -> Result<T> {
+pub(crate) fn get<T: Plain>(socket: &impl AsFd, level: i32, option: i32) -> Result<T> {
     let mut value = T::default();
     let mut length = size_of::<T>() as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes to the value, which is plain data.
@@ -93,19 +97,7 @@ pub fn mark(socket: &impl AsFd) -> Result<u32> {
 pub fn is_unconnected(socket: &impl AsFd) -> bool {
     const CLOSED: u8 = 7;
     // The first byte of struct tcp_info is the state.
-    let mut info = [0_u8; 8];
-    let mut length = info.len() as libc::socklen_t;
-    // SAFETY: the kernel writes at most `length` bytes to the live buffer.
-    let done = unsafe {
-        libc::getsockopt(
-            socket.as_fd().as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &raw mut length,
-        )
-    };
-    done == 0 && info[0] == CLOSED
+    get::<[u8; 8]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO).is_ok_and(|info| info[0] == CLOSED)
 }
 
 /// Sets a socket's mark.
@@ -113,18 +105,7 @@ pub fn is_unconnected(socket: &impl AsFd) -> bool {
 /// # Errors
 /// `EPERM` without `CAP_NET_ADMIN` in the user namespace of the socket's network.
 pub fn set_mark(socket: &impl AsFd, mark: u32) -> Result<()> {
-    // SAFETY: the option's value is an int that lives across the call.
-    let done = unsafe {
-        libc::setsockopt(
-            socket.as_fd().as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_MARK,
-            (&raw const mark).cast(),
-            size_of::<u32>() as libc::socklen_t,
-        )
-    };
-    check("setsockopt(SO_MARK)", i64::from(done))?;
-    Ok(())
+    set(socket, (libc::SOL_SOCKET, libc::SO_MARK), mark, "setsockopt(SO_MARK)")
 }
 
 /// Whose name a socket is asked for.
@@ -239,15 +220,23 @@ pub fn connect_as(
 }
 
 fn set_on(socket: &impl AsFd, level: i32, option: i32, call: &'static str) -> Result<()> {
-    let on: i32 = 1;
-    // SAFETY: the option's value is an int that lives across the call.
+    set(socket, (level, option), 1_i32, call)
+}
+
+pub(crate) fn set<T: Plain>(
+    socket: &impl AsFd,
+    (level, option): (i32, i32),
+    value: T,
+    call: &'static str,
+) -> Result<()> {
+    // SAFETY: the option's value is plain data that lives across the call.
     let done = unsafe {
         libc::setsockopt(
             socket.as_fd().as_raw_fd(),
             level,
             option,
-            (&raw const on).cast(),
-            size_of::<i32>() as libc::socklen_t,
+            (&raw const value).cast(),
+            size_of::<T>() as libc::socklen_t,
         )
     };
     check(call, i64::from(done))?;

@@ -32,6 +32,7 @@ pub mod poll;
 pub mod process;
 pub mod procevents;
 pub mod ptrace;
+pub mod repair;
 pub mod ring;
 pub mod seccomp;
 pub mod shared;

@@ -14,7 +14,9 @@
 //! |---|---|---|
 //! | 1 | that arrived by the device | local |
 //! | 2 | that arrived from the gateway, for anybody | taken for local |
-//! | 3 | of a client outside, and what answers it | taken for local |
+//! | 3 | of an end of a connection that has [`moved`] away | dropped |
+//! | 4 | to an end that has moved | its node's |
+//! | 5 | of a client outside, and what answers it | taken for local |
 //! | 10 | with the mark of a node | that node's |
 //! | 20 | UDP to a port that is bound on a node | that node's |
 //! | 30 | UDP to ephemeral ports that a node holds | that node's |
@@ -29,6 +31,7 @@
 //! The namespace belongs to the container's user namespace and ends with it, and so does all of this.
 
 pub mod ipv6;
+pub mod moved;
 pub mod ports;
 
 use crate::keeper::{BuildError, Step};
@@ -119,7 +122,7 @@ impl DcNetwork {
             mark: Some(GATEWAY_MARK),
             ..Rule::new(2, ALL_LOCAL)
         };
-        let clients = Rule { mark: Some(CLIENTS_MARK), ..Rule::new(3, ALL_LOCAL) };
+        let clients = Rule { mark: Some(CLIENTS_MARK), ..Rule::new(5, ALL_LOCAL) };
         vec![arrived, from_outside, clients, Rule::new(100, LOCAL_TABLE)]
     }
 
@@ -159,6 +162,12 @@ impl DcNetwork {
 #[must_use]
 pub fn mark_of(node: u16) -> u32 {
     MARKS | u32::from(node)
+}
+
+/// The node that a mark leads to, if it is that of one.
+#[must_use]
+pub fn node_of(mark: u32) -> Option<u16> {
+    u16::try_from(mark ^ MARKS).ok()
 }
 
 /// The hardware address of a node's device: its last four bytes are the node's mark.
@@ -315,6 +324,23 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     };
     handles.meet(network)?;
     Ok(handles)
+}
+
+/// Puts the calling thread into a new network namespace and makes that one node's share of a network, without
+/// a container around it. `tun`: whether its device is a TAP. Needs `CAP_SYS_ADMIN`.
+///
+/// # Errors
+/// A sentence about the step that failed.
+pub fn enter_new(network: &DcNetwork, tun: bool) -> Result<Handles, String> {
+    let enter = || {
+        dvs_sys::namespace::unshare(libc::CLONE_NEWNET).step("make a network namespace")?;
+        dvs_sys::namespace::loopback_up().step("bring the loopback device up")?;
+        let tun = tun.then(|| File::options().read(true).write(true).open("/dev/net/tun"));
+        build(network, tun.transpose().step("open /dev/net/tun")?)
+    };
+    enter().map_err(|BuildError { step, errno }| {
+        format!("{step}: {}", std::io::Error::from_raw_os_error(errno))
+    })
 }
 
 fn make_device(

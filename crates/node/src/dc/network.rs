@@ -3,7 +3,7 @@
 //! | endpoint | at | speaks |
 //! |---|---|---|
 //! | `net` | home | the net server (calls, and posts of what is gone) |
-//! | `net@N` | every node | its member: notices of the server (calls), frames (posts) |
+//! | `net@N` | every node | its member: notices of the server and of other members (calls), frames (posts) |
 
 use super::links::Directory;
 use super::post::Poster;
@@ -12,7 +12,7 @@ use dvs_container::launch::SocketRequest;
 use dvs_container::{DcNetwork, Launcher, NetworkHandles};
 use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind, ReplyTo};
 use dvs_net::core::{Command, Event, Server};
-use dvs_net::messages::{Answer, Ask, Confirmation, Protocol, decode, encode};
+use dvs_net::messages::{Answer, Ask, Confirmation, Notice, Protocol, decode, encode};
 use dvs_net::{Member, MemberConfig, SendError, Transport, Unreachable};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -174,6 +174,21 @@ impl Transport for Links {
         if let Err(error) = self.poster.post(&self.server, encode(ask)) {
             log::debug!("telling the net server: {error}");
         }
+    }
+
+    fn notify(&self, node: u16, notice: &Notice) {
+        let Some(address) = self.directory.of(node) else { return };
+        self.endpoint.call_with(
+            Lane::Small,
+            &address,
+            encode(notice),
+            NOTICE_PATIENCE,
+            move |answer| {
+                if let Err(error) = answer {
+                    log::debug!("a notice for node {node}: {error}");
+                }
+            },
+        );
     }
 
     fn send(&self, node: u16, frames: Vec<u8>) -> Result<(), SendError> {

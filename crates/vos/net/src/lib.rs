@@ -17,11 +17,7 @@
 //! | [`streams`] | connections that are carried between nodes as bytes |
 //! | [`member`] | one node's part: device, sockets that go, requests for the personality |
 //!
-//! Known limits: IPv4, and IPv6's `::1` for sockets that take IPv4, too; a socket that was closed no
-//! longer keeps its port on other nodes, also while the kernel would (`TIME_WAIT`); a fixed port in
-//! the ephemeral range may be one that another node has just given to a client; connections to a
-//! port that several nodes listen on (`SO_REUSEPORT`) go to a listener of the own node if there is
-//! one, else to each in turn; no broadcast or multicast between nodes.
+//! `docs/network.md` is the reference, and lists the known limits.
 
 #![forbid(unsafe_code)]
 
@@ -35,5 +31,6 @@ pub mod streams;
 pub mod switch;
 
 pub use member::{
-    Inbound, MakeSocket, Member, MemberConfig, SendError, Sockets, Transport, Unreachable, Way,
+    Inbound, MakeSocket, Member, MemberConfig, Move, MoveError, SendError, Sockets, Transport,
+    Unreachable, Way,
 };

@@ -3,6 +3,8 @@
 //! Requests name their socket, and a socket has one entry: repeating a request changes nothing, so no
 //! numbers of requests and no kept answers are needed.
 
+use crate::switch::flows::Location;
+use dvs_container::network::moved::End;
 use dvs_container::network::ports::Scope;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -104,7 +106,7 @@ pub enum RouteKey {
     Block(u8),
 }
 
-/// Server to member, unasked; confirmed with a [`Confirmation`].
+/// To a member, unasked; confirmed with a [`Confirmation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     /// Datagrams to a port go to this node from now on (`None`: to nobody in particular). What has a
@@ -117,6 +119,10 @@ pub enum Notice {
         /// Where to.
         node: Option<u16>,
     },
+    /// From another member: an end of a connection is there now.
+    Moved(End, Location),
+    /// From the same: it was closed at this version.
+    Closed(End, u64),
     /// Does this socket still exist?
     Verify {
         /// The socket.

@@ -6,6 +6,7 @@ use super::apart::{self, Apart};
 use crate::messages::{Answer, Ask, Protocol};
 use crate::outside::packet::datagram;
 use crate::publish::{Flow, MAX_CLIENTS};
+use dvs_container::network::moved::End;
 use dvs_container::network::{ADDRESS, CLIENTS_MARK};
 use dvs_sys::inet;
 use std::collections::HashMap;
@@ -75,6 +76,9 @@ impl Member {
     pub fn connect_inside(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<OwnedFd, i32> {
         let socket = (self.inside.make)()?;
         let to = SocketAddr::from((ADDRESS, port));
+        // The rules of a connection that has moved outlast it; the kernel chooses another port then.
+        let known = self.moved().flows.concerns(End::new(to, client.into()));
+        let client = (client.0, if known { 0 } else { client.1 });
         // What answers it stays on this node, whatever the client's address.
         inet::set_mark(&socket, CLIENTS_MARK)
             .and_then(|()| inet::connect_as(&socket, client.into(), to, ACCEPT_LIMIT))

@@ -5,7 +5,9 @@
 //! one while something waits for it.
 
 mod apart;
+mod ends;
 mod inside;
+mod moving;
 mod ports;
 mod wire;
 
@@ -18,7 +20,7 @@ use crate::outside::udp::Datagrams;
 use dvs_container::network::{DcNetwork, Handles, ipv6, mark_of};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
-use dvs_sys::netlink::{Netlink, diag};
+use dvs_sys::netlink::Netlink;
 use dvs_sys::poll::EventFd;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -30,6 +32,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 pub use inside::{Inbound, MakeSocket};
+pub use moving::{Move, MoveError};
 pub use wire::Traffic;
 
 /// Most jobs that wait for the worker.
@@ -65,6 +68,8 @@ pub trait Transport: Send + Sync {
     }
     /// Tells the server, after all that was asked and told before; does not wait.
     fn tell(&self, ask: &Ask);
+    /// Tells another node's member, in order; does not wait.
+    fn notify(&self, node: u16, notice: &Notice);
     /// Sends frames to a node's member, without waiting.
     ///
     /// # Errors
@@ -211,6 +216,7 @@ pub struct Member {
     claims: Mutex<Claims>,
     routes: Mutex<Routes>,
     ports: ports::Ports,
+    moved: Mutex<moving::Moved>,
     /// `::1` passes to other nodes.
     ipv6: bool,
     wire: wire::Wire,
@@ -264,6 +270,7 @@ impl Member {
             filters: Once::new(),
             claims: Mutex::default(),
             routes: Mutex::default(),
+            moved: Mutex::default(),
             connections: Connections::default(),
             datagrams,
             inside: inside::Inside::new(config.sockets),
@@ -307,7 +314,7 @@ impl Member {
         self.wire.traffic()
     }
 
-    /// The server tells something; `confirm` is called when it is done, by another thread, or dropped.
+    /// The server or another member tells something; `confirm` is called when it is done, by another thread, or dropped.
     pub fn notice(&self, notice: Notice, confirm: impl FnOnce(Confirmation) + Send + 'static) {
         self.run(move |member| {
             let confirmation = match notice {
@@ -316,6 +323,16 @@ impl Member {
                     Confirmation::Yes
                 }
                 Notice::Verify { socket, protocol } => member.verify(socket, protocol),
+                Notice::Moved(end, at) => {
+                    if let Err(error) = member.relocate(end, at) {
+                        log::debug!("news of {end:?}: {error}");
+                    }
+                    Confirmation::Yes
+                }
+                Notice::Closed(end, version) => {
+                    member.close_flow(end, version);
+                    Confirmation::Yes
+                }
             };
             confirm(confirmation);
         });
@@ -324,7 +341,7 @@ impl Member {
     /// A node is gone: connections to it end.
     pub fn node_lost(&self, node: u16) {
         self.wire.lost(node);
-        self.run(move |member| member.end_connections(mark_of(node)));
+        self.run(move |member| member.end_connections(node));
     }
 
     fn thread(
@@ -384,55 +401,6 @@ impl Member {
         !self.is_stopped()
     }
 
-    /// Whether a socket with a claim exists.
-    fn verify(&self, socket: u64, protocol: Protocol) -> Confirmation {
-        match self.claims.lock().unwrap().by_socket.get(&socket) {
-            None => return Confirmation::Gone,
-            Some(claim) if claim.settling > 0 => return Confirmation::Yes,
-            Some(_) => {}
-        }
-        match self.existing(protocol) {
-            Ok(cookies) if !cookies.contains(&socket) => {
-                self.forget(socket);
-                Confirmation::Gone
-            }
-            Ok(_) => Confirmation::Yes,
-            Err(error) => {
-                log::warn!("looking for a socket: {error}");
-                Confirmation::Yes
-            }
-        }
-    }
-
-    /// All sockets of a protocol.
-    fn existing(&self, protocol: Protocol) -> Result<HashSet<u64>, SysError> {
-        let mut cookies = HashSet::new();
-        self.list_sockets(protocol, |found| {
-            cookies.insert(found.cookie);
-        })?;
-        Ok(cookies)
-    }
-
-    fn list_sockets(
-        &self,
-        protocol: Protocol,
-        mut each: impl FnMut(diag::Found),
-    ) -> Result<(), SysError> {
-        let netlink = self.sockets.lock().unwrap();
-        [libc::AF_INET, libc::AF_INET6]
-            .into_iter()
-            .try_for_each(|family| diag::list(&netlink, family, number_of(protocol), &mut each))
-    }
-
-    /// A socket is gone. True if it had a claim.
-    fn forget(&self, socket: u64) -> bool {
-        let mut claims = self.claims.lock().unwrap();
-        if claims.by_socket.get(&socket).is_none_or(|claim| claim.settling > 0) {
-            return false;
-        }
-        claims.remove(socket)
-    }
-
     /// Takes news until the member ends: sockets that have gone, connections that were made outside,
     /// answers from there.
     fn hear(self: &Arc<Self>, outside: &TcpListener) {
@@ -448,6 +416,7 @@ impl Member {
             if timeout.is_some_and(|every| tidied.elapsed().as_millis() >= every.into()) {
                 tidied = Instant::now();
                 self.run(Member::return_blocks);
+                self.run(Member::expire_flows);
             }
             let [ended, connected, answered, _] = waits.map(|wait| wait.ready != 0);
             if ended {
@@ -462,77 +431,17 @@ impl Member {
         }
     }
 
-    fn hear_ends(&self) {
-        let mut gone = Vec::new();
-        let heard = diag::ends(&self.ends, |end| gone.push(end.cookie));
-        for socket in gone {
-            self.socket_gone(socket);
-        }
-        if heard.is_err() {
-            // Some were lost: look for all.
-            self.run(Member::look_for_all);
-        }
-    }
-
-    fn socket_gone(&self, socket: u64) {
-        if self.forget(socket) {
-            self.transport.tell(&Ask::Release { socket });
-        }
-    }
-
-    fn look_for_all(&self) {
-        for protocol in [Protocol::Tcp, Protocol::Udp] {
-            let claimed: Vec<u64> = {
-                let claims = self.claims.lock().unwrap();
-                let of_it =
-                    claims.by_socket.iter().filter(|(_, claim)| claim.binding.protocol == protocol);
-                of_it.map(|(socket, _)| *socket).collect()
-            };
-            let Ok(existing) = self.existing(protocol) else { continue };
-            for socket in claimed.into_iter().filter(|socket| !existing.contains(socket)) {
-                self.socket_gone(socket);
-            }
-        }
-    }
-
     fn way_to(&self, place: Option<u16>) -> Way {
         match place {
             Some(node) if node != self.network.node => Way::There { node, mark: mark_of(node) },
             _ => Way::Here,
         }
     }
-
-    fn end_connections(&self, mark: u32) {
-        let netlink = self.sockets.lock().unwrap();
-        for family in [libc::AF_INET, libc::AF_INET6] {
-            let mut ends = Vec::new();
-            let listed = diag::list(&netlink, family, libc::IPPROTO_TCP, |found| {
-                if found.mark == Some(mark) {
-                    ends.push(found);
-                }
-            });
-            if let Err(error) = listed {
-                log::warn!("looking for connections to a lost node: {error}");
-            }
-            for socket in ends {
-                // It may have ended by itself.
-                if let Err(error) = diag::destroy(&netlink, libc::IPPROTO_TCP, &socket)
-                    && error.errno != libc::ENOENT
-                {
-                    log::warn!("ending a connection to a lost node: {error}");
-                }
-            }
-        }
-    }
 }
 
 impl Sockets for Member {
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32> {
-        self.listens_for_ends.call_once(|| {
-            if let Err(error) = diag::listen_for_ends(&self.ends) {
-                log::warn!("closed sockets will keep their ports for a while: {error}");
-            }
-        });
+        self.listen_for_ends();
         self.claims.lock().unwrap().set(socket, binding).settling += 1;
         let ask =
             if listens { Ask::Listen { socket, binding } } else { Ask::Bind { socket, binding } };
@@ -592,12 +501,5 @@ impl Sockets for Member {
     fn is_own(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         address.is_unspecified() || crate::switch::frame::is_own(address)
-    }
-}
-
-fn number_of(protocol: Protocol) -> i32 {
-    match protocol {
-        Protocol::Tcp => libc::IPPROTO_TCP,
-        Protocol::Udp => libc::IPPROTO_UDP,
     }
 }

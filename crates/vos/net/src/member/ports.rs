@@ -125,6 +125,9 @@ impl Member {
         let mut reserved = self.ports.reserved.lock().unwrap();
         let mut wanted: BTreeSet<u16> =
             self.routes.lock().unwrap().ports_elsewhere(self.here()).collect();
+        wanted.extend(
+            self.moved().flows.ends().flat_map(|(end, _)| [end.own.port(), end.peer.port()]),
+        );
         wanted.retain(|port| is_ephemeral(*port));
         if wanted != *reserved
             && let Err(error) = self.ports.settings.reserve(wanted.iter().copied())

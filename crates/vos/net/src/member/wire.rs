@@ -91,7 +91,16 @@ impl Wire {
         peer.room.notify_all();
     }
 
-    fn is_lost(&self, node: u16) -> bool {
+    /// The other nodes that live.
+    pub(super) fn others(&self) -> impl Iterator<Item = u16> + '_ {
+        self.peers.keys().copied().filter(|node| !self.is_lost(*node))
+    }
+
+    pub(super) fn count_dropped(&self) {
+        self.counters.dropped.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_lost(&self, node: u16) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.outgoing.lock().unwrap().lost)
     }
 
@@ -101,8 +110,15 @@ impl Wire {
         }
     }
 
-    /// Sends a message, waiting at most [`HOLD`] for room.
-    fn send(&self, transport: &Arc<dyn Transport>, node: u16, message: Vec<u8>, frames: u64) {
+    /// Sends a message, waiting at most `patience` for room.
+    fn send(
+        &self,
+        transport: &Arc<dyn Transport>,
+        node: u16,
+        message: Vec<u8>,
+        frames: u64,
+        patience: Duration,
+    ) {
         let count = |counter: &AtomicU64| counter.fetch_add(frames, Ordering::Relaxed);
         let Some(peer) = self.peers.get(&node) else {
             count(&self.counters.refused);
@@ -128,7 +144,7 @@ impl Wire {
                 Err(SendError::Full(back)) => message = back,
             }
         }
-        let deadline = Instant::now() + HOLD;
+        let deadline = Instant::now() + patience;
         while !outgoing.queue.has_room() && !outgoing.lost {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -181,7 +197,7 @@ impl Member {
             for (node, (batch, frames)) in batches.iter_mut() {
                 if !batch.is_empty() {
                     let count = std::mem::take(frames);
-                    self.wire.send(&self.transport, *node, batch.take(), count);
+                    self.wire.send(&self.transport, *node, batch.take(), count, HOLD);
                 }
             }
         };
@@ -197,13 +213,13 @@ impl Member {
                     }
                 };
                 let frame = buffer.get_mut(..length).unwrap_or_default();
-                match leaving(frame, self.network.node) {
+                match leaving(frame, self.here(), |end| self.moved().flows.concerns(end)) {
                     Ok(To::Outside) => self.leave(frame),
                     Ok(To::Node(node)) if self.wire.is_lost(node) => self.answer_for(node, frame),
                     Ok(To::Node(node)) => self.pack(&mut batches, node, frame),
                     Ok(To::All) => {
-                        for node in self.wire.peers.keys() {
-                            self.pack(&mut batches, *node, frame);
+                        for node in self.wire.others() {
+                            self.pack(&mut batches, node, frame);
                         }
                     }
                     Err(reason) => self.refuse(reason),
@@ -218,7 +234,7 @@ impl Member {
         batch.push(frame);
         *frames += 1;
         if batch.is_full() {
-            self.wire.send(&self.transport, node, batch.take(), std::mem::take(frames));
+            self.wire.send(&self.transport, node, batch.take(), std::mem::take(frames), HOLD);
         }
     }
 
@@ -236,13 +252,25 @@ impl Member {
             return;
         }
         for frame in Frames(message) {
-            if let Err(reason) = arriving(frame, from, self.network.node) {
+            // Locked until the kernel has the frame: none reaches a socket after that was redirected.
+            let flows = &mut self.moved().flows;
+            if let Err(reason) = arriving(frame, from, self.here(), |end| flows.concerns(end)) {
                 self.refuse(reason);
-                continue;
+            } else if let Some(end) = frame::addressee(frame).filter(|end| flows.concerns(*end)) {
+                self.pass_moved(flows, end, frame);
+            } else {
+                frame::address_for_device(frame);
+                self.give(frame);
             }
-            frame::address_for_device(frame);
-            self.give(frame);
         }
+    }
+
+    /// Sends a straggler on, as a frame of this node. Does not wait.
+    pub(super) fn forward(&self, node: u16, frame: &mut [u8]) {
+        frame::address(frame, mac_of(self.here()), mac_of(node));
+        let mut batch = Batch::default();
+        batch.push(frame);
+        self.wire.send(&self.transport, node, batch.take(), 1, Duration::ZERO);
     }
 
     /// Gives a frame to the device.

@@ -2,10 +2,11 @@
 //! a guest could not have had a reason to send. A frame is `struct virtio_net_hdr`, an Ethernet
 //! header, and one IP packet.
 
+use dvs_container::network::moved::End;
 use dvs_container::network::{ADDRESS, GATEWAY_MAC, mac_of};
 use dvs_sys::netdevice::FRAME_HEADER;
 use dvs_sys::netlink::route::Mac;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 const ETHERNET: usize = 14;
 const IP_HEADER: usize = 20;
@@ -52,20 +53,22 @@ pub enum To {
     Outside,
 }
 
-/// Checks a frame of this node's device; where it goes.
+/// Checks a frame of this node's device; where it goes. Addresses that are not the DC's pass between
+/// nodes only in a connection that has `moved`.
 ///
 /// # Errors
 /// Why it is dropped.
-pub fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
+pub fn leaving(frame: &[u8], here: u16, moved: impl Fn(End) -> bool) -> Result<To, Refused> {
     let packet = check(frame, here)?;
     let to = address_at(frame, 0)?;
     let node = u16::from_be_bytes([to[4], to[5]]);
     let (way, allowed) = match to {
         GATEWAY_MAC => (To::Outside, packet.source.is_ipv4() && is_own(packet.source)),
         _ if packet.is_for_all(to) => (To::All, is_own(packet.source)),
-        _ if to == mac_of(node) && node != here => {
-            (To::Node(node), is_own(packet.source) && is_own(packet.target))
-        }
+        _ if to == mac_of(node) && node != here => (
+            To::Node(node),
+            is_own(packet.source) && is_own(packet.target) || addressee(frame).is_some_and(moved),
+        ),
         _ => return Err(Refused::NoNode),
     };
     if allowed { Ok(way) } else { Err(Refused::Address) }
@@ -75,12 +78,28 @@ pub fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
 ///
 /// # Errors
 /// Why it is dropped.
-pub fn arriving(frame: &[u8], from: u16, here: u16) -> Result<(), Refused> {
-    match leaving(frame, from)? {
+pub fn arriving(
+    frame: &[u8],
+    from: u16,
+    here: u16,
+    moved: impl Fn(End) -> bool,
+) -> Result<(), Refused> {
+    match leaving(frame, from, moved)? {
         To::Node(node) if node == here => Ok(()),
         To::All if from != here => Ok(()),
         _ => Err(Refused::NoNode),
     }
+}
+
+/// The end of a TCP connection that a frame is for.
+#[must_use]
+pub fn addressee(frame: &[u8]) -> Option<End> {
+    let packet = read(frame).ok().filter(|packet| packet.protocol == libc::IPPROTO_TCP)?;
+    let [a, b, c, d] = packet.ports?;
+    Some(End {
+        own: SocketAddr::new(packet.target, u16::from_be_bytes([c, d])),
+        peer: SocketAddr::new(packet.source, u16::from_be_bytes([a, b])),
+    })
 }
 
 /// Gives a frame other hardware addresses.
@@ -104,6 +123,8 @@ struct Packet {
     source: IpAddr,
     target: IpAddr,
     protocol: i32,
+    /// The first bytes of its content; none in a fragment.
+    ports: Option<[u8; 4]>,
 }
 
 impl Packet {
@@ -138,6 +159,7 @@ fn read_ipv4(packet: &[u8]) -> Option<Packet> {
     let header = packet.first_chunk::<IP_HEADER>()?;
     let header_length = usize::from(header[0] & 15) * 4;
     let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
+    let whole = u16::from_be_bytes([header[6], header[7]]) & 0x3fff == 0;
     // A packet that is still to be segmented may leave its length to who does that.
     let right = header[0] >> 4 == 4
         && header_length >= IP_HEADER
@@ -149,6 +171,7 @@ fn read_ipv4(packet: &[u8]) -> Option<Packet> {
         source: address(12)?,
         target: address(16)?,
         protocol: header[9].into(),
+        ports: packet.get(header_length..)?.first_chunk().copied().filter(|_| whole),
     })
 }
 
@@ -161,6 +184,7 @@ fn read_ipv6(packet: &[u8]) -> Option<Packet> {
         source: address(8)?,
         target: address(24)?,
         protocol: header[6].into(),
+        ports: body.first_chunk().copied(),
     })
 }
 
@@ -191,6 +215,14 @@ fn address_at(frame: &[u8], at: usize) -> Result<[u8; 6], Refused> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+
+    fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
+        super::leaving(frame, here, |_| false)
+    }
+
+    fn arriving(frame: &[u8], from: u16, here: u16) -> Result<(), Refused> {
+        super::arriving(frame, from, here, |_| false)
+    }
 
     /// A frame of a node for a node, with a few bytes in it.
     pub(crate) fn frame(from: u16, to: u16) -> Vec<u8> {

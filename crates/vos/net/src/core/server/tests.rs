@@ -1,4 +1,3 @@
-
 use super::*;
 
 fn claim(protocol: Protocol, text: &str) -> Binding {
