@@ -160,7 +160,16 @@ pub fn is_hung_up(socket: impl AsFd) -> bool {
 
 /// Closing the socket will reset its TCP connection (`SO_LINGER` with no time); others are not changed.
 pub fn reset_at_close(socket: impl AsFd) {
-    let linger = libc::linger { l_onoff: 1, l_linger: 0 };
+    set_reset(socket, true);
+}
+
+/// Undoes [`reset_at_close`]: what was written is still sent after the closing.
+pub fn finish_at_close(socket: impl AsFd) {
+    set_reset(socket, false);
+}
+
+fn set_reset(socket: impl AsFd, reset: bool) {
+    let linger = libc::linger { l_onoff: reset.into(), l_linger: 0 };
     // SAFETY: the option's value lives across the call. A socket that does not take it stays as it is.
     unsafe {
         libc::setsockopt(

@@ -412,6 +412,7 @@ impl Publisher {
         drop(connecting);
         let publisher = Arc::clone(self);
         let spawned = std::thread::Builder::new().name("net-client".into()).spawn(move || {
+            // Until its answer is complete, so that a daemon's death does not look like the end of it.
             reset_at_close(&client);
             if let Err(errno) = publisher.connect(port, client) {
                 let why = std::io::Error::from_raw_os_error(errno);
@@ -452,11 +453,8 @@ impl Publisher {
                 client.set_nodelay(true).map_err(failed)?;
                 opening.attach(client.into(), 0)
             }
-            // Nobody is there: as far as one can say that to a client who is connected already.
-            Err(errno) => {
-                reset_at_close(&client);
-                Err(errno)
-            }
+            // Nobody is there: a reset says that to a client who is connected already.
+            Err(errno) => Err(errno),
         }
     }
 

@@ -18,5 +18,6 @@ pub mod names;
 pub mod neighbours;
 pub mod packet;
 mod ping;
+pub mod relay;
 pub mod tcp;
 pub mod udp;

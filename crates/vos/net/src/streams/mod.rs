@@ -439,6 +439,7 @@ impl Streams {
             }
         }
         if state.flow.pass_end() {
+            socket::finish_at_close(&end.socket);
             if state.closing {
                 state.over = true;
                 drop(state);

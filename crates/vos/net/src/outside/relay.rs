@@ -1,0 +1,181 @@
+//! Two sockets joined to one connection: bytes, half-closes and resets pass in both directions.
+
+use dvs_sys::socket::{finish_at_close, reset_at_close};
+use std::collections::HashMap;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+/// Most connections of one container with the outside, on one node: each is two descriptors and two threads.
+pub const MAX_CONNECTIONS: usize = 4096;
+/// Bytes read at once.
+const BLOCK: usize = 128 << 10;
+/// Stack of a thread, which calls nothing deep.
+const STACK: usize = 128 << 10;
+
+/// Those of one container.
+#[derive(Default)]
+pub(super) struct Relays(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    next: u64,
+    running: HashMap<u64, Weak<Relay>>,
+    ended: bool,
+}
+
+impl Table {
+    fn has_room(&self) -> bool {
+        !self.ended && self.running.len() < MAX_CONNECTIONS
+    }
+}
+
+struct Relay {
+    ends: [TcpStream; 2],
+    failed: AtomicBool,
+    all: Arc<Relays>,
+    number: u64,
+}
+
+impl Relays {
+    pub(super) fn has_room(&self) -> bool {
+        self.0.lock().unwrap().has_room()
+    }
+
+    /// Carries both directions until both have ended. If that cannot be, both ends are reset.
+    pub(super) fn start(self: &Arc<Self>, ends: [TcpStream; 2]) -> std::io::Result<()> {
+        // Also if this process dies.
+        ends.iter().for_each(reset_at_close);
+        let mut table = self.0.lock().unwrap();
+        if !table.has_room() {
+            return Err(std::io::Error::from_raw_os_error(libc::ENOBUFS));
+        }
+        let number = table.next;
+        let relay = Arc::new(Relay { ends, failed: false.into(), all: Arc::clone(self), number });
+        table.next += 1;
+        table.running.insert(number, Arc::downgrade(&relay));
+        drop(table);
+        let begin = |from| {
+            let relay = Arc::clone(&relay);
+            let thread = std::thread::Builder::new().name("net-relay".into()).stack_size(STACK);
+            thread.spawn(move || relay.carry(from).unwrap_or_else(|_| relay.fail())).map(drop)
+        };
+        (0..2).try_for_each(begin).inspect_err(|_| relay.fail())
+    }
+
+    /// Ends all of them, and takes no more.
+    pub(super) fn end(&self) {
+        let mut table = self.0.lock().unwrap();
+        table.ended = true;
+        let running = std::mem::take(&mut table.running);
+        drop(table);
+        for relay in running.values().filter_map(Weak::upgrade) {
+            for end in &relay.ends {
+                finish_at_close(end);
+                let _ = end.shutdown(Shutdown::Both);
+            }
+        }
+    }
+}
+
+impl Relay {
+    /// One direction.
+    fn carry(&self, from: usize) -> std::io::Result<()> {
+        let (mut from, mut to) = (&self.ends[from], &self.ends[1 - from]);
+        from.set_nonblocking(false)?;
+        to.set_nonblocking(false)?;
+        // What is carried from another node is no connection of TCP, and has no such delay.
+        let _ = to.set_nodelay(true);
+        let mut block = vec![0; BLOCK];
+        loop {
+            match from.read(&mut block) {
+                // An orderly end would pass off half of an answer as all of it.
+                Ok(0) if self.failed.load(Ordering::SeqCst) => return Ok(()),
+                Ok(0) => {
+                    finish_at_close(to);
+                    return to.shutdown(Shutdown::Write);
+                }
+                Ok(length) => to.write_all(&block[..length])?,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// One end has failed: the other is reset, when what was received is passed on.
+    fn fail(&self) {
+        self.failed.store(true, Ordering::SeqCst);
+        for end in &self.ends {
+            let _ = end.shutdown(Shutdown::Read);
+        }
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.all.0.lock().unwrap().running.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+    use std::time::{Duration, Instant};
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// The far ends of two connections that are joined, if there is room.
+    fn joined(relays: &Arc<Relays>) -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let pair = || {
+            let far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            far.set_read_timeout(Some(LIMIT)).unwrap();
+            (far, listener.accept().unwrap().0)
+        };
+        let ((program, inside), (server, outside)) = (pair(), pair());
+        let _ = relays.start([inside, outside]);
+        (program, server)
+    }
+
+    fn heard(end: &TcpStream) -> Result<String, ErrorKind> {
+        std::io::read_to_string(end).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn both_directions_are_carried_and_end() {
+        let relays = Arc::default();
+        let (mut program, mut server) = joined(&relays);
+        program.write_all(b"question").unwrap();
+        program.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(heard(&server).unwrap(), "question");
+        server.write_all(b"answer").unwrap();
+        drop(server);
+        assert_eq!(heard(&program).unwrap(), "answer");
+        let start = Instant::now();
+        while !relays.0.lock().unwrap().running.is_empty() {
+            assert!(start.elapsed() < LIMIT, "the connection is forgotten");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn a_reset_is_passed_on_as_one() {
+        let (program, server) = joined(&Arc::default());
+        reset_at_close(server);
+        assert_eq!(heard(&program), Err(ErrorKind::ConnectionReset));
+    }
+
+    #[test]
+    fn one_connection_too_many_is_reset() {
+        let relays = Arc::<Relays>::default();
+        relays
+            .0
+            .lock()
+            .unwrap()
+            .running
+            .extend((0..MAX_CONNECTIONS as u64).map(|it| (it, Weak::new())));
+        assert_eq!(heard(&joined(&relays).0), Err(ErrorKind::ConnectionReset));
+    }
+}
