@@ -7,6 +7,7 @@
 //! same program by its [`Ticket`].
 
 use crate::managing::{ManageRequest, ManageResponse};
+pub use dvs_container::network::vxlan::Subnet;
 pub use dvs_net::messages::Protocol;
 pub use dvs_net::publish::{Publish, Published};
 use dvs_pm::placement::Policy;
@@ -319,6 +320,12 @@ pub struct ContainerOptions {
     pub stop_seconds: Option<u32>,
     /// Ports that are published at the home's host.
     pub ports: Vec<Publish>,
+    /// They are published at its other hosts, too.
+    #[serde(default)]
+    pub publish_everywhere: bool,
+    /// Between hosts in this network its TCP goes by VXLAN, unencrypted.
+    #[serde(default)]
+    pub trusted_network: Option<Subnet>,
 }
 
 /// Size of a terminal.

@@ -92,6 +92,14 @@ pub fn mark(socket: &impl AsFd) -> Result<u32> {
     Ok(get::<i32>(socket, libc::SOL_SOCKET, libc::SO_MARK)? as u32)
 }
 
+/// The largest packet on the way of a connected IPv4 socket.
+///
+/// # Errors
+/// `ENOTCONN`.
+pub fn path_mtu(socket: &impl AsFd) -> Result<u32> {
+    get(socket, libc::IPPROTO_IP, libc::IP_MTU)
+}
+
 /// Whether a TCP socket is in no connection, and not about to be in one.
 #[must_use]
 pub fn is_unconnected(socket: &impl AsFd) -> bool {

@@ -356,6 +356,12 @@ pub(crate) struct RunArguments {
     /// Reach a port of the container at this host; without HOSTPORT, or with 0, at any free one.
     #[arg(short, long, value_name = "[[IP:]HOSTPORT:]PORT[/udp]")]
     pub(crate) publish: Vec<String>,
+    /// Publish those ports at every host of the container, not only at this one.
+    #[arg(long, requires = "publish")]
+    pub(crate) publish_everywhere: bool,
+    /// Between hosts in this network, send programs' TCP by VXLAN: faster, but unencrypted. Needs root.
+    #[arg(long, value_name = "IP/PREFIX")]
+    pub(crate) trusted_network: Option<dvs_node::protocol::Subnet>,
     /// CPUs the container may use on each node, such as 0.5 or 2.
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,
@@ -403,6 +409,8 @@ impl Default for RunArguments {
             network: Vec::new(),
             network_alias: Vec::new(),
             publish: Vec::new(),
+            publish_everywhere: false,
+            trusted_network: None,
             cpus: None,
             memory: None,
             pids: None,

@@ -194,6 +194,8 @@ pub(crate) fn options(
         network,
         network_needed: !arguments.network.is_empty() || !ports.is_empty(),
         networks,
+        publish_everywhere: arguments.publish_everywhere,
+        trusted_network: arguments.trusted_network,
         aliases: arguments.network_alias.clone(),
         ports,
         millicpus: arguments.cpus.as_deref().map(quantities::millicpus).transpose()?,

@@ -15,10 +15,10 @@ use std::net::Ipv6Addr;
 /// In the mark of a packet while it is routed for the second time.
 const FLAG: u32 = 0x2_0000;
 
-/// Settings of the own namespace, before its device is up. A kernel without IPv6 has no such files.
+/// Settings of the own namespace, before its devices are made. A kernel without IPv6 has no such files.
 pub(super) fn prepare() {
-    // No link-local address: the device sends nothing of its own.
-    let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{DEVICE}/addr_gen_mode"), "1");
+    // No link-local address: they send nothing of their own.
+    let _ = std::fs::write("/proc/sys/net/ipv6/conf/default/addr_gen_mode", "1");
     let _ = std::fs::write("/proc/sys/net/ipv6/fwmark_reflect", "1");
 }
 

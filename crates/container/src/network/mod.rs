@@ -17,6 +17,7 @@
 //! | 3 | of an end of a connection that has [`moved`] away | dropped |
 //! | 4 | to an end that has moved | its node's |
 //! | 5 | of a client outside, and what answers it | taken for local |
+//! | 9 | TCP with the mark of a node, on a trusted network | that node's over [`vxlan`] |
 //! | 10 | with the mark of a node | that node's |
 //! | 20 | UDP to a port that is bound on a node | that node's |
 //! | 30 | UDP to ephemeral ports that a node holds | that node's |
@@ -33,6 +34,7 @@
 pub mod ipv6;
 pub mod moved;
 pub mod ports;
+pub mod vxlan;
 
 use crate::keeper::{BuildError, Step};
 use dvs_sys::inet;
@@ -139,23 +141,15 @@ impl DcNetwork {
         }
         rules
     }
+}
 
-    fn peer_routes(&self, device: u32) -> Vec<Route> {
-        let anywhere = (Ipv4Addr::UNSPECIFIED, 0);
-        let localhost = (Ipv4Addr::new(127, 0, 0, 0), 8);
-        self.peers()
-            .flat_map(|peer| {
-                let route = move |to, source| Route {
-                    table: table_of(peer),
-                    to,
-                    through: neighbour_of(peer),
-                    device,
-                    source,
-                };
-                [route(anywhere, ADDRESS), route(localhost, Ipv4Addr::LOCALHOST)]
-            })
-            .collect()
-    }
+/// Fills a table with the routes that lead to a node by a device.
+fn add_routes(routes: &Netlink, table: u32, device: u32, node: u16) -> dvs_sys::error::Result<()> {
+    let through = neighbour_of(node);
+    route::add_neighbour(routes, device, through.into(), mac_of(node))?;
+    let add = |to, source| route::add_route(routes, Route { table, to, through, device, source });
+    add((Ipv4Addr::UNSPECIFIED, 0), ADDRESS)?;
+    add((Ipv4Addr::new(127, 0, 0, 0), 8), Ipv4Addr::LOCALHOST)
 }
 
 /// The mark of sockets whose other end is on a node.
@@ -242,11 +236,7 @@ impl Handles {
         route::set_up(routes, route::LOOPBACK, None, MTU).step("set the loopback device's MTU")?;
         let device = route::find_device(routes, DEVICE).step("find the network device")?;
         for peer in network.peers() {
-            route::add_neighbour(routes, device, neighbour_of(peer).into(), mac_of(peer))
-                .step("add a neighbour")?;
-        }
-        for route in network.peer_routes(device) {
-            route::add_route(routes, route).step("add a route")?;
+            add_routes(routes, table_of(peer), device, peer).step("add a route")?;
         }
         for rule in network.peer_rules() {
             route::add_rule(routes, &rule).step("add a rule")?;
@@ -285,7 +275,6 @@ impl Handles {
 /// `tun` is `/dev/net/tun`, where it could be opened.
 pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, BuildError> {
     let routes = Netlink::open(libc::NETLINK_ROUTE).step("open netlink")?;
-    let (device, index) = make_device(&routes, network.node, tun)?;
     for (name, value) in settings() {
         let path = format!("/proc/sys/net/{name}");
         std::fs::write(&path, value).step(&format!("set {path}"))?;
@@ -294,6 +283,7 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     // take TCP instead.
     let _ = std::fs::write("/proc/sys/net/mptcp/enabled", "0");
     ipv6::prepare();
+    let (device, index) = make_device(&routes, network.node, tun)?;
     route::set_up(&routes, index, Some(mac_of(network.node)), MTU).step("set the device up")?;
     route::add_address(&routes, index, ADDRESS).step("add the address")?;
     route::add_neighbour(&routes, index, GATEWAY.into(), GATEWAY_MAC).step("add the gateway")?;
@@ -369,7 +359,8 @@ fn make_device(
 /// Settings below `/proc/sys/net`.
 fn settings() -> Vec<(String, String)> {
     let (first, last) = EPHEMERAL;
-    let device = |name: &str| format!("ipv4/conf/{DEVICE}/{name}");
+    // For every device that is made afterwards.
+    let device = |name: &str| format!("ipv4/conf/default/{name}");
     let text = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     vec![
         text("ipv4/conf/all/rp_filter", "0"),
@@ -404,7 +395,6 @@ mod tests {
             assert!(rules.iter().any(|rule| rule.mark == Some(mark_of(peer))));
         }
         assert!(rules.iter().all(|rule| rule.mark != Some(mark_of(2)) && rule.mark != Some(0)));
-        assert_eq!(network.peer_routes(9).len(), 4);
         assert_eq!(mac_of(0x0102), [2, 0xdc, 0, 1, 1, 2]);
     }
 

@@ -1,6 +1,7 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
 use super::ahead::{Ahead, PlannedFolder};
+use super::everywhere::Everywhere;
 use super::files::{FileService, Files, connect, fit_standard};
 use super::followed::{self, Command, Waiting};
 use super::lasting::{Found, KeptStreams, Lasting, STREAM, Saved};
@@ -242,6 +243,8 @@ impl Home {
             hostname: options.hostname.clone().unwrap_or_else(|| name.clone()),
             network: options.network,
             has_neighbours: !options.networks.is_empty(),
+            everywhere: options.publish_everywhere.then(|| Everywhere::of(&ports)),
+            trusted_network: options.trusted_network,
             millicpus: options.millicpus,
             memory: options.memory,
             pids: options.pids,
@@ -829,7 +832,7 @@ fn gather(
     for (node, answer) in joined {
         match answer {
             Ok(Answer::Joined { addresses, warnings }) => {
-                parts.push((*node, *addresses));
+                parts.push((*node, **addresses));
                 // The nodes of one machine say the same.
                 all.extend(warnings.iter().filter(|text| !own.warnings.contains(text)).cloned());
             }

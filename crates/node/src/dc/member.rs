@@ -1,5 +1,6 @@
 //! A container's part on a node that is not its home: built, introduced, ended at the home's word.
 
+use super::everywhere::Everywhere;
 use super::links::RemoteFiles;
 use super::manager::{ManagerClient, Way};
 use super::messages::{Answer, Description, MAX_PROCESSES};
@@ -36,6 +37,12 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
     let failed = |error: &dyn std::fmt::Display| {
         Failure::new(format!("container {} on node {node}: {error}", description.name))
     };
+    let reserved = description
+        .everywhere
+        .as_ref()
+        .map(Everywhere::take)
+        .transpose()
+        .map_err(|error| failed(&error))?;
     let members: Vec<NodeId> =
         description.members.iter().map(|(member, _)| NodeId(*member)).collect();
     dc.restrict(&members);
@@ -57,7 +64,7 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
     });
     let manager = dc.endpoint().map_err(|error| failed(&error))?;
     let way = Way::There(manager, description.manager);
-    Part::build(Site {
+    let part = Part::build(Site {
         node,
         description: Arc::clone(description),
         dc: dc.clone(),
@@ -71,7 +78,12 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
         own_clock_offset: host.own_clock_offset(),
         behind_home,
         lasting: None,
-    })
+    })?;
+    if let Some(Err(error)) = reserved.map(|reserved| part.publish(reserved)) {
+        part.end();
+        return Err(failed(&error));
+    }
+    Ok(part)
 }
 
 /// Its processes, as an answer.

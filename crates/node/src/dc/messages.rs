@@ -3,10 +3,12 @@
 //! Every daemon has an endpoint `daemon` in a system container of its own; these are the calls to it.
 //! Inside the container itself its servers and parts have endpoints of their own (see [`super::part`]).
 
+use super::everywhere::Everywhere;
 use super::one_time::Clocks;
 use crate::managing::{NewLimits, Usage};
 use crate::membership::core::Roster;
 use crate::protocol::{NetworkOption, NodeInfo, ProcessInfo};
+use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,10 @@ pub(crate) struct Description {
     pub(crate) network: NetworkOption,
     /// It is in a named network.
     pub(crate) has_neighbours: bool,
+    /// The ports that every host publishes.
+    pub(crate) everywhere: Option<Everywhere>,
+    /// Where VXLAN may be used.
+    pub(crate) trusted_network: Option<Subnet>,
     /// CPU limit on each node, thousandths.
     pub(crate) millicpus: Option<u32>,
     /// Memory limit on each node, bytes.
@@ -65,6 +71,8 @@ pub(crate) struct PartAddresses {
     pub(crate) member: Address,
     /// The member of the network, if there is one.
     pub(crate) network: Option<Address>,
+    /// Its end of VXLAN, if it has one.
+    pub(crate) tunnel: Option<Tunnel>,
     /// Carried connections, if there are other nodes.
     pub(crate) streams: Option<Address>,
     /// Sockets of datagrams, if there are other nodes.
@@ -182,7 +190,7 @@ pub(crate) enum Answer {
     /// The part is there.
     Joined {
         /// Its endpoints.
-        addresses: PartAddresses,
+        addresses: Box<PartAddresses>,
         /// For the user.
         warnings: Vec<String>,
     },

@@ -3,6 +3,7 @@
 pub(crate) mod adapters;
 pub(crate) mod ahead;
 pub(crate) mod datagrams;
+mod everywhere;
 pub(crate) mod files;
 pub(crate) mod followed;
 pub(crate) mod home;

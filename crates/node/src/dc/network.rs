@@ -6,10 +6,12 @@
 //! | `net@N` | every node | its member: notices of the server and of other members (calls), frames (posts) |
 
 use super::links::Directory;
+use super::messages::Description;
 use super::post::Poster;
 use crate::protocol::NetworkOption;
 use dvs_container::launch::SocketRequest;
-use dvs_container::{DcNetwork, Launcher, NetworkHandles};
+use dvs_container::network::vxlan::{self, Tunnel};
+use dvs_container::{Container, DcNetwork, Launcher, NetworkHandles};
 use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind, ReplyTo};
 use dvs_net::core::{Command, Event, Server};
 use dvs_net::messages::{Answer, Ask, Confirmation, Notice, Protocol, decode, encode};
@@ -292,4 +294,17 @@ pub(crate) fn network_of(
             Network::Dc(DcNetwork { node, members })
         }
     }
+}
+
+/// This node's end of VXLAN, if one is wanted; a warning if it can have none.
+pub(crate) fn open_tunnel(
+    description: &Description,
+    node: u16,
+    container: &mut Container,
+) -> Option<Tunnel> {
+    let subnet = description.trusted_network.filter(|_| description.members.len() > 1)?;
+    let opened = vxlan::open(container.network.as_ref()?, node, container.init, subnet);
+    let warning =
+        |error| format!("--trusted-network: node {node} goes on using its links: {error}");
+    opened.map_err(|error| container.warnings.push(warning(error))).ok()
 }

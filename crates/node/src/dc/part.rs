@@ -22,7 +22,7 @@ use super::load::{LoadMeter, Subject};
 use super::manager::{Listener as NoticeListener, ManagerClient};
 use super::messages::{Description, PartAddresses, PartStatistics};
 use super::neighbours::AtHome;
-use super::network::{NetPart, NetService, network_of};
+use super::network::{NetPart, NetService, network_of, open_tunnel};
 use super::one_time::Clocks;
 use super::passing::Passing;
 use super::programs::Programs;
@@ -171,7 +171,7 @@ pub(crate) struct Part {
     streams: Option<StreamPart>,
     /// Who has the clients whose datagrams programs answer.
     answered: Arc<OnceLock<Weak<Publisher>>>,
-    /// At home, published ports.
+    /// Ports that are published here.
     published: Mutex<Option<Arc<Publisher>>>,
     linux_directory: Arc<Directory>,
     carry_directory: Arc<Directory>,
@@ -214,6 +214,7 @@ impl Part {
         if let Some(socket) = attach {
             site.programs.admit(socket).map_err(|error| failed("its /dev/dvk", &error))?;
         }
+        let tunnel = open_tunnel(description, *node, &mut container);
         let network = match (&spec.network, container.network.take(), description.net_server) {
             (Network::Dc(network), Some(handles), Some(server)) => {
                 let part = NetPart::start(
@@ -265,6 +266,7 @@ impl Part {
             carry: carry.address(),
             member: member.address(),
             network: network.as_ref().map(NetPart::address),
+            tunnel,
             streams: streams.as_ref().map(StreamPart::address),
             datagrams: streams.as_ref().map(|part| part.datagrams.address()),
         };
@@ -410,6 +412,11 @@ impl Part {
         self.carry_directory.learn(carry);
         if let Some(network) = &self.network {
             network.begin(others().filter_map(|(node, part)| Some((*node, part.network?))));
+            for (node, part) in others() {
+                if let Some(tunnel) = self.addresses.tunnel.and(part.tunnel) {
+                    network.member.use_tunnel(*node, tunnel);
+                }
+            }
         }
         if let Some(streams) = &self.streams {
             streams.begin(others().filter_map(|(node, part)| Some((*node, part.streams?))));
@@ -418,7 +425,7 @@ impl Part {
         }
     }
 
-    /// At home, once all parts are there: clients outside reach these ports, and neighbours all.
+    /// From now on clients outside reach these ports, and neighbours all.
     ///
     /// # Errors
     /// A sentence.

@@ -11,9 +11,7 @@ use std::io::Read;
 use std::path::Path;
 
 /// Version of the record's form.
-const VERSION: u16 = 3;
-/// The version before, which lacks the last field.
-const WITHOUT_ENDING: u16 = 2;
+const VERSION: u16 = 4;
 /// Most bytes of a record: arguments and environment (2 MiB) and room to spare.
 const MAX_RECORD: u64 = 4 << 20;
 
@@ -89,13 +87,9 @@ impl Record {
             .and_then(|file| file.take(MAX_RECORD).read_to_end(&mut bytes))
             .map_err(|error| reason(&error))?;
         let version = bytes.first_chunk().ok_or("it is empty")?;
-        match u16::from_le_bytes(*version) {
-            VERSION => {}
-            // As the form writes that there is none.
-            WITHOUT_ENDING => bytes.push(0),
-            other => {
-                return Err(format!("it is of version {other}, and this dvs knows {VERSION}"));
-            }
+        let version = u16::from_le_bytes(*version);
+        if version != VERSION {
+            return Err(format!("it is of version {version}, and this dvs knows {VERSION}"));
         }
         let body = bytes.get(2..).unwrap_or_default();
         match postcard::take_from_bytes(body) {
@@ -136,11 +130,6 @@ mod tests {
             std::fs::write(&path, &whole[..length]).unwrap();
             assert!(Record::load(folder.path()).is_err(), "{length}");
         }
-        let mut before = whole.clone();
-        assert_eq!(before.pop(), Some(0), "nothing is ending");
-        before[0] = 2;
-        std::fs::write(&path, &before).unwrap();
-        assert_eq!(Record::load(folder.path()), Ok(record.clone()), "of the version before");
         let mut other = whole;
         other[0] = 9;
         std::fs::write(&path, other).unwrap();

@@ -142,7 +142,10 @@ impl Host {
                 let part = Arc::new(part);
                 part.meet_through_home(Arc::downgrade(self));
                 parts.insert(id, PartSlot::Ready(Arc::clone(&part)));
-                Answer::Joined { addresses: part.addresses, warnings: part.warnings.clone() }
+                Answer::Joined {
+                    addresses: Box::new(part.addresses),
+                    warnings: part.warnings.clone(),
+                }
             }
             Ok(part) => {
                 parts.remove(&id);

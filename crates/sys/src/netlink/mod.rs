@@ -2,11 +2,12 @@
 //!
 //! Requests are built and answers taken apart as bytes by the modules below, each for one family:
 //! [`route`] devices, addresses, routes and rules, [`nft`] the one packet filter that marks what
-//! arrives, [`diag`] sockets.
+//! arrives, [`diag`] sockets, [`vxlan`] tunnels.
 
 pub mod diag;
 pub mod nft;
 pub mod route;
+pub mod vxlan;
 
 use crate::descriptor::{own, wait_readable};
 use crate::error::{Result, SysError, check};

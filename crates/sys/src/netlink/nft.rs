@@ -147,6 +147,14 @@ pub fn pass_ipv6(netlink: &Netlink, device: &str, flag: u32) -> Result<()> {
     )
 }
 
+/// Has the filter mark what arrives by one more device.
+///
+/// # Errors
+/// `EPERM`.
+pub fn mark_also(netlink: &Netlink, device: u32) -> Result<()> {
+    transaction(netlink, vec![marking(device)])
+}
+
 /// The rule that marks the IPv4 packets of a device.
 fn marking(device: u32) -> Request {
     let arrived = meta_is(4, &device.to_ne_bytes()); // NFT_META_IIF

@@ -6,8 +6,8 @@ use crate::error::{Result, SysError, check};
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-const CREATE: u16 = 0x400;
-const EXCLUSIVE: u16 = 0x200;
+pub(super) const CREATE: u16 = 0x400;
+pub(super) const EXCLUSIVE: u16 = 0x200;
 const ANY_FAMILY: u8 = 0;
 const IPV4: u8 = libc::AF_INET as u8;
 const IPV6: u8 = libc::AF_INET6 as u8;
@@ -40,7 +40,7 @@ pub fn index_of(name: &str) -> Result<u32> {
     Ok(index)
 }
 
-fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
+pub(super) fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     header[8..12].copy_from_slice(&flags.to_ne_bytes());
@@ -49,11 +49,11 @@ fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
 }
 
 const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
+pub(super) const IFLA_IFNAME: u16 = 3;
 const IFLA_MTU: u16 = 4;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
+pub(super) const IFLA_LINKINFO: u16 = 18;
+pub(super) const IFLA_INFO_KIND: u16 = 1;
+pub(super) const IFLA_INFO_DATA: u16 = 2;
 const VETH_INFO_PEER: u16 = 1;
 
 /// Makes a pair of devices: what leaves through one arrives at the other.
@@ -109,21 +109,25 @@ pub fn add_address(netlink: &Netlink, index: u32, address: Ipv4Addr) -> Result<(
 /// # Errors
 /// `EPERM`, `ENODEV`, `EEXIST`.
 pub fn add_neighbour(netlink: &Netlink, index: u32, address: IpAddr, mac: Mac) -> Result<()> {
-    const PERMANENT: u16 = 0x80;
-    const NDA_DST: u16 = 1;
-    const NDA_LLADDR: u16 = 2;
-    let mut header = [0; 12];
     let (family, address) = match address {
         IpAddr::V4(address) => (IPV4, address.octets().to_vec()),
         IpAddr::V6(address) => (IPV6, address.octets().to_vec()),
     };
+    netlink.ask("RTM_NEWNEIGH", neighbour(family, index, &address, mac))
+}
+
+/// The request for a permanent neighbour, or with `AF_BRIDGE` for an entry of a device's forwarding table.
+pub(super) fn neighbour(family: u8, index: u32, address: &[u8], mac: Mac) -> Request {
+    const NDA_DST: u16 = 1;
+    const NDA_LLADDR: u16 = 2;
+    let mut header = [0; 12];
     header[0] = family;
     header[4..8].copy_from_slice(&index.to_ne_bytes());
-    header[8..10].copy_from_slice(&PERMANENT.to_ne_bytes());
-    let request = Request::new(libc::RTM_NEWNEIGH, ANSWERED | CREATE | EXCLUSIVE, &header)
-        .with(NDA_DST, &address)
-        .with(NDA_LLADDR, &mac);
-    netlink.ask("RTM_NEWNEIGH", request)
+    header[8..10].copy_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
+    header[10] = if i32::from(family) == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
+    Request::new(libc::RTM_NEWNEIGH, ANSWERED | CREATE | EXCLUSIVE, &header)
+        .with(NDA_DST, address)
+        .with(NDA_LLADDR, &mac)
 }
 
 /// A route through a neighbour.

@@ -1,4 +1,4 @@
-//! Published ports: what programs of a DC listen on, reached at the host of its home.
+//! Published ports: what programs of a DC listen on, reached at the host of its home, or at all its hosts.
 //!
 //! The daemon listens there. For every client it asks who listens in the DC (each node gets its turn),
 //! and has that node connect to the program in the client's name, so that the program sees the client's
@@ -306,7 +306,7 @@ impl<'a> Carried<'a> {
     }
 }
 
-/// Serves the published ports of a container, at its home.
+/// Serves the published ports of a container at one host.
 pub struct Publisher {
     member: Arc<Member>,
     streams: Option<Arc<Streams>>,
@@ -481,6 +481,10 @@ impl Publisher {
         data: &[u8],
         takers: &mut HashMap<u16, (Instant, Option<u16>)>,
     ) {
+        // The program's answers would be taken for frames of a tunnel.
+        if client.port() == dvs_container::network::vxlan::PORT {
+            return;
+        }
         let now = Instant::now();
         let from = shown(client);
         {

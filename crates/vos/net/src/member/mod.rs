@@ -17,7 +17,7 @@ use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol};
 use crate::outside::neighbours::Neighbours;
 use crate::outside::tcp::Connections;
 use crate::outside::udp::Datagrams;
-use dvs_container::network::{DcNetwork, Handles, ipv6, mark_of};
+use dvs_container::network::{DcNetwork, Handles, ipv6, mark_of, vxlan};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
 use dvs_sys::netlink::Netlink;
@@ -338,10 +338,21 @@ impl Member {
         });
     }
 
+    /// This node and another one both have a tunnel.
+    pub fn use_tunnel(&self, node: u16, tunnel: vxlan::Tunnel) {
+        if let Err(error) = vxlan::meet(&self.routing.lock().unwrap(), node, tunnel) {
+            log::warn!("no VXLAN to node {node}: {error}");
+        }
+    }
+
     /// A node is gone: connections to it end.
     pub fn node_lost(&self, node: u16) {
         self.wire.lost(node);
-        self.run(move |member| member.end_connections(node));
+        self.run(move |member| {
+            // The switch answers for it, if it has had a tunnel or not.
+            let _ = vxlan::part(&member.routing.lock().unwrap(), node);
+            member.end_connections(node);
+        });
     }
 
     fn thread(

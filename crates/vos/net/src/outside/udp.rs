@@ -3,7 +3,7 @@
 use super::packet::{MAX_DATAGRAM, Unreachable, datagram, message, unreachable};
 use super::{names, ping};
 use crate::member::Member;
-use dvs_container::network::{ADDRESS, NAME_SERVER};
+use dvs_container::network::{ADDRESS, NAME_SERVER, vxlan};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::Epoll;
 use std::collections::HashMap;
@@ -112,7 +112,9 @@ impl Datagrams {
             (socket, Some(way))
         } else {
             let nobody = || std::io::Error::from_raw_os_error(libc::ECONNREFUSED);
-            let to = names::real(flow.1, attempt).ok_or_else(nobody)?;
+            let to = names::real(flow.1, attempt)
+                .filter(|to| to.port() != vxlan::PORT)
+                .ok_or_else(nobody)?;
             let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
             socket.connect(to)?;
             (socket, None)
