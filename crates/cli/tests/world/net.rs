@@ -104,6 +104,27 @@ impl<'a> Net<'a> {
         self.in_hub(&["ip", "link", "set", &format!("h{number}"), state]);
     }
 
+    /// Kills all processes of a host; its kernel still answers.
+    pub fn kill_all(&self, number: u16) {
+        let holder = self.hosts[usize::from(number) - 1].pid();
+        let space = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+        let its = space(&holder).unwrap();
+        let all = std::fs::read_dir("/proc")
+            .unwrap()
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok());
+        let there: Vec<i32> = all
+            .filter(|pid| *pid != holder && space(pid).as_ref() == Some(&its))
+            .filter_map(|pid| pid.parse().ok())
+            .collect();
+        // None is to see another one die.
+        for signal in [libc::SIGSTOP, libc::SIGKILL] {
+            for pid in &there {
+                let _ = dvs_sys::process::kill(*pid, signal);
+            }
+        }
+    }
+
     pub fn run_folder(&self, number: u16) -> PathBuf {
         self.world.root.path().join(format!("run{number}"))
     }

@@ -1,0 +1,13 @@
+"""Prints what greeters say over TCP and UDP, or why they do not: HOST:PORT..."""
+from apart import *
+
+def ask(kind, host, port):
+    s = socket.socket(type=kind); s.connect((host, int(port))); s.send(b'')
+    print(s.recv(99).decode())
+    if kind == socket.SOCK_DGRAM:
+        data = os.urandom(60000); s.send(data)
+        assert s.recv(70000) == data
+
+for address in sys.argv[1:]:
+    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+        if (said := outcome(ask, kind, *address.split(':'))) != 'ok': print(said)

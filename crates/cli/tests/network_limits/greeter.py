@@ -1,0 +1,13 @@
+"""Tells every client its name and the client's address, over TCP and UDP, and keeps connections open."""
+from apart import *
+import select
+listener, datagrams, held = socket.create_server(('', 80)), udp(), []
+datagrams.bind(('', 80))
+print('ready', flush=True)
+while True:
+    if listener in select.select([listener, datagrams], [], [])[0]:
+        connection, peer = listener.accept(); held.append(connection)
+        connection.send(f'{sys.argv[1]} {peer[0]}'.encode())
+    else:
+        data, peer = datagrams.recvfrom(70000)
+        datagrams.sendto(data or f'{sys.argv[1]} {peer[0]}'.encode(), peer)

@@ -1,0 +1,138 @@
+//! A container's network under load, attack and faults, and over several hosts. The programs are the
+//! scripts beside this file.
+
+#[path = "../world/mod.rs"]
+mod world;
+
+mod hosts;
+
+use std::io::{ErrorKind, Read};
+use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
+use std::process::{Child, Command, Stdio};
+use world::cluster::Cluster;
+use world::{World, eventually, wait};
+
+const SPREAD: [&str; 5] = ["run", "--nodes", "3", "--place", "spread"];
+
+/// A world with the scripts in its working folder; `None`, and a line that says why, if they cannot run.
+fn with_scripts() -> Option<World> {
+    let no_python = !std::path::Path::new("/usr/bin/python3").exists();
+    if let Some(why) = world::missing().or(no_python.then(|| "needs python3".into())) {
+        println!("SKIPPED: {why}");
+        return None;
+    }
+    let world = World::new();
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network_limits"))
+        .unwrap()
+        .flatten()
+    {
+        std::fs::copy(entry.path(), world.work().join(entry.file_name())).unwrap();
+    }
+    Some(world)
+}
+
+fn spawn(mut command: Command) -> Child {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn script(world: &World, words: &[&str]) -> Child {
+    spawn(world.dvs(&[&SPREAD[..], &["--", "python3"], words].concat()))
+}
+
+/// The cases of sockets and of foreign software keep their servers apart from their clients by this.
+#[test]
+fn a_program_that_inherits_a_socket_stays_and_all_others_leave() {
+    let Some(world) = with_scripts() else { return };
+    let text = "readlink /proc/self/ns/net 9<>/dev/udp/127.0.0.1/9 & wait; for i in 1 2 3 4; do readlink /proc/self/ns/net; done";
+    let ran = world.output(&[&SPREAD[..], &["--", "bash", "-c", text]].concat());
+    let nodes: Vec<&str> = ran.good().lines().collect();
+    assert!(nodes.len() == 5 && !nodes[1..].contains(&nodes[0]), "{nodes:?}");
+    world.nothing_left();
+}
+
+#[test]
+fn one_node_holds_ten_thousand_connections_to_another() {
+    let Some(world) = with_scripts() else { return };
+    if !Command::new("sh").args(["-c", "ulimit -n 10100"]).status().unwrap().success() {
+        return println!("SKIPPED: needs 10,100 descriptors for a process (ulimit -Hn)");
+    }
+    wait(script(&world, &["many.py"])).good();
+    world.nothing_left();
+}
+
+#[test]
+fn fragments_broadcast_and_multicast_reach_other_nodes() {
+    let Some(world) = with_scripts() else { return };
+    wait(script(&world, &["datagrams.py"])).good();
+    world.nothing_left();
+}
+
+#[test]
+fn a_hostile_guest_gets_nowhere() {
+    let Some(world) = with_scripts() else { return };
+    let both = |_| {
+        let listener = TcpListener::bind("127.0.0.1:0").ok()?;
+        Some((UdpSocket::bind(listener.local_addr().ok()?).ok()?, listener))
+    };
+    let (datagrams, listener) = (0..100).find_map(both).expect("a port that is free for both");
+    wait(script(&world, &["hostile.py", &listener.local_addr().unwrap().port().to_string()]))
+        .good();
+    listener.set_nonblocking(true).unwrap();
+    datagrams.set_nonblocking(true).unwrap();
+    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert_eq!(datagrams.recv(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    world.nothing_left();
+}
+
+#[test]
+fn a_flood_in_one_container_neither_reaches_nor_starves_another_on_the_same_nodes() {
+    let Some(cluster) = with_scripts().map(Cluster) else { return };
+    cluster.good(&["node", "start", "--count", "3"]);
+    let flood = script(&cluster.0, &["twins.py", "flood"]);
+    eventually("it floods", || cluster.0.work().join("flooding").exists());
+    wait(script(&cluster.0, &["twins.py", "calm"])).good();
+    wait(flood).good();
+    cluster.good(&["node", "stop", "--all"]);
+    cluster.0.nothing_left();
+}
+
+#[test]
+fn a_slow_client_of_a_published_port_gets_all_of_its_answer() {
+    let Some(world) = with_scripts() else { return };
+    let server = "import socket\n\
+                  s = socket.create_server(('', 80)); open('ready', 'w').close()\n\
+                  s.accept()[0].sendall(bytes(3000000)); s.accept()";
+    for place in ["home", "spread"] {
+        let options = [
+            "run",
+            "--name",
+            "web",
+            "-p",
+            "127.0.0.1::80",
+            "--publish-everywhere",
+            "--nodes",
+            "2",
+            "--place",
+            place,
+        ];
+        let child =
+            spawn(world.dvs(
+                &[&options[..], &["--", "sh", "-c", "python3 -c \"$0\"; exit", server]].concat(),
+            ));
+        eventually("it listens", || std::fs::remove_file(world.work().join("ready")).is_ok());
+        let address = world.output(&["port", "web", "80"]).good().trim().to_owned();
+        let mut client = TcpStream::connect(&address).unwrap();
+        client.set_read_timeout(Some(world::LIMIT)).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+        let mut total = 0;
+        eventually("the answer ends", || {
+            let got = client.read(&mut [0; 1 << 15]).unwrap();
+            total += got;
+            got == 0
+        });
+        assert_eq!(total, 3_000_000, "{place}");
+        TcpStream::connect(&address).unwrap();
+        wait(child).good();
+    }
+    world.nothing_left();
+}
