@@ -21,10 +21,16 @@ pub(crate) enum Inner {
     },
     /// Nanoseconds of system calls: the name and the least of some batches.
     Calls,
-    /// Connections to a server that it starts.
-    Connections,
+    /// Connections to a server that it starts, or that listens there.
+    Connections {
+        /// Where.
+        to: Option<std::net::SocketAddr>,
+    },
     /// That server.
-    Answers,
+    Answers {
+        /// Where it listens.
+        at: std::net::SocketAddr,
+    },
     /// The other process of `dvs-bench link`.
     LinkPeer {
         /// Where its certificate is.
@@ -99,8 +105,8 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
             said(crate::ipc::server(socket, path, name, cpu))
         }
         Inner::Calls => ended(calls()),
-        Inner::Connections => ended(crate::network::client()),
-        Inner::Answers => ended(crate::network::server()),
+        Inner::Connections { to } => ended(crate::network::client(*to)),
+        Inner::Answers { at } => ended(crate::network::server(*at)),
         Inner::Files => ended(files()),
         Inner::Crun { bundle } => ended(crun(bundle)),
         Inner::Timed { prepare, command } => ended(timed(prepare, command)),

@@ -42,6 +42,28 @@ trait Duplex: Read + Write {}
 impl<T: Read + Write> Duplex for T {}
 
 pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result<()> {
+    with_peer(bench, |folder, [link, bare_tls, plain]| {
+        compare(rounds, folder, link, bare_tls, plain, report)
+    })?;
+    if bench.pin.is_some() {
+        report.note("Only the other process is pinned; start this with taskset to pin both.");
+    }
+    Ok(())
+}
+
+/// Microseconds in which bare rustls moves one MiB.
+pub(crate) fn bare_mebibyte(bench: &Bench) -> Result<f64> {
+    let block = with_peer(bench, |folder, [_, bare_tls, _]| {
+        bare_blocks(&mut tls_client(folder, bare_tls)?)
+    })?;
+    Ok(block * ((1 << 20) / BLOCK) as f64)
+}
+
+/// Runs `body` with the certificates' folder and the other process's ports: link, bare TLS, plain.
+fn with_peer<T>(
+    bench: &Bench,
+    body: impl FnOnce(&Path, [SocketAddr; 3]) -> Result<T>,
+) -> Result<T> {
     let authority = Authority::create(CLUSTER)?;
     let folder = tempfile::tempdir()?;
     for id in [1, 2] {
@@ -59,13 +81,9 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
     let mut lines = BufReader::new(peer.stdout.take().context("its output")?).lines();
     let mut port =
         || -> Result<SocketAddr> { Ok(lines.next().context("the other process ended")??.parse()?) };
-    let (link, bare_tls, plain) = (port()?, port()?, port()?);
-    let result = compare(rounds, folder.path(), link, bare_tls, plain, report);
+    let result = body(folder.path(), [port()?, port()?, port()?]);
     drop(peer.stdin.take());
     peer.wait()?;
-    if bench.pin.is_some() {
-        report.note("Only the other process is pinned; start this with taskset to pin both.");
-    }
     result
 }
 
@@ -203,7 +221,7 @@ fn each(start: Instant, count: usize) -> f64 {
 }
 
 /// A block that cannot be made shorter.
-fn noise() -> Vec<u8> {
+pub(crate) fn noise() -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
         state ^= state << 13;

@@ -69,7 +69,7 @@ enum What {
         #[arg(long)]
         only: Option<String>,
     },
-    /// Connections natively, in a network over nodes within one node, and between two.
+    /// Connections within a node, between nodes and with the outside; VXLAN, rustls and slirp4netns beside them.
     Network,
     /// The file system at home and on another node, with the host's own beside it.
     Files {
@@ -133,7 +133,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
-        What::Network => network::measure(&bench, rounds(10), &mut report)?,
+        What::Network => network::measure(&bench, rounds(5), &mut report)?,
         What::Build { files, nodes, only } => {
             let only = only.as_deref();
             build::measure(&bench, (*files, *nodes), only, rounds(1), &mut report)?;
@@ -153,7 +153,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             programs::placed(&bench, rounds(10), &mut report)?;
             programs::local(&bench, rounds(10), &mut report)?;
             programs::calls(&bench, rounds(10), &mut report)?;
-            network::measure(&bench, rounds(10), &mut report)?;
+            network::measure(&bench, rounds(5), &mut report)?;
             files::measure(&bench, rounds(3).min(5), None, &mut report)?;
             idle::measure(&bench, 20, &mut report)?;
             idle::containers(&bench, 100, &mut report)?;

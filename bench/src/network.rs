@@ -1,11 +1,12 @@
-//! Connections in a network over nodes: natively, within one node, and between two.
+//! Connections within a node, between nodes and with the outside. `network.sh` sets the ways up and runs the
+//! two programs below over each.
 
 use crate::Bench;
 use crate::figures::{Compare, Report, Series};
-use crate::programs::{measurer, output};
-use std::collections::BTreeMap;
+use crate::programs::measurer;
+use anyhow::ensure;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -19,42 +20,76 @@ const CONNECTIONS: usize = 300;
 const BULK: usize = 256 << 20;
 const BLOCK: usize = 64 << 10;
 
+/// What is measured: its key in the programs' output, title and unit.
+const FIGURES: [(&str, &str, &str); 6] = [
+    ("trip", "64 bytes there and back", "µs"),
+    ("connection", "connect, one byte, close", "µs"),
+    ("bulk", "one MiB of a stream", "µs"),
+    ("cpu", "CPU time of the whole machine for one GB", "ms"),
+    ("redis", "a GET of redis-benchmark, 50 clients", "µs"),
+    ("trap", "connect alone, to a listener of the same process", "µs"),
+];
+
+fn goal(figure: &str, way: &str) -> Option<&'static str> {
+    match (figure, way) {
+        ("trip" | "connection" | "bulk", "dvs, one node") => Some("×1.1"),
+        ("trip" | "connection", "dvs, two hosts, TLS") => Some("×3"),
+        ("bulk", "dvs, two hosts, TLS") => Some("×1.67 of bare rustls"),
+        ("trap", "dvs, within one node of two") => Some("+15 µs"),
+        _ => None,
+    }
+}
+
 /// Runs the comparison.
 pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
     let folder = measurer(bench)?;
-    let one = ["--nodes", "1", "--network", "dc"];
-    let two = ["--nodes", "2", "--place", "spread", "--network", "dc"];
-    let sides: [Option<&[&str]>; 3] = [None, Some(&one), Some(&two)];
-    let mut all: BTreeMap<String, [Series; 3]> = BTreeMap::new();
-    for round in 0..=rounds {
-        for (index, side) in sides.into_iter().enumerate() {
-            for line in output(bench, &folder, side, &["connections"])?.lines() {
-                let Some((name, value)) = line.split_once('\t') else { continue };
-                if let Some(series) = all.entry(name.to_owned()).or_default().get_mut(index)
-                    && round > 0
-                {
-                    series.0.push(value.parse()?);
+    let root = dvs_sys::process::effective_ids().0 == 0;
+    let mut text = String::new();
+    for _ in 0..rounds {
+        let mut command = bench.dvs.native("unshare");
+        command.args(if root { &["--net", "--mount"][..] } else { &[] });
+        command.args(["bash", "-c", include_str!("network.sh")]).arg(bench.dvs.dvs().get_program());
+        command.current_dir(&folder);
+        let output = bench.pinned(command).stdin(Stdio::null()).output()?;
+        ensure!(
+            output.status.success(),
+            "measuring failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        text += &String::from_utf8_lossy(&output.stdout);
+        text += &format!("bare rustls\tbulk\t{}\n", crate::link::bare_mebibyte(bench)?);
+    }
+    for (figure, title, unit) in FIGURES {
+        let mut lines: Vec<(String, Series, Option<&str>)> = Vec::new();
+        for (way, value) in
+            text.lines().filter_map(|line| line.split_once(&format!("\t{figure}\t")))
+        {
+            match lines.iter_mut().find(|line| line.0 == way) {
+                Some(line) => line.1.0.push(value.parse()?),
+                None => {
+                    lines.push((way.to_owned(), Series(vec![value.parse()?]), goal(figure, way)));
                 }
             }
         }
+        report.group(
+            title,
+            unit,
+            if figure == "trap" { Compare::Difference } else { Compare::Ratio },
+            lines,
+        );
     }
-    for (name, [native, within, between]) in all {
-        let lines = vec![
-            ("native loopback".to_owned(), native, None),
-            ("--network dc, one node".to_owned(), within, Some("×1.1")),
-            ("--network dc, two nodes".to_owned(), between, Some("×3")),
-        ];
-        report.group(&name, "µs", Compare::Ratio, lines);
-    }
+    report.note("Hosts, the outside and the peers need root; redis and slirp4netns are measured where installed.");
     Ok(())
 }
 
-/// The client: starts its server as a program of its own (which may be placed), and prints medians in
-/// microseconds.
-pub(crate) fn client() -> std::io::Result<()> {
-    let own = std::env::current_exe()?;
-    let mut server = Command::new(own)
-        .args(["inner", "answers"])
+/// The client: prints a line for each figure. Without an address it starts its server as a program of its own,
+/// which may be placed.
+pub(crate) fn client(to: Option<SocketAddr>) -> std::io::Result<()> {
+    if let Some(to) = to {
+        return speak(to);
+    }
+    let mut server = Command::new(std::env::current_exe()?)
+        .args(["inner", "answers", "127.0.0.1:0"])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()?;
@@ -62,14 +97,38 @@ pub(crate) fn client() -> std::io::Result<()> {
     if let Some(told) = server.stdout.take() {
         BufReader::new(told).read_line(&mut line)?;
     }
-    let port: u16 = line.trim().parse().map_err(std::io::Error::other)?;
+    speak(line.trim().parse().map_err(std::io::Error::other)?)?;
+    server.wait()?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (own, mut times) = (listener.local_addr()?, Series::default());
+    for _ in 0..CONNECTIONS {
+        let started = Instant::now();
+        let _stream = TcpStream::connect(own)?;
+        times.0.push(started.elapsed().as_secs_f64() * 1e6);
+        listener.accept()?;
+    }
+    println!("trap\t{:.1}", times.median());
+    Ok(())
+}
+
+/// Milliseconds in which the machine's CPUs have worked so far.
+fn busy() -> std::io::Result<f64> {
+    let text = std::fs::read_to_string("/proc/stat")?;
+    // user, nice, system, idle, iowait, irq, softirq: hundredths of a second.
+    let ticks = text.split_whitespace().skip(1).zip([true, true, true, false, false, true, true]);
+    Ok(ticks.filter_map(|(count, works)| count.parse::<f64>().ok().filter(|_| works)).sum::<f64>()
+        * 10.0)
+}
+
+fn speak(to: SocketAddr) -> std::io::Result<()> {
     let connect = |what: u8| -> std::io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+        let mut stream = TcpStream::connect(to)?;
         stream.set_nodelay(true)?;
         stream.write_all(&[what])?;
         Ok(stream)
     };
-    let mut block = vec![7; BLOCK];
+    // Links would compress anything else.
+    let mut block = crate::link::noise();
     let mut times = Series::default();
     let mut stream = connect(b'e')?;
     for trip in 0..TRIPS + TRIPS / 10 {
@@ -80,7 +139,7 @@ pub(crate) fn client() -> std::io::Result<()> {
             times.0.push(started.elapsed().as_secs_f64() * 1e6);
         }
     }
-    println!("{SMALL} bytes there and back (medians of {TRIPS})\t{:.1}", times.median());
+    println!("trip\t{:.1}", times.median());
     drop(stream);
     times = Series::default();
     for _ in 0..CONNECTIONS {
@@ -90,8 +149,9 @@ pub(crate) fn client() -> std::io::Result<()> {
         drop(stream);
         times.0.push(started.elapsed().as_secs_f64() * 1e6);
     }
-    println!("connect, one byte, close (medians of {CONNECTIONS})\t{:.1}", times.median());
+    println!("connection\t{:.1}", times.median());
     let mut stream = connect(b'b')?;
+    let worked = busy()?;
     let started = Instant::now();
     for _ in 0..BULK / BLOCK {
         stream.write_all(&block)?;
@@ -99,16 +159,16 @@ pub(crate) fn client() -> std::io::Result<()> {
     stream.shutdown(std::net::Shutdown::Write)?;
     stream.read_exact(&mut block[..1])?;
     let each = started.elapsed().as_secs_f64() * 1e6 / (BULK >> 20) as f64;
-    println!("one MiB of {}\t{each:.1}", BULK >> 20);
-    connect(b'q')?;
-    server.wait()?;
+    println!("bulk\t{each:.1}\ncpu\t{:.0}", (busy()? - worked) * 1e9 / BULK as f64);
+    // Until the server has heard it, however it ends.
+    let _ = connect(b'q')?.read(&mut block);
     Ok(())
 }
 
-/// The server: tells its port, and does what the first byte of each connection says.
-pub(crate) fn server() -> std::io::Result<()> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    println!("{}", listener.local_addr()?.port());
+/// The server: tells its address, and does what the first byte of each connection says.
+pub(crate) fn server(at: SocketAddr) -> std::io::Result<()> {
+    let listener = TcpListener::bind(at)?;
+    println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
     let mut block = vec![0; BLOCK];
     loop {
