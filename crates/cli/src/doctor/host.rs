@@ -130,7 +130,7 @@ fn network(missing: Option<String>, tun: bool) -> Line {
         missing.is_none(),
         format!("Containers have one localhost over their nodes, and a way outside{by}."),
         format!(
-            "Containers reach nothing outside, and have a localhost on each node: {}. Load what is missing: modprobe -a tun veth nf_tables nft_tproxy.",
+            "Containers reach nothing outside, and have a localhost on each node: {}. Load what is missing: modprobe -a tun veth nf_tables nft_tproxy nft_fwd_netdev.",
             missing.unwrap_or_default()
         ),
     )
