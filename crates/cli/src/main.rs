@@ -13,10 +13,10 @@ mod project;
 mod run;
 mod streams;
 
-use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, NetworkCommand};
+use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments};
 use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
-use containers::{copy, details, lists, logs, volumes};
+use containers::{copy, details, lists, logs, networks, volumes};
 use failure::{EXIT_DVS, Failure};
 use monitor::{events, metrics, stats, top};
 use project::up;
@@ -97,7 +97,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Fs(FsCommand::Check(arguments)) => containers::check_files(&arguments),
         Command::Dc(command) => lists::dc(command),
         Command::Volume(command) => volumes::volume(&command),
-        Command::Network(NetworkCommand::Ls(arguments)) => lists::networks(&arguments),
+        Command::Network(command) => networks::network(command),
         Command::Node(command) => nodes::command(command),
         Command::Doctor(list) => doctor::doctor(&list),
         Command::Completion { shell } => completion(shell),

@@ -25,6 +25,7 @@ mod managed;
 pub mod managing;
 pub mod membership;
 pub mod names;
+pub mod networks;
 mod place;
 pub mod protocol;
 pub mod shim;

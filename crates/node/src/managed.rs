@@ -10,6 +10,7 @@ use crate::managing::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_LABELS,
     MAX_STOP_SECONDS, NewLimits, STOP_SECONDS, Usage,
 };
+use crate::networks::NetworkChange;
 use crate::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -397,6 +398,27 @@ impl Host {
         };
         self.events().tell("update", name, Vec::new());
         Ok(warnings)
+    }
+
+    /// Has a container join or leave a named network: now if it runs, and at its next starts.
+    pub(crate) fn change_networks(
+        &self,
+        name: &str,
+        change: &NetworkChange,
+    ) -> Result<(), Failure> {
+        let (found, home) = (self.find(name)?, self.home(name).ok());
+        match (home.as_ref().and_then(Served::facts), &found) {
+            (Some(facts), _) => change.check(name, &facts.options)?,
+            (None, Found::Detached(entry)) => change.check(name, &entry.details(false).options)?,
+            (None, Found::Followed(_)) => {
+                return Err(Failure::new(format!("container {name} does not run yet; try again")));
+            }
+        }
+        home.map_or(Ok(()), |home| home.change_networks(self, change))?;
+        if let Found::Detached(entry) = &found {
+            entry.change(|options, _| change.apply(options));
+        }
+        Ok(())
     }
 }
 

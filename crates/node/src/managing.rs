@@ -276,6 +276,8 @@ pub enum ManageRequest {
         /// The new one.
         to: String,
     },
+    /// Have it join or leave a named network. Answer: `Done`.
+    Network(String, crate::networks::NetworkChange),
     /// Wait until it has ended. Answer: `Exit`.
     Wait(String),
     /// Its output so far. Answers: `Output`s, then `Done`.

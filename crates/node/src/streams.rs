@@ -82,6 +82,7 @@ pub(crate) fn manage(
         ManageRequest::Kill { name, signal } => done(host.kill_container(&name, signal)),
         ManageRequest::Remove { name, force } => done(host.remove(&name, force)),
         ManageRequest::Rename { name, to } => done(host.rename(&name, &to)),
+        ManageRequest::Network(name, change) => done(host.change_networks(&name, &change)),
         ManageRequest::Freeze { name, frozen } => done(host.freeze(&name, frozen)),
         ManageRequest::Usage(of) => {
             answer(host.usage(of.as_deref()).map(|list| told(ManageResponse::Usage(list))))

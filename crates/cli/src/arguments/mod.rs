@@ -3,6 +3,7 @@
 pub(crate) mod containers;
 pub(crate) mod man;
 pub(crate) mod named_signals;
+pub(crate) mod networks;
 pub(crate) mod quantities;
 pub(crate) mod times;
 
@@ -166,7 +167,7 @@ pub(crate) enum Command {
   dvs volume rm data"
     )]
     Volume(VolumeCommand),
-    /// Show the networks by which containers find each other (dvs run --network NAME makes them).
+    /// Manage the named networks in which containers find each other.
     #[command(
         subcommand,
         after_help = "Examples:
@@ -174,7 +175,7 @@ pub(crate) enum Command {
   dvs run --network shop -- ./client db:5432
   dvs network ls"
     )]
-    Network(NetworkCommand),
+    Network(networks::NetworkCommand),
     /// Start, stop and list the daemons of nodes.
     #[command(
         subcommand,
@@ -505,14 +506,6 @@ pub(crate) enum VolumeCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-}
-
-/// `dvs network ...`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum NetworkCommand {
-    /// List the named networks with the containers that are in them.
-    #[command(visible_aliases = ["list"], after_help = "Examples:\n  dvs network ls")]
-    Ls(ListArguments),
 }
 
 /// `dvs node ...`.

@@ -1,4 +1,4 @@
-//! `dvs ps`, `dvs dc` and `dvs network`.
+//! `dvs ps` and `dvs dc`.
 
 use crate::arguments::containers::ContainersArguments;
 use crate::arguments::{DcCommand, ListArguments, PsArguments};
@@ -11,7 +11,6 @@ use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::Folders;
 use dvs_node::protocol::{ProcessInfo, Request, Response};
-use std::collections::BTreeMap;
 
 /// `dvs ps`.
 ///
@@ -106,30 +105,6 @@ pub(crate) fn dc(command: DcCommand) -> Result<u8, Failure> {
         DcCommand::Rm { containers, list } => containers::remove_each(&containers, &list, true),
         DcCommand::Prune(list) => containers::prune(&list),
     }
-}
-
-/// `dvs network ls`.
-///
-/// # Errors
-/// When it cannot be printed.
-pub(crate) fn networks(arguments: &ListArguments) -> Result<u8, Failure> {
-    let mut networks: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for container in containers::of_all(false) {
-        for network in container.options.networks {
-            networks.entry(network).or_default().push(container.info.name.clone());
-        }
-    }
-    if arguments.json {
-        let row = |(network, containers)| serde_json::json!({ "network": network, "containers": containers });
-        output::print_json(&networks.into_iter().map(row).collect::<Vec<_>>().into())?;
-    } else {
-        let mut table = Table::new(&["NETWORK", "CONTAINERS"]);
-        for (network, containers) in networks {
-            table.row(vec![network, containers.join(" ")]);
-        }
-        table.print()?;
-    }
-    Ok(0)
 }
 
 #[cfg(test)]

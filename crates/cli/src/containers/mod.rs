@@ -4,6 +4,7 @@ pub(crate) mod copy;
 pub(crate) mod details;
 pub(crate) mod lists;
 pub(crate) mod logs;
+pub(crate) mod networks;
 pub(crate) mod volumes;
 
 use crate::arguments::ListArguments;

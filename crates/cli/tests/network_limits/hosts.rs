@@ -1,7 +1,7 @@
 //! Hosts are network namespaces here; the third is outside the containers.
 
 use crate::world::net::{self, Net};
-use crate::world::{World, finish, read_until, wait};
+use crate::world::{World, eventually, finish, read_until, wait};
 use crate::{spawn, with_scripts};
 use std::process::Command;
 
@@ -127,5 +127,36 @@ server = s.TCPServer((str(), 80), h.SimpleHTTPRequestHandler); print(1); server.
     assert_eq!(ran.good(), "5000\nENETUNREACH\nECONNREFUSED\nECONNREFUSED\n");
     server.kill().unwrap();
     wait(server);
+    net.end();
+}
+
+#[test]
+fn neighbours_speak_tcp_and_udp_whatever_their_homes() {
+    let Some(world) = with_hosts() else { return };
+    let net = cluster(&world, 2);
+    let run = |host: u16, options: &str, program: &str| {
+        // The program is placed away from its container's home.
+        let text = format!("$dvs {} {options} -- sh -c 'python3 {program}; exit'", TWO.join(" "));
+        finish(shell(&world, &net, host, &text)).good().to_owned()
+    };
+    for (host, name) in [(1, "one"), (2, "two")] {
+        run(host, &format!("-d --name {name} --network shop"), &format!("greeter.py {name}"));
+        eventually("it listens", || net.output(host, &["logs", name]).out == "ready\n");
+    }
+    for host in [1, 2] {
+        let said = run(host, "--network shop", "ask.py one:80 two:80 two:81");
+        let own =
+            said.split_whitespace().nth(1).filter(|own| own.starts_with("10.78.")).expect(&said);
+        assert_eq!(
+            said,
+            format!("one {own}\none {own}\ntwo {own}\ntwo {own}\nECONNREFUSED\nECONNREFUSED\n")
+        );
+    }
+    let found = net.output(1, &["exec", "one", "getent", "hosts", "two"]);
+    let address = found.good().split(' ').next().unwrap();
+    assert_eq!(
+        run(1, "--network other", &format!("ask.py {address}:80")),
+        "EHOSTUNREACH\nECONNREFUSED\n"
+    );
     net.end();
 }

@@ -136,3 +136,54 @@ fn a_slow_client_of_a_published_port_gets_all_of_its_answer() {
     }
     world.nothing_left();
 }
+
+#[test]
+fn running_containers_join_and_leave_networks_and_a_restart_of_the_daemon_forgets_nothing() {
+    let Some(cluster) = with_scripts().map(Cluster) else { return };
+    let dvs = |words: &str| cluster.0.output(&words.split(' ').collect::<Vec<_>>());
+    let work = cluster.0.work().display().to_string();
+    let inside = |name: &str, program: &str| {
+        cluster.good(&["exec", "-w", &work, name, "sh", "-c", &format!("{program}; exit")])
+    };
+    dvs("node start --count 2").good();
+    for (name, nodes) in [("one", "1"), ("two", "2")] {
+        let serve = format!("python3 greeter.py {name}; exit");
+        cluster.good(&[
+            "run", "-d", "--name", name, "--nodes", nodes, "--place", "spread", "--", "sh", "-c",
+            &serve,
+        ]);
+        eventually("it listens", || cluster.good(&["logs", name]) == "ready\n");
+    }
+    dvs("network connect shop one").complains(125, &["dvs network create shop"]);
+    dvs("network create host").complains(125, &["'host'", "another name"]);
+    dvs("network create shop").good();
+    assert_eq!(
+        dvs("network ls --json").json(),
+        serde_json::json!([{ "network": "shop", "containers": [] }])
+    );
+    dvs("network connect shop one").good();
+    dvs("network connect --alias store shop two").good();
+    dvs("network connect shop two").complains(125, &["two", "already"]);
+    dvs("network rm shop").complains(125, &["dvs network disconnect shop"]);
+    let ask = || [inside("one", "python3 ask.py store:80"), inside("two", "python3 ask.py one:80")];
+    let said = ask();
+    assert!(
+        said[0].matches("two 10.78.").count() == 2 && said[1].matches("one 10.78.").count() == 2,
+        "{said:?}"
+    );
+    cluster.0.kill_daemon();
+    assert_eq!(ask(), said);
+    // The net server still knows who has which port: this program is at home, the server is not.
+    assert_eq!(
+        cluster.good(&["exec", "-w", &work, "two", "python3", "ask.py", "localhost:80"]),
+        "two 127.0.0.1\n".repeat(2)
+    );
+    dvs("network disconnect shop two").good();
+    let two = said[1].split_whitespace().nth(1).unwrap();
+    assert_eq!(inside("one", &format!("python3 ask.py {two}:80")), "EHOSTUNREACH\nECONNREFUSED\n");
+    dvs("rm -f one two").good();
+    dvs("network rm shop").good();
+    dvs("network rm shop").complains(125, &["no network is called shop"]);
+    dvs("node stop --all").good();
+    cluster.0.nothing_left();
+}

@@ -17,8 +17,9 @@ use super::programs::Programs;
 use super::users;
 use crate::control::Started;
 use crate::folders::{OwnedFolder, reason};
-use crate::host::{Host, Program};
+use crate::host::{Host, Program, lock};
 use crate::managing::{NewLimits, Usage};
+use crate::networks::NetworkChange;
 use crate::protocol::{
     ContainerInfo, ContainerOptions, Ended, EndedHow, Failure, ImageOption, NetworkOption,
     NodeStatistics, ProcessInfo, ProgramOptions, Statistics, Text,
@@ -96,7 +97,7 @@ pub(crate) struct Home {
     folder: Mutex<Option<OwnedFolder>>,
     image_root: PathBuf,
     info: Mutex<ContainerInfo>,
-    options: ContainerOptions,
+    options: Mutex<ContainerOptions>,
     /// The program whose end is the container's.
     first: OnceLock<ProgramRef>,
     frozen: AtomicBool,
@@ -327,7 +328,7 @@ impl Home {
             folder: Mutex::new(Some(folder)),
             image_root,
             info: Mutex::new(info),
-            options,
+            options: Mutex::new(options),
             first: OnceLock::new(),
             frozen: AtomicBool::new(false),
             environment,
@@ -350,9 +351,12 @@ impl Home {
             lasting.keep_ports(&reserved);
         }
         let begun = begun.and_then(|()| {
-            home.part
-                .publish(reserved)
-                .and_then(|()| home.meet_neighbours())
+            let published =
+                if reserved.ports.is_empty() { Ok(()) } else { home.part.publish(reserved) };
+            published
+                .and_then(|()| {
+                    if home.description.has_neighbours { home.meet_neighbours() } else { Ok(()) }
+                })
                 .map_err(|error| Failure::new(format!("container {name}: {error}")))
         });
         if let Err(failure) = begun {
@@ -372,15 +376,31 @@ impl Home {
         self.description.members.iter().any(|(member, _)| *member == node)
     }
 
-    /// Its programs find its neighbours from now on, if it is in a named network.
+    /// Its programs find its neighbours from now on, and these find them.
     fn meet_neighbours(self: &Arc<Self>) -> Result<(), String> {
-        let Some(resident) = Resident::of(&self.description.name, &self.options) else {
-            return Ok(());
-        };
+        let resident = Resident::of(&self.name(), &lock(&self.options)).unwrap_or_default();
+        self.part.publish(Reserved::default())?;
         self.part.meet(match self.host.duty() {
             Some(duty) => duty.neighbours(),
             None => self.host.neighbourhood().join(self.id(), resident, self)?,
         })
+    }
+
+    /// It joins or leaves a named network.
+    ///
+    /// # Errors
+    /// A sentence.
+    pub(crate) fn change_networks(self: &Arc<Self>, change: &NetworkChange) -> Result<(), Failure> {
+        change.apply(&mut lock(&self.options));
+        self.meet_neighbours().map_err(Failure::new)?;
+        if let Some((lasting, saved)) = self.lasting.as_ref().zip(self.saved()) {
+            lasting.save(&saved);
+        }
+        let others: Vec<u16> = self.others().iter().copied().collect();
+        let asked =
+            self.host.ask_all(&others, JOIN_PATIENCE, || Call::HasNeighbours { dc: self.id() });
+        let failed = asked.into_arrivals().find(|(_, answer)| !matches!(answer, Ok(Answer::Done)));
+        failed.map_or(Ok(()), |(node, answer)| Err(self.host.failure(node, &answer)))
     }
 
     /// This node's part.
@@ -436,7 +456,12 @@ impl Home {
     /// As it is now.
     pub(crate) fn facts(&self) -> Facts {
         let pid = self.first.get().map(|first| first.pid);
-        Facts { info: self.info(), options: self.options.clone(), pid, frozen: self.is_frozen() }
+        Facts {
+            info: self.info(),
+            options: lock(&self.options).clone(),
+            pid,
+            frozen: self.is_frozen(),
+        }
     }
 
     /// How its first program has ended, if it has.
@@ -546,15 +571,25 @@ impl Home {
     /// Its first program runs, and these streams of it are to be kept: from now on it outlives this daemon, if it
     /// is to.
     pub(crate) fn seal(&self, streams: &KeptStreams) {
-        let (Some(lasting), Some(first)) = (&self.lasting, self.first.get()) else { return };
+        let (Some(lasting), Some(saved)) = (&self.lasting, self.saved()) else { return };
         for (number, all) in streams {
             lasting.keeping.keep(STREAM, *number, &all.iter().map(AsFd::as_fd).collect::<Vec<_>>());
         }
+        let folder = self.folder.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(folder) = folder.as_ref() else { return };
+        if let Err(why) = lasting.seal(&saved, self.part.container(), &folder.path) {
+            log::warn!("container {} ends with its daemon: {why}", self.name());
+        }
+    }
+
+    /// What the next daemon needs, once the first program runs.
+    fn saved(&self) -> Option<Saved> {
+        let first = self.first.get()?;
         let info = self.info();
-        let saved = Saved {
+        Some(Saved {
             options: ContainerOptions {
                 hostname: Some(self.description.hostname.clone()),
-                ..self.options.clone()
+                ..lock(&self.options).clone()
             },
             command: info.command,
             environment: self.environment.clone(),
@@ -562,12 +597,7 @@ impl Home {
             created: info.created,
             kept: self.files.kept().cloned(),
             first: (first.id.0, first.pid, first.host_pid),
-        };
-        let folder = self.folder.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(folder) = folder.as_ref() else { return };
-        if let Err(why) = lasting.seal(&saved, self.part.container(), &folder.path) {
-            log::warn!("container {} ends with its daemon: {why}", self.name());
-        }
+        })
     }
 
     /// What the user should know although it works.

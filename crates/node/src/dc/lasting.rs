@@ -349,12 +349,17 @@ impl Lasting {
         container: &Container,
         folder: &std::path::Path,
     ) -> Result<(), String> {
-        self.journal.put(Key::new(SAVED, 0), saved);
+        self.save(saved);
         if self.journal.is_broken() {
             return Err("there is too much to be remembered".to_owned());
         }
         let made = container.outlive(&folder.join(DOOR), PATIENCE);
         made.map_err(|errno| crate::folders::reason(&std::io::Error::from_raw_os_error(errno)))
+    }
+
+    /// Notes what the container is made with now.
+    pub(crate) fn save(&self, saved: &Saved) {
+        self.journal.put(Key::new(SAVED, 0), saved);
     }
 }
 

@@ -4,6 +4,7 @@
 //! Inside the container itself its servers and parts have endpoints of their own (see [`super::part`]).
 
 use super::everywhere::Everywhere;
+use super::neighbours::Wanted;
 use super::one_time::Clocks;
 use crate::managing::{NewLimits, Usage};
 use crate::membership::core::Roster;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub(crate) const VERSION: u16 = 7;
+pub(crate) const VERSION: u16 = 8;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -147,6 +148,13 @@ pub(crate) enum Call {
         dc: u64,
         /// The name.
         name: String,
+    },
+    /// Is this the home of such a container? Answer: `Neighbour`.
+    Resident(Wanted),
+    /// The container is in a named network from now on. Answer: `Done`.
+    HasNeighbours {
+        /// The container.
+        dc: u64,
     },
     /// Give the part other limits. Answer: `Limited`.
     Limit {

@@ -1,29 +1,34 @@
 //! Containers that share a named network (`--network NAME`): each finds the others by their names.
 //!
-//! A network is there as long as a container is in it, on one node: that of their homes. A container's programs on other
-//! nodes reach its neighbours through its home.
+//! A daemon lists the containers whose home it is, and asks the other daemons for the rest (`homes`). A
+//! container's programs on other nodes reach its neighbours through its home.
+
+mod homes;
 
 use super::home::Home;
 use super::messages::{Answer, Call};
-use crate::host::Host;
-use crate::protocol::ContainerOptions;
-use dvs_net::outside::neighbours::{Neighbours, address_of, number_of};
+use crate::host::{Host, lock};
+use crate::protocol::{ContainerOptions, Failure};
+use dvs_net::outside::neighbours::{Dial, Neighbours, address_of, number_of};
 use dvs_net::streams::Streams;
 use dvs_net::streams::messages::Target;
+use homes::Homes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::net::{Ipv4Addr, TcpStream};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 /// The lowest number of a container; 0 is nobody's.
 const FIRST: u16 = 1;
+/// How many numbers are tried for one.
+const MAX_ATTEMPTS: usize = 64;
 /// How long a container's home may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Which named networks a container is in, and what it is called there.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Resident {
     networks: Vec<String>,
     names: Vec<String>,
@@ -42,24 +47,56 @@ impl Resident {
 /// The way into a container.
 pub(crate) trait Reach: Send + Sync {
     /// Connects to one of its programs in the name of a neighbour's.
-    fn connect_for(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<TcpStream>;
+    fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> Result<TcpStream>;
 }
 
 impl Reach for Home {
-    fn connect_for(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<TcpStream> {
-        self.part().connect_for(port, client).map_err(Error::from_raw_os_error)
+    fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> Result<TcpStream> {
+        self.part().connect_for(dial, client).map_err(Error::from_raw_os_error)
     }
 }
 
-/// A container that is a neighbour as long as it is there.
-type Listed = (Resident, Weak<dyn Reach>);
+/// Which container is looked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Wanted {
+    /// That of this name in one of these networks.
+    Called(String, Vec<String>),
+    /// That with this number in one of them.
+    At(u16, Vec<String>),
+    /// Any with this number.
+    Holder(u16),
+}
 
-/// All containers of this home that are in a named network, by the numbers of their addresses.
+/// A container that is a neighbour as long as it is there.
+struct Listed {
+    id: u64,
+    resident: Resident,
+    reach: Weak<dyn Reach>,
+}
+
+/// All containers of this home that are or were in a named network.
 #[derive(Default)]
-pub(crate) struct Neighbourhood(Mutex<BTreeMap<u16, Listed>>);
+pub(crate) struct Neighbourhood {
+    /// By the numbers of their addresses.
+    listed: Mutex<BTreeMap<u16, Listed>>,
+    homes: OnceLock<Homes>,
+}
 
 impl Neighbourhood {
-    /// The container of this number has come: its neighbours.
+    /// From now on containers of other homes are neighbours, too.
+    pub(crate) fn open(&self, host: &Arc<Host>) -> std::result::Result<(), Failure> {
+        let homes =
+            Homes::start(host).map_err(|why| Failure::new(format!("named networks: {why}")))?;
+        self.homes.get_or_init(|| homes);
+        Ok(())
+    }
+
+    /// Connections with the containers of that home end.
+    pub(crate) fn node_lost(&self, node: u16) {
+        self.homes.get().inspect(|homes| homes.node_lost(node));
+    }
+
+    /// The container of this number has come, or is in other networks now: its neighbours.
     ///
     /// # Errors
     /// A sentence: there is no room.
@@ -69,15 +106,48 @@ impl Neighbourhood {
         resident: Resident,
         reach: &Arc<R>,
     ) -> std::result::Result<Arc<dyn Neighbours>, String> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, (_, reach)| reach.strong_count() > 0);
+        lock(&self.listed).retain(|_, listed| listed.reach.strong_count() > 0);
+        let known =
+            lock(&self.listed).iter().find(|(_, listed)| listed.id == id).map(|(own, _)| *own);
         // The same one again, as a rule, after another daemon has taken over.
         let wanted = u16::try_from(id % u64::from(u16::MAX)).unwrap_or(0).max(FIRST);
-        let mut free = (wanted..u16::MAX).chain(FIRST..wanted).filter(|it| !all.contains_key(it));
-        let own = free.next().ok_or("no address is left in the named networks")?;
-        let networks = resident.networks.clone();
-        all.insert(own, (resident, Arc::<R>::downgrade(reach)));
-        Ok(Arc::new(Seen { all: Arc::clone(self), own, networks }))
+        let numbers = (wanted..u16::MAX).chain(FIRST..wanted).take(MAX_ATTEMPTS);
+        for own in known
+            .into_iter()
+            .chain(numbers.filter(|own| self.find_elsewhere(&Wanted::Holder(*own)).is_none()))
+        {
+            let mut all = lock(&self.listed);
+            if all.get(&own).is_none_or(|listed| listed.id == id) {
+                all.insert(own, Listed { id, resident, reach: Arc::<R>::downgrade(reach) });
+                return Ok(Arc::new(Seen { all: Arc::clone(self), own }));
+            }
+        }
+        Err("no address is left in the named networks".into())
+    }
+
+    /// The address of a container of this home.
+    pub(crate) fn find_here(&self, wanted: &Wanted) -> Option<Ipv4Addr> {
+        self.look_up(wanted).map(|(number, _)| address_of(number))
+    }
+
+    fn find_elsewhere(&self, wanted: &Wanted) -> Option<Ipv4Addr> {
+        self.homes.get()?.find(wanted).map(|(_, address)| address)
+    }
+
+    fn look_up(&self, wanted: &Wanted) -> Option<(u16, Arc<dyn Reach>)> {
+        lock(&self.listed).iter().find_map(|(number, Listed { resident, reach, .. })| {
+            let shares =
+                |networks: &[String]| networks.iter().any(|it| resident.networks.contains(it));
+            let fits = match wanted {
+                Wanted::Called(name, networks) => {
+                    shares(networks)
+                        && resident.names.iter().any(|it| it.eq_ignore_ascii_case(name))
+                }
+                Wanted::At(its, networks) => its == number && shares(networks),
+                Wanted::Holder(its) => its == number,
+            };
+            Some((*number, fits.then(|| reach.upgrade())??))
+        })
     }
 }
 
@@ -85,32 +155,36 @@ impl Neighbourhood {
 struct Seen {
     all: Arc<Neighbourhood>,
     own: u16,
-    networks: Vec<String>,
 }
 
 impl Seen {
-    fn neighbour(&self, is: impl Fn(u16, &Resident) -> bool) -> Option<(u16, Arc<dyn Reach>)> {
-        let shares = |other: &Resident| self.networks.iter().any(|it| other.networks.contains(it));
-        let all = self.all.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter()
-            .filter(|(number, (other, _))| {
-                **number != self.own && shares(other) && is(**number, other)
-            })
-            .find_map(|(number, (_, reach))| Some((*number, reach.upgrade()?)))
+    fn networks(&self) -> Vec<String> {
+        lock(&self.all.listed)
+            .get(&self.own)
+            .map(|own| own.resident.networks.clone())
+            .unwrap_or_default()
     }
 }
 
 impl Neighbours for Seen {
     fn find(&self, name: &str) -> Option<Ipv4Addr> {
-        let found =
-            self.neighbour(|_, other| other.names.iter().any(|it| it.eq_ignore_ascii_case(name)));
-        found.map(|(number, _)| address_of(number))
+        let wanted = Wanted::Called(name.to_owned(), self.networks());
+        self.all.find_here(&wanted).or_else(|| self.all.find_elsewhere(&wanted))
     }
 
-    fn connect(&self, to: SocketAddrV4, from: u16) -> Result<TcpStream> {
-        let found = self.neighbour(|number, _| Some(number) == number_of(*to.ip()));
-        let (_, reach) = found.ok_or_else(|| Error::from_raw_os_error(libc::EHOSTUNREACH))?;
-        reach.connect_for(to.port(), (address_of(self.own), from))
+    fn connect(&self, dial: Dial) -> Result<TcpStream> {
+        let nobody = || Error::from_raw_os_error(libc::EHOSTUNREACH);
+        let (client, networks) = (address_of(self.own), self.networks());
+        let wanted = Wanted::At(number_of(*dial.to.ip()).ok_or_else(nobody)?, networks.clone());
+        if let Some((_, reach)) = self.all.look_up(&wanted) {
+            return reach.connect_for(dial, client);
+        }
+        let homes = self.all.homes.get().ok_or_else(nobody)?;
+        let (home, _) = homes.find(&wanted).ok_or_else(nobody)?;
+        let opened = homes.streams.open(home, Target::Resident { dial, client, networks });
+        opened
+            .and_then(|opening| opening.as_stream(dial.protocol))
+            .map_err(Error::from_raw_os_error)
     }
 }
 
@@ -132,8 +206,10 @@ impl Neighbours for AtHome {
         }
     }
 
-    fn connect(&self, to: SocketAddrV4, from: u16) -> Result<TcpStream> {
-        let opened = self.streams.open(self.home, Target::Neighbour { to, from });
-        opened.and_then(|opening| opening.as_stream()).map_err(Error::from_raw_os_error)
+    fn connect(&self, dial: Dial) -> Result<TcpStream> {
+        let opened = self.streams.open(self.home, Target::Neighbour(dial));
+        opened
+            .and_then(|opening| opening.as_stream(dial.protocol))
+            .map_err(Error::from_raw_os_error)
     }
 }

@@ -42,7 +42,7 @@ use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Client, Mount, MountHandle, MountOptions};
 use dvs_linux::adapters::ContainerLauncher;
 use dvs_linux::{Config, Parts, Personality, Place};
-use dvs_net::outside::neighbours::Neighbours;
+use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
 use dvs_pm::messages::Notice;
 use dvs_sys::{clock, process};
@@ -425,12 +425,13 @@ impl Part {
         }
     }
 
-    /// From now on clients outside reach these ports, and neighbours all.
+    /// From now on clients outside reach these ports, and neighbours all. Only the first call counts.
     ///
     /// # Errors
     /// A sentence.
     pub(crate) fn publish(&self, reserved: Reserved) -> Result<(), String> {
-        if reserved.ports.is_empty() && !self.description.has_neighbours {
+        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        if published.is_some() {
             return Ok(());
         }
         let network = self.network.as_ref().ok_or("it has no network of its own")?;
@@ -438,7 +439,7 @@ impl Part {
         let publisher = Publisher::start(reserved, Arc::clone(&network.member), streams)
             .map_err(|error| error.to_string())?;
         let _ = self.answered.set(Arc::downgrade(&publisher));
-        *self.published.lock().unwrap_or_else(PoisonError::into_inner) = Some(publisher);
+        *published = Some(publisher);
         Ok(())
     }
 
@@ -454,7 +455,7 @@ impl Part {
 
     /// The same on another node than its home.
     pub(crate) fn meet_through_home(&self, host: Weak<Host>) {
-        if let (true, Some(streams)) = (self.description.has_neighbours, &self.streams) {
+        if let Some(streams) = &self.streams {
             let streams = Arc::clone(&streams.streams);
             let Description { home, id, .. } = *self.description;
             let _ = self.meet(Arc::new(AtHome { host, home, dc: id, streams }));
@@ -470,9 +471,9 @@ impl Part {
     ///
     /// # Errors
     /// errno.
-    pub(crate) fn connect_for(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<TcpStream, i32> {
+    pub(crate) fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> Result<TcpStream, i32> {
         let publisher = self.published.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        publisher.ok_or(libc::ECONNREFUSED)?.connect_for(port, client)
+        publisher.ok_or(libc::ECONNREFUSED)?.connect_for(dial, client)
     }
 
     /// Hears from the process manager when that is on the same node.

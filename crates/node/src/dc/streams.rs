@@ -97,9 +97,10 @@ impl Doors for PartDoors {
                 let socket = member.ok_or(libc::ECONNREFUSED)?.connect_inside(*port, *client)?;
                 Ok(Connected { socket, other: Other::default(), program: 0 })
             }
-            Target::Neighbour { to, from } => {
+            Target::Resident { .. } => Err(libc::EPROTO),
+            Target::Neighbour(dial) => {
                 let member = self.member.as_ref().and_then(Weak::upgrade);
-                let socket = member.ok_or(libc::EHOSTUNREACH)?.connect_neighbour(*to, *from)?;
+                let socket = member.ok_or(libc::EHOSTUNREACH)?.connect_neighbour(*dial)?;
                 Ok(Connected { socket, other: Other::default(), program: 0 })
             }
             Target::Unix { kind, name, directory, client } => {

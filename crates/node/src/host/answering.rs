@@ -97,6 +97,14 @@ impl Host {
                 let home = self.home_of(dc).filter(|home| home.has_member(from));
                 Answer::Neighbour(home.and_then(|home| home.part().find_neighbour(&name)))
             }
+            Call::Resident(wanted) => Answer::Neighbour(self.neighbourhood.find_here(&wanted)),
+            Call::HasNeighbours { dc } => self.part_of(dc, from).map_or_else(
+                || unknown(dc),
+                |part| {
+                    part.meet_through_home(Arc::downgrade(self));
+                    Answer::Done
+                },
+            ),
             Call::Limit { dc, limits } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Limited(part.limit(&limits))),
@@ -140,7 +148,9 @@ impl Host {
             Ok(part) if !cancelled => {
                 self.fill_warm();
                 let part = Arc::new(part);
-                part.meet_through_home(Arc::downgrade(self));
+                if part.description.has_neighbours {
+                    part.meet_through_home(Arc::downgrade(self));
+                }
                 parts.insert(id, PartSlot::Ready(Arc::clone(&part)));
                 Answer::Joined {
                     addresses: Box::new(part.addresses),
@@ -180,6 +190,7 @@ impl Host {
 
     /// A node is gone: containers at home here go on without it, parts of its containers end.
     pub(super) fn node_lost(self: &Arc<Self>, node: u16) {
+        self.neighbourhood.node_lost(node);
         // The links of a shim end with every container.
         let level = if self.duty.is_some() { log::Level::Debug } else { log::Level::Warn };
         log::log!(level, "node {node} is gone");

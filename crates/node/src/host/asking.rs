@@ -18,9 +18,14 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
+    /// The answers, each as soon as it is there.
+    pub(crate) fn into_arrivals(self) -> impl Iterator<Item = (u16, Result<Answer, String>)> {
+        self.answers.into_iter().take(self.count)
+    }
+
     /// Waits for all answers; every question has a deadline of its own.
     pub(crate) fn wait(self) -> Vec<(u16, Result<Answer, String>)> {
-        let mut all: Vec<_> = self.answers.iter().take(self.count).collect();
+        let mut all: Vec<_> = self.into_arrivals().collect();
         all.sort_by_key(|(node, _)| *node);
         all
     }

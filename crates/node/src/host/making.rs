@@ -61,6 +61,7 @@ impl Host {
         host.dvk.set_router(move |id, connection| {
             weak.upgrade().is_some_and(|host| host.shims.route(id, &connection))
         });
+        host.neighbourhood.open(&host)?;
         hosts::keep_linked(&host)?;
         Ok(host)
     }

@@ -3,6 +3,7 @@
 use crate::dc::home::{Facts, Home};
 use crate::dc::lasting::{KeptStreams, Lasting};
 use crate::managing::{NewLimits, Usage};
+use crate::networks::NetworkChange;
 use crate::protocol::{EndedHow, Failure, ProcessInfo};
 use crate::shim::Remote;
 use std::sync::Arc;
@@ -79,6 +80,17 @@ impl Served {
 
     pub(crate) fn limit(&self, limits: &NewLimits) -> Vec<String> {
         either!(self.limit(limits))
+    }
+
+    pub(crate) fn change_networks(
+        &self,
+        host: &super::Host,
+        change: &NetworkChange,
+    ) -> Result<(), Failure> {
+        match self {
+            Served::Here(home) => home.change_networks(change),
+            Served::Shim(remote) => remote.change_networks(host, change),
+        }
     }
 
     pub(crate) fn processes(&self) -> Vec<ProcessInfo> {

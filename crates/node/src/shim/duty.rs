@@ -8,10 +8,10 @@ use crate::folders::link_socket;
 use crate::host::Host;
 use crate::protocol::Failure;
 use dvs_dvk::LinkAddress;
-use dvs_net::outside::neighbours::Neighbours;
+use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_sys::descriptor;
 use std::io::Error;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -122,8 +122,8 @@ impl Neighbours for AtDaemon {
         self.shim.ask(&question, NEIGHBOUR_PATIENCE, Pending::wait)?.0
     }
 
-    fn connect(&self, to: SocketAddrV4, from: u16) -> std::io::Result<TcpStream> {
-        let question = Report::ConnectNeighbour { of: self.id, to, from };
+    fn connect(&self, dial: Dial) -> std::io::Result<TcpStream> {
+        let question = Report::ConnectNeighbour { of: self.id, dial };
         let made = self.shim.ask(&question, NEIGHBOUR_PATIENCE, Pending::connection);
         made.ok_or_else(|| Error::from_raw_os_error(libc::EHOSTUNREACH))?.map(TcpStream::from)
     }

@@ -175,6 +175,7 @@ impl Job {
                 self.home().inspect(|home| home.rename(&to));
                 lock(&self.assignment).name = to;
             }
+            Action::Resident(resident) => lock(&self.assignment).resident = resident,
             Action::Relink => {
                 spawn("relink", move || {
                     hosts::relink(self.host.dvk());
@@ -267,7 +268,7 @@ impl Job {
     }
 }
 
-fn answer(home: &Home, question: Question, reply: Reply) {
+fn answer(home: &Arc<Home>, question: Question, reply: Reply) {
     match question {
         Question::Facts => reply.send(&home.facts(), None),
         Question::SignalFirst { signal, group } => {
@@ -277,9 +278,10 @@ fn answer(home: &Home, question: Question, reply: Reply) {
         Question::Usage => reply.send(&home.usage(), None),
         Question::Limit(limits) => reply.send(&home.limit(&limits), None),
         Question::Processes => reply.send(&home.processes(), None),
-        Question::ConnectFor { port, client } => {
+        Question::ChangeNetworks(change) => reply.send(&home.change_networks(&change), None),
+        Question::ConnectFor { dial, client } => {
             reply.connection(
-                &home.part().connect_for(port, client).map_err(std::io::Error::from_raw_os_error),
+                &home.part().connect_for(dial, client).map_err(std::io::Error::from_raw_os_error),
             );
         }
     }

@@ -4,12 +4,14 @@ use crate::daemon::DaemonConfig;
 use crate::dc::neighbours::Resident;
 use crate::managing::NewLimits;
 use crate::membership::store::Identity;
+use crate::networks::NetworkChange;
 use crate::protocol::{ContainerOptions, EndedHow, LinkInfo, ProgramOptions};
 use crate::warm::Guess;
 use dvs_dvk::tls::Fingerprint;
+use dvs_net::outside::neighbours::Dial;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 /// Version of these messages: the first thing that a shim tells a new daemon, which ends the shims of another one. It
@@ -114,6 +116,8 @@ pub(super) enum Action {
     Keep(Layout),
     /// It has another name.
     Rename(String),
+    /// It is in other named networks.
+    Resident(Option<Resident>),
     /// Run a program. Descriptors: its own, then a command's connection. Reply: whether it runs.
     Exec(Box<ProgramOptions>),
     /// End it on this node, and from its home on all. Reply: `()`.
@@ -131,7 +135,8 @@ pub(super) enum Question {
     Usage,
     Limit(NewLimits),
     Processes,
-    ConnectFor { port: u16, client: (Ipv4Addr, u16) },
+    ConnectFor { dial: Dial, client: Ipv4Addr },
+    ChangeNetworks(NetworkChange),
 }
 
 /// Shim to daemon.
@@ -153,5 +158,5 @@ pub(super) enum Report {
     /// Where is the neighbour of this name? Reply: its address, if any.
     FindNeighbour { of: u64, name: String },
     /// Connect to a neighbour. Reply: the connection.
-    ConnectNeighbour { of: u64, to: SocketAddrV4, from: u16 },
+    ConnectNeighbour { of: u64, dial: Dial },
 }

@@ -194,13 +194,14 @@ impl Pool {
                 remote.inspect(|remote| lock(&self.state).traffic.told(remote.id(), links));
             }
             Report::FindNeighbour { of, name } => {
-                reply.send(&neighbours(of).and_then(|all| all.find(&name)), None);
+                let all = neighbours(of);
+                spawn("neighbour", move || reply.send(&all.and_then(|all| all.find(&name)), None));
             }
-            Report::ConnectNeighbour { of, to, from } => {
+            Report::ConnectNeighbour { of, dial } => {
                 let all =
                     neighbours(of).ok_or(std::io::Error::from_raw_os_error(libc::EHOSTUNREACH));
                 spawn("neighbour", move || {
-                    reply.connection(&all.and_then(|all| all.connect(to, from)));
+                    reply.connection(&all.and_then(|all| all.connect(dial)));
                 });
             }
         }

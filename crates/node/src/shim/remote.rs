@@ -4,14 +4,15 @@ use super::child::Child;
 use super::messages::{Action, Assignment, Layout, Order, Question, Role};
 use crate::dc::home::Facts;
 use crate::dc::lasting::{KeptStreams, Lasting};
-use crate::dc::neighbours::Reach;
+use crate::dc::neighbours::{Reach, Resident};
 use crate::folders::programs_socket;
 use crate::host::{Host, lock};
 use crate::managing::{NewLimits, Usage};
+use crate::networks::NetworkChange;
 use crate::protocol::{EndedHow, Failure, ProcessInfo, ProgramOptions};
 use crate::wire::WireError;
 use dvs_journal::Journal;
-use dvs_net::outside::neighbours::Neighbours;
+use dvs_net::outside::neighbours::{Dial, Neighbours};
 use serde::de::DeserializeOwned;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -165,6 +166,23 @@ impl Remote {
         self.ask(Question::Limit(limits.clone())).unwrap_or_else(|failure| vec![failure.message])
     }
 
+    pub(crate) fn change_networks(
+        self: &Arc<Self>,
+        host: &Host,
+        change: &NetworkChange,
+    ) -> Result<(), Failure> {
+        let done = self.ask(Question::ChangeNetworks(change.clone()))?;
+        lock(&self.facts).take();
+        let resident = Resident::of(&self.name(), &self.ask::<Facts>(Question::Facts)?.options);
+        self.post(Action::Resident(resident.clone()), &[]);
+        let neighbours = host
+            .neighbourhood()
+            .join(self.id(), resident.unwrap_or_default(), self)
+            .map_err(Failure::new)?;
+        self.neighbours.get_or_init(|| neighbours);
+        done
+    }
+
     pub(crate) fn processes(&self) -> Vec<ProcessInfo> {
         self.ask(Question::Processes).unwrap_or_default()
     }
@@ -249,8 +267,8 @@ impl Remote {
 }
 
 impl Reach for Remote {
-    fn connect_for(&self, port: u16, client: (Ipv4Addr, u16)) -> std::io::Result<TcpStream> {
-        let order = Order::About(self.id(), Action::Ask(Question::ConnectFor { port, client }));
+    fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> std::io::Result<TcpStream> {
+        let order = Order::About(self.id(), Action::Ask(Question::ConnectFor { dial, client }));
         let made = self.child.line.call(&order, &[]).and_then(|call| call.connection(PATIENCE));
         made.map_err(|_| std::io::Error::from_raw_os_error(libc::ECONNREFUSED))?
             .map(TcpStream::from)

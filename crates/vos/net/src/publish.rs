@@ -6,6 +6,8 @@
 //! ([`crate::streams`]). Datagrams are put into the container as frames, and the answers come back to
 //! the socket that the client wrote to.
 
+mod neighbours;
+
 use crate::member::Member;
 use crate::messages::Protocol;
 use crate::outside::packet::MAX_DATAGRAM;
@@ -254,10 +256,16 @@ enum WayIn {
 
 /// A client that sends datagrams.
 struct Client {
-    /// Which of the sockets it wrote to.
-    socket: usize,
-    address: SocketAddr,
+    back: Back,
     used: Instant,
+}
+
+/// The way of its answers.
+#[derive(Clone)]
+enum Back {
+    /// By the socket that it wrote to, to its address.
+    Outside(usize, SocketAddr),
+    Neighbour(Arc<neighbours::Records>),
 }
 
 /// A datagram's port in the container, and the client as programs see it.
@@ -360,6 +368,7 @@ impl Publisher {
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let _ = self.stop.signal();
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.room.notify_all();
     }
 
@@ -394,7 +403,15 @@ impl Publisher {
                     Socket::Udp(socket) => {
                         while let Ok((length, client)) = socket.recv_from(&mut buffer) {
                             let data = buffer.get(..length).unwrap_or_default();
-                            self.datagram((index, *port), client, data, &mut takers);
+                            // Answers to that port would be taken for frames of a tunnel.
+                            if client.port() != dvs_container::network::vxlan::PORT {
+                                self.datagram(
+                                    (*port, shown(client)),
+                                    Back::Outside(index, client),
+                                    data,
+                                    &mut takers,
+                                );
+                            }
                         }
                     }
                 }
@@ -431,17 +448,6 @@ impl Publisher {
         self.room.notify_one();
     }
 
-    /// Connects to a program that listens on a port, in the name of a client of another container.
-    ///
-    /// # Errors
-    /// errno; `ECONNREFUSED`: nobody listens.
-    pub fn connect_for(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<TcpStream, i32> {
-        match self.way_in(port, client)? {
-            WayIn::Here(program) => Ok(program.into()),
-            WayIn::There(opening) => opening.as_stream(),
-        }
-    }
-
     fn connect(&self, port: u16, client: TcpStream) -> Result<(), i32> {
         let failed = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
         let address = client.peer_addr().map_err(failed)?;
@@ -476,17 +482,12 @@ impl Publisher {
 
     fn datagram(
         &self,
-        (socket, port): (usize, u16),
-        client: SocketAddr,
+        (port, from): Flow,
+        back: Back,
         data: &[u8],
         takers: &mut HashMap<u16, (Instant, Option<u16>)>,
     ) {
-        // The program's answers would be taken for frames of a tunnel.
-        if client.port() == dvs_container::network::vxlan::PORT {
-            return;
-        }
         let now = Instant::now();
-        let from = shown(client);
         {
             let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
             let known = clients.contains_key(&(port, from));
@@ -496,7 +497,7 @@ impl Publisher {
                     clients.remove(&oldest);
                 }
             }
-            clients.insert((port, from), Client { socket, address: client, used: now });
+            clients.insert((port, from), Client { back, used: now });
         }
         let known = takers.get(&port).filter(|(since, _)| since.elapsed() < KNOWN).copied();
         let (_, taker) = known.unwrap_or_else(|| {
@@ -515,10 +516,14 @@ impl Publisher {
             let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
             clients.get_mut(&(port, client)).map(|known| {
                 known.used = Instant::now();
-                (known.socket, known.address)
+                known.back.clone()
             })
         };
-        let Some((socket, address)) = known else { return };
+        let (socket, address) = match known {
+            Some(Back::Outside(socket, address)) => (socket, address),
+            Some(Back::Neighbour(records)) => return records.send(data),
+            None => return,
+        };
         if let Some((_, Socket::Udp(socket))) = self.sockets.get(socket)
             && let Err(error) = socket.send_to(data, address)
         {

@@ -25,7 +25,7 @@ use dvs_sys::poll::EventFd;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -225,6 +225,8 @@ pub struct Member {
     inside: inside::Inside,
     pub(crate) host_name: String,
     pub(crate) neighbours: OnceLock<Arc<dyn Neighbours>>,
+    /// How many questions about them are open.
+    pub(crate) questions: AtomicUsize,
     jobs: Mutex<Jobs>,
     own: Weak<Member>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -276,6 +278,7 @@ impl Member {
             inside: inside::Inside::new(config.sockets),
             host_name: config.host_name,
             neighbours: OnceLock::new(),
+            questions: AtomicUsize::new(0),
             jobs: Mutex::default(),
             threads: Mutex::default(),
             stopped: AtomicBool::new(false),

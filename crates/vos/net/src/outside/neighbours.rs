@@ -1,22 +1,46 @@
 //! Other containers that share a named network with this one. Each is seen at an address of its own, and found by
 //! its names; to its programs this one's are clients from outside.
 //!
-//! Only connections (TCP) reach them.
+//! A flow of datagrams is a connection, too, on its way between the two: of records (`SOCK_SEQPACKET`), each a
+//! datagram after one byte, since an empty record would look like the end.
 
 use crate::member::Member;
+use crate::messages::Protocol;
+use dvs_sys::descriptor::{SocketKind, socket_pair};
+use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Most questions about neighbours that wait for their answers; what would need another one is lost.
+const MAX_QUESTIONS: usize = 128;
+
+/// What a program wants of a neighbour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dial {
+    /// A connection, or a flow of datagrams.
+    pub protocol: Protocol,
+    /// The neighbour's address and port.
+    pub to: SocketAddrV4,
+    /// The program's own port.
+    pub from: u16,
+}
+
+/// A datagram as a record.
+pub(crate) fn record(data: &[u8]) -> Vec<u8> {
+    [&[0], data].concat()
+}
 
 /// The containers that one container may speak with.
 pub trait Neighbours: Send + Sync {
     /// Where the container of this name is seen.
     fn find(&self, name: &str) -> Option<Ipv4Addr>;
-    /// Connects to a program of one; `from`: the port of the program that asks.
+    /// Connects to a program of one.
     ///
     /// # Errors
     /// `ECONNREFUSED`: nobody listens there; `EHOSTUNREACH`: there is no such neighbour.
-    fn connect(&self, to: SocketAddrV4, from: u16) -> std::io::Result<TcpStream>;
+    fn connect(&self, dial: Dial) -> std::io::Result<TcpStream>;
 }
 
 /// The address of a neighbour, of which there are as many as numbers.
@@ -51,10 +75,49 @@ impl Member {
     ///
     /// # Errors
     /// errno.
-    pub fn connect_neighbour(&self, to: SocketAddrV4, from: u16) -> Result<OwnedFd, i32> {
-        let neighbours = self.neighbours_at(*to.ip()).ok_or(libc::EHOSTUNREACH)?;
-        let connected = neighbours.connect(to, from);
+    pub fn connect_neighbour(&self, dial: Dial) -> Result<OwnedFd, i32> {
+        let neighbours = self.neighbours_at(*dial.to.ip()).ok_or(libc::EHOSTUNREACH)?;
+        let connected = neighbours.connect(dial);
         connected.map(OwnedFd::from).map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
+    }
+
+    /// Begins a flow of datagrams: its records can be written at once. It ends if there is no such neighbour.
+    pub(super) fn flow_to_neighbour(
+        self: &Arc<Self>,
+        from: u16,
+        to: SocketAddrV4,
+    ) -> std::io::Result<OwnedFd> {
+        let (ours, theirs) = socket_pair(SocketKind::Sequenced)?;
+        self.ask_aside(move |member| {
+            let far = member.connect_neighbour(Dial { protocol: Protocol::Udp, to, from });
+            let joined = far
+                .map_err(std::io::Error::from_raw_os_error)
+                .and_then(|far| member.join(theirs.into(), far.into()));
+            if let Err(error) = joined {
+                log::debug!("datagrams to {to}: {error}");
+            }
+        })?;
+        Ok(ours)
+    }
+
+    /// Asks about neighbours on a thread of its own: the switch must not wait for other nodes.
+    pub(super) fn ask_aside(
+        self: &Arc<Self>,
+        ask: impl FnOnce(&Arc<Member>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let done = |member: &Member| member.questions.fetch_sub(1, Ordering::Relaxed);
+        let member = Arc::clone(self);
+        let spawned = if self.questions.fetch_add(1, Ordering::Relaxed) < MAX_QUESTIONS {
+            std::thread::Builder::new().name("net-neighbour".into()).spawn(move || {
+                ask(&member);
+                done(&member);
+            })
+        } else {
+            Err(std::io::Error::from_raw_os_error(libc::ENOBUFS))
+        };
+        spawned.map(drop).inspect_err(|_| {
+            done(self);
+        })
     }
 
     /// The neighbours, if an address is one of theirs. Without a named network it is any host's.

@@ -1,9 +1,11 @@
 //! Connections to the outside.
 
 use super::names;
+use super::neighbours::Dial;
 use super::packet::{Unreachable, refusal, turn_around, unreachable};
 use super::relay::Relays;
 use crate::member::Member;
+use crate::messages::Protocol;
 use std::collections::HashMap;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -73,7 +75,9 @@ impl Member {
         let neighbours = self.neighbours_at(*flow.1.ip()).cloned();
         let spawned = std::thread::Builder::new().name("net-connect".into()).spawn(move || {
             let result = match (neighbours, names::real(flow.1, 0)) {
-                (Some(neighbours), _) => neighbours.connect(flow.1, flow.0),
+                (Some(neighbours), _) => {
+                    neighbours.connect(Dial { protocol: Protocol::Tcp, to: flow.1, from: flow.0 })
+                }
                 (None, Some(to)) => TcpStream::connect_timeout(&to, CONNECT_LIMIT),
                 (None, None) => Err(std::io::Error::from_raw_os_error(libc::ECONNREFUSED)),
             };

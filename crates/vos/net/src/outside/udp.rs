@@ -1,7 +1,7 @@
 //! Datagrams to the outside: a socket for each flow, answered by one thread for all.
 
 use super::packet::{MAX_DATAGRAM, Unreachable, datagram, message, unreachable};
-use super::{names, ping};
+use super::{names, neighbours, ping};
 use crate::member::Member;
 use dvs_container::network::{ADDRESS, NAME_SERVER, vxlan};
 use dvs_sys::error::SysError;
@@ -18,11 +18,22 @@ pub const MAX_FLOWS: usize = 512;
 const QUIET: Duration = Duration::from_secs(120);
 /// How long a resolver may take before the next one is asked.
 const SILENT: Duration = Duration::from_secs(2);
+/// Answers of one flow that are taken before the others have their turn.
+const ANSWERS_AT_ONCE: usize = 64;
 /// Bytes of the first frame that are kept for telling that nobody is there.
 const KEPT: usize = 24 + 60 + 8;
 
 /// A program's port and where it sends to.
 type Flow = (u16, SocketAddrV4);
+
+/// What a flow is.
+#[derive(Clone, Copy)]
+enum Kind<'a> {
+    Datagrams,
+    Echo,
+    /// Datagrams to a neighbour of this member's container.
+    Neighbour(&'a Arc<Member>),
+}
 
 struct Open {
     socket: Arc<UdpSocket>,
@@ -93,9 +104,10 @@ impl Datagrams {
         &self,
         flow: Flow,
         frame: &[u8],
-        pings: bool,
+        kind: Kind<'_>,
     ) -> std::io::Result<(Arc<UdpSocket>, Option<ping::Way>)> {
         let mut table = self.table.lock().unwrap();
+        let pings = matches!(kind, Kind::Echo);
         let mut attempt = 0;
         if let Some(open) = table.flows.get_mut(&flow) {
             // A resolver that does not answer: the next one is asked, as the library would.
@@ -110,6 +122,8 @@ impl Datagrams {
         let (socket, ping) = if pings {
             let (socket, way) = ping::open(flow.1, table.next + 1)?;
             (socket, Some(way))
+        } else if let Kind::Neighbour(member) = kind {
+            (member.flow_to_neighbour(flow.0, flow.1)?.into(), None)
         } else {
             let nobody = || std::io::Error::from_raw_os_error(libc::ECONNREFUSED);
             let to = names::real(flow.1, attempt)
@@ -141,7 +155,7 @@ impl Member {
         if self.neighbours_at(*flow.1.ip()).is_some() {
             return;
         }
-        let sent = self.datagrams.socket(flow, frame, true).and_then(|(socket, way)| {
+        let sent = self.datagrams.socket(flow, frame, Kind::Echo).and_then(|(socket, way)| {
             let message = way.and_then(|way| ping::leaving(message, way));
             message.map_or(Ok(0), |message| socket.send(&message))
         });
@@ -160,10 +174,17 @@ impl Member {
     }
 
     /// A program's datagram to the outside.
-    pub(crate) fn send_outside(&self, flow: Flow, data: &[u8], frame: &[u8]) {
-        if self.answer_client(flow, data) {
-            return;
+    pub(crate) fn send_outside(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
+        if *flow.1.ip() == NAME_SERVER && self.neighbours.get().is_some() {
+            let (data, frame) = (data.to_vec(), frame.to_vec());
+            // A resolver asks again.
+            let _ = self.ask_aside(move |member| member.send_datagram(flow, &data, &frame));
+        } else if !self.answer_client(flow, data) {
+            self.send_datagram(flow, data, frame);
         }
+    }
+
+    fn send_datagram(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
         if flow.1 == SocketAddrV4::new(NAME_SERVER, names::PORT)
             && let Some(answer) = names::own_answer(data, |name| self.known_host(name))
         {
@@ -172,13 +193,10 @@ impl Member {
             }
             return;
         }
+        let send = |kind, data: &[u8]| self.datagrams.socket(flow, frame, kind)?.0.send(data);
         let sent = match self.neighbours_at(*flow.1.ip()) {
-            // (See there.)
-            Some(_) => Err(std::io::Error::from_raw_os_error(libc::ECONNREFUSED)),
-            None => {
-                let socket = self.datagrams.socket(flow, frame, false);
-                socket.and_then(|(socket, _)| socket.send(data))
-            }
+            Some(_) => send(Kind::Neighbour(self), &neighbours::record(data)),
+            None => send(Kind::Datagrams, data),
         };
         let Err(error) = sent else { return };
         let what = match error.raw_os_error() {
@@ -214,10 +232,17 @@ impl Member {
             })
         };
         let Some((flow, socket, first, ping)) = found else { return };
-        loop {
+        let records = self.neighbours_at(*flow.1.ip()).is_some();
+        for _ in 0..ANSWERS_AT_ONCE {
             let answer = match socket.recv(buffer) {
+                Ok(0) if records => {
+                    self.datagrams.table.lock().unwrap().remove(flow);
+                    return unreachable(self.here(), Unreachable::Port, &first)
+                        .iter()
+                        .for_each(|answer| self.give(answer));
+                }
                 Ok(length) => {
-                    let data = buffer.get(..length).unwrap_or_default();
+                    let data = buffer.get(usize::from(records)..length).unwrap_or_default();
                     match ping {
                         None => datagram(self.here(), flow.1, flow.0, data),
                         Some(way) => ping::arriving(data, way, flow.0)
@@ -244,9 +269,9 @@ mod tests {
     fn flows_are_bounded_and_the_quietest_goes() {
         let datagrams = Datagrams::new().unwrap();
         let to = "127.0.0.1:9".parse().unwrap();
-        let first = datagrams.socket((0, to), b"frame", false).unwrap().0;
+        let first = datagrams.socket((0, to), b"frame", Kind::Datagrams).unwrap().0;
         for port in 1..=MAX_FLOWS as u16 {
-            datagrams.socket((port, to), b"frame", false).unwrap();
+            datagrams.socket((port, to), b"frame", Kind::Datagrams).unwrap();
         }
         let table = datagrams.table.lock().unwrap();
         assert_eq!((table.flows.len(), table.by_number.len()), (MAX_FLOWS, MAX_FLOWS));

@@ -1,8 +1,9 @@
 //! What the ends of carried connections say to each other. A connection is asked for by a call with an
 //! [`Open`]; everything after it is posted, in order, as a [`Note`] with a short header.
 
+use crate::outside::neighbours::Dial;
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 
 /// Bytes before the content of a note.
 pub const HEADER: usize = 11;
@@ -38,11 +39,15 @@ pub enum Target {
         client: (Ipv4Addr, u16),
     },
     /// A neighbour of the DC, at its home.
-    Neighbour {
-        /// Its address and port.
-        to: SocketAddrV4,
-        /// The port of the program that asks.
-        from: u16,
+    Neighbour(Dial),
+    /// Between daemons: a container whose home is the other one, for a neighbour.
+    Resident {
+        /// What of it.
+        dial: Dial,
+        /// The neighbour's address.
+        client: Ipv4Addr,
+        /// The named networks that the neighbour is in.
+        networks: Vec<String>,
     },
     /// A program's unix socket.
     Unix {

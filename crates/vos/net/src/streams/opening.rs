@@ -3,6 +3,7 @@
 use super::Streams;
 use super::flow::{Flow, WINDOW};
 use super::messages::{Note, Other, StreamId, encode};
+use crate::messages::Protocol;
 use dvs_sys::descriptor::{SocketKind, socket_pair};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -37,12 +38,16 @@ impl Opening {
 }
 
 impl Opening {
-    /// The connection as a socket of this process.
+    /// The connection as a socket of this process; for UDP one of records.
     ///
     /// # Errors
     /// errno.
-    pub fn as_stream(self) -> Result<TcpStream, i32> {
-        let (ours, theirs) = socket_pair(SocketKind::Stream).map_err(|error| error.errno)?;
+    pub fn as_stream(self, protocol: Protocol) -> Result<TcpStream, i32> {
+        let kind = match protocol {
+            Protocol::Tcp => SocketKind::Stream,
+            Protocol::Udp => SocketKind::Sequenced,
+        };
+        let (ours, theirs) = socket_pair(kind).map_err(|error| error.errno)?;
         self.attach(theirs, 0)?;
         // What is done with it works with every kind of stream.
         Ok(ours.into())
