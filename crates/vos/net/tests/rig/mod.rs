@@ -21,6 +21,7 @@ pub const NODES: [u16; 3] = [1, 2, 3];
 
 /// See the module.
 pub struct Rig {
+    hub: Arc<Hub>,
     nodes: Vec<(Arc<Member>, Arc<File>)>,
 }
 
@@ -47,7 +48,7 @@ impl Rig {
             Plug { member: Arc::downgrade(member), cable }
         });
         assert!(hub.plugs.set(cables.collect()).is_ok());
-        Some(Rig { nodes })
+        Some(Rig { hub, nodes })
     }
 
     pub fn member(&self, node: u16) -> &Arc<Member> {
@@ -60,6 +61,11 @@ impl Rig {
         let nothing = Notice::Verify { socket: 0, protocol: Protocol::Tcp };
         self.member(node).notice(nothing, move |_| done.send(()).unwrap());
         wait.recv_timeout(LIMIT).unwrap();
+    }
+
+    /// Asks the server for a block of ports in the name of a node.
+    pub fn grants_block(&self, node: u16, block: u8) -> bool {
+        Link { node, hub: Arc::clone(&self.hub) }.ask(&Ask::Lease(block)) == Ok(Answer::Done)
     }
 
     /// Does something in the namespace of a node.
