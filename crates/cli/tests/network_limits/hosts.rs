@@ -100,6 +100,7 @@ fn tcp_takes_vxlan_in_a_trusted_network_and_nowhere_else() {
     assert_eq!(run("192.0.2.0/24").good(), "vxlan0:\n");
     let ran = run("198.51.100.0/24");
     assert!(ran.out == "eth0:\n" && ran.err.contains("no address in 198.51.100.0/24"), "{ran:?}");
+    assert_eq!(run("127.0.0.0/8").good(), "eth0:\n", "nodes with one address are of one host");
     run("192.0.2.0").complains(125, &["--trusted-network", "192.168.1.0/24"]);
     net.end();
 }

@@ -2,7 +2,7 @@
 //! daemon sees the packets, and nothing encrypts or checks them.
 //!
 //! The marks are the same; a rule before the usual one leads them to a second device. Each node receives
-//! under an identifier of its own, so several nodes and DCs share one port of a host.
+//! under an identifier of its own, so several DCs share one port of a host.
 
 use super::{Handles, add_routes, mac_of, mark_of, table_of};
 use dvs_sys::error::SysError;
@@ -69,6 +69,15 @@ impl std::fmt::Display for Subnet {
 /// Where a node receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tunnel(Ipv4Addr, u32);
+
+impl Tunnel {
+    /// Whether it can send to another one. Within a host the kernel skips the encapsulation, and
+    /// connections get no answer.
+    #[must_use]
+    pub fn reaches(self, other: Tunnel) -> bool {
+        self.0 != other.0
+    }
+}
 
 /// Why a node has no tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -413,7 +413,9 @@ impl Part {
         if let Some(network) = &self.network {
             network.begin(others().filter_map(|(node, part)| Some((*node, part.network?))));
             for (node, part) in others() {
-                if let Some(tunnel) = self.addresses.tunnel.and(part.tunnel) {
+                if let Some((own, tunnel)) = self.addresses.tunnel.zip(part.tunnel)
+                    && own.reaches(tunnel)
+                {
                     network.member.use_tunnel(*node, tunnel);
                 }
             }
