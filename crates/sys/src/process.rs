@@ -387,6 +387,12 @@ pub fn map_allocations_from(bytes: i32) {
     }
 }
 
+/// Gives the allocator's free pages back to the kernel.
+pub fn release_free_memory() {
+    // SAFETY: touches no memory that is in use.
+    unsafe { libc::malloc_trim(0) };
+}
+
 /// Sets the nice value of a process (0: this one).
 ///
 /// # Errors

@@ -195,6 +195,7 @@ impl Shim {
         let busy = self.busy();
         super::spawn("retire", move || {
             busy.0.warm.end();
+            dvs_sys::process::release_free_memory();
             drop(busy);
         });
     }
