@@ -377,6 +377,9 @@ fn a_terminal_of_its_own() {
     let ran = world.run(&["-t", "--", "sh", "-c", "test -t 0 && test -t 1 && stty size && tty"]);
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(ran.out, "24 80\r\n/dev/pts/0\r\n");
+    let script = "/bin/echo placed; echo $?";
+    let ran = world.run(&["-t", "--nodes", "2", "--place", "spread", "--", "sh", "-c", script]);
+    assert_eq!(ran.good(), "placed\r\n0\r\n");
     world.run(&["-it", "--", "true"]).complains(125, &["-i with -t", "terminal"]);
     world.nothing_left();
 }

@@ -351,6 +351,8 @@ pub(crate) fn open_terminal(
 ) -> Result<(OwnedFd, Vec<OwnedFd>), Failure> {
     let failed = |error: dvs_sys::error::SysError| Failure::new(format!("a terminal: {error}"));
     let (master, slave) = terminal::open_pair(multiplexer).map_err(failed)?;
+    // One that was opened by its master shows `O_CLOEXEC` in `/proc` for ever: placed programs would not inherit it.
+    let slave = pipe::reopen(slave, libc::O_RDWR).map_err(failed)?;
     let size = terminal::WindowSize { rows: size.rows, columns: size.columns, width: 0, height: 0 };
     terminal::set_window_size(master.as_fd(), size).map_err(failed)?;
     if let Err(error) = pipe::change_owner(&slave, owner.0, owner.1) {
