@@ -8,7 +8,7 @@ use rand::Rng;
 use serde_json::Value;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The build: a shell script that says what it does.
@@ -70,11 +70,12 @@ impl Nodes<'_> {
             let folder = self.folder(name)?;
             let mut run = self.command(1, &["run", "--name", name])?;
             run.args(options).args(["--", "sh", "-c", REBUILD, "sh", "8"]).current_dir(&folder);
-            run.stdout(File::create(folder.join("out"))?).stderr(File::create(folder.join("err"))?);
+            // A file from outside would keep compilers on the node of their make.
+            run.stdout(Stdio::piped()).stderr(Stdio::piped());
             commands.push(run.spawn()?);
             eventually("a first build", || Ok(folder.join("built").exists().then_some(())))?;
         }
-        let own: Vec<u32> = commands.iter().map(std::process::Child::id).collect();
+        let own: Vec<u32> = commands.iter().map(Child::id).collect();
         let mut killed = Vec::new();
         for _ in 0..crashes {
             let name = format!("dvs-n{}", random.random_range(1..=self.count));
@@ -93,10 +94,9 @@ impl Nodes<'_> {
             }
         }
         let mut builds = 0;
-        for ((name, _), mut command) in BUILDS.into_iter().zip(commands) {
+        for ((name, _), command) in BUILDS.into_iter().zip(commands) {
             File::create(self.folder(name)?.join("stop"))?;
-            let end = observe::wait(&mut command, PATIENCE)?;
-            builds += self.judge(name, &end).with_context(|| format!("container {name}"))?;
+            builds += self.judge(name, command).with_context(|| format!("container {name}"))?;
         }
         self.linked()?;
         self.good(1, &["run", "--nodes", &self.count.to_string(), "--", "true"])?;
@@ -104,11 +104,12 @@ impl Nodes<'_> {
     }
 
     /// How many builds a container has made, all of them right.
-    fn judge(&self, name: &str, end: &End) -> anyhow::Result<usize> {
-        let folder = self.folder(name)?;
-        let read = |file| std::fs::read_to_string(folder.join(file));
-        let (mut output, errors) = (read("out")?, read("err")?);
-        ensure!(*end == End::Status(0), "{end:?}: {errors}");
+    fn judge(&self, name: &str, mut command: Child) -> anyhow::Result<usize> {
+        let end = observe::wait(&mut command, PATIENCE)?;
+        ensure!(matches!(end, End::Status(_)), "it does not end");
+        let mut output = std::io::read_to_string(command.stdout.context("no output")?)?;
+        let errors = std::io::read_to_string(command.stderr.context("no output")?)?;
+        ensure!(end == End::Status(0), "{end:?}: {errors}");
         if name == "detached" {
             let status = self.good(1, &["wait", name])?;
             output = self.good(1, &["logs", name])?;
@@ -117,10 +118,13 @@ impl Nodes<'_> {
         } else if name == "followed" {
             // Nothing else is there, such as a word about a lost node.
             let statistics: Value = serde_json::from_str(&errors).context(errors.clone())?;
-            let worked = |node| statistics["nodes"][usize::from(node)]["placed"].as_u64() > Some(0);
+            // Each build has dozens of programs.
+            let enough = Some(output.lines().count() as u64 * 4);
+            let worked = |node| statistics["nodes"][usize::from(node)]["placed"].as_u64() > enough;
             ensure!((1..self.count).all(worked), "not all nodes have worked: {errors}");
         }
-        ensure!(is_whole(&output) && output == read("built")?, "its output: {output}");
+        let built = std::fs::read_to_string(self.folder(name)?.join("built"))?;
+        ensure!(is_whole(&output) && output == built, "its output: {output}");
         Ok(output.lines().count())
     }
 
