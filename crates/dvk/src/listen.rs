@@ -4,6 +4,7 @@ use crate::batch;
 use crate::core::frame::{Decoder, Frame, Kind};
 use crate::core::hello::{Hello, HelloError};
 use crate::core::link::{Goodbye, LinkError};
+use crate::core::strangers::MAX_UNKNOWN;
 use crate::deliver;
 use crate::error::ConnectError;
 use crate::ids::Lane;
@@ -27,8 +28,6 @@ use std::time::Duration;
 
 /// A connection has so long for its handshake.
 pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
-/// Most connections whose handshake is not through.
-const MAX_UNKNOWN: usize = 64;
 /// Bytes read at a time.
 const READ: usize = 128 << 10;
 
@@ -146,7 +145,16 @@ fn accept(shared: &Arc<Shared>, listener: &Socket, stopped: &UnixStream) {
 
 /// Takes a connection from anybody.
 pub(crate) fn take(shared: &Arc<Shared>, mut connection: Accepted) {
-    welcome(shared, |shared| {
+    let far = match &connection {
+        Accepted::Unix(_) => None,
+        Accepted::Tcp(socket) => match (socket.peer_addr(), socket.try_clone()) {
+            (Ok(source), Ok(handle)) => Some((source, handle)),
+            (Err(error), _) | (_, Err(error)) => {
+                return shared.refuse_connection(format!("accept: {error}"));
+            }
+        },
+    };
+    welcome(shared, far, |shared| {
         if let Accepted::Unix(stream) = &connection
             && let Some(uid) = foreign_user(stream)
         {
@@ -169,22 +177,33 @@ pub(crate) fn take(shared: &Arc<Shared>, mut connection: Accepted) {
 /// Takes a connection that the caller vouches for: only a node of the cluster can be at its other
 /// end.
 pub(crate) fn adopt(shared: &Arc<Shared>, stream: UnixStream) {
-    welcome(shared, |shared| greet(shared, Stream::Unix(stream)).map(Some));
+    welcome(shared, None, |shared| greet(shared, Stream::Unix(stream)).map(Some));
 }
 
-/// Gets to know a connection, and reads from it, on a thread of its own.
+/// Gets to know a connection, and reads from it, on a thread of its own. `far`: source and socket of one from
+/// the network.
 fn welcome(
     shared: &Arc<Shared>,
+    far: Option<(SocketAddr, TcpStream)>,
     greet: impl FnOnce(&Arc<Shared>) -> Result<Option<Greeted>, String> + Send + 'static,
 ) {
-    if shared.strangers.fetch_add(1, Ordering::AcqRel) >= MAX_UNKNOWN {
+    let (number, is_far) = (shared.connection_number(), far.is_some());
+    if let Some((source, handle)) = far {
+        let displaced = shared.far_strangers.lock().unwrap().admit(number, source.ip(), handle);
+        // Its thread wakes up, and counts it as refused.
+        let _ = displaced.map(|socket| socket.shutdown(Shutdown::Both));
+    } else if shared.strangers.fetch_add(1, Ordering::AcqRel) >= MAX_UNKNOWN {
         shared.strangers.fetch_sub(1, Ordering::AcqRel);
         shared.refuse_connection("too many connections without a handshake".into());
         return;
     }
     shared.spawn("dvk-read", move |shared| {
         let greeted = greet(shared);
-        shared.strangers.fetch_sub(1, Ordering::AcqRel);
+        if is_far {
+            shared.far_strangers.lock().unwrap().remove(number);
+        } else {
+            shared.strangers.fetch_sub(1, Ordering::AcqRel);
+        }
         match greeted {
             Ok(Some((peer, connection, lane, reader))) => {
                 if let Err(reason) = read(shared, &peer, connection, lane, reader) {

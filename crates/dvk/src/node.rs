@@ -6,6 +6,7 @@ use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key};
 use crate::core::frame::Frame;
 use crate::core::life::is_process;
 use crate::core::link::{DownReason, LaneStatistics, LinkConfig};
+use crate::core::strangers::Strangers;
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{self, Handler, Task, Waiter, Work};
 use crate::dial::LinkAddress;
@@ -176,6 +177,8 @@ pub(crate) struct Shared {
     pub(crate) refused_connections: AtomicU64,
     /// Connections that have not said yet who they are.
     pub(crate) strangers: AtomicUsize,
+    /// The same for connections from the network.
+    pub(crate) far_strangers: Mutex<Strangers<std::net::TcpStream>>,
     tls: RwLock<Option<Arc<Tls>>>,
     pub(crate) revoked: Revoked,
     pub(crate) router: OnceLock<Router>,
@@ -221,6 +224,7 @@ impl Node {
             room: Default::default(),
             refused_connections: AtomicU64::new(0),
             strangers: AtomicUsize::new(0),
+            far_strangers: Mutex::default(),
             tls: RwLock::default(),
             revoked: Revoked::default(),
             router: OnceLock::new(),

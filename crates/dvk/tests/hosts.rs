@@ -340,3 +340,21 @@ fn a_routed_link_is_checked_by_its_taker_and_outlives_the_listener() {
     let bound = behind.dc(common::DC, 1).bind("here").unwrap();
     assert_eq!(caller.dc(common::DC, 1).resolve("here", LONG).unwrap(), bound.address());
 }
+
+#[test]
+fn strangers_who_hold_connections_open_keep_no_node_from_linking() {
+    let hosts = Hosts::new(2);
+    let mut held: Vec<TcpStream> = (0..dvs_dvk::core::strangers::MAX_UNKNOWN)
+        .map(|_| TcpStream::connect(hosts.addresses[0]).unwrap())
+        .collect();
+    // The header of a long TLS record, whose bytes then come often enough for no read to time out.
+    held.iter_mut().for_each(|socket| socket.write_all(&[22, 3, 1, 0x3f, 0]).unwrap());
+    thread::scope(|scope| {
+        let linking = scope.spawn(|| hosts.nodes[1].connect(1, hosts.addresses[0], LONG));
+        while !linking.is_finished() {
+            held.retain_mut(|socket| socket.write_all(&[0]).is_ok());
+            thread::sleep(SHORT);
+        }
+        linking.join().unwrap().unwrap();
+    });
+}

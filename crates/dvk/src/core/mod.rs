@@ -18,6 +18,7 @@ pub mod registry;
 pub mod relay;
 pub mod rights;
 mod seats;
+pub mod strangers;
 pub mod stream;
 
 /// A map whose order of iteration is the same in every run (simulations are replayed by seed).
