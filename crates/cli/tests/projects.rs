@@ -173,6 +173,9 @@ fn volumes_stay_when_containers_go() {
         (&json!("data"), &json!(["user"]))
     );
     world.output(&["volume", "rm", "data"]).complains(125, &["data", "user", "dvs rm"]);
+    world.output(&["node", "stop", "--all", "--force"]).good();
+    world.output(&["volume", "rm", "data"]).complains(125, &["data", "user", "dvs node start"]);
+    world.output(&["node", "start"]).good();
     world.output(&["rm", "-f", "user"]).good();
     assert_eq!(world.output(&["volume", "create", "other"]).good(), "other\n");
     assert_eq!(world.output(&["volume", "rm", "data", "other"]).good(), "data\nother\n");

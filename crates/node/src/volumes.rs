@@ -47,13 +47,20 @@ pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
     made.map_err(|error| failed(name, &path, &error))
 }
 
-/// Removes a volume with all that is in it. The caller has seen to it that nobody uses it.
+/// Removes a volume with all that is in it. The caller has asked the running nodes whether it is in use.
 ///
 /// # Errors
-/// A sentence; also when there is none.
+/// A sentence; also when there is none, or a container of a stopped node shares it.
 pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
     names::check("volume", name)?;
     let path = folder(state, name);
+    for (container, options) in crate::detached::kept(state)? {
+        if options.shares.iter().any(|share| share.host == path) {
+            return Err(Failure::new(format!(
+                "volume {name} is shared with {container}, whose node is stopped; remove that first: dvs node start; dvs rm -f {container}"
+            )));
+        }
+    }
     match fs::remove_dir_all(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             Err(Failure::new(format!("no volume is called {name}; there are: dvs volume ls")))

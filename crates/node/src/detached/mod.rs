@@ -222,6 +222,28 @@ pub(crate) struct Registry {
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
 }
 
+/// Names and options of the containers that any node keeps in a state folder, whether that node runs or not.
+pub(crate) fn kept(state: &Path) -> Result<Vec<(String, ContainerOptions)>, Failure> {
+    let below = |folder: PathBuf| {
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let mut all = Vec::new();
+    for folder in below(state.join("kept")).flat_map(below) {
+        match Record::load(&folder) {
+            Ok(record) => all.push((record.name, record.options)),
+            // Just being made or removed.
+            Err(_) if !folder.join("record").exists() => {}
+            Err(why) => {
+                return Err(Failure::new(format!(
+                    "the record of the container in {} cannot be read: {why}; remove that folder if it is of no use",
+                    folder.display()
+                )));
+            }
+        }
+    }
+    Ok(all)
+}
+
 impl Registry {
     /// Reads what is kept of a node's containers. A node that lives for one command has none.
     pub(crate) fn load(config: &DaemonConfig) -> Registry {
