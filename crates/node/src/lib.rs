@@ -14,6 +14,7 @@ mod control;
 pub mod daemon;
 mod dc;
 mod detached;
+mod durable;
 mod events;
 pub mod folders;
 mod guard;

@@ -345,7 +345,7 @@ impl Registry {
     }
 
     fn remove_folder(&self, folder: &Path) {
-        if let Err(error) = remove_tree(folder) {
+        if let Err(error) = crate::durable::remove(folder, "record").and(remove_tree(folder)) {
             log::warn!("cannot remove {}: {error}", folder.display());
         }
         // Not empty: others are kept.

@@ -1,6 +1,6 @@
 //! What is kept of a detached container on disk: what it was made with and how its last run ended.
 //!
-//! One file `record` in the container's folder, replaced as a whole by a rename, so that a crash leaves
+//! One file `record` in the container's folder, replaced as a whole by a rename, so that a power cut leaves
 //! the old one or the new one.
 
 use crate::folders::reason;
@@ -71,10 +71,11 @@ impl Record {
         };
         let bytes = postcard::to_extend(self, VERSION.to_le_bytes().to_vec())
             .map_err(|error| Failure::new(format!("the record of {}: {error}", self.name)))?;
-        let fresh = folder.join("record.new");
-        std::fs::write(&fresh, &bytes)
-            .and_then(|()| std::fs::rename(&fresh, folder.join("record")))
-            .map_err(|error| failed(&error))
+        // A daemon that takes containers over saves what it has just read, and is in a hurry.
+        if Record::load(folder).is_ok_and(|saved| saved == *self) {
+            return Ok(());
+        }
+        crate::durable::replace(folder, "record", &bytes).map_err(|error| failed(&error))
     }
 
     /// Reads it.

@@ -17,9 +17,8 @@ use dvs_dvk::tls::Credentials;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Version of the files.
@@ -186,22 +185,10 @@ impl Store {
     fn write<T: Serialize>(&self, name: &str, what: &T) -> Result<(), Failure> {
         private_folder(&self.folder)?;
         let path = self.folder.join(name);
-        let beside = self.folder.join(format!("{name}.new"));
         // Plain data into memory: it cannot fail.
         let bytes = postcard::to_extend(what, VERSION.to_le_bytes().to_vec()).unwrap_or_default();
-        let written = || -> std::io::Result<()> {
-            let mut file = File::options()
-                .create(true)
-                .truncate(true)
-                .write(true)
-                .mode(0o600)
-                .open(&beside)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            std::fs::rename(&beside, &path)?;
-            File::open(&self.folder)?.sync_all()
-        };
-        written().map_err(|error| self.failed("write", &path, &error))
+        crate::durable::replace(&self.folder, name, &bytes)
+            .map_err(|error| self.failed("write", &path, &error))
     }
 }
 
