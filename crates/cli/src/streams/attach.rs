@@ -22,6 +22,8 @@ const OWN: [i32; 3] = [libc::SIGWINCH, libc::SIGTSTP, libc::SIGCONT];
 const INSISTING: Duration = Duration::from_secs(1);
 /// How long a program that is being started may take to come and hear of a signal that ends it.
 const STARTING: Duration = Duration::from_secs(1);
+/// How long a program may outlive the terminal that it was connected to.
+const HUNG_UP: Duration = Duration::from_secs(3);
 /// How long copied output may still come after the container is gone. All its writers are dead, so
 /// only a stopped terminal of ours can hold it up.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
@@ -156,6 +158,7 @@ pub(crate) fn follow(
         raw: None,
         interrupted: None,
         early: None,
+        last_moment: None,
     };
     let result = following.follow(meanwhile);
     following.finish();
@@ -174,13 +177,15 @@ struct Following<'a> {
     interrupted: Option<Instant>,
     /// A signal that ends programs came before the program was known to run, and when.
     early: Option<(i32, Instant)>,
+    /// Our terminal is gone: when the program is ended by force.
+    last_moment: Option<Instant>,
 }
 
 impl Following<'_> {
     fn follow(&mut self, meanwhile: impl FnOnce()) -> Result<Ended, Failure> {
         let mut meanwhile = Some(meanwhile);
         loop {
-            let mut limit = None;
+            let mut limit = self.end_if_overdue()?;
             if let Some((signal, came)) = self.early.filter(|_| !self.started) {
                 let rest = STARTING.saturating_sub(came.elapsed());
                 if rest.is_zero() {
@@ -189,11 +194,19 @@ impl Following<'_> {
                 }
                 limit = Some(u32::try_from(rest.as_millis()).unwrap_or(u32::MAX).max(1));
             }
+            let input = std::io::stdin();
             let mut waits =
-                [Poll::readable(self.line.as_fd()), Poll::readable(self.signals.as_fd())];
+                vec![Poll::readable(self.line.as_fd()), Poll::readable(self.signals.as_fd())];
+            waits.extend(self.raw.as_ref().map(|_| terminal::hang_up(&input)));
             descriptor::poll(&mut waits, limit)
                 .map_err(|error| Failure::new(format!("waiting for the program: {error}")))?;
-            let [answer, signal] = waits.map(|wait| wait.ready != 0);
+            let [answer, signal, hung_up] =
+                [0, 1, 2].map(|index| waits.get(index).is_some_and(|wait| wait.ready != 0));
+            if hung_up {
+                self.raw = None;
+                self.last_moment = Some(Instant::now() + HUNG_UP);
+                self.send(libc::SIGHUP, true)?;
+            }
             if signal {
                 self.take_signals()?;
             }
@@ -220,6 +233,17 @@ impl Following<'_> {
                 }
             }
         }
+    }
+
+    /// Ends a program that has outlived our terminal for too long; else the milliseconds that it has left.
+    fn end_if_overdue(&mut self) -> Result<Option<u32>, Failure> {
+        let now = Instant::now();
+        if self.last_moment.take_if(|last| *last <= now).is_some() {
+            self.line.signal(Request::EndNow)?;
+        }
+        Ok(self
+            .last_moment
+            .map(|last| u32::try_from((last - now).as_millis() + 1).unwrap_or(u32::MAX)))
     }
 
     /// The program runs: its streams are connected.

@@ -60,14 +60,17 @@ pub(crate) fn attach(arguments: &AttachArguments) -> Result<u8, Failure> {
     }
     let mut form = Form::new(false, false);
     let code = loop {
-        let mut waits = [
+        let ours = std::io::stdin();
+        let mut waits = vec![
             Poll::readable(line.as_fd()),
             Poll::readable(signals.as_fd()),
             Poll::readable((*left).as_fd()),
         ];
+        waits.extend(raw.as_ref().map(|_| terminal::hang_up(&ours)));
         descriptor::poll(&mut waits, None).map_err(|error| failed(&error))?;
-        let [answer, signal, keys] = waits.map(|wait| wait.ready != 0);
-        if keys {
+        let [answer, signal, keys, hung_up] =
+            [0, 1, 2, 3].map(|index| waits.get(index).is_some_and(|wait| wait.ready != 0));
+        if keys || hung_up {
             break 0;
         }
         if signal {

@@ -3,6 +3,7 @@
 
 use crate::failure::Failure;
 use dvs_node::protocol::WindowSize;
+use dvs_sys::descriptor::Poll;
 use dvs_sys::terminal::{self, Attributes};
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
@@ -43,6 +44,12 @@ impl Drop for Raw {
         // A terminal that has hung up has nothing to be put back.
         let _ = terminal::set_attributes(std::io::stdin().as_fd(), &self.before);
     }
+}
+
+/// Waits for nothing but a terminal's hang-up. SIGHUP does not tell it: that goes to the session's leader, who
+/// need not pass it on.
+pub(crate) fn hang_up(terminal: &impl AsFd) -> Poll<'_> {
+    Poll { fd: terminal.as_fd(), wanted: 0, ready: 0 }
 }
 
 /// Size of the caller's terminal, wherever it is one.
