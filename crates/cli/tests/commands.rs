@@ -147,3 +147,18 @@ fn a_dead_daemon_is_forgotten() {
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();
 }
+
+#[test]
+fn a_daemon_logs_json_on_request() {
+    needs_containers!();
+    let world = World::new();
+    let mut start = world.dvs(&["node", "start"]);
+    start.env("DVS_LOG", "info").env("DVS_LOG_FORMAT", "json");
+    finish(start).good();
+    let log = fs::read_to_string(world.run_folder().join("nodes/n1/log")).unwrap();
+    let line = log.lines().find(|line| line.contains("serves at")).expect(&log);
+    let line: serde_json::Value = serde_json::from_str(line).unwrap();
+    assert!(line["node"] == "n1" && line["level"] == "info" && line["time"].is_f64(), "{line}");
+    world.output(&["node", "stop", "--all"]).good();
+    world.nothing_left();
+}

@@ -9,8 +9,11 @@ use std::sync::{Mutex, PoisonError};
 
 /// Environment variable with the level: `error`, `warn`, `info`, `debug`, `trace`.
 pub const VARIABLE: &str = "DVS_LOG";
+/// Environment variable that asks for one JSON object a line, by the value `json`.
+pub const FORMAT_VARIABLE: &str = "DVS_LOG_FORMAT";
 
-static JOURNAL: Journal = Journal(Mutex::new(Output { name: String::new(), file: None }));
+static JOURNAL: Journal =
+    Journal(Mutex::new(Output { name: String::new(), file: None, json: false }));
 
 struct Journal(Mutex<Output>);
 
@@ -19,6 +22,7 @@ struct Output {
     name: String,
     /// Where to; none: standard error.
     file: Option<File>,
+    json: bool,
 }
 
 /// Starts logging to the file `log` of a folder, if the variable says a level. In a forked child it
@@ -42,8 +46,9 @@ fn wanted() -> Option<LevelFilter> {
 }
 
 fn begin(name: &str, file: Option<File>, level: LevelFilter) {
+    let json = std::env::var(FORMAT_VARIABLE).is_ok_and(|format| format == "json");
     *JOURNAL.0.lock().unwrap_or_else(PoisonError::into_inner) =
-        Output { name: name.to_owned(), file };
+        Output { name: name.to_owned(), file, json };
     // It fails when it was set before, which is what is wanted.
     let _ = log::set_logger(&JOURNAL);
     log::set_max_level(level);
@@ -60,15 +65,27 @@ impl Log for Journal {
         }
         let now = dvs_sys::clock::real();
         let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let line = format!(
-            "{}.{:06} {} {:5} {}: {}\n",
-            now / 1_000_000_000 % 100_000,
-            now / 1000 % 1_000_000,
-            output.name,
-            record.level(),
-            record.target(),
-            record.args()
-        );
+        let line = if output.json {
+            let object = serde_json::json!({
+                "time": (now / 1000) as f64 / 1e6,
+                "node": output.name,
+                "level": record.level().as_str().to_lowercase(),
+                "target": record.target(),
+                "thread": std::thread::current().name(),
+                "message": record.args().to_string(),
+            });
+            format!("{object}\n")
+        } else {
+            format!(
+                "{}.{:06} {} {:5} {}: {}\n",
+                now / 1_000_000_000 % 100_000,
+                now / 1000 % 1_000_000,
+                output.name,
+                record.level(),
+                record.target(),
+                record.args()
+            )
+        };
         // A log that cannot be written must not stop what it tells about.
         let _ = match &mut output.file {
             Some(file) => file.write_all(line.as_bytes()),
