@@ -330,3 +330,125 @@ fn who_may_not_join_is_told_why() {
     net.output(1, &["node", "leave"]).complains(125, &["no cluster"]);
     net.end();
 }
+
+/// Names of the nodes that a new container of a host spans, after programs have run on them.
+fn spanned(mut dvs: std::process::Command) -> Vec<String> {
+    dvs.args([
+        "run",
+        "-w",
+        "/tmp",
+        "--place",
+        "spread",
+        "--stats=json",
+        "--",
+        "sh",
+        "-c",
+        "uname | cat",
+    ]);
+    let ran = world::finish(dvs);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "Linux\n"), "{ran:?}");
+    let statistics: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
+    let nodes = statistics["nodes"].as_array().unwrap().iter();
+    let mut names: Vec<String> =
+        nodes.map(|node| node["node"].as_str().unwrap().to_owned()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_drained_node_finishes_its_work_and_gets_no_more() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 3);
+    net.output(1, &["node", "drain", "n2"]).complains(125, &["dvs node start"]);
+    net.cluster();
+    all_linked(&net, &[1, 2, 3], &["n1", "n2", "n3"]);
+    let script = "sleep 1000 & sleep 1000 & wait";
+    net.output(1, &["run", "-d", "--name", "old", "--place", "spread", "--", "sh", "-c", script])
+        .good();
+    let has_program = || {
+        let list = net.output(1, &["ps", "--json"]).json();
+        list.as_array()
+            .unwrap()
+            .iter()
+            .any(|it| it["node"] == "n2" && it["command"] == "sleep 1000")
+    };
+    eventually("a program runs on n2", has_program);
+    // Each node's part has a pid namespace of its own.
+    let nodes_used = || {
+        let script = "for i in 1 2 3 4; do readlink /proc/self/ns/pid; done";
+        let ran = net.output(1, &["exec", "old", "sh", "-c", script]);
+        ran.good().lines().collect::<std::collections::BTreeSet<_>>().len()
+    };
+    assert_eq!(nodes_used(), 2);
+    assert_eq!(net.output(3, &["node", "drain", "--json", "n2"]).json()[0]["drained"], true);
+    assert_eq!(spanned(net.dvs(1, &[])), ["n1", "n3"]);
+    net.output(1, &["run", "--nodes", "3", "true"]).complains(125, &["dvs node resume n2"]);
+    eventually("a running container avoids it, too", || nodes_used() == 1);
+    assert!(has_program());
+    assert_eq!(net.output(1, &["node", "resume", "--json", "n2"]).json()[0]["drained"], false);
+    eventually("and uses it again", || nodes_used() == 2);
+
+    let mut drain = net.dvs(1, &["node", "drain", "--wait", "--json", "n2"]);
+    let waiting = drain.stdout(Stdio::piped()).spawn().unwrap();
+    eventually("it is drained", || net.output(1, &["node", "ls"]).out.contains("drained"));
+    net.output(1, &["rm", "-f", "old"]).good();
+    assert_eq!(wait(waiting).json()[0]["containers"], 0);
+    net.output(2, &["node", "stop", "n2"]).good();
+    net.output(1, &["node", "resume", "n2"]).complains(125, &["n2", "not reached"]);
+    assert!(net.output(2, &["node", "start"]).good().contains("drained"));
+    assert_eq!(spanned(net.dvs(1, &[])), ["n1", "n3"]);
+    net.end();
+}
+
+/// The old version is the dvs that `DVS_PREVIOUS` names, or else this one with another protocol number.
+#[test]
+fn a_cluster_is_upgraded_one_node_at_a_time() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 3);
+    let previous = std::env::var("DVS_PREVIOUS").ok();
+    let old = |host: u16, words: &[&str]| {
+        let mut command = net.on(host, previous.as_deref().unwrap_or(env!("CARGO_BIN_EXE_dvs")));
+        command.args(words).env("DVS_TEST_PROTOCOL", "1");
+        command
+    };
+    let done = |command| {
+        let ran = world::finish(command);
+        assert_eq!(ran.code, 0, "{ran:?}");
+        ran.out
+    };
+    done(old(1, &["node", "start", "--listen", &Net::address(1)]));
+    let token = done(old(1, &["node", "token", "--uses", "2"]));
+    for host in [2, 3] {
+        done(old(host, &["node", "join", "--token", token.trim()]));
+    }
+    let service =
+        ["run", "-d", "--nodes", "1", "--restart", "always", "--name", "kept", "sleep", "1000"];
+    done(old(1, &service));
+    done(old(1, &["exec", "kept", "sh", "-c", "echo before >/tmp/file"]));
+    let upgrade = |host| done(net.dvs(host, &["node", "restart", "--all", "--force"]));
+
+    upgrade(3);
+    assert_eq!(spanned(old(1, &[])), ["n1", "n2"]);
+    assert_eq!(spanned(net.dvs(3, &[])), ["n3"]);
+    let listed = world::finish(old(1, &["node", "ls"]));
+    assert!(
+        listed.err.contains("n3 runs another version") && !listed.out.contains("not reached"),
+        "{listed:?}"
+    );
+    // The versions still manage each other.
+    done(net.dvs(3, &["node", "rotate"]));
+    assert!(done(net.dvs(3, &["node", "drain", "n1"])).contains("drained"));
+
+    upgrade(1);
+    done(net.dvs(1, &["node", "resume", "n1"]));
+    eventually("the new ones work together", || spanned(net.dvs(1, &[])) == ["n1", "n3"]);
+    eventually("the container has its files", || {
+        net.output(1, &["exec", "kept", "cat", "/tmp/file"]).out == "before\n"
+    });
+
+    upgrade(2);
+    assert_eq!(spanned(net.dvs(1, &[])), ["n1", "n2", "n3"]);
+    net.end();
+}

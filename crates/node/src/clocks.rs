@@ -19,6 +19,11 @@ impl Clocks {
         clocks.insert(node, ahead(theirs, asked, answered));
     }
 
+    /// What was measured of a node's clock is out of date.
+    pub(crate) fn forget(&self, node: u16) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+    }
+
     /// A sentence about one of these nodes whose clock is wrong, or else the own one is.
     pub(crate) fn warning(&self, linked: &[u16], name: impl Fn(u16) -> String) -> Option<String> {
         let clocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -371,25 +371,7 @@ mod tests {
     use super::*;
 
     fn node(name: &str, id: u16) -> NodeInfo {
-        NodeInfo {
-            name: name.into(),
-            id,
-            pid: 1,
-            version: String::new(),
-            kernel: String::new(),
-            millicpus: 1000,
-            memory: 0,
-            started: 0,
-            containers: 0,
-            linked: Vec::new(),
-            ephemeral: false,
-            link: PathBuf::new(),
-            address: None,
-            links: Vec::new(),
-            down: false,
-            refused: 0,
-            warning: None,
-        }
+        NodeInfo { name: name.into(), id, ..NodeInfo::default() }
     }
 
     #[test]

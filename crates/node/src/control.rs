@@ -290,6 +290,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {
             hosts::membership(host)?.token(life, uses).map(Response::Token)
         }
         Request::RemoveNode(name) => hosts::remove(host, &name).map(|()| Response::Done),
+        Request::Drain { node, drained } => host.drain(node, drained).map(|()| Response::Done),
         Request::Rotate => hosts::rotate(host).map(|()| Response::Done),
         Request::Remove(name) => host.remove(&name, true).map(|()| Response::Done),
         other => Err(Failure::new(format!("{} is no question", brief(&other)))),

@@ -10,7 +10,6 @@ use dvs_dvk::tls::NodeKey;
 use dvs_dvk::{ConnectError, Lane, LaneStatistics, Node, NodeId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -114,6 +113,7 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
         Err(failure) => Answer::Failed(failure.message),
     };
     match call {
+        Call::Drain { drained } => done(host.drain(host.node(), drained)),
         Call::Info => Answer::Info(Box::new(host.info())),
         Call::Roster(roster) => done(membership(host).map(|membership| {
             membership.follow(from, *roster, host.dvk());
@@ -172,7 +172,8 @@ pub(crate) fn rotate(host: &Host) -> Result<(), Failure> {
     }
 }
 
-fn ask(host: &Host, node: u16, call: impl Fn() -> Call) -> Result<Answer, Failure> {
+/// Asks one node; its refusal is an error.
+pub(crate) fn ask(host: &Host, node: u16, call: impl Fn() -> Call) -> Result<Answer, Failure> {
     let answers = host.ask_all(&[node], ASK_PATIENCE, call).wait();
     let answer = answers.into_iter().next().map(|(_, answer)| answer);
     match answer {
@@ -243,7 +244,10 @@ pub(crate) fn links(dvk: &Node) -> Vec<LinkInfo> {
 
 /// All nodes of the cluster: this one, those that answer, and those that are only known.
 pub(crate) fn nodes(host: &Host) -> Vec<NodeInfo> {
-    let linked: Vec<u16> = host.dvk().peers().into_iter().map(|(node, _)| node.0).collect();
+    let mut linked = host.linked();
+    // Clocks may have been set since the links were made.
+    let silent = host.greet_all(&linked);
+    linked.retain(|node| !silent.contains_key(node));
     let mut found = BTreeMap::from([(host.node(), host.info())]);
     for (node, answer) in host.ask_all(&linked, ASK_PATIENCE, || Call::Info).wait() {
         match answer {
@@ -260,23 +264,6 @@ pub(crate) fn nodes(host: &Host) -> Vec<NodeInfo> {
 }
 
 fn unreachable(id: u16, name: String, address: Option<SocketAddr>) -> NodeInfo {
-    NodeInfo {
-        name,
-        id,
-        pid: 0,
-        version: String::new(),
-        kernel: String::new(),
-        millicpus: 0,
-        memory: 0,
-        started: 0,
-        containers: 0,
-        linked: Vec::new(),
-        ephemeral: false,
-        link: PathBuf::new(),
-        address: address.map(|address| address.to_string()),
-        links: Vec::new(),
-        down: true,
-        refused: 0,
-        warning: None,
-    }
+    let address = address.map(|address| address.to_string());
+    NodeInfo { name, id, address, down: true, ..NodeInfo::default() }
 }

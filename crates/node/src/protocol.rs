@@ -92,6 +92,13 @@ pub enum Request {
     },
     /// Remove a node from the cluster for good. Answer: `Done`.
     RemoveNode(String),
+    /// Have a node take no new work, or take it again. Answer: `Done`.
+    Drain {
+        /// This one or a linked one.
+        node: u16,
+        /// Take none.
+        drained: bool,
+    },
     /// Replace the node's certificate. Answer: `Done`.
     Rotate,
     /// Take in nodes at the far ends of byte streams: numbers and names; the streams come beside it,
@@ -175,6 +182,7 @@ pub struct Peer {
 
 /// A daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NodeInfo {
     /// Its name.
     pub name: String,
@@ -206,6 +214,8 @@ pub struct NodeInfo {
     pub links: Vec<LinkInfo>,
     /// It is known and cannot be reached; then only name, number and address are known.
     pub down: bool,
+    /// It takes no new work.
+    pub drained: bool,
     /// Connections of others that were refused or dropped because of what came by them.
     pub refused: u64,
     /// Why it is of no use to its cluster, if so.
@@ -214,6 +224,7 @@ pub struct NodeInfo {
 
 /// One node's link to another, by its lanes together.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct LinkInfo {
     /// The other node.
     pub node: u16,

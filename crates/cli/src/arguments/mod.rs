@@ -12,6 +12,7 @@ use crate::arguments::containers::{
     KillArguments, LifeArguments, LogsArguments, MetricsArguments, NamesArguments,
     ProjectArguments, RemoveArguments, StatsArguments, StopArguments, UpArguments, UpdateArguments,
 };
+use crate::cluster::drain::NodesArguments;
 use crate::run::ports::PortArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use dvs_pm::placement::Policy;
@@ -534,6 +535,20 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
   dvs node restart --all             after an upgrade
   dvs node restart n1 --force        also if containers end with it")]
     Restart(NodeStopArguments),
+    /// Give nodes no new containers and programs; what runs there goes on.
+    #[command(
+        after_help = "Examples:\n  dvs node drain b\n  dvs node drain --wait b && ssh b reboot"
+    )]
+    Drain {
+        #[command(flatten)]
+        nodes: NodesArguments,
+        /// Return only when no container has a part on them any more.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Give drained nodes work again.
+    #[command(after_help = "Examples:\n  dvs node resume b")]
+    Resume(NodesArguments),
     /// Print a token by which another host can join this cluster.
     #[command(
         after_help = "Examples:\n  dvs node token\n  dvs node token | ssh b dvs node join --token-file -\n  dvs node token --uses 10 --for 1h\n\nWhoever has the token can join while it is valid: treat it as a password."

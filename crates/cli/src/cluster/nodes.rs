@@ -1,7 +1,7 @@
 //! `dvs node`, and finding the daemons that run.
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
-use crate::cluster::hosts;
+use crate::cluster::{drain, hosts};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_node::client::{Client, identify};
@@ -33,6 +33,29 @@ pub(crate) struct Reached {
 pub(crate) fn staying(folders: &Folders) -> Result<Reached, Failure> {
     let (nodes, mut failures) = cluster::connect_folders(&folders.live_nodes());
     if failures.is_empty() { Ok(Reached { nodes, failures }) } else { Err(failures.remove(0)) }
+}
+
+/// The node of this host that a new container has as its home: a drained one only if there is no other.
+///
+/// # Errors
+/// When there is none.
+pub(crate) fn home(nodes: Vec<(Client, NodeInfo)>) -> Result<(Client, NodeInfo), Failure> {
+    let first = nodes.into_iter().min_by_key(|(_, info)| info.drained);
+    first.ok_or_else(|| Failure::new("no node runs; start one: dvs node start"))
+}
+
+/// These daemons, and the nodes of other hosts that they know.
+pub(crate) fn with_other_hosts(nodes: &[(Client, NodeInfo)]) -> Vec<NodeInfo> {
+    let mut all: Vec<NodeInfo> = Vec::new();
+    for (client, info) in nodes {
+        let is_here = |id: &u16| nodes.iter().any(|(_, other)| other.id == *id);
+        let knows_more = info.address.is_some() || !info.linked.iter().all(is_here);
+        match knows_more.then(|| client.cluster()) {
+            Some(Ok(known)) => all.extend(known),
+            _ => all.push(info.clone()),
+        }
+    }
+    all
 }
 
 /// Those that stay and those of running commands.
@@ -79,6 +102,8 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
         NodeCommand::Start(arguments) => start(&arguments),
         NodeCommand::Stop(arguments) => stop(&arguments),
         NodeCommand::Restart(arguments) => restart(&arguments),
+        NodeCommand::Drain { nodes, wait } => drain::drain(&nodes, wait),
+        NodeCommand::Resume(nodes) => drain::resume(&nodes),
         NodeCommand::Token(arguments) => hosts::token(&arguments),
         NodeCommand::Join(arguments) => hosts::join(&arguments),
         NodeCommand::Rm { nodes, list } => hosts::remove(&nodes, &list),
@@ -91,15 +116,7 @@ fn ls(list: &ListArguments) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     let reached = all(&folders);
-    let mut infos: Vec<NodeInfo> = Vec::new();
-    for (client, info) in reached.nodes {
-        // Members of a cluster of hosts know the others.
-        match (&info.address, client.cluster()) {
-            (Some(_), Ok(all)) => infos.extend(all),
-            _ => infos.push(info),
-        }
-    }
-    print_nodes(&infos, list)?;
+    print_nodes(&with_other_hosts(&reached.nodes), list)?;
     report(reached.failures)
 }
 
@@ -152,6 +169,7 @@ pub(crate) fn print_nodes(infos: &[NodeInfo], list: &ListArguments) -> Result<()
 fn kind(info: &NodeInfo) -> &'static str {
     match info {
         NodeInfo { down: true, .. } => "not reached",
+        NodeInfo { drained: true, .. } => "drained",
         NodeInfo { ephemeral: true, .. } => "one command",
         _ => "staying",
     }
@@ -172,6 +190,7 @@ fn json(info: &NodeInfo) -> serde_json::Value {
         "ephemeral": info.ephemeral,
         "address": info.address,
         "reached": !info.down,
+        "drained": info.drained,
         "warning": info.warning,
         "refused_connections": info.refused,
         "link_statistics": info.links.iter().map(link).collect::<Vec<_>>(),

@@ -109,8 +109,7 @@ pub(crate) fn staying_node(wanted: u16) -> Result<Client, Failure> {
         ));
         running = nodes::staying(&folders)?.nodes;
     }
-    let first = running.into_iter().next();
-    let (client, info) = first.ok_or_else(|| Failure::new("no node was started"))?;
+    let (client, info) = nodes::home(running)?;
     // Itself and those that it is linked to, on this host and on others.
     let count = info.linked.len() + 1;
     if count < usize::from(wanted) {

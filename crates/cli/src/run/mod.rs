@@ -55,7 +55,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     let mut connections = None;
     let (session, client, available) = match running {
         Reached { nodes, .. } if !nodes.is_empty() => {
-            let (client, info) = nodes.into_iter().next().ok_or_else(|| Failure::new("no node"))?;
+            let (client, info) = nodes::home(nodes)?;
             // Itself and those that it is linked to, on this host and on others.
             let count = u16::try_from(info.linked.len() + 1).unwrap_or(u16::MAX);
             (None, client, count)
@@ -83,8 +83,6 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
             wanted - available
         )));
     }
-    let count = options.nodes.unwrap_or(available);
-    options.nodes = Some(count);
     options.placement = place.map(Into::into).unwrap_or_default();
     let request = Request::Run(Box::new(options), Box::new(program));
     let clean = || {

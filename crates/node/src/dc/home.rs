@@ -283,6 +283,7 @@ impl Home {
                 manager: Arc::new(ManagerClient::new(node, incarnation, way)),
                 net_service: net_server.clone(),
                 millicpus: host.millicpus(),
+                drain_marker: host.standings.marker.clone(),
                 warm: host.warm().cloned(),
                 own_clock_offset: host.own_clock_offset(),
                 behind_home: (0, 0),

@@ -10,7 +10,7 @@ use dvs_linux::Personality;
 use dvs_pm::messages::Load;
 use dvs_sys::task::{self, TaskStat};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -45,6 +45,8 @@ pub(crate) struct Subject {
     pub(crate) processes: (u32, u32),
     /// CPUs, thousandths, the container's limit considered.
     pub(crate) millicpus: u32,
+    /// While this file exists the node takes no new programs: it reports no CPUs.
+    pub(crate) drain_marker: Option<PathBuf>,
     /// This node.
     pub(crate) node: u16,
 }
@@ -96,13 +98,15 @@ impl LoadMeter {
             let counts = personality.statistics();
             let activity =
                 counts.received + counts.stayed.values().chain(counts.placed.values()).sum::<u64>();
-            let still = seen.is_some_and(|(load, before)| load.runnable == 0 && before == activity);
+            let drained = subject.drain_marker.as_deref().is_some_and(Path::exists);
+            let millicpus = if drained { 0 } else { subject.millicpus };
+            let still = seen == Some((Load { runnable: 0, millicpus }, activity));
             if still && !kicked && pause == LONGEST && rests < RESTS {
                 rests += 1;
                 continue;
             }
             rests = 0;
-            let load = Load { runnable: subject.runnable(), millicpus: subject.millicpus };
+            let load = Load { runnable: subject.runnable(), millicpus };
             if seen == Some((load, activity)) {
                 pause = (pause * 2).min(LONGEST);
                 continue;
@@ -209,7 +213,13 @@ mod tests {
     fn running_threads_are_counted() {
         let own = std::process::id();
         // No cgroup: the processes are those of a container whose launcher and pid 1 are this one.
-        let subject = Subject { cgroups: vec![], processes: (own, own), millicpus: 1000, node: 1 };
+        let subject = Subject {
+            cgroups: vec![],
+            processes: (own, own),
+            millicpus: 1000,
+            drain_marker: None,
+            node: 1,
+        };
         // This thread runs while it counts; a child that does so, too, makes it one more. It says when it is loaded:
         // until then it may wait for the disk.
         let mut child = std::process::Command::new("sh")

@@ -74,6 +74,7 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
         manager: Arc::new(ManagerClient::new(node, incarnation, way)),
         net_service: None,
         millicpus: host.millicpus(),
+        drain_marker: host.standings.marker.clone(),
         warm: host.warm().cloned(),
         own_clock_offset: host.own_clock_offset(),
         behind_home,

@@ -9,6 +9,7 @@ use super::one_time::Clocks;
 use crate::managing::{NewLimits, Usage};
 use crate::membership::core::Roster;
 use crate::protocol::{NetworkOption, NodeInfo, ProcessInfo};
+use crate::standing::Standing;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
 use dvs_pm::placement::Policy;
@@ -16,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub(crate) const VERSION: u16 = 8;
+const VERSION: u16 = 9;
+/// In the place of the version: the message is in the form that all versions read, see [`encode_stable`].
+const STABLE: u16 = 0;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -89,6 +92,13 @@ pub(crate) enum Call {
         name: String,
         /// Where it takes links of other hosts.
         address: Option<SocketAddr>,
+        /// Whether it takes part in containers.
+        standing: Standing,
+    },
+    /// Take no new work, or take it again. Answer: `Done`.
+    Drain {
+        /// Take none.
+        drained: bool,
     },
     /// What time is it? Answer: `Clocks`, at once.
     Clocks,
@@ -192,6 +202,8 @@ pub(crate) enum Answer {
     Hello {
         /// Its time of day, nanoseconds since 1970.
         clock: i64,
+        /// Whether it takes part in containers.
+        standing: Standing,
     },
     /// The daemon's monotonic and boot time, nanoseconds.
     Clocks(Clocks),
@@ -236,13 +248,38 @@ pub(crate) struct PartStatistics {
     pub(crate) starved: u64,
 }
 
+impl Call {
+    /// Whether it keeps a cluster together, and so must be understood by other versions, as must its answer.
+    pub(crate) fn is_stable(&self) -> bool {
+        use Call::{Drain, Hello, Info, Renew, Renewed, Roster};
+        matches!(self, Hello { .. } | Drain { .. } | Info | Roster(_) | Renew { .. } | Renewed)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.is_stable() { encode_stable(self) } else { encode(self) }
+    }
+}
+
+/// [`VERSION`], unless a test has this daemon play another one by `DVS_TEST_PROTOCOL`.
+pub(crate) fn version() -> u16 {
+    static SPOKEN: std::sync::OnceLock<u16> = std::sync::OnceLock::new();
+    let played = || std::env::var("DVS_TEST_PROTOCOL").ok()?.parse().ok();
+    *SPOKEN.get_or_init(|| played().unwrap_or(VERSION))
+}
+
+/// Encodes a message as JSON, where variants and fields have names: a later version may add variants, and fields
+/// that have a default.
+pub(crate) fn encode_stable<T: Serialize>(message: &T) -> Vec<u8> {
+    [STABLE.to_le_bytes().to_vec(), serde_json::to_vec(message).unwrap_or_default()].concat()
+}
+
 /// Encodes a message.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     // Plain data into memory: it cannot fail; and an empty message is refused by the other side.
-    postcard::to_extend(message, VERSION.to_le_bytes().to_vec()).unwrap_or_default()
+    postcard::to_extend(message, version().to_le_bytes().to_vec()).unwrap_or_default()
 }
 
-/// Decodes one, which must be whole and of our version.
+/// Decodes one, which must be whole and stable or of our version.
 ///
 /// # Errors
 /// A sentence.
@@ -251,9 +288,14 @@ pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, 
         return Err("an empty message between daemons".into());
     };
     let version = u16::from_le_bytes(*version);
-    if version != VERSION {
+    if version == STABLE {
+        return serde_json::from_slice(body)
+            .map_err(|_| "a message of another version of dvs could not be understood".into());
+    }
+    let ours = self::version();
+    if version != ours {
         return Err(format!(
-            "another daemon speaks version {version} of the messages between daemons, this one {VERSION}; run the same version of dvs on both"
+            "another daemon speaks version {version} of the messages between daemons, this one {ours}; run the same version of dvs on both"
         ));
     }
     match postcard::take_from_bytes(body) {
@@ -276,7 +318,37 @@ mod tests {
         assert!(decode::<Call>(&bytes[..bytes.len() - 1]).is_err());
         assert!(decode::<Call>(&[]).is_err());
         let mut other = bytes;
-        other[0] = 9;
-        assert!(decode::<Call>(&other).unwrap_err().contains("version 9"));
+        other[0] = 99;
+        assert!(decode::<Call>(&other).unwrap_err().contains("version 99"));
+    }
+
+    /// These texts are what version 0.1 says. They may be added to, never changed.
+    #[test]
+    fn stable_messages_of_earlier_and_later_versions_are_understood() {
+        let bytes = |text: &str| [&[0, 0], text.as_bytes()].concat();
+        let roster = format!(
+            r#"{{"Roster":{{"version":1,"members":[{{"node":1,"name":"a","address":null,"fingerprint":{0:?},"ends":1}}],"revoked":[[{0:?},1]]}}}}"#,
+            [0; 32]
+        );
+        for call in [
+            r#"{"Hello":{"name":"a","address":"10.0.0.1:7117","standing":{"protocols":[1],"later":1},"later":1}}"#,
+            r#"{"Drain":{"drained":true}}"#,
+            r#"{"Renew":{"public":[1]}}"#,
+            r#""Renewed""#,
+            r#""Info""#,
+            &roster,
+        ] {
+            assert!(decode::<Call>(&bytes(call)).expect(call).is_stable(), "{call}");
+        }
+        for answer in [
+            r#"{"Hello":{"clock":1,"standing":{}}}"#,
+            r#"{"Info":{"name":"a","links":[{"node":1}],"later":1}}"#,
+            r#"{"Certificate":{"certificate":[1],"ends":1}}"#,
+            r#"{"Failed":"why"}"#,
+            r#""Done""#,
+        ] {
+            decode::<Answer>(&bytes(answer)).expect(answer);
+        }
+        assert!(decode::<Call>(&bytes(r#""Later""#)).unwrap_err().contains("another version"));
     }
 }

@@ -83,6 +83,8 @@ pub(crate) struct Site {
     pub(crate) net_service: Option<Arc<NetService>>,
     /// CPUs of this node, thousandths.
     pub(crate) millicpus: u32,
+    /// While this file exists the node takes no new programs.
+    pub(crate) drain_marker: Option<PathBuf>,
     /// The prepared container of this node.
     pub(crate) warm: Option<Arc<Warm>>,
     /// What this daemon's own clocks are ahead of the host's, nanoseconds.
@@ -358,6 +360,7 @@ impl Part {
             cgroups: container.cgroups.clone(),
             processes: (container.init, container.launcher_pid),
             millicpus: description.millicpus.unwrap_or(u32::MAX).min(site.millicpus),
+            drain_marker: site.drain_marker.clone(),
             node: *node,
         };
         // Alone it has nobody to compare itself with.

@@ -2,7 +2,7 @@
 
 use super::{Host, Served, lock};
 use crate::dc::member;
-use crate::dc::messages::{Answer, Call, Description, decode, encode};
+use crate::dc::messages::{Answer, Call, Description, decode, encode, encode_stable};
 use crate::dc::one_time;
 use crate::dc::part::Part;
 use crate::{hosts, uplink};
@@ -29,7 +29,7 @@ impl Host {
         let call = match decode::<Call>(&message.body) {
             Ok(call) => call,
             Err(sentence) => {
-                reply.reply(encode(&Answer::Failed(sentence)));
+                reply.reply(encode_stable(&Answer::Failed(sentence)));
                 return;
             }
         };
@@ -41,6 +41,7 @@ impl Host {
         log::debug!("node {from} asks: {call:?}");
         let host = Arc::clone(self);
         let spawned = std::thread::Builder::new().name("asked".into()).spawn(move || {
+            let encode = if call.is_stable() { encode_stable } else { encode };
             reply.reply(encode(&host.answer(from, call)));
         });
         if let Err(error) = spawned {
@@ -50,12 +51,15 @@ impl Host {
 
     fn answer(self: &Arc<Self>, from: u16, call: Call) -> Answer {
         match call {
-            Call::Hello { name, address } => {
+            Call::Hello { name, address, standing } => {
+                self.heard_standing(from, standing);
+                // It is about to know better.
+                self.clocks.forget(from);
                 self.name_node(from, name);
                 if let Some(membership) = &self.membership {
                     membership.heard(from, address);
                 }
-                Answer::Hello { clock: clock::real() }
+                Answer::Hello { clock: clock::real(), standing: self.standings.own() }
             }
             Call::Clocks => Answer::Clocks(one_time::now()),
             Call::Join(description) if description.home == from => self.join(*description),
@@ -71,9 +75,11 @@ impl Host {
             Call::Processes { dc } => {
                 self.part_of(dc, from).map_or_else(|| unknown(dc), |part| member::processes(&part))
             }
-            Call::Roster(_) | Call::Renew { .. } | Call::Renewed | Call::Info => {
-                hosts::answer(self, from, call)
-            }
+            Call::Roster(_)
+            | Call::Renew { .. }
+            | Call::Renewed
+            | Call::Info
+            | Call::Drain { .. } => hosts::answer(self, from, call),
             Call::Meet { node, name } if self.streams.is_uplink(from) => {
                 match uplink::connect(self, node, &name) {
                     Ok(()) => Answer::Done,

@@ -1,7 +1,7 @@
 //! Questions of a daemon to those of other nodes.
 
 use super::{ENDPOINT, Host, lock};
-use crate::dc::messages::{Answer, Call, decode, encode};
+use crate::dc::messages::{Answer, Call, decode};
 use crate::protocol::Failure;
 use dvs_dvk::{Address, Dc, DcId, Lane, NodeId};
 use std::sync::mpsc::{Receiver, channel};
@@ -83,7 +83,7 @@ impl Host {
                     endpoint.call_with(
                         Lane::Small,
                         &address,
-                        encode(&call()),
+                        call().encode(),
                         patience,
                         move |answer| {
                             let answer = answer

@@ -10,6 +10,7 @@ use crate::membership::Membership;
 use crate::membership::store::Store;
 use crate::protocol::Failure;
 use crate::shim::{Duty, Pool};
+use crate::standing::Standings;
 use crate::uplink::Streams;
 use crate::warm::{Guess, Warm};
 use dvs_dvk::{DcId, Node, NodeConfig, NodeEvent, NodeId};
@@ -104,6 +105,7 @@ impl Host {
             parts: Mutex::default(),
             names: Mutex::new(BTreeMap::from([(config.id, config.name.clone())])),
             clocks: Clocks::default(),
+            standings: Standings::load(&config),
             membership: None,
             streams: Streams::default(),
             renewing: AtomicBool::new(false),

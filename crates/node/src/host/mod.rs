@@ -15,7 +15,6 @@ use crate::daemon::DaemonConfig;
 use crate::dc::ahead::{Ahead, PlannedFolder};
 use crate::dc::home::{Follower, Home, Notify, Plan};
 use crate::dc::lasting::{KeptStreams, Lasting};
-use crate::dc::messages::{Answer, Call};
 use crate::dc::neighbours::Neighbourhood;
 use crate::dc::part::{Part, missing_network};
 use crate::folders::{DOOR, OwnedFolder, container_folder, fresh_number, link_socket};
@@ -28,13 +27,13 @@ use crate::protocol::{
     NodeInfo, Peer, ProcessInfo, ProgramOptions, Ticket,
 };
 use crate::shim::{Duty, Pool};
+use crate::standing::Standings;
 use crate::uplink::Streams;
 use crate::warm::Warm;
 use answering::PartSlot;
 use dvs_container::Prepared;
 use dvs_container::succession::take_over;
 use dvs_dvk::{Endpoint, Node};
-use dvs_sys::clock;
 use dvs_sys::poll::EventFd;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -113,7 +112,8 @@ pub(crate) struct Host {
     ending: AtomicBool,
     parts: Mutex<BTreeMap<u64, PartSlot>>,
     names: Mutex<BTreeMap<u16, String>>,
-    clocks: Clocks,
+    pub(crate) clocks: Clocks,
+    pub(crate) standings: Standings,
     membership: Option<Arc<Membership>>,
     streams: Streams,
     /// Its life was given up by others: it is to begin a new one.
@@ -304,9 +304,11 @@ impl Host {
     /// Facts.
     pub(crate) fn info(&self) -> NodeInfo {
         let containers = self.parts() + lock(&self.homes).len();
-        let linked: Vec<u16> = self.dvk.peers().into_iter().map(|(node, _)| node.0).collect();
+        let linked = self.linked();
         let refused = self.membership.as_ref().and_then(|member| member.warning());
-        let warning = refused.or_else(|| self.clocks.warning(&linked, |node| self.name_of(node)));
+        let warning = refused
+            .or_else(|| self.version_warning())
+            .or_else(|| self.clocks.warning(&linked, |node| self.name_of(node)));
         NodeInfo {
             name: self.config.name.clone(),
             id: self.config.id,
@@ -323,6 +325,7 @@ impl Host {
             address: self.membership.as_ref().map(|member| member.address().to_string()),
             links: self.shims.with_traffic(hosts::links(&self.dvk)),
             down: false,
+            drained: self.standings.own().drained,
             refused: self.dvk.refused_connections(),
             warning,
         }
@@ -345,18 +348,7 @@ impl Host {
     /// Says its name to a node that it has connected to.
     pub(crate) fn greet(&self, node: u16, name: &str) -> Result<(), Failure> {
         self.name_node(node, name.to_owned());
-        let address = self.membership.as_ref().map(|member| member.address());
-        let hello = Call::Hello { name: self.config.name.clone(), address };
-        let asked = clock::real();
-        for (node, answer) in self.ask_all(&[node], LINK_PATIENCE, || hello.clone()).wait() {
-            match answer {
-                Ok(Answer::Hello { clock }) => {
-                    self.clocks.heard(node, clock, asked, clock::real());
-                }
-                other => return Err(self.failure(node, &other)),
-            }
-        }
-        Ok(())
+        self.greet_all(&[node]).remove(&node).map_or(Ok(()), Err)
     }
 
     /// Makes a container and runs its first program. `kept`: where a detached container, whose name is its
@@ -547,30 +539,6 @@ impl Host {
 
     fn container_folder(&self, id: u64) -> std::path::PathBuf {
         container_folder(&self.config.state, &format!("{id:x}"))
-    }
-
-    /// This node and as many others as asked for; none asked for: all.
-    pub(crate) fn members(&self, wanted: Option<u16>) -> Result<Vec<(u16, String)>, Failure> {
-        if let Some(duty) = &self.duty {
-            return Ok(duty.members());
-        }
-        let mut linked: Vec<u16> = self.dvk.peers().into_iter().map(|(node, _)| node.0).collect();
-        linked.sort_unstable();
-        let available = linked.len() + 1;
-        let wanted = wanted.map_or(available, usize::from);
-        if wanted == 0 || wanted > available {
-            return Err(Failure::new(format!(
-                "{wanted} nodes are asked for and {available} are linked; start more: dvs node start"
-            )));
-        }
-        let names = lock(&self.names);
-        let name = |node: u16| {
-            let known = names.get(&node).cloned();
-            (node, known.unwrap_or_else(|| format!("n{node}")))
-        };
-        let mut members = vec![name(self.config.id)];
-        members.extend(linked.into_iter().take(wanted - 1).map(name));
-        Ok(members)
     }
 
     /// Takes a name and a number. `kept`: the name is a detached container's own.

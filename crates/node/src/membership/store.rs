@@ -145,6 +145,12 @@ impl Store {
     /// # Errors
     /// When the files cannot be removed.
     pub fn forget(&self) -> Result<(), Failure> {
+        if let Ok(Some(identity)) = self.identity() {
+            // It is there only if the node was drained.
+            let _ = std::fs::remove_file(
+                self.folder.with_file_name(crate::standing::marker(&identity.name)),
+            );
+        }
         match std::fs::remove_dir_all(&self.folder) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(self.failed("remove", &self.folder, &error))

@@ -53,7 +53,7 @@ pub enum Ask {
 pub struct Load {
     /// Runnable tasks of the DC on the node.
     pub runnable: u32,
-    /// CPUs in thousandths, the quota considered.
+    /// CPUs in thousandths, the quota considered; 0: the node takes no programs of others.
     pub millicpus: u32,
 }
 

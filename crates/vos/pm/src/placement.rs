@@ -178,7 +178,8 @@ impl Placement {
     }
 
     fn next_other(&mut self) -> u16 {
-        let others = || self.nodes.keys().copied().filter(|node| *node != self.here);
+        let open = || self.nodes.iter().filter(|(_, view)| view.load.millicpus > 0);
+        let others = || open().map(|(node, _)| *node).filter(|node| *node != self.here);
         let next = others().find(|node| *node > self.turn).or_else(|| others().next());
         self.turn = next.unwrap_or(self.here);
         self.turn
@@ -199,7 +200,8 @@ impl Placement {
         }
         let if_it_stays = home.pressure(tasks + u64::from(!follows));
         // Equal nodes are taken in turn, so that the lowest number does not get everything.
-        let others = self.nodes.iter_mut().filter(|(node, _)| **node != here);
+        let others =
+            self.nodes.iter_mut().filter(|(node, view)| **node != here && view.load.millicpus > 0);
         let best = others
             .map(|(node, view)| {
                 let tasks = view.tasks(now, processes);

@@ -1,0 +1,66 @@
+//! `dvs node drain` and `resume`: a node is taken out of service without ending anything.
+
+use crate::arguments::ListArguments;
+use crate::cluster::nodes;
+use crate::failure::Failure;
+use dvs_node::client::Client;
+use dvs_node::folders::Folders;
+use dvs_node::protocol::{NodeInfo, Request};
+use std::time::Duration;
+
+/// Between two looks whether nodes are empty.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+
+/// Nodes of the cluster, on any of its hosts.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodesArguments {
+    /// Which.
+    #[arg(required = true, value_name = "NODE")]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    list: ListArguments,
+}
+
+/// `dvs node drain`.
+///
+/// # Errors
+/// When a node is not known or not reached.
+pub(crate) fn drain(arguments: &NodesArguments, wait: bool) -> Result<u8, Failure> {
+    let client = set(&arguments.nodes, true)?;
+    loop {
+        let found = find(&client, &arguments.nodes)?;
+        if !wait || found.iter().all(|node| node.containers == 0) {
+            return nodes::print_nodes(&found, &arguments.list).map(|()| 0);
+        }
+        std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// `dvs node resume`.
+///
+/// # Errors
+/// As for [`drain`].
+pub(crate) fn resume(arguments: &NodesArguments) -> Result<u8, Failure> {
+    let client = set(&arguments.nodes, false)?;
+    nodes::print_nodes(&find(&client, &arguments.nodes)?, &arguments.list).map(|()| 0)
+}
+
+fn set(names: &[String], drained: bool) -> Result<Client, Failure> {
+    let (client, _) = nodes::home(nodes::staying(&Folders::of_process())?.nodes)?;
+    for node in find(&client, names)? {
+        client.ask(&Request::Drain { node: node.id, drained })?;
+    }
+    Ok(client)
+}
+
+fn find(client: &Client, names: &[String]) -> Result<Vec<NodeInfo>, Failure> {
+    let all = client.cluster()?;
+    let one = |name: &String| match all.iter().find(|node| node.name == *name) {
+        Some(node) if !node.down => Ok(node.clone()),
+        Some(_) => Err(Failure::new(format!(
+            "node {name} is not reached; start it on its host: dvs node start"
+        ))),
+        None => Err(Failure::new(format!("no node is called {name}; there are: dvs node ls"))),
+    };
+    names.iter().map(one).collect()
+}
