@@ -103,6 +103,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Completion { shell } => completion(shell),
         Command::Version(list) => version(&list),
         Command::Internal(InternalCommand::Host) => {
+            cluster::bootstrap::prune_cache();
             Ok(u8::try_from(dvs_node::uplink::run(std::io::stdin(), std::io::stdout()))
                 .unwrap_or(EXIT_DVS))
         }

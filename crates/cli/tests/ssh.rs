@@ -72,7 +72,7 @@ impl<'a> Servers<'a> {
             hosts.push_str(&format!("Host {}\n HostName {}\n", name(number), Net::address(number)));
         }
         let config = format!(
-            "{hosts}Host gone\n HostName {}\n ConnectTimeout 3\nHost *\n User root\n IdentityFile {}\n IdentitiesOnly yes\n StrictHostKeyChecking no\n UserKnownHostsFile /dev/null\n LogLevel ERROR\n",
+            "{hosts}Host behind\n HostName 10.77.0.3\n ProxyJump b\nHost gone\n HostName {}\n ConnectTimeout 3\nHost *\n User root\n IdentityFile {}\n IdentitiesOnly yes\n StrictHostKeyChecking no\n UserKnownHostsFile /dev/null\n LogLevel ERROR\n",
             Net::address(1),
             servers.folder.join("user").display()
         );
@@ -277,6 +277,59 @@ fn an_ssh_that_dies_is_a_lost_node() {
     let ran = wait(child);
     assert_eq!(ran.code, 4, "{ran:?}");
     assert!(ran.out.contains("137\ngoes on\n") && ran.err.contains("node b was lost"), "{ran:?}");
+    servers.nothing_left();
+    servers.end();
+}
+
+#[test]
+fn links_are_direct_where_hosts_reach_each_other_and_else_go_through_ssh() {
+    needs_servers!();
+    let world = World::new();
+    let servers = Servers::new(&world, 3);
+    servers.ready();
+    // The hosts to which host 3 has connections that are not ssh's, while programs on both far hosts are piped together.
+    let direct_peers = |options: &[&str]| {
+        let mut command = servers.dvs(&["run", "--place", "spread"]);
+        command.args(options).args(["--", "sh", "-c", "sh -c 'uname | cat'; read end; true"]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        world::read_until(child.stdout.as_mut().unwrap(), "Linux");
+        let mut sockets = servers.net.on(3, "ss");
+        sockets.args(["-Htn", "state", "established", "sport != 22"]);
+        let sockets = finish(sockets).out;
+        wait(child).good();
+        servers.nothing_left();
+        [1, 2].map(|host| sockets.contains(&format!("{}:", Net::address(host))))
+    };
+    assert_eq!(direct_peers(&["--hosts", "b,c"]), [true, true]);
+    assert_eq!(direct_peers(&["--hosts", "b,c", "--ssh-only"]), [false, false]);
+    // As behind a firewall that drops packets: only a jump host gets there.
+    assert!(finish_quietly(servers.net.on(3, "ip").args([
+        "route",
+        "add",
+        "blackhole",
+        &Net::address(1)
+    ])));
+    assert_eq!(direct_peers(&["--hosts", "b,behind"]), [false, true]);
+    servers.end();
+}
+
+#[test]
+fn old_copies_leave_the_cache() {
+    needs_servers!();
+    let world = World::new();
+    let servers = Servers::new(&world, 2);
+    servers.ready();
+    let cache = servers.cache(2).join("dvs");
+    fs::create_dir_all(&cache).unwrap();
+    let copy = |digit: &str| format!("dvs-{}", digit.repeat(64));
+    let names = [copy("1"), copy("2") + ".77", copy("3"), copy("4"), "notes".into()];
+    for (days, name) in (1..).zip(&names) {
+        let used = std::time::SystemTime::now() - std::time::Duration::from_secs(days * 86_400);
+        let file = fs::File::create(cache.join(name)).unwrap();
+        file.set_times(fs::FileTimes::new().set_accessed(used)).unwrap();
+    }
+    servers.run(&["run", "--hosts", "b", "true"]).good();
+    assert_eq!(names.map(|name| cache.join(name).exists()), [true, false, false, false, true]);
     servers.nothing_left();
     servers.end();
 }

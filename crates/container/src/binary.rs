@@ -52,7 +52,10 @@ fn is_roots_alone(file: &Metadata) -> bool {
 
 /// How much of an executable its program headers tell to load (elf(5)); all of it where that cannot
 /// be told.
-fn loaded_length(file: &File) -> Result<u64> {
+///
+/// # Errors
+/// What reading it gives.
+pub fn loaded_length(file: &File) -> Result<u64> {
     let all = file.metadata()?.len();
     let mut head = [0; 64];
     file.read_exact_at(&mut head, 0)?;

@@ -131,6 +131,19 @@ impl LinkAddress {
     }
 }
 
+/// See [`crate::Node::reaches`].
+pub(crate) fn reaches(
+    shared: &Shared,
+    peer: NodeId,
+    address: SocketAddr,
+    timeout: Duration,
+) -> bool {
+    let Some(tls) = shared.tls() else { return false };
+    TcpStream::connect_timeout(&address, timeout)
+        .and_then(|socket| prepare(&socket).and_then(|()| TlsStream::connect(&tls, peer, socket)))
+        .is_ok()
+}
+
 /// The threads, one for each lane, that make a peer's connections.
 struct Dialer {
     peer: Arc<Peer>,

@@ -325,6 +325,12 @@ impl Node {
         dial::connect(self.shared(), peer.into(), &address.into(), timeout)
     }
 
+    /// Whether an address takes a connection within the time and proves to be this node. No link is made.
+    #[must_use]
+    pub fn reaches(&self, peer: impl Into<NodeId>, address: SocketAddr, timeout: Duration) -> bool {
+        dial::reaches(self.shared(), peer.into(), address, timeout)
+    }
+
     /// Opens a container on this node. Its names are kept by its home node; `home` must be the same
     /// on all nodes. Opening it again gives the same one.
     #[must_use]

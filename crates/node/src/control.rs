@@ -148,8 +148,8 @@ fn converse(
                     host.stop();
                 }
             }
-            Request::TakeIn(nodes) => {
-                let taken = uplink::take_in_all(host, &nodes, descriptors);
+            Request::TakeIn(nodes, credentials) => {
+                let taken = uplink::take_in_all(host, &nodes, &credentials, descriptors);
                 answers.send(&taken.map_or_else(Response::Failed, |()| Response::Done), &[])?;
             }
             plain => {
@@ -291,6 +291,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {
         }
         Request::RemoveNode(name) => hosts::remove(host, &name).map(|()| Response::Done),
         Request::Drain { node, drained } => host.drain(node, drained).map(|()| Response::Done),
+        Request::Introduce(nodes) => uplink::introduce(host, &nodes).map(|()| Response::Done),
         Request::Rotate => hosts::rotate(host).map(|()| Response::Done),
         Request::Remove(name) => host.remove(&name, true).map(|()| Response::Done),
         other => Err(Failure::new(format!("{} is no question", brief(&other)))),

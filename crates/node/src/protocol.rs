@@ -7,6 +7,7 @@
 //! same program by its [`Ticket`].
 
 use crate::managing::{ManageRequest, ManageResponse};
+use crate::uplink::FarNode;
 pub use dvs_container::network::vxlan::Subnet;
 pub use dvs_net::messages::Protocol;
 pub use dvs_net::publish::{Publish, Published};
@@ -101,9 +102,11 @@ pub enum Request {
     },
     /// Replace the node's certificate. Answer: `Done`.
     Rotate,
-    /// Take in nodes at the far ends of byte streams: numbers and names; the streams come beside it,
-    /// in the same order. Answer: `Done`, when all are linked with each other.
-    TakeIn(Vec<(u16, String)>),
+    /// Take in nodes at the far ends of byte streams, which come beside it in the same order; the credentials are
+    /// for direct links. Answer: `Done`, when it is linked to them.
+    TakeIn(Vec<FarNode>, dvs_dvk::tls::Credentials),
+    /// Have all nodes that were taken in link with each other. Answer: `Done`.
+    Introduce(Vec<FarNode>),
 }
 
 /// Daemon to command line.

@@ -1,32 +1,47 @@
-//! A node whose only way to the others is one byte stream: the standard input and output of `ssh`.
+//! A node that lives as long as one byte stream: the standard input and output of `ssh`.
 //!
-//! The command that has started it is the other end. Everything that the node says to any other node
-//! goes through that stream (see [`dvs_dvk::mux`]), and the node lives as long as it does. The home
-//! daemon has one stream for each such node and passes on what they say to each other.
+//! The command that has started it is the other end. Two such nodes, or one and the home, link by TLS where one
+//! reaches the other. Else their link goes through the streams (see [`dvs_dvk::mux`]): the home daemon has one for
+//! each such node and passes on what they say to each other.
 
 use crate::daemon::{self, DaemonConfig, Inherited};
 use crate::dc::messages::{Answer, Call};
 use crate::folders::{Folders, reason};
 use crate::host::Host;
-use crate::protocol::{Failure, NodeInfo};
+use crate::protocol::Failure;
 use dvs_dvk::LinkAddress;
 use dvs_dvk::core::mux::MuxEnd;
 use dvs_dvk::mux::Mux;
+use dvs_dvk::tls::Credentials;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// Version of what is said before the stream is shared out.
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 /// Longest message of it.
 const MAX_MESSAGE: usize = 64 << 10;
 /// How long connecting through the stream may take.
 const LINK_PATIENCE: Duration = Duration::from_secs(20);
+/// How long a direct connection is waited for: what a firewall that drops packets adds to a start, twice.
+const PROBE: Duration = Duration::from_millis(250);
+
+/// A node at the far end of a stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FarNode {
+    /// Its number.
+    pub id: u16,
+    /// Its name.
+    pub name: String,
+    /// Where it takes direct links.
+    pub address: Option<SocketAddr>,
+}
 
 /// What the command tells the node first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,13 +54,15 @@ pub struct Begin {
     pub cluster: [u8; 16],
     /// The node of the command.
     pub home: u16,
+    /// Where it is to take direct links, and as who.
+    pub direct: Option<(IpAddr, Credentials)>,
 }
 
 /// What it answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Begun {
-    /// It is up.
-    Ready(NodeInfo),
+    /// It is up, and takes direct links here.
+    Ready(Option<SocketAddr>),
     /// It is not.
     Failed(Failure),
 }
@@ -112,7 +129,7 @@ pub fn run(input: io::Stdin, output: io::Stdout) -> i32 {
     folders.clean_stale();
     let code = match prepare(&folders, &begin) {
         Ok((config, inherited)) => {
-            daemon::run_with(config, inherited, Some(Uplink { reader, writer, home: begin.home }))
+            daemon::run_with(config, inherited, Some(Uplink { reader, writer, begin }))
         }
         Err(failure) => {
             // Nobody else hears of it.
@@ -163,7 +180,7 @@ fn prepare(folders: &Folders, begin: &Begin) -> Result<(DaemonConfig, Inherited)
 pub struct Uplink {
     reader: std::fs::File,
     writer: std::fs::File,
-    home: u16,
+    begin: Begin,
 }
 
 impl Uplink {
@@ -178,7 +195,17 @@ impl Uplink {
     /// # Errors
     /// When there is no thread.
     pub(crate) fn serve(mut self, host: &Arc<Host>) -> io::Result<()> {
-        say(&mut self.writer, &Begun::Ready(host.info()))?;
+        let address = self.begin.direct.and_then(|(ip, credentials)| {
+            let unusable = |error: &dyn std::fmt::Display| log::info!("no direct links: {error}");
+            host.dvk()
+                .set_credentials(&credentials, None)
+                .map_err(|error| unusable(&error))
+                .ok()?;
+            host.dvk().listen_tcp((ip, 0).into()).map_err(|error| unusable(&error)).ok()
+        });
+        // Held until the stream is entered: the home may ask at once.
+        let mut streams = host.streams().lock();
+        say(&mut self.writer, &Begun::Ready(address))?;
         let weak = Arc::downgrade(host);
         let ended = Arc::downgrade(host);
         let mux = Mux::start(
@@ -197,7 +224,7 @@ impl Uplink {
                 }
             }),
         )?;
-        host.streams().lock().up = Some((self.home, mux));
+        streams.up = Some((self.begin.home, mux));
         Ok(())
     }
 }
@@ -232,48 +259,40 @@ impl Streams {
     }
 }
 
-/// The home takes nodes at the far ends of streams in, and has all linked with each other.
+/// The home takes nodes at the far ends of streams in, and links to them.
 ///
 /// # Errors
 /// When one is not linked.
 pub(crate) fn take_in_all(
     host: &Arc<Host>,
-    nodes: &[(u16, String)],
+    nodes: &[FarNode],
+    credentials: &Credentials,
     streams: Vec<OwnedFd>,
 ) -> Result<(), Failure> {
     if streams.len() != nodes.len() {
         return Err(Failure::new("every node needs a stream of its own"));
     }
-    for ((node, name), stream) in nodes.iter().zip(streams) {
-        take_in(host, *node, name, stream.into())?;
+    host.dvk()
+        .set_credentials(credentials, None)
+        .map_err(|error| Failure::new(error.to_string()))?;
+    for (node, stream) in nodes.iter().zip(streams) {
+        take_in(host, node.id, &node.name, stream.into())?;
     }
-    let mut all: Vec<(u16, String)> = Vec::new();
-    for (node, mux_name) in nodes {
-        // With those before it, so that every pair is linked once.
-        for (other, name) in all.iter().chain(known_before(host, nodes).iter()) {
-            let call = || Call::Meet { node: *other, name: name.clone() };
-            for (_, answer) in host.ask_all(&[*node], LINK_PATIENCE, call).wait() {
-                if !matches!(answer, Ok(Answer::Done)) {
-                    return Err(host.failure(*node, &answer));
-                }
-            }
-        }
-        all.push((*node, mux_name.clone()));
-    }
-    Ok(())
+    connect_all(host, nodes)
 }
 
-/// Nodes that were taken in by an earlier request.
-fn known_before(host: &Host, now: &[(u16, String)]) -> Vec<(u16, String)> {
-    let streams = host.streams().lock();
-    let earlier = |node: &&u16| !now.iter().any(|(new, _)| new == *node);
-    streams.down.keys().filter(earlier).map(|node| (*node, host.name_of(*node))).collect()
-}
-
-/// The home takes a node at the far end of a stream in, and links itself to it.
+/// The home has the nodes that it has taken in link with each other.
 ///
 /// # Errors
-/// When there is no link.
+/// When two are not linked.
+pub(crate) fn introduce(host: &Host, nodes: &[FarNode]) -> Result<(), Failure> {
+    let numbers: Vec<u16> = nodes.iter().map(|node| node.id).collect();
+    let answers = host.ask_all(&numbers, LINK_PATIENCE, || Call::Meet(nodes.to_vec())).wait();
+    let failed = answers.iter().find(|(_, answer)| !matches!(answer, Ok(Answer::Done)));
+    failed.map_or(Ok(()), |(node, answer)| Err(host.failure(*node, answer)))
+}
+
+/// The home serves the stream to a node.
 fn take_in(host: &Arc<Host>, node: u16, name: &str, stream: UnixStream) -> Result<(), Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::new(format!("node {name}: {error}"));
     let reader = stream.try_clone().map_err(|error| failed(&error))?;
@@ -294,7 +313,7 @@ fn take_in(host: &Arc<Host>, node: u16, name: &str, stream: UnixStream) -> Resul
     )
     .map_err(|error| failed(&error))?;
     host.streams().lock().down.insert(node, mux);
-    connect(host, node, name)
+    Ok(())
 }
 
 /// A node at the far end wants to speak to this one, or to another one at a far end.
@@ -315,17 +334,30 @@ fn pass_on(host: &Weak<Host>, target: u16, stream: UnixStream) {
     }
 }
 
-/// Links to another node through the stream that leads there.
+/// Links to those of these nodes that have a higher number, so that every pair is linked once; to all at once.
 ///
 /// # Errors
 /// When there is no link within a time.
-pub(crate) fn connect(host: &Arc<Host>, node: u16, name: &str) -> Result<(), Failure> {
+pub(crate) fn connect_all(host: &Arc<Host>, nodes: &[FarNode]) -> Result<(), Failure> {
+    std::thread::scope(|scope| {
+        let later = nodes.iter().filter(|node| node.id > host.node());
+        let threads: Vec<_> = later.map(|node| scope.spawn(|| connect(host, node))).collect();
+        let lost = |_| Err(Failure::new("linking to a host failed"));
+        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(lost))
+    })
+}
+
+fn connect(host: &Arc<Host>, far: &FarNode) -> Result<(), Failure> {
+    let (node, name) = (far.id, &far.name);
     let weak = Arc::downgrade(host);
     let through = LinkAddress::Through(Arc::new(move || {
         let mux = weak.upgrade().and_then(|host| host.streams().to(node));
         mux.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?.open(node)
     }));
-    host.dvk().connect(node, through, LINK_PATIENCE).map_err(|error| {
+    let direct = far.address.filter(|address| host.dvk().reaches(node, *address, PROBE));
+    let way = direct.map_or(through, LinkAddress::Tcp);
+    log::info!("linking to node {name} by {way}");
+    host.dvk().connect(node, way, LINK_PATIENCE).map_err(|error| {
         Failure::new(format!("node {} cannot reach node {name}: {error}", host.config().name))
     })?;
     host.greet(node, name)
@@ -337,7 +369,7 @@ mod tests {
 
     #[test]
     fn messages_are_whole_bounded_and_of_our_version() {
-        let begin = Begin { id: 2, name: "b".into(), cluster: [1; 16], home: 1 };
+        let begin = Begin { id: 2, name: "b".into(), cluster: [1; 16], home: 1, direct: None };
         let mut bytes = Vec::new();
         say(&mut bytes, &begin).unwrap();
         assert_eq!(hear::<Begin>(&mut bytes.as_slice()).unwrap(), begin);

@@ -330,6 +330,9 @@ pub(crate) struct RunArguments {
     /// only a cached copy of dvs remains.
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     pub(crate) hosts: Vec<String>,
+    /// Open no port on those hosts: all links go through ssh, also where direct ones (TLS) could be made.
+    #[arg(long, requires = "hosts")]
+    pub(crate) ssh_only: bool,
     /// Name of the container [default: made up].
     #[arg(long, value_name = "DC")]
     pub(crate) name: Option<String>,
@@ -402,6 +405,7 @@ impl Default for RunArguments {
         RunArguments {
             nodes: None,
             hosts: Vec::new(),
+            ssh_only: false,
             name: None,
             volume: Vec::new(),
             program: ProgramArguments::default(),
@@ -676,7 +680,7 @@ pub(crate) enum InternalCommand {
         /// Its node, for who looks at the list of processes.
         node: String,
     },
-    /// A node whose only way to the others is its standard input and output; started over ssh.
+    /// A node that lives as long as its standard input; started over ssh.
     Host,
     /// The keeper of one container on one node; started by its daemon with a socket.
     Keeper {

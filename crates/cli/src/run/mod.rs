@@ -10,6 +10,7 @@ use crate::arguments::quantities;
 use crate::arguments::{
     ExecArguments, NetworkArgument, ProgramArguments, RunArguments, StatsArgument,
 };
+use crate::cluster::bootstrap::Target;
 use crate::cluster::nodes::{self, Reached};
 use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
@@ -44,8 +45,8 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     program.terminal = streams.terminal();
 
     let folders = Folders::of_process();
-    let remote: Vec<ssh::Target> =
-        arguments.hosts.iter().map(|word| ssh::Target::parse(word)).collect::<Result<_, _>>()?;
+    let remote: Vec<Target> =
+        arguments.hosts.iter().map(|word| Target::parse(word)).collect::<Result<_, _>>()?;
     // The hosts of one command are nodes of a session of its own.
     let running = if remote.is_empty() {
         nodes::staying(&folders)?
@@ -65,7 +66,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
             nodes::check_machine()?;
             let count = arguments.nodes.unwrap_or(1);
             let (session, client) = Ephemeral::start(&folders, count, &arguments.clock_offset)?;
-            match ssh::connect(&remote, &client, session.cluster()) {
+            match ssh::connect(&remote, &client, session.cluster(), !arguments.ssh_only) {
                 Ok(made) => connections = Some(made),
                 Err(failure) => {
                     drop(client);

@@ -67,7 +67,7 @@ pub fn node_name(cluster: &[u8; 16], node: NodeId) -> String {
 }
 
 /// What a node needs to speak with other hosts.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Credentials {
     /// The cluster.
     pub cluster: [u8; 16],

@@ -132,14 +132,8 @@ pub(crate) enum Call {
     Renewed,
     /// Facts about the node. Answer: `Info`.
     Info,
-    /// From the home of a command to a node that is reached through it alone: link to another such
-    /// node. Answer: `Done`.
-    Meet {
-        /// Its number.
-        node: u16,
-        /// Its name.
-        name: String,
-    },
+    /// From the home of a command to a node that it has started over ssh: link to the others. Answer: `Done`.
+    Meet(Vec<crate::uplink::FarNode>),
     /// Freeze the part, or let it go on. Answer: `Done`.
     Freeze {
         /// The container.

@@ -80,13 +80,13 @@ impl Host {
             | Call::Renewed
             | Call::Info
             | Call::Drain { .. } => hosts::answer(self, from, call),
-            Call::Meet { node, name } if self.streams.is_uplink(from) => {
-                match uplink::connect(self, node, &name) {
+            Call::Meet(nodes) if self.streams.is_uplink(from) => {
+                match uplink::connect_all(self, &nodes) {
                     Ok(()) => Answer::Done,
                     Err(failure) => Answer::Failed(failure.message),
                 }
             }
-            Call::Meet { .. } => {
+            Call::Meet(_) => {
                 Answer::Failed("only a command's own node brings others together".into())
             }
             Call::Freeze { dc, frozen } => self.part_of(dc, from).map_or_else(
