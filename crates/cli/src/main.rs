@@ -108,6 +108,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
                 .unwrap_or(EXIT_DVS))
         }
         Command::Internal(InternalCommand::Shim { .. }) => dvs_node::shim::main().map(|()| 0),
+        Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))
         }

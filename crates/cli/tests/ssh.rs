@@ -333,3 +333,31 @@ fn old_copies_leave_the_cache() {
     servers.nothing_left();
     servers.end();
 }
+
+#[test]
+fn hosts_are_added_started_again_and_commanded_over_ssh() {
+    needs_servers!();
+    let world = World::new();
+    let servers = Servers::new(&world, 3);
+    servers.ready();
+    servers.run(&["node", "add", "behind"]).complains(125, &["host behind", "--listen"]);
+    servers.run(&["node", "add", "b", "c", "--name", "x"]).complains(125, &["single host"]);
+    servers.run(&["node", "add", "root@b"]).complains(0, &["a cluster was made", "10.77.0.1:7117"]);
+    servers.run(&["node", "add", "c", "--name", "b"]).complains(125, &["host c", "--name"]);
+    servers.net.output(3, &["node", "start", "--listen", &Net::address(3)]).good();
+    servers.run(&["node", "add", "c"]).complains(125, &["host c", "another cluster"]);
+    servers.net.output(3, &["node", "stop", "--all"]).good();
+    servers.net.output(3, &["node", "leave", "--force", "--json"]).json();
+    let first = servers.run(&["node", "add", "--json", "c"]).json();
+
+    let far = format!("ssh://root@b{}", servers.cached(2)[0].0.display());
+    assert_eq!(servers.run(&["--host", &far, "node", "stop", "--all"]).good(), "b\n");
+    let again = servers.run(&["node", "add", "--json", "b", "c"]).json();
+    assert!(again[0]["node"] == "b" && again[1]["id"] == first[0]["id"], "{again}");
+    assert_ne!(again[1]["pid"], first[0]["pid"], "it is replaced");
+    let run = ["run", "--nodes", "3", "--place", "spread", "sh", "-c", "sh -c 'uname | cat'"];
+    assert_eq!(servers.run(&run).good(), "Linux\n");
+    assert_eq!(servers.run(&["node", "rotate", "--json"]).json()["rotated"], true);
+    assert_eq!(servers.run(&["node", "rm", "--json", "c"]).json()["removed"][0], "c");
+    servers.end();
+}

@@ -12,6 +12,7 @@ use crate::arguments::containers::{
     KillArguments, LifeArguments, LogsArguments, MetricsArguments, NamesArguments,
     ProjectArguments, RemoveArguments, StatsArguments, StopArguments, UpArguments, UpdateArguments,
 };
+use crate::cluster::add::AddArguments;
 use crate::cluster::drain::NodesArguments;
 use crate::run::ports::PortArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -186,6 +187,7 @@ pub(crate) enum Command {
   dvs node stop --all
 
 Hosts:
+  a$ dvs node add b me@c                                over ssh; or by hand:
   a$ dvs node start --listen 10.0.0.1                   makes a cluster
   a$ dvs node token | ssh b dvs node join --token-file -
   a$ dvs run --nodes 2 -- make -j8"
@@ -539,6 +541,11 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
   dvs node restart --all             after an upgrade
   dvs node restart n1 --force        also if containers end with it")]
     Restart(NodeStopArguments),
+    /// Make hosts nodes of this cluster over ssh; start or upgrade those that are.
+    #[command(
+        after_help = "Examples:\n  dvs node add b me@c\n\nIf this host belongs to no cluster, one is made. The hosts must reach each other by TCP."
+    )]
+    Add(AddArguments),
     /// Give nodes no new containers and programs; what runs there goes on.
     #[command(
         after_help = "Examples:\n  dvs node drain b\n  dvs node drain --wait b && ssh b reboot"
@@ -682,6 +689,8 @@ pub(crate) enum InternalCommand {
     },
     /// A node that lives as long as its standard input; started over ssh.
     Host,
+    /// The far side of `dvs node add`.
+    Member,
     /// The keeper of one container on one node; started by its daemon with a socket.
     Keeper {
         /// Arguments of the keeper.

@@ -115,17 +115,22 @@ fn member() -> Result<Client, Failure> {
     })
 }
 
+/// A token for so many seconds and hosts.
+pub(super) fn new_token(life: u64, uses: u32) -> Result<String, Failure> {
+    let client = member()?;
+    match client.ask(&Request::Token { life, uses })? {
+        Response::Token(word) => Ok(word),
+        other => Err(client.unexpected(&other)),
+    }
+}
+
 /// `dvs node token`.
 ///
 /// # Errors
 /// When this host does not decide who joins.
 pub(crate) fn token(arguments: &NodeTokenArguments) -> Result<u8, Failure> {
     let life = quantities::seconds(&arguments.life)?;
-    let client = member()?;
-    let word = match client.ask(&Request::Token { life, uses: arguments.uses })? {
-        Response::Token(word) => word,
-        other => return Err(client.unexpected(&other)),
-    };
+    let word = new_token(life, arguments.uses)?;
     if arguments.list.json {
         let uses = arguments.uses;
         let value = serde_json::json!({ "token": word, "seconds": life, "uses": uses });
@@ -151,12 +156,7 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
             identity.name
         )));
     }
-    if let Some((_, other)) = staying(&folders)?.nodes.first() {
-        return Err(Failure::new(format!(
-            "node {} runs on this host already, and a host has one node in a cluster of hosts; stop it first: dvs node stop {}",
-            other.name, other.name
-        )));
-    }
+    check_no_node(&folders)?;
     let (listen, advertise) = place(&arguments.place)?;
     let at = arguments.address.as_ref().map(|word| membership::resolve(word, DEFAULT_PORT));
     let word = match (&arguments.token, &arguments.token_file) {
@@ -171,6 +171,17 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
     let info = cluster::start_member(&folders, &identity, arguments.clock_offset.unwrap_or(0))?;
     print_nodes(&[info], &arguments.list)?;
     Ok(0)
+}
+
+/// A host that is to join a cluster runs no node.
+pub(super) fn check_no_node(folders: &Folders) -> Result<(), Failure> {
+    if let Some((_, other)) = staying(folders)?.nodes.first() {
+        return Err(Failure::new(format!(
+            "node {} runs on this host already, and a host has one node in a cluster of hosts; stop it first: dvs node stop {}",
+            other.name, other.name
+        )));
+    }
+    Ok(())
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {

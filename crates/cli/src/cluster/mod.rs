@@ -1,5 +1,6 @@
 //! Nodes and hosts: `dvs node`, `dvs run --hosts` and `dvs --host`.
 
+pub(crate) mod add;
 pub(crate) mod bootstrap;
 pub(crate) mod drain;
 pub(crate) mod hosts;

@@ -1,7 +1,7 @@
 //! `dvs node`, and finding the daemons that run.
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
-use crate::cluster::{drain, hosts};
+use crate::cluster::{add, drain, hosts};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_node::client::{Client, identify};
@@ -102,6 +102,7 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
         NodeCommand::Start(arguments) => start(&arguments),
         NodeCommand::Stop(arguments) => stop(&arguments),
         NodeCommand::Restart(arguments) => restart(&arguments),
+        NodeCommand::Add(arguments) => add::add(&arguments),
         NodeCommand::Drain { nodes, wait } => drain::drain(&nodes, wait),
         NodeCommand::Resume(nodes) => drain::resume(&nodes),
         NodeCommand::Token(arguments) => hosts::token(&arguments),
@@ -261,17 +262,24 @@ fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
     report(failures)
 }
 
-/// Kills daemons and starts new ones in their places. As after a crash, the containers that outlive their
-/// daemon wait for its successor.
 fn restart(arguments: &NodeStopArguments) -> Result<u8, Failure> {
+    let started = replace((!arguments.all).then_some(&arguments.nodes), arguments.force)?;
+    print_nodes(&started, &arguments.list).map(|()| 0)
+}
+
+/// Kills daemons and starts new ones in their places. As after a crash, the containers that outlive their
+/// daemon wait for its successor. Without names: all of this host.
+pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeInfo>, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     check_machine()?;
     let alive = folders.live_nodes();
     let name =
         |folder: &Path| folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    if let Some(missing) =
-        arguments.nodes.iter().find(|wanted| !alive.iter().any(|folder| name(folder) == **wanted))
+    if let Some(missing) = names
+        .unwrap_or_default()
+        .iter()
+        .find(|wanted| !alive.iter().any(|folder| name(folder) == **wanted))
     {
         return Err(Failure::new(format!(
             "no node is called {missing}; the running ones: dvs node ls"
@@ -281,19 +289,19 @@ fn restart(arguments: &NodeStopArguments) -> Result<u8, Failure> {
     let mut ending = Vec::new();
     for folder in alive {
         let name = name(&folder);
-        if !arguments.all && !arguments.nodes.contains(&name) {
+        if names.is_some_and(|names| !names.contains(&name)) {
             continue;
         }
         let (id, pid) = match Client::connect(&folder) {
             Ok(client) => {
-                if !arguments.force {
+                if !force {
                     client.ask(&Request::MayRestart)?;
                 }
                 let info = client.node()?;
                 (info.id, info.pid)
             }
             // Of another version, or it hangs: it cannot say what would end.
-            Err(_) if arguments.force => identify(&folder)?,
+            Err(_) if force => identify(&folder)?,
             Err(failure) => return Err(failure),
         };
         ending.push((name, id, pid));
@@ -308,8 +316,7 @@ fn restart(arguments: &NodeStopArguments) -> Result<u8, Failure> {
         let others: Vec<NodeInfo> = others.into_iter().map(|(_, info)| info).collect();
         started.extend(cluster::start_again(&folders, (name, *id), &others)?);
     }
-    print_nodes(&started, &arguments.list)?;
-    Ok(0)
+    Ok(started)
 }
 
 /// Kills a daemon, and first the one who would start it again.

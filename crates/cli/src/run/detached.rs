@@ -43,7 +43,7 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
     }
     if !arguments.hosts.is_empty() {
         return Err(Failure::new(
-            "the nodes of --hosts end with their command, and -d waits for none; make a cluster that stays: dvs node join",
+            "the nodes of --hosts end with their command, and -d waits for none; make a cluster that stays: dvs node add HOST",
         ));
     }
     let (mut options, mut program) = run::options(arguments)?;

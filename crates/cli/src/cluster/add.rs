@@ -1,0 +1,154 @@
+//! `dvs node add`: makes hosts members of this cluster over ssh, running this very dvs.
+//!
+//! For a host that is a member already this means starting its node, or restarting it: so the same command brings a
+//! host back after a reboot, and upgrades it.
+
+use crate::arguments::ListArguments;
+use crate::cluster::bootstrap::{self, Binary, Target};
+use crate::cluster::{hosts, nodes};
+use crate::failure::{Failure, print_warning};
+use dvs_node::cluster;
+use dvs_node::folders::Folders;
+use dvs_node::membership::store::Store;
+use dvs_node::membership::token::Token;
+use dvs_node::membership::{self, DEFAULT_PORT};
+use dvs_node::protocol::NodeInfo;
+use dvs_node::uplink::{hear, say};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::Path;
+
+/// Seconds for which the token of one host is valid.
+const TOKEN_LIFE: u64 = 60;
+
+/// Arguments of `dvs node add`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct AddArguments {
+    /// As your ssh knows them. Nothing has to be installed there.
+    #[arg(required = true, value_name = "[USER@]HOST")]
+    hosts: Vec<String>,
+    /// Name of the node, for a single host [default: the host's].
+    #[arg(long)]
+    name: Option<String>,
+    /// Restart a node that runs there also if containers end with it.
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    list: ListArguments,
+}
+
+/// What the far host is told.
+#[derive(Serialize, Deserialize)]
+struct Invitation {
+    token: String,
+    name: String,
+    force: bool,
+}
+
+/// `dvs node add`: one host after the other.
+///
+/// # Errors
+/// At the first host that is not added; those before it stay.
+pub(crate) fn add(arguments: &AddArguments) -> Result<u8, Failure> {
+    let targets: Vec<Target> =
+        arguments.hosts.iter().map(|word| Target::parse(word)).collect::<Result<_, _>>()?;
+    if arguments.name.is_some() && targets.len() > 1 {
+        return Err(Failure::new("--name is for a single host; add them one by one"));
+    }
+    let binary = Binary::own()?;
+    let mut added = Vec::new();
+    for target in &targets {
+        let (mut ssh, stream, info) =
+            bootstrap::start(target, &binary, "member", |mut stream, ends| {
+                let token =
+                    ensure_cluster(ends.client).and_then(|()| hosts::new_token(TOKEN_LIFE, 1));
+                let name = arguments.name.as_ref().unwrap_or(&target.name).clone();
+                say(
+                    &mut stream,
+                    &Invitation {
+                        token: token.map_err(io::Error::other)?,
+                        name,
+                        force: arguments.force,
+                    },
+                )?;
+                hear::<Result<NodeInfo, Failure>>(&mut stream)?.map_err(io::Error::other)
+            })?;
+        drop(stream);
+        // The node runs, however ssh ends.
+        let _ = ssh.wait();
+        added.push(info);
+    }
+    nodes::print_nodes(&added, &arguments.list).map(|()| 0)
+}
+
+/// Starts this host's node, and makes a cluster if it has none. `seen_as`: where the far host saw our ssh come from.
+fn ensure_cluster(seen_as: Option<IpAddr>) -> Result<(), Failure> {
+    let folders = Folders::of_process();
+    folders.clean_stale();
+    if !folders.live_nodes().is_empty() {
+        return Ok(());
+    }
+    nodes::check_machine()?;
+    let store = Store::below(&folders.state);
+    let identity = match store.identity()? {
+        Some(identity) => identity,
+        None => {
+            let listen = seen_as.map(|ip| SocketAddr::new(ip, DEFAULT_PORT));
+            let listen = listen.filter(|at| TcpListener::bind(at).is_ok()).ok_or_else(|| {
+                Failure::new("it is not known where it could reach this host; make the cluster first: dvs node start --listen IP:PORT")
+            })?;
+            let identity = membership::create(&store, None, listen, None)?;
+            print_warning(&format!(
+                "a cluster was made; its first node runs here and listens at {listen}"
+            ));
+            identity
+        }
+    };
+    cluster::start_member(&folders, &identity, 0).map(drop)
+}
+
+/// `dvs internal member`: the far host's side. Its exit code; failures are told by the other side.
+pub(crate) fn be_added() -> u8 {
+    bootstrap::prune_cache();
+    let told = hear(&mut io::stdin()).and_then(|it| say(&mut io::stdout(), &accept(&it)));
+    u8::from(told.is_err())
+}
+
+fn accept(invitation: &Invitation) -> Result<NodeInfo, Failure> {
+    let folders = Folders::of_process();
+    folders.clean_stale();
+    nodes::check_machine()?;
+    check_lingering(&folders)?;
+    let token = Token::parse(&invitation.token)?;
+    let store = Store::below(&folders.state);
+    let identity = match store.identity()? {
+        Some(identity) if identity.cluster == token.cluster => identity,
+        Some(_) => {
+            return Err(Failure::new(
+                "it belongs to another cluster; leave that first, there: dvs node stop --all; dvs node leave",
+            ));
+        }
+        None => {
+            hosts::check_no_node(&folders)?;
+            membership::join(&store, &token, None, Some(&invitation.name), None, None)?
+        }
+    };
+    match nodes::replace(None, invitation.force)?.pop() {
+        Some(info) => Ok(info),
+        None => cluster::start_member(&folders, &identity, 0),
+    }
+}
+
+/// systemd removes a user's run folder, and the node's sockets in it, at the last logout: which is in a moment.
+fn check_lingering(folders: &Folders) -> Result<(), Failure> {
+    let user = std::env::var("USER").unwrap_or_default();
+    if folders.run.starts_with("/run/user")
+        && !Path::new("/var/lib/systemd/linger").join(&user).exists()
+    {
+        return Err(Failure::new(format!(
+            "a node would not outlive the login; allow that there: loginctl enable-linger {user}"
+        )));
+    }
+    Ok(())
+}
