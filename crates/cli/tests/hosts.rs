@@ -381,6 +381,10 @@ fn a_drained_node_finishes_its_work_and_gets_no_more() {
         ran.good().lines().collect::<std::collections::BTreeSet<_>>().len()
     };
     assert_eq!(nodes_used(), 2);
+    let top = net.output(1, &["top", "--json"]).json();
+    assert_eq!(top["nodes"][2]["node"], "n3");
+    let parts = top["containers"].as_array().unwrap().iter();
+    assert_eq!(parts.filter(|part| part["placed"].as_u64() > Some(0)).count(), 2, "{top}");
     assert_eq!(net.output(3, &["node", "drain", "--json", "n2"]).json()[0]["drained"], true);
     assert_eq!(spanned(net.dvs(1, &[])), ["n1", "n3"]);
     net.output(1, &["run", "--nodes", "3", "true"]).complains(125, &["dvs node resume n2"]);

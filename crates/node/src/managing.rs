@@ -226,6 +226,8 @@ pub struct Usage {
     pub memory_limit: Option<u64>,
     /// Processes.
     pub processes: u32,
+    /// Programs that other nodes have placed here so far.
+    pub placed: u64,
     /// Read from disks by processes that run now, bytes.
     pub read: u64,
     /// Written to disks by processes that run now, bytes.

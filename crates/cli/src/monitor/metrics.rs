@@ -160,7 +160,7 @@ const LINKS: [OfLink; 7] = [
         link.waiting_bytes as f64
     }),
 ];
-const CONTAINERS: [OfContainer; 5] = [
+const CONTAINERS: [OfContainer; 6] = [
     (
         "dvs_container_cpu_seconds_total",
         "counter",
@@ -172,6 +172,9 @@ const CONTAINERS: [OfContainer; 5] = [
     }),
     ("dvs_container_processes", "gauge", "Its processes there.", |usage| {
         f64::from(usage.processes)
+    }),
+    ("dvs_container_placed_total", "counter", "Programs that other nodes placed there.", |usage| {
+        usage.placed as f64
     }),
     ("dvs_container_read_bytes", "gauge", "Read from disks by programs that run now.", |usage| {
         usage.read as f64

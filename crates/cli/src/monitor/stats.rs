@@ -23,12 +23,14 @@ pub(crate) struct Row {
     pub(crate) usage: Usage,
     /// CPU in hundredths of one, between the looks.
     pub(crate) cpu_percent: f64,
+    /// Programs placed on the node each second, between the looks.
+    pub(crate) placements: f64,
 }
 
 /// Looks from time to time; keeps the last look.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    before: BTreeMap<(String, String), u64>,
+    before: BTreeMap<(String, String), (u64, u64)>,
     at: i64,
 }
 
@@ -44,12 +46,14 @@ impl Meter {
             .map(|usage| {
                 let key = (usage.container.clone(), usage.node.clone());
                 // A started container's first look shows all that it has used.
-                let before = self.before.get(&key).copied().unwrap_or(usage.cpu_microseconds);
-                let used = usage.cpu_microseconds.saturating_sub(before);
-                next.insert(key, usage.cpu_microseconds);
+                let counts = (usage.cpu_microseconds, usage.placed);
+                let before = self.before.get(&key).copied().unwrap_or(counts);
+                let used = usage.cpu_microseconds.saturating_sub(before.0);
+                let placements = usage.placed.saturating_sub(before.1) as f64 * 1e9 / passed as f64;
+                next.insert(key, counts);
                 // Exact enough: percents with one digit.
                 let cpu_percent = if first { 0.0 } else { used as f64 * 1e5 / passed as f64 };
-                Row { usage, cpu_percent }
+                Row { usage, cpu_percent, placements }
             })
             .collect();
         self.before = next;
@@ -153,6 +157,8 @@ pub(crate) fn json(row: &Row) -> serde_json::Value {
         "memory_bytes": usage.memory,
         "memory_limit_bytes": usage.memory_limit,
         "processes": usage.processes,
+        "placed": usage.placed,
+        "placements_per_second": row.placements,
         "read_bytes": usage.read,
         "written_bytes": usage.written,
     })
@@ -180,8 +186,8 @@ mod tests {
         let rows = meter.rows(vec![usage("b", 9), usage("a", 5_500_000)], 2 * second);
         assert_eq!((rows[0].usage.container.as_str(), rows[0].cpu_percent), ("a", 50.0));
         assert_eq!(rows[1].cpu_percent, 0.0, "new between the looks");
-        let rows = meter.rows(vec![usage("a", 7_500_000)], 3 * second);
-        assert_eq!(rows[0].cpu_percent, 200.0);
+        let rows = meter.rows(vec![Usage { placed: 7, ..usage("a", 7_500_000) }], 3 * second);
+        assert_eq!((rows[0].cpu_percent, rows[0].placements), (200.0, 7.0));
         let text = table(&rows).text();
         assert!(text.contains("200.0") && text.contains("3.0M"), "{text}");
         assert_eq!(json(&rows[0])["memory_bytes"], 3 << 20);

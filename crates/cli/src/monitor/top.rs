@@ -94,7 +94,8 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
             failure.unwrap_or_else(|| Failure::new("no node runs; start one: dvs node start"))
         );
     }
-    let (clients, nodes): (Vec<Client>, Vec<NodeInfo>) = reached.nodes.into_iter().unzip();
+    let nodes = nodes::with_other_hosts(&reached.nodes);
+    let clients: Vec<Client> = reached.nodes.into_iter().map(|(client, _)| client).collect();
     let mut found = Vec::new();
     for client in &clients {
         // One that ends at this moment is gone at the next look.
@@ -111,20 +112,31 @@ fn of_node<'a>(view: &'a View, node: &str) -> impl Iterator<Item = &'a Row> {
 }
 
 fn text(view: &View) -> String {
-    let mut nodes =
-        Table::new(&["NODE", "CPUS", "CPU %", "MEMORY", "USED", "PROCESSES", "PARTS", "LINKS"]);
+    let mut nodes = Table::new(&[
+        "NODE",
+        "CPUS",
+        "CPU %",
+        "MEMORY",
+        "USED",
+        "PROCESSES",
+        "PARTS",
+        "LINKS",
+        "PLACED/S",
+    ]);
     for node in &view.nodes {
         let sum = |of: fn(&Row) -> u64| of_node(view, &node.name).map(of).sum::<u64>();
-        let cpu: f64 = of_node(view, &node.name).map(|row| row.cpu_percent).sum();
+        let rate =
+            |of: fn(&Row) -> f64| of_node(view, &node.name).fold(0.0, |sum, row| sum + of(row));
         nodes.row(vec![
             node.name.clone(),
             output::cpus(node.millicpus),
-            format!("{cpu:.1}"),
+            format!("{:.1}", rate(|row| row.cpu_percent)),
             output::bytes(node.memory),
             output::bytes(sum(|row| row.usage.memory)),
             sum(|row| u64::from(row.usage.processes)).to_string(),
             node.containers.to_string(),
             node.linked.len().to_string(),
+            format!("{:.0}", rate(|row| row.placements)),
         ]);
     }
     let mut parts =
@@ -194,6 +206,7 @@ mod tests {
                 ..Usage::default()
             },
             cpu_percent,
+            placements: 4.0,
         };
         let node = |name: &str, id| NodeInfo {
             name: name.into(),
@@ -217,6 +230,7 @@ mod tests {
             text.lines().nth(number).unwrap().split_whitespace().collect::<Vec<_>>()
         };
         assert_eq!(line(1)[..6], ["n1", "2", "25.5", "1.0G", "2.0M", "6"]);
+        assert_eq!(line(1)[8], "8");
         assert_eq!(line(5)[..3], ["web", "n2", "150.0"]);
         assert_eq!(json(&view())["containers"].as_array().unwrap().len(), 3);
     }

@@ -531,7 +531,8 @@ impl Part {
 
     /// What it uses.
     pub(crate) fn usage(&self) -> Usage {
-        usage::of(&self.container, self.description.memory)
+        let placed = self.personality.statistics().received;
+        Usage { placed, ..usage::of(&self.container, self.description.memory) }
     }
 
     /// Gives it other limits; what could not be changed, a sentence each.
