@@ -281,6 +281,9 @@ fn start_daemon(
     keeper: &OwnedFd,
     lifeline: Option<OwnedFd>,
 ) -> Result<(Daemon, UnixStream), Failure> {
+    if let Err(error) = dvs_container::cgroup::unit::vacate() {
+        log::warn!("leaving the cgroup of the unit: {error}");
+    }
     let name = config.name.clone();
     let (ours, theirs) = descriptor::socket_pair(SocketKind::Stream).map_err(no_descriptors)?;
     let keeper = keeper.try_clone().map_err(|error| no_more(&error))?;

@@ -16,7 +16,12 @@ pub(crate) fn look(uid: u32) -> Vec<Line> {
     let number = |path: &str| read(path).trim().parse().unwrap_or(0);
     vec![
         id_helpers(uid, present("newuidmap") && present("newgidmap")),
-        delegation(uid, &own, writable),
+        delegation(uid, &own, dvs_container::cgroup::unit::own().is_some()),
+        apparmor(
+            uid,
+            number("/proc/sys/kernel/apparmor_restrict_unprivileged_userns"),
+            &read("/proc/self/attr/current"),
+        ),
         inotify(
             number("/proc/sys/fs/inotify/max_user_instances"),
             number("/proc/sys/fs/inotify/max_user_watches"),
@@ -53,23 +58,34 @@ fn id_helpers(uid: u32, there: bool) -> Line {
     )
 }
 
-fn writable(folder: &Path) -> bool {
-    std::fs::OpenOptions::new().write(true).open(folder.join("cgroup.procs")).is_ok()
-}
-
-/// Limits need a cgroup that this user may write. `own`: `/proc/self/cgroup`.
-fn delegation(uid: u32, own: &str, writable: impl Fn(&Path) -> bool) -> Line {
-    let group = own.lines().find_map(|line| line.strip_prefix("0::"));
-    let folder = group.map(|path| Path::new("/sys/fs/cgroup").join(path.trim_start_matches('/')));
-    let good = uid == 0 || folder.as_deref().is_some_and(writable);
+/// Limits need a cgroup that this user may write, and in v2 one without other processes. `own`: `/proc/self/cgroup`.
+fn delegation(uid: u32, own: &str, has_unit: bool) -> Line {
+    let unhindered = own.lines().any(|line| line == "0::/" || line.contains(":memory:"));
+    let user = if uid == 0 { "" } else { " --user" };
     line(
         "cgroup delegation",
-        good,
+        has_unit || (uid == 0 && unhindered),
         "This user may set limits (--cpus, --memory, --pids).".to_owned(),
         format!(
-            "This user may not make cgroups, so --cpus, --memory and --pids have no effect: run dvs as systemd-run --user --scope -p Delegate=yes dvs ... (user {uid})."
+            "Nodes started from here have no cgroup of their own, so --cpus, --memory and --pids have no effect on them: systemctl{user} enable --now dvs, or systemd-run{user} --scope -p Delegate=yes dvs ..."
         ),
     )
+}
+
+/// Ubuntu lets a program without a profile make a user namespace, but gives it no capabilities there.
+fn apparmor(uid: u32, restriction: u64, profile: &str) -> Line {
+    let (verdict, sentence) = if uid != 0 && restriction != 0 && profile.trim() == "unconfined" {
+        let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/dvs".into());
+        (
+            Verdict::Broken,
+            format!(
+                "AppArmor restricts user namespaces. As root, exempt dvs: echo 'abi <abi/4.0>, profile dvs {program:?} flags=(unconfined) {{ userns, }}' >/etc/apparmor.d/dvs && apparmor_parser -r /etc/apparmor.d/dvs; or all programs: sysctl kernel.apparmor_restrict_unprivileged_userns=0."
+            ),
+        )
+    } else {
+        (Verdict::Good, "AppArmor does not restrict user namespaces of dvs.".to_owned())
+    };
+    Line { name: "AppArmor".to_owned(), verdict, sentence }
 }
 
 /// Builds and editors inside use the machine's common allowance.
@@ -154,15 +170,16 @@ mod tests {
         assert!(id_helpers(1000, false).sentence.contains("apt-get install uidmap"));
         assert_eq!(id_helpers(0, false).verdict, Verdict::Good);
         let user = "0::/user.slice/x\n";
-        let asked = std::cell::RefCell::new(PathBuf::new());
-        let refused = delegation(1000, user, |folder| {
-            *asked.borrow_mut() = folder.to_owned();
-            false
-        });
-        assert!(refused.sentence.contains("Delegate=yes"));
-        assert_eq!(*asked.borrow(), Path::new("/sys/fs/cgroup/user.slice/x"));
-        assert_eq!(delegation(1000, user, |_| true).verdict, Verdict::Good);
-        assert_eq!(delegation(0, "", |_| false).verdict, Verdict::Good);
+        assert!(delegation(1000, user, false).sentence.contains("--user --scope -p Delegate=yes"));
+        assert!(delegation(0, user, false).sentence.contains("systemctl enable"));
+        assert_eq!(delegation(1000, user, true).verdict, Verdict::Good);
+        assert_eq!(delegation(0, "4:memory:/a\n0::/a\n", false).verdict, Verdict::Good);
+        assert!(apparmor(1000, 1, "unconfined\n").sentence.contains("apparmor_parser"));
+        for (uid, restriction, profile) in
+            [(0, 1, "unconfined"), (1, 0, "unconfined"), (1, 1, "dvs (unconfined)")]
+        {
+            assert_eq!(apparmor(uid, restriction, profile).verdict, Verdict::Good);
+        }
         assert!(inotify(10, 8192).sentence.contains("sysctl fs.inotify"));
         assert_eq!(inotify(128, 192_536).verdict, Verdict::Good);
         assert!(processes(Some(100), u64::MAX).sentence.contains("TasksMax"));

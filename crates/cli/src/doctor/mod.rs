@@ -1,6 +1,6 @@
 //! `dvs doctor`: what this machine can do, what is missing, and the exact way to get it.
 //!
-//! Prints no file contents, environment or names of others: a report can be shown to anybody.
+//! Prints no file contents, environment or names of users: a report can be shown to anybody.
 
 pub(crate) mod host;
 
@@ -9,6 +9,7 @@ use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
 use crate::output;
 use dvs_node::folders::Folders;
+use dvs_node::protocol::NodeInfo;
 use dvs_sys::process;
 use std::path::Path;
 
@@ -126,7 +127,9 @@ fn look() -> Vec<Line> {
     lines.push(pid_space(&read("/proc/sys/kernel/pid_max")));
     lines.push(user(process::effective_ids().0, &read("/etc/subuid")));
     lines.extend(host::look(process::effective_ids().0));
-    lines.push(daemons(&folders));
+    let reached = nodes::all(&folders);
+    lines.push(daemons(&reached));
+    lines.extend(cluster(&nodes::with_other_hosts(&reached.nodes)));
     lines
 }
 
@@ -197,8 +200,23 @@ fn user(uid: u32, subuid: &str) -> Line {
     Line { name: "users".to_owned(), verdict, sentence }
 }
 
-fn daemons(folders: &Folders) -> Line {
-    let reached = nodes::all(folders);
+/// What only shows between hosts: clock skew, other versions, nodes that are not reached.
+fn cluster(nodes: &[NodeInfo]) -> Vec<Line> {
+    let line = |node: &NodeInfo| {
+        let (verdict, sentence) = match &node.warning {
+            _ if node.down => (
+                Verdict::Limited,
+                "It is not reached: dvs node start on its host, or dvs node add HOST.".to_owned(),
+            ),
+            Some(warning) => (Verdict::Limited, format!("It says: {warning}.")),
+            None => (Verdict::Good, "It answers and reports no problem.".to_owned()),
+        };
+        Line { name: format!("node {}", node.id), verdict, sentence }
+    };
+    nodes.iter().filter(|node| node.address.is_some()).map(line).collect()
+}
+
+fn daemons(reached: &nodes::Reached) -> Line {
     let count = reached.nodes.len();
     let (verdict, sentence) = match (count, reached.failures.first()) {
         (_, Some(failure)) => (Verdict::Broken, format!("{failure}.")),

@@ -78,7 +78,10 @@ impl Cgroups {
                 let _ = std::fs::remove_dir(&folder.path);
                 let _ = folder.path.parent().map(std::fs::remove_dir);
                 if asked {
-                    self.warnings.push(format!("{}: {step}: {error}", folder.purpose.loss()));
+                    self.warnings.push(format!(
+                        "{}: {step}: {error}; see: dvs doctor",
+                        folder.purpose.loss()
+                    ));
                 }
             }
         }

@@ -6,5 +6,6 @@
 
 mod live;
 pub mod plan;
+pub mod unit;
 
 pub use live::{Cgroups, remove, sweep};

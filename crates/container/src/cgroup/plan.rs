@@ -123,7 +123,10 @@ fn v1_folder(mounts: &[MountEntry], own: &str, controller: &str) -> Option<PathB
 fn v2_folder(mounts: &[MountEntry], own: &str, name: &str, limits: &Limits) -> Option<Folder> {
     let mount = mounts.iter().find(|entry| entry.kind == "cgroup2")?;
     let path = own.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let base = below_mount(mount, path)?;
+    let mut base = below_mount(mount, path)?;
+    if base.ends_with(super::unit::LEAF) {
+        base.pop();
+    }
     let mut values = Vec::new();
     let mut controllers = Vec::new();
     if let Some(milli) = limits.milli_cpus {
