@@ -81,7 +81,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Wait(arguments) => containers::wait(&arguments),
         Command::Inspect(arguments) => details::inspect(&arguments),
         Command::Port(arguments) => ports::port(&arguments),
-        Command::Rename { container, name } => containers::rename(&container, &name),
+        Command::Rename { container, name, list } => containers::rename(&container, &name, &list),
         Command::Pause(arguments) => containers::freeze(&arguments, true),
         Command::Unpause(arguments) => containers::freeze(&arguments, false),
         Command::Update(arguments) => containers::update(&arguments),

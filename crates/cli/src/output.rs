@@ -66,6 +66,17 @@ pub(crate) fn print_json(value: &serde_json::Value) -> Result<(), Failure> {
     print(&format!("{value:#}\n"))
 }
 
+/// Ends a command that is silent when it succeeds, unless JSON is asked for.
+///
+/// # Errors
+/// As [`Table::print`].
+pub(crate) fn done(json: bool, value: &serde_json::Value) -> Result<u8, Failure> {
+    if json {
+        print_json(value)?;
+    }
+    Ok(0)
+}
+
 /// Prints text as it is.
 ///
 /// # Errors

@@ -1,4 +1,4 @@
-//! Every command's good, bad and JSON form.
+//! Help, mistakes, the doctor and nodes of one machine; `forms.rs` goes through all commands.
 
 mod world;
 

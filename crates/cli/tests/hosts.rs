@@ -297,6 +297,7 @@ fn who_may_not_join_is_told_why() {
             ["node", "join", "--token-file", "-"].iter().chain(words).copied().collect();
         net.output_of(2, &words, token)
     };
+    net.output(1, &["node", "rotate"]).complains(125, &["belongs to no cluster"]);
     net.output(1, &["node", "token"]).complains(125, &["belongs to no cluster", "--listen"]);
     net.output(1, &["node", "start", "--listen", "0.0.0.0"]).complains(125, &["--advertise"]);
     net.output(1, &["node", "start", "--listen", "nonsense:"]).complains(125, &["IP:PORT"]);
@@ -318,7 +319,7 @@ fn who_may_not_join_is_told_why() {
     let end = if forged.ends_with('0') { "1" } else { "0" };
     let forged = format!("{}{end}", &forged[..forged.len() - 1]);
     join(&[], &forged).complains(125, &["not valid", "dvs node token"]);
-    join(&["--name", "second"], &token).good();
+    assert_eq!(join(&["--name", "second", "--json"], &token).json()[0]["node"], "second");
     join(&[], &token).complains(125, &["second", "already"]);
     net.output(2, &["node", "stop", "--all"]).good();
     net.output(2, &["node", "leave"]).good();

@@ -12,6 +12,9 @@ pub(crate) struct LifeArguments {
     /// Let it run without this command, and print its name. Its output is kept: dvs logs.
     #[arg(short, long)]
     pub(crate) detach: bool,
+    /// With -d: print the name as JSON.
+    #[arg(long, requires = "detach")]
+    pub(crate) json: bool,
     /// With -d: keep nothing after its end (without -d nothing is kept anyway).
     #[arg(long)]
     pub(crate) rm: bool,
@@ -61,6 +64,7 @@ impl Default for LifeArguments {
     fn default() -> Self {
         LifeArguments {
             detach: false,
+            json: false,
             rm: false,
             restart: "no".into(),
             label: Vec::new(),
@@ -317,6 +321,8 @@ pub(crate) struct CopyArguments {
     /// To: PATH, DC:PATH, or - for a tar stream to standard output.
     #[arg(value_name = "TO", allow_hyphen_values = true)]
     pub(crate) to: OsString,
+    #[command(flatten)]
+    pub(crate) list: ListArguments,
 }
 
 /// Arguments of `dvs down` and `dvs diff`.

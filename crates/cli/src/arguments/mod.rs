@@ -117,6 +117,8 @@ pub(crate) enum Command {
         /// The new name.
         #[arg(value_name = "NAME")]
         name: String,
+        #[command(flatten)]
+        list: ListArguments,
     },
     /// Stop all programs of containers where they are, until they are unpaused.
     #[command(after_help = "Examples:\n  dvs pause web")]
@@ -505,6 +507,8 @@ pub(crate) enum VolumeCommand {
         /// Their names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        #[command(flatten)]
+        list: ListArguments,
     },
     /// Remove volumes with all that is in them.
     #[command(after_help = "Examples:\n  dvs volume rm data")]
@@ -512,6 +516,8 @@ pub(crate) enum VolumeCommand {
         /// Which.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        #[command(flatten)]
+        list: ListArguments,
     },
 }
 

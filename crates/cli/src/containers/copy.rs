@@ -59,7 +59,21 @@ impl End {
 /// # Errors
 /// When one of the ends does not exist or cannot be used.
 pub(crate) fn cp(arguments: &CopyArguments) -> Result<u8, Failure> {
-    match (End::parse(&arguments.from)?, End::parse(&arguments.to)?) {
+    let CopyArguments { from, to, list } = arguments;
+    if list.json && to == "-" {
+        return Err(Failure::new(
+            "--json and the tar stream cannot share standard output; leave --json away",
+        ));
+    }
+    let copied = serde_json::json!({ "from": from.to_string_lossy(), "to": to.to_string_lossy() });
+    match copy(End::parse(from)?, End::parse(to)?)? {
+        0 => crate::output::done(list.json, &copied),
+        code => Ok(code),
+    }
+}
+
+fn copy(from: End, to: End) -> Result<u8, Failure> {
+    match (from, to) {
         (End::Inside(name, path), End::Here(target)) => copy_out(&name, &path, &target),
         (End::Inside(name, path), End::Stream) => {
             let (folder, word) = split(&path)?;

@@ -295,7 +295,7 @@ pub(crate) fn freeze(arguments: &NamesArguments, frozen: bool) -> Result<u8, Fai
 ///
 /// # Errors
 /// When there is no such container, or the new name is no good or taken.
-pub(crate) fn rename(from: &str, to: &str) -> Result<u8, Failure> {
+pub(crate) fn rename(from: &str, to: &str, list: &ListArguments) -> Result<u8, Failure> {
     names::check("container", to)?;
     let mut home = None;
     for (client, list) in by_node(true).0 {
@@ -313,7 +313,7 @@ pub(crate) fn rename(from: &str, to: &str) -> Result<u8, Failure> {
         None => home_of(from)?,
     };
     ask(&client, ManageRequest::Rename { name: from.to_owned(), to: to.to_owned() })?;
-    Ok(0)
+    output::done(list.json, &serde_json::json!({ "from": from, "to": to }))
 }
 
 /// `dvs wait`: prints the exit code of each.

@@ -23,8 +23,11 @@ use dvs_node::protocol::{Request, Response};
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
     let client = node(arguments)?;
-    start(&client, options, program, detached).and_then(|name| output::print_line(&name))?;
-    Ok(0)
+    let name = start(&client, options, program, detached)?;
+    if !arguments.life.json {
+        output::print_line(&name)?;
+    }
+    output::done(arguments.life.json, &serde_json::json!({ "container": name }))
 }
 
 /// What is asked of the node.
