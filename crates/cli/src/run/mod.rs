@@ -36,6 +36,11 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     if arguments.life.detach {
         return detached::run(&arguments);
     }
+    if arguments.life.restart != "no" || arguments.life.health_cmd.is_some() {
+        return Err(Failure::new(
+            "--restart and --health-cmd are for containers that their node keeps; add -d",
+        ));
+    }
     let stats = arguments.stats;
     let place = arguments.place;
     let signals = Signals::take()?;
