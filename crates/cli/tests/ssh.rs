@@ -255,17 +255,12 @@ fn an_ssh_that_dies_is_a_lost_node() {
     let world = World::new();
     let servers = Servers::new(&world, 2);
     servers.ready();
-    let script = "echo up; sleep 1000; echo $?; /bin/echo goes on; exit 4";
+    let script = "echo up >said; tail -f said; echo $?; /bin/echo goes on; exit 4";
     let mut command =
         servers.dvs(&["run", "--hosts", "b", "--place", "spread", "--", "sh", "-c", script]);
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("the program runs on b", || {
-        let list = servers.net.output(1, &["ps", "--json"]).json();
-        list.as_array()
-            .unwrap()
-            .iter()
-            .any(|process| process["command"] == "sleep 1000" && process["node"] == "b")
-    });
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // `dvs ps` shows it earlier, when the loss of its node would still make it run at home.
+    world::read_until(child.stdout.as_mut().unwrap(), "up");
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
     let ssh = children
         .split_whitespace()
