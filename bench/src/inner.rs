@@ -65,6 +65,9 @@ pub(crate) enum Inner {
     Crun {
         /// The bundle.
         bundle: std::path::PathBuf,
+        /// Time `crun exec` of /bin/true in the running bundle instead.
+        #[arg(long)]
+        exec: bool,
     },
     /// Runs a shell line, then times another one; prints the milliseconds.
     Timed {
@@ -108,7 +111,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),
         Inner::Files => ended(files()),
-        Inner::Crun { bundle } => ended(crun(bundle)),
+        Inner::Crun { bundle, exec } => ended(crun(bundle, *exec)),
         Inner::Timed { prepare, command } => ended(timed(prepare, command)),
     }
 }
@@ -203,7 +206,7 @@ fn least_of_files(
     Ok(())
 }
 
-fn crun(bundle: &Path) -> std::io::Result<()> {
+fn crun(bundle: &Path, exec: bool) -> std::io::Result<()> {
     dvs_sys::namespace::unshare(libc::CLONE_NEWNS)?;
     mount::make_private(c"/")?;
     for entry in mount::parse_mountinfo(&std::fs::read_to_string("/proc/self/mountinfo")?) {
@@ -214,12 +217,21 @@ fn crun(bundle: &Path) -> std::io::Result<()> {
     }
     let root = CString::new(bundle.join("rootfs").into_os_string().into_vec())?;
     mount::bind(c"/", &root, true)?;
-    let mut command = Command::new("crun");
-    command.args(["--cgroup-manager=disabled", "run", "--bundle"]).arg(bundle);
-    command.arg("dvs-bench-crun").stdin(Stdio::null()).stdout(Stdio::null());
+    let name = "dvs-bench-crun";
+    let crun = |words: &[&str]| {
+        let mut command = Command::new("crun");
+        command.arg("--cgroup-manager=disabled").args(words).current_dir(bundle);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).status()
+    };
+    if exec {
+        crun(&["run", "--detach", name])?;
+    }
     let started = Instant::now();
-    let status = command.status()?;
+    let status = if exec { crun(&["exec", name, "/bin/true"]) } else { crun(&["run", name]) }?;
     let took = started.elapsed();
+    if exec {
+        crun(&["delete", "--force", name])?;
+    }
     if !status.success() {
         return Err(std::io::Error::other(status.to_string()));
     }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod build;
+mod commands;
 mod endpoints;
 mod farms;
 mod figures;
@@ -13,6 +14,7 @@ mod ipc;
 mod link;
 mod network;
 mod programs;
+mod ssh;
 mod start;
 
 use clap::{Parser, Subcommand};
@@ -51,6 +53,10 @@ struct Options {
 enum What {
     /// `dvs run -- true` from nothing, on a running node, on three nodes; bwrap and crun beside it.
     Start,
+    /// The first program on a host that is reached by ssh, cold and warm; plain ssh and `ControlMaster` beside it.
+    Ssh,
+    /// `dvs exec` beside crun's, and a sample of `dvs stats` with 1,000 processes beside ps.
+    Commands,
     /// A program started and awaited on another node.
     Placed,
     /// The same on the container's own node.
@@ -130,6 +136,8 @@ fn run(options: &Options) -> anyhow::Result<Report> {
     let mut report = Report::default();
     match &options.what {
         What::Start => start::measure(&bench, rounds(30), &mut report)?,
+        What::Ssh => ssh::measure(&bench, rounds(10), &mut report)?,
+        What::Commands => commands::measure(&bench, rounds(30), &mut report)?,
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
@@ -150,6 +158,8 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Endpoints => endpoints::measure(rounds(7), &mut report)?,
         What::All => {
             start::measure(&bench, rounds(30), &mut report)?;
+            ssh::measure(&bench, rounds(10), &mut report)?;
+            commands::measure(&bench, rounds(30), &mut report)?;
             programs::placed(&bench, rounds(10), &mut report)?;
             programs::local(&bench, rounds(10), &mut report)?;
             programs::calls(&bench, rounds(10), &mut report)?;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// One of those that are compared.
-struct Contestant<'a> {
+pub(crate) struct Contestant<'a> {
     name: String,
     /// How it is started.
     command: Box<dyn Fn() -> Command + 'a>,
@@ -19,7 +19,7 @@ struct Contestant<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(crate) enum Kind {
     /// Must succeed.
     Ours,
     /// Is left out with a note where it does not run.
@@ -29,12 +29,12 @@ enum Kind {
 }
 
 impl<'a> Contestant<'a> {
-    fn new(name: &str, kind: Kind, command: impl Fn() -> Command + 'a) -> Self {
+    pub(crate) fn new(name: &str, kind: Kind, command: impl Fn() -> Command + 'a) -> Self {
         let pause = Duration::ZERO;
         Contestant { name: name.to_owned(), command: Box::new(command), goal: None, kind, pause }
     }
 
-    fn goal(self, goal: &'static str) -> Self {
+    pub(crate) fn goal(self, goal: &'static str) -> Self {
         Contestant { goal: Some(goal), ..self }
     }
 
@@ -96,7 +96,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow
     } else {
         report.note("bwrap is not installed: no figure for it (apt-get install bubblewrap)");
     }
-    if let Some(bundle) = crun_bundle(bench)? {
+    if let Some(bundle) = crun_bundle(bench, &["/bin/true"])? {
         let own = std::env::current_exe()?;
         contestants.push(Contestant::new("crun", Kind::PrintingPeer, move || {
             let mut command = bench.dvs.native(&own);
@@ -128,7 +128,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow
     outcome
 }
 
-fn turns(
+pub(crate) fn turns(
     title: &str,
     contestants: Vec<Contestant<'_>>,
     rounds: u32,
@@ -157,7 +157,10 @@ fn turns(
 }
 
 /// A bundle for crun that shows the host's root read-only, if crun is here.
-fn crun_bundle(bench: &Bench) -> anyhow::Result<Option<std::path::PathBuf>> {
+pub(crate) fn crun_bundle(
+    bench: &Bench,
+    program: &[&str],
+) -> anyhow::Result<Option<std::path::PathBuf>> {
     if find_program("crun").is_none() {
         return Ok(None);
     }
@@ -172,7 +175,7 @@ fn crun_bundle(bench: &Bench) -> anyhow::Result<Option<std::path::PathBuf>> {
             .map(|_| ())
             .and_then(|()| std::fs::read(bundle.join("config.json")))?,
     )?;
-    config["process"]["args"] = serde_json::json!(["/bin/true"]);
+    config["process"]["args"] = serde_json::json!(program);
     config["process"]["terminal"] = false.into();
     config["root"]["readonly"] = true.into();
     std::fs::create_dir_all(bundle.join("rootfs"))?;
