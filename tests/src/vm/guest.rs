@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Memory of a machine in MiB.
 const MEMORY: u32 = 768;
 /// Time to boot, on a busy computer.
-const BOOT: Duration = Duration::from_secs(180);
+const BOOT: Duration = Duration::from_secs(400);
 /// Most lines of one answer.
 const MAX_LINES: usize = 100_000;
 /// Lines of the console that are shown of a machine that does not boot.
@@ -20,9 +20,9 @@ const CONSOLE_LINES: usize = 30;
 /// What machines boot: made by `tests/vm/prepare`, and the disk with the programs that are tested.
 #[derive(Debug, Clone)]
 pub struct Images {
-    /// `kernels/NAME/{vmlinuz,initrd}` and `root.img`.
+    /// `kernels/NAME/{vmlinuz,initrd}` and `debian.img`.
     pub folder: PathBuf,
-    /// A file system with `dvs`, `agent` and what else the tests need; seen as `/dvs`.
+    /// A file system with `dvs.deb`, `agent` and what else the tests need; seen as `/dvs`.
     pub programs: PathBuf,
 }
 
@@ -76,6 +76,13 @@ impl Guest {
         let disk = |file: &Path, more: &str| {
             format!("file={},format=raw,if=virtio,{more}", file.display())
         };
+        // Its own disk, which it finds again after a power cut.
+        let root = folder.join(format!("disk{number}"));
+        if !root.exists() {
+            let copied =
+                Command::new("cp").arg(images.folder.join("debian.img")).arg(&root).status()?;
+            ensure!(copied.success(), "no disk for machine {number}");
+        }
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
         let clock = Command::new("date")
             .args(["-u", "+%Y-%m-%dT%H:%M:%S", "-d"])
@@ -93,8 +100,11 @@ impl Guest {
             .arg(files.join("vmlinuz"))
             .arg("-initrd")
             .arg(files.join("initrd"))
-            .args(["-append", &format!("console=ttyS0 quiet panic=-1 dvs.number={number}")])
-            .args(["-drive", &disk(&images.folder.join("root.img"), "snapshot=on")])
+            .args([
+                "-append",
+                &format!("console=ttyS0 quiet mitigations=off panic=-1 dvs.number={number}"),
+            ])
+            .args(["-drive", &disk(&root, "cache=unsafe")])
             .args(["-drive", &disk(&images.programs, "readonly=on")])
             .args(["-device", "virtio-serial", "-chardev"])
             .arg(format!("socket,id=line,path={},server=on,wait=off", line.display()))
@@ -164,6 +174,23 @@ impl Guest {
             text.push_str(&line);
         }
         bail!("machine {}: more than {MAX_LINES} lines from `{command}`", self.number)
+    }
+
+    /// Runs a line of shell again and again until it succeeds; its output then.
+    ///
+    /// # Errors
+    /// When it does not within the time.
+    pub fn until(&mut self, command: &str, limit: Duration) -> anyhow::Result<String> {
+        let end = Instant::now() + limit;
+        loop {
+            let answer = self.run(command, limit)?;
+            if answer.status == 0 || Instant::now() > end {
+                return answer
+                    .good()
+                    .with_context(|| format!("machine {}, `{command}`", self.number));
+            }
+            std::thread::sleep(Duration::from_secs(1));
+        }
     }
 
     /// Cuts its power.

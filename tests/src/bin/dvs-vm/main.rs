@@ -2,6 +2,9 @@
 //! one tree, and power cuts. Call it by `tests/vm/run`, which makes what the machines boot.
 #![forbid(unsafe_code)]
 
+mod power;
+mod service;
+
 use anyhow::{Context, ensure};
 use clap::Parser;
 use dvs_tests::vm::{Guest, Hub, Images};
@@ -15,8 +18,6 @@ const COMMAND: Duration = Duration::from_secs(120);
 const CASES: Duration = Duration::from_secs(3000);
 /// How far the clock of each machine is behind this computer's.
 const BEHIND: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_secs(7)];
-/// How long a lost host may be noticed late, and programs after it ended.
-const LOST: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Parser)]
 #[command(about = "Several kernels in one distributed container, on virtual machines")]
@@ -31,9 +32,9 @@ struct Options {
     /// Only every Nth case.
     #[arg(long, default_value_t = 1)]
     every: u32,
-    /// Only parts whose name has this word, and the cluster.
-    #[arg(long)]
-    only: Option<String>,
+    /// Only parts whose name has one of these words, and the cluster.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
     /// A line of shell that every machine runs at the end, its output shown: to look into a failure.
     #[arg(long, value_name = "COMMAND")]
     look: Option<String>,
@@ -48,6 +49,7 @@ struct Options {
 
 struct Machines {
     hub: Hub,
+    images: Images,
     guests: Vec<Guest>,
     options: Options,
     folder: tempfile::TempDir,
@@ -55,16 +57,20 @@ struct Machines {
 
 type Part = (&'static str, fn(&mut Machines) -> anyhow::Result<String>);
 
-/// In this order: the last ones lose machines.
-const PARTS: [Part; 8] = [
+/// In this order; those with "cluster" in their name are needed by the others.
+const PARTS: &[Part] = &[
+    ("the package on each machine of the cluster", service::install),
     ("each kernel is good enough", doctor),
     ("a cluster over all kernels", cluster),
+    ("the system's unit", service::system),
+    ("a user's unit, and a host added by that user", service::user),
     ("limits by cgroup v2", limits),
     ("one time on all nodes", one_time),
+    ("time of a sleep by another node's clock", sleep),
     ("one tree on all nodes", one_tree),
     ("cases as natively", cases),
     ("crashes and restarts of daemons under builds", |it| dvs_tests::vm::restarts(&mut it.guests)),
-    ("power cuts of both other nodes during a build", power_cuts),
+    ("power cut and reboot of each machine during a build", power::cuts),
 ];
 
 fn main() -> ExitCode {
@@ -100,11 +106,14 @@ fn run(options: Options) -> anyhow::Result<bool> {
         guests.len(),
         started.elapsed().as_secs_f64()
     );
-    let mut machines = Machines { hub, guests, options, folder };
+    let mut machines = Machines { hub, images, guests, options, folder };
     let (mut passed, mut failed) = (0, 0);
     for (name, part) in PARTS {
-        let only = machines.options.only.as_deref().unwrap_or_default();
-        if !name.contains(only) && !name.contains("cluster") {
+        let only = &machines.options.only;
+        if !only.is_empty()
+            && !only.iter().any(|word| name.contains(word))
+            && !name.contains("cluster")
+        {
             continue;
         }
         let started = Instant::now();
@@ -127,13 +136,25 @@ fn run(options: Options) -> anyhow::Result<bool> {
         }
     }
     if failed > 0 {
-        println!("the machines' consoles are kept in {}", machines.folder.keep().display());
+        println!(
+            "the machines' consoles and disks are kept in {}",
+            machines.folder.keep().display()
+        );
     }
     println!("{passed} passed, {failed} failed");
     Ok(failed == 0)
 }
 
 impl Machines {
+    /// Waits until every node reaches all others.
+    fn all_linked(&mut self) -> anyhow::Result<()> {
+        let linked = format!(
+            "dvs node ls | tee /dev/stderr | grep -c staying | grep -x {}",
+            self.guests.len()
+        );
+        self.guests.iter_mut().try_for_each(|guest| guest.until(&linked, COMMAND).map(drop))
+    }
+
     /// Runs a command on the home.
     fn home(&mut self, command: &str) -> anyhow::Result<String> {
         self.guests.first_mut().context("no home")?.run(command, COMMAND)?.good()
@@ -153,30 +174,23 @@ fn doctor(machines: &mut Machines) -> anyhow::Result<String> {
 
 fn cluster(machines: &mut Machines) -> anyhow::Result<String> {
     let home = machines.guests.first().context("no home")?.address();
-    machines.home(&format!("DVS_LOG=debug dvs node start --listen {home}"))?;
+    machines.home(&format!("dvs node start --listen {home}"))?;
     let others = machines.guests.len() - 1;
     let token = machines.home(&format!("dvs node token --uses {others}"))?;
     for guest in machines.guests.iter_mut().skip(1) {
-        let command =
-            format!("echo '{}' | DVS_LOG=debug dvs node join --token-file -", token.trim());
+        let command = format!("echo '{}' | dvs node join --token-file -", token.trim());
         guest.run(&command, COMMAND)?.good()?;
     }
-    let end = Instant::now() + COMMAND;
-    loop {
-        let list: serde_json::Value =
-            serde_json::from_str(&machines.home("dvs node ls --json 2>/dev/null")?)?;
-        let reached = list
-            .as_array()
-            .map_or(0, |nodes| nodes.iter().filter(|node| node["reached"] == true).count());
-        if reached == machines.guests.len() {
-            break;
-        }
-        ensure!(Instant::now() < end, "only {reached} nodes are linked: {list}");
-        std::thread::sleep(Duration::from_millis(200));
+    for guest in &mut machines.guests {
+        guest.run("dvs node stop --all && systemctl enable --now dvs && sync", COMMAND)?.good()?;
     }
-    let told = machines.home("dvs node ls 2>&1 >/dev/null")?;
+    machines.all_linked()?;
+    let told = machines.home("dvs doctor")?;
     ensure!(told.contains("the clock of node"), "clocks that differ are not told: {told:?}");
-    Ok(format!("{} nodes are linked, and say that their clocks differ", machines.guests.len()))
+    Ok(format!(
+        "{} nodes are linked, under systemd; the doctor says that their clocks differ",
+        machines.guests.len()
+    ))
 }
 
 /// What a program wrote, without the lines of `--stats`, which failures show.
@@ -235,6 +249,22 @@ fn one_time(machines: &mut Machines) -> anyhow::Result<String> {
     Ok("monotonic and boot time never go back from node to node".to_owned())
 }
 
+fn sleep(machines: &mut Machines) -> anyhow::Result<String> {
+    // Programs go to the other two nodes in turn: with `true` between them the two readings are of different kernels.
+    let now = r#"python3 -c "import time, os; print(time.monotonic(), os.uname().release)""#;
+    let script = format!("{now}; sleep 20; /bin/true; {now}; true");
+    let started = Instant::now();
+    let text = without_statistics(&machines.home(&spread(machines.guests.len(), &script))?);
+    let outside = started.elapsed().as_secs_f64();
+    let [before, first, after, second] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("two readings were expected: {text}");
+    };
+    ensure!(first != second || machines.guests.len() == 2, "both were read on {first}");
+    let slept = after.parse::<f64>()? - before.parse::<f64>()?;
+    ensure!((20.0..=outside).contains(&slept), "{slept} s inside, {outside} s outside");
+    Ok(format!("{slept:.1} s from {first} to {second}, within a command of {outside:.1} s"))
+}
+
 fn one_tree(machines: &mut Machines) -> anyhow::Result<String> {
     // Written on one kernel, read, renamed and listed on others.
     let script = r#"for i in $(seq 12); do
@@ -259,7 +289,7 @@ fn cases(machines: &mut Machines) -> anyhow::Result<String> {
     let kinds: String =
         machines.options.kinds.iter().map(|kind| format!(" --filter {kind}")).collect();
     let command = format!(
-        "dvs-cases --cases /dvs/cases --running /run/dvs --dvs /dvs/dvs --nodes {} --no-census --json --every {}{kinds}",
+        "dvs-cases --cases /dvs/cases --running /run/dvs --dvs /usr/bin/dvs --nodes {} --no-census --json --every {}{kinds}",
         machines.guests.len(),
         machines.options.every,
     );
@@ -276,52 +306,4 @@ fn cases(machines: &mut Machines) -> anyhow::Result<String> {
         .sum();
     ensure!(placed > 4 * stayed, "{placed} programs were placed, {stayed} stayed: {sums}");
     Ok(format!("{} cases, {placed} programs placed, {stayed} stayed", sums["passed"]))
-}
-
-fn power_cuts(machines: &mut Machines) -> anyhow::Result<String> {
-    // Forty small programs, each compiled, linked and run; a lost compiler fails its target, and make is asked again.
-    let makefile = r"ALL=$(patsubst %,out%,$(shell seq 40))\nall: $(ALL)\nout%: ; @echo 'int main(){return 0;}' >$@.c; cc -o $@ $@.c \&\& ./$@\n";
-    machines.home("rm -rf /root/build && mkdir /root/build")?;
-    machines.home(&format!(
-        "printf '{}' >/root/build/Makefile",
-        makefile.replace('\'', r"'\''").replace(r"\&", "&").replace('%', "%%")
-    ))?;
-    let mut said = Vec::new();
-    while machines.guests.len() > 1 {
-        let nodes = machines.guests.len();
-        let script = "until make -s -j4 -k; do echo again; done; ls out? out?? | wc -l";
-        machines.home("cd /root/build && rm -f out*")?;
-        let command = spread(nodes, script).replacen("/root", "/root/build", 1);
-        machines.home(&format!("({command}) >/tmp/build 2>&1 &"))?;
-        // In the middle of it.
-        let end = Instant::now() + COMMAND;
-        while machines.home("ls /root/build | grep -c out || true")?.trim().parse::<u32>()? < 10 {
-            ensure!(
-                Instant::now() < end,
-                "the build does not start: {}",
-                machines.home("cat /tmp/build")?
-            );
-        }
-        if let Some(mut last) = machines.guests.pop() {
-            machines.hub.cable(nodes, false);
-            last.cut();
-        }
-        let end = Instant::now() + COMMAND + LOST;
-        let text = loop {
-            let text = machines.home("cat /tmp/build")?;
-            if text.lines().any(|line| line == "40") {
-                break text;
-            }
-            ensure!(Instant::now() < end, "the build did not end after the power cut: {text}");
-            std::thread::sleep(Duration::from_secs(1));
-        };
-        said.push(format!(
-            "with {} left: asked again {} times",
-            nodes - 1,
-            text.matches("again").count()
-        ));
-    }
-    let left = machines.home("dvs dc ls --json")?;
-    ensure!(left.trim() == "[]", "containers are left: {left}");
-    Ok(said.join("; "))
 }
