@@ -7,7 +7,7 @@
 //! then serves on. Locks are the kernel's own, since no other node can ask for them.
 
 use super::nodes::Nodes;
-use super::readers::{BUFFER, Readers};
+use super::readers::Readers;
 use super::serve::{Answer, Served, Session};
 use super::{MountHandle, MountOptions, ServeError};
 use crate::client::Client;
@@ -32,6 +32,9 @@ const AGREED: u32 = 18;
 
 /// Most threads that serve such a mount. No request waits for another one, so few are enough.
 pub const MAX_SEATS: usize = 16;
+/// Most bytes of one write request. Every seat has memory for one, also in an idle container. A successor's seats must
+/// not be smaller than its predecessor's, or the kernel refuses to read into them.
+pub(super) const MAX_WRITE: usize = 128 << 10;
 
 /// Keeps what a thread works with beyond the life of this process.
 pub trait KeepSeats: Send + Sync {
@@ -156,7 +159,7 @@ impl Desk {
         device: Arc<Device>,
         lasting: &Lasting,
     ) -> std::io::Result<Desk> {
-        let seat = Seat::new(BUFFER)?;
+        let seat = Seat::new(MAX_WRITE + 4096)?;
         lasting.seats.keep(number as u64, device.as_fd(), seat.memory().as_fd());
         Ok(Desk { device, seat })
     }

@@ -10,7 +10,7 @@
 //! files closed at once wake one or two of them.
 
 use super::kernel::Kernel;
-use super::lasting::{Desk, Lasting, MAX_SEATS};
+use super::lasting::{Desk, Lasting, MAX_SEATS, MAX_WRITE};
 use super::releases::{Phase, Reader};
 use super::serve::{Answer, Session};
 use dvs_fs::messages::MAX_IO;
@@ -34,7 +34,7 @@ const LEAST_READING: usize = 2;
 /// Idle threads kept beyond those that wait in the device.
 const KEEP_IDLE: usize = 6;
 /// Bytes of a reader's buffer: the largest write and its headers.
-pub(super) const BUFFER: usize = MAX_IO + 4096;
+const BUFFER: usize = MAX_IO + 4096;
 /// A reader's stack.
 const STACK: usize = 1 << 20;
 /// Pages of the largest request.
@@ -274,13 +274,14 @@ impl Readers {
                 flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS | init::ATOMIC_O_TRUNC);
             }
             let max_readahead = max_readahead.max(u32::try_from(MAX_IO).unwrap_or(u32::MAX));
+            let max_write = if self.session.lasting.is_some() { MAX_WRITE } else { MAX_IO };
             body.init(&Init {
                 minor: minor.min(abi::MAX_MINOR),
                 max_readahead,
                 flags,
                 max_background: MAX_BACKGROUND,
                 congestion_threshold: MAX_BACKGROUND / 4 * 3,
-                max_write: u32::try_from(MAX_IO).unwrap_or(u32::MAX),
+                max_write: u32::try_from(max_write).unwrap_or(u32::MAX),
                 max_pages: MAX_PAGES,
             });
             self.session.agree(flags);
