@@ -172,6 +172,12 @@ impl Personality {
         spec.descriptors = list;
         // Hosts differ in their limits, if only because they differ in memory.
         spec.limits = limits::attainable(&spec.limits);
+        // And in their users' groups. A node without root cannot set any, and need not for those that grant nothing.
+        let [_, own, _] = spec.credentials.gids;
+        if dvs_sys::process::effective_ids().0 != 0 {
+            let is_idle = |group: &u32| [own, crate::ids::OVERFLOW].contains(group);
+            spec.credentials.groups.take_if(|groups| groups.iter().all(is_idle));
+        }
         let plain = spec.credentials.capabilities.is_none()
             && spec.affinity.is_none()
             && spec.oom_score_adjust.is_none();
