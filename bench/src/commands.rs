@@ -31,7 +31,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow
                     let mut command = bench.dvs.native(&own);
                     command.args(["inner", "crun", "--exec"]).arg(&bundle);
                     bench.pinned(command)
-                }))
+                }));
             }
             None => report.note("crun is not installed: no figure for it (apt-get install crun)"),
         }
