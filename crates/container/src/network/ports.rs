@@ -126,7 +126,9 @@ mod tests {
             let shares = members.iter().map(|member| share_of(&members, *member));
             let mut next = EPHEMERAL.0;
             for (first, last) in shares.chain((0..BLOCKS).map(ports_of)) {
-                assert!(first >= next && last >= first, "{count}: {first} {last}");
+                // What cannot be divided among the nodes lies before the pool.
+                let follows = first == next || first == POOL && next < POOL;
+                assert!(follows && last >= first, "{count}: {first} {last}");
                 assert_eq!(block_of(first), block_of(last));
                 next = last + 1;
             }

@@ -182,7 +182,9 @@ impl Personality {
             Protocol::Tcp if !inet::is_unconnected(&socket.socket) => return Outcome::Proceed,
             _ if !network.is_own(address.ip()) => Way::Here,
             // The routes of this node know where datagrams go.
-            Protocol::Udp if travels(network, address.ip()) => return Outcome::Proceed,
+            Protocol::Udp if travels(address.ip(), network.carries_ipv6()) => {
+                return Outcome::Proceed;
+            }
             protocol => network.find(protocol, address),
         };
         match way {
@@ -200,7 +202,7 @@ impl Personality {
                 {
                     return Outcome::Done(error.errno);
                 }
-                if travels(network, address.ip()) {
+                if travels(address.ip(), network.carries_ipv6()) {
                     return Outcome::Proceed;
                 }
                 begin(socket, address.port())
@@ -242,7 +244,7 @@ fn leads(network: &dyn Sockets, socket: &OwnedFd, address: SocketAddr) -> bool {
     let way = match protocol {
         Protocol::Tcp if !inet::is_unconnected(socket) => return true,
         _ if !network.is_own(address.ip()) => Some(Way::Here),
-        Protocol::Udp if travels(network, address.ip()) => return true,
+        Protocol::Udp if travels(address.ip(), network.carries_ipv6()) => return true,
         protocol => network.known(protocol, address),
     };
     match way {
@@ -251,7 +253,7 @@ fn leads(network: &dyn Sockets, socket: &OwnedFd, address: SocketAddr) -> bool {
             true
         }
         Some(Way::There { mark, .. })
-            if protocol == Protocol::Tcp && travels(network, address.ip()) =>
+            if protocol == Protocol::Tcp && travels(address.ip(), network.carries_ipv6()) =>
         {
             inet::set_mark(socket, mark).is_ok()
         }
@@ -320,10 +322,10 @@ fn binding(socket: &SocketCall<'_>, address: SocketAddr) -> Binding {
 }
 
 /// Whether packets to an address of the DC can leave this node.
-fn travels(network: &dyn Sockets, address: IpAddr) -> bool {
+fn travels(address: IpAddr, carries_ipv6: bool) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => !address.is_unspecified(),
-        IpAddr::V6(_) => network.carries_ipv6(),
+        IpAddr::V6(_) => carries_ipv6,
     }
 }
 
@@ -374,5 +376,21 @@ mod tests {
             LastCaller::default().duplicate(own, 0).is_some()
         });
         assert!(thread.join().unwrap());
+    }
+
+    #[test]
+    fn an_address_of_ipv4_travels_and_ipv6_where_the_kernel_carries_it() {
+        for (text, expected) in [
+            ("127.0.0.1", [true, true]),
+            ("10.77.0.1", [true, true]),
+            ("0.0.0.0", [false, false]),
+            ("::1", [false, true]),
+            ("::", [false, true]),
+            ("::ffff:127.0.0.1", [true, true]),
+            ("::ffff:0.0.0.0", [false, false]),
+        ] {
+            let found = [false, true].map(|ipv6| travels(text.parse().unwrap(), ipv6));
+            assert_eq!(found, expected, "{text}");
+        }
     }
 }

@@ -163,5 +163,7 @@ mod tests {
         }
         assert!(!connections.begin((u16::MAX, to)));
         assert!(connections.take((0, to)).is_none(), "not made yet");
+        connections.end();
+        assert!(!connections.relays.has_room(), "ended");
     }
 }
