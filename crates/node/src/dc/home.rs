@@ -1,5 +1,7 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
+mod running;
+
 use super::ahead::{Ahead, PlannedFolder};
 use super::everywhere::Everywhere;
 use super::files::{FileService, Files, connect, fit_standard};
@@ -17,18 +19,19 @@ use super::programs::Programs;
 use super::users;
 use crate::control::Started;
 use crate::folders::{OwnedFolder, reason};
-use crate::host::{Host, Program, lock};
+use crate::host::{Host, lock};
 use crate::managing::{NewLimits, Usage};
 use crate::networks::NetworkChange;
 use crate::protocol::{
-    ContainerInfo, ContainerOptions, Ended, EndedHow, Failure, ImageOption, NetworkOption,
-    NodeStatistics, ProcessInfo, ProgramOptions, Statistics, Text,
+    ContainerInfo, ContainerOptions, EndedHow, Failure, ImageOption, NetworkOption, NodeStatistics,
+    ProcessInfo, ProgramOptions, Statistics, Text,
 };
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
 use dvs_sys::clock;
+use running::Running;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -898,86 +901,4 @@ pub(crate) enum Follower {
     Command { ticket: u64, pid: u32 },
     /// This daemon.
     Daemon,
-}
-
-/// A program that a user started.
-pub(crate) struct Running {
-    home: Arc<Home>,
-    program: ProgramRef,
-    follower: Follower,
-    has_terminal: bool,
-}
-
-impl Running {
-    fn new(
-        home: &Arc<Home>,
-        program: ProgramRef,
-        follower: Follower,
-        terminal: Option<&OwnedFd>,
-    ) -> Running {
-        Running { home: Arc::clone(home), program, follower, has_terminal: terminal.is_some() }
-    }
-
-    /// Whether its end is that of the container.
-    fn is_first(&self) -> bool {
-        matches!(self.follower, Follower::First)
-    }
-
-    /// Pid inside.
-    pub(crate) fn pid(&self) -> u32 {
-        self.program.pid
-    }
-}
-
-impl Program for Running {
-    fn signal(&self, signal: i32, group: bool) {
-        let sent = self.home.part.personality.signal_program(&self.program, signal, group);
-        log::debug!("signal {signal} to {}: {sent:?}", self.program.pid);
-    }
-
-    fn outcome(&self) -> EndedHow {
-        EndedHow::of_status(self.program.wait().status)
-    }
-
-    fn seen_to_end(&self) -> Ended {
-        let ended = self.program.wait();
-        let how = EndedHow::of_status(ended.status);
-        let statistics = self.is_first().then(|| {
-            let statistics = self.home.end_programs();
-            self.home.host.leaves(&self.home);
-            statistics
-        });
-        Ended { how, statistics }
-    }
-
-    fn wait(&self) -> Ended {
-        let ended = self.seen_to_end();
-        if let (Follower::Command { ticket, .. }, Some(lasting)) =
-            (self.follower, &self.home.lasting)
-        {
-            followed::forget(lasting, ticket, self.has_terminal);
-        }
-        if self.is_first() {
-            self.home.clean_up();
-            self.home.host.has_left(&self.home);
-            if let Some(warm) = self.home.host.warm() {
-                warm.hurry();
-            }
-        }
-        ended
-    }
-
-    fn end_now(&self) {
-        if self.is_first() {
-            self.home.end();
-        } else {
-            self.signal(libc::SIGKILL, true);
-        }
-    }
-
-    fn abandon(&self) {
-        if self.program.ended().is_none() {
-            self.end_now();
-        }
-    }
 }
