@@ -333,7 +333,9 @@ impl Link {
         let mut outputs = Vec::new();
         for lane in Lane::ALL {
             let state = self.lane_mut(lane);
-            let lost = |since: u64| now.saturating_sub(since) >= reconnect;
+            // A lane that was never open is late, not cut: a dead peer shows on the one that is.
+            let patience = if state.connections == 0 { reconnect.max(silence) } else { reconnect };
+            let lost = |since: u64| now.saturating_sub(since) >= patience;
             let reason = if state.lost_since.is_some_and(lost) {
                 DownReason::Cut
             } else if state.open && now.saturating_sub(state.last_heard) >= silence {
@@ -440,6 +442,8 @@ impl Link {
         if self.incarnation().is_none() {
             self.state = State::Up { incarnation: hello.incarnation };
             outputs.push(Output::Up { incarnation: hello.incarnation });
+            // The time between two sessions does not count against the lanes of this one.
+            self.lanes.iter_mut().for_each(|lane| lane.lost_since = Some(now));
         }
         // What a peer received in a session with another life of ours counts for nothing.
         let same = hello.peer_incarnation == self.config.incarnation;

@@ -281,3 +281,29 @@ fn a_connection_that_brings_nothing_is_made_anew_and_the_session_goes_on() {
         "{outputs:?}"
     );
 }
+
+#[test]
+fn a_first_connection_may_take_longer_than_a_new_one() {
+    let (mut one, mut two) = (link(1, 1, 2), link(2, 1, 1));
+    join(&mut one, &mut two, Lane::Small, 1, 0);
+    two.tick(90);
+    carry(&mut two, &mut one, Lane::Small, 1, 90);
+    one.tick(99);
+    assert!(one.incarnation().is_some());
+    one.tick(100);
+    assert!(one.incarnation().is_none());
+}
+
+#[test]
+fn a_node_that_returns_after_a_long_time_has_time_for_its_second_lane() {
+    let (mut one, _) = session();
+    one.tick(100);
+    assert!(one.incarnation().is_none());
+    for (lane, connection) in [(Lane::Small, 1), (Lane::Bulk, 2)] {
+        written(&mut one, lane, 100);
+        one.closed(lane, connection, 100);
+    }
+    join(&mut one, &mut link(2, 2, 1), Lane::Small, 3, 5000);
+    one.tick(5001);
+    assert_eq!(one.incarnation(), Some(2));
+}
