@@ -8,8 +8,9 @@ def server():
         yield
         held += [listener.accept() for _ in range(500)]
     yield len({peer for _, peer in held})
-    for connection, peer in held: connection.send(b'%d' % peer[1])
     yield echo.sendto(*echo.recvfrom(9))
+    for connection, peer in held: connection.send(b'%d' % peer[1])
+    yield
 
 def begin():
     s = socket.socket(); s.setblocking(False)
@@ -26,6 +27,8 @@ def client(step):
     # Answers find a port of a leased block, too.
     asker = udp(); asker.sendto(b'x', ('127.0.0.1', 7)); step()
     assert asker.getsockname()[1] >= 46888 and asker.recv(9) == b'x'
+    # Only now: this burst can overflow the queue of a device, which TCP mends and a datagram would not survive.
+    step()
     assert all(int(s.recv(9)) == s.getsockname()[1] for s in held)
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
     assert outcome(socket.socket) == 'EMFILE'
