@@ -26,10 +26,10 @@ ps            | web                 | n1        | "container":"web"   | nobody  
 inspect       | web                 | running   | "state":"running"   | nobody         | nobody
 port          | web                 | 80/tcp    | :80                 | nobody         | nobody
 network ls    |                     | shop      | "network":"shop"    | extra          | extra
-network create | back               | back      | -                   | a/b            | a/b
-network connect | back web          |           | -                   | nothing web    | nothing
-network disconnect | back web       |           | -                   | back nobody    | nobody
-network rm    | back                | back      | -                   | shop           | web
+network create | back               | back      | "created":["back"]  | a/b            | a/b
+network connect | back web          | web       | "connected":["web"] | nothing web    | nothing
+network disconnect | back web       | web    | "disconnected":["web"] | back nobody    | nobody
+network rm    | back                | back      | "removed":["back"]  | shop           | web
 volume ls     |                     | web       | "volume":"data"     | extra          | extra
 stats         | --no-stream web     | web       | "memory_bytes"      | nobody         | nobody
 top           |                     | PLACED/S  | "container":"web"   | extra          | extra

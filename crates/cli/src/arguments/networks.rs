@@ -14,6 +14,8 @@ pub(crate) enum NetworkCommand {
     Create {
         /// Its name, which means the same network on all hosts of a cluster.
         name: String,
+        #[command(flatten)]
+        list: ListArguments,
     },
     /// Remove networks in which no container is.
     #[command(after_help = "Examples:\n  dvs network rm shop")]
@@ -21,6 +23,8 @@ pub(crate) enum NetworkCommand {
         /// Which.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        #[command(flatten)]
+        list: ListArguments,
     },
     /// Put a container into a network, also while it runs.
     #[command(
@@ -34,6 +38,8 @@ pub(crate) enum NetworkCommand {
         network: String,
         /// The container.
         container: String,
+        #[command(flatten)]
+        list: ListArguments,
     },
     /// Take a container out of a network; connections that it has stay.
     #[command(after_help = "Examples:\n  dvs network disconnect shop db")]
@@ -42,5 +48,7 @@ pub(crate) enum NetworkCommand {
         network: String,
         /// The container.
         container: String,
+        #[command(flatten)]
+        list: ListArguments,
     },
 }

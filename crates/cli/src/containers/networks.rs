@@ -1,5 +1,6 @@
 //! `dvs network`.
 
+use crate::arguments::ListArguments;
 use crate::arguments::networks::NetworkCommand;
 use crate::containers;
 use crate::failure::Failure;
@@ -23,24 +24,36 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
         NetworkCommand::Ls(arguments) => {
             list(all(&state, containers::of_all(true)), arguments.json)?;
         }
-        NetworkCommand::Create { name } => {
+        NetworkCommand::Create { name, list } => {
             networks::create(&state, &name)?;
-            output::print_line(&name)?;
+            done(&list, "created", &[name])?;
         }
-        NetworkCommand::Rm { names } => names.iter().try_for_each(|name| remove(&state, name))?,
-        NetworkCommand::Connect { alias, network, container } => {
+        NetworkCommand::Rm { names, list } => {
+            names.iter().try_for_each(|name| remove(&state, name))?;
+            done(&list, "removed", &names)?;
+        }
+        NetworkCommand::Connect { alias, network, container, list } => {
             if !all(&state, containers::of_all(true)).contains_key(&network) {
                 return Err(Failure::new(format!(
                     "no network is called {network} on this host; make it: dvs network create {network}"
                 )));
             }
             change(&container, NetworkChange::Connect(network, alias))?;
+            done(&list, "connected", &[container])?;
         }
-        NetworkCommand::Disconnect { network, container } => {
+        NetworkCommand::Disconnect { network, container, list } => {
             change(&container, NetworkChange::Disconnect(network))?;
+            done(&list, "disconnected", &[container])?;
         }
     }
     Ok(0)
+}
+
+fn done(form: &ListArguments, verb: &str, names: &[String]) -> Result<(), Failure> {
+    if form.json {
+        return output::print_json(&serde_json::json!({ verb: names }));
+    }
+    names.iter().try_for_each(|name| output::print_line(name))
 }
 
 fn all(state: &Path, containers: Vec<ContainerDetails>) -> Networks {
@@ -73,8 +86,7 @@ fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             "container {first} is in network {name}; take it out first: dvs network disconnect {name} {first}"
         )));
     }
-    networks::remove(state, name)?;
-    output::print_line(name)
+    networks::remove(state, name)
 }
 
 fn change(container: &str, change: NetworkChange) -> Result<(), Failure> {
