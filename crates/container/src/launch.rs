@@ -317,8 +317,8 @@ pub enum Repetition {
 /// A socket that a launcher makes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SocketRequest {
-    /// Of TCP over IPv4, in no connection.
-    Tcp,
+    /// Of TCP in this family (`AF_*`), in no connection.
+    Tcp(i32),
     /// Connected to a program's unix socket, whose program sees `client`. `EAGAIN`: too many wait there.
     Connected {
         /// `SOCK_*`.

@@ -88,8 +88,8 @@ fn two_nodes_have_one_localhost() {
     let second = second.unwrap();
     diag::listen_for_ends(&second.ends).unwrap();
     for filter in [&first.filter, &second.filter] {
-        nft::attach(filter).unwrap();
-        nft::attach(filter).expect("it is attached already");
+        nft::attach(filter, libc::AF_INET).unwrap();
+        nft::attach(filter, libc::AF_INET).expect("it is attached already");
     }
     let wire = Wire::between([first.device, second.device]);
 

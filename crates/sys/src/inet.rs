@@ -184,7 +184,7 @@ pub fn bind(socket: &impl AsFd, address: &[u8]) -> Result<()> {
 /// `EPERM` without `CAP_NET_ADMIN` in the namespace, `EADDRINUSE`.
 pub fn transparent_listener(address: SocketAddr) -> Result<OwnedFd> {
     const BACKLOG: i32 = 512;
-    let socket = new_socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_NONBLOCK)?;
+    let socket = new_socket(family_of(address.ip()), libc::SOCK_STREAM | libc::SOCK_NONBLOCK)?;
     set_on(&socket, libc::IPPROTO_IP, libc::IP_TRANSPARENT, "setsockopt(IP_TRANSPARENT)")?;
     bind(&socket, &encode(address))?;
     listen(&socket, BACKLOG)?;
@@ -383,6 +383,21 @@ pub fn dissolve(socket: &impl AsFd) -> Result<()> {
     };
     check("connect(AF_UNSPEC)", i64::from(done))?;
     Ok(())
+}
+
+/// `AF_INET` or `AF_INET6`.
+#[must_use]
+pub fn family_of(address: IpAddr) -> i32 {
+    if address.is_ipv6() { libc::AF_INET6 } else { libc::AF_INET }
+}
+
+/// The 4 or 16 bytes of an address.
+#[must_use]
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
 }
 
 /// An IP socket address from its bytes; `None` for another family or too few bytes.

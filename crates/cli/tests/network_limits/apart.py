@@ -30,5 +30,5 @@ def outcome(call, *arguments):
     return 'ok'
 
 
-def udp():
-    return socket.socket(type=socket.SOCK_DGRAM)
+def udp(family=socket.AF_INET):
+    return socket.socket(family, socket.SOCK_DGRAM)

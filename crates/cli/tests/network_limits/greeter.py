@@ -1,7 +1,8 @@
 """Tells every client its name and the client's address, over TCP and UDP, and keeps connections open."""
 from apart import *
 import select
-listener, datagrams, held = socket.create_server(('', 80)), udp(), []
+family = socket.AF_INET6 if sys.argv[1] == 'six' else socket.AF_INET
+listener, datagrams, held = socket.create_server(('', 80), family=family), udp(family), []
 datagrams.bind(('', 80))
 print('ready', flush=True)
 while True:

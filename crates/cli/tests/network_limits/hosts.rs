@@ -12,12 +12,15 @@ fn with_hosts() -> Option<World> {
     net::missing().inspect(|why| println!("SKIPPED: {why}")).is_none().then_some(world)
 }
 
-/// A cluster of hosts that have the addresses 192.0.2.N, too, and the scripts in their working folders.
+/// A cluster of hosts that have the addresses 192.0.2.N and 2001:db8::N, too, and the scripts in their working folders.
 fn cluster(world: &World, count: u16) -> Net<'_> {
     let net = Net::new(world, count);
     for host in 1..=count {
         let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network_limits");
-        let text = format!("ip address add 192.0.2.{host}/24 dev eth0 && cp '{scripts}'/*.py .");
+        let text = format!(
+            "ip address add 192.0.2.{host}/24 dev eth0 && ip address add 2001:db8::{host}/64 dev eth0 nodad && \
+             cp '{scripts}'/*.py ."
+        );
         finish(shell(world, &net, host, &text)).good();
     }
     net.cluster();
@@ -159,5 +162,49 @@ fn neighbours_speak_tcp_and_udp_whatever_their_homes() {
         run(1, "--network other", &format!("ask.py {address}:80")),
         "EHOSTUNREACH\nECONNREFUSED\n"
     );
+    net.end();
+}
+
+#[test]
+fn ipv6_reaches_other_nodes_and_the_outside_and_shows_its_clients() {
+    let Some(world) = with_hosts() else { return };
+    let net = cluster(&world, 3);
+    let said = |host, text: &str| finish(shell(&world, &net, host, text)).good().to_owned();
+    let mut outside = spawn(shell(&world, &net, 3, "exec python3 greeter.py six"));
+    read_until(outside.stdout.as_mut().unwrap(), "ready");
+    for nodes in [1, 2] {
+        for (name, port, seen) in [("six", 86, "2001:db8::3"), ("four", 84, "10.77.0.254")] {
+            said(
+                1,
+                &format!(
+                    "$dvs run -d --name {name} --nodes {nodes} --place spread -p {port}:80 -p {port}:80/udp \
+                 sh -c 'python3 greeter.py {name}; exit'"
+                ),
+            );
+            eventually("it listens", || net.output(1, &["logs", name]).out == "ready\n");
+            assert_eq!(
+                said(3, &format!("python3 ask.py 2001:db8::1:{port}")),
+                format!("{name} {seen}\n").repeat(2)
+            );
+        }
+        // Port 80 is bound in the container, too, which must not attract what is for the outside.
+        for (target, expected) in [
+            ("fd77::1:80", "six fd77::1\n"),
+            ("fd77::1:81", "ECONNREFUSED\n"),
+            ("2001:db8::3:80", "six 2001:db8::1\n"),
+            ("2001:db8::3:81", "ECONNREFUSED\n"),
+            ("2001:db8:1::3:80", "ENETUNREACH\n"),
+        ] {
+            assert_eq!(
+                said(1, &format!("$dvs exec six python3 ask.py {target}")),
+                expected.repeat(2),
+                "{target}"
+            );
+        }
+        assert_eq!(said(1, "$dvs exec six python3 ping.py 2001:db8::3"), "129 hello\n");
+        said(1, "$dvs rm -f six four");
+    }
+    outside.kill().unwrap();
+    wait(outside);
     net.end();
 }

@@ -44,8 +44,8 @@ impl Sockets {
         passed: &[OwnedFd],
     ) -> Result<Vec<OwnedFd>, i32> {
         match wanted {
-            SocketRequest::Tcp => {
-                let socket = inet::new_socket(libc::AF_INET, libc::SOCK_STREAM).map_err(errno)?;
+            SocketRequest::Tcp(family) => {
+                let socket = inet::new_socket(*family, libc::SOCK_STREAM).map_err(errno)?;
                 Ok(vec![socket])
             }
             SocketRequest::Connected { kind, name, directory, client } => {

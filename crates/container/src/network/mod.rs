@@ -8,7 +8,7 @@
 //! they are made, and answers that of what they answer: what arrives is marked with its sender.
 //!
 //! Datagrams can be sent to anybody at any time, so they go by their destination port ([`ports`]).
-//! IPv6's localhost takes a detour ([`ipv6`]).
+//! IPv6 takes a detour ([`ipv6`]).
 //!
 //! | preference | packets | table |
 //! |---|---|---|
@@ -44,7 +44,7 @@ use dvs_sys::netlink::{Netlink, nft};
 use ports::{EPHEMERAL, Scope};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The container's device.
@@ -74,7 +74,7 @@ pub const CLIENTS_MARK: u32 = 0xffff_fffd;
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 255, 254);
 const MARKS: u32 = 0x1_0000;
 /// How many descriptors [`Handles`] are.
-pub(crate) const HANDLES: usize = 8;
+pub(crate) const HANDLES: usize = 9;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +152,12 @@ fn add_routes(routes: &Netlink, table: u32, device: u32, node: u16) -> dvs_sys::
     add((Ipv4Addr::new(127, 0, 0, 0), 8), Ipv4Addr::LOCALHOST)
 }
 
+/// The DC's address in the family of another one.
+#[must_use]
+pub fn address_for(other: IpAddr) -> IpAddr {
+    if other.is_ipv6() { ipv6::ADDRESS.into() } else { ADDRESS.into() }
+}
+
 /// The mark of sockets whose other end is on a node.
 #[must_use]
 pub fn mark_of(node: u16) -> u32 {
@@ -197,8 +203,8 @@ pub struct Handles {
     pub sockets: Netlink,
     /// For who wants to hear of sockets that have gone ([`dvs_sys::netlink::diag::listen_for_ends`]).
     pub ends: Netlink,
-    /// Takes the connections that the gateway gives back.
-    pub outside: OwnedFd,
+    /// Take the connections that the gateway gives back, of IPv4 and IPv6; without IPv6 the first one twice.
+    pub outside: [OwnedFd; 2],
     /// The packet filter, which must be attached before the first frame is given to the device ([`nft::attach`]).
     pub filter: Netlink,
     /// Which ports the kernel chooses.
@@ -212,7 +218,8 @@ impl Handles {
             self.routes.as_fd(),
             self.sockets.as_fd(),
             self.ends.as_fd(),
-            self.outside.as_fd(),
+            self.outside[0].as_fd(),
+            self.outside[1].as_fd(),
             self.filter.as_fd(),
             self.ports.range.as_fd(),
             self.ports.reserved.as_fd(),
@@ -261,7 +268,7 @@ impl Handles {
             routes: descriptors.next()?.into(),
             sockets: descriptors.next()?.into(),
             ends: descriptors.next()?.into(),
-            outside: descriptors.next()?,
+            outside: [descriptors.next()?, descriptors.next()?],
             filter: descriptors.next()?.into(),
             ports: ports::Settings {
                 range: descriptors.next()?.into(),
@@ -285,9 +292,9 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     ipv6::prepare();
     let (device, index) = make_device(&routes, network.node, tun)?;
     route::set_up(&routes, index, Some(mac_of(network.node)), MTU).step("set the device up")?;
-    route::add_address(&routes, index, ADDRESS).step("add the address")?;
+    route::add_address(&routes, index, ADDRESS.into()).step("add the address")?;
     route::add_neighbour(&routes, index, GATEWAY.into(), GATEWAY_MAC).step("add the gateway")?;
-    route::add_all_local(&routes, ALL_LOCAL).step("take all addresses")?;
+    route::add_all_local(&routes, ALL_LOCAL, false).step("take all addresses")?;
     let anywhere = (Ipv4Addr::UNSPECIFIED, 0);
     let outside =
         Route { table: MAIN_TABLE, to: anywhere, through: GATEWAY, device: index, source: ADDRESS };
@@ -301,8 +308,11 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     let outside = inet::transparent_listener(SocketAddr::from((ADDRESS, 0)))
         .step("listen for connections to the outside")?;
     let port = inet::local_address(&outside).step("listen for connections to the outside")?.port();
-    nft::prepare(&filter, index, (GATEWAY_MARK, port))
+    nft::prepare(&filter, libc::AF_INET, index, (GATEWAY_MARK, port))
         .step("mark arriving packets (needs nf_tables and nft_tproxy)")?;
+    // Programs then find no route for IPv6, as on a host without it.
+    let second = ipv6::build(&routes, &filter, index, port).or_else(|_| outside.try_clone());
+    let outside = [outside, second.step("listen for connections to the outside")?];
     let handles = Handles {
         device,
         routes,

@@ -4,9 +4,9 @@
 //! anybody touching its socket: that may belong to any process, or still wait to be accepted.
 
 use super::{ipv6, table_from};
-use dvs_sys::netlink::route::{BLACKHOLE, Rule};
+use dvs_sys::netlink::route::{BLACKHOLE, Rule, bits};
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// One end of a TCP connection, with the addresses that its packets carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -49,13 +49,12 @@ impl End {
             protocol: Some(libc::IPPROTO_TCP as u8),
             from_port: Some(self.peer.port()),
             ports: Some((self.own.port(), self.own.port())),
+            ipv6: self.own.is_ipv6(),
+            from: Some(self.peer.ip()),
+            to: Some((self.own.ip(), bits(self.own.ip()))),
             ..rule
         };
-        match (self.peer.ip(), self.own.ip()) {
-            (IpAddr::V4(from), IpAddr::V4(to)) => {
-                Rule { from: Some(from), to: Some((to, 32)), ..rule }
-            }
-            _ => ipv6::rule(rule),
-        }
+        let localhost = self.own.ip().is_loopback() || self.peer.ip().is_loopback();
+        if rule.ipv6 && localhost { ipv6::rule(rule) } else { rule }
     }
 }

@@ -6,10 +6,10 @@
 //! port that is bound elsewhere than these say.
 
 use super::{ADDRESS, ipv6, table_from, table_of};
-use dvs_sys::netlink::route::Rule;
+use dvs_sys::netlink::route::{Rule, bits};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::unix::fs::FileExt;
 
 /// Ports that the kernel chooses from, as Linux has them: first and last.
@@ -26,10 +26,10 @@ const POOL: u16 = EPHEMERAL.1 + 1 - BLOCKS as u16 * BLOCK;
 pub enum Scope {
     /// All of IPv4.
     AnyIpv4,
-    /// One of them.
-    Only(Ipv4Addr),
-    /// `::1`.
-    Ipv6,
+    /// All of IPv6.
+    AnyIpv6,
+    /// One address.
+    Only(IpAddr),
 }
 
 /// A node's share, of all nodes in ascending order: first and last port.
@@ -65,17 +65,21 @@ pub fn range_rules(node: u16, ports: (u16, u16), scope: Scope) -> Vec<Rule> {
 #[must_use]
 pub fn bound_rules(here: u16, node: u16, port: u16, scope: Scope) -> Vec<Rule> {
     // One for one address comes before one for all.
-    let preference = 20 + u32::from(scope == Scope::AnyIpv4);
+    let preference = 20 + u32::from(!matches!(scope, Scope::Only(_)));
     datagram_rules(Rule::new(preference, table_from(here, node)), (port, port), scope)
 }
 
 fn datagram_rules(base: Rule, ports: (u16, u16), scope: Scope) -> Vec<Rule> {
     let base = Rule { protocol: Some(libc::IPPROTO_UDP as u8), ports: Some(ports), ..base };
-    let to = |address, prefix| Rule { to: Some((address, prefix)), ..base.clone() };
+    let to = |address: IpAddr, prefix| {
+        let rule = Rule { to: Some((address, prefix)), ..base.clone() };
+        if address.is_ipv6() { ipv6::rule(rule) } else { rule }
+    };
+    let only = |address| to(address, bits(address));
     match scope {
-        Scope::AnyIpv4 => vec![to(Ipv4Addr::new(127, 0, 0, 0), 8), to(ADDRESS, 32)],
-        Scope::Only(address) => vec![to(address, 32)],
-        Scope::Ipv6 => vec![ipv6::rule(base)],
+        Scope::AnyIpv4 => vec![to(Ipv4Addr::new(127, 0, 0, 0).into(), 8), only(ADDRESS.into())],
+        Scope::AnyIpv6 => vec![only(Ipv6Addr::LOCALHOST.into()), only(ipv6::ADDRESS.into())],
+        Scope::Only(address) => vec![only(address)],
     }
 }
 
@@ -141,9 +145,9 @@ mod tests {
         let elsewhere = bound_rules(1, 2, 53, Scope::AnyIpv4);
         assert_eq!(elsewhere.len(), 2);
         assert!(elsewhere.iter().all(|rule| rule.table == table_of(2)));
-        let one = bound_rules(1, 2, 53, Scope::Only(Ipv4Addr::LOCALHOST));
+        let one = bound_rules(1, 2, 53, Scope::Only(Ipv4Addr::LOCALHOST.into()));
         assert_eq!(one.len(), 1);
         assert!(one[0].preference < elsewhere[0].preference);
-        assert_eq!(bound_rules(1, 1, 53, Scope::Ipv6)[0].table, LOCAL_TABLE);
+        assert_eq!(bound_rules(1, 1, 53, Scope::AnyIpv6)[0].table, LOCAL_TABLE);
     }
 }

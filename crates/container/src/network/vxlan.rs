@@ -116,7 +116,7 @@ pub fn open(
         &Rule { arrived_by: Some(DEVICE.into()), ..Rule::new(1, route::LOCAL_TABLE) },
     )?;
     nft::mark_also(&handles.filter, device)?;
-    nft::attach(&handles.filter)?;
+    nft::attach(&handles.filter, libc::AF_INET)?;
     route::set_up(&handles.routes, device, Some(mac_of(node)), mtu.saturating_sub(OVERHEAD))?;
     Ok(Tunnel(address, vni))
 }

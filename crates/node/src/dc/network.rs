@@ -237,7 +237,7 @@ impl NetPart {
             server,
             directory: Arc::clone(&directory),
         };
-        let sockets = Box::new(move || launcher.socket(SocketRequest::Tcp, None));
+        let sockets = Box::new(move |family| launcher.socket(SocketRequest::Tcp(family), None));
         let config = MemberConfig { network, handles, sockets, host_name };
         let member = Member::start(config, Arc::new(links)).map_err(|error| error.to_string())?;
         let weak = Arc::downgrade(&member);

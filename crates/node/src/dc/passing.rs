@@ -372,9 +372,6 @@ fn described(
             let plain = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
             let other = plain(inet::peer_address(fd).map_err(|_| alone)?);
             let own = plain(inet::local_address(fd).map_err(failed)?);
-            if other.is_ipv6() || own.is_ipv6() {
-                return Err("it is a connection of IPv6".into());
-            }
             Looks::Tcp { own, other }
         }
         _ => return Err("it is a socket of datagrams, or of another kind".into()),
@@ -450,17 +447,18 @@ mod tests {
         };
         let [own, other] = [client.peer_addr().unwrap(), client.local_addr().unwrap()];
         assert_eq!(looks, Looks::Tcp { own, other }, "as its client sees it");
-        // Before its listener is gone.
-        let sixth = look(std::net::TcpStream::connect(("::1", port)).unwrap());
+        let client = std::net::TcpStream::connect(("::1", port)).unwrap();
+        let [own, other] = [client.local_addr().unwrap(), client.peer_addr().unwrap()];
+        let Ok(Socket::Lent { looks, .. }) = look(client) else { panic!("a connection") };
+        assert_eq!(looks, Looks::Tcp { own, other });
         let folder = tempfile::tempdir().unwrap();
         let refused = [
             look(listener),
             look(UnixListener::bind(folder.path().join("s")).unwrap()),
             look(std::os::unix::net::UnixDatagram::unbound().unwrap()),
             look(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()),
-            sixth,
         ];
-        let words = ["without", "without", "datagrams", "datagrams", "IPv6"];
+        let words = ["without", "without", "datagrams", "datagrams"];
         for (refused, word) in refused.iter().zip(words) {
             assert!(refused.as_ref().unwrap_err().contains(word), "{refused:?}");
         }

@@ -18,7 +18,7 @@ const EXCLUSIVE: u16 = 0x200;
 const APPEND: u16 = 0x800;
 const NESTED: u16 = 0x8000;
 const LIST_ELEMENT: u16 = 1;
-/// The register that holds four bytes between the steps of the rule.
+/// The register that holds up to 16 bytes between the steps of the rule.
 const REGISTER: u32 = 1;
 
 const TABLE: &str = "dvs";
@@ -54,30 +54,34 @@ fn expression(name: &str, data: &[u8]) -> Vec<u8> {
     element
 }
 
-/// Makes the filter, which does nothing before [`attach`]: IPv4 packets that arrive by a device will carry as
+/// Makes the filter of a family (`AF_*`), which does nothing before [`attach`]: packets that arrive by a device will carry as
 /// mark the number in the last four bytes (big-endian) of the hardware address that sent them, and
 /// connections among those with the mark `outside` will be taken by the transparent socket that listens on
 /// this port, whatever address they are for (`IP_TRANSPARENT`, ip(7)).
 ///
 /// # Errors
 /// `EPERM`; `EOPNOTSUPP`, `ENOENT` where the kernel has no nf_tables or no tproxy.
-pub fn prepare(netlink: &Netlink, device: u32, (outside, port): (u32, u16)) -> Result<()> {
+pub fn prepare(
+    netlink: &Netlink,
+    family: i32,
+    device: u32,
+    (outside, port): (u32, u16),
+) -> Result<()> {
     let marked = meta_is(3, &outside.to_ne_bytes()); // NFT_META_MARK
     let tcp = meta_is(16, &[libc::IPPROTO_TCP as u8]); // NFT_META_L4PROTO
-    let ipv4 = libc::AF_INET as u32; // NFPROTO_IPV4
-    let take = expression("tproxy", &numbers(&[(1, ipv4), (3, REGISTER)]));
+    let take = expression("tproxy", &numbers(&[(1, family as u32), (3, REGISTER)]));
     let connections = [marked, tcp, load(&port.to_be_bytes()), take].concat();
 
-    let ip = header(libc::AF_INET, 0);
+    let ip = header(family, 0);
     transaction(
         netlink,
         vec![
-            table(libc::AF_INET),
+            table(family),
             Request::new(NEW_CHAIN, ANSWERED | CREATE, &ip)
                 .with(1, &text(TABLE))
                 .with(3, &text(CHAIN)),
-            marking(device),
-            rule(libc::AF_INET, CHAIN, &connections),
+            marking(family, device),
+            rule(family, CHAIN, &connections),
         ],
     )
 }
@@ -86,7 +90,7 @@ pub fn prepare(netlink: &Netlink, device: u32, (outside, port): (u32, u16)) -> R
 ///
 /// # Errors
 /// `EPERM`. That it works already is none.
-pub fn attach(netlink: &Netlink) -> Result<()> {
+pub fn attach(netlink: &Netlink, family: i32) -> Result<()> {
     let hook = numbers(&[(1, 0), (2, (-300_i32) as u32)]); // NF_INET_PRE_ROUTING, before all else
     let mut verdict = numbers(&[(1, (-3_i32) as u32)]); // NFT_JUMP
     attribute(&mut verdict, 2, &text(CHAIN));
@@ -97,8 +101,8 @@ pub fn attach(netlink: &Netlink) -> Result<()> {
     let done = transaction(
         netlink,
         vec![
-            base_chain(libc::AF_INET, ENTRANCE, "filter", &hook),
-            rule(libc::AF_INET, ENTRANCE, &expression("immediate", &jump)),
+            base_chain(family, ENTRANCE, "filter", &hook),
+            rule(family, ENTRANCE, &expression("immediate", &jump)),
         ],
     );
     match done {
@@ -108,8 +112,8 @@ pub fn attach(netlink: &Netlink) -> Result<()> {
 }
 
 /// Lets IPv6's localhost pass a device. Every IPv6 packet that is sent is routed a second time, with the
-/// bit `flag` in its mark; what arrives by the device is marked as in [`prepare`] and handed to the
-/// loopback device, from which alone the kernel takes `::1`.
+/// bit `flag` in its mark; what arrives by the device for the hardware address 0 is marked as in [`prepare`]
+/// and handed to the loopback device, from which alone the kernel takes `::1`.
 ///
 /// # Errors
 /// `EPERM`, `EEXIST`; `EOPNOTSUPP`, `ENOENT` where the kernel has no `nft_fwd_netdev`.
@@ -125,6 +129,8 @@ pub fn pass_ipv6(netlink: &Netlink, device: &str, flag: u32) -> Result<()> {
     attribute(&mut ingress, 3, &text(device));
     let to_loopback = [
         meta_is(1, &(libc::ETH_P_IPV6 as u16).to_be_bytes()), // NFT_META_PROTOCOL
+        link_header(0, 6),
+        equals(&[0; 6]),
         mark_by_sender(),
         load(&[libc::PACKET_HOST]),
         set_meta(19), // NFT_META_PKTTYPE
@@ -152,18 +158,18 @@ pub fn pass_ipv6(netlink: &Netlink, device: &str, flag: u32) -> Result<()> {
 /// # Errors
 /// `EPERM`.
 pub fn mark_also(netlink: &Netlink, device: u32) -> Result<()> {
-    transaction(netlink, vec![marking(device)])
+    transaction(netlink, vec![marking(libc::AF_INET, device)])
 }
 
-/// The rule that marks the IPv4 packets of a device.
-fn marking(device: u32) -> Request {
+/// The rule that marks the packets of a device.
+fn marking(family: i32, device: u32) -> Request {
     let arrived = meta_is(4, &device.to_ne_bytes()); // NFT_META_IIF
-    rule(libc::AF_INET, CHAIN, &[arrived, mark_by_sender()].concat())
+    rule(family, CHAIN, &[arrived, mark_by_sender()].concat())
 }
 
 fn mark_by_sender() -> Vec<u8> {
     // Bytes 8 to 11 of the Ethernet header end the sender's address.
-    let sender = expression("payload", &numbers(&[(1, REGISTER), (2, 0), (3, 8), (4, 4)]));
+    let sender = link_header(8, 4);
     let order =
         expression("byteorder", &numbers(&[(1, REGISTER), (2, REGISTER), (3, 0), (4, 4), (5, 4)]));
     [sender, order, set_meta(3)].concat() // NFT_META_MARK
@@ -178,9 +184,19 @@ fn transaction(netlink: &Netlink, requests: Vec<Request>) -> Result<()> {
 
 /// Ends the rule unless this property of the packet is so.
 fn meta_is(key: u32, wanted: &[u8]) -> Vec<u8> {
+    [load_meta(key), equals(wanted)].concat()
+}
+
+/// Loads bytes of the Ethernet header.
+fn link_header(offset: u32, length: u32) -> Vec<u8> {
+    expression("payload", &numbers(&[(1, REGISTER), (2, 0), (3, offset), (4, length)]))
+}
+
+/// Ends the rule unless the register holds this.
+fn equals(wanted: &[u8]) -> Vec<u8> {
     let mut equal = numbers(&[(1, REGISTER), (2, 0)]);
     attribute(&mut equal, 3 | NESTED, &data(wanted));
-    [load_meta(key), expression("cmp", &equal)].concat()
+    expression("cmp", &equal)
 }
 
 fn data(bytes: &[u8]) -> Vec<u8> {

@@ -3,6 +3,7 @@
 
 use super::{ANSWERED, Netlink, Request, attribute};
 use crate::error::{Result, SysError, check};
+use crate::inet::octets;
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -25,6 +26,16 @@ pub const MAIN_TABLE: u32 = 254;
 
 /// A hardware address.
 pub type Mac = [u8; 6];
+
+fn family(ipv6: bool) -> u8 {
+    if ipv6 { IPV6 } else { IPV4 }
+}
+
+/// The length of the prefix that means this address alone.
+#[must_use]
+pub fn bits(address: IpAddr) -> u8 {
+    if address.is_ipv6() { 128 } else { 32 }
+}
 
 /// Index of a device of the own network namespace.
 ///
@@ -95,12 +106,15 @@ pub fn set_up(netlink: &Netlink, index: u32, mac: Option<Mac>, mtu: u32) -> Resu
 ///
 /// # Errors
 /// `EPERM`, `ENODEV`, `EEXIST`.
-pub fn add_address(netlink: &Netlink, index: u32, address: Ipv4Addr) -> Result<()> {
-    let mut header = [IPV4, 32, 0, 0, 0, 0, 0, 0];
+pub fn add_address(netlink: &Netlink, index: u32, address: IpAddr) -> Result<()> {
+    // It can be used at once: nobody is asked whether it is taken.
+    const NO_DUPLICATE_DETECTION: u8 = 2;
+    let mut header =
+        [family(address.is_ipv6()), bits(address), NO_DUPLICATE_DETECTION, 0, 0, 0, 0, 0];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
     let request = Request::new(libc::RTM_NEWADDR, ANSWERED | CREATE | EXCLUSIVE, &header)
-        .with(libc::IFA_LOCAL, &address.octets())
-        .with(libc::IFA_ADDRESS, &address.octets());
+        .with(libc::IFA_LOCAL, &octets(address))
+        .with(libc::IFA_ADDRESS, &octets(address));
     netlink.ask("RTM_NEWADDR", request)
 }
 
@@ -109,11 +123,7 @@ pub fn add_address(netlink: &Netlink, index: u32, address: Ipv4Addr) -> Result<(
 /// # Errors
 /// `EPERM`, `ENODEV`, `EEXIST`.
 pub fn add_neighbour(netlink: &Netlink, index: u32, address: IpAddr, mac: Mac) -> Result<()> {
-    let (family, address) = match address {
-        IpAddr::V4(address) => (IPV4, address.octets().to_vec()),
-        IpAddr::V6(address) => (IPV6, address.octets().to_vec()),
-    };
-    netlink.ask("RTM_NEWNEIGH", neighbour(family, index, &address, mac))
+    netlink.ask("RTM_NEWNEIGH", neighbour(family(address.is_ipv6()), index, &octets(address), mac))
 }
 
 /// The request for a permanent neighbour, or with `AF_BRIDGE` for an entry of a device's forwarding table.
@@ -182,14 +192,14 @@ pub fn add_ipv6_default(
     netlink.ask("RTM_NEWROUTE(IPv6)", request)
 }
 
-/// Has a table take every address for one of this host.
+/// Has a table take every address of IPv4, or of IPv6, for one of this host.
 ///
 /// # Errors
 /// `EPERM`, `EEXIST`.
-pub fn add_all_local(netlink: &Netlink, table: u32) -> Result<()> {
+pub fn add_all_local(netlink: &Netlink, table: u32, ipv6: bool) -> Result<()> {
     const HOST: u8 = 254;
     const LOCAL: u8 = 2;
-    let header = [IPV4, 0, 0, 0, 0, STATIC, HOST, LOCAL, 0, 0, 0, 0];
+    let header = [family(ipv6), 0, 0, 0, 0, STATIC, HOST, LOCAL, 0, 0, 0, 0];
     let request = Request::new(libc::RTM_NEWROUTE, ANSWERED | CREATE | EXCLUSIVE, &header)
         .with_u32(libc::RTA_TABLE, table)
         .with_u32(libc::RTA_OIF, LOOPBACK);
@@ -199,7 +209,7 @@ pub fn add_all_local(netlink: &Netlink, table: u32) -> Result<()> {
 /// A rule: which packets look into which table (ip-rule(8)). What is `None` is not looked at.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
-    /// It is for IPv6, and names no addresses.
+    /// It is for IPv6, as its addresses must be then.
     pub ipv6: bool,
     /// Rules are tried from the lowest on.
     pub preference: u32,
@@ -212,11 +222,11 @@ pub struct Rule {
     /// The bits of the mark that count; `None`: all.
     pub mask: Option<u32>,
     /// Its source address.
-    pub from: Option<Ipv4Addr>,
+    pub from: Option<IpAddr>,
     /// Its source port.
     pub from_port: Option<u16>,
     /// Where it goes: address and prefix length.
-    pub to: Option<(Ipv4Addr, u8)>,
+    pub to: Option<(IpAddr, u8)>,
     /// Its protocol (`IPPROTO_*`).
     pub protocol: Option<u8>,
     /// Its destination port: first and last.
@@ -244,9 +254,9 @@ impl Rule {
         const FRA_SPORT_RANGE: u16 = 23;
         const FRA_DPORT_RANGE: u16 = 24;
         let length = self.to.map_or(0, |to| to.1);
-        let family = if self.ipv6 { IPV6 } else { IPV4 };
         let action = if self.table == BLACKHOLE { DROP } else { TO_TABLE };
-        let header = [family, length, self.from.map_or(0, |_| 32), 0, 0, 0, 0, action, 0, 0, 0, 0];
+        let header =
+            [family(self.ipv6), length, self.from.map_or(0, bits), 0, 0, 0, 0, action, 0, 0, 0, 0];
         let mut request = Request::new(kind, ANSWERED | flags, &header)
             .with_u32(FRA_PRIORITY, self.preference)
             .with_u32(FRA_TABLE, self.table);
@@ -259,13 +269,13 @@ impl Rule {
                 .with_u32(FRA_FWMASK, self.mask.unwrap_or(u32::MAX));
         }
         if let Some(address) = self.from {
-            request = request.with(FRA_SRC, &address.octets());
+            request = request.with(FRA_SRC, &octets(address));
         }
         if let Some(port) = self.from_port {
             request = request.with(FRA_SPORT_RANGE, &port.to_ne_bytes().repeat(2));
         }
         if let Some((address, _)) = self.to {
-            request = request.with(FRA_DST, &address.octets());
+            request = request.with(FRA_DST, &octets(address));
         }
         if let Some(protocol) = self.protocol {
             request = request.with(FRA_IP_PROTO, &[protocol]);

@@ -11,7 +11,7 @@ mod neighbours;
 use crate::member::Member;
 use crate::messages::Protocol;
 use crate::outside::packet::MAX_DATAGRAM;
-use crate::streams::messages::{Target, shown};
+use crate::streams::messages::{HOST, Target, shown};
 use crate::streams::{Opening, Streams};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
@@ -269,7 +269,10 @@ enum Back {
 }
 
 /// A datagram's port in the container, and the client as programs see it.
-pub type Flow = (u16, (Ipv4Addr, u16));
+pub type Flow = (u16, (IpAddr, u16));
+
+/// For a port, and whether it is IPv6: when it was last asked which node takes its datagrams, and the answer.
+type Takers = HashMap<(u16, bool), (Instant, Option<u16>)>;
 
 /// First byte of a client's datagram between nodes, which tells it from notes of carried connections.
 const TO_PROGRAM: u8 = 0x20;
@@ -291,11 +294,9 @@ impl<'a> Carried<'a> {
     /// As a message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (port, (address, client)) = self.flow;
-        let mut bytes = vec![if self.to_client { TO_CLIENT } else { TO_PROGRAM }];
-        bytes.extend_from_slice(&port.to_le_bytes());
-        bytes.extend_from_slice(&address.octets());
-        bytes.extend_from_slice(&client.to_le_bytes());
+        let kind = if self.to_client { TO_CLIENT } else { TO_PROGRAM };
+        // Plain data into memory: it cannot fail.
+        let mut bytes = postcard::to_extend(&self.flow, vec![kind]).unwrap_or_default();
         bytes.extend_from_slice(self.data);
         bytes
     }
@@ -303,14 +304,14 @@ impl<'a> Carried<'a> {
     /// Reads one; `None` if it is something else.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Carried<'a>> {
-        let ([kind, port @ .., a, b, c, d, low, high], data) = bytes.split_first_chunk::<9>()?;
+        let (kind, rest) = bytes.split_first()?;
         let to_client = match *kind {
             TO_PROGRAM => false,
             TO_CLIENT => true,
             _ => return None,
         };
-        let client = (Ipv4Addr::new(*a, *b, *c, *d), u16::from_le_bytes([*low, *high]));
-        Some(Carried { to_client, flow: (u16::from_le_bytes(*port), client), data })
+        let (flow, data) = postcard::take_from_bytes(rest).ok()?;
+        Some(Carried { to_client, flow, data })
     }
 }
 
@@ -451,7 +452,13 @@ impl Publisher {
     fn connect(&self, port: u16, client: TcpStream) -> Result<(), i32> {
         let failed = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
         let address = client.peer_addr().map_err(failed)?;
-        match self.way_in(port, shown(address)) {
+        let from = shown(address);
+        let way = match self.way_in(port, from) {
+            // Most servers listen on 0.0.0.0 alone.
+            Err(_) if from.0.is_ipv6() => self.way_in(port, (HOST, from.1)),
+            way => way,
+        };
+        match way {
             Ok(WayIn::Here(program)) => {
                 self.member.join(TcpStream::from(program), client).map_err(failed)
             }
@@ -465,9 +472,10 @@ impl Publisher {
     }
 
     /// Connects to one of the programs that listen. If its node is gone, it is the next one's turn.
-    fn way_in(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<WayIn, i32> {
+    fn way_in(&self, port: u16, client: (IpAddr, u16)) -> Result<WayIn, i32> {
         for _ in 0..MAX_GONE {
-            let node = self.member.taker(Protocol::Tcp, port).ok_or(libc::ECONNREFUSED)?;
+            let node =
+                self.member.taker(Protocol::Tcp, port, client.0).ok_or(libc::ECONNREFUSED)?;
             if node == self.member.here() {
                 return self.member.connect_inside(port, client).map(WayIn::Here);
             }
@@ -480,14 +488,17 @@ impl Publisher {
         Err(libc::EHOSTUNREACH)
     }
 
-    fn datagram(
-        &self,
-        (port, from): Flow,
-        back: Back,
-        data: &[u8],
-        takers: &mut HashMap<u16, (Instant, Option<u16>)>,
-    ) {
-        let now = Instant::now();
+    fn datagram(&self, (port, from): Flow, back: Back, data: &[u8], takers: &mut Takers) {
+        let (now, key) = (Instant::now(), (port, from.0.is_ipv6()));
+        let known = takers.get(&key).filter(|(since, _)| since.elapsed() < KNOWN).copied();
+        let (_, taker) = known.unwrap_or_else(|| {
+            let found = (now, self.member.taker(Protocol::Udp, port, from.0));
+            takers.insert(key, found);
+            found
+        });
+        if taker.is_none() && from.0.is_ipv6() {
+            return self.datagram((port, (HOST, from.1)), back, data, takers);
+        }
         {
             let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
             let known = clients.contains_key(&(port, from));
@@ -499,19 +510,13 @@ impl Publisher {
             }
             clients.insert((port, from), Client { back, used: now });
         }
-        let known = takers.get(&port).filter(|(since, _)| since.elapsed() < KNOWN).copied();
-        let (_, taker) = known.unwrap_or_else(|| {
-            let found = (now, self.member.taker(Protocol::Udp, port));
-            takers.insert(port, found);
-            found
-        });
         if let Some(node) = taker {
             self.member.send_inside(node, (port, from), data);
         }
     }
 
     /// A program's answer to a client's datagram.
-    pub fn answer(&self, port: u16, client: (Ipv4Addr, u16), data: &[u8]) {
+    pub fn answer(&self, port: u16, client: (IpAddr, u16), data: &[u8]) {
         let known = {
             let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
             clients.get_mut(&(port, client)).map(|known| {
@@ -570,7 +575,7 @@ mod tests {
 
     #[test]
     fn datagrams_are_read_as_they_are_written() {
-        let flow = (53, (Ipv4Addr::new(192, 0, 2, 7), 40_000));
+        let flow = (53, ([192, 0, 2, 7].into(), 40_000));
         for (to_client, data) in [(false, &b""[..]), (true, b"answer")] {
             let carried = Carried { to_client, flow, data };
             let bytes = carried.encode();

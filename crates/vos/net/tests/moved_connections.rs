@@ -210,6 +210,17 @@ fn a_client_outside_notices_nothing() {
 }
 
 #[test]
+fn connections_of_the_ipv6_address_move_too() {
+    let Some(rig) = Rig::new() else { return };
+    converse("fd77::1", local(&rig, "fd77::1"), PING_PONG, (30, true));
+    let listener = rig.on(1, || TcpListener::bind("[::]:80").unwrap());
+    let client = rig.member(1).connect_inside(80, ("2001:db8::7".parse().unwrap(), 4000)).unwrap();
+    let ends =
+        [listener.accept().unwrap().0, client.into()].map(|socket| Speaker::new(&rig, socket));
+    converse("a client of IPv6", ends, STREAM, (30, false));
+}
+
+#[test]
 fn a_move_that_is_cancelled_loses_nothing_and_cannot_go_on() {
     let Some(rig) = Rig::new() else { return };
     let [mut one, mut other] = local(&rig, "127.0.0.1");

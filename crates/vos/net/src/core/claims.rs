@@ -86,9 +86,14 @@ pub fn route_keys(binding: &Binding) -> Vec<RouteKey> {
     if binding.protocol != Protocol::Udp {
         return Vec::new();
     }
-    let ipv4 =
-        v4(binding).map(|own| if own.is_unspecified() { Scope::AnyIpv4 } else { Scope::Only(own) });
-    let ipv6 = binding.address.ip().to_canonical().is_ipv6().then_some(Scope::Ipv6);
+    let ipv4 = v4(binding)
+        .map(|own| if own.is_unspecified() { Scope::AnyIpv4 } else { Scope::Only(own.into()) });
+    let own = binding.address.ip().to_canonical();
+    let ipv6 = own.is_ipv6().then_some(if own.is_unspecified() {
+        Scope::AnyIpv6
+    } else {
+        Scope::Only(own)
+    });
     ipv4.into_iter()
         .chain(ipv6)
         .map(|scope| RouteKey::Port(binding.address.port(), scope))
@@ -165,8 +170,8 @@ mod tests {
         assert_eq!(fit("0.0.0.0:1", "[::ffff:127.0.0.1]:1"), Some(0));
         let keys = |text| route_keys(&Binding { protocol: Protocol::Udp, ..claim(text) });
         let key = |scope| RouteKey::Port(1, scope);
-        assert_eq!(keys("[::]:1"), [key(Scope::AnyIpv4), key(Scope::Ipv6)]);
-        assert_eq!(keys("[::ffff:127.0.0.1]:1"), [key(Scope::Only(Ipv4Addr::LOCALHOST))]);
-        assert_eq!(keys("[::1]:1"), [key(Scope::Ipv6)]);
+        assert_eq!(keys("[::]:1"), [key(Scope::AnyIpv4), key(Scope::AnyIpv6)]);
+        assert_eq!(keys("[::ffff:127.0.0.1]:1"), [key(Scope::Only(Ipv4Addr::LOCALHOST.into()))]);
+        assert_eq!(keys("[::1]:1"), [key(Scope::Only("::1".parse().unwrap()))]);
     }
 }

@@ -35,7 +35,7 @@ impl Apart {
             let made =
                 std::thread::Builder::new().name("net-apart".into()).spawn_scoped(scope, || {
                     enter(known)?;
-                    let make = || inet::new_socket(libc::AF_INET, libc::SOCK_STREAM);
+                    let make = || inet::new_socket(inet::family_of(own.ip()), libc::SOCK_STREAM);
                     match connect((make()?, make()?), own, other) {
                         // There is such a connection, or its other side: both ends were passed to here.
                         Err(SysError { errno: libc::EADDRINUSE | libc::EADDRNOTAVAIL, .. }) => {
@@ -59,7 +59,11 @@ fn enter(known: &mut Option<File>) -> Result<()> {
     }
     namespace::unshare(libc::CLONE_NEWNET)?;
     namespace::loopback_up()?;
-    route::add_all_local(&Netlink::open(libc::NETLINK_ROUTE)?, LOCAL_TABLE)?;
+    let routes = Netlink::open(libc::NETLINK_ROUTE)?;
+    route::add_all_local(&routes, LOCAL_TABLE, false)?;
+    // A kernel without IPv6 is asked for no such pair.
+    let _ = route::add_all_local(&routes, LOCAL_TABLE, true);
+    let _ = std::fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
     let own = File::open("/proc/thread-self/ns/net");
     *known = Some(own.map_err(|error| SysError::new("open", error.raw_os_error().unwrap_or(0)))?);
     Ok(())
@@ -101,6 +105,8 @@ mod tests {
             ("127.0.0.1:80", "127.0.0.1:4000"),
             ("127.0.0.1:80", "127.0.0.1:4001"),
             ("127.0.0.1:4000", "127.0.0.1:80"),
+            ("[::1]:80", "[::1]:4000"),
+            ("[fd77::1]:80", "[2001:db8::7]:4000"),
             ("10.77.0.1:80", "192.0.2.7:4000"),
             ("10.77.0.1:80", "192.0.2.7:4000"),
         ] {

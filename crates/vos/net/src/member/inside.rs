@@ -7,10 +7,10 @@ use crate::messages::{Answer, Ask, Protocol};
 use crate::outside::packet::datagram;
 use crate::publish::{Flow, MAX_CLIENTS};
 use dvs_container::network::moved::End;
-use dvs_container::network::{ADDRESS, CLIENTS_MARK};
+use dvs_container::network::{CLIENTS_MARK, address_for};
 use dvs_sys::inet;
 use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 /// How long a program that listens may leave a client waiting.
 const ACCEPT_LIMIT: Duration = Duration::from_secs(30);
 
-/// Makes a TCP socket in the container, or says an errno.
-pub type MakeSocket = Box<dyn Fn() -> Result<OwnedFd, i32> + Send + Sync>;
+/// Makes a TCP socket of a family (`AF_*`) in the container, or says an errno.
+pub type MakeSocket = Box<dyn Fn(i32) -> Result<OwnedFd, i32> + Send + Sync>;
 
 /// Datagrams of and for clients of published ports, on their way between nodes.
 pub trait Inbound: Send + Sync {
@@ -56,13 +56,19 @@ impl Member {
         }
     }
 
-    /// The node on which the next client of a port of the DC's address is taken.
-    pub(crate) fn taker(&self, protocol: Protocol, port: u16) -> Option<u16> {
+    /// The node on which a client is taken that comes to a port of the DC's address.
+    pub(crate) fn taker(&self, protocol: Protocol, port: u16, client: IpAddr) -> Option<u16> {
+        let target = SocketAddr::new(address_for(client), port);
         if self.network.members.len() < 2 {
-            // Who has no other nodes registers nothing.
-            return Some(self.here());
+            // Who has no other nodes registers nothing. Only datagrams of IPv6 must know before they try.
+            let mut bound = protocol == Protocol::Tcp || client.is_ipv4();
+            if !bound {
+                let all = SocketAddr::from(([0_u16; 8], port));
+                self.list_sockets(protocol, |found| bound |= [all, target].contains(&found.own))
+                    .ok()?;
+            }
+            return bound.then_some(self.here());
         }
-        let target = SocketAddr::from((ADDRESS, port));
         match self.transport.ask(&Ask::Spread { protocol, target }) {
             Ok(Answer::At(place)) => place,
             _ => None,
@@ -73,9 +79,9 @@ impl Member {
     ///
     /// # Errors
     /// errno.
-    pub fn connect_inside(&self, port: u16, client: (Ipv4Addr, u16)) -> Result<OwnedFd, i32> {
-        let socket = (self.inside.make)()?;
-        let to = SocketAddr::from((ADDRESS, port));
+    pub fn connect_inside(&self, port: u16, client: (IpAddr, u16)) -> Result<OwnedFd, i32> {
+        let socket = (self.inside.make)(inet::family_of(client.0))?;
+        let to = SocketAddr::new(address_for(client.0), port);
         // The rules of a connection that has moved outlast it; the kernel chooses another port then.
         let known = self.moved().flows.concerns(End::new(to, client.into()));
         let client = (client.0, if known { 0 } else { client.1 });
@@ -98,7 +104,8 @@ impl Member {
     ) -> Result<(OwnedFd, OwnedFd), i32> {
         match self.inside.apart.pair(own, other) {
             Err(error) if error.errno == libc::EPERM => {
-                let (listener, end) = ((self.inside.make)()?, (self.inside.make)()?);
+                let make = || (self.inside.make)(inet::family_of(own.ip()));
+                let (listener, end) = (make()?, make()?);
                 inet::set_mark(&end, CLIENTS_MARK)
                     .and_then(|()| apart::connect((listener, end), own, other))
                     .map_err(|error| error.errno)
@@ -129,14 +136,14 @@ impl Member {
             }
             clients.insert(flow, (from, Instant::now()));
         }
-        if let Some(frame) = datagram(self.here(), SocketAddrV4::new(address, client), port, data) {
+        if let Some(frame) = datagram(self.here(), SocketAddr::new(address, client), port, data) {
             self.give(&frame);
         }
     }
 
     /// Whether a datagram that leaves answers a client's; then it goes to where that came from.
-    pub(crate) fn answer_client(&self, (port, to): (u16, SocketAddrV4), data: &[u8]) -> bool {
-        let flow = (port, (*to.ip(), to.port()));
+    pub(crate) fn answer_client(&self, (port, to): (u16, SocketAddr), data: &[u8]) -> bool {
+        let flow = (port, (to.ip(), to.port()));
         let known = self.clients().get_mut(&flow).map(|(node, used)| {
             *used = Instant::now();
             *node

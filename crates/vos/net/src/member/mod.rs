@@ -254,7 +254,7 @@ impl Member {
             && ipv6::meet(&routes, &filter, &config.network)
                 .inspect_err(|error| log::warn!("::1 does not leave this node: {error}"))
                 .is_ok();
-        let outside = TcpListener::from(outside);
+        let outside = outside.map(TcpListener::from);
         let (datagrams, stop) = (Datagrams::new()?, EventFd::new()?);
         let member = Arc::new_cyclic(|own| Member {
             own: Weak::clone(own),
@@ -417,13 +417,19 @@ impl Member {
 
     /// Takes news until the member ends: sockets that have gone, connections that were made outside,
     /// answers from there.
-    fn hear(self: &Arc<Self>, outside: &TcpListener) {
+    fn hear(self: &Arc<Self>, outside: &[TcpListener; 2]) {
         let timeout = (self.network.members.len() > 1).then_some(TIDY_EVERY);
         let mut tidied = Instant::now();
         while !self.is_stopped() {
             let answers = self.datagrams.ready();
-            let mut waits = [self.ends.as_fd(), outside.as_fd(), answers, self.stop.as_fd()]
-                .map(Poll::readable);
+            let mut waits = [
+                self.ends.as_fd(),
+                answers,
+                self.stop.as_fd(),
+                outside[0].as_fd(),
+                outside[1].as_fd(),
+            ]
+            .map(Poll::readable);
             if poll(&mut waits, timeout).is_err() {
                 return;
             }
@@ -432,12 +438,12 @@ impl Member {
                 self.run(Member::return_blocks);
                 self.run(Member::expire_flows);
             }
-            let [ended, connected, answered, _] = waits.map(|wait| wait.ready != 0);
+            let [ended, answered, _, connected @ ..] = waits.map(|wait| wait.ready != 0);
             if ended {
                 self.hear_ends();
             }
-            if connected {
-                self.accept_for_outside(outside);
+            for (listener, _) in outside.iter().zip(connected).filter(|(_, ready)| *ready) {
+                self.accept_for_outside(listener);
             }
             if answered {
                 self.receive_from_outside();

@@ -151,10 +151,11 @@ impl Member {
             Verdict::Dropped => self.wire.count_dropped(),
             Verdict::Forward(node) => self.forward(node, frame),
             Verdict::Deliver => {
-                if !frame::is_own(end.own.ip()) {
+                if frame::is_own(end.own.ip()) {
+                    frame::address_for_device(frame);
+                } else {
                     frame::address(frame, GATEWAY_MAC, mac_of(self.here()));
                 }
-                frame::address_for_device(frame);
                 self.give(frame);
             }
         }

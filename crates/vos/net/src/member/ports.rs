@@ -146,13 +146,13 @@ impl Member {
             let rules = match key {
                 // Without any rule a port is this node's, unless a wider rule gives it to another.
                 RouteKey::Block(_) if node == here => continue,
-                RouteKey::Port(port, Scope::AnyIpv4 | Scope::Ipv6)
+                RouteKey::Port(port, Scope::AnyIpv4 | Scope::AnyIpv6)
                     if node == here && !is_ephemeral(port) =>
                 {
                     continue;
                 }
                 RouteKey::Port(port, scope) => ports::bound_rules(here, node, port, scope),
-                RouteKey::Block(block) => [Scope::AnyIpv4, Scope::Ipv6]
+                RouteKey::Block(block) => [Scope::AnyIpv4, Scope::AnyIpv6]
                     .map(|scope| ports::range_rules(node, ports::ports_of(block), scope))
                     .concat(),
             };

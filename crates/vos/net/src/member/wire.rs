@@ -9,7 +9,7 @@ use dvs_container::network::{DcNetwork, mac_of};
 use dvs_sys::netdevice::{read_frame, write_frame};
 use dvs_sys::netlink::nft;
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
@@ -277,7 +277,10 @@ impl Member {
     pub(crate) fn give(&self, frame: &[u8]) {
         // Programs that only speak with their own node go without it, as it costs every packet something.
         self.filters.call_once(|| {
-            if let Err(error) = nft::attach(&self.filter) {
+            if let Err(error) = nft::attach(&self.filter, libc::AF_INET6) {
+                log::debug!("no IPv6 to the outside: {error}");
+            }
+            if let Err(error) = nft::attach(&self.filter, libc::AF_INET) {
                 log::error!(
                     "arriving packets are not marked, so connections from elsewhere fail: {error}"
                 );
@@ -306,7 +309,7 @@ impl Member {
             }
             Some(Packet::Udp { port, to, data }) => self.send_outside((port, to), data, frame),
             Some(Packet::Echo { identifier, to, message }) => {
-                self.ping_outside((identifier, SocketAddrV4::new(to, 0)), message, frame);
+                self.ping_outside((identifier, SocketAddr::new(to, 0)), message, frame);
             }
             None => self.refuse(Refused::OtherProtocol),
         }

@@ -4,7 +4,7 @@
 //! A question is read only as far as its name and type (RFC 1035); anything unusual is passed on.
 
 use dvs_container::network::NAME_SERVER;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The port of name servers.
 pub const PORT: u16 = 53;
@@ -27,9 +27,9 @@ pub fn servers(resolver: &str) -> Vec<SocketAddr> {
 
 /// Where the host reaches an address outside: for the DC's name server one of the host's resolvers, the
 /// next with each attempt; `None` if it has none, or for another port of the name server.
-pub(super) fn real(to: SocketAddrV4, attempt: usize) -> Option<SocketAddr> {
-    if *to.ip() != NAME_SERVER {
-        return Some(SocketAddr::V4(to));
+pub(super) fn real(to: SocketAddr, attempt: usize) -> Option<SocketAddr> {
+    if to.ip() != NAME_SERVER {
+        return Some(to);
     }
     let servers = servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     let next = attempt.checked_rem(servers.len())?;

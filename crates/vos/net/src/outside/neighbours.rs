@@ -8,7 +8,7 @@ use crate::member::Member;
 use crate::messages::Protocol;
 use dvs_sys::descriptor::{SocketKind, socket_pair};
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -76,7 +76,7 @@ impl Member {
     /// # Errors
     /// errno.
     pub fn connect_neighbour(&self, dial: Dial) -> Result<OwnedFd, i32> {
-        let neighbours = self.neighbours_at(*dial.to.ip()).ok_or(libc::EHOSTUNREACH)?;
+        let (neighbours, _) = self.neighbours_at(dial.to.into()).ok_or(libc::EHOSTUNREACH)?;
         let connected = neighbours.connect(dial);
         connected.map(OwnedFd::from).map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
     }
@@ -120,9 +120,13 @@ impl Member {
         })
     }
 
-    /// The neighbours, if an address is one of theirs. Without a named network it is any host's.
-    pub(crate) fn neighbours_at(&self, address: Ipv4Addr) -> Option<&Arc<dyn Neighbours>> {
-        self.neighbours.get().filter(|_| number_of(address).is_some())
+    /// The neighbours and the address, if it is one of theirs. Without a named network it is any host's.
+    pub(crate) fn neighbours_at(
+        &self,
+        to: SocketAddr,
+    ) -> Option<(&Arc<dyn Neighbours>, SocketAddrV4)> {
+        let SocketAddr::V4(to) = to else { return None };
+        self.neighbours.get().zip(number_of(*to.ip()).map(|_| to))
     }
 }
 

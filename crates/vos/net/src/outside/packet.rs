@@ -1,15 +1,20 @@
-//! Packets of IPv4 with TCP, UDP or ICMP in them: read, and made, as frames of the container's device
-//! (RFC 791, RFC 768, RFC 792, RFC 9293).
+//! IP packets with TCP, UDP or ICMP in them: read, and made, as frames of the container's device
+//! (RFC 791, RFC 8200, RFC 768, RFC 792, RFC 4443, RFC 9293).
 
-use dvs_container::network::{ADDRESS, GATEWAY_MAC, mac_of};
+use crate::switch::frame::{self, IPV4, IPV6};
+use dvs_container::network::{GATEWAY_MAC, address_for, mac_of};
+use dvs_sys::inet::octets;
 use dvs_sys::netdevice::FRAME_HEADER;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 const START: usize = FRAME_HEADER + 14;
 const IP_HEADER: usize = 20;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;
+/// Bytes of a frame that an error about it quotes: the longest header, and the ports.
+pub(super) const QUOTED: usize = START + 60 + 8;
 /// Longest content of a datagram.
 pub const MAX_DATAGRAM: usize = 65_507;
 
@@ -21,7 +26,7 @@ pub enum Packet<'a> {
         /// Its port here.
         port: u16,
         /// Where to.
-        to: SocketAddrV4,
+        to: SocketAddr,
         /// It asks for a connection.
         begins: bool,
         /// Its sequence number.
@@ -32,7 +37,7 @@ pub enum Packet<'a> {
         /// Its port here.
         port: u16,
         /// Where to.
-        to: SocketAddrV4,
+        to: SocketAddr,
         /// Content.
         data: &'a [u8],
     },
@@ -41,7 +46,7 @@ pub enum Packet<'a> {
         /// Its identifier.
         identifier: u16,
         /// Where to.
-        to: Ipv4Addr,
+        to: IpAddr,
         /// The whole message of ICMP.
         message: &'a [u8],
     },
@@ -49,37 +54,27 @@ pub enum Packet<'a> {
 
 /// Whether an address may be reached outside: one host, not this one's loopback, not a group.
 #[must_use]
-pub fn is_outside(address: Ipv4Addr) -> bool {
-    !(address.is_loopback()
-        || address.is_unspecified()
-        || address.is_multicast()
-        || address.is_broadcast()
-        || address == ADDRESS
-        || address.octets()[0] == 0
-        || address.octets()[0] >= 240)
+pub fn is_outside(address: IpAddr) -> bool {
+    let special = match address {
+        IpAddr::V4(address) => matches!(address.octets()[0], 0 | 127 | 240..),
+        // IPv4 written as IPv6 would lead to the host's loopback; `::` and `::1` are of that form, too.
+        IpAddr::V6(address) => address.to_ipv4().is_some() || address.is_unicast_link_local(),
+    };
+    !special && !address.is_multicast() && address != address_for(address)
 }
 
-/// Reads a frame that was checked to be a whole packet of IPv4 from this container. `None`: other
-/// protocols, fragments, and what is malformed.
+/// Reads a frame of this container. `None`: other protocols, fragments, and what is malformed.
 #[must_use]
 pub fn read(frame: &[u8]) -> Option<Packet<'_>> {
-    let packet = frame.get(START..)?;
-    let header = packet.first_chunk::<IP_HEADER>()?;
-    let fragment = u16::from_be_bytes([header[6], header[7]]) & 0x3fff;
-    let source = Ipv4Addr::new(header[12], header[13], header[14], header[15]);
-    let target = Ipv4Addr::new(header[16], header[17], header[18], header[19]);
-    if fragment != 0 || source != ADDRESS || !is_outside(target) {
-        return None;
-    }
-    let body = packet.get(usize::from(header[0] & 15) * 4..)?;
+    let frame::Packet { source, target, protocol, body } = frame::read(frame).ok()?;
+    let body = body.filter(|_| source == address_for(source) && is_outside(target))?;
     let number = |at: usize| Some(u16::from_be_bytes(*body.get(at..)?.first_chunk()?));
-    if header[9] == ICMP {
-        const ECHO: u8 = 8;
-        let whole = body.first() == Some(&ECHO) && body.len() >= 8;
-        return whole.then_some(Packet::Echo { identifier: number(4)?, to: target, message: body });
-    }
-    let (port, to) = (number(0)?, SocketAddrV4::new(target, number(2)?));
-    match header[9] {
+    let (port, to) = (number(0)?, SocketAddr::new(target, number(2)?));
+    match u8::try_from(protocol).ok()? {
+        ICMP | ICMPV6 => {
+            let whole = body.first() == Some(&super::ping::types(target)[0]) && body.len() >= 8;
+            whole.then_some(Packet::Echo { identifier: number(4)?, to: target, message: body })
+        }
         TCP => {
             const SYN: u8 = 2;
             const ACK: u8 = 16;
@@ -97,12 +92,12 @@ pub fn read(frame: &[u8]) -> Option<Packet<'_>> {
 
 /// Turns a frame that left around: it comes from the gateway, for this node's device.
 pub fn turn_around(frame: &mut [u8], here: u16) {
-    crate::switch::frame::address(frame, GATEWAY_MAC, mac_of(here));
+    frame::address(frame, GATEWAY_MAC, mac_of(here));
 }
 
 /// A datagram from outside.
 #[must_use]
-pub fn datagram(here: u16, from: SocketAddrV4, port: u16, data: &[u8]) -> Option<Vec<u8>> {
+pub fn datagram(here: u16, from: SocketAddr, port: u16, data: &[u8]) -> Option<Vec<u8>> {
     if data.len() > MAX_DATAGRAM {
         return None;
     }
@@ -112,19 +107,28 @@ pub fn datagram(here: u16, from: SocketAddrV4, port: u16, data: &[u8]) -> Option
         body.extend_from_slice(&number.to_be_bytes());
     }
     body.extend_from_slice(data);
-    let sum = match transport_sum(*from.ip(), UDP, &body) {
+    let sum = match transport_sum(from.ip(), UDP, &body) {
         // 0 would mean that there is none.
         0 => 0xffff,
         sum => sum,
     };
     body.get_mut(6..8)?.copy_from_slice(&sum.to_be_bytes());
-    Some(frame(here, *from.ip(), UDP, &body))
+    Some(frame(here, from.ip(), UDP, &body))
 }
 
-/// A message of ICMP from outside.
+/// A message of ICMP from outside; its checksum is made here.
 #[must_use]
-pub fn message(here: u16, from: Ipv4Addr, message: &[u8]) -> Option<Vec<u8>> {
-    (message.len() <= MAX_DATAGRAM).then(|| frame(here, from, ICMP, message))
+pub fn message(here: u16, from: IpAddr, mut message: Vec<u8>) -> Option<Vec<u8>> {
+    if message.len() > MAX_DATAGRAM {
+        return None;
+    }
+    message.get_mut(2..4)?.fill(0);
+    let (protocol, sum) = match from {
+        IpAddr::V4(_) => (ICMP, icmp_sum(&message)),
+        IpAddr::V6(_) => (ICMPV6, transport_sum(from, ICMPV6, &message)),
+    };
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    Some(frame(here, from, protocol, &message))
 }
 
 /// The checksum of a message of ICMP whose own field for it is 0; 0 for one that is right.
@@ -135,7 +139,7 @@ pub(super) fn icmp_sum(message: &[u8]) -> u16 {
 
 /// The refusal of a connection: a reset that answers its SYN.
 #[must_use]
-pub fn refusal(here: u16, from: SocketAddrV4, port: u16, sequence: u32) -> Vec<u8> {
+pub fn refusal(here: u16, from: SocketAddr, port: u16, sequence: u32) -> Vec<u8> {
     const RST_ACK: u8 = 0x14;
     let mut body = Vec::with_capacity(20);
     body.extend_from_slice(&from.port().to_be_bytes());
@@ -143,53 +147,59 @@ pub fn refusal(here: u16, from: SocketAddrV4, port: u16, sequence: u32) -> Vec<u
     body.extend_from_slice(&0_u32.to_be_bytes());
     body.extend_from_slice(&sequence.wrapping_add(1).to_be_bytes());
     body.extend_from_slice(&[5 << 4, RST_ACK, 0, 0, 0, 0, 0, 0]);
-    let sum = transport_sum(*from.ip(), TCP, &body);
+    let sum = transport_sum(from.ip(), TCP, &body);
     body[16..18].copy_from_slice(&sum.to_be_bytes());
-    frame(here, *from.ip(), TCP, &body)
+    frame(here, from.ip(), TCP, &body)
 }
 
 /// What cannot be reached, about a frame that left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unreachable {
     /// The network.
-    Network = 0,
+    Network,
     /// The host.
-    Host = 1,
+    Host,
     /// The port.
-    Port = 3,
+    Port,
 }
 
-/// Tells that a frame's destination cannot be reached (ICMP, type 3).
+/// Tells that `target` cannot be reached, about a frame that left for it, or its beginning.
 #[must_use]
-pub fn unreachable(here: u16, what: Unreachable, left: &[u8]) -> Option<Vec<u8>> {
-    let packet = left.get(START..)?;
-    let header = packet.first_chunk::<IP_HEADER>()?;
-    let about = usize::from(header[0] & 15) * 4 + 8;
-    let target = Ipv4Addr::new(header[16], header[17], header[18], header[19]);
-    let mut body = vec![3, what as u8, 0, 0, 0, 0, 0, 0];
-    body.extend_from_slice(packet.get(..about)?);
-    let sum = !fold(sum_of(&body));
-    body.get_mut(2..4)?.copy_from_slice(&sum.to_be_bytes());
-    Some(frame(here, target, ICMP, &body))
+pub fn unreachable(here: u16, what: Unreachable, target: IpAddr, left: &[u8]) -> Option<Vec<u8>> {
+    let (kind, codes) = if target.is_ipv4() { (3, [0, 1, 3]) } else { (1, [0, 3, 4]) };
+    let quoted = left.get(START..left.len().min(QUOTED))?;
+    message(here, target, [&[kind, codes[what as usize], 0, 0, 0, 0, 0, 0], quoted].concat())
 }
 
 /// A whole frame from the gateway for the container's address.
-fn frame(here: u16, from: Ipv4Addr, protocol: u8, body: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(IP_HEADER + body.len()).unwrap_or(u16::MAX);
-    let [high, low] = length.to_be_bytes();
-    let mut header =
-        [0x45, 0, high, low, 0, 0, 0x40, 0, 64, protocol, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    header[12..16].copy_from_slice(&from.octets());
-    header[16..20].copy_from_slice(&ADDRESS.octets());
-    let sum = !fold(sum_of(&header));
-    header[10..12].copy_from_slice(&sum.to_be_bytes());
-    [&[0; FRAME_HEADER][..], &mac_of(here), &GATEWAY_MAC, &[8, 0], &header, body].concat()
+fn frame(here: u16, from: IpAddr, protocol: u8, body: &[u8]) -> Vec<u8> {
+    let length = |header| u16::try_from(header + body.len()).unwrap_or(u16::MAX).to_be_bytes();
+    let (kind, header) = if from.is_ipv4() {
+        let mut header = [
+            &[0x45, 0][..],
+            &length(IP_HEADER),
+            &[0, 0, 0x40, 0, 64, protocol, 0, 0],
+            &addresses(from),
+        ]
+        .concat();
+        let sum = !fold(sum_of(&header));
+        header[10..12].copy_from_slice(&sum.to_be_bytes());
+        (IPV4, header)
+    } else {
+        (IPV6, [&[0x60, 0, 0, 0][..], &length(0), &[protocol, 64], &addresses(from)].concat())
+    };
+    [&[0; FRAME_HEADER][..], &mac_of(here), &GATEWAY_MAC, &kind, &header, body].concat()
+}
+
+/// Source and destination of a packet to the container.
+fn addresses(from: IpAddr) -> Vec<u8> {
+    [from, address_for(from)].map(octets).concat()
 }
 
 /// The checksum of a TCP segment or UDP datagram to the container.
-fn transport_sum(from: Ipv4Addr, protocol: u8, body: &[u8]) -> u16 {
+fn transport_sum(from: IpAddr, protocol: u8, body: &[u8]) -> u16 {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    let pseudo = sum_of(&from.octets()) + sum_of(&ADDRESS.octets()) + u32::from(protocol) + length;
+    let pseudo = sum_of(&addresses(from)) + u32::from(protocol) + length;
     !fold(pseudo + sum_of(body))
 }
 
@@ -214,7 +224,7 @@ fn fold(mut sum: u32) -> u16 {
 mod tests {
     use super::*;
 
-    fn outside() -> SocketAddrV4 {
+    fn outside() -> SocketAddr {
         "192.0.2.9:53".parse().unwrap()
     }
 
@@ -258,7 +268,7 @@ mod tests {
         let left = reversed(&made);
         let expected = Packet::Tcp { port: 40_000, to: outside(), begins: false, sequence: 0 };
         assert_eq!(read(&left), Some(expected));
-        let told = unreachable(1, Unreachable::Host, &left).unwrap();
+        let told = unreachable(1, Unreachable::Host, outside().ip(), &left).unwrap();
         assert_eq!(&told[START + IP_HEADER..START + IP_HEADER + 2], [3, 1]);
         assert_eq!(fold(sum_of(&told[START + IP_HEADER..])), 0xffff);
     }
@@ -281,9 +291,23 @@ mod tests {
         assert!(!changed(16, 224), "a group");
         assert!(!changed(16, 255), "all");
         assert!(!changed(24, 0xff), "longer than it is");
-        for address in ["127.0.0.1", "0.0.0.0", "0.1.2.3", "10.77.0.1", "255.255.255.255"] {
+        for address in [
+            "127.0.0.1",
+            "0.0.0.0",
+            "0.1.2.3",
+            "10.77.0.1",
+            "255.255.255.255",
+            "::",
+            "::1",
+            "::ffff:127.0.0.1",
+            "::127.0.0.1",
+            "fd77::1",
+            "fe80::1",
+            "ff02::1",
+        ] {
             assert!(!is_outside(address.parse().unwrap()), "{address}");
         }
-        assert!(is_outside(Ipv4Addr::new(1, 1, 1, 1)));
+        assert!(is_outside([1, 1, 1, 1].into()));
+        assert!(is_outside("2001:db8::1".parse().unwrap()));
     }
 }

@@ -7,7 +7,7 @@ use super::relay::Relays;
 use crate::member::Member;
 use crate::messages::Protocol;
 use std::collections::HashMap;
-use std::net::{SocketAddr, SocketAddrV4, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(60);
 const TAKE_LIMIT: Duration = Duration::from_secs(30);
 
 /// A program's port and where it wants to.
-type Flow = (u16, SocketAddrV4);
+type Flow = (u16, SocketAddr);
 
 enum State {
     Connecting,
@@ -72,11 +72,11 @@ impl Member {
             return;
         }
         let (member, frame) = (Arc::downgrade(self), frame.to_vec());
-        let neighbours = self.neighbours_at(*flow.1.ip()).cloned();
+        let neighbours = self.neighbours_at(flow.1).map(|(all, to)| (Arc::clone(all), to));
         let spawned = std::thread::Builder::new().name("net-connect".into()).spawn(move || {
             let result = match (neighbours, names::real(flow.1, 0)) {
-                (Some(neighbours), _) => {
-                    neighbours.connect(Dial { protocol: Protocol::Tcp, to: flow.1, from: flow.0 })
+                (Some((neighbours, to)), _) => {
+                    neighbours.connect(Dial { protocol: Protocol::Tcp, to, from: flow.0 })
                 }
                 (None, Some(to)) => TcpStream::connect_timeout(&to, CONNECT_LIMIT),
                 (None, None) => Err(std::io::Error::from_raw_os_error(libc::ECONNREFUSED)),
@@ -120,11 +120,13 @@ impl Member {
             Some(libc::ECONNREFUSED | libc::ECONNRESET) => {
                 Some(refusal(here, flow.1, flow.0, sequence))
             }
-            Some(libc::ENETUNREACH) => unreachable(here, Unreachable::Network, &frame),
+            Some(libc::ENETUNREACH | libc::EAFNOSUPPORT) => {
+                unreachable(here, Unreachable::Network, flow.1.ip(), &frame)
+            }
             // Nobody answered: neither do we.
             None | Some(libc::ETIMEDOUT) => None,
             // Also a firewall of the host, or no descriptor or port left there.
-            Some(_) => unreachable(here, Unreachable::Host, &frame),
+            Some(_) => unreachable(here, Unreachable::Host, flow.1.ip(), &frame),
         };
         if let Some(answer) = answer {
             self.give(&answer);
@@ -139,7 +141,7 @@ impl Member {
     /// Takes the programs' ends of connections that were made outside, as many as there are.
     pub(crate) fn accept_for_outside(self: &Arc<Self>, listener: &TcpListener) {
         while let Ok((inside, peer)) = listener.accept() {
-            let Ok(SocketAddr::V4(to)) = inside.local_addr() else { continue };
+            let Ok(to) = inside.local_addr() else { continue };
             // Without a connection of its own this is a program that found our port.
             let Some(outside) = self.connections.take((peer.port(), to)) else { continue };
             if let Err(error) = self.join(inside, outside) {

@@ -1,13 +1,13 @@
 //! Datagrams to the outside: a socket for each flow, answered by one thread for all.
 
-use super::packet::{MAX_DATAGRAM, Unreachable, datagram, message, unreachable};
+use super::packet::{MAX_DATAGRAM, QUOTED, Unreachable, datagram, message, unreachable};
 use super::{names, neighbours, ping};
 use crate::member::Member;
 use dvs_container::network::{ADDRESS, NAME_SERVER, vxlan};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::Epoll;
 use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,11 +20,9 @@ const QUIET: Duration = Duration::from_secs(120);
 const SILENT: Duration = Duration::from_secs(2);
 /// Answers of one flow that are taken before the others have their turn.
 const ANSWERS_AT_ONCE: usize = 64;
-/// Bytes of the first frame that are kept for telling that nobody is there.
-const KEPT: usize = 24 + 60 + 8;
 
 /// A program's port and where it sends to.
-type Flow = (u16, SocketAddrV4);
+type Flow = (u16, SocketAddr);
 
 /// What a flow is.
 #[derive(Clone, Copy)]
@@ -32,7 +30,7 @@ enum Kind<'a> {
     Datagrams,
     Echo,
     /// Datagrams to a neighbour of this member's container.
-    Neighbour(&'a Arc<Member>),
+    Neighbour(&'a Arc<Member>, SocketAddrV4),
 }
 
 struct Open {
@@ -111,7 +109,7 @@ impl Datagrams {
         let mut attempt = 0;
         if let Some(open) = table.flows.get_mut(&flow) {
             // A resolver that does not answer: the next one is asked, as the library would.
-            let silent = *flow.1.ip() == NAME_SERVER && open.asks && open.used.elapsed() > SILENT;
+            let silent = flow.1.ip() == NAME_SERVER && open.asks && open.used.elapsed() > SILENT;
             if !silent && open.ping.is_some() == pings {
                 (open.used, open.asks) = (Instant::now(), true);
                 return Ok((Arc::clone(&open.socket), open.ping));
@@ -122,8 +120,8 @@ impl Datagrams {
         let (socket, ping) = if pings {
             let (socket, way) = ping::open(flow.1, table.next + 1)?;
             (socket, Some(way))
-        } else if let Kind::Neighbour(member) = kind {
-            (member.flow_to_neighbour(flow.0, flow.1)?.into(), None)
+        } else if let Kind::Neighbour(member, to) = kind {
+            (member.flow_to_neighbour(flow.0, to)?.into(), None)
         } else {
             let nobody = || std::io::Error::from_raw_os_error(libc::ECONNREFUSED);
             let to = names::real(flow.1, attempt)
@@ -139,7 +137,7 @@ impl Datagrams {
         table.next += 1;
         let number = table.next;
         self.epoll.add(&*socket, libc::EPOLLIN as u32, number)?;
-        let first = frame.iter().copied().take(KEPT).collect();
+        let first = frame.iter().copied().take(QUOTED).collect();
         let (shared, used) = (Arc::clone(&socket), Instant::now());
         let open = Open { socket: shared, number, used, first, ping, asks: true, attempt };
         table.flows.insert(flow, open);
@@ -152,11 +150,11 @@ impl Member {
     /// A program's echo request to the outside. Where the host does not let us ask it is lost, as with a
     /// firewall.
     pub(crate) fn ping_outside(&self, flow: Flow, message: &[u8], frame: &[u8]) {
-        if self.neighbours_at(*flow.1.ip()).is_some() {
+        if self.neighbours_at(flow.1).is_some() {
             return;
         }
         let sent = self.datagrams.socket(flow, frame, Kind::Echo).and_then(|(socket, way)| {
-            let message = way.and_then(|way| ping::leaving(message, way));
+            let message = way.and_then(|way| ping::leaving(flow.1.ip(), message, way));
             message.map_or(Ok(0), |message| socket.send(&message))
         });
         if let Err(error) = sent {
@@ -175,7 +173,7 @@ impl Member {
 
     /// A program's datagram to the outside.
     pub(crate) fn send_outside(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
-        if *flow.1.ip() == NAME_SERVER && self.neighbours.get().is_some() {
+        if flow.1.ip() == NAME_SERVER && self.neighbours.get().is_some() {
             let (data, frame) = (data.to_vec(), frame.to_vec());
             // A resolver asks again.
             let _ = self.ask_aside(move |member| member.send_datagram(flow, &data, &frame));
@@ -185,7 +183,7 @@ impl Member {
     }
 
     fn send_datagram(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
-        if flow.1 == SocketAddrV4::new(NAME_SERVER, names::PORT)
+        if flow.1 == SocketAddr::new(NAME_SERVER.into(), names::PORT)
             && let Some(answer) = names::own_answer(data, |name| self.known_host(name))
         {
             if let Some(answer) = datagram(self.here(), flow.1, flow.0, &answer) {
@@ -194,18 +192,18 @@ impl Member {
             return;
         }
         let send = |kind, data: &[u8]| self.datagrams.socket(flow, frame, kind)?.0.send(data);
-        let sent = match self.neighbours_at(*flow.1.ip()) {
-            Some(_) => send(Kind::Neighbour(self), &neighbours::record(data)),
+        let sent = match self.neighbours_at(flow.1) {
+            Some((_, to)) => send(Kind::Neighbour(self, to), &neighbours::record(data)),
             None => send(Kind::Datagrams, data),
         };
         let Err(error) = sent else { return };
         let what = match error.raw_os_error() {
-            Some(libc::ENETUNREACH) => Unreachable::Network,
+            Some(libc::ENETUNREACH | libc::EAFNOSUPPORT) => Unreachable::Network,
             Some(libc::EHOSTUNREACH) => Unreachable::Host,
             Some(libc::ECONNREFUSED) => Unreachable::Port,
             _ => return,
         };
-        if let Some(answer) = unreachable(self.here(), what, frame) {
+        if let Some(answer) = unreachable(self.here(), what, flow.1.ip(), frame) {
             self.give(&answer);
         }
     }
@@ -232,12 +230,12 @@ impl Member {
             })
         };
         let Some((flow, socket, first, ping)) = found else { return };
-        let records = self.neighbours_at(*flow.1.ip()).is_some();
+        let records = self.neighbours_at(flow.1).is_some();
         for _ in 0..ANSWERS_AT_ONCE {
             let answer = match socket.recv(buffer) {
                 Ok(0) if records => {
                     self.datagrams.table.lock().unwrap().remove(flow);
-                    return unreachable(self.here(), Unreachable::Port, &first)
+                    return unreachable(self.here(), Unreachable::Port, flow.1.ip(), &first)
                         .iter()
                         .for_each(|answer| self.give(answer));
                 }
@@ -245,12 +243,12 @@ impl Member {
                     let data = buffer.get(usize::from(records)..length).unwrap_or_default();
                     match ping {
                         None => datagram(self.here(), flow.1, flow.0, data),
-                        Some(way) => ping::arriving(data, way, flow.0)
-                            .and_then(|answer| message(self.here(), *flow.1.ip(), &answer)),
+                        Some(way) => ping::arriving(flow.1.ip(), data, way, flow.0)
+                            .and_then(|answer| message(self.here(), flow.1.ip(), answer)),
                     }
                 }
                 Err(error) if error.raw_os_error() == Some(libc::ECONNREFUSED) => {
-                    unreachable(self.here(), Unreachable::Port, &first)
+                    unreachable(self.here(), Unreachable::Port, flow.1.ip(), &first)
                 }
                 Err(_) => return,
             };

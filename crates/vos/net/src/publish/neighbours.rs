@@ -33,14 +33,14 @@ impl Publisher {
     /// # Errors
     /// errno; `ECONNREFUSED`: nobody listens.
     pub fn connect_for(self: &Arc<Self>, dial: Dial, client: Ipv4Addr) -> Result<TcpStream, i32> {
-        let (port, client) = (dial.to.port(), (client, dial.from));
+        let (port, client) = (dial.to.port(), (client.into(), dial.from));
         if dial.protocol == Protocol::Tcp {
             return match self.way_in(port, client)? {
                 WayIn::Here(program) => Ok(program.into()),
                 WayIn::There(opening) => opening.as_stream(Protocol::Tcp),
             };
         }
-        self.member.taker(Protocol::Udp, port).ok_or(libc::ECONNREFUSED)?;
+        self.member.taker(Protocol::Udp, port, client.0).ok_or(libc::ECONNREFUSED)?;
         let (ours, theirs) = socket_pair(SocketKind::Sequenced).map_err(|error| error.errno)?;
         let publisher = Arc::clone(self);
         let thread = std::thread::Builder::new().name("net-neighbour".into());

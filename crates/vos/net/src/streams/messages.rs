@@ -3,7 +3,7 @@
 
 use crate::outside::neighbours::Dial;
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Bytes before the content of a note.
 pub const HEADER: usize = 11;
@@ -36,7 +36,7 @@ pub enum Target {
         /// Which.
         port: u16,
         /// Address and port that the program sees as its client's.
-        client: (Ipv4Addr, u16),
+        client: (IpAddr, u16),
     },
     /// A neighbour of the DC, at its home.
     Neighbour(Dial),
@@ -203,14 +203,14 @@ pub fn decode(bytes: &[u8]) -> Option<(StreamId, Note<'_>)> {
 }
 
 /// What a published port is reached by: the address that stands for clients that cannot be shown as
-/// they are (the host itself, and those of IPv6).
-pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+/// they are (the host itself, and those of IPv6 to a program that takes none).
+pub const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 254));
 
 /// How a client outside is shown to programs.
 #[must_use]
-pub fn shown(client: SocketAddr) -> (Ipv4Addr, u16) {
+pub fn shown(client: SocketAddr) -> (IpAddr, u16) {
     let address = match client.ip().to_canonical() {
-        std::net::IpAddr::V4(address) if crate::outside::packet::is_outside(address) => address,
+        address if crate::outside::packet::is_outside(address) => address,
         _ => HOST,
     };
     (address, client.port())
@@ -258,7 +258,8 @@ mod tests {
             ("[::ffff:192.0.2.7]:5", "192.0.2.7"),
             ("127.0.0.1:5", "10.77.0.254"),
             ("10.77.0.1:5", "10.77.0.254"),
-            ("[2001:db8::1]:5", "10.77.0.254"),
+            ("[2001:db8::1]:5", "2001:db8::1"),
+            ("[fd77::1]:5", "10.77.0.254"),
             ("[::1]:5", "10.77.0.254"),
         ] {
             let expected = (expected.parse().unwrap(), 5);

@@ -3,7 +3,7 @@
 //! header, and one IP packet.
 
 use dvs_container::network::moved::End;
-use dvs_container::network::{ADDRESS, GATEWAY_MAC, mac_of};
+use dvs_container::network::{GATEWAY_MAC, address_for, mac_of};
 use dvs_sys::netdevice::FRAME_HEADER;
 use dvs_sys::netlink::route::Mac;
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +13,8 @@ const IP_HEADER: usize = 20;
 const IPV6_HEADER: usize = 40;
 /// Longest frame with its header: IPv6 counts up to 65,535 bytes after its own.
 pub const MAX_FRAME: usize = FRAME_HEADER + ETHERNET + IPV6_HEADER + 65_535;
-const IPV4: [u8; 2] = [0x08, 0x00];
-const IPV6: [u8; 2] = [0x86, 0xdd];
+pub(crate) const IPV4: [u8; 2] = [0x08, 0x00];
+pub(crate) const IPV6: [u8; 2] = [0x86, 0xdd];
 
 /// Why a frame is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
@@ -39,7 +39,7 @@ pub enum Refused {
 /// Whether an address is the DC's own: its one address, or one of localhost.
 #[must_use]
 pub fn is_own(address: IpAddr) -> bool {
-    address == ADDRESS || address.is_loopback()
+    address == address_for(address) || address.is_loopback()
 }
 
 /// Where a frame goes.
@@ -63,7 +63,7 @@ pub fn leaving(frame: &[u8], here: u16, moved: impl Fn(End) -> bool) -> Result<T
     let to = address_at(frame, 0)?;
     let node = u16::from_be_bytes([to[4], to[5]]);
     let (way, allowed) = match to {
-        GATEWAY_MAC => (To::Outside, packet.source.is_ipv4() && is_own(packet.source)),
+        GATEWAY_MAC => (To::Outside, is_own(packet.source)),
         _ if packet.is_for_all(to) => (To::All, is_own(packet.source)),
         _ if to == mac_of(node) && node != here => (
             To::Node(node),
@@ -95,7 +95,7 @@ pub fn arriving(
 #[must_use]
 pub fn addressee(frame: &[u8]) -> Option<End> {
     let packet = read(frame).ok().filter(|packet| packet.protocol == libc::IPPROTO_TCP)?;
-    let [a, b, c, d] = packet.ports?;
+    let [a, b, c, d] = *packet.body?.first_chunk()?;
     Some(End {
         own: SocketAddr::new(packet.target, u16::from_be_bytes([c, d])),
         peer: SocketAddr::new(packet.source, u16::from_be_bytes([a, b])),
@@ -119,22 +119,22 @@ pub fn address_for_device(frame: &mut [u8]) {
 }
 
 /// What the header of a packet says.
-struct Packet {
-    source: IpAddr,
-    target: IpAddr,
-    protocol: i32,
-    /// The first bytes of its content; none in a fragment.
-    ports: Option<[u8; 4]>,
+pub(crate) struct Packet<'a> {
+    pub(crate) source: IpAddr,
+    pub(crate) target: IpAddr,
+    pub(crate) protocol: i32,
+    /// What follows the header; none in a fragment of IPv4 (one of IPv6 has a protocol of its own).
+    pub(crate) body: Option<&'a [u8]>,
 }
 
-impl Packet {
+impl Packet<'_> {
     fn is_for_all(&self, to: Mac) -> bool {
         let group = matches!(self.target, IpAddr::V4(target) if target.is_multicast() || target.is_broadcast());
         group && to[0] & 1 != 0 && self.protocol == libc::IPPROTO_UDP
     }
 }
 
-fn check(frame: &[u8], from: u16) -> Result<Packet, Refused> {
+fn check(frame: &[u8], from: u16) -> Result<Packet<'_>, Refused> {
     if frame.len() > MAX_FRAME {
         return Err(Refused::Malformed);
     }
@@ -145,7 +145,7 @@ fn check(frame: &[u8], from: u16) -> Result<Packet, Refused> {
     read(frame)
 }
 
-fn read(frame: &[u8]) -> Result<Packet, Refused> {
+pub(crate) fn read(frame: &[u8]) -> Result<Packet<'_>, Refused> {
     let rest = frame.get(FRAME_HEADER + 12..).and_then(<[u8]>::split_first_chunk);
     let packet = match rest.ok_or(Refused::Malformed)? {
         (&IPV4, packet) => read_ipv4(packet),
@@ -155,7 +155,7 @@ fn read(frame: &[u8]) -> Result<Packet, Refused> {
     packet.ok_or(Refused::Malformed)
 }
 
-fn read_ipv4(packet: &[u8]) -> Option<Packet> {
+fn read_ipv4(packet: &[u8]) -> Option<Packet<'_>> {
     let header = packet.first_chunk::<IP_HEADER>()?;
     let header_length = usize::from(header[0] & 15) * 4;
     let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
@@ -171,11 +171,11 @@ fn read_ipv4(packet: &[u8]) -> Option<Packet> {
         source: address(12)?,
         target: address(16)?,
         protocol: header[9].into(),
-        ports: packet.get(header_length..)?.first_chunk().copied().filter(|_| whole),
+        body: packet.get(header_length..).filter(|_| whole),
     })
 }
 
-fn read_ipv6(packet: &[u8]) -> Option<Packet> {
+fn read_ipv6(packet: &[u8]) -> Option<Packet<'_>> {
     let (header, body) = packet.split_first_chunk::<IPV6_HEADER>()?;
     let length = usize::from(u16::from_be_bytes([header[4], header[5]]));
     let right = header[0] >> 4 == 6 && length <= body.len();
@@ -184,7 +184,7 @@ fn read_ipv6(packet: &[u8]) -> Option<Packet> {
         source: address(8)?,
         target: address(24)?,
         protocol: header[6].into(),
-        ports: body.first_chunk().copied(),
+        body: Some(body),
     })
 }
 
@@ -215,6 +215,7 @@ fn address_at(frame: &[u8], at: usize) -> Result<[u8; 6], Refused> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use dvs_container::network::ADDRESS;
 
     fn leaving(frame: &[u8], here: u16) -> Result<To, Refused> {
         super::leaving(frame, here, |_| false)
@@ -247,7 +248,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn of_ipv6_only_localhost_passes() {
+    fn of_ipv6_only_own_addresses_pass() {
         let localhost = std::net::Ipv6Addr::LOCALHOST.octets();
         let header = [0x60, 0, 0, 0, 0, 4, 6, 64];
         let right =

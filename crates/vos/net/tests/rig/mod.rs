@@ -101,7 +101,7 @@ fn start(node: u16, hub: &Arc<Hub>) -> (Arc<Member>, Arc<File>) {
     };
     let (handles, space) = std::thread::scope(|scope| scope.spawn(build).join().unwrap());
     let own = Arc::clone(&space);
-    let sockets = Box::new(move || Ok(within(&own, || tcp_socket(false))));
+    let sockets = Box::new(move |family| Ok(within(&own, || tcp_socket(family == libc::AF_INET6))));
     let config = MemberConfig { network, handles, sockets, host_name: "rig".into() };
     (Member::start(config, Arc::new(Link { node, hub: Arc::clone(hub) })).unwrap(), space)
 }
