@@ -515,3 +515,54 @@ fn several_follow_one_and_leave() {
     assert_eq!(finish(shell).out, "1\n2\n3\n");
     cluster.end_removing(&["source"]);
 }
+
+#[test]
+fn exec_has_the_containers_folder_user_and_limits_unless_it_says_otherwise() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let user = if dvs_sys::process::effective_ids().0 == 0 { "7" } else { "0" };
+    let show = "echo $(pwd) $(id -u) $(ulimit -n)";
+    for nodes in ["1", "2"] {
+        cluster.keep(
+            "web",
+            &["--nodes", nodes, "-w", "/var", "-u", user, "--ulimit", "nofile=99"],
+            FOREVER,
+        );
+        cluster.good(&["node", "restart", "--all"]);
+        assert_eq!(cluster.good(&["exec", "web", "sh", "-c", show]), format!("/var {user} 99\n"));
+        assert_eq!(
+            cluster.good(&["exec", "-w", "/", "-u", "0", "web", "sh", "-c", show]),
+            "/ 0 99\n"
+        );
+        cluster.good(&["rm", "-f", "web"]);
+    }
+}
+
+#[test]
+fn files_are_copied_into_and_out_of_a_container_that_has_ended() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    cluster.keep("job", &[], "cat /srv/given 2>/dev/null; echo made >/srv/result; exit 3");
+    cluster.good(&["wait", "job"]);
+    let before = cluster.inspect("job");
+    cluster.good(&["cp", "job:/srv/result", "."]);
+    cluster.good(&["cp", "result", "job:/srv/given"]);
+    cluster.complains(&["cp", "job:/no/such", "."], &["No such file"]);
+    assert_eq!(cluster.inspect("job"), before);
+
+    let mut copy = cluster.0.dvs(&["cp", "-", "job:/srv"]);
+    copy.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut copy = copy.spawn().unwrap();
+    eventually("it copies", || cluster.0.output(&["ps", "job"]).out.contains("tar"));
+    cluster.complains(&["start", "job"], &["being copied"]);
+    copy.kill().unwrap();
+    copy.wait().unwrap();
+
+    cluster.good(&["start", "job"]);
+    cluster.good(&["wait", "job"]);
+    assert_eq!(cluster.good(&["logs", "job"]), "made\n");
+    cluster.good(&["fs", "check", "job"]);
+    cluster.good(&["rm", "job"]);
+    cluster.good(&["node", "stop", "--all"]);
+    cluster.0.nothing_left();
+}

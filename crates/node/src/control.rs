@@ -112,7 +112,7 @@ fn converse(
             Request::Signal { .. } | Request::EndNow => {
                 steer(&request, running.as_deref(), answers)?;
             }
-            Request::Run(..) | Request::Exec(..) if running.is_some() => {
+            Request::Run(..) | Request::Exec(..) | Request::Visit(..) if running.is_some() => {
                 let failure = Failure::new("one connection runs one program at a time");
                 answers.send(&Response::Failed(failure), &[])?;
             }
@@ -133,6 +133,11 @@ fn converse(
                 let started = exec(host, stream, (&container, ticket), *program, descriptors);
                 let Some(started) = started.transpose() else { return Ok(()) };
                 *running = follow(answers, started)?;
+            }
+            Request::Visit(container, program) => {
+                let entry = host.detached_files(&container);
+                *running =
+                    follow(answers, entry.and_then(|it| it.visit(host, *program, descriptors)))?;
             }
             Request::Manage(manage) => {
                 let followed = streams::manage(host, manage, answers)?;
@@ -307,7 +312,7 @@ fn brief(request: &Request) -> String {
             options.nodes,
             program.arguments.len()
         ),
-        Request::Exec(name, program, _) => {
+        Request::Exec(name, program, _) | Request::Visit(name, program) => {
             format!("exec in {name}: {} arguments", program.arguments.len())
         }
         Request::Manage(crate::managing::ManageRequest::Run(options, program, _)) => {

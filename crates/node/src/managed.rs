@@ -48,9 +48,14 @@ impl Host {
         self.find_detached(name, "where its output goes")
     }
 
+    /// The detached one of a name, for its files.
+    pub(crate) fn detached_files(&self, name: &str) -> Result<Arc<Entry>, Failure> {
+        self.find_detached(name, "and its files end with it")
+    }
+
     /// Looks at what is kept of a detached container's files.
     pub(crate) fn check_files(&self, name: &str) -> Result<FilesReport, Failure> {
-        self.find_detached(name, "and its files end with it")?.check_files()
+        self.detached_files(name)?.check_files()
     }
 
     /// Runs a detached container for the first time.
@@ -275,6 +280,7 @@ impl Host {
     pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
         match self.find(name)? {
             Found::Detached(entry) => {
+                entry.wait_unvisited()?;
                 if entry.phase() != Phase::Exited {
                     if !force {
                         return Err(runs(name));

@@ -107,6 +107,8 @@ pub enum Request {
     TakeIn(Vec<FarNode>, dvs_dvk::tls::Credentials),
     /// Have all nodes that were taken in link with each other. Answer: `Done`.
     Introduce(Vec<FarNode>),
+    /// Run a program over the files of a detached container that has ended. Descriptors and answers as for `Run`.
+    Visit(String, Box<ProgramOptions>),
 }
 
 /// Daemon to command line.
@@ -368,9 +370,9 @@ pub struct ProgramOptions {
     pub arguments: Vec<Text>,
     /// Environment, `NAME=value`. Where `HOME` is missing the user's home is put in.
     pub environment: Vec<Text>,
-    /// Working directory; none: `/`.
+    /// Working directory; none: the first program's, or `/`.
     pub directory: Option<PathBuf>,
-    /// `USER[:GROUP]`, names or numbers; none: root.
+    /// `USER[:GROUP]`, names or numbers; none: the first program's, or root.
     pub user: Option<String>,
     /// File creation mask.
     pub umask: u32,

@@ -302,10 +302,10 @@ pub(crate) struct ProgramArguments {
     /// Read environment variables from a file: NAME=VALUE or NAME a line, # for comments.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Working directory inside [default: the current one].
+    /// Working directory inside [default: the current one; for exec the container's].
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<PathBuf>,
-    /// User inside: name or number, with group if wanted [default: root of the container].
+    /// User inside: name or number, with group if wanted [default: root; for exec the container's].
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
 }

@@ -7,6 +7,7 @@ use crate::arguments::containers::CopyArguments;
 use crate::failure::Failure;
 use crate::streams::line::{self, Line};
 use dvs_node::folders::reason;
+use dvs_node::managing::ContainerState;
 use dvs_node::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -128,14 +129,21 @@ impl Inside {
         input: OwnedFd,
         output: OwnedFd,
     ) -> Result<Inside, Failure> {
-        let mut line = Line::to(container)?;
+        let (client, details) = super::find(container)?;
         let (complaints, error) = std::io::pipe().map_err(|error| streams(&error))?;
         let program = ProgramOptions {
             arguments: words.iter().map(|word| Text(word.clone())).collect(),
+            directory: Some("/".into()),
+            user: Some("0:0".into()),
             umask: 0o22,
             ..ProgramOptions::default()
         };
-        let request = Request::Exec(container.to_owned(), Box::new(program), line::ticket());
+        let (name, program) = (container.to_owned(), Box::new(program));
+        let (mut line, request) = if details.state == ContainerState::Exited {
+            (Line::plain(client)?, Request::Visit(name, program))
+        } else {
+            (Line::found(container, client, details)?, Request::Exec(name, program, line::ticket()))
+        };
         let descriptors = [input.as_fd(), output.as_fd(), error.as_fd()];
         line.ask(request, &descriptors)?;
         let answer = loop {

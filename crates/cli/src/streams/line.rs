@@ -8,7 +8,7 @@ use crate::containers;
 use crate::failure::Failure;
 use dvs_node::client::Client;
 use dvs_node::folders::{DOOR, Folders, container_folder, fresh_number};
-use dvs_node::managing::{ManageRequest, ManageResponse};
+use dvs_node::managing::{ContainerDetails, ManageRequest, ManageResponse};
 use dvs_node::protocol::{EXIT_KILLED, Request, Response, Ticket};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -54,6 +54,18 @@ impl Line {
     /// When there is no such container.
     pub(crate) fn to(container: &str) -> Result<Line, Failure> {
         let (client, details) = containers::find(container)?;
+        Line::found(container, client, details)
+    }
+
+    /// The same for one that was found already.
+    ///
+    /// # Errors
+    /// Never in practice.
+    pub(crate) fn found(
+        container: &str,
+        client: Client,
+        details: ContainerDetails,
+    ) -> Result<Line, Failure> {
         let number = details.info.id;
         let door = container_folder(&Folders::of_process().state, &number).join(DOOR);
         let container = Container { name: container.to_owned(), number, door };

@@ -15,6 +15,7 @@ use super::network::NetService;
 use super::part::{LastingSite, Part, Ready, Site};
 use super::post::Poster;
 use super::program;
+use super::program::Defaults;
 use super::programs::Programs;
 use super::users;
 use crate::control::Started;
@@ -24,7 +25,7 @@ use crate::managing::{NewLimits, Usage};
 use crate::networks::NetworkChange;
 use crate::protocol::{
     ContainerInfo, ContainerOptions, EndedHow, Failure, ImageOption, NetworkOption, NodeStatistics,
-    ProcessInfo, ProgramOptions, Statistics, Text,
+    ProcessInfo, ProgramOptions, Statistics,
 };
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
@@ -63,10 +64,8 @@ pub(crate) struct Plan {
     pub(crate) folder: PlannedFolder,
     /// First program, for lists.
     pub(crate) command: String,
-    /// Environment that later programs find, too.
-    pub(crate) environment: Vec<Text>,
-    /// User of the first program; a container of an ordinary user has only this one.
-    pub(crate) user: Option<String>,
+    /// What later programs inherit from the first one.
+    pub(crate) defaults: Defaults,
     /// Tells the user.
     pub(crate) notify: Notify,
     /// It is to outlive this daemon, or has outlived another one.
@@ -104,8 +103,7 @@ pub(crate) struct Home {
     /// The program whose end is the container's.
     first: OnceLock<ProgramRef>,
     frozen: AtomicBool,
-    environment: Vec<Text>,
-    user: Option<String>,
+    defaults: Defaults,
     notify: Notify,
     lasting: Option<Arc<Lasting>>,
     warnings: Vec<String>,
@@ -148,8 +146,7 @@ impl Home {
                 members: vec![(host.node(), host.config().name.clone())],
                 folder: PlannedFolder::New(OwnedFolder::inherit(folder, lock)),
                 command: saved.command,
-                environment: saved.environment,
-                user: saved.user,
+                defaults: saved.defaults,
                 notify: Box::new(|text| log::warn!("{text}")),
                 lasting: Some(lasting),
                 kept: saved.kept,
@@ -170,26 +167,15 @@ impl Home {
     }
 
     fn make_open(host: &Arc<Host>, plan: Plan) -> Result<Arc<Home>, Failure> {
-        let Plan {
-            id,
-            name,
-            options,
-            members,
-            folder,
-            command,
-            environment,
-            user,
-            notify,
-            lasting,
-            kept,
-        } = plan;
+        let Plan { id, name, options, members, folder, command, defaults, notify, lasting, kept } =
+            plan;
         let lasting = lasting.map(Arc::new);
         let node = host.node();
         let image_root = match &options.image {
             ImageOption::Host => PathBuf::from("/"),
             ImageOption::Directory(path) => path.clone(),
         };
-        let identity = users::resolve(user.as_deref(), &image_root)?;
+        let identity = users::resolve(defaults.user.as_deref(), &image_root)?;
         check_user(&identity)?;
         let failed =
             |error: &dyn std::fmt::Display| Failure::new(format!("container {name}: {error}"));
@@ -335,8 +321,7 @@ impl Home {
             options: Mutex::new(options),
             first: OnceLock::new(),
             frozen: AtomicBool::new(false),
-            environment,
-            user,
+            defaults,
             notify,
             lasting,
             warnings,
@@ -596,8 +581,7 @@ impl Home {
                 ..lock(&self.options).clone()
             },
             command: info.command,
-            environment: self.environment.clone(),
-            user: self.user.clone(),
+            defaults: self.defaults.clone(),
             created: info.created,
             kept: self.files.kept().cloned(),
             first: (first.id.0, first.pid, first.host_pid),
@@ -622,7 +606,7 @@ impl Home {
         let first = matches!(follower, Follower::First);
         let identity = users::resolve(options.user.as_deref(), &self.image_root)?;
         let single = check_user(&identity)?;
-        let base = if first { &[][..] } else { &self.environment };
+        let base = if first { &[][..] } else { &self.defaults.environment };
         let mut spec = program::launch_spec(options, base, &identity, !single)?;
         let noted = match (follower, &self.lasting) {
             (Follower::Command { ticket, pid }, Some(lasting)) => Some((ticket, pid, lasting)),
@@ -671,7 +655,8 @@ impl Home {
                 "container {container} is paused; let it go on first: dvs unpause {container}"
             )));
         }
-        let (program, terminal) = self.start(program, descriptors, follower)?;
+        let (program, terminal) =
+            self.start(&self.defaults.complete(program), descriptors, follower)?;
         Ok(Started { container, pid: program.pid(), warnings: Vec::new(), terminal, program })
     }
 

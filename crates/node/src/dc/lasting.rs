@@ -13,8 +13,9 @@
 
 use super::followed::{self, Command, Followed, Known, Waiting};
 use super::part::LateEvents;
+use super::program::Defaults;
 use crate::folders::DOOR;
-use crate::protocol::{ContainerOptions, Text};
+use crate::protocol::ContainerOptions;
 use dvs_container::launch::{LaunchId, LauncherEvent};
 use dvs_container::succession::{DescriptorStore, Orphan};
 use dvs_container::{Container, NetworkHandles, StartError};
@@ -64,8 +65,7 @@ pub(super) const PROGRAM: u32 = 35;
 pub(crate) struct Saved {
     pub(crate) options: ContainerOptions,
     pub(crate) command: String,
-    pub(crate) environment: Vec<Text>,
-    pub(crate) user: Option<String>,
+    pub(crate) defaults: Defaults,
     pub(crate) created: u64,
     /// Where what its programs write stays when it ends.
     pub(crate) kept: Option<PathBuf>,

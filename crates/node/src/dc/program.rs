@@ -10,7 +10,7 @@ use dvs_container::launch::{
 };
 use dvs_linux::ports::LaunchFailure;
 use dvs_sys::limits;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Standard input, output and error.
 pub(crate) const STANDARD: usize = 3;
@@ -68,6 +68,34 @@ pub(crate) fn launch_spec(
         no_new_privileges: false,
         oom_score_adjust: None,
     })
+}
+
+/// What a container's first program was given, and later ones have unless they say otherwise, as under docker.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Defaults {
+    pub(crate) environment: Vec<Text>,
+    pub(crate) user: Option<String>,
+    directory: Option<PathBuf>,
+    limits: Vec<(u32, u64, u64)>,
+}
+
+impl From<&ProgramOptions> for Defaults {
+    fn from(first: &ProgramOptions) -> Self {
+        let ProgramOptions { environment, user, directory, limits, .. } = first.clone();
+        Defaults { environment, user, directory, limits }
+    }
+}
+
+impl Defaults {
+    /// A later program with what it has left open, but for the environment.
+    pub(crate) fn complete(&self, later: &ProgramOptions) -> ProgramOptions {
+        ProgramOptions {
+            user: later.user.clone().or_else(|| self.user.clone()),
+            directory: later.directory.clone().or_else(|| self.directory.clone()),
+            limits: self.limits.clone(),
+            ..later.clone()
+        }
+    }
 }
 
 /// The base with the program's own over it, and `HOME`.

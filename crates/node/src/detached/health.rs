@@ -71,14 +71,8 @@ fn check(entry: &Entry, host: &Arc<Host>, options: &HealthOptions) -> bool {
     let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
     let streams: Result<Vec<OwnedFd>, _> = (0..3).map(|_| null()).collect();
     let Ok(streams) = streams else { return false };
-    let (directory, user) = {
-        let state = entry.lock();
-        (state.record.program.directory.clone(), state.record.program.user.clone())
-    };
     let program = ProgramOptions {
         arguments: ["sh", "-c", &options.command].map(Text::from).to_vec(),
-        directory,
-        user,
         umask: 0o22,
         ..ProgramOptions::default()
     };

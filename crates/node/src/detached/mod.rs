@@ -11,6 +11,7 @@ mod pump;
 mod record;
 mod restart;
 mod supervise;
+mod visit;
 
 pub(crate) use output::{Output, Place};
 
@@ -69,6 +70,8 @@ struct State {
     input: Option<OwnedFd>,
     /// A user asked for its end.
     asked: bool,
+    /// See [`visit`].
+    visited: bool,
     health: Health,
     restarts: Restarts,
     began: Instant,
@@ -386,6 +389,7 @@ impl Entry {
                 pid: None,
                 input: None,
                 asked: false,
+                visited: false,
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),

@@ -32,7 +32,7 @@ impl Entry {
     /// Why not.
     pub(crate) fn begin(self: &Arc<Self>, host: &Arc<Host>) -> Began {
         {
-            let mut state = self.lock();
+            let mut state = self.unvisited()?;
             match state.phase {
                 Phase::Exited => {}
                 Phase::Removed => {
