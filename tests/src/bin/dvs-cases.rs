@@ -175,7 +175,7 @@ fn run(options: &Options) -> anyhow::Result<bool> {
                             next.store(cases.len(), Ordering::Relaxed);
                         }
                     }
-                    runner.end()
+                    runner.end(sums)
                 })
             })
             .collect();
@@ -250,7 +250,7 @@ impl<'a> Runner<'a> {
         if case.root && (ordinary || dvs_sys::process::effective_ids().0 != 0) {
             return Ok(Verdict::Skipped("for root only".to_owned()));
         }
-        if case.network.is_some() && self.shared.is_some() {
+        if case.network.as_ref().is_some_and(|network| network != "dc") && self.shared.is_some() {
             return Ok(Verdict::Skipped("needs a network of its own".to_owned()));
         }
         let spread = self.cluster.nodes > 1;
@@ -340,12 +340,19 @@ impl<'a> Runner<'a> {
         Ok((observation, told))
     }
 
-    fn end(self) -> anyhow::Result<()> {
+    fn end(self, sums: &Mutex<Sums>) -> anyhow::Result<()> {
         match self.shared {
             Some((_, Some(mut holder))) => {
                 let pid = i32::try_from(holder.id()).context("a pid")?;
                 dvs_sys::process::kill(pid, libc::SIGTERM)?;
                 observe::wait(&mut holder, Duration::from_secs(20))?;
+                let mut errors = std::fs::read(self.dvs.folder().join(HOLDERS_ERRORS))?;
+                let statistics = split_statistics(&mut errors);
+                eprint!("{}", String::from_utf8_lossy(&errors));
+                take_statistics(
+                    &statistics.context("no statistics of the shared container")?,
+                    sums,
+                );
             }
             Some((name, None)) => {
                 for words in [&["rm", "-f", &name][..], &["node", "stop", "--all"]] {
@@ -359,6 +366,9 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 }
+
+/// The file with the standard error of the command that holds a shared container.
+const HOLDERS_ERRORS: &str = "holder.err";
 
 /// Starts the container that the cases of one job share. It shows the folder in which each case gets its
 /// own, not one of these, which come and go.
@@ -378,11 +388,18 @@ fn share(
         anyhow::ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
         return Ok((name, None));
     }
-    command.args(["--", "sh", "-c", "echo up; exec sleep 86400"]).stdout(Stdio::piped());
+    command.stderr(std::fs::File::create(dvs.folder().join(HOLDERS_ERRORS))?);
+    command
+        .args(["--stats=json", "--", "sh", "-c", "echo up; exec sleep 86400"])
+        .stdout(Stdio::piped());
     let mut holder = command.spawn().context("cannot start the shared container")?;
     let mut word = [0u8; 3];
     if let Some(mut stdout) = holder.stdout.take() {
-        stdout.read_exact(&mut word).context("the shared container did not come up")?;
+        let errors =
+            || std::fs::read_to_string(dvs.folder().join(HOLDERS_ERRORS)).unwrap_or_default();
+        stdout
+            .read_exact(&mut word)
+            .with_context(|| format!("the shared container did not come up: {}", errors()))?;
     }
     Ok((name, Some(holder)))
 }

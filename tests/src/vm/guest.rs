@@ -91,7 +91,16 @@ impl Guest {
         let machine = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
             // Kernels that use cmpxchg16b crash in QEMU 7.2, which emulates it wrongly.
-            .args(["-accel", "tcg", "-cpu", "max,-cx16", "-smp", "1", "-m", &MEMORY.to_string()])
+            .args([
+                "-accel",
+                "tcg",
+                "-cpu",
+                "max,-cx16,-la57",
+                "-smp",
+                "1",
+                "-m",
+                &MEMORY.to_string(),
+            ])
             .args(["-nodefaults", "-no-reboot", "-display", "none"])
             .args(["-rtc", &format!("base={}", String::from_utf8_lossy(&clock.stdout).trim())])
             .arg("-serial")
@@ -100,9 +109,12 @@ impl Guest {
             .arg(files.join("vmlinuz"))
             .arg("-initrd")
             .arg(files.join("initrd"))
+            // With random addresses QEMU translates every program anew each time it runs.
             .args([
                 "-append",
-                &format!("console=ttyS0 quiet mitigations=off panic=-1 dvs.number={number}"),
+                &format!(
+                    "console=ttyS0 quiet norandmaps mitigations=off panic=-1 dvs.number={number}"
+                ),
             ])
             .args(["-drive", &disk(&root, "cache=unsafe")])
             .args(["-drive", &disk(&images.programs, "readonly=on")])

@@ -14,8 +14,8 @@ const CRASHES: u32 = 5;
 const RESTARTS: u32 = 1;
 /// Kills the daemon as soon as one answers.
 const CRASH: &str = "dvs dc ls >/dev/null && kill -9 $(cut -d' ' -f2 /run/dvs/nodes/*/number)";
-/// What is said on machines whose clocks differ, or whose kernel lacks a module for the network.
-const WARNINGS: [&str; 3] = ["s in the future", "Clock skew detected", "reaches nothing outside"];
+/// What is said on machines whose clocks differ.
+const WARNINGS: [&str; 2] = ["s in the future", "Clock skew detected"];
 
 /// See the module; the machines are a cluster, the home first. What was seen.
 ///

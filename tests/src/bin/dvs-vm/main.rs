@@ -42,7 +42,7 @@ struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "shells/,pipes/,signals/,statuses/,descriptors/"
+        default_value = "shells/,pipes/,signals/,statuses/,descriptors/,sockets/table,sockets/port-taken"
     )]
     kinds: Vec<String>,
 }
@@ -289,7 +289,7 @@ fn cases(machines: &mut Machines) -> anyhow::Result<String> {
     let kinds: String =
         machines.options.kinds.iter().map(|kind| format!(" --filter {kind}")).collect();
     let command = format!(
-        "dvs-cases --cases /dvs/cases --running /run/dvs --dvs /usr/bin/dvs --nodes {} --no-census --json --every {}{kinds}",
+        "dvs-cases --cases /dvs/cases --running /run/dvs --dvs /usr/bin/dvs --nodes {} --shared --json --every {}{kinds}",
         machines.guests.len(),
         machines.options.every,
     );
