@@ -14,6 +14,7 @@ use crate::peer::Peer;
 use crate::route::Accepted;
 use crate::stream::Stream;
 use crate::tls::{self, JOIN, LINK, TlsStream};
+use dvs_sys::busy_poll::BusyPoll;
 use dvs_sys::descriptor::{Poll, peer_credentials, poll};
 use dvs_sys::process::effective_ids;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -301,6 +302,7 @@ pub(crate) struct Reader {
     /// Messages since somebody asked.
     messages: u32,
     decoder: Decoder,
+    poll: BusyPoll,
     buffer: Vec<u8>,
     start: usize,
     end: usize,
@@ -315,6 +317,7 @@ impl Reader {
             stream,
             messages: 0,
             decoder,
+            poll: BusyPoll::default(),
             buffer: vec![0; READ],
             start: 0,
             end: 0,
@@ -351,11 +354,21 @@ impl Reader {
 
     /// Waits for bytes, as long as the stream's timeout allows.
     pub(crate) fn fill(&mut self) -> Filled {
+        self.fill_after(|_| {})
+    }
+
+    fn fill_after(&mut self, wait: impl Fn(&Stream)) -> Filled {
         use std::io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
         // What was sent because of earlier frames must not wait for later ones.
         batch::flush();
         loop {
-            match self.stream.read(&mut self.buffer) {
+            // TLS may hold back a rest of what filled the buffer, which the socket does not show.
+            let streams = self.end == self.buffer.len();
+            let mut read = || {
+                wait(&self.stream);
+                self.stream.read(&mut self.buffer)
+            };
+            match if streams { read() } else { self.poll.wait(self.stream.as_fd(), read) } {
                 Ok(0) => return Filled::End,
                 Ok(length) => {
                     (self.start, self.end) = (0, length);
@@ -416,9 +429,7 @@ pub(crate) fn read(
                 Err(end) => break end,
             }
         }
-        batch::flush();
-        stream.wait_readable();
-        if matches!(reader.fill(), Filled::End) {
+        if matches!(reader.fill_after(Stream::wait_readable), Filled::End) {
             break Ok(());
         }
     };

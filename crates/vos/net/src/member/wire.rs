@@ -6,10 +6,12 @@ use crate::switch::batch::{Batch, Frames};
 use crate::switch::frame::{self, MAX_FRAME, Refused, To, arriving, leaving};
 use crate::switch::queue::Queue;
 use dvs_container::network::{DcNetwork, mac_of};
+use dvs_sys::busy_poll::BusyPoll;
 use dvs_sys::netdevice::{read_frame, write_frame};
 use dvs_sys::netlink::nft;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
@@ -201,7 +203,8 @@ impl Member {
                 }
             }
         };
-        while self.wait(&self.device) {
+        let mut poll = BusyPoll::default();
+        while poll.wait(self.device.as_fd(), || self.wait(&self.device)) {
             for _ in 0..READ_AT_ONCE {
                 let length = match read_frame(&self.device, &mut buffer) {
                     Ok(length) => length,

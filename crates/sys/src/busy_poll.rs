@@ -1,0 +1,93 @@
+//! Polling for a moment before sleeping, as the kernel's `net.core.busy_poll` and haltpoll do.
+//!
+//! Waking a thread on an idle CPU costs more than a short message does. So a thread whose last waits were all short
+//! polls during the next one. Unlike [`crate::ring`] it cannot know on which CPU its peer runs, so it yields between two
+//! polls; where that gives the CPU away for long, the wait counts as a long one, and polling becomes rare.
+
+use crate::descriptor::wait_readable;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+/// A wait is short up to this, and no longer is polled.
+const SHORT: Duration = Duration::from_micros(200);
+/// Short waits in a row before polling begins: at first, and at most where it has not paid.
+const LEAST_PROOF: u32 = 16;
+const MOST_PROOF: u32 = 4096;
+/// Polling has paid if it has saved so many wake-ups before it failed.
+const PAID: u32 = 64;
+
+/// What was learned from the waits for one descriptor.
+#[derive(Debug)]
+pub struct BusyPoll {
+    /// Short waits in a row.
+    streak: u32,
+    proof: u32,
+}
+
+impl Default for BusyPoll {
+    fn default() -> Self {
+        BusyPoll { streak: 0, proof: LEAST_PROOF }
+    }
+}
+
+impl BusyPoll {
+    /// Calls `wait`, which sleeps until `fd` is readable; before that, polls if that is likely to pay.
+    pub fn wait<T>(&mut self, fd: BorrowedFd<'_>, wait: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        while self.polls() && wait_readable(fd, Some(0)) == Ok(false) && start.elapsed() < SHORT {
+            std::thread::yield_now();
+        }
+        let result = wait();
+        self.learn(start.elapsed());
+        result
+    }
+
+    fn polls(&self) -> bool {
+        self.streak >= self.proof
+    }
+
+    fn learn(&mut self, waited: Duration) {
+        if waited < SHORT {
+            self.streak = self.streak.saturating_add(1);
+        } else if let Some(saved) = std::mem::take(&mut self.streak).checked_sub(self.proof) {
+            self.proof = if saved >= PAID { LEAST_PROOF } else { (self.proof * 2).min(MOST_PROOF) };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsFd;
+
+    /// Short waits until it polls.
+    fn convince(poll: &mut BusyPoll) -> u32 {
+        let mut waits = 0;
+        while !poll.polls() {
+            poll.learn(Duration::ZERO);
+            waits += 1;
+        }
+        waits
+    }
+
+    #[test]
+    fn polling_in_vain_becomes_rare_until_it_pays_again() {
+        let mut poll = BusyPoll::default();
+        for failures in 0..12 {
+            assert_eq!(convince(&mut poll), (LEAST_PROOF << failures).min(MOST_PROOF));
+            poll.learn(SHORT);
+        }
+        convince(&mut poll);
+        (0..PAID).for_each(|_| poll.learn(Duration::ZERO));
+        poll.learn(SHORT);
+        assert_eq!(convince(&mut poll), LEAST_PROOF);
+    }
+
+    #[test]
+    fn polling_ends_when_nothing_comes() {
+        let (mut poll, (silent, _writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
+        convince(&mut poll);
+        poll.wait(silent.as_fd(), || ());
+        assert!(!poll.polls());
+    }
+}
