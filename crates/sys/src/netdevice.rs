@@ -74,9 +74,13 @@ pub fn open_packets(index: u32) -> Result<OwnedFd> {
     let socket = own(check("socket(AF_PACKET)", i64::from(socket))?);
     set(&socket, libc::SOL_PACKET, libc::PACKET_VNET_HDR, 1)?;
     set(&socket, libc::SOL_PACKET, IGNORE_OUTGOING, 1)?;
-    // More than the usual limit is nice to have, and not always allowed.
-    let _ = set(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, BUFFER);
-    let _ = set(&socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, BUFFER);
+    // Only the host's root may exceed `net.core.rmem_max`; others get as much as that allows.
+    for (forced, plain) in
+        [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
+    {
+        set(&socket, libc::SOL_SOCKET, forced, BUFFER)
+            .or_else(|_| set(&socket, libc::SOL_SOCKET, plain, BUFFER))?;
+    }
     // SAFETY: sockaddr_ll is plain old data; zero is a valid value of every field.
     let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     address.sll_family = libc::AF_PACKET as u16;
