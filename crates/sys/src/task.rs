@@ -407,7 +407,8 @@ pub struct OpenDescriptor {
     pub position: u64,
 }
 
-/// Descriptors of a task that an exec would keep, in rising order, and one above the highest of all.
+/// Descriptors of a task that an exec would keep, in rising order, and one above the highest of all. One whose
+/// flags have `O_CLOEXEC` may be kept or not: the kernel does not tell.
 ///
 /// # Errors
 /// `ESRCH` when it is gone, `EMFILE` where it has more than [`MAX_DESCRIPTORS`].
@@ -424,13 +425,21 @@ pub fn descriptors(task: u32) -> Result<(Vec<OpenDescriptor>, u32)> {
         end = end.max(name + 1);
         // A thread may close one between listing and reading: then it is not there.
         let Some((position, flags)) = descriptor_info(&folder, name) else { continue };
-        if flags & libc::O_CLOEXEC as u32 != 0 {
+        if flags & libc::O_CLOEXEC as u32 != 0 && !may_outlive_exec(task, name, flags) {
             continue;
         }
         list.push(OpenDescriptor { number, flags, position });
     }
     list.sort_unstable_by_key(|descriptor| descriptor.number);
     Ok((list, end))
+}
+
+/// Whether a descriptor that shows `O_CLOEXEC` may not have it. `TIOCGPTPEER` leaves that flag in the open file, so all
+/// its duplicates show it. Such a terminal lacks `O_LARGEFILE`, which `open` always sets.
+fn may_outlive_exec(task: u32, number: u32, flags: u32) -> bool {
+    const LARGE_FILE: u32 = 0o100_000;
+    flags & (LARGE_FILE | libc::O_ACCMODE as u32) == libc::O_RDWR as u32
+        && link(task, &format!("fd/{number}")).is_ok_and(|path| path.starts_with(b"/dev/pts/"))
 }
 
 /// The entries of a folder whose names are numbers.
@@ -564,6 +573,14 @@ pub fn scheduling(task: u32) -> Result<(i32, i32)> {
     let policy =
         check("sched_getscheduler", unsafe { libc::syscall(libc::SYS_sched_getscheduler, task) })?;
     Ok((20 - priority as i32, policy as i32))
+}
+
+/// A task's I/O class and priority (ioprio_get(2)); 0 where the kernel has none or the task is gone.
+#[must_use]
+pub fn io_priority(task: u32) -> i64 {
+    const PROCESS: i32 = 1;
+    // SAFETY: takes and returns numbers.
+    unsafe { libc::syscall(libc::SYS_ioprio_get, PROCESS, task) }.max(0)
 }
 
 /// The process or thread of the reader's pid namespace that was made last, as `/proc/loadavg` tells.

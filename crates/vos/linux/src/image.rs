@@ -38,6 +38,7 @@ pub struct Baseline {
     filters: u32,
     bounding: u64,
     cpus: u64,
+    io_priority: i64,
     oom_score_adjust: Vec<u8>,
 }
 
@@ -59,6 +60,7 @@ impl Baseline {
             filters: status.filters,
             bounding: status.capabilities[3],
             cpus: status.cpus,
+            io_priority: task::io_priority(untouched),
             oom_score_adjust: task::text(untouched, "oom_score_adj")?,
         })
     }
@@ -192,6 +194,9 @@ pub fn read(
         memory.words(exec.environment, MAX_STRINGS.saturating_sub(used)).map_err(unreadable)?;
     let handle = dvs_sys::process::pidfd_open(process).map_err(unreadable)?;
     let (open, descriptors_end) = task::descriptors(thread).map_err(unreadable)?;
+    if open.iter().any(|descriptor| descriptor.flags & libc::O_CLOEXEC as u32 != 0) {
+        return Err(Reason::Descriptors);
+    }
     let mut descriptors = Vec::with_capacity(open.len());
     for descriptor in open {
         let fd = task::duplicate_descriptor(&handle, descriptor.number).map_err(unreadable)?;
@@ -283,6 +288,9 @@ fn stays_by_surroundings(
     if status.capabilities[3] & !baseline.bounding != 0 {
         return Err(Reason::Settings);
     }
+    if task::io_priority(thread) != baseline.io_priority {
+        return Err(Reason::Settings);
+    }
     if task::has_children(process, status.threads).map_err(unreadable)? {
         return Err(Reason::Children);
     }
@@ -340,6 +348,7 @@ mod tests {
             filters: 1,
             bounding: 0xff,
             cpus: 3,
+            io_priority: 0,
             oom_score_adjust: Vec::new(),
         };
         let mut status = TaskStatus {
