@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 const TICKS: f64 = 100.0;
 /// Until nothing happens any more after a start.
 const SETTLING: Duration = Duration::from_secs(2);
+/// Containers that a command follows, and so have shims.
+const FOLLOWED: u32 = 20;
 /// How long 100 containers are looked at.
 const OBSERVED: Duration = Duration::from_secs(10);
 
@@ -70,6 +72,7 @@ pub(crate) fn containers(bench: &Bench, count: u32, report: &mut Report) -> anyh
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     };
     dvs(&["node", "start"])?;
+    let mut followers = Vec::new();
     let measured = (|| {
         let list: serde_json::Value = serde_json::from_str(&dvs(&["node", "ls", "--json"])?)?;
         let pid = list[0]["pid"].as_u64().context("a daemon without a pid")?;
@@ -86,14 +89,26 @@ pub(crate) fn containers(bench: &Bench, count: u32, report: &mut Report) -> anyh
         let (used, since) = (cpu(pid), Instant::now());
         std::thread::sleep(OBSERVED);
         let share = 100.0 * (cpu(pid) - used) / since.elapsed().as_secs_f64();
-        anyhow::Ok([alone, each, took, share])
+        let before = memory(&family(pid));
+        for _ in 0..FOLLOWED {
+            let mut command = bench.dvs.dvs();
+            command.args(["run", "--", "sleep", "86400"]).current_dir(&folder);
+            followers.push(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        }
+        std::thread::sleep(2 * SETTLING);
+        let running = dvs(&["ls", "-q"])?.lines().count();
+        ensure!(running == (count + FOLLOWED) as usize, "only {running} containers run");
+        let followed = (memory(&family(pid)) - before) / f64::from(FOLLOWED);
+        anyhow::Ok([alone, each, followed, took, share])
     })();
     dvs(&["node", "stop", "--all", "--force"])?;
-    let [alone, each, took, share] = measured?;
+    followers.iter_mut().try_for_each(|follower| follower.wait().map(drop))?;
+    let [alone, each, followed, took, share] = measured?;
     let one = |value: f64| Series(vec![value]);
     let lines = vec![
         ("a daemon without containers".to_owned(), one(alone), Some("30")),
-        (format!("each of {count} containers"), one(each), Some("3")),
+        (format!("each of {count} detached containers"), one(each), Some("3")),
+        (format!("each of {FOLLOWED} with a shim"), one(followed), Some("3")),
     ];
     report.group("memory of what is idle", "MB", Compare::Ratio, lines);
     let lines = vec![("a daemon".to_owned(), one(share), Some("below 0.2"))];

@@ -387,6 +387,12 @@ pub fn map_allocations_from(bytes: i32) {
     }
 }
 
+/// Has all threads share so many of the allocator's heaps. Each heap keeps free memory of its own.
+pub fn limit_heaps(count: usize) {
+    // SAFETY: changes only where later allocations come from.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, i32::try_from(count).unwrap_or(i32::MAX)) };
+}
+
 /// Gives the allocator's free pages back to the kernel.
 pub fn release_free_memory() {
     // SAFETY: touches no memory that is in use.

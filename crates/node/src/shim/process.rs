@@ -84,6 +84,8 @@ pub fn main() -> Result<(), Failure> {
     dvs_sys::process::new_session().map_err(|error| failed(&error))?;
     // It has its daemon's clocks by birth.
     let signals = daemon::set_process_up(&config.name, "dvs-shim", 0)?;
+    // The C library would make eight for each CPU, which are a third of an idle shim.
+    dvs_sys::process::limit_heaps(std::thread::available_parallelism().map_or(1, usize::from));
     place.sign(&config)?;
     let incarnation = host::new_incarnation();
     let shim = Arc::new(Shim {
