@@ -13,7 +13,7 @@ mod project;
 mod run;
 mod streams;
 
-use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments};
+use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, habits};
 use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, volumes};
@@ -34,7 +34,9 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::try_from(dvs_container::keeper::main()).unwrap_or(EXIT_DVS));
     }
     let quick = CommandLine::read_run(std::env::args_os());
-    let line = match quick.map_or_else(CommandLine::try_parse, Ok) {
+    let line = match quick
+        .map_or_else(|| CommandLine::try_parse_from(habits::respelled(std::env::args_os())), Ok)
+    {
         Ok(line) => line,
         Err(error) if error.use_stderr() && !shows_help(&error) => {
             failure::print_error(&failure::of_clap(&error));

@@ -566,3 +566,22 @@ fn files_are_copied_into_and_out_of_a_container_that_has_ended() {
     cluster.good(&["node", "stop", "--all"]);
     cluster.0.nothing_left();
 }
+
+#[test]
+fn a_detached_exec_outlives_its_command_and_its_daemon() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    for nodes in ["1", "2"] {
+        cluster.keep("web", &["--nodes", nodes], "until [ -e /tmp/done ]; do sleep 0.02; done");
+        let script = "until [ -e go ]; do sleep 0.02; done; touch done";
+        assert_eq!(cluster.good(&["exec", "-d", "-w", "/tmp", "web", "sh", "-c", script]), "");
+        cluster.0.output(&["exec", "-d", "web", "no-such"]).complains(127, &["no-such"]);
+        cluster.good(&["node", "restart", "--all"]);
+        cluster.complains(&["container", "rm", "web"], &["web"]);
+        assert_eq!(cluster.good(&["ps", "-q"]), "web\n");
+        cluster.0.output(&["exec", "web", "touch", "/tmp/go"]);
+        assert_eq!(cluster.good(&["wait", "web"]), "0\n");
+        assert_eq!(cluster.good(&["ps", "-aq"]), "web\n");
+        cluster.good(&["container", "rm", "web"]);
+    }
+}

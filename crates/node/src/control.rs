@@ -109,7 +109,7 @@ fn converse(
         };
         log::debug!("asked: {}", brief(&request));
         match request {
-            Request::Signal { .. } | Request::EndNow => {
+            Request::Signal { .. } | Request::EndNow | Request::Detach => {
                 steer(&request, running.as_deref(), answers)?;
             }
             Request::Run(..) | Request::Exec(..) | Request::Visit(..) if running.is_some() => {
@@ -174,6 +174,7 @@ fn steer(
     match request {
         Request::Signal { signal, group } => program.inspect(|it| it.signal(*signal, *group)),
         Request::EndNow => program.inspect(|it| it.end_now()),
+        Request::Detach => program.inspect(|it| it.detach()),
         _ => {
             let failure = Failure::new("this connection follows a program, and does nothing else");
             return answers.send(&Response::Failed(failure), &[]);

@@ -109,6 +109,8 @@ pub enum Request {
     Introduce(Vec<FarNode>),
     /// Run a program over the files of a detached container that has ended. Descriptors and answers as for `Run`.
     Visit(String, Box<ProgramOptions>),
+    /// The program of this connection goes on without it. Answer: `Heard`.
+    Detach,
 }
 
 /// Daemon to command line.

@@ -1,6 +1,7 @@
 //! The command line's grammar: one definition for parsing, help and completions.
 
 pub(crate) mod containers;
+pub(crate) mod habits;
 pub(crate) mod man;
 pub(crate) mod named_signals;
 pub(crate) mod networks;
@@ -440,6 +441,9 @@ impl Default for RunArguments {
   dvs exec -it web -- bash
   tar c . | dvs exec web -- tar x -C /srv")]
 pub(crate) struct ExecArguments {
+    /// Return at once and leave it running; its output is dropped.
+    #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
+    pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) program: ProgramArguments,
     /// The container; `dvs dc ls` lists them.
@@ -471,6 +475,9 @@ pub(crate) struct PsArguments {
     /// List the containers instead, ended ones too, as docker ps -a does: dvs dc ls -a.
     #[arg(short, long, conflicts_with_all = ["container", "why"])]
     pub(crate) all: bool,
+    /// List the names of containers instead, as `dvs ls -q` does.
+    #[arg(short, long, conflicts_with_all = ["container", "why", "json"])]
+    pub(crate) quiet: bool,
     #[command(flatten)]
     pub(crate) list: ListArguments,
 }

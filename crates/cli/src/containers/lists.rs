@@ -17,10 +17,10 @@ use dvs_node::protocol::{ProcessInfo, Request, Response};
 /// # Errors
 /// When the container does not exist.
 pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
-    if arguments.all {
+    if arguments.all || arguments.quiet {
         return details::list(&ContainersArguments {
-            all: true,
-            quiet: false,
+            all: arguments.all,
+            quiet: arguments.quiet,
             filter: Vec::new(),
             list: ListArguments { json: arguments.list.json },
         });
@@ -127,7 +127,7 @@ mod tests {
 
     fn arguments(container: Option<&str>, why: bool) -> PsArguments {
         let list = ListArguments { json: false };
-        PsArguments { container: container.map(str::to_owned), why, all: false, list }
+        PsArguments { quiet: false, container: container.map(str::to_owned), why, all: false, list }
     }
 
     #[test]

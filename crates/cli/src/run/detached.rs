@@ -8,6 +8,7 @@ use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::output;
 use crate::run;
+use crate::streams::line::ticket;
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::{Folders, reason};
@@ -15,6 +16,7 @@ use dvs_node::managing::{
     DetachedOptions, HealthOptions, ManageRequest, RestartPolicy, UNSEEN_TERMINAL,
 };
 use dvs_node::protocol::{Request, Response};
+use std::os::fd::AsFd;
 
 /// Runs it and prints its name.
 ///
@@ -170,4 +172,26 @@ fn health(arguments: &LifeArguments) -> Result<Option<HealthOptions>, Failure> {
         retries: arguments.health_retries,
         start_period: milliseconds("--health-start-period", &arguments.health_start_period)?,
     }))
+}
+
+/// `dvs exec -d`.
+///
+/// # Errors
+/// When the program did not come to run.
+pub(super) fn exec(
+    container: String,
+    program: dvs_node::protocol::ProgramOptions,
+) -> Result<u8, Failure> {
+    let null = std::fs::File::options().read(true).write(true).open("/dev/null");
+    let null = null.map_err(|error| Failure::new(format!("/dev/null: {error}")))?;
+    let client = crate::containers::home_of(&container)?;
+    client.be_patient()?;
+    client.send(&Request::Exec(container, Box::new(program), ticket()), &[null.as_fd(); 3])?;
+    loop {
+        match client.receive()?.0 {
+            Response::Started { .. } => client.send(&Request::Detach, &[])?,
+            Response::Heard | Response::Ended(_) => return Ok(0),
+            other => return Err(client.unexpected(&other)),
+        }
+    }
 }

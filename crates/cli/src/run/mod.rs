@@ -123,15 +123,26 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
 /// # Errors
 /// When the program did not come to run.
 pub(crate) fn exec(arguments: ExecArguments) -> Result<u8, Failure> {
-    let signals = Signals::take()?;
     let mut program = program(&arguments.program, arguments.command, &|_| false, false)?;
-    program.directory = arguments.program.workdir.clone();
+    if let Some(directory) = &arguments.program.workdir {
+        begin_in(&mut program, Path::new("/").join(directory));
+    }
+    if arguments.detach {
+        return detached::exec(arguments.container, program);
+    }
+    let signals = Signals::take()?;
     program.ignored_signals = signals.ignored();
     let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty)?;
     program.terminal = streams.terminal();
     let mut line = Line::to(&arguments.container)?;
     let request = Request::Exec(arguments.container, Box::new(program), line::ticket());
     attach::follow(&mut line, request, streams, &signals, || {}).map(|ended| exit_code(&ended))
+}
+
+fn begin_in(program: &mut ProgramOptions, directory: std::path::PathBuf) {
+    program.environment.retain(|text| !text.0.starts_with(b"PWD="));
+    program.environment.push(Text([b"PWD=", directory.as_os_str().as_encoded_bytes()].concat()));
+    program.directory = Some(directory);
 }
 
 fn exit_code(ended: &Ended) -> u8 {
@@ -185,9 +196,7 @@ pub(crate) fn options(
         program.limits.retain(|(resource, ..)| *resource != limit.0);
         program.limits.push(limit);
     }
-    program.directory = Some(directory.clone());
-    program.environment.retain(|text| !text.0.starts_with(b"PWD="));
-    program.environment.push(Text([b"PWD=", directory.as_os_str().as_encoded_bytes()].concat()));
+    begin_in(&mut program, directory);
     let (network, ports) = network(arguments)?;
     let networks = named_networks(arguments)?;
     let options = ContainerOptions {

@@ -72,6 +72,8 @@ pub(crate) trait Program: Send + Sync {
     fn end_now(&self);
     /// Nobody follows it any more: its connection is gone.
     fn abandon(&self);
+    /// Its command leaves, and it is to go on. Only a program of `dvs exec` does.
+    fn detach(&self) {}
 }
 
 /// A container whose home this is.

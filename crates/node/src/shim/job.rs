@@ -334,6 +334,10 @@ impl Program for Watched {
         self.program.end_now();
     }
 
+    fn detach(&self) {
+        self.program.detach();
+    }
+
     fn abandon(&self) {
         self.program.abandon();
     }

@@ -7,6 +7,7 @@ use crate::protocol::{Ended, EndedHow};
 use dvs_linux::ProgramRef;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A program that a user started.
 pub(crate) struct Running {
@@ -14,6 +15,7 @@ pub(crate) struct Running {
     program: ProgramRef,
     follower: Follower,
     has_terminal: bool,
+    detached: AtomicBool,
 }
 
 impl Running {
@@ -23,12 +25,27 @@ impl Running {
         follower: Follower,
         terminal: Option<&OwnedFd>,
     ) -> Running {
-        Running { home: Arc::clone(home), program, follower, has_terminal: terminal.is_some() }
+        Running {
+            home: Arc::clone(home),
+            program,
+            follower,
+            has_terminal: terminal.is_some(),
+            detached: false.into(),
+        }
     }
 
     /// Whether its end is that of the container.
     fn is_first(&self) -> bool {
         matches!(self.follower, Follower::First)
+    }
+
+    /// No next daemon is to wait for its command.
+    fn forget_command(&self) {
+        if let (Follower::Command { ticket, .. }, Some(lasting)) =
+            (self.follower, &self.home.lasting)
+        {
+            followed::forget(lasting, ticket, self.has_terminal);
+        }
     }
 
     /// Pid inside.
@@ -60,11 +77,7 @@ impl Program for Running {
 
     fn wait(&self) -> Ended {
         let ended = self.seen_to_end();
-        if let (Follower::Command { ticket, .. }, Some(lasting)) =
-            (self.follower, &self.home.lasting)
-        {
-            followed::forget(lasting, ticket, self.has_terminal);
-        }
+        self.forget_command();
         if self.is_first() {
             self.home.clean_up();
             self.home.host.has_left(&self.home);
@@ -83,8 +96,13 @@ impl Program for Running {
         }
     }
 
+    fn detach(&self) {
+        self.detached.store(!self.is_first(), Ordering::Relaxed);
+        self.forget_command();
+    }
+
     fn abandon(&self) {
-        if self.program.ended().is_none() {
+        if self.program.ended().is_none() && !self.detached.load(Ordering::Relaxed) {
             self.end_now();
         }
     }
