@@ -44,8 +44,10 @@ fn cut(machines: &mut Machines, victim: usize) -> anyhow::Result<String> {
     let mut said = "the home; the others ended their parts".to_owned();
     if victim > 0 {
         machines.home("touch build/cut")?;
-        let text =
-            machines.guests[0].until("cat /tmp/build; grep -q ^status /tmp/build", 3 * COMMAND)?;
+        let text = machines.guests[0].until(
+            "grep -q ^status /tmp/build; ended=$?; cat /tmp/build; exit $ended",
+            3 * COMMAND,
+        )?;
         let has = |wanted| text.lines().any(|line| line == wanted);
         ensure!(
             text.contains(&format!("node n{} was lost", victim + 1))
