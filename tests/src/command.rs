@@ -148,6 +148,7 @@ impl Dvs {
         let mut command = Command::new(program);
         command
             .env_clear()
+            .envs(std::env::vars_os().filter(|(name, _)| name == "DVS_WITHOUT"))
             .env("PATH", crate::case::PATH)
             .env("HOME", self.folder.path().join("home"))
             .env("LC_ALL", "C")

@@ -26,6 +26,8 @@ pub struct Features {
     pub wait_killable: bool,
     /// Answers wake up on the same core (Linux 6.6).
     pub sync_wake_up: bool,
+    /// See [`direct_mmap`].
+    pub direct_mmap: bool,
     /// Dirty pages are found fast (Linux 6.7).
     pub pagemap_scan: bool,
     /// Reads and writes can bypass the file server (Linux 6.9).
@@ -69,12 +71,12 @@ impl Features {
     #[must_use]
     pub fn probe() -> Features {
         let mountinfo = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let version = parse_release(&release);
+        let version = version();
         Features {
             wait_killable: seccomp::knows_flag(seccomp::WAIT_KILLABLE_RECV),
             // Only a live listener could tell; the flag came with 6.6.
             sync_wake_up: version >= (6, 6),
+            direct_mmap: direct_mmap(),
             pagemap_scan: knows_pagemap_scan(),
             // Needs privilege in the initial user namespace besides the version.
             fuse_passthrough: version >= (6, 9) && process::effective_ids().0 == 0,
@@ -163,6 +165,13 @@ impl Features {
                 "No cgroups are mounted: --cpus, --memory and --pids have no effect.",
             ),
             line(
+                "mappings of direct files",
+                self.direct_mmap,
+                false,
+                "Files that bypass the page cache can be mapped.",
+                "Files open for reading and writing are slower here, and programs that inherit a readable file are not placed here; Linux 6.6 mends both.",
+            ),
+            line(
                 "dirty page scan",
                 self.pagemap_scan,
                 false,
@@ -178,6 +187,19 @@ impl Features {
             ),
         ]
     }
+}
+
+/// Whether FUSE files that bypass the page cache can be mapped (Linux 6.6). Unlike [`Features::get`] it starts no
+/// process. `DVS_WITHOUT=direct-mmap` has a newer kernel take the slower way, for tests.
+#[must_use]
+pub fn direct_mmap() -> bool {
+    static PRESENT: OnceLock<bool> = OnceLock::new();
+    let wanted = || std::env::var_os("DVS_WITHOUT").is_none_or(|name| name != "direct-mmap");
+    *PRESENT.get_or_init(|| version() >= (6, 6) && wanted())
+}
+
+fn version() -> (u32, u32) {
+    parse_release(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default())
 }
 
 /// Major and minor version of a release such as `6.18.0-rc1`.

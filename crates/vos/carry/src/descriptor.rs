@@ -113,6 +113,14 @@ pub enum Carried {
     },
 }
 
+impl Carried {
+    /// Whether it is an inherited regular file that is open for reading.
+    #[must_use]
+    pub fn can_be_mapped(&self) -> bool {
+        matches!(self, Carried::Description { flags, .. } if flags.cast_signed() & libc::O_ACCMODE != libc::O_WRONLY)
+    }
+}
+
 /// A descriptor as the launcher makes it away.
 #[derive(Debug)]
 pub struct LocalDescriptor {

@@ -8,6 +8,8 @@
 //! A page that is being faulted in is locked, and a sweep waits for locked pages. Two rules keep that from deadlocking:
 //! - A holder serves faults also during its sweep, after a pause that lets the sweep finish if it can, and sweeps again.
 //! - A node that waits for the token has no pages, so it confirms recalls of them without asking its kernel.
+//!
+//! Before Linux 6.6 a mapping cannot be told from `read` and `write`: there every file that is open for both counts as mapped.
 
 use crate::client::{Client, OWN};
 use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
@@ -94,6 +96,11 @@ impl Mapped {
 }
 
 impl Client {
+    /// Pages of this file need the token until the open file is released.
+    pub(crate) fn count_as_mapped(&self, inode: InodeId, handle: Handle) {
+        self.mapped.lock().files.entry(inode).or_default().handles.insert(handle);
+    }
+
     /// Reads pages for the kernel by `read`, under the token if the file is mapped here. `mapping`: they are for a
     /// mapping of this open file, which can write.
     ///

@@ -42,7 +42,7 @@ struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "shells/,pipes/,signals/,statuses/,descriptors/,sockets/table,sockets/port-taken"
+        default_value = "shells/,pipes/,signals/,statuses/,descriptors/,sockets/table,sockets/port-taken,files/mmap-atomic,files/sqlite-"
     )]
     kinds: Vec<String>,
 }

@@ -8,7 +8,8 @@ use crate::cache::Until;
 use crate::deferred::{is_deferred, only_reads};
 use dvs_fs::bytes::SharedBytes;
 use dvs_fs::messages::{
-    AttributeChanges, Handle, Lease, LockOwner, MAX_IO, MAX_NAME, Operation as Ask, Outcome,
+    AttributeChanges, Handle, InodeId, Lease, LockOwner, MAX_IO, MAX_NAME, Operation as Ask,
+    Outcome,
 };
 use dvs_sys::fuse::abi::{flag, open};
 use dvs_sys::fuse::reply::Body;
@@ -130,7 +131,7 @@ impl Session {
         }
         self.note_open(handle.0, inode, flags);
         let quiet = if is_deferred(handle) && !locked { open::NOFLUSH } else { 0 };
-        body.open(check(handle)?, self.cache_mode(flags, content) | quiet);
+        body.open(check(handle)?, self.cache_mode((inode, handle), flags, content) | quiet);
         Ok(Answer::Body)
     }
 
@@ -219,12 +220,11 @@ impl Session {
         if let (Some(_), Some(attributes)) = (&self.unopened, &entry.attributes) {
             return self.made_unopened(&made, (attributes.inode, handle), body);
         }
-        if let Some(attributes) = &entry.attributes {
-            self.note_open(handle.0, attributes.inode, flags);
-        }
+        let inode = entry.attributes.ok_or(libc::EIO)?.inode;
+        self.note_open(handle.0, inode, flags);
         body.entry(&made);
         self.note_shared_memory(h, place, flags);
-        body.open(check(handle)?, self.cache_mode(flags, content));
+        body.open(check(handle)?, self.cache_mode((inode, handle), flags, content));
         Ok(Answer::Body)
     }
 
@@ -239,8 +239,13 @@ impl Session {
     /// wait for each other's page. For reading: pages of earlier opens are kept if the server says
     /// that they are still right. (If it recalls them meanwhile, they are dropped before or after
     /// this, and read anew.)
-    fn cache_mode(&self, flags: u32, content: Lease) -> u32 {
-        if writes(flags) && self.writes_directly() {
+    fn cache_mode(&self, (inode, handle): (InodeId, Handle), flags: u32, content: Lease) -> u32 {
+        let through_pages = self.writes_through_pages(flags);
+        if through_pages && self.has_tokens() {
+            // Nobody will tell whether it is mapped, so it counts as that; and pages from before have no token.
+            self.client.count_as_mapped(inode, handle);
+            0
+        } else if writes(flags) && !through_pages {
             open::DIRECT_IO
         } else if content.milliseconds > 0 {
             open::KEEP_CACHE
@@ -268,7 +273,7 @@ impl Session {
         let (handle, offset) = (used.handle, arguments.offset);
         let operation = Ask::Read { inode, handle, offset, length };
         let read = || self.data(h, operation, length as usize);
-        if arguments.direct || self.alone || self.unopened.is_some() || !self.writes_directly() {
+        if arguments.direct || !self.has_tokens() {
             return read();
         }
         // A file that is open for writing bypasses the page cache, unless it is mapped.
@@ -307,13 +312,22 @@ impl Session {
             kill_privileges: write_flags & flag::WRITE_KILL_SUIDGID != 0,
             data: shared,
         };
-        match self.client.perform(convert::credentials(h), operation)?.outcome {
+        let write = || self.client.perform(convert::credentials(h), operation);
+        let fills_pages = !from_pages && self.writes_through_pages(flags) && self.has_tokens();
+        let answer = if fills_pages { self.client.fill_pages(inode, None, write) } else { write() };
+        match answer?.outcome {
             Outcome::Written { length, size } if length as usize <= data.len() => {
                 self.changed(inode);
-                if append && self.unopened.is_some() && size != offset.saturating_add(length.into())
+                if append
+                    && (fills_pages || self.unopened.is_some())
+                    && size != offset.saturating_add(length.into())
                 {
                     // Another node was faster: the kernel's page has it where it is not.
-                    self.drop_pages(inode, || ());
+                    if fills_pages {
+                        self.client.give_token_up(inode);
+                    } else {
+                        self.drop_pages(inode, || ());
+                    }
                 }
                 body.size(length);
                 Ok(Answer::Body)

@@ -428,5 +428,5 @@ fn wanted() -> u64 {
         | init::HANDLE_KILLPRIV_V2
         | init::SETXATTR_EXT
         | init::INIT_EXT
-        | init::DIRECT_IO_ALLOW_MMAP
+        | if dvs_sys::features::direct_mmap() { init::DIRECT_IO_ALLOW_MMAP } else { 0 }
 }

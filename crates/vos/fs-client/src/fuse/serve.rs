@@ -113,10 +113,16 @@ impl Session {
         self.has(init::SETXATTR_EXT)
     }
 
-    /// Whether files open for writing bypass the page cache. Without `DIRECT_IO_ALLOW_MMAP` (before
-    /// Linux 6.6) they could then not be mapped, so there they do not.
-    pub(super) fn writes_directly(&self) -> bool {
-        self.has(init::DIRECT_IO_ALLOW_MMAP)
+    /// Whether a file that is open so writes through the page cache. Without `DIRECT_IO_ALLOW_MMAP` (before Linux 6.6)
+    /// one that can be mapped has to.
+    pub(super) fn writes_through_pages(&self, flags: u32) -> bool {
+        flags.cast_signed() & libc::O_ACCMODE == libc::O_RDWR
+            && !self.has(init::DIRECT_IO_ALLOW_MMAP)
+    }
+
+    /// Whether pages of mapped files are here under their token: see [`crate::mapped`].
+    pub(super) fn has_tokens(&self) -> bool {
+        !self.alone && self.unopened.is_none()
     }
 
     /// A file was changed through this mount. One of an image can have another name, which this client's other

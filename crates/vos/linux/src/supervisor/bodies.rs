@@ -10,6 +10,7 @@ use dvs_carry::{Local, LocalDescriptor};
 use dvs_container::launch::{
     Bytes, DescriptorSource, DescriptorSpec, LaunchId, LaunchStep, SignalSender,
 };
+use dvs_sys::features::direct_mmap;
 use dvs_sys::limits;
 use dvs_sys::process::{kill, pidfd_open};
 use dvs_sys::task::{TaskStatus, duplicate_descriptor};
@@ -155,7 +156,10 @@ impl Personality {
             return;
         }
         let program = Personality::away_key(key);
-        if spec.pid.is_none_or(|pid| pid < 2) || !spec.hold {
+        // Inherited files bypass the page cache, and the program may want to map one.
+        let unfit =
+            !direct_mmap() && descriptors.iter().any(|descriptor| descriptor.what.can_be_mapped());
+        if unfit || spec.pid.is_none_or(|pid| pid < 2) || !spec.hold {
             answer(self.not_prepared(key, None));
             return;
         }
