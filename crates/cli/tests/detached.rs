@@ -536,6 +536,7 @@ fn exec_has_the_containers_folder_user_and_limits_unless_it_says_otherwise() {
         );
         cluster.good(&["rm", "-f", "web"]);
     }
+    cluster.end();
 }
 
 #[test]
@@ -563,8 +564,7 @@ fn files_are_copied_into_and_out_of_a_container_that_has_ended() {
     assert_eq!(cluster.good(&["logs", "job"]), "made\n");
     cluster.good(&["fs", "check", "job"]);
     cluster.good(&["rm", "job"]);
-    cluster.good(&["node", "stop", "--all"]);
-    cluster.0.nothing_left();
+    cluster.end();
 }
 
 #[test]
@@ -584,4 +584,5 @@ fn a_detached_exec_outlives_its_command_and_its_daemon() {
         assert_eq!(cluster.good(&["ps", "-aq"]), "web\n");
         cluster.good(&["container", "rm", "web"]);
     }
+    cluster.end();
 }
