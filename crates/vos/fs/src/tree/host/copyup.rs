@@ -77,6 +77,11 @@ impl HostTree {
             None => hostfile::status(source.as_fd()).map_err(errno)?,
         };
         let (mut temporary, fd) = self.copy(source.as_fd(), &status, limit)?;
+        if record.kind == libc::S_IFREG && limit != Some(0) && self.keeps_marks(record.region) {
+            // The host's journal does not order content before the rename: after a power cut zeros would hide the original.
+            let copy = hostfile::reopen(fd.as_fd(), libc::O_RDONLY).map_err(errno)?;
+            hostfile::sync(copy.as_fd(), true).map_err(errno)?;
+        }
         let key = Key::from(&hostfile::status(fd.as_fd()).map_err(errno)?);
         self.mark_copy(&record, fd.as_fd(), &status)?;
         self.set_copied_attributes(fd.as_fd(), key, &status)?;

@@ -1,0 +1,102 @@
+"""A detached container changes files, its own and those of a lower layer, while its whole node is killed.
+
+Every second time the node's disk loses its power first: ext4 on a loop device is shut down without writing its journal
+or pages, as xfstests does it. The same changes are made natively beside it. After each start the tree must be as after
+the last acknowledged change or the next one, and `dvs fs check` clean. To be run as pid 1, with mounts of its own."""
+import fcntl
+import json
+import os
+import random
+import shutil
+import signal
+import struct
+import subprocess
+import sys
+import time
+from pathlib import Path
+from changes import change, picture
+
+EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
+CRASHES_OF_A_CONTAINER = 5
+DVS, CRASHES, SEED = sys.argv[1:]
+IMAGE, DISK, LOWER, NATIVE = (Path(name).absolute() for name in ('disk.img', 'disk', 'lower', 'native'))
+
+
+def run(*words):
+    ran = subprocess.run(words, cwd=LOWER, capture_output=True, text=True, timeout=120)
+    assert ran.returncode == 0, ran
+    return ran.stdout
+
+
+def crash(power):
+    if power:
+        disk = os.open(DISK, os.O_RDONLY)
+        fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
+        os.close(disk)
+    os.kill(-1, signal.SIGKILL)
+    try:
+        while True:
+            os.wait()
+    except ChildProcessError:
+        pass
+    if power:
+        run('umount', DISK)
+        # Until the kernel has let the old file system go.
+        while run('losetup', '-j', IMAGE):
+            time.sleep(0.01)
+        run('mount', '-o', 'loop', IMAGE, DISK)
+
+
+def one_container(first_crash):
+    """How many changes were acknowledged."""
+    seed, done = f'{SEED}-{first_crash}', 0
+    shutil.copytree(LOWER, NATIVE)
+    run(DVS, 'run', '-d', '--name=box', '--isolated', '--network=none', 'sleep', 'infinity')
+    for number in range(CRASHES_OF_A_CONTAINER + 1):
+        pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        with subprocess.Popen([DVS, 'exec', '-i', 'box', sys.executable, 'changes.py'], **pipes) as inside:
+            def line():
+                return inside.stdout.readline() or sys.exit(f'it ended early: {inside.stderr.read()}')
+
+            found, before = json.loads(line()), picture(NATIVE)
+            if found != before:
+                change(NATIVE, seed, done, sync=id)
+                done += 1
+                differ = [name for name in found | before if found.get(name) != before.get(name)]
+                assert found == picture(NATIVE), f'after crash {first_crash + number}: {differ}'
+            if number == CRASHES_OF_A_CONTAINER:
+                break
+            print(seed, done, file=inside.stdin, flush=True)
+            acknowledged = [line() for _ in range(random.randrange(1, 30))]
+            time.sleep(random.random() / 100)
+            crash(power=(first_crash + number) % 2 == 0)
+            for _ in acknowledged + inside.stdout.readlines():
+                change(NATIVE, seed, done, sync=id)
+                done += 1
+        run(DVS, 'node', 'start')
+        run(DVS, 'fs', 'check', 'box')
+        run(DVS, 'start', 'box')
+    run(DVS, 'rm', '-f', 'box')
+    shutil.rmtree(NATIVE)
+    return done
+
+
+def main():
+    assert os.getpid() == 1, 'it kills all processes that it sees'
+    print(f'DVS_SEED={SEED}', flush=True)
+    random.seed(SEED)
+    for number in range(60):
+        folder = LOWER / f'tree/folder{number % 6}'
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / f'file{number}').write_bytes(random.randbytes(random.randrange(100_000)))
+    shutil.copy('changes.py', LOWER)
+    DISK.mkdir()
+    run('mkfs.ext4', '-q', '-b', '4096', IMAGE, '256M')
+    run('mount', '-o', 'loop', IMAGE, DISK)
+    os.environ['DVS_STATE_DIR'] = str(DISK / 'state')
+    done = sum(map(one_container, range(0, int(CRASHES), CRASHES_OF_A_CONTAINER)))
+    run(DVS, 'node', 'stop', '--all')
+    print(f'{CRASHES} kills, half with a power cut: all of {done} acknowledged changes are there')
+
+
+main()
