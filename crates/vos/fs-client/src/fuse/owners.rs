@@ -1,7 +1,7 @@
 //! Who has taken record locks through which open file.
 //!
 //! The kernel does not say whether a record lock is a process's (POSIX) or an open file's (OFD), and sends no
-//! unlock when either ends. A process's end with the FLUSH that names it. So the owners that no FLUSH has named
+//! unlock when either ends. A process's locks end with the FLUSH that names it. So the owners that no FLUSH has named
 //! when a file is released are the open file itself, and their locks end with it.
 //!
 //! Files of an image are closed without a FLUSH until a first lock is asked for. A POSIX lock that is taken through
