@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Time for one command in a machine.
 const COMMAND: Duration = Duration::from_secs(600);
 /// Kills of each machine's daemon.
-const CRASHES: u32 = 5;
+const CRASHES: u32 = 17;
 /// Restarts of each machine's node.
 const RESTARTS: u32 = 1;
 /// Kills the daemon as soon as one answers.

@@ -2,6 +2,7 @@
 //! one tree, and power cuts. Call it by `tests/vm/run`, which makes what the machines boot.
 #![forbid(unsafe_code)]
 
+mod cases;
 mod power;
 mod service;
 
@@ -14,8 +15,6 @@ use std::time::{Duration, Instant};
 
 /// Time for one command in a machine.
 const COMMAND: Duration = Duration::from_secs(120);
-/// Time for all cases.
-const CASES: Duration = Duration::from_secs(3000);
 /// How far the clock of each machine is behind this computer's.
 const BEHIND: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_secs(7)];
 
@@ -26,6 +25,8 @@ struct Options {
     images: PathBuf,
     /// File system with the programs that are tested.
     programs: PathBuf,
+    /// The folder from which that was made.
+    files: PathBuf,
     /// Kernels of the machines, home first.
     #[arg(long, value_delimiter = ',', default_value = "6.1,6.12,newest")]
     kernels: Vec<String>,
@@ -68,7 +69,8 @@ const PARTS: &[Part] = &[
     ("one time on all nodes", one_time),
     ("time of a sleep by another node's clock", sleep),
     ("one tree on all nodes", one_tree),
-    ("cases as natively", cases),
+    ("cases as natively", cases::from_machine),
+    ("cases with the kernel of this computer, too", cases::from_host),
     ("crashes and restarts of daemons under builds", |it| dvs_tests::vm::restarts(&mut it.guests)),
     ("power cut and reboot of each machine during a build", power::cuts),
 ];
@@ -87,7 +89,8 @@ fn main() -> ExitCode {
 fn run(options: Options) -> anyhow::Result<bool> {
     let folder = tempfile::Builder::new().prefix("dvs-vm-").tempdir()?;
     let images = Images { folder: options.images.clone(), programs: options.programs.clone() };
-    let hub = Hub::new(folder.path(), options.kernels.len())?;
+    // The last port is for this computer.
+    let hub = Hub::new(folder.path(), options.kernels.len() + 1)?;
     let started = Instant::now();
     let behind = BEHIND.iter().cycle();
     let mut guests = (1..)
@@ -283,27 +286,4 @@ fn one_tree(machines: &mut Machines) -> anyhow::Result<String> {
     ensure!(releases + 1 == nodes, "files were written by {releases} kernels:\n{text}");
     ensure!(!text.contains("moved"), "a removed file is still there:\n{text}");
     Ok(format!("files written by {releases} kernels"))
-}
-
-fn cases(machines: &mut Machines) -> anyhow::Result<String> {
-    let kinds: String =
-        machines.options.kinds.iter().map(|kind| format!(" --filter {kind}")).collect();
-    let command = format!(
-        "dvs-cases --cases /dvs/cases --running /run/dvs --dvs /usr/bin/dvs --nodes {} --shared --json --every {}{kinds}",
-        machines.guests.len(),
-        machines.options.every,
-    );
-    let said = machines.guests.first_mut().context("no home")?.run(&command, CASES)?;
-    let different: Vec<&str> = said.text.lines().filter(|line| line.contains("DIFFERS")).collect();
-    ensure!(said.status == 0 && different.is_empty(), "{}\n{}", different.join("\n"), said.text);
-    let sums: serde_json::Value =
-        serde_json::from_str(said.text.lines().last().context("no sums")?)?;
-    let placed = sums["placed_by_statistics"].as_u64().unwrap_or(0);
-    let stayed = sums["stayed"].as_object().into_iter().flatten();
-    let stayed: u64 = stayed
-        .filter(|(why, _)| !why.contains("first program"))
-        .filter_map(|(_, count)| count.as_u64())
-        .sum();
-    ensure!(placed > 4 * stayed, "{placed} programs were placed, {stayed} stayed: {sums}");
-    Ok(format!("{} cases, {placed} programs placed, {stayed} stayed", sums["passed"]))
 }
