@@ -42,6 +42,22 @@ struct Row {
     goal: Option<String>,
 }
 
+/// The values of one figure for each way, with its goal, from lines of way, figure and value between tabs.
+pub(crate) fn series_of(
+    text: &str,
+    figure: &str,
+    goal: impl Fn(&str) -> Option<&'static str>,
+) -> anyhow::Result<Vec<(String, Series, Option<&'static str>)>> {
+    let mut ways: Vec<(String, Series, _)> = Vec::new();
+    for (way, value) in text.lines().filter_map(|line| line.split_once(&format!("\t{figure}\t"))) {
+        match ways.iter_mut().find(|known| known.0 == way) {
+            Some(known) => known.1.0.push(value.parse()?),
+            None => ways.push((way.to_owned(), Series(vec![value.parse()?]), goal(way))),
+        }
+    }
+    Ok(ways)
+}
+
 /// All that was measured.
 #[derive(Debug, Default)]
 pub(crate) struct Report {

@@ -7,6 +7,7 @@ mod commands;
 mod endpoints;
 mod farms;
 mod figures;
+mod file_peers;
 mod files;
 mod idle;
 mod inner;
@@ -83,6 +84,8 @@ enum What {
         #[arg(long)]
         only: Option<String>,
     },
+    /// The file system between two hosts; sshfs and GlusterFS beside it.
+    FilePeers,
     /// CPU time and memory of daemons and containers that have nothing to do.
     Idle {
         /// For so many seconds.
@@ -149,6 +152,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Files { only } => {
             files::measure(&bench, rounds(3), only.as_deref(), &mut report)?;
         }
+        What::FilePeers => file_peers::measure(&bench, rounds(3), &mut report)?,
         What::Idle { seconds, containers } => {
             idle::measure(&bench, *seconds, &mut report)?;
             idle::containers(&bench, *containers, &mut report)?;
@@ -165,6 +169,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             programs::calls(&bench, rounds(10), &mut report)?;
             network::measure(&bench, rounds(5), &mut report)?;
             files::measure(&bench, rounds(3).min(5), None, &mut report)?;
+            file_peers::measure(&bench, rounds(3).min(5), &mut report)?;
             idle::measure(&bench, 20, &mut report)?;
             idle::containers(&bench, 100, &mut report)?;
             link::measure(&bench, rounds(7), &mut report)?;

@@ -2,7 +2,7 @@
 //! two programs below over each.
 
 use crate::Bench;
-use crate::figures::{Compare, Report, Series};
+use crate::figures::{Compare, Report, Series, series_of};
 use crate::programs::measurer;
 use anyhow::ensure;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,6 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("network.sh"));
 /// Bytes of a question and of its answer.
 const SMALL: usize = 64;
 /// Round trips of one measurement.
@@ -48,7 +49,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow
     for _ in 0..rounds {
         let mut command = bench.dvs.native("unshare");
         command.args(if root { &["--net", "--mount"][..] } else { &[] });
-        command.args(["bash", "-c", include_str!("network.sh")]).arg(bench.dvs.dvs().get_program());
+        command.args(["bash", "-c", SCRIPT]).arg(bench.dvs.dvs().get_program());
         command.current_dir(&folder);
         let output = bench.pinned(command).stdin(Stdio::null()).output()?;
         ensure!(
@@ -60,17 +61,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow
         text += &format!("bare rustls\tbulk\t{}\n", crate::link::bare_mebibyte(bench)?);
     }
     for (figure, title, unit) in FIGURES {
-        let mut lines: Vec<(String, Series, Option<&str>)> = Vec::new();
-        for (way, value) in
-            text.lines().filter_map(|line| line.split_once(&format!("\t{figure}\t")))
-        {
-            match lines.iter_mut().find(|line| line.0 == way) {
-                Some(line) => line.1.0.push(value.parse()?),
-                None => {
-                    lines.push((way.to_owned(), Series(vec![value.parse()?]), goal(figure, way)));
-                }
-            }
-        }
+        let lines = series_of(&text, figure, |way| goal(figure, way))?;
         report.group(
             title,
             unit,

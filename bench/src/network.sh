@@ -1,9 +1,7 @@
-# One round of `dvs-bench network`: lines of way, figure and value. $0 is dvs; root is in namespaces of its own.
-set -euo pipefail
-dvs=$0 client='./measure inner connections' server='./measure inner answers 0.0.0.0:5000'
+# One round of `dvs-bench network`, after hosts.sh: lines of way, figure and value. Root is in namespaces of its own.
+client='./measure inner connections' server='./measure inner answers 0.0.0.0:5000'
 two='--nodes 2 --place spread'
 
-as() { sed "s/^/$1\t/"; }
 # WAY SERVER CLIENT ADDRESS: the two programs, each after the words that put it into its place.
 apart() { $2 $server | { read -r; $3 $client "$4:5000" </dev/null; } | as "$1"; }
 # WAY WORDS...: the client starts the server. A server that inherits a socket stays at home.
@@ -23,30 +21,14 @@ together 'dvs, within one node of two' "$dvs" run --nodes 2 --place home --
 together 'dvs, two nodes of one host' "$dvs" run $two --
 ((EUID == 0)) || exit 0
 
-# Hosts 1 and 2 are joined by a cable.
-mount -t tmpfs none /run
-hosts=$(mktemp -d) slirp=
-on() { DVS_RUN_DIR=$hosts/run$1 DVS_STATE_DIR=$hosts/state$1 nsenter --net="/run/netns/$1" "${@:2}"; }
-dvs_on() { on "$1" "$dvs" "${@:2}"; }
-end() {
-    for host in 2 1; do dvs_on $host node stop --all --force >/dev/null || true; done
-    [ -z "$slirp" ] || kill "$slirp"
-    rm -rf "$hosts"
-}
-trap end EXIT
-for host in 1 2 guest; do ip netns add $host; on $host ip link set lo up; done
-ip link add eth0 netns 1 type veth peer name eth0 netns 2
+make_hosts
 for host in 1 2; do
     on $host ip -batch - <<E
-address add 192.0.2.$host/24 dev eth0
-link set eth0 up
 link add hand type vxlan id 1 remote 192.0.2.$((3 - host)) dstport 4789 dev eth0
 address add 198.51.100.$host/24 dev hand
 link set hand up
 E
 done
-dvs_on 1 node start --listen 192.0.2.1 >/dev/null
-dvs_on 1 node token | dvs_on 2 node join --token-file - >/dev/null
 
 together 'dvs, two hosts, TLS' dvs_on 1 run $two --
 together 'dvs, two hosts, VXLAN' dvs_on 1 run $two --trusted-network 192.0.2.0/24 --
@@ -54,9 +36,10 @@ apart 'VXLAN by hand' 'on 2' 'on 1' 198.51.100.2
 apart 'dvs, ingress' 'dvs_on 1 run --nodes 1 -p 5000:5000 --' 'on 2' 192.0.2.1
 apart 'dvs, egress' 'on 2' 'dvs_on 1 run --nodes 1 --' 192.0.2.2
 if command -v slirp4netns >/dev/null; then
+    ip netns add guest
     mkfifo "$hosts/ready"
     nsenter --net=/run/netns/1 slirp4netns -c -m 65520 -r 3 --netns-type=path /run/netns/guest tap0 3>"$hosts/ready" &>/dev/null &
-    slirp=$!
+    trap "kill $!; end_hosts" EXIT
     read -r -n 1 <"$hosts/ready"
     apart 'slirp4netns, egress' 'on 2' 'on guest' 192.0.2.2
 fi

@@ -1,0 +1,36 @@
+//! The file tree between two hosts, beside sshfs and GlusterFS with two replicas. `file_peers.sh` does the work.
+
+use crate::Bench;
+use crate::figures::{Compare, Report, series_of};
+use crate::programs::measurer;
+use anyhow::ensure;
+
+const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("file_peers.sh"));
+/// What is measured: its key in the script's output, and its title.
+const FIGURES: [(&str, &str); 4] = [
+    ("unpack", "tar xf of 500 small files on another host"),
+    ("read", "grep -r of them, warm"),
+    ("remove", "rm -r of them"),
+    ("write", "64 MB written and synced"),
+];
+
+pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
+    report.note("Other hosts need root; sshfs and GlusterFS (glusterfs-server) are measured where installed.");
+    if dvs_sys::process::effective_ids().0 != 0 {
+        return Ok(());
+    }
+    let mut command = bench.dvs.native("unshare");
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT]);
+    command.arg(bench.dvs.binary()).arg(rounds.to_string()).current_dir(measurer(bench)?);
+    let output = bench.pinned(command).output()?;
+    ensure!(
+        output.status.success(),
+        "measuring failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    for (figure, title) in FIGURES {
+        let ways = series_of(&String::from_utf8_lossy(&output.stdout), figure, |_| None)?;
+        report.group(title, "ms", Compare::Ratio, ways);
+    }
+    Ok(())
+}

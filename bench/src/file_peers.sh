@@ -1,0 +1,43 @@
+# `dvs-bench file-peers`, after hosts.sh: lines of way, figure and value for $1 rounds. Host 1 serves, host 2 works.
+# It is pid 1 of its own namespaces, so servers and mounts end with it.
+mkdir -p tree native dvs sshfs gluster served/{sshfs,brick1,brick2,glusterd,log}
+for i in {1..500}; do mkdir -p tree/$((i % 20)); seq $((i * 2)) >tree/$((i % 20))/file$i; done
+tar cf tree.tar tree
+head -c 64M /dev/urandom >noise
+make_hosts
+ways=(native dvs)
+
+if command -v sshfs >/dev/null && [ -x /usr/sbin/sshd ]; then
+    ssh-keygen -q -t ed25519 -N '' -f served/key
+    mkdir -p /run/sshd
+    on 1 /usr/sbin/sshd -f /dev/null -h "$PWD/served/key" -o "AuthorizedKeysFile $PWD/served/key.pub" \
+        -o 'StrictModes no' -o 'Subsystem sftp internal-sftp'
+    on 2 sshfs -F /dev/null -o "IdentityFile=$PWD/served/key,ConnectionAttempts=10" \
+        -o StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null "192.0.2.1:$PWD/served/sshfs" sshfs
+    ways+=(sshfs)
+fi
+if command -v glusterd >/dev/null; then
+    mount --bind served/glusterd /var/lib/glusterd
+    mount --bind served/log /var/log/glusterfs
+    on 1 glusterd
+    on 1 gluster --mode=script volume create two replica 2 "192.0.2.1:$PWD"/served/brick{1,2} force >&2
+    on 1 gluster volume start two >&2
+    on 2 glusterfs --volfile-server=192.0.2.1 --volfile-id=two gluster
+    ways+=(gluster)
+fi
+
+# FIGURE PREPARE COMMAND. In dvs the measuring program stays at home and its shell is placed.
+timed() {
+    local in=()
+    [ "$way" != dvs ] || in=(dvs_on 1 run --nodes 2 --place spread --)
+    "${in[@]}" ./measure inner timed "cd $way && exec $2" "cd $way && exec $3" | as "$way\t$1"
+}
+for _ in $(seq "$1"); do
+    for way in "${ways[@]}"; do
+        timed unpack 'tar tf ../tree.tar >/dev/null' 'tar xf ../tree.tar'
+        timed read 'grep -rc 1 tree >/dev/null' 'grep -rc 1 tree >/dev/null'
+        timed remove true 'rm -r tree'
+        timed write 'dd if=../noise of=/dev/null bs=1M status=none' 'dd if=../noise of=large bs=1M conv=fsync status=none'
+        rm "$way/large"
+    done
+done
