@@ -429,3 +429,13 @@ fn so_many_endpoints_of_programs_move_at_a_time() {
     drop(moving);
     eventually("there is room again", || endpoints[39].start_move(LONG).is_ok());
 }
+
+#[test]
+fn a_program_can_begin_a_move_as_soon_as_it_has_taken_one_back() {
+    let cluster = Cluster::new(1);
+    let program = process(&cluster, 0);
+    let server = program.movable(None).unwrap();
+    for _ in 0..500 {
+        server.start_move(LONG).unwrap().rollback();
+    }
+}

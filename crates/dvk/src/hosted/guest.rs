@@ -157,9 +157,12 @@ impl Hosted {
         self.ask_move(HostRequest::Freeze { endpoint, wait })
     }
 
+    /// Takes a move back; the next one can begin when this returns, except in a handler, which must not wait.
     pub(crate) fn thaw(&self) {
-        let request = HostRequest::Thaw { endpoint: self.address };
-        self.daemon.tell(request, u64::MAX, Box::new(drop));
+        let request = || HostRequest::Thaw { endpoint: self.address };
+        if self.ask_move(request()).is_err() {
+            self.daemon.tell(request(), u64::MAX, Box::new(drop));
+        }
     }
 
     pub(crate) fn depart(

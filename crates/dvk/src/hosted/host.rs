@@ -303,9 +303,9 @@ impl Entry {
         let offer = Accepted::offer(shared, dc, life, kind, state, wait).map_err(refused)?;
         self.leave();
         shared.hosted.forget(self);
-        // It goes on as soon as its new process can ask for messages.
-        offer.start(self.endpoint.clone());
+        // Thawed first, since its new process may move it on at once. Messages wait until that asks for them.
         drop(moving);
+        offer.start(self.endpoint.clone());
         Ok(())
     }
 }
