@@ -1,6 +1,7 @@
 //! The client: requests with identity, leases, recalls.
 
 mod hidden;
+mod parking;
 
 use crate::attach::WaitingTable;
 use crate::cache::{Cache, KeptName, Mark, Until};
@@ -10,6 +11,7 @@ use crate::gather::Gathering;
 use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
+use crate::parked::Parked;
 use crate::pool::Waiters;
 use crate::settle::settle;
 use crate::sockets::SocketNames;
@@ -111,6 +113,7 @@ pub struct Client {
     cache: Mutex<Cache>,
     attached: Mutex<WaitingTable>,
     deferred: Mutex<DeferredTable>,
+    parked: Mutex<Parked>,
     fifos: Mutex<FifoNames>,
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
@@ -153,6 +156,7 @@ impl Client {
             cache: Mutex::default(),
             attached: Mutex::default(),
             deferred: Mutex::default(),
+            parked: Mutex::default(),
             fifos: Mutex::default(),
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
@@ -692,6 +696,7 @@ impl Client {
                 cache.forget(*inode);
             }
         }
+        inodes.iter().for_each(|(inode, _)| self.unpark(*inode));
         if !inodes.is_empty() {
             self.queue.forget(inodes);
         }

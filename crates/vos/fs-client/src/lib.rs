@@ -29,6 +29,7 @@ pub mod hooks;
 mod mapped;
 pub mod notices;
 pub mod numbering;
+mod parked;
 mod pool;
 mod settle;
 pub mod sockets;

@@ -333,3 +333,31 @@ fn a_recall_waits_for_no_reader_that_waits() {
         }
     });
 }
+
+#[test]
+fn a_file_that_is_opened_again_and_again_shows_changes_and_outlives_its_name() {
+    in_child("a_file_that_is_opened_again_and_again_shows_changes_and_outlives_its_name", || {
+        for pair in pairs() {
+            let (a, b) = (&pair.a, &pair.b);
+            for round in 0..200 {
+                let (writer, text) = ([a, b][round % 2], format!("{round:08}"));
+                let file = fs::File::options()
+                    .write(true)
+                    .create(true)
+                    .truncate(false)
+                    .open(writer.at("f"));
+                file.unwrap().write_all(text.as_bytes()).unwrap();
+                for _ in 0..5 {
+                    assert_eq!(fs::read_to_string(b.at("f")).unwrap(), text);
+                }
+                if round % 3 == 0 {
+                    let open = fs::File::open(b.at("f")).unwrap();
+                    fs::write(writer.at("f"), "last").unwrap();
+                    fs::remove_file(writer.at("f")).unwrap();
+                    assert_eq!(std::io::read_to_string(open).unwrap(), "last");
+                }
+            }
+            no_timeouts(&pair);
+        }
+    });
+}

@@ -115,7 +115,11 @@ impl Session {
         };
         let credentials = convert::credentials(h);
         let plain = self.client.has_no_privileges(inode);
-        let (handle, content) = self.client.open(credentials, inode, flags)?;
+        let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
+            self.client.open_to_park(credentials, inode, flags)?
+        } else {
+            self.client.open(credentials, inode, flags)?
+        };
         if open_flags & open::KILL_SUIDGID != 0 && has(flags, libc::O_TRUNC) && !plain {
             let changes = AttributeChanges { kill_privileges: true, ..AttributeChanges::default() };
             let operation = Ask::SetAttributes { inode, handle: Some(handle), changes };
@@ -135,7 +139,7 @@ impl Session {
         Ok(Answer::Body)
     }
 
-    /// Opens a file of an image whose content is granted for ever. It waits for nothing, so nobody else
+    /// Opens a file of an image whose content is granted for ever, or a parked one. It waits for nothing, so nobody else
     /// has to read the device meanwhile. `None`: it is no such file.
     pub(super) fn open_at_once(&self, h: &Header, flags: u32, body: &mut Body) -> Option<Answer> {
         let plain = |node: &mut Node| {
@@ -144,6 +148,10 @@ impl Session {
         };
         let (inode, locked) = self.node(h.node, plain).ok()?;
         let inode = inode?;
+        if let Some(handle) = self.client.open_parked(inode, flags) {
+            body.open(handle.0, open::KEEP_CACHE);
+            return Some(Answer::Body);
+        }
         let handle = self.client.open_here(convert::credentials(h), inode, flags)?;
         self.note_open(handle.0, inode, flags);
         body.open(handle.0, open::KEEP_CACHE | if locked { 0 } else { open::NOFLUSH });
@@ -368,6 +376,10 @@ impl Session {
         let inode = self.inode(h.node)?;
         self.client.unmapped(inode, Handle(handle));
         let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
+        let locked = owner.is_some() || self.node(h.node, |node| node.locked)?;
+        if self.client.park(Handle(handle), locked) {
+            return Ok(Answer::Body);
+        }
         let done = self.done(h, Ask::Release { inode, handle: Handle(handle), owner });
         self.note_closed(handle);
         done
