@@ -114,6 +114,8 @@ struct Sums {
     stayed: BTreeMap<String, u64>,
     counted: usize,
     placed_says: u64,
+    /// Programs of the runner's own, which the statistics count, too.
+    probed: u64,
 }
 
 /// What one run in a container told beside its observation.
@@ -166,11 +168,15 @@ fn run(options: &Options) -> anyhow::Result<bool> {
                 let (cases, next, sums) = (&cases, &next, &sums);
                 let (cluster, census) = (&cluster, census.as_ref());
                 scope.spawn(move || {
-                    let runner = Runner::new(options, cluster, user, census, job)?;
+                    let mut runner = Runner::new(options, cluster, user, census, job)?;
                     while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let began = Instant::now();
                         let verdict = runner.case(case, sums)?;
                         tell(options, case, &verdict, began.elapsed(), sums);
+                        if runner.has_stopped_spreading(sums)? {
+                            runner.end(sums)?;
+                            runner = Runner::new(options, cluster, user, census, job)?;
+                        }
                         if options.fail_fast && matches!(verdict, Verdict::Differs(_)) {
                             next.store(cases.len(), Ordering::Relaxed);
                         }
@@ -184,7 +190,8 @@ fn run(options: &Options) -> anyhow::Result<bool> {
             Err(_) => bail!("a worker panicked"),
         })
     })?;
-    let sums = sums.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut sums = sums.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    sums.placed_says = sums.placed_says.saturating_sub(sums.probed);
     Ok(summary(options, &sums, census.is_some(), started.elapsed()))
 }
 
@@ -338,6 +345,20 @@ impl<'a> Runner<'a> {
         }
         remove(&folder)?;
         Ok((observation, told))
+    }
+
+    /// Whether a case has left the shared container keeping its programs together: later cases would show nothing.
+    fn has_stopped_spreading(&self, sums: &Mutex<Sums>) -> anyhow::Result<bool> {
+        let spread = self.cluster.nodes > 1 && self.cluster.place.as_deref() == Some("spread");
+        let Some((name, _)) = self.shared.as_ref().filter(|_| spread) else { return Ok(false) };
+        // A shell and its child each show their node, by the block of pids in which they fork.
+        let script = r#"/bin/sh -c "$0; /bin/sh -c '$0'; exit"; exit"#;
+        let node = ": & echo $(($! / 8192)); wait";
+        sums.lock().expect("sums").probed += 2;
+        let output = self.dvs.dvs().args(["exec", name, "sh", "-c", script, node]).output()?;
+        anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8(output.stdout)?;
+        Ok(text.lines().next() == text.lines().nth(1))
     }
 
     fn end(self, sums: &Mutex<Sums>) -> anyhow::Result<()> {
