@@ -45,6 +45,10 @@ impl Wire {
                 for side in [0, 1] {
                     while let Ok(length) = read_frame(&devices[side], &mut buffer) {
                         let to = &buffer[FRAME_HEADER..FRAME_HEADER + 6];
+                        // The kernel reports the multicast groups of its IPv6 address.
+                        if to == [0x33, 0x33, 0, 0, 0, 0x16] {
+                            continue;
+                        }
                         assert_eq!(to, mac_of(2 - side as u16), "to the other node alone");
                         write_frame(&devices[1 - side], &buffer[..length]).unwrap();
                         count.fetch_add(1, Ordering::SeqCst);
