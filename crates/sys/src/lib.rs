@@ -28,6 +28,7 @@ pub mod mount;
 pub mod namespace;
 pub mod netdevice;
 pub mod netlink;
+pub mod pid_namespace;
 pub mod pipe;
 pub mod poll;
 pub mod process;

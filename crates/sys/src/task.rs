@@ -443,7 +443,7 @@ fn may_outlive_exec(task: u32, number: u32, flags: u32) -> bool {
 }
 
 /// The entries of a folder whose names are numbers.
-fn numbers(folder: &File) -> Result<Vec<u32>> {
+pub(crate) fn numbers(folder: &File) -> Result<Vec<u32>> {
     let mut buffer = [0_u8; PAGE];
     let mut found = Vec::new();
     loop {
@@ -690,24 +690,6 @@ fn gone(call: &'static str, error: &std::io::Error) -> SysError {
     SysError::new(call, errno)
 }
 
-/// Number, for the caller, of the process that has the given number in another pid namespace
-/// (`NS_GET_TGID_FROM_PIDNS` of `ioctl_nsfs(2)`, Linux 6.11).
-///
-/// # Errors
-/// `ESRCH` if there is none; `ENOTTY` on older kernels.
-pub fn process_from(namespace: &impl AsFd, number: u32) -> Result<u32> {
-    const NS_GET_TGID_FROM_PIDNS: libc::c_ulong = 0x8004_b707;
-    let namespace = namespace.as_fd().as_raw_fd();
-    // SAFETY: an ioctl that takes and returns plain numbers.
-    let process = check("NS_GET_TGID_FROM_PIDNS", unsafe {
-        i64::from(libc::ioctl(namespace, NS_GET_TGID_FROM_PIDNS, libc::c_ulong::from(number)))
-    })?;
-    if process == 0 {
-        return Err(SysError::new("NS_GET_TGID_FROM_PIDNS", libc::ESRCH));
-    }
-    Ok(process as u32)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -776,16 +758,9 @@ mod tests {
     }
 
     #[test]
-    fn own_limits_and_namespace() {
+    fn own_limits() {
         assert_eq!(scheduling(std::process::id()).unwrap().1, 0);
         let all = limits(std::process::id()).unwrap();
         assert_eq!(all.len(), LIMITS as usize);
-        let namespace = File::open("/proc/self/ns/pid").unwrap();
-        match process_from(&namespace, std::process::id()) {
-            Ok(process) => assert_eq!(process, std::process::id()),
-            Err(error) if error.errno == libc::ENOTTY => println!("SKIPPED: kernel before 6.11"),
-            Err(error) => panic!("{error}"),
-        }
-        assert!(process_from(&namespace, 4_000_000).is_err());
     }
 }

@@ -43,10 +43,10 @@ use dvs_carry::ProgramKey;
 use dvs_pm::messages::Load;
 use dvs_pm::placement::Policy;
 use dvs_sys::error::SysError;
+use dvs_sys::pid_namespace::PidNamespace;
 use dvs_sys::poll::Epoll;
 use dvs_sys::seccomp::Listener;
 use lasting::LastingCalls;
-use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -117,7 +117,7 @@ pub struct Personality {
     last_caller: sockets::LastCaller,
     /// The container's pid namespace. An ordinary user's daemon may not look at pid 1, so it is learnt
     /// from the first program.
-    namespace: OnceLock<File>,
+    namespace: OnceLock<PidNamespace>,
     pub(crate) init: u32,
     /// The ghost's binary.
     pub(crate) ghost: OwnedFd,
@@ -292,7 +292,7 @@ impl Personality {
     /// Learns the baseline from a program that is held before its first instruction.
     pub(crate) fn learn_baseline(&self, untouched: u32) {
         if self.namespace.get().is_none()
-            && let Ok(namespace) = File::open(format!("/proc/{untouched}/ns/pid"))
+            && let Ok(namespace) = PidNamespace::of(untouched)
         {
             let _ = self.namespace.set(namespace);
         }
@@ -306,7 +306,7 @@ impl Personality {
     /// The pid outside of a process of the container; `ESRCH` before the first program was started.
     pub(crate) fn process_of(&self, pid: u32) -> Result<u32, SysError> {
         let namespace = self.namespace.get().ok_or(SysError::new("ioctl", libc::ESRCH))?;
-        dvs_sys::task::process_from(namespace, pid)
+        namespace.process(pid)
     }
 
     /// A node takes part, or reports its load.
