@@ -8,6 +8,7 @@
 
 use super::Personality;
 use super::shared::tell;
+use crate::ids::OVERFLOW;
 use dvs_net::messages::{Binding, Protocol};
 use dvs_net::{Sockets, Way};
 use dvs_sys::descriptor::status_flags;
@@ -29,6 +30,8 @@ struct SocketCall<'a> {
     socket: OwnedFd,
     info: SocketInfo,
     protocol: Protocol,
+    /// The caller's effective user id in the container; hosts give it different ones.
+    user: u32,
 }
 
 /// The process that has connected last: mostly it is the next one, too, and to name one takes as long as all
@@ -107,7 +110,8 @@ impl Personality {
             return internet;
         };
         let (socket, info, status) = socket;
-        let socket = SocketCall { call, status, socket, info, protocol };
+        let user = self.baseline().map_or(OVERFLOW, |baseline| baseline.user(status.uids[1]));
+        let socket = SocketCall { call, status, socket, info, protocol, user };
         let outcome = match i64::from(call.number) {
             libc::SYS_bind => self.bind(network, &socket),
             libc::SYS_listen => self.listen(network, &socket),
@@ -317,7 +321,7 @@ fn binding(socket: &SocketCall<'_>, address: SocketAddr) -> Binding {
         only_v6: socket.info.only_v6,
         reuse_address: socket.info.reuse_address,
         reuse_port: socket.info.reuse_port,
-        user: socket.status.uids[1],
+        user: socket.user,
     }
 }
 
