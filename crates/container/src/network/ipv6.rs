@@ -31,12 +31,13 @@ pub(super) fn prepare() {
 
 /// Gives the device its address and the way outside; the socket that takes at `port` what the gateway gives back.
 pub(super) fn build(routes: &Netlink, filter: &Netlink, device: u32, port: u16) -> Result<OwnedFd> {
-    nft::prepare(filter, libc::AF_INET6, device, (GATEWAY_MARK, port))?;
     route::add_all_local(routes, ALL_LOCAL, true)?;
     for rule in DcNetwork::own_rules() {
         route::add_rule(routes, &Rule { ipv6: true, mask: Some(!FLAG), ..rule })?;
     }
     route::remove_rule(routes, &Rule { ipv6: true, ..Rule::new(0, LOCAL_TABLE) })?;
+    // After the rules, which `::1` between nodes needs also where the kernel lacks what this needs.
+    nft::prepare(filter, libc::AF_INET6, device, (GATEWAY_MARK, port))?;
     route::add_address(routes, device, ADDRESS.into())?;
     let listener = inet::transparent_listener((ADDRESS, port).into())?;
     route::add_neighbour(routes, device, GATEWAY.into(), GATEWAY_MAC)?;
