@@ -280,7 +280,6 @@ impl Host {
     pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
         match self.find(name)? {
             Found::Detached(entry) => {
-                entry.wait_unvisited()?;
                 if entry.phase() != Phase::Exited {
                     if !force {
                         return Err(runs(name));
@@ -294,7 +293,7 @@ impl Host {
                     }
                 }
                 // One with --rm is gone already.
-                if entry.phase() == Phase::Exited {
+                if let Some(_reserved) = entry.reserve()? {
                     self.remove_detached(&entry);
                 }
                 Ok(())

@@ -14,7 +14,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The container is visited as long as this lives.
-struct Visit(Arc<Entry>);
+pub(crate) struct Visit(Arc<Entry>);
 
 impl Drop for Visit {
     fn drop(&mut self) {
@@ -37,12 +37,14 @@ impl Entry {
         Ok(state)
     }
 
-    /// Waits until nobody visits it.
+    /// Keeps everybody else from starting, visiting or removing it; `None` unless it has ended.
     ///
     /// # Errors
-    /// When that takes too long.
-    pub(crate) fn wait_unvisited(&self) -> Result<(), Failure> {
-        self.unvisited().map(drop)
+    /// When another visit takes too long.
+    pub(crate) fn reserve(self: &Arc<Self>) -> Result<Option<Visit>, Failure> {
+        let mut state = self.unvisited()?;
+        state.visited = state.phase == Phase::Exited;
+        Ok(state.visited.then(|| Visit(Arc::clone(self))))
     }
 
     /// See the module.
@@ -55,19 +57,16 @@ impl Entry {
         mut program: ProgramOptions,
         descriptors: Vec<OwnedFd>,
     ) -> Result<Started, Failure> {
-        let mut state = self.unvisited()?;
-        let name = state.record.name.clone();
-        if state.phase != Phase::Exited {
-            return Err(Failure::new(format!(
-                "container {name} was started or removed meanwhile; try again"
-            )));
-        }
-        state.visited = true;
+        let name = self.name();
+        let visit = self.reserve()?.ok_or_else(|| {
+            Failure::new(format!("container {name} was started or removed meanwhile; try again"))
+        })?;
+        let state = self.lock();
         program.environment.clone_from(&state.record.program.environment);
         let ContainerOptions { image, shares, hostname, millicpus, memory, pids, .. } =
             state.record.options.clone();
         drop(state);
-        let visit = Mutex::new(Some(Visit(Arc::clone(self))));
+        let visit = Mutex::new(Some(visit));
         // Its tar is the guest's own, so its limits hold.
         let options = ContainerOptions {
             name: Some(name),
