@@ -13,7 +13,8 @@ mod project;
 mod run;
 mod streams;
 
-use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, habits};
+use arguments::verbs::{ContainerCommand, Verb};
+use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, PsArguments};
 use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, volumes};
@@ -34,9 +35,7 @@ fn main() -> ExitCode {
         return ExitCode::from(u8::try_from(dvs_container::keeper::main()).unwrap_or(EXIT_DVS));
     }
     let quick = CommandLine::read_run(std::env::args_os());
-    let line = match quick
-        .map_or_else(|| CommandLine::try_parse_from(habits::respelled(std::env::args_os())), Ok)
-    {
+    let line = match quick.map_or_else(CommandLine::try_parse, Ok) {
         Ok(line) => line,
         Err(error) if error.use_stderr() && !shows_help(&error) => {
             failure::print_error(&failure::of_clap(&error));
@@ -69,29 +68,16 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         return remote::run(&address, wants_terminal(&line.command));
     }
     match line.command {
-        Command::Run(arguments) => run::run(*arguments),
-        Command::Exec(arguments) => run::exec(arguments),
+        Command::Verb(verb) | Command::Container(ContainerCommand::Verb(verb)) => {
+            execute_verb(verb)
+        }
+        Command::Container(ContainerCommand::Prune(list)) => containers::prune(&list),
         Command::Ps(arguments) => lists::ps(&arguments),
-        Command::Ls(arguments) => details::list(&arguments),
-        Command::Logs(arguments) => logs::logs(&arguments),
-        Command::Attach(arguments) => attached::attach(&arguments),
-        Command::Stop(arguments) => containers::stop(&arguments, false),
-        Command::Restart(arguments) => containers::stop(&arguments, true),
-        Command::Start(arguments) => containers::start(&arguments),
-        Command::Kill(arguments) => containers::kill(&arguments),
-        Command::Rm(arguments) => containers::remove(&arguments),
-        Command::Wait(arguments) => containers::wait(&arguments),
-        Command::Inspect(arguments) => details::inspect(&arguments),
-        Command::Port(arguments) => ports::port(&arguments),
-        Command::Rename { container, name, list } => containers::rename(&container, &name, &list),
-        Command::Pause(arguments) => containers::freeze(&arguments, true),
-        Command::Unpause(arguments) => containers::freeze(&arguments, false),
-        Command::Update(arguments) => containers::update(&arguments),
-        Command::Stats(arguments) => stats::stats(&arguments),
-        Command::Top(list) => top::top(&list),
+        Command::Ls(arguments) | Command::Container(ContainerCommand::Ls(arguments)) => {
+            details::list(&arguments)
+        }
         Command::Metrics(arguments) => metrics::metrics(&arguments),
         Command::Events(arguments) => events::events(&arguments),
-        Command::Cp(arguments) => copy::cp(&arguments),
         Command::Up(arguments) => up::up(&arguments.project, arguments.remove_orphans),
         Command::Down(arguments) => up::down(&arguments.project, arguments.volumes),
         Command::Diff(arguments) => up::diff(&arguments),
@@ -117,6 +103,33 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
     }
 }
 
+fn execute_verb(verb: Verb) -> Result<u8, Failure> {
+    match verb {
+        Verb::Run(arguments) => run::run(*arguments),
+        Verb::Exec(arguments) => run::exec(arguments),
+        Verb::Logs(arguments) => logs::logs(&arguments),
+        Verb::Attach(arguments) => attached::attach(&arguments),
+        Verb::Stop(arguments) => containers::stop(&arguments, false),
+        Verb::Restart(arguments) => containers::stop(&arguments, true),
+        Verb::Start(arguments) => containers::start(&arguments),
+        Verb::Kill(arguments) => containers::kill(&arguments),
+        Verb::Rm(arguments) => containers::remove(&arguments),
+        Verb::Wait(arguments) => containers::wait(&arguments),
+        Verb::Inspect(arguments) => details::inspect(&arguments),
+        Verb::Port(arguments) => ports::port(&arguments),
+        Verb::Rename { container, name, list } => containers::rename(&container, &name, &list),
+        Verb::Pause(arguments) => containers::freeze(&arguments, true),
+        Verb::Unpause(arguments) => containers::freeze(&arguments, false),
+        Verb::Update(arguments) => containers::update(&arguments),
+        Verb::Stats(arguments) => stats::stats(&arguments),
+        Verb::Top { container: None, list } => top::top(&list),
+        Verb::Top { container, list } => {
+            lists::ps(&PsArguments { container, why: false, all: false, quiet: false, list })
+        }
+        Verb::Cp(arguments) => copy::cp(&arguments),
+    }
+}
+
 /// The machine that the command is for, if it is another one.
 fn host(line: &CommandLine) -> Option<String> {
     let variable = || std::env::var(remote::VARIABLE).ok().filter(|value| !value.is_empty());
@@ -129,10 +142,13 @@ fn host(line: &CommandLine) -> Option<String> {
 
 /// Whether a command that runs on another machine needs a terminal there.
 fn wants_terminal(command: &Command) -> bool {
-    let wanted = match command {
-        Command::Run(arguments) => arguments.program.tty && !arguments.life.detach,
-        Command::Exec(arguments) => arguments.program.tty,
-        Command::Attach(_) => true,
+    let (Command::Verb(verb) | Command::Container(ContainerCommand::Verb(verb))) = command else {
+        return false;
+    };
+    let wanted = match verb {
+        Verb::Run(arguments) => arguments.program.tty && !arguments.life.detach,
+        Verb::Exec(arguments) => arguments.program.tty,
+        Verb::Attach(_) => true,
         _ => false,
     };
     wanted && std::io::stdin().is_terminal()

@@ -77,6 +77,25 @@ pub(crate) fn done(json: bool, value: &serde_json::Value) -> Result<u8, Failure>
     Ok(0)
 }
 
+/// Does something for each name and prints it, or prints all of them as JSON under `verb`; the exit code.
+///
+/// # Errors
+/// The first one of `action`.
+pub(crate) fn each(
+    names: &[String],
+    json: bool,
+    verb: &str,
+    action: impl Fn(&str) -> Result<(), Failure>,
+) -> Result<u8, Failure> {
+    for name in names {
+        action(name)?;
+        if !json {
+            print_line(name)?;
+        }
+    }
+    done(json, &serde_json::json!({ verb: names }))
+}
+
 /// Prints text as it is.
 ///
 /// # Errors

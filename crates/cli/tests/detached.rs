@@ -551,9 +551,7 @@ fn files_are_copied_into_and_out_of_a_container_that_has_ended() {
     cluster.complains(&["cp", "job:/no/such", "."], &["No such file"]);
     assert_eq!(cluster.inspect("job"), before);
 
-    let mut copy = cluster.0.dvs(&["cp", "-", "job:/srv"]);
-    copy.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut copy = copy.spawn().unwrap();
+    let mut copy = cluster.begin(&["cp", "-", "job:/srv"]);
     eventually("it copies", || cluster.0.output(&["ps", "job"]).out.contains("tar"));
     cluster.complains(&["start", "job"], &["being copied"]);
     copy.kill().unwrap();
@@ -578,6 +576,7 @@ fn a_detached_exec_outlives_its_command_and_its_daemon() {
         cluster.0.output(&["exec", "-d", "web", "no-such"]).complains(127, &["no-such"]);
         cluster.good(&["node", "restart", "--all"]);
         cluster.complains(&["container", "rm", "web"], &["web"]);
+        cluster.0.output(&["--debug", "container", "rm", "web"]).complains(125, &["web"]);
         assert_eq!(cluster.good(&["ps", "-q"]), "web\n");
         cluster.0.output(&["exec", "web", "touch", "/tmp/go"]);
         assert_eq!(cluster.good(&["wait", "web"]), "0\n");

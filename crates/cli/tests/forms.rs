@@ -32,7 +32,8 @@ network disconnect | back web       | web    | "disconnected":["web"] | back nob
 network rm    | back                | back      | "removed":["back"]  | shop           | web
 volume ls     |                     | web       | "volume":"data"     | extra          | extra
 stats         | --no-stream web     | web       | "memory_bytes"      | nobody         | nobody
-top           |                     | PLACED/S  | "container":"web"   | extra          | extra
+top           |                     | PLACED/S  | "container":"web"   | web extra      | extra
+top           | web                 | n1        | "pid"               | nobody         | nobody
 metrics       |                     | dvs_node_cpus | -               | --listen x     | --listen
 pause         | web                 | web       | ["web"]             | nobody         | nobody
 unpause       | web                 | web       | ["web"]             | nobody         | nobody
@@ -109,7 +110,12 @@ fn no_command_is_left_out() {
     };
     let pages: Vec<String> = world::files(&world.work()).iter().filter_map(command).collect();
     let is_group = |page: &str| pages.iter().any(|other| other.starts_with(&format!("{page} ")));
-    let commands: BTreeSet<&str> =
-        pages.iter().map(String::as_str).filter(|page| !is_group(page)).collect();
+    let commands: BTreeSet<&str> = pages
+        .iter()
+        .map(String::as_str)
+        .filter(|page| !is_group(page))
+        // These share their grammar and code with the short spelling.
+        .filter(|page| !page.starts_with("container "))
+        .collect();
     assert_eq!(commands, rows().map(|row| row[0]).chain(ELSEWHERE).collect());
 }

@@ -1,21 +1,20 @@
 //! The command line's grammar: one definition for parsing, help and completions.
 
 pub(crate) mod containers;
-pub(crate) mod habits;
 pub(crate) mod man;
 pub(crate) mod named_signals;
 pub(crate) mod networks;
 pub(crate) mod quantities;
 pub(crate) mod times;
+pub(crate) mod verbs;
 
 use crate::arguments::containers::{
-    AttachArguments, ContainersArguments, CopyArguments, DownArguments, EventsArguments,
-    KillArguments, LifeArguments, LogsArguments, MetricsArguments, NamesArguments,
-    ProjectArguments, RemoveArguments, StatsArguments, StopArguments, UpArguments, UpdateArguments,
+    ContainersArguments, DownArguments, EventsArguments, LifeArguments, MetricsArguments,
+    NamesArguments, ProjectArguments, UpArguments,
 };
+use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::cluster::add::AddArguments;
 use crate::cluster::drain::NodesArguments;
-use crate::run::ports::PortArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use dvs_pm::placement::Policy;
 use std::ffi::OsString;
@@ -71,75 +70,27 @@ impl CommandLine {
             let matches = grammar.try_get_matches_from(std::iter::once(run).chain(words)).ok()?;
             RunArguments::from_arg_matches(&matches).ok()?
         };
-        Some(CommandLine { debug: false, host: None, command: Command::Run(Box::new(arguments)) })
+        Some(CommandLine {
+            debug: false,
+            host: None,
+            command: Command::Verb(Verb::Run(Box::new(arguments))),
+        })
     }
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a program in a new container.
-    Run(Box<RunArguments>),
-    /// Run one more program in a container that exists.
-    Exec(ExecArguments),
+    #[command(flatten)]
+    Verb(Verb),
     /// List the processes of containers (with -a the containers, ended ones too).
     Ps(PsArguments),
     /// List the containers: the same as dvs dc ls.
     Ls(ContainersArguments),
-    /// Print what a detached container has written.
-    Logs(LogsArguments),
-    /// Connect to a detached container's first program.
-    Attach(AttachArguments),
-    /// End containers in order.
-    Stop(StopArguments),
-    /// End containers in order and start them again.
-    Restart(StopArguments),
-    /// Start containers that have ended; they find their files as they left them.
-    #[command(after_help = "Examples:\n  dvs start web")]
-    Start(NamesArguments),
-    /// Send containers a signal, or end them at once.
-    Kill(KillArguments),
-    /// Remove containers with all that is kept of them.
-    Rm(RemoveArguments),
-    /// Wait until containers have ended, and print their exit codes.
-    #[command(after_help = "Examples:\n  dvs wait web\n  dvs wait --json web db")]
-    Wait(NamesArguments),
-    /// Print everything about containers, as JSON.
-    #[command(after_help = "Examples:\n  dvs inspect web\n  dvs inspect web | jq '.[0].exit_code'")]
-    Inspect(NamesArguments),
-    /// Print where the ports of a container are published.
-    Port(PortArguments),
-    /// Give a container another name.
-    #[command(after_help = "Examples:\n  dvs rename web old-web")]
-    Rename {
-        /// Which.
-        #[arg(value_name = "DC")]
-        container: String,
-        /// The new name.
-        #[arg(value_name = "NAME")]
-        name: String,
-        #[command(flatten)]
-        list: ListArguments,
-    },
-    /// Stop all programs of containers where they are, until they are unpaused.
-    #[command(after_help = "Examples:\n  dvs pause web")]
-    Pause(NamesArguments),
-    /// Let paused containers go on.
-    #[command(after_help = "Examples:\n  dvs unpause web")]
-    Unpause(NamesArguments),
-    /// Change limits of containers.
-    Update(UpdateArguments),
-    /// Show what containers use, on each node.
-    Stats(StatsArguments),
-    /// Show nodes and containers, the busiest first, until q.
-    #[command(after_help = "Examples:\n  dvs top\n  dvs top --json")]
-    Top(ListArguments),
     /// Print figures for Prometheus, or serve them.
     Metrics(MetricsArguments),
     /// Show what happens to containers.
     Events(EventsArguments),
-    /// Copy files into and out of containers.
-    Cp(CopyArguments),
     /// Make the containers that a file describes.
     Up(UpArguments),
     /// Stop and remove them.
@@ -157,12 +108,11 @@ pub(crate) enum Command {
     #[command(subcommand, after_help = "Examples:\n  dvs fs check web")]
     Fs(FsCommand),
     /// List and remove distributed containers.
-    #[command(
-        subcommand,
-        visible_alias = "container",
-        after_help = "Examples:\n  dvs dc ls\n  dvs dc rm web\n  dvs dc prune"
-    )]
+    #[command(subcommand, after_help = "Examples:\n  dvs dc ls\n  dvs dc rm web\n  dvs dc prune")]
     Dc(DcCommand),
+    /// The commands about containers, in docker's longer spelling.
+    #[command(subcommand, after_help = "Examples:\n  dvs container ls\n  dvs container stop web")]
+    Container(ContainerCommand),
     /// List, make and remove named volumes: folders that stay when containers go.
     #[command(
         subcommand,
@@ -739,18 +689,23 @@ mod tests {
     fn programs_keep_their_own_flags() {
         let parse = |words: &[&str]| CommandLine::try_parse_from(words).unwrap().command;
         for words in [&["dvs", "run", "--", "make", "-j4"][..], &["dvs", "run", "make", "-j4"]] {
-            let Command::Run(run) = parse(words) else { panic!("run") };
+            let Command::Verb(Verb::Run(run)) = parse(words) else { panic!("run") };
             assert_eq!(run.command, ["make", "-j4"]);
         }
-        let Command::Exec(exec) = parse(&["dvs", "exec", "-it", "web", "--", "sh", "-c", "x"])
+        let Command::Verb(Verb::Exec(exec)) =
+            parse(&["dvs", "exec", "-it", "web", "--", "sh", "-c", "x"])
         else {
             panic!("exec")
         };
         assert!(exec.program.interactive && exec.program.tty);
         assert_eq!((exec.container.as_str(), exec.command.len()), ("web", 3));
-        let Command::Run(run) = parse(&["dvs", "run", "--stats=json", "ls"]) else { panic!("run") };
+        let Command::Verb(Verb::Run(run)) = parse(&["dvs", "run", "--stats=json", "ls"]) else {
+            panic!("run")
+        };
         assert_eq!(run.stats, Some(StatsArgument::Json));
-        let Command::Run(run) = parse(&["dvs", "run", "--stats", "ls"]) else { panic!("run") };
+        let Command::Verb(Verb::Run(run)) = parse(&["dvs", "run", "--stats", "ls"]) else {
+            panic!("run")
+        };
         assert_eq!((run.stats, run.command.len()), (Some(StatsArgument::Text), 1));
     }
 

@@ -1,6 +1,5 @@
 //! `dvs network`.
 
-use crate::arguments::ListArguments;
 use crate::arguments::networks::NetworkCommand;
 use crate::containers;
 use crate::failure::Failure;
@@ -22,15 +21,13 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         NetworkCommand::Ls(arguments) => {
-            list(all(&state, containers::of_all(true)), arguments.json)?;
+            list(all(&state, containers::of_all(true)), arguments.json).map(|()| 0)
         }
         NetworkCommand::Create { name, list } => {
-            networks::create(&state, &name)?;
-            done(&list, "created", &[name])?;
+            output::each(&[name], list.json, "created", |name| networks::create(&state, name))
         }
         NetworkCommand::Rm { names, list } => {
-            names.iter().try_for_each(|name| remove(&state, name))?;
-            done(&list, "removed", &names)?;
+            output::each(&names, list.json, "removed", |name| remove(&state, name))
         }
         NetworkCommand::Connect { alias, network, container, list } => {
             if !all(&state, containers::of_all(true)).contains_key(&network) {
@@ -38,22 +35,16 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
                     "no network is called {network} on this host; make it: dvs network create {network}"
                 )));
             }
-            change(&container, NetworkChange::Connect(network, alias))?;
-            done(&list, "connected", &[container])?;
+            let connect = NetworkChange::Connect(network, alias);
+            output::each(&[container], list.json, "connected", |name| change(name, connect.clone()))
         }
         NetworkCommand::Disconnect { network, container, list } => {
-            change(&container, NetworkChange::Disconnect(network))?;
-            done(&list, "disconnected", &[container])?;
+            let leave = NetworkChange::Disconnect(network);
+            output::each(&[container], list.json, "disconnected", |name| {
+                change(name, leave.clone())
+            })
         }
     }
-    Ok(0)
-}
-
-fn done(form: &ListArguments, verb: &str, names: &[String]) -> Result<(), Failure> {
-    if form.json {
-        return output::print_json(&serde_json::json!({ verb: names }));
-    }
-    names.iter().try_for_each(|name| output::print_line(name))
 }
 
 fn all(state: &Path, containers: Vec<ContainerDetails>) -> Networks {

@@ -15,19 +15,15 @@ use std::path::Path;
 /// When a volume is not there, is in use, or cannot be made or removed.
 pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
-    type Action = fn(&Path, &str) -> Result<(), Failure>;
-    let (names, form, verb, action): (_, _, _, Action) = match command {
-        VolumeCommand::Ls(arguments) => return list(&state, arguments).map(|()| 0),
-        VolumeCommand::Create { names, list } => (names, list, "created", volumes::make),
-        VolumeCommand::Rm { names, list } => (names, list, "removed", remove),
-    };
-    for name in names {
-        action(&state, name)?;
-        if !form.json {
-            output::print_line(name)?;
+    match command {
+        VolumeCommand::Ls(arguments) => list(&state, arguments).map(|()| 0),
+        VolumeCommand::Create { names, list } => {
+            output::each(names, list.json, "created", |name| volumes::make(&state, name))
+        }
+        VolumeCommand::Rm { names, list } => {
+            output::each(names, list.json, "removed", |name| remove(&state, name))
         }
     }
-    output::done(form.json, &serde_json::json!({ verb: names }))
 }
 
 /// Removes a volume, unless a container shares it.

@@ -1,6 +1,7 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
 use crate::arguments::containers::ProjectArguments;
+use crate::arguments::verbs::Verb;
 use crate::arguments::{Command, CommandLine, ListArguments};
 use crate::containers;
 use crate::failure::{Failure, of_clap, print_warning};
@@ -136,7 +137,7 @@ fn request(service: &Service) -> Result<detached::Parts, Failure> {
         ["dvs".to_owned(), "run".to_owned()].into_iter().chain(service.words.iter().cloned());
     let wrong = |what: &str| Failure::new(format!("services.{}: {what}", service.name));
     let line = CommandLine::try_parse_from(words).map_err(|error| wrong(&of_clap(&error)))?;
-    let Command::Run(arguments) = line.command else {
+    let Command::Verb(Verb::Run(arguments)) = line.command else {
         return Err(wrong("it is no service"));
     };
     let (options, mut program, detached) =

@@ -1,0 +1,87 @@
+//! The commands about containers, which are spelled `dvs VERB` or `dvs container VERB`, as docker's are.
+
+use super::containers::{
+    AttachArguments, ContainersArguments, CopyArguments, KillArguments, LogsArguments,
+    NamesArguments, RemoveArguments, StatsArguments, StopArguments, UpdateArguments,
+};
+use super::{ExecArguments, ListArguments, RunArguments};
+use crate::run::ports::PortArguments;
+use clap::Subcommand;
+
+/// `dvs container ...`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContainerCommand {
+    #[command(flatten)]
+    Verb(Verb),
+    /// List the containers.
+    #[command(visible_aliases = ["list", "ps"])]
+    Ls(ContainersArguments),
+    /// Remove all that have ended.
+    #[command(after_help = "Examples:\n  dvs container prune")]
+    Prune(ListArguments),
+}
+
+/// See the module.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Run a program in a new container.
+    Run(Box<RunArguments>),
+    /// Run one more program in a container that exists.
+    Exec(ExecArguments),
+    /// Print what a detached container has written.
+    Logs(LogsArguments),
+    /// Connect to a detached container's first program.
+    Attach(AttachArguments),
+    /// End containers in order.
+    Stop(StopArguments),
+    /// End containers in order and start them again.
+    Restart(StopArguments),
+    /// Start containers that have ended; they find their files as they left them.
+    #[command(after_help = "Examples:\n  dvs start web")]
+    Start(NamesArguments),
+    /// Send containers a signal, or end them at once.
+    Kill(KillArguments),
+    /// Remove containers with all that is kept of them.
+    Rm(RemoveArguments),
+    /// Wait until containers have ended, and print their exit codes.
+    #[command(after_help = "Examples:\n  dvs wait web\n  dvs wait --json web db")]
+    Wait(NamesArguments),
+    /// Print everything about containers, as JSON.
+    #[command(after_help = "Examples:\n  dvs inspect web\n  dvs inspect web | jq '.[0].exit_code'")]
+    Inspect(NamesArguments),
+    /// Print where the ports of a container are published.
+    Port(PortArguments),
+    /// Give a container another name.
+    #[command(after_help = "Examples:\n  dvs rename web old-web")]
+    Rename {
+        /// Which.
+        #[arg(value_name = "DC")]
+        container: String,
+        /// The new name.
+        #[arg(value_name = "NAME")]
+        name: String,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// Stop all programs of containers where they are, until they are unpaused.
+    #[command(after_help = "Examples:\n  dvs pause web")]
+    Pause(NamesArguments),
+    /// Let paused containers go on.
+    #[command(after_help = "Examples:\n  dvs unpause web")]
+    Unpause(NamesArguments),
+    /// Change limits of containers.
+    Update(UpdateArguments),
+    /// Show what containers use, on each node.
+    Stats(StatsArguments),
+    /// Show nodes and containers, the busiest first, until q; or the processes of one container.
+    #[command(after_help = "Examples:\n  dvs top\n  dvs top web\n  dvs top --json")]
+    Top {
+        /// List this container's processes, as dvs ps does.
+        #[arg(value_name = "DC")]
+        container: Option<String>,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// Copy files into and out of containers.
+    Cp(CopyArguments),
+}
