@@ -59,6 +59,9 @@ struct Options {
     /// Only every Nth case: a sample.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     every: u32,
+    /// Cases may take so many times as long: for emulated machines.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    slowdown: u32,
     /// Cases at a time.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -329,7 +332,8 @@ impl<'a> Runner<'a> {
             }
         };
         command.arg("./case.sh").current_dir(&folder);
-        let (mut observation, pid) = observe::run_with_pid(&mut command, &folder, case.timeout)?;
+        let timeout = case.timeout * self.options.slowdown;
+        let (mut observation, pid) = observe::run_with_pid(&mut command, &folder, timeout)?;
         let mut told = Told::default();
         if side == Against::Dvs {
             told.statistics = split_statistics(&mut observation.stderr);

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// Time for all cases.
 const CASES: Duration = Duration::from_secs(3000);
+/// Emulation is so slow that the heaviest cases use up their time natively, too.
+const SLOWDOWN: u32 = 4;
 
 pub(crate) fn from_machine(machines: &mut Machines) -> anyhow::Result<String> {
     let command = command(machines, "/dvs", "/run/dvs", machines.guests.len());
@@ -26,6 +28,7 @@ pub(crate) fn from_host(machines: &mut Machines) -> anyhow::Result<String> {
         .args(["unshare", "--net", "--pid", "--mount-proc", "--kill-child"])
         .args(["bash", "-c", include_str!("host.sh"), &format!("{files}/dvs"), &port])
         .args([format!("10.78.0.{number}"), command(machines, &files, &run, number)])
+        .arg(number.to_string())
         .env("DVS_RUN_DIR", &run)
         .env("DVS_STATE_DIR", machines.folder.path().join("state"))
         .stdin(Stdio::piped())
@@ -45,7 +48,7 @@ fn command(machines: &Machines, files: &str, run: &str, nodes: usize) -> String 
         machines.options.kinds.iter().map(|kind| format!(" --filter {kind}")).collect();
     format!(
         "'{files}/dvs-cases' --cases '{files}/cases' --dvs '{files}/dvs' --running '{run}' --nodes {nodes} \
-         --shared --json --every {}{kinds}",
+         --shared --json --slowdown {SLOWDOWN} --every {}{kinds}",
         machines.options.every,
     )
 }
