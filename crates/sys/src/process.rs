@@ -393,8 +393,13 @@ pub fn limit_heaps(count: usize) {
     unsafe { libc::mallopt(libc::M_ARENA_MAX, i32::try_from(count).unwrap_or(i32::MAX)) };
 }
 
-/// Gives the allocator's free pages back to the kernel.
+/// Gives the allocator's free pages back to the kernel, and the stacks of threads that have ended.
 pub fn release_free_memory() {
+    /// More than glibc keeps of them (`glibc.pthread.stack_cache_size`): the end of such a thread evicts all others.
+    const OVERSIZED_STACK: usize = 41 << 20;
+    if let Ok(thread) = std::thread::Builder::new().stack_size(OVERSIZED_STACK).spawn(|| ()) {
+        let _ = thread.join();
+    }
     // SAFETY: touches no memory that is in use.
     unsafe { libc::malloc_trim(0) };
 }

@@ -197,8 +197,10 @@ impl Shim {
         let busy = self.busy();
         super::spawn("retire", move || {
             busy.0.warm.end();
-            dvs_sys::process::release_free_memory();
             drop(busy);
+            // The threads that served what was prepared end by themselves, after its mounts.
+            std::thread::sleep(TICK / 2);
+            dvs_sys::process::release_free_memory();
         });
     }
 
