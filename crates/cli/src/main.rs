@@ -17,7 +17,7 @@ use arguments::verbs::{ContainerCommand, Verb};
 use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, PsArguments};
 use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
-use containers::{copy, details, lists, logs, networks, volumes};
+use containers::{copy, details, lists, logs, networks, snapshots, volumes};
 use failure::{EXIT_DVS, Failure};
 use monitor::{events, metrics, stats, top};
 use project::up;
@@ -85,6 +85,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Fs(FsCommand::Check(arguments)) => containers::check_files(&arguments),
         Command::Dc(command) => lists::dc(command),
         Command::Volume(command) => volumes::volume(&command),
+        Command::Snapshot(command) => snapshots::snapshot(command),
         Command::Network(command) => networks::network(command),
         Command::Node(command) => nodes::command(command),
         Command::Doctor(list) => doctor::doctor(&list),

@@ -42,6 +42,9 @@ cp            | main web:/tmp       |           | "to":"web:/tmp"     | --json w
 restart       | web                 | web       | ["web"]             | nobody         | nobody
 stop          | web                 | web       | ["web"]             | -s NONE web    | NONE
 fs check      | web                 | web       | "container":"web"   | nobody         | nobody
+snapshot create | web then          | then      | "created":["then"]  | web a/b        | a/b
+snapshot ls   |                     | web       | "snapshot":"then"   | extra          | extra
+snapshot rm   | then                | then      | "removed":["then"]  | nothing        | nothing
 start         | web                 | web       | ["web"]             | nobody         | nobody
 kill          | web                 | web       | ["web"]             | -s NONE web    | NONE
 wait          | web                 | 137       | "exit_code":137     | nobody         | nobody

@@ -30,6 +30,7 @@ pub mod networks;
 mod place;
 pub mod protocol;
 pub mod shim;
+pub mod snapshots;
 mod standing;
 mod streams;
 pub mod uplink;

@@ -327,6 +327,13 @@ pub enum ManageRequest {
         /// Go on.
         follow: bool,
     },
+    /// Keeps a detached container's files under a name. Answer: `Done`.
+    Snapshot {
+        /// Which container.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+    },
 }
 
 /// Daemon to command line.

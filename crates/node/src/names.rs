@@ -40,6 +40,20 @@ pub fn made_up(number: u64) -> String {
     format!("{}-{}-{:02}", pick(&FIRST, number), pick(&SECOND, number >> 8), (number >> 16) % 100)
 }
 
+/// The entries of a folder that are such names, sorted; none if there is no folder.
+pub(crate) fn in_folder(folder: &std::path::Path) -> Result<Vec<String>, Failure> {
+    let failed =
+        |error| Failure::new(format!("{}: {}", folder.display(), crate::folders::reason(&error)));
+    let entries = match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(failed)?,
+    };
+    let found = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let mut found: Vec<String> = found.filter(|name| check("entry", name).is_ok()).collect();
+    found.sort();
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

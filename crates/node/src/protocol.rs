@@ -13,7 +13,7 @@ pub use dvs_net::messages::Protocol;
 pub use dvs_net::publish::{Publish, Published};
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Version of these messages; different versions refuse each other with a sentence. Also that of the messages
 /// between a daemon and its shims.
@@ -261,6 +261,38 @@ pub enum ImageOption {
     Host,
     /// A directory.
     Directory(PathBuf),
+    /// A clone of a snapshot, over the image that its container had.
+    Snapshot {
+        /// Its name.
+        name: String,
+        /// That image's directory; none: the host's root.
+        over: Option<PathBuf>,
+    },
+}
+
+impl ImageOption {
+    /// What the name of a snapshot follows where an image is named.
+    pub const SNAPSHOT: &str = "snapshot:";
+
+    /// The directory that is shown read-only; none: the host's root.
+    #[must_use]
+    pub fn folder(&self) -> Option<&Path> {
+        match self {
+            ImageOption::Host => None,
+            ImageOption::Directory(path) => Some(path),
+            ImageOption::Snapshot { over, .. } => over.as_deref(),
+        }
+    }
+}
+
+impl std::fmt::Display for ImageOption {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ImageOption::Host => out.write_str("host"),
+            ImageOption::Directory(path) => path.display().fmt(out),
+            ImageOption::Snapshot { name, .. } => write!(out, "{}{name}", Self::SNAPSHOT),
+        }
+    }
 }
 
 /// How a shared folder may be used.

@@ -90,6 +90,7 @@ pub(crate) fn manage(
         ManageRequest::Update { name, limits } => {
             answer(host.update(&name, &limits).map(|list| told(ManageResponse::Warnings(list))))
         }
+        ManageRequest::Snapshot { container, name } => done(host.take_snapshot(&container, &name)),
         ManageRequest::CheckFiles(name) => {
             answer(host.check_files(&name).map(|report| told(ManageResponse::Files(report))))
         }

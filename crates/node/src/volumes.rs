@@ -20,15 +20,7 @@ pub fn folder(state: &Path, name: &str) -> PathBuf {
 /// # Errors
 /// A sentence that names the folder.
 pub fn all(state: &Path) -> Result<Vec<String>, Failure> {
-    let entries = match fs::read_dir(folder(state, "")) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(|error| failed("", &folder(state, ""), &error))?,
-    };
-    let found = entries.filter_map(Result::ok).filter_map(|it| it.file_name().into_string().ok());
-    let mut found: Vec<String> =
-        found.filter(|name| names::check("volume", name).is_ok()).collect();
-    found.sort();
-    Ok(found)
+    names::in_folder(&folder(state, ""))
 }
 
 /// Makes a volume, if there is none of this name.

@@ -528,6 +528,15 @@ pub fn sync(fd: BorrowedFd<'_>, data_only: bool) -> Result<()> {
     check("fsync", i64::from(done)).map(drop)
 }
 
+/// Makes everything durable that was written to the file system of an open file.
+///
+/// # Errors
+/// As `syncfs(2)`.
+pub fn sync_file_system(fd: BorrowedFd<'_>) -> Result<()> {
+    // SAFETY: takes a descriptor alone.
+    check("syncfs", i64::from(unsafe { libc::syncfs(fd.as_raw_fd()) })).map(drop)
+}
+
 /// `fallocate`.
 ///
 /// # Errors

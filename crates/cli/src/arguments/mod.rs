@@ -15,6 +15,7 @@ use crate::arguments::containers::{
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::cluster::add::AddArguments;
 use crate::cluster::drain::NodesArguments;
+use crate::containers::snapshots::SnapshotCommand;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use dvs_pm::placement::Policy;
 use std::ffi::OsString;
@@ -122,6 +123,15 @@ pub(crate) enum Command {
   dvs volume rm data"
     )]
     Volume(VolumeCommand),
+    /// Keep what a container has written, for new ones to start from.
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  dvs snapshot create db monday
+  dvs run --image snapshot:monday -- ./database
+  dvs snapshot rm monday"
+    )]
+    Snapshot(SnapshotCommand),
     /// Manage the named networks in which containers find each other.
     #[command(
         subcommand,
@@ -299,8 +309,8 @@ pub(crate) struct RunArguments {
     pub(crate) program: ProgramArguments,
     #[command(flatten)]
     pub(crate) life: LifeArguments,
-    /// Files to start from: `host` or a folder with a root file system.
-    #[arg(long, value_name = "host|DIR", default_value = "host")]
+    /// Files to start from: `host`, a folder with a root file system, or `snapshot:NAME`.
+    #[arg(long, value_name = "IMAGE", default_value = "host")]
     pub(crate) image: PathBuf,
     /// Where programs run [default: load].
     #[arg(long, value_enum)]

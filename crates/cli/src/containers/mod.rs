@@ -5,6 +5,7 @@ pub(crate) mod details;
 pub(crate) mod lists;
 pub(crate) mod logs;
 pub(crate) mod networks;
+pub(crate) mod snapshots;
 pub(crate) mod volumes;
 
 use crate::arguments::ListArguments;

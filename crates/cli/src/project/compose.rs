@@ -6,6 +6,7 @@
 
 use crate::failure::Failure;
 use crate::project::interpolation::interpolate;
+use dvs_node::protocol::ImageOption;
 use serde_norway::{Mapping, Value};
 use std::collections::BTreeMap;
 
@@ -529,7 +530,7 @@ fn split(text: &str) -> Option<Vec<String>> {
 
 /// A path stays one; anything else would be an image of a registry.
 fn image(word: &str, at: &str) -> Result<String, Failure> {
-    if word == "host" || word.starts_with(['.', '/']) {
+    if word == "host" || word.starts_with(ImageOption::SNAPSHOT) || word.starts_with(['.', '/']) {
         return Ok(word.to_owned());
     }
     Err(Failure::new(format!(

@@ -286,9 +286,13 @@ fn image(word: &Path, current: &Path) -> Result<ImageOption, Failure> {
     if word == Path::new("host") {
         return Ok(ImageOption::Host);
     }
+    if let Some(name) = word.to_str().and_then(|word| word.strip_prefix(ImageOption::SNAPSHOT)) {
+        let over = dvs_node::snapshots::describe(&Folders::of_process().state, name)?.image;
+        return Ok(ImageOption::Snapshot { name: name.to_owned(), over });
+    }
     let wrong = |what: &str| {
         Failure::new(format!(
-            "--image {}: {what}; give 'host' or a folder with a root file system",
+            "--image {}: {what}; give 'host', snapshot:NAME or a folder with a root file system",
             word.display()
         ))
     };

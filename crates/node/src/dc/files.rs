@@ -81,8 +81,15 @@ impl FileService {
                 None => FileServer::new(&config, clock, notifier),
             }
         };
+        // Whether the tree is a clone. That has marks, as a kept one has, also if it ends with its container.
+        let prepare = |upper: &Path, durable: bool| {
+            private_folder(upper)?;
+            let ImageOption::Snapshot { name, .. } = &files.options.image else { return Ok(false) };
+            let (state, tree) = (Folders::of_process().state, files.config(upper.to_owned(), true));
+            crate::snapshots::clone(&state, name, &tree, durable).map(|()| true)
+        };
         if let Some(kept) = kept {
-            private_folder(&kept)?;
+            prepare(&kept, true)?;
             match open(&kept, true) {
                 Err(ConfigError::CannotKeep(_)) => {}
                 server => {
@@ -92,8 +99,8 @@ impl FileService {
             }
         }
         let upper = folder.join("upper");
-        private_folder(&upper)?;
-        let server = Mutex::new(Some(Arc::new(open(&upper, false).map_err(failed)?)));
+        let is_clone = prepare(&upper, false)?;
+        let server = Mutex::new(Some(Arc::new(open(&upper, is_clone).map_err(failed)?)));
         Ok(FileService { server, clients, kept: None })
     }
 
@@ -202,7 +209,10 @@ impl FileService {
 
     /// Ends the server once its last request is done.
     pub(crate) fn stop(&self) {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let server = self.server.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(server) = server {
+            server.retire();
+        }
     }
 }
 
@@ -289,10 +299,7 @@ impl Files<'_> {
         };
         let folders = Folders::of_process();
         TreeConfig {
-            image: match &options.image {
-                ImageOption::Host => Image::Host,
-                ImageOption::Directory(path) => Image::Directory(path.clone()),
-            },
+            image: options.image.folder().map_or(Image::Host, |path| Image::Directory(path.into())),
             upper,
             kept,
             shares: options

@@ -24,8 +24,8 @@ use crate::host::{Host, lock};
 use crate::managing::{NewLimits, Usage};
 use crate::networks::NetworkChange;
 use crate::protocol::{
-    ContainerInfo, ContainerOptions, EndedHow, Failure, ImageOption, NetworkOption, NodeStatistics,
-    ProcessInfo, ProgramOptions, Statistics,
+    ContainerInfo, ContainerOptions, EndedHow, Failure, NetworkOption, NodeStatistics, ProcessInfo,
+    ProgramOptions, Statistics,
 };
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
@@ -171,10 +171,7 @@ impl Home {
             plan;
         let lasting = lasting.map(Arc::new);
         let node = host.node();
-        let image_root = match &options.image {
-            ImageOption::Host => PathBuf::from("/"),
-            ImageOption::Directory(path) => path.clone(),
-        };
+        let image_root = options.image.folder().map_or_else(|| "/".into(), PathBuf::from);
         let identity = users::resolve(defaults.user.as_deref(), &image_root)?;
         check_user(&identity)?;
         let failed =
@@ -297,10 +294,7 @@ impl Home {
             name: name.clone(),
             id: format!("{id:x}"),
             nodes: members.iter().map(|(_, name)| name.clone()).collect(),
-            image: match &options.image {
-                ImageOption::Host => "host".into(),
-                ImageOption::Directory(path) => path.display().to_string(),
-            },
+            image: options.image.to_string(),
             placement: options.placement.to_string(),
             command,
             created: u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0),

@@ -22,7 +22,7 @@ use crate::host::Program;
 use crate::managing::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, RestartPolicy,
 };
-use crate::protocol::{ContainerInfo, ContainerOptions, Failure, ImageOption, ProgramOptions};
+use crate::protocol::{ContainerInfo, ContainerOptions, Failure, ProgramOptions};
 use dvs_fs::tree::host::HostTree;
 use dvs_sys::clock;
 use record::{Exit, Record};
@@ -186,10 +186,7 @@ impl Entry {
                 name: record.name.clone(),
                 id: record.number.clone(),
                 nodes: record.nodes.clone(),
-                image: match &record.options.image {
-                    ImageOption::Host => "host".into(),
-                    ImageOption::Directory(path) => path.display().to_string(),
-                },
+                image: record.options.image.to_string(),
                 placement: record.options.placement.to_string(),
                 command: command.join(" "),
                 created: record.created,

@@ -14,6 +14,7 @@ use crate::config::{ConfigError, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
 use crate::messages::{ClientId, InodeId, Notice, Operation, Reply, Request, Time};
 use crate::tree::Tree;
+use crate::tree::host::checksums::Checksums;
 use crate::tree::host::{HostTree, Succession};
 use dvs_journal::Journal;
 use pool::Pool;
@@ -87,6 +88,8 @@ pub struct FileServer {
     shared: Arc<Shared>,
     /// The tree, where it is one of the host.
     host: Option<Arc<HostTree>>,
+    /// Of a kept tree.
+    checksums: Option<Arc<Checksums>>,
     pool: Arc<Pool>,
     timer: Option<std::thread::JoinHandle<()>>,
 }
@@ -102,9 +105,26 @@ impl FileServer {
         notifier: Arc<dyn Notifier>,
     ) -> Result<Self, ConfigError> {
         let tree = Arc::new(HostTree::open(config)?);
-        let mut server = Self::with_tree(Arc::clone(&tree) as _, clock, notifier);
+        let mut server = Self::with_host_tree(&tree, clock, notifier);
         server.host = Some(tree);
         Ok(server)
+    }
+
+    fn with_host_tree(
+        tree: &Arc<HostTree>,
+        clock: Arc<dyn Clock>,
+        notifier: Arc<dyn Notifier>,
+    ) -> Self {
+        let mut server = Self::with_tree(Arc::clone(tree) as _, clock, notifier);
+        server.checksums = tree.checksums().cloned().inspect(Checksums::start_scanning);
+        server
+    }
+
+    /// Ends what it does to its folder of its own accord, so that another server can have that.
+    pub fn retire(&self) {
+        if let Some(checksums) = &self.checksums {
+            checksums.stop_scanning();
+        }
     }
 
     /// The tree that it was made with by [`FileServer::new`], which can be completed.
@@ -144,7 +164,7 @@ impl FileServer {
                 .spawn(move || keep_time(&shared, &pool))
                 .expect("a thread can be started")
         };
-        FileServer { shared, host: None, pool, timer: Some(timer) }
+        FileServer { shared, host: None, checksums: None, pool, timer: Some(timer) }
     }
 
     /// Serves a tree that can outlive this server, or goes on with that of one that has died.
@@ -158,7 +178,7 @@ impl FileServer {
         succession: Succession,
     ) -> Result<Self, ConfigError> {
         let tree = Arc::new(HostTree::open_lasting(config, succession)?);
-        Ok(Self::with_tree(tree, clock, notifier))
+        Ok(Self::with_host_tree(&tree, clock, notifier))
     }
 
     /// A client that has just greeted holds objects that an earlier server has answered, by their
@@ -208,6 +228,7 @@ impl std::fmt::Debug for FileServer {
 
 impl Drop for FileServer {
     fn drop(&mut self) {
+        self.retire();
         lock(&self.shared.timer).ended = true;
         self.shared.tree.end_watching();
         self.shared.timer_changed.notify_all();

@@ -244,6 +244,7 @@ impl HostTree {
         let fd = self.descriptor_of(record.number, Side::Upper)?;
         let fd = fd.as_fd();
         if let Some(size) = changes.size {
+            let _change = self.change_content(inode)?;
             let open = file.and_then(|file| self.writable_descriptor(file));
             match open {
                 Some(open) => hostfile::set_length(open.as_fd(), size).map_err(errno)?,
@@ -267,6 +268,7 @@ impl HostTree {
         };
         if changes.accessed.is_some() || changes.modified.is_some() {
             hostfile::set_times(fd, to(changes.accessed), to(changes.modified)).map_err(errno)?;
+            self.expect_checksums();
         }
         self.found(&self.record(inode)?)
     }

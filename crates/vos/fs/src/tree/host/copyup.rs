@@ -119,6 +119,7 @@ impl HostTree {
             return Err(error.errno);
         }
         temporary.moved = true;
+        self.expect_checksums();
         let (seconds, nanoseconds) = before.modified;
         let _ = hostfile::set_times(
             directory.as_fd(),
@@ -203,7 +204,7 @@ impl HostTree {
 }
 
 /// Copies the first bytes of a file, holes left out.
-fn copy_content(from: BorrowedFd<'_>, to: BorrowedFd<'_>, length: u64) -> Result<()> {
+pub(super) fn copy_content(from: BorrowedFd<'_>, to: BorrowedFd<'_>, length: u64) -> Result<()> {
     hostfile::set_length(to, length).map_err(errno)?;
     let mut offset = 0;
     while offset < length {

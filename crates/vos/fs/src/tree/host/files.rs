@@ -1,5 +1,6 @@
 //! Open files.
 
+use super::checksums::{Change, Checksums, FileId};
 use super::listing::{Listed, page};
 use super::nodes::{Key, New, Side};
 use super::resolve::errno;
@@ -11,7 +12,7 @@ use crate::tree::{
     Caller, Effect, FileToken, Make, Opened, Result, Tree, Version, Wrote, check_name,
 };
 use dvs_sys::hostfile;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -37,6 +38,23 @@ const KEPT_FLAGS: i32 = libc::O_SYNC | libc::O_DSYNC;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads so many bytes, or as many as there are.
+pub(super) fn read_range(fd: BorrowedFd<'_>, offset: u64, length: usize) -> Result<Vec<u8>> {
+    let mut data = Vec::with_capacity(length);
+    while data.len() < length {
+        let place = offset.saturating_add(data.len() as u64);
+        let rest = length - data.len();
+        match hostfile::read_onto(fd, &mut data, rest, place) {
+            Ok(0) => break,
+            Ok(_) => {}
+            Err(error) if error.errno == libc::EINTR => {}
+            Err(_) if !data.is_empty() => break,
+            Err(error) => return Err(error.errno),
+        }
+    }
+    Ok(data)
 }
 
 impl HostTree {
@@ -67,6 +85,7 @@ impl HostTree {
         let fd = hostfile::reopen(path.as_fd(), access | flags & KEPT_FLAGS).map_err(errno)?;
         let mut effects = Vec::new();
         if truncates {
+            let _change = self.change_content(inode)?;
             hostfile::set_length(fd.as_fd(), 0).map_err(errno)?;
             effects.push(Effect::Content(inode));
         }
@@ -210,19 +229,40 @@ impl HostTree {
         }
         let fd = self.file_descriptor(&file)?;
         let length = (length as usize).min(MAX_IO);
-        let mut data = Vec::with_capacity(length);
-        while data.len() < length {
-            let place = offset.saturating_add(data.len() as u64);
-            let rest = length - data.len();
-            match hostfile::read_onto(fd.as_fd(), &mut data, rest, place) {
-                Ok(0) => break,
-                Ok(_) => {}
-                Err(error) if error.errno == libc::EINTR => {}
-                Err(_) if !data.is_empty() => break,
-                Err(error) => return Err(error.errno),
+        let Some(checksums) = self.verifier(file.inode) else {
+            return read_range(fd.as_fd(), offset, length);
+        };
+        checksums.read(fd.as_fd(), offset, length)?.ok_or_else(|| {
+            let count = self.damage_met.fetch_add(1, Relaxed) + 1;
+            if count.is_power_of_two() {
+                log::error!("programs have met damaged files {count} times; see: dvs fs check");
             }
+            libc::EIO
+        })
+    }
+
+    /// An object's file, if that is one of a kept upper layer.
+    fn kept_file(&self, inode: InodeId) -> Option<(&Checksums, FileId)> {
+        let checksums = self.checksums.as_deref()?;
+        let (region, upper) = self.table().get(inode).map(|it| (it.region, it.upper)).ok()?;
+        self.keeps_marks(region).then_some((checksums, upper?.into()))
+    }
+
+    /// What an object is read through, if it has checksums.
+    fn verifier(&self, inode: InodeId) -> Option<&Checksums> {
+        self.kept_file(inode).and_then(|(checksums, file)| checksums.has(file).then_some(checksums))
+    }
+
+    /// What must be held while an object's content changes.
+    pub(super) fn change_content(&self, inode: InodeId) -> Result<Option<Change<'_>>> {
+        self.kept_file(inode).map(|(checksums, file)| checksums.change(file)).transpose()
+    }
+
+    /// A file has appeared or got another version, without a change of content.
+    pub(super) fn expect_checksums(&self) {
+        if let Some(checksums) = &self.checksums {
+            checksums.expect_work();
         }
-        Ok(data)
     }
 
     pub(super) fn write_file(
@@ -233,6 +273,7 @@ impl HostTree {
         data: &[u8],
     ) -> Result<Wrote> {
         let (file, fd) = self.for_writing(file)?;
+        let _change = self.change_content(file.inode)?;
         if kill_privileges {
             self.kill_privileges(file.inode)?;
         }
@@ -313,7 +354,8 @@ impl HostTree {
         length: u64,
         mode: u32,
     ) -> Result<()> {
-        let (_, fd) = self.for_writing(file)?;
+        let (file, fd) = self.for_writing(file)?;
+        let _change = self.change_content(file.inode)?;
         hostfile::allocate(fd.as_fd(), mode, offset, length).map_err(errno)
     }
 
@@ -339,20 +381,20 @@ impl HostTree {
             return Err(libc::EBADF);
         }
         let source_fd = self.file_descriptor(&source)?;
-        let (_, target_fd) = self.for_writing(to.0)?;
+        let (target, target_fd) = self.for_writing(to.0)?;
         let length = usize::try_from(length.min(MOST)).unwrap_or(0);
         let (from_fd, to_fd) = (source_fd.as_fd(), target_fd.as_fd());
-        let copied = match hostfile::copy_range(from_fd, from.1, to_fd, to.1, length) {
-            Ok(copied) => copied as u64,
-            // Two file systems of the host that are one to the DC.
-            Err(error) if matches!(error.errno, libc::EXDEV | libc::EOPNOTSUPP) => {
-                let part = u32::try_from(length.min(MAX_IO)).unwrap_or(0);
-                let data = self.read_file(from.0, from.1, part)?;
-                return self.write_file(to.0, Some(to.1), false, &data);
+        if self.verifier(source.inode).is_none() {
+            let _change = self.change_content(target.inode)?;
+            match hostfile::copy_range(from_fd, from.1, to_fd, to.1, length) {
+                // Two file systems of the host that are one to the DC.
+                Err(error) if matches!(error.errno, libc::EXDEV | libc::EOPNOTSUPP) => {}
+                copied => return self.wrote(&target_fd, copied.map_err(errno)? as u64),
             }
-            Err(error) => return Err(error.errno),
-        };
-        self.wrote(&target_fd, copied)
+        }
+        let part = u32::try_from(length.min(MAX_IO)).unwrap_or(0);
+        let data = self.read_file(from.0, from.1, part)?;
+        self.write_file(to.0, Some(to.1), false, &data)
     }
 
     pub(super) fn list(

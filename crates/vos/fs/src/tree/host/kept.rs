@@ -20,7 +20,7 @@ fn reason(config: &TreeConfig, reason: &'static str) -> ConfigError {
     ConfigError::Kept { path: config.upper.clone(), reason }
 }
 
-fn failed(path: &Path, error: std::io::Error) -> ConfigError {
+pub(super) fn failed(path: &Path, error: std::io::Error) -> ConfigError {
     ConfigError::Folder { what: "state folder", path: path.to_owned(), error }
 }
 

@@ -1,5 +1,6 @@
 //! Building a tree from its configuration: layers, hidden places, generated files, shared folders.
 
+use super::checksums::Checksums;
 use super::kept;
 use super::nodes::{Key, Lower, New, Side, Table};
 use super::places::Places;
@@ -86,11 +87,11 @@ fn shared(path: &Path) -> Result<(Arc<OwnedFd>, u32), ConfigError> {
     })
 }
 
-/// Makes a folder; `again`: it may be there.
-fn make_folder(parent: BorrowedFd<'_>, name: &CStr, again: bool) -> Result<(), std::io::Error> {
+/// Makes a folder; `again`: it may be there. Whether it was.
+fn make_folder(parent: BorrowedFd<'_>, name: &CStr, again: bool) -> Result<bool, std::io::Error> {
     match hostfile::make_directory_at(parent, name, 0o700) {
         Err(error) if !again || error.errno != libc::EEXIST => Err(error.into()),
-        _ => Ok(()),
+        made => Ok(made.is_err()),
     }
 }
 
@@ -200,6 +201,7 @@ impl HostTree {
         let work = hostfile::path_at(upper_folder.as_fd(), c"work")
             .map_err(|error| state(error.into()))?;
         let work = Arc::new(work);
+        let checksums = config.kept.then(|| Checksums::open(&config.upper).map(Arc::new));
         let mut tree = HostTree {
             regions: Regions::new(),
             ids: config.ids,
@@ -209,6 +211,7 @@ impl HostTree {
             next_work: AtomicU64::new(0),
             kept: config.kept,
             damaged: RwLock::default(),
+            checksums: checksums.transpose().map_err(&state)?,
             damage_met: AtomicU64::new(0),
             recovered: super::recover::Recovered::default(),
             table: Mutex::new(Table::default()),
@@ -253,7 +256,7 @@ impl HostTree {
             tree.furnish(config, again).map_err(failed)?;
         }
         if way == Way::Reads {
-            let mut found = Recovered::default();
+            let mut found = Recovered { verifies: only_look, ..Recovered::default() };
             tree.recover(0, &mut found).map_err(failed)?;
             tree.recovered = found;
         }
@@ -469,7 +472,7 @@ impl HostTree {
         upper_folder: &OwnedFd,
         way: Way,
     ) -> Result<(), ConfigError> {
-        let again = way != Way::Begins;
+        let mut again = way != Way::Begins;
         let place = |errno: i32| no_place(share, errno);
         components(&share.host)?;
         let names = components(&share.path)?;
@@ -489,7 +492,8 @@ impl HostTree {
             ShareMode::CopyOnWrite if kind != libc::S_IFDIR => return Err(place(libc::ENOTDIR)),
             ShareMode::CopyOnWrite => {
                 let name = CString::new(format!("share-{number}")).unwrap_or_default();
-                make_folder(upper_folder.as_fd(), &name, again)
+                // A clone comes without it.
+                again = make_folder(upper_folder.as_fd(), &name, again)
                     .map_err(|error| place(error.raw_os_error().unwrap_or(libc::EIO)))?;
                 let upper = hostfile::path_at(upper_folder.as_fd(), &name)
                     .map_err(|error| place(error.errno))?;

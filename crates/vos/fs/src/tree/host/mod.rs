@@ -22,6 +22,7 @@
 
 mod ahead;
 mod attributes;
+pub(crate) mod checksums;
 mod copyup;
 mod files;
 mod kept;
@@ -35,10 +36,12 @@ mod places;
 pub mod recover;
 mod regions;
 mod resolve;
+pub mod snapshot;
 mod succession;
 #[cfg(test)]
 pub(crate) mod tests;
 mod union;
+mod walk;
 mod watch;
 mod whiteouts;
 pub mod xattr;
@@ -50,6 +53,7 @@ use super::{
 use crate::config::IdMap;
 use crate::messages::{AttributeChanges, DirectoryEntry, InodeId, Watched};
 use attributes::Override;
+use checksums::Checksums;
 use files::OpenFile;
 use nodes::{Key, Lower, Table};
 use regions::Regions;
@@ -103,7 +107,9 @@ pub struct HostTree {
     kept: bool,
     /// Files of kept upper layers whose marks make no sense.
     damaged: RwLock<HashSet<Key>>,
-    /// How often a program has met one of them.
+    /// Of the files of kept upper layers.
+    checksums: Option<Arc<Checksums>>,
+    /// How often a program has met a damaged mark or chunk.
     damage_met: AtomicU64,
     /// What was found when the tree was opened.
     recovered: recover::Recovered,
@@ -144,7 +150,11 @@ impl HostTree {
         &self.recovered
     }
 
-    /// How often a program has met an object whose mark is damaged, and got `EIO`.
+    pub(crate) fn checksums(&self) -> Option<&Arc<Checksums>> {
+        self.checksums.as_ref()
+    }
+
+    /// How often a program has met a damaged mark or chunk, and got `EIO`.
     #[must_use]
     pub fn damage_met(&self) -> u64 {
         self.damage_met.load(std::sync::atomic::Ordering::Relaxed)

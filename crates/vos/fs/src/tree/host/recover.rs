@@ -1,8 +1,10 @@
 //! Finding a kept upper layer as the last server left it, and what is wrong with it.
 
+use super::checksums::{CHUNK, Checksums};
 use super::marks::{self, Mark};
 use super::nodes::{Key, Lower, Side};
 use super::resolve::{c_name, errno};
+use super::walk::{Child, MAX_DEPTH, children, open_quietly};
 use super::{HostTree, Override, places, write};
 use crate::tree::Result;
 use dvs_sys::hostfile::{self, Status};
@@ -13,8 +15,6 @@ use std::sync::Arc;
 
 /// Most findings that are remembered; more are only counted.
 pub const MAX_FINDINGS: usize = 1000;
-/// How deep a leftover of the work folder may be.
-const MAX_DEPTH: usize = 256;
 
 /// Something that is wrong with a kept upper layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,13 @@ pub enum Wrong {
     LowerGone,
     /// Not a kind of file that the server makes.
     Kind,
+    /// Chunks do not match their checksums.
+    Content {
+        /// Offset of the first.
+        first: u64,
+        /// How many.
+        chunks: u64,
+    },
     /// It cannot be read.
     Unreadable(i32),
 }
@@ -49,6 +56,11 @@ impl fmt::Display for Finding {
                 "the image has the directory no more that it is merged with: what was only there is not seen",
             ),
             Wrong::Kind => f.write_str("a device, which the server never makes: it is not shown"),
+            Wrong::Content { first, chunks } => write!(
+                f,
+                "its content is damaged ({chunks} × {} KiB, from byte {first} on): programs get EIO there; replace the file, and test the disk",
+                CHUNK >> 10
+            ),
             Wrong::Unreadable(errno) => {
                 write!(f, "cannot be read: {}", std::io::Error::from_raw_os_error(errno))
             }
@@ -67,6 +79,8 @@ pub struct Recovered {
     pub findings: Vec<Finding>,
     /// How much is wrong.
     pub wrong: u64,
+    /// Contents were compared with their checksums, too.
+    pub verifies: bool,
 }
 
 impl Recovered {
@@ -96,6 +110,8 @@ impl HostTree {
         while let Some(Pending { parent, name, path }) = pending.pop() {
             let fd = match hostfile::path_at(parent.as_fd(), &name) {
                 Ok(fd) => Arc::new(fd),
+                // Programs go on during a check.
+                Err(error) if error.errno == libc::ENOENT => continue,
                 Err(error) => {
                     found.add(&path, Wrong::Unreadable(error.errno));
                     continue;
@@ -122,19 +138,15 @@ impl HostTree {
         pending: &mut Vec<Pending>,
         found: &mut Recovered,
     ) -> Result<()> {
-        for entry in self.raw_entries(directory.as_fd())? {
-            let name = c_name(&entry.name)?;
-            let path = if path.is_empty() {
-                entry.name.clone()
-            } else {
-                [path, b"/", &entry.name].concat()
-            };
-            let status = hostfile::status_at(directory.as_fd(), &name).map_err(errno)?;
+        for child in children(directory.as_fd())? {
+            let Child { name, fd, status } = child?;
+            let separator: &[u8] = if path.is_empty() { b"" } else { b"/" };
+            let path = [path, separator, name.as_bytes()].concat();
             found.objects += 1;
             if marks::is_whiteout(&status) {
                 found.whiteouts += 1;
                 if let Some(lower) = lower {
-                    write(&self.masks).entry(lower.key).or_default().insert(entry.name);
+                    write(&self.masks).entry(lower.key).or_default().insert(name.into_bytes());
                 }
                 continue;
             }
@@ -146,7 +158,6 @@ impl HostTree {
                 }
                 _ => continue,
             }
-            let fd = hostfile::path_at(directory.as_fd(), &name).map_err(errno)?;
             self.recover_object(region, fd.as_fd(), &status, &path, found);
             if status.mode & libc::S_IFMT == libc::S_IFDIR {
                 pending.push(Pending { parent: Arc::clone(directory), name, path });
@@ -164,6 +175,14 @@ impl HostTree {
         found: &mut Recovered,
     ) {
         let key = Key::from(status);
+        if let Some(checksums) = self.checksums().filter(|_| found.verifies) {
+            // The server may have revoked them since they were read.
+            let wrong = verify(checksums, fd, status)
+                .unwrap_or_else(|errno| Some(Wrong::Unreadable(errno)));
+            if let Some(wrong) = wrong.filter(|_| checksums.are_still_logged(status)) {
+                found.add(path, wrong);
+            }
+        }
         let mark = match Mark::read(fd) {
             Ok(mark) => mark,
             Err(libc::EIO) => {
@@ -208,6 +227,21 @@ impl HostTree {
         })?;
         Some(Lower { path: Arc::new(path), key: Key::from(&status), empty })
     }
+}
+
+/// What is wrong with a file's content.
+fn verify(checksums: &Checksums, fd: BorrowedFd<'_>, status: &Status) -> Result<Option<Wrong>> {
+    if checksums.of(status).is_none() {
+        return Ok(None);
+    }
+    let (file, mut first, mut chunks) = (open_quietly(fd)?, None, 0);
+    for offset in (0..status.size).step_by(CHUNK) {
+        if checksums.read(file.as_fd(), offset, CHUNK)?.is_none() {
+            first.get_or_insert(offset);
+            chunks += 1;
+        }
+    }
+    Ok(first.map(|first| Wrong::Content { first, chunks }))
 }
 
 /// Removes everything in a folder.

@@ -2,11 +2,13 @@
 //! tree in memory.
 
 mod ahead;
+mod checksums;
 mod keeping;
 mod lasting;
 mod model;
 mod news;
 mod places;
+mod snapshots;
 mod unions;
 
 use super::HostTree;

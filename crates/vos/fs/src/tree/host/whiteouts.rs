@@ -172,7 +172,7 @@ impl HostTree {
     }
 }
 
-fn copy_owner_and_mode(fd: BorrowedFd<'_>, status: &Status) -> Result<()> {
+pub(super) fn copy_owner_and_mode(fd: BorrowedFd<'_>, status: &Status) -> Result<()> {
     let own = hostfile::status(fd).map_err(errno)?;
     if (own.uid, own.gid) != (status.uid, status.gid) {
         hostfile::set_owner(fd, Some(status.uid), Some(status.gid)).map_err(errno)?;

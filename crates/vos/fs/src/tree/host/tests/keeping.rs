@@ -9,7 +9,7 @@ fn kept(folder: &Folder) -> TreeConfig {
     TreeConfig { kept: true, ..configuration(folder, image, Vec::new(), own_ids()) }
 }
 
-fn furnished(name: &str) -> (Folder, TreeConfig) {
+pub(super) fn furnished(name: &str) -> (Folder, TreeConfig) {
     let folder = Folder::new(name);
     for file in ["a", "dir/b", "dir/sub/c", "other/d"] {
         folder.file(&format!("image/{file}"), file);

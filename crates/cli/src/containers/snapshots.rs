@@ -1,0 +1,93 @@
+//! `dvs snapshot`: what containers have written, kept under a name for others to start from.
+
+use crate::arguments::{ListArguments, times};
+use crate::containers;
+use crate::failure::{Failure, print_warning};
+use crate::output::{self, Table};
+use dvs_node::folders::Folders;
+use dvs_node::managing::ManageRequest;
+use dvs_node::snapshots;
+use std::path::Path;
+
+/// `dvs snapshot ...`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// Keep a detached container's files, without shared folders; it is paused meanwhile.
+    #[command(after_help = "Examples:\n  dvs snapshot create db before-upgrade")]
+    Create {
+        /// Which container.
+        #[arg(value_name = "DC")]
+        container: String,
+        /// What the snapshot is to be called.
+        name: String,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// List the snapshots of this host.
+    #[command(visible_alias = "list", after_help = "Examples:\n  dvs snapshot ls")]
+    Ls(ListArguments),
+    /// Remove snapshots; containers that were started from them go on.
+    #[command(after_help = "Examples:\n  dvs snapshot rm before-upgrade")]
+    Rm {
+        /// Which.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+}
+
+/// See the module.
+///
+/// # Errors
+/// When a container or snapshot is not there, a name is taken, or the disk is full.
+pub(crate) fn snapshot(command: SnapshotCommand) -> Result<u8, Failure> {
+    let state = Folders::of_process().state;
+    match command {
+        SnapshotCommand::Create { container, name, list } => {
+            output::each(&[name], list.json, "created", |name| create(&container, name))
+        }
+        SnapshotCommand::Ls(arguments) => list(&state, arguments.json).map(|()| 0),
+        SnapshotCommand::Rm { names, list } => {
+            output::each(&names, list.json, "removed", |name| snapshots::remove(&state, name))
+        }
+    }
+}
+
+fn create(container: &str, name: &str) -> Result<(), Failure> {
+    let (client, found) = containers::find(container)?;
+    client.be_patient()?;
+    containers::ask(
+        &client,
+        ManageRequest::Snapshot { container: found.info.name, name: name.to_owned() },
+    )
+    .map(drop)
+}
+
+fn list(state: &Path, json: bool) -> Result<(), Failure> {
+    let complete = snapshots::all(state)?.into_iter().filter_map(|name| {
+        let found = snapshots::describe(state, &name);
+        Some((name, found.inspect_err(|failure| print_warning(&failure.message)).ok()?))
+    });
+    if json {
+        let rows = complete.map(|(name, it)| {
+            serde_json::json!({
+                "snapshot": name,
+                "container": it.container,
+                "created": times::shown_seconds(it.created),
+                "bytes": it.bytes,
+            })
+        });
+        return output::print_json(&rows.collect());
+    }
+    let mut table = Table::new(&["SNAPSHOT", "CONTAINER", "CREATED", "SIZE"]);
+    for (name, it) in complete {
+        table.row(vec![
+            name,
+            it.container,
+            times::shown_seconds(it.created),
+            output::bytes(it.bytes),
+        ]);
+    }
+    table.print()
+}

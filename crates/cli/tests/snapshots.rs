@@ -1,0 +1,80 @@
+//! Snapshots of running containers, their clones, and damage of the disk as a user meets it.
+
+mod world;
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use world::cluster::Cluster;
+use world::eventually;
+
+/// At every moment `a` has as many lines as `b`, or one more.
+const COUNTING: &str = "rm /etc/issue; cd /srv; while :; do /bin/echo >>a; /bin/echo >>b; done";
+
+#[test]
+fn a_clone_has_the_files_of_one_moment() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    for nodes in ["1", "2"] {
+        let run = |words: &[&str]| {
+            cluster.good(&[&["run", "--nodes", nodes, "--place", "spread"], words].concat())
+        };
+        let grows = |lines: usize| {
+            eventually("it counts", || {
+                cluster.0.output(&["exec", "db", "cat", "/srv/b"]).out.len() > lines
+            });
+        };
+        run(&["-d", "--name", "db", "sh", "-c", COUNTING]);
+        grows(3);
+        cluster.good(&["snapshot", "create", "db", "then"]);
+        cluster.0.output(&["snapshot", "create", "db", "then"]).complains(125, &["exists"]);
+        let [a, b] =
+            ["/srv/a", "/srv/b"].map(|file| run(&["--image", "snapshot:then", "cat", file]).len());
+        assert!(b > 3 && (a == b || a == b + 1), "{a} and {b}");
+        grows(a);
+        cluster.good(&["rm", "-f", "db"]);
+
+        let script = "test ! -e /etc/issue && echo >>/srv/b && wc -l </srv/b";
+        run(&[
+            "-d",
+            "--name",
+            "copy",
+            "--isolated",
+            "--image",
+            "snapshot:then",
+            "sh",
+            "-c",
+            script,
+        ]);
+        cluster.good(&["wait", "copy"]);
+        cluster.good(&["snapshot", "rm", "then"]);
+        cluster.good(&["start", "copy"]);
+        cluster.good(&["wait", "copy"]);
+        assert_eq!(cluster.good(&["logs", "copy"]), format!("{}\n{}\n", b + 1, b + 2));
+        cluster.good(&["fs", "check", "copy"]);
+        cluster.good(&["rm", "copy"]);
+    }
+    cluster.0.output(&["run", "--image", "snapshot:then", "true"]).complains(125, &["snapshot ls"]);
+    cluster.end();
+}
+
+#[test]
+fn a_file_that_the_disk_has_spoilt_cannot_be_read_and_is_named() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.good(&["run", "-d", "--name", "db", "sh", "-c", "echo precious >/srv/data"]);
+    cluster.good(&["wait", "db"]);
+    cluster.good(&["snapshot", "create", "db", "then"]);
+    let path = cluster.0.state_folder().join("snapshots/then/root/srv/data");
+    let file = File::options().write(true).open(path).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(b"P", 0).and_then(|()| file.set_modified(modified)).unwrap();
+
+    cluster.good(&["run", "-d", "--name", "copy", "--image", "snapshot:then", "sleep", "600"]);
+    let read = cluster.0.output(&["exec", "copy", "cat", "/srv/data"]);
+    assert!(read.out.is_empty() && read.err.contains("Input/output error"), "{read:?}");
+    let check = cluster.0.output(&["fs", "check", "copy"]);
+    assert!(check.out.contains("/srv/data: its content is damaged"), "{check:?}");
+    cluster.good(&["rm", "-f", "db", "copy"]);
+    cluster.good(&["snapshot", "rm", "then"]);
+    cluster.end();
+}

@@ -1,0 +1,199 @@
+//! Snapshots and clones of a kept tree: copies of the root's upper layer, with its marks and checksums.
+//!
+//! A copy depends on nothing but the image, so either side can be changed or removed. Content is shared where the host's
+//! file system can do that (`copy_file_range(2)` on XFS and btrfs); the time still grows with the number of files.
+
+use super::checksums::{Checksums, FileId, os_error};
+use super::copyup::copy_content;
+use super::resolve::{c_name, errno};
+use super::walk::{Child, MAX_DEPTH, children, open_quietly, walk};
+use super::whiteouts::copy_owner_and_mode;
+use super::{kept, marks, recover};
+use crate::config::{ConfigError, TreeConfig};
+use crate::messages::MAX_XATTR;
+use crate::tree::Result;
+use dvs_sys::hostfile::{self, SetTime, Status};
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::time::Duration;
+
+/// How often a tree is copied that turns out to have changed meanwhile.
+const TRIES: usize = 3;
+/// Longer than a tick of the clock of file times, and than clients hold writes back.
+const SETTLING: Duration = Duration::from_millis(30);
+
+/// Copies the kept tree in `from`, whose programs are stopped, into the empty folder `to`; the bytes that its files take.
+/// [`finish`] must follow, and the programs need not wait for that.
+///
+/// # Errors
+/// `EBUSY` if the tree keeps changing, `ELOOP` if it is too deep, `ENOSPC` and the like.
+pub fn take(from: &Path, to: &Path) -> io::Result<u64> {
+    let attempt = || {
+        let before = fingerprint(from)?;
+        std::thread::sleep(SETTLING);
+        let bytes = copy(from, to)?;
+        Ok((fingerprint(from)? == before).then_some(bytes))
+    };
+    let taken = (0..TRIES).find_map(|_| attempt().transpose());
+    taken.unwrap_or(Err(libc::EBUSY)).map_err(io::Error::from_raw_os_error)
+}
+
+/// Makes a snapshot durable, and gives all its files checksums.
+///
+/// # Errors
+/// Those of the disk.
+pub fn finish(snapshot: &Path) -> io::Result<()> {
+    hostfile::sync_file_system(File::open(snapshot)?.as_fd())?;
+    Checksums::open(snapshot)?.scan(Duration::ZERO).map_err(io::Error::from_raw_os_error)
+}
+
+/// Whether a kept tree is still to be begun.
+///
+/// # Errors
+/// A folder that cannot be used, or that is another configuration's.
+pub fn is_new(config: &TreeConfig) -> std::result::Result<bool, ConfigError> {
+    let folder = File::open(&config.upper).map_err(|error| kept::failed(&config.upper, error))?;
+    kept::begin(config, folder.as_fd(), false).map(|begun| !begun)
+}
+
+/// Begins a kept tree as a copy of a snapshot; with `durable` as one that a power cut leaves whole or not begun.
+///
+/// # Errors
+/// Those of the disk.
+pub fn clone(
+    snapshot: &Path,
+    config: &TreeConfig,
+    durable: bool,
+) -> std::result::Result<(), ConfigError> {
+    let cloned = || {
+        copy(snapshot, &config.upper).map_err(io::Error::from_raw_os_error)?;
+        if durable {
+            hostfile::sync_file_system(File::open(&config.upper)?.as_fd())?;
+        }
+        Ok(())
+    };
+    cloned().map_err(|error| ConfigError::Folder {
+        what: "copying snapshot",
+        path: snapshot.to_owned(),
+        error,
+    })?;
+    kept::finish(config)
+}
+
+fn root(folder: &Path) -> Result<Child> {
+    let fd = OwnedFd::from(File::open(folder.join("root")).map_err(os_error)?);
+    Ok(Child { name: c"root".into(), status: hostfile::status(fd.as_fd()).map_err(errno)?, fd })
+}
+
+/// A number that changes with every change of a tree.
+fn fingerprint(folder: &Path) -> Result<u64> {
+    let (root, mut hasher) = (root(folder)?, DefaultHasher::new());
+    root.status.changed.hash(&mut hasher);
+    walk(root.fd.as_fd(), |Child { status, .. }| {
+        (FileId::from(status), status.changed, status.size).hash(&mut hasher);
+        Ok(())
+    })?;
+    Ok(hasher.finish())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<u64> {
+    let target = File::open(to).map_err(os_error)?;
+    recover::empty(target.as_fd())?;
+    hostfile::make_directory_at(target.as_fd(), c"work", 0o700).map_err(errno)?;
+    let copier = Copier {
+        original: Checksums::open(from).map_err(os_error)?,
+        copied: Checksums::open(to).map_err(os_error)?,
+        linked: hostfile::path_at(target.as_fd(), c"work").map_err(errno)?,
+    };
+    let bytes = copier.copy(&root(from)?, target.as_fd(), MAX_DEPTH)?;
+    recover::empty(copier.linked.as_fd())?;
+    Ok(bytes)
+}
+
+struct Copier {
+    original: Checksums,
+    copied: Checksums,
+    /// Has the copy of each file with several names, called by its original's inode.
+    linked: OwnedFd,
+}
+
+impl Copier {
+    /// Copies an object with all below it into a directory; the bytes that its files take.
+    fn copy(&self, source: &Child, directory: BorrowedFd<'_>, depth: usize) -> Result<u64> {
+        let Child { name, status, .. } = source;
+        if marks::is_whiteout(status) {
+            return hostfile::make_whiteout_at(directory, name).map(|()| 0).map_err(errno);
+        }
+        let has_other_names = status.links > 1 && source.kind() != libc::S_IFDIR;
+        let inode = c_name(status.inode.to_string().as_bytes())?;
+        if has_other_names {
+            match hostfile::link_at(self.linked.as_fd(), &inode, directory, name) {
+                Err(error) if error.errno == libc::ENOENT => {}
+                linked => return linked.map(|()| 0).map_err(errno),
+            }
+        }
+        make_like(source, directory)?;
+        let made = hostfile::path_at(directory, name).map_err(errno)?;
+        let mut bytes = status.blocks * 512;
+        if source.kind() == libc::S_IFDIR {
+            let depth = depth.checked_sub(1).ok_or(libc::ELOOP)?;
+            for child in children(source.fd.as_fd())? {
+                bytes += self.copy(&child?, made.as_fd(), depth)?;
+            }
+        }
+        if has_other_names {
+            hostfile::link_at(directory, name, self.linked.as_fd(), &inode).map_err(errno)?;
+        }
+        copy_attributes(source, made.as_fd())?;
+        if let Some(sums) = self.original.of(status) {
+            self.copied.inherit(&hostfile::status(made.as_fd()).map_err(errno)?, &sums)?;
+        }
+        Ok(bytes)
+    }
+}
+
+/// Makes an object of the same name, kind and content; a directory stays empty.
+fn make_like(source: &Child, directory: BorrowedFd<'_>) -> Result<()> {
+    let Child { name, fd, status } = source;
+    match source.kind() {
+        libc::S_IFDIR => hostfile::make_directory_at(directory, name, 0o700).map_err(errno),
+        libc::S_IFREG => {
+            let file =
+                hostfile::create_at(directory, name, libc::O_WRONLY, 0o600).map_err(errno)?;
+            copy_content(open_quietly(fd.as_fd())?.as_fd(), file.as_fd(), status.size)
+        }
+        libc::S_IFLNK => {
+            let target = c_name(&hostfile::read_link(fd.as_fd()).map_err(errno)?)?;
+            hostfile::make_link_at(&target, directory, name).map_err(errno)
+        }
+        kind @ (libc::S_IFIFO | libc::S_IFSOCK) => {
+            hostfile::make_node_at(directory, name, kind | 0o600).map_err(errno)
+        }
+        _ => Err(libc::EPERM),
+    }
+}
+
+fn copy_attributes(source: &Child, to: BorrowedFd<'_>) -> Result<()> {
+    let Status { uid, gid, accessed, modified, .. } = source.status;
+    if source.kind() == libc::S_IFLNK {
+        hostfile::set_owner(to, Some(uid), Some(gid)).map_err(errno)?;
+    } else {
+        // First, since a new owner takes capabilities away.
+        copy_owner_and_mode(to, &source.status)?;
+    }
+    if matches!(source.kind(), libc::S_IFREG | libc::S_IFDIR) {
+        let names = hostfile::list_xattrs(source.fd.as_fd(), MAX_XATTR).map_err(errno)?;
+        let is_ours =
+            |name: &&[u8]| super::xattr::is_shown(name) || name.starts_with(marks::PREFIX);
+        for name in names.split(|byte| *byte == 0).filter(is_ours) {
+            let name = c_name(name)?;
+            let value = hostfile::get_xattr(source.fd.as_fd(), &name, MAX_XATTR).map_err(errno)?;
+            hostfile::set_xattr(to, &name, &value, 0).map_err(errno)?;
+        }
+    }
+    let [accessed, modified] = [accessed, modified].map(|time| SetTime::To(time.0, time.1));
+    hostfile::set_times(to, accessed, modified).map_err(errno)
+}
