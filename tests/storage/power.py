@@ -81,6 +81,29 @@ def one_container(first_crash):
     return done
 
 
+def checksums():
+    """Files with checksums are overwritten in place: before a power cut, which loses their new time, and on a full disk."""
+    def inside(script):
+        return run(DVS, 'exec', '-w', '/srv', 'clone', 'sh', '-ec', script)
+
+    run(DVS, 'run', '-d', '--name=box', '-w', '/srv', 'sh', '-c', 'for i in $(seq 0 300); do echo old >$i; done')
+    run(DVS, 'wait', 'box')
+    run(DVS, 'snapshot', 'create', 'box', 'then')
+    run(DVS, 'run', '-d', '--name=clone', '--image=snapshot:then', 'sleep', 'infinity')
+    inside('echo new | dd of=0 conv=notrunc,fdatasync')
+    crash(power=True)
+    run(DVS, 'node', 'start')
+    run(DVS, 'fs', 'check', 'clone')
+    run(DVS, 'start', 'clone')
+    assert inside('cat 0 1') == 'new\nold\n'
+    inside('! dd if=/dev/zero of=large bs=1M; sync large; ! dd if=/dev/zero of=rest bs=4k')
+    refused = subprocess.run([DVS, 'snapshot', 'create', 'clone', 'full'], capture_output=True, text=True)
+    assert 'No space' in refused.stderr and not (DISK / 'state/snapshots/full').exists(), refused
+    assert inside('for i in $(seq 300); do echo new 1<>$i; done; rm large rest; sort -u *') == 'new\n'
+    run(DVS, 'fs', 'check', 'clone')
+    run(DVS, 'rm', '-f', 'box', 'clone')
+
+
 def main():
     assert os.getpid() == 1, 'it kills all processes that it sees'
     print(f'DVS_SEED={SEED}', flush=True)
@@ -95,6 +118,7 @@ def main():
     run('mount', '-o', 'loop', IMAGE, DISK)
     os.environ['DVS_STATE_DIR'] = str(DISK / 'state')
     done = sum(map(one_container, range(0, int(CRASHES), CRASHES_OF_A_CONTAINER)))
+    checksums()
     run(DVS, 'node', 'stop', '--all')
     print(f'{CRASHES} kills, half with a power cut: all of {done} acknowledged changes are there')
 
