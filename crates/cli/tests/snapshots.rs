@@ -78,3 +78,18 @@ fn a_file_that_the_disk_has_spoilt_cannot_be_read_and_is_named() {
     cluster.good(&["snapshot", "rm", "then"]);
     cluster.end();
 }
+
+#[test]
+fn a_user_that_was_added_inside_is_known_there_and_in_a_clone() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.good(&["run", "-d", "--name", "db", "sleep", "600"]);
+    cluster.good(&["exec", "db", "sh", "-c", "echo added:x:0:0::/srv: >>/etc/passwd"]);
+    cluster.good(&["exec", "-u", "added", "db", "true"]);
+    cluster.good(&["snapshot", "create", "db", "then"]);
+    cluster.good(&["run", "-u", "added", "--image", "snapshot:then", "true"]);
+    cluster.0.output(&["run", "-u", "added", "true"]).complains(125, &["no user"]);
+    cluster.good(&["rm", "-f", "db"]);
+    cluster.good(&["snapshot", "rm", "then"]);
+    cluster.end();
+}

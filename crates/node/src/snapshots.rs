@@ -35,6 +35,12 @@ fn folder(state: &Path, name: &str) -> Result<PathBuf, Failure> {
     Ok(state.join("snapshots").join(name))
 }
 
+/// The tree of the snapshot that an image is, if it is one.
+pub(crate) fn folder_of(state: &Path, image: &ImageOption) -> Option<PathBuf> {
+    let ImageOption::Snapshot { name, .. } = image else { return None };
+    folder(state, name).ok()
+}
+
 /// The names of all, incomplete ones too.
 ///
 /// # Errors

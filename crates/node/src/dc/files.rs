@@ -30,8 +30,9 @@ pub(crate) struct FileService {
     /// None after the end.
     server: Mutex<Option<Arc<FileServer>>>,
     clients: Arc<Clients>,
-    /// Where what programs write stays when the container ends.
-    kept: Option<PathBuf>,
+    upper: PathBuf,
+    /// That stays when the container ends.
+    is_kept: bool,
 }
 
 /// What a container's files are made from.
@@ -94,19 +95,24 @@ impl FileService {
                 Err(ConfigError::CannotKeep(_)) => {}
                 server => {
                     let server = Mutex::new(Some(Arc::new(server.map_err(failed)?)));
-                    return Ok(FileService { server, clients, kept: Some(kept) });
+                    return Ok(FileService { server, clients, upper: kept, is_kept: true });
                 }
             }
         }
         let upper = folder.join("upper");
         let is_clone = prepare(&upper, false)?;
         let server = Mutex::new(Some(Arc::new(open(&upper, is_clone).map_err(failed)?)));
-        Ok(FileService { server, clients, kept: None })
+        Ok(FileService { server, clients, upper, is_kept: false })
     }
 
     /// Where what programs write stays when the container ends.
     pub(crate) fn kept(&self) -> Option<&PathBuf> {
-        self.kept.as_ref()
+        self.is_kept.then_some(&self.upper)
+    }
+
+    /// The folder of what programs write.
+    pub(crate) fn upper(&self) -> &PathBuf {
+        &self.upper
     }
 
     /// The client holds objects and open files that the server of a daemon that died has answered; see

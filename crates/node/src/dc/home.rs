@@ -172,7 +172,9 @@ impl Home {
         let lasting = lasting.map(Arc::new);
         let node = host.node();
         let image_root = options.image.folder().map_or_else(|| "/".into(), PathBuf::from);
-        let identity = users::resolve(defaults.user.as_deref(), &image_root)?;
+        let cloned = crate::snapshots::folder_of(&host.config().state, &options.image);
+        let written: Vec<PathBuf> = kept.iter().cloned().chain(cloned).collect();
+        let identity = users::resolve(defaults.user.as_deref(), &written, &image_root)?;
         check_user(&identity)?;
         let failed =
             |error: &dyn std::fmt::Display| Failure::new(format!("container {name}: {error}"));
@@ -598,7 +600,8 @@ impl Home {
         follower: Follower,
     ) -> Result<(Arc<Running>, Option<OwnedFd>), Failure> {
         let first = matches!(follower, Follower::First);
-        let identity = users::resolve(options.user.as_deref(), &self.image_root)?;
+        let written = std::slice::from_ref(self.files.upper());
+        let identity = users::resolve(options.user.as_deref(), written, &self.image_root)?;
         let single = check_user(&identity)?;
         let base = if first { &[][..] } else { &self.defaults.environment };
         let mut spec = program::launch_spec(options, base, &identity, !single)?;

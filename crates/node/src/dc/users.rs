@@ -1,10 +1,13 @@
-//! Users and groups by name, from the image's own `/etc/passwd` and `/etc/group`.
+//! Users and groups by name, from the container's `/etc/passwd` and `/etc/group`.
 //!
-//! The files belong to the image and may be hostile: they are read up to a bound, as regular files
+//! The files may be hostile: they are read up to a bound, as regular files
 //! only, and nothing but numbers and a home's path is taken from them.
 
 use crate::protocol::Failure;
+use dvs_sys::hostfile;
+use std::fs::File;
 use std::io::Read;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 /// Most bytes read of each file.
@@ -25,13 +28,26 @@ pub(crate) struct Identity {
     pub(crate) home: PathBuf,
 }
 
-/// Resolves `USER[:GROUP]`; nothing: root.
+/// Resolves `USER[:GROUP]`; nothing: root. The first of the `written` trees that has a file goes before the image.
 ///
 /// # Errors
 /// When a name is not known.
-pub(crate) fn resolve(word: Option<&str>, image: &Path) -> Result<Identity, Failure> {
-    let passwd = read(&image.join("etc/passwd"));
-    let group = read(&image.join("etc/group"));
+pub(crate) fn resolve(
+    word: Option<&str>,
+    written: &[PathBuf],
+    image: &Path,
+) -> Result<Identity, Failure> {
+    let [passwd, group] = [c"etc/passwd", c"etc/group"].map(|path| {
+        // The links that a guest has made would lead into the host.
+        let changed = written.iter().find_map(|tree| {
+            hostfile::path_beneath(File::open(tree.join("root")).ok()?.as_fd(), path).ok()
+        });
+        let original = || {
+            let whole = [image.as_os_str().as_encoded_bytes(), b"/", path.to_bytes()].concat();
+            hostfile::open_path(&std::ffi::CString::new(whole).ok()?).ok()
+        };
+        changed.or_else(original).and_then(read).unwrap_or_default()
+    });
     resolve_in(word.unwrap_or("0"), &passwd, &group)
 }
 
@@ -44,7 +60,7 @@ fn resolve_in(word: &str, passwd: &str, group: &str) -> Result<Identity, Failure
     let uid = entry.as_ref().map(|entry| entry.number).or_else(|| user.parse().ok());
     let uid = uid.ok_or_else(|| {
         Failure::new(format!(
-            "-u {word}: no user is called {user} in the image's /etc/passwd; give a number"
+            "-u {word}: no user is called {user} in the container's /etc/passwd; give a number"
         ))
     })?;
     let gid = match wanted_group {
@@ -52,7 +68,7 @@ fn resolve_in(word: &str, passwd: &str, group: &str) -> Result<Identity, Failure
             let found = entries(group).find(|entry| entry.matches(wanted));
             found.map(|entry| entry.number).or_else(|| wanted.parse().ok()).ok_or_else(|| {
                 Failure::new(format!(
-                    "-u {word}: no group is called {wanted} in the image's /etc/group; give a number"
+                    "-u {word}: no group is called {wanted} in the container's /etc/group; give a number"
                 ))
             })?
         }
@@ -102,23 +118,13 @@ fn memberships(group: &str, user: &str) -> Vec<u32> {
         .collect()
 }
 
-fn read(path: &Path) -> String {
-    let Ok(metadata) = std::fs::metadata(path) else { return String::new() };
+fn read(path: OwnedFd) -> Option<String> {
     // A FIFO would be waited for.
-    if !metadata.is_file() {
-        return String::new();
-    }
-    let size = metadata.len().min(MAX_FILE) + 1;
-    let mut bytes = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
-    let taken =
-        std::fs::File::open(path).and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes));
-    match taken {
-        Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) => {
-            log::debug!("{}: {error}", path.display());
-            String::new()
-        }
-    }
+    hostfile::status(path.as_fd()).ok().filter(|it| it.mode & libc::S_IFMT == libc::S_IFREG)?;
+    let file = File::from(hostfile::reopen(path.as_fd(), libc::O_RDONLY).ok()?);
+    let mut bytes = Vec::with_capacity(4096);
+    file.take(MAX_FILE).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]
@@ -144,6 +150,19 @@ mod tests {
         let unknown = resolve("4711:4712").unwrap();
         assert_eq!((unknown.uid, unknown.gid, unknown.home.to_str()), (4711, 4712, Some("/")));
         assert_eq!(resolve("0").unwrap().home, Path::new("/root"));
+    }
+
+    #[test]
+    fn a_guests_own_file_counts_and_its_links_do_not() {
+        let tree = tempfile::tempdir().unwrap();
+        let (etc, elsewhere) = (tree.path().join("root/etc"), tree.path().join("host"));
+        let found = || super::resolve(Some("added-one"), &[tree.path().into()], Path::new("/"));
+        std::fs::create_dir_all(&etc).unwrap();
+        std::fs::write(etc.join("passwd"), "added-one:x:77:77::/:\n").unwrap();
+        assert_eq!(found().unwrap().uid, 77);
+        std::fs::rename(&etc, &elsewhere).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, &etc).unwrap();
+        assert!(found().is_err());
     }
 
     #[test]
