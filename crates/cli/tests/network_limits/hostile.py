@@ -4,8 +4,8 @@ from socket import *
 import ctypes, struct
 PORT = int(sys.argv[1])
 
-def through_device(kind):
-    s = socket(type=kind); s.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'eth0'); s.settimeout(0.2)
+def through_device(kind, family=AF_INET):
+    s = socket(family, kind); s.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'eth0'); s.settimeout(0.2)
     return s
 
 def add_rule(netlink):
@@ -29,12 +29,27 @@ def attack():
         assert outcome(socket().connect, (host, PORT)) == 'ECONNREFUSED', host
         assert outcome(through_device(SOCK_STREAM).connect, (host, PORT)) != 'ok', host
         for s in (udp(), through_device(SOCK_DGRAM)): outcome(s.sendto, b'x', (host, PORT))
+    assert outcome(socket, AF_INET6, SOCK_RAW, IPPROTO_TCP) == 'EPERM'
+    assert outcome(udp(AF_INET6).setsockopt, IPPROTO_IPV6, 75, 1) == 'EPERM', 'IPV6_TRANSPARENT'
+    for host in ('::1', '::', 'fd77::1', '::ffff:127.0.0.1', '::127.0.0.1'):
+        assert outcome(through_device(SOCK_STREAM, AF_INET6).connect, (host, PORT)) != 'ok', host
+        for s in (udp(AF_INET6), through_device(SOCK_DGRAM, AF_INET6)): outcome(s.sendto, b'x', (host, PORT))
     # All capabilities in a user namespace of its own are none over the container's network.
     if ctypes.CDLL(None).unshare(0x10000000) == 0:
         assert outcome(udp().setsockopt, SOL_SOCKET, SO_MARK, 0x10002) == 'EPERM'
         assert outcome(socket, AF_PACKET, SOCK_RAW) == 'EPERM'
 
 def server():
+    victim = udp(AF_INET6); victim.bind(('::', 7))
     yield attack()
+    yield victim.recv(99)
 
-run(server, lambda step: attack())
+def client(step):
+    # Unlike IPv4, the kernel lets anybody send from any address.
+    forged = udp(AF_INET6); forged.setsockopt(IPPROTO_IP, 15, 1); forged.bind(('2001:db8::1', 0))
+    forged.sendto(b'forged', ('fd77::1', 7))
+    udp(AF_INET6).sendto(b'true', ('fd77::1', 7))
+    assert step() == b'true'
+    attack()
+
+run(server, client)

@@ -7,7 +7,7 @@ mod world;
 mod hosts;
 
 use std::io::{ErrorKind, Read};
-use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use world::cluster::Cluster;
 use world::{World, eventually, wait};
@@ -70,17 +70,21 @@ fn fragments_broadcast_and_multicast_reach_other_nodes() {
 #[test]
 fn a_hostile_guest_gets_nowhere() {
     let Some(world) = with_scripts() else { return };
-    let both = |_| {
-        let listener = TcpListener::bind("127.0.0.1:0").ok()?;
+    let both = |address: SocketAddr| {
+        let listener = TcpListener::bind(address).ok()?;
         Some((UdpSocket::bind(listener.local_addr().ok()?).ok()?, listener))
     };
-    let (datagrams, listener) = (0..100).find_map(both).expect("a port that is free for both");
-    wait(script(&world, &["hostile.py", &listener.local_addr().unwrap().port().to_string()]))
-        .good();
-    listener.set_nonblocking(true).unwrap();
-    datagrams.set_nonblocking(true).unwrap();
-    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
-    assert_eq!(datagrams.recv(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    let ipv4 = (0..100).find_map(|_| both(([127, 0, 0, 1], 0).into())).expect("a free port");
+    let port = ipv4.1.local_addr().unwrap().port();
+    // Where the host has that address.
+    let ipv6 = both((Ipv6Addr::LOCALHOST, port).into());
+    wait(script(&world, &["hostile.py", &port.to_string()])).good();
+    for (datagrams, listener) in ipv6.into_iter().chain([ipv4]) {
+        listener.set_nonblocking(true).unwrap();
+        datagrams.set_nonblocking(true).unwrap();
+        assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert_eq!(datagrams.recv(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    }
     world.nothing_left();
 }
 
