@@ -8,12 +8,17 @@ use crate::client::{Client, OWN};
 use dvs_fs::messages::{Handle, InodeId, Notice, Operation};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 /// Most notices that wait. A notice beyond that is dropped: what it recalls is then no longer kept
 /// here, but the server hears nothing and waits until its lease is over.
 pub const MAX_NOTICES: usize = 4096;
 /// Most objects in one message about forgotten ones.
 pub const MAX_FORGETS: usize = 4096;
+/// After so many messages about forgotten objects without a [`GATHER`] in which none was, as under `rm -r`, each
+/// waits for that long. Not before: the room of a removed file is free only once it is forgotten.
+const PROMPT_FORGETS: u32 = 16;
+const GATHER: Duration = Duration::from_millis(2);
 /// The thread's stack.
 const STACK: usize = 256 << 10;
 
@@ -45,6 +50,9 @@ struct State {
     /// Open files of the server that nobody here uses any more.
     closing: Vec<(InodeId, Handle)>,
     forgotten: HashMap<InodeId, u64>,
+    /// When one was forgotten last, and how many messages have told of such since the last pause.
+    last_forgotten: Option<Instant>,
+    forgets_in_a_row: u32,
     ended: bool,
 }
 
@@ -77,11 +85,18 @@ impl Queue {
     /// Objects and how many of the server's references to them are gone.
     pub(crate) fn forget(&self, inodes: &[(InodeId, u64)]) {
         let mut state = self.state.lock().unwrap();
+        if state.last_forgotten.replace(Instant::now()).is_some_and(|last| last.elapsed() > GATHER)
+        {
+            state.forgets_in_a_row = 0;
+        }
+        let is_first = state.forgotten.is_empty();
         for (inode, count) in inodes {
             *state.forgotten.entry(*inode).or_default() += count;
         }
         drop(state);
-        self.work.notify_one();
+        if is_first {
+            self.work.notify_one();
+        }
     }
 
     /// A file to be closed; before its object is forgotten, if that follows.
@@ -99,6 +114,7 @@ impl Queue {
     /// Recalls first: somebody waits for them.
     fn next(&self) -> Option<Work> {
         let mut state = self.state.lock().unwrap();
+        let mut has_gathered = false;
         loop {
             if state.ended {
                 return None;
@@ -110,6 +126,12 @@ impl Queue {
                 return Some(Work::Close(std::mem::take(&mut state.closing)));
             }
             if !state.forgotten.is_empty() {
+                if state.forgets_in_a_row >= PROMPT_FORGETS && !has_gathered {
+                    (state, has_gathered) =
+                        (self.work.wait_timeout(state, GATHER).unwrap().0, true);
+                    continue;
+                }
+                state.forgets_in_a_row = state.forgets_in_a_row.saturating_add(1);
                 let some: Vec<InodeId> =
                     state.forgotten.keys().take(MAX_FORGETS).copied().collect();
                 let counts = some

@@ -370,6 +370,8 @@ impl Tree for HostTree {
 
     fn sweep(&self) {
         self.table().sweep();
+        let dead = self.table().take_dead();
+        self.bury(dead);
         HostTree::write_down(self);
     }
 

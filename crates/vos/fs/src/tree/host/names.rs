@@ -4,7 +4,7 @@
 //! or after. What loses its name keeps a descriptor as long as somebody refers to it.
 
 use super::copyup::Temporary;
-use super::nodes::{Key, New, Record, Side};
+use super::nodes::{Dead, Key, New, Record, Side};
 use super::resolve::{c_name, errno};
 use super::succession::Begun;
 use super::union::Held;
@@ -365,13 +365,13 @@ impl HostTree {
         }
     }
 
-    /// Forgets what was kept beside files that exist no longer.
-    pub(super) fn bury(&self, dead: Vec<Key>) {
+    /// Forgets what was kept beside files that exist no longer, and closes them.
+    pub(super) fn bury(&self, dead: Vec<Dead>) {
         if !dead.is_empty() {
             let mut overrides = write(&self.overrides);
-            for key in dead {
-                if overrides.remove(&key).is_some() {
-                    self.note_override(&key, None);
+            for (key, _) in &dead {
+                if overrides.remove(key).is_some() {
+                    self.note_override(key, None);
                 }
             }
         }

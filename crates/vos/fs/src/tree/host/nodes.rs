@@ -39,6 +39,9 @@ fn stable_number(region: usize, key: &Key) -> u64 {
 /// A directory's number and a name in it.
 pub(super) type Place = (u64, Vec<u8>);
 
+/// A removed file with its last descriptor, whose closing frees its blocks: that takes too long for the table's lock.
+pub(super) type Dead = (Key, Option<Arc<OwnedFd>>);
+
 /// Identity of a backing file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Key {
@@ -142,7 +145,7 @@ pub(super) struct Table {
     /// Numbers of objects, also of those that have been forgotten.
     numbers: HashMap<(usize, Key), u64>,
     /// Files that exist no longer.
-    dead: Vec<Key>,
+    dead: Vec<Dead>,
     /// Records with descriptors, in the order in which they will be looked at.
     cached: VecDeque<u64>,
     /// Objects that have changed since that was last asked, where somebody asks.
@@ -486,7 +489,7 @@ impl Table {
                 self.by_key.remove(&(record.region, key));
                 if record.gone {
                     self.numbers.remove(&(record.region, key));
-                    self.dead.push(key);
+                    self.dead.push((key, record.upper_fd.clone()));
                 }
             }
             let Some((parent, _)) = record.place else { return };
@@ -497,7 +500,7 @@ impl Table {
     }
 
     /// The files that exist no longer since this was last asked.
-    pub(super) fn take_dead(&mut self) -> Vec<Key> {
+    pub(super) fn take_dead(&mut self) -> Vec<Dead> {
         std::mem::take(&mut self.dead)
     }
 
