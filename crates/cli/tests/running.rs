@@ -507,3 +507,16 @@ fn an_ordinary_user() {
     assert!(run("run -u 5 -- true").err.contains("one user"));
     world.nothing_left();
 }
+
+#[test]
+fn real_time_signals_that_the_caller_ignores_stay_ignored() {
+    needs_containers!();
+    let world = World::new();
+    let dvs = world.dvs(&["run", "--", "sh", "-c", "kill -40 $$; echo alive"]);
+    let mut ignoring = std::process::Command::new("env");
+    ignoring.arg("--ignore-signal=40").arg(dvs.get_program()).args(dvs.get_args());
+    ignoring.envs(dvs.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    ignoring.current_dir(world.work());
+    assert_eq!(world::finish(ignoring).good(), "alive\n");
+    world.nothing_left();
+}

@@ -41,13 +41,13 @@ pub fn set_default(signal: i32) -> Result<()> {
 /// # Errors
 /// `EINVAL` for a number that is no signal.
 pub fn is_ignored(signal: i32) -> Result<bool> {
-    let mut old = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: a null new action only reads the present one into the buffer that is given.
-    check("sigaction", unsafe {
-        i64::from(libc::sigaction(signal, std::ptr::null(), old.as_mut_ptr()))
+    // The kernel's struct sigaction, handler first: the C library refuses the signals that it keeps for itself.
+    let mut old = [0_usize; 4];
+    // SAFETY: a null new action only reads the present one, of 32 bytes, into the buffer.
+    check("rt_sigaction", unsafe {
+        libc::syscall(libc::SYS_rt_sigaction, signal, 0_usize, old.as_mut_ptr(), 8_usize)
     })?;
-    // SAFETY: sigaction succeeded and has filled the structure.
-    Ok(unsafe { old.assume_init() }.sa_sigaction == libc::SIG_IGN)
+    Ok(old[0] == libc::SIG_IGN)
 }
 
 /// Signals that arrived, readable when one is pending. The signals must be blocked.

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 /// Signals that this command does not act on itself but hands to the program.
 const FORWARDED: [i32; 6] =
     [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2];
-/// The last signal that is not a real-time one.
-const LAST_PLAIN: i32 = 31;
+/// `SIGRTMAX`.
+const LAST_SIGNAL: i32 = 64;
 /// Signals about this command's own terminal.
 const OWN: [i32; 3] = [libc::SIGWINCH, libc::SIGTSTP, libc::SIGCONT];
 /// A second ^C within this time ends the program by force.
@@ -53,7 +53,7 @@ impl Signals {
             }
         }
         // What else it ignores. SIGPIPE is ignored here in any case: by whom cannot be told.
-        let others = (1..=LAST_PLAIN).filter(|signal| {
+        let others = (1..=LAST_SIGNAL).filter(|signal| {
             !FORWARDED.contains(signal)
                 && ![libc::SIGPIPE, libc::SIGKILL, libc::SIGSTOP].contains(signal)
         });
