@@ -222,6 +222,19 @@ fn what_was_posted_right_before_detaching_arrives() {
     }
 }
 
+#[test]
+fn a_last_post_that_is_larger_than_a_ring_arrives() {
+    let cluster = Cluster::new(2);
+    let reader = process(&cluster, 0);
+    let server = reader.endpoint().unwrap();
+    for node in [0, 1].repeat(5) {
+        let client = process(&cluster, node);
+        client.endpoint().unwrap().post(&server.address(), vec![7; MAX_MESSAGE]).unwrap();
+        drop(client);
+        assert_eq!(server.receive(LONG).unwrap().body.len(), MAX_MESSAGE);
+    }
+}
+
 const CHILD: &str = "DVK_TEST_ATTACHED";
 
 /// A process of its own: serves `victim`, and tells when it does.

@@ -25,7 +25,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Most bytes that may wait for room in a ring before senders wait, too.
 const MOST_WAITING: usize = 4 << 20;
@@ -43,6 +43,8 @@ const LAST_WORDS: usize = 8192;
 const SOON: Duration = Duration::from_micros(200);
 /// but at least so often.
 const QUIET: Duration = Duration::from_millis(2);
+/// How long a process that detaches waits until what it has sent is in the rings.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// How frames get to another process of this node.
 enum Route {
@@ -404,6 +406,23 @@ impl Hub {
             let wanted = Wanted { hub: self, shared };
             self.drive(shared, &mut driver, &wanted, (background, &waker), &mut || {});
             self.role.leave_from_background(driver);
+        }
+    }
+
+    /// Waits until nothing that was sent is in this process alone, as `SO_LINGER` has it.
+    pub(super) fn linger(&self, shared: &Shared) {
+        let is_drained = |ring: &Channel| ring.flush().is_err() || ring.waiting() == 0;
+        let is_done = |route: &Route| match route {
+            Route::Asked(waiting) => waiting.is_empty(),
+            Route::Ring(ring) => is_drained(ring),
+            Route::Daemon => true,
+        };
+        let until = Instant::now() + LINGER;
+        while !shared.is_closed() && Instant::now() < until {
+            if self.routes.read().unwrap().values().all(is_done) && is_drained(&self.uplink) {
+                return;
+            }
+            std::thread::sleep(SOON);
         }
     }
 

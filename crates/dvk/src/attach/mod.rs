@@ -83,7 +83,8 @@ impl<P: AsRef<Path> + ?Sized> From<&P> for AttachPoint {
 }
 
 /// The container that this process is attached to; everything that a [`Dc`] can do. The process
-/// detaches, and its endpoints end, when this is dropped.
+/// detaches, and its endpoints end, when this is dropped; that waits up to two seconds for receivers to make room for
+/// what was posted.
 ///
 /// A process may attach more than once, and to several containers. After `fork` only the parent may
 /// use it: a child attaches itself.
@@ -103,6 +104,10 @@ impl Deref for Attached {
 
 impl Drop for Attached {
     fn drop(&mut self) {
+        let shared = self.node.shared();
+        if let Some(hub) = &shared.hub {
+            hub.linger(shared);
+        }
         self.node.close();
     }
 }
