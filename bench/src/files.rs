@@ -75,6 +75,30 @@ const LOADS: [Load; 6] = [
     },
 ];
 
+/// Real projects, each after the line of shell that fetches it; what is timed needs no network.
+const PROJECTS: [(&str, Load); 2] = [
+    (
+        "cargo new -q --vcs none project && cd project && cargo add -q semver@1 log@0.4 bitflags@2 && \
+         mkdir .cargo && cargo vendor --respect-source-config >vendored && mv vendored .cargo/config.toml && \
+         cp -r \"$(rustc --print sysroot)\"/bin \"$(rustc --print sysroot)\"/lib .",
+        Load {
+            title: "cargo build with three libraries",
+            prepare: "rm -rf project/target",
+            command: "cd project && CARGO_HOME=$PWD/home RUSTC=$PWD/bin/rustc exec bin/cargo build -q --offline",
+            goals: [Some("×1.5"), Some("×2.5")],
+        },
+    ),
+    (
+        "mkdir package && cd package && echo {} >package.json && npm install --no-audit --cache cache express@4",
+        Load {
+            title: "npm install of express",
+            prepare: "rm -rf package/node_modules",
+            command: "cd package && exec npm ci --silent --offline --no-audit --cache cache",
+            goals: [Some("×1.5"), Some("×2.5")],
+        },
+    ),
+];
+
 /// Goals of the calls that [`crate::inner::Inner::Files`] times, at home and on another node.
 fn goals_of_call(name: &str) -> [Option<&'static str>; 2] {
     match name {
@@ -99,7 +123,17 @@ pub(crate) fn measure(
     if LOADS.iter().any(|load| wanted(load.title)) {
         furnish(&folder)?;
     }
-    for load in LOADS.iter().filter(|load| wanted(load.title)) {
+    let mut loads: Vec<&Load> = LOADS.iter().filter(|load| wanted(load.title)).collect();
+    for (fetch, load) in PROJECTS.iter().filter(|(_, load)| wanted(load.title)) {
+        let fetched = Command::new("sh").args(["-c", fetch]).current_dir(&folder).output()?;
+        if fetched.status.success() {
+            loads.push(load);
+        } else {
+            let errors = String::from_utf8_lossy(&fetched.stderr);
+            report.note(format!("no figure for {}: {}", load.title, errors.trim()));
+        }
+    }
+    for load in loads {
         let mut series: [Series; 3] = Default::default();
         for _ in 0..rounds {
             for ((_, options), series) in SIDES.iter().zip(&mut series) {
@@ -112,7 +146,7 @@ pub(crate) fn measure(
         group(report, load.title, "ms", series, load.goals);
     }
     let _ = std::fs::remove_file(folder.join("large"));
-    for name in ["repository", "unpacked", "tree"] {
+    for name in ["repository", "unpacked", "tree", "project", "package"] {
         let _ = std::fs::remove_dir_all(folder.join(name));
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::Bench;
 use crate::figures::{Compare, Report, Series};
 use anyhow::{Context, Result, ensure};
 use dvs_dvk::tls::{Authority, CERTIFICATE_LIFE, Credentials, NodeKey, node_name};
-use dvs_dvk::{Address, DcId, Endpoint, Lane, Node, NodeConfig, NodeId};
+use dvs_dvk::{Address, Attached, Dc, DcId, Endpoint, Lane, Node, NodeConfig, NodeId};
 use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -100,11 +100,13 @@ fn compare(
     hosts.connect(2, link, LONG)?;
     let machine = Node::new(NodeConfig::new(3, CLUSTER, 1));
     machine.connect(2, folder.join("link"), LONG)?;
-    let over_tls = Ours::new(&hosts)?;
-    let over_unix = Ours::new(&machine)?;
+    let over_tls = Ours::new(&hosts.dc(DC, 2), "echo")?;
+    let process = attach(&hosts, &folder.join("client"))?;
+    let attached = Ours::new(&process, "attached")?;
+    let over_unix = Ours::new(&machine.dc(DC, 2), "echo")?;
     let mut tls: Box<dyn Duplex> = Box::new(tls_client(folder, bare_tls)?);
     let mut tcp: Box<dyn Duplex> = Box::new(connect(plain)?);
-    let mut trips: [Series; 4] = Default::default();
+    let mut trips: [Series; 5] = Default::default();
     let mut blocks: [Series; 4] = Default::default();
     let (small, noise, zeros) = (vec![7; SMALL], noise(), vec![0; BLOCK]);
     let mut rate = [Series::default(), Series::default()];
@@ -113,6 +115,7 @@ fn compare(
         trips[1].0.push(over_tls.trips()?);
         trips[2].0.push(bare_trips(&mut *tcp)?);
         trips[3].0.push(over_unix.trips()?);
+        trips[4].0.push(attached.trips()?);
         blocks[0].0.push(bare_blocks(&mut *tls)?);
         blocks[1].0.push(over_tls.many(Lane::Bulk, &noise, BLOCKS, BLOCKS_OUTSTANDING)?);
         blocks[3].0.push(over_tls.many(Lane::Bulk, &zeros, BLOCKS, BLOCKS_OUTSTANDING)?);
@@ -123,7 +126,7 @@ fn compare(
     let line = |what: &str, series: &mut Series, goal: Option<&'static str>| {
         (what.to_owned(), std::mem::take(series), goal)
     };
-    let [tls_trips, our_trips, tcp_trips, unix_trips] = &mut trips;
+    let [tls_trips, our_trips, tcp_trips, unix_trips, attached_trips] = &mut trips;
     report.group(
         "round trip of 64 bytes between two processes",
         "us",
@@ -131,6 +134,7 @@ fn compare(
         vec![
             line("bare rustls", tls_trips, None),
             line("endpoints over TLS", our_trips, Some("×1.2 of bare rustls")),
+            line("attached at both ends, over TLS", attached_trips, Some("×2.2 of bare rustls")),
             line("plain TCP", tcp_trips, None),
             line("endpoints over a unix socket", unix_trips, None),
         ],
@@ -172,6 +176,14 @@ pub(crate) fn peer(folder: &Path) -> Result<()> {
         // Blocks go one way.
         message.reply(if body.len() == SMALL { body } else { Vec::new() });
     });
+    let process = attach(&node, &folder.join("server"))?;
+    let attached = process.bind("attached")?;
+    std::thread::spawn(move || {
+        while let Ok(mut message) = attached.receive(LONG) {
+            let body = std::mem::take(&mut message.body);
+            message.reply(body);
+        }
+    });
     println!("{}", node.listen_tcp("127.0.0.1:0".parse()?)?);
     let config = server_config(folder)?;
     let tls = TcpListener::bind("127.0.0.1:0")?;
@@ -191,6 +203,12 @@ pub(crate) fn peer(folder: &Path) -> Result<()> {
     });
     std::io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())
+}
+
+/// Attaches to a node of this process by the rings that an ordinary process would use.
+fn attach(node: &Node, socket: &Path) -> Result<Attached> {
+    node.dc(DC, 2).listen(socket, 0o600)?;
+    Ok(dvs_dvk::attach(socket)?)
 }
 
 /// The bare echo: a length and as many bytes; the same back, or, for one way, a byte for the last.
@@ -268,9 +286,8 @@ struct Ours {
 }
 
 impl Ours {
-    fn new(node: &Node) -> Result<Ours> {
-        let dc = node.dc(DC, 2);
-        Ok(Ours { client: dc.endpoint()?, echo: dc.resolve("echo", LONG)? })
+    fn new(dc: &Dc, server: &str) -> Result<Ours> {
+        Ok(Ours { client: dc.endpoint()?, echo: dc.resolve(server, LONG)? })
     }
 
     fn trips(&self) -> Result<f64> {
