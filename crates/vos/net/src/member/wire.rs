@@ -7,7 +7,7 @@ use crate::switch::frame::{self, MAX_FRAME, Refused, To, arriving, leaving};
 use crate::switch::queue::Queue;
 use dvs_container::network::{DcNetwork, mac_of};
 use dvs_sys::busy_poll::BusyPoll;
-use dvs_sys::netdevice::{FRAME_HEADER, read_frame, write_frame};
+use dvs_sys::netdevice::{read_frame, write_frame};
 use dvs_sys::netlink::nft;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,8 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// Where the kernel reports the multicast groups of its IPv6 address (RFC 3810). These frames are nobody's fault.
-const LISTENER_REPORTS: [u8; 6] = [0x33, 0x33, 0, 0, 0, 0x16];
 /// Frames read before what was read is sent.
 const READ_AT_ONCE: usize = 64;
 /// How long the device is not read because a peer's queue is full; then frames for it are dropped.
@@ -227,9 +225,7 @@ impl Member {
                             self.pack(&mut batches, node, frame);
                         }
                     }
-                    Err(_)
-                        if frame.get(FRAME_HEADER..FRAME_HEADER + 6) == Some(&LISTENER_REPORTS) => {
-                    }
+                    Ok(To::Nobody) => {}
                     Err(reason) => self.refuse(reason),
                 }
             }

@@ -15,6 +15,8 @@ const IPV6_HEADER: usize = 40;
 pub const MAX_FRAME: usize = FRAME_HEADER + ETHERNET + IPV6_HEADER + 65_535;
 pub(crate) const IPV4: [u8; 2] = [0x08, 0x00];
 pub(crate) const IPV6: [u8; 2] = [0x86, 0xdd];
+/// Where the kernel reports the multicast groups of its IPv6 address (RFC 3810).
+const LISTENER_REPORTS: Mac = [0x33, 0x33, 0, 0, 0, 0x16];
 
 /// Why a frame is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, thiserror::Error)]
@@ -51,6 +53,8 @@ pub enum To {
     All,
     /// Out of the DC; its destination address has not been looked at.
     Outside,
+    /// For routers, of which there are none: dropped, and nobody's fault.
+    Nobody,
 }
 
 /// Checks a frame of this node's device; where it goes. Addresses that are not the DC's pass between
@@ -59,8 +63,11 @@ pub enum To {
 /// # Errors
 /// Why it is dropped.
 pub fn leaving(frame: &[u8], here: u16, moved: impl Fn(End) -> bool) -> Result<To, Refused> {
-    let packet = check(frame, here)?;
     let to = address_at(frame, 0)?;
+    if to == LISTENER_REPORTS {
+        return Ok(To::Nobody);
+    }
+    let packet = check(frame, here)?;
     let node = u16::from_be_bytes([to[4], to[5]]);
     let (way, allowed) = match to {
         GATEWAY_MAC => (To::Outside, is_own(packet.source)),
@@ -274,6 +281,11 @@ pub(crate) mod tests {
         let mut all = frame(1, 2);
         all[FRAME_HEADER..FRAME_HEADER + 6].fill(0xff);
         assert_eq!(leaving(&all, 1), Err(Refused::NoNode));
+        all[FRAME_HEADER..FRAME_HEADER + 6].copy_from_slice(&LISTENER_REPORTS);
+        assert_eq!(
+            (leaving(&all, 1), arriving(&all, 1, 2)),
+            (Ok(To::Nobody), Err(Refused::NoNode))
+        );
         for at in [12, 16] {
             let mut foreign = frame(1, 2);
             foreign[FRAME_HEADER + ETHERNET + at] = 8;
