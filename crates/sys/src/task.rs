@@ -53,7 +53,7 @@ impl TaskMemory {
                 let at = self.next;
                 self.next = (at + 1) % KEPT_PAGES;
                 self.addresses[at] = 0;
-                read_page(self.task, start, &mut self.pages[at])?;
+                read_memory(self.task, start, &mut self.pages[at])?;
                 self.addresses[at] = start;
                 at
             }
@@ -158,15 +158,19 @@ impl TaskMemory {
     }
 }
 
-fn read_page(task: u32, start: u64, page: &mut [u8; PAGE]) -> Result<()> {
-    let local = libc::iovec { iov_base: page.as_mut_ptr().cast(), iov_len: PAGE };
-    let remote = libc::iovec { iov_base: start as *mut libc::c_void, iov_len: PAGE };
-    // SAFETY: the local vector is our own buffer of PAGE bytes; the remote address is only interpreted by
+/// Fills `bytes` from the memory of a task: for one small thing, which is not worth a [`TaskMemory`].
+///
+/// # Errors
+/// `EFAULT` where the memory is not there, `ESRCH`, `EPERM`.
+pub fn read_memory(task: u32, start: u64, bytes: &mut [u8]) -> Result<()> {
+    let local = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: bytes.len() };
+    let remote = libc::iovec { iov_base: start as *mut libc::c_void, iov_len: bytes.len() };
+    // SAFETY: the local vector is our own buffer, whole; the remote address is only interpreted by
     // the kernel, in the other task.
     let count = check("process_vm_readv", unsafe {
         libc::process_vm_readv(task as i32, &raw const local, 1, &raw const remote, 1, 0)
     } as i64)?;
-    if count as usize == PAGE {
+    if count as usize == bytes.len() {
         Ok(())
     } else {
         Err(SysError::new("process_vm_readv", libc::EFAULT))

@@ -215,12 +215,13 @@ impl Netlink {
     /// `ENOBUFS`: events were lost.
     pub fn events(&self, mut event: impl FnMut(u16, &[u8])) -> Result<bool> {
         let mut any = false;
-        while wait_readable(self.socket.as_fd(), Some(0))? {
+        loop {
+            match self.receive_now("recv(AF_NETLINK)") {
+                Err(error) if error.errno == libc::EAGAIN => return Ok(any),
+                datagram => Messages(&datagram?).for_each(|(kind, body)| event(kind, body)),
+            }
             any = true;
-            let datagram = self.receive("recv(AF_NETLINK)")?;
-            Messages(&datagram).for_each(|(kind, body)| event(kind, body));
         }
-        Ok(any)
     }
 
     fn send(&self, call: &'static str, bytes: &[u8]) -> Result<()> {
@@ -235,18 +236,23 @@ impl Netlink {
         if !wait_readable(self.socket.as_fd(), Some(ANSWER_TIMEOUT))? {
             return Err(SysError::new(call, libc::ETIMEDOUT));
         }
-        let mut buffer = vec![0; MAX_DATAGRAM];
-        // SAFETY: pointer and length describe the live buffer.
+        self.receive_now(call)
+    }
+
+    fn receive_now(&self, call: &'static str) -> Result<Vec<u8>> {
+        let mut buffer = Vec::<u8>::with_capacity(MAX_DATAGRAM);
+        // SAFETY: pointer and capacity describe the live buffer.
         let length = unsafe {
             libc::recv(
                 self.socket.as_raw_fd(),
                 buffer.as_mut_ptr().cast(),
-                buffer.len(),
+                buffer.capacity(),
                 libc::MSG_DONTWAIT,
             )
         };
         let length = check(call, length as i64)?;
-        buffer.truncate(usize::try_from(length).unwrap_or(0));
+        // SAFETY: the kernel has written so many bytes, and without MSG_TRUNC no more than there was room for.
+        unsafe { buffer.set_len(length as usize) };
         Ok(buffer)
     }
 }

@@ -15,7 +15,7 @@ use dvs_sys::descriptor::status_flags;
 use dvs_sys::inet::{self, MAX_ADDRESS, SocketInfo};
 use dvs_sys::process::{pidfd_open, pidfd_send_signal};
 use dvs_sys::seccomp::Notification;
-use dvs_sys::task::{TaskMemory, TaskStatus, duplicate_descriptor};
+use dvs_sys::task::{TaskStatus, duplicate_descriptor, read_memory};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
@@ -239,7 +239,8 @@ impl Personality {
 pub(super) fn address_bytes(call: &Notification) -> Option<Vec<u8>> {
     let [_, address, length, ..] = call.arguments;
     let length = usize::try_from(length as u32).ok().filter(|length| *length <= MAX_ADDRESS)?;
-    TaskMemory::new(call.pid).bytes(address, length).ok()
+    let mut bytes = vec![0; length];
+    read_memory(call.pid, address, &mut bytes).ok().map(|()| bytes)
 }
 
 /// Lets a connect to this address find its way, if that is known without asking another node.

@@ -66,23 +66,26 @@ impl Member {
         });
     }
 
-    pub(super) fn hear_ends(&self) {
+    /// Takes the kernel's news; whether any claim has ended.
+    pub(super) fn hear_ends(&self) -> bool {
         let mut gone = Vec::new();
         let heard = diag::ends(&self.ends, |end| gone.push(end.cookie));
-        for socket in gone {
-            self.socket_gone(socket);
-        }
+        let released = gone.into_iter().filter(|socket| self.socket_gone(*socket)).count();
         if heard.is_err() {
             // Some were lost: look for all.
             self.run(Member::look_for_all);
         }
+        released > 0
     }
 
-    fn socket_gone(&self, socket: u64) {
+    /// True if it had a claim.
+    fn socket_gone(&self, socket: u64) -> bool {
         self.moved_socket_gone(socket);
-        if self.forget(socket) {
+        let had_claim = self.forget(socket);
+        if had_claim {
             self.transport.tell(&Ask::Release { socket });
         }
+        had_claim
     }
 
     fn look_for_all(&self) {
