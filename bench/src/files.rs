@@ -89,11 +89,12 @@ const PROJECTS: [(&str, Load); 2] = [
         },
     ),
     (
-        "mkdir package && cd package && echo {} >package.json && npm install --no-audit --cache cache express@4",
+        "mkdir package && cd package && echo {} >package.json && \
+         npm install --no-audit --no-omit-lockfile-registry-resolved --cache cache express@4",
         Load {
             title: "npm install of express",
             prepare: "rm -rf package/node_modules",
-            command: "cd package && exec npm ci --silent --offline --no-audit --cache cache",
+            command: "cd package && exec npm ci --silent --offline --no-audit --no-update-notifier --cache cache",
             goals: [Some("×1.5"), Some("×2.5")],
         },
     ),
