@@ -66,26 +66,23 @@ impl Member {
         });
     }
 
-    /// Takes the kernel's news; whether any claim has ended.
-    pub(super) fn hear_ends(&self) -> bool {
+    pub(super) fn hear_ends(&self) {
         let mut gone = Vec::new();
         let heard = diag::ends(&self.ends, |end| gone.push(end.cookie));
-        let released = gone.into_iter().filter(|socket| self.socket_gone(*socket)).count();
+        for socket in gone {
+            self.socket_gone(socket);
+        }
         if heard.is_err() {
             // Some were lost: look for all.
             self.run(Member::look_for_all);
         }
-        released > 0
     }
 
-    /// True if it had a claim.
-    fn socket_gone(&self, socket: u64) -> bool {
+    fn socket_gone(&self, socket: u64) {
         self.moved_socket_gone(socket);
-        let had_claim = self.forget(socket);
-        if had_claim {
+        if self.forget(socket) {
             self.transport.tell(&Ask::Release { socket });
         }
-        had_claim
     }
 
     fn look_for_all(&self) {

@@ -39,9 +39,6 @@ pub use wire::Traffic;
 const MAX_JOBS: usize = 4096;
 /// How often a node of several looks for what it no longer needs, milliseconds.
 const TIDY_EVERY: u32 = 5000;
-/// After news of ordinary connections alone, the next may gather for so many milliseconds: being woken for each
-/// would cost a busy server more than its connections do.
-const GATHER_ENDS: u32 = 2;
 
 /// The other nodes or the server cannot be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -423,7 +420,6 @@ impl Member {
     fn hear(self: &Arc<Self>, outside: &[TcpListener; 2]) {
         let timeout = (self.network.members.len() > 1).then_some(TIDY_EVERY);
         let mut tidied = Instant::now();
-        let mut gathers = false;
         while !self.is_stopped() {
             let answers = self.datagrams.ready();
             let mut waits = [
@@ -434,8 +430,7 @@ impl Member {
                 outside[1].as_fd(),
             ]
             .map(Poll::readable);
-            let (first, limit) = if gathers { (1, Some(GATHER_ENDS)) } else { (0, timeout) };
-            if poll(&mut waits[first..], limit).is_err() {
+            if poll(&mut waits, timeout).is_err() {
                 return;
             }
             if timeout.is_some_and(|every| tidied.elapsed().as_millis() >= every.into()) {
@@ -444,7 +439,9 @@ impl Member {
                 self.run(Member::expire_flows);
             }
             let [ended, answered, _, connected @ ..] = waits.map(|wait| wait.ready != 0);
-            gathers = ended && !self.hear_ends();
+            if ended {
+                self.hear_ends();
+            }
             for (listener, _) in outside.iter().zip(connected).filter(|(_, ready)| *ready) {
                 self.accept_for_outside(listener);
             }
