@@ -174,7 +174,9 @@ impl Home {
         let image_root = options.image.folder().map_or_else(|| "/".into(), PathBuf::from);
         let cloned = crate::snapshots::folder_of(&host.config().state, &options.image);
         let written: Vec<PathBuf> = kept.iter().cloned().chain(cloned).collect();
-        let identity = users::resolve(defaults.user.as_deref(), &written, &image_root)?;
+        let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image_root);
+        // One that has removed its user while it ran must still be taken over.
+        let identity = resolve(&written).or_else(|_| resolve(&[]))?;
         check_user(&identity)?;
         let failed =
             |error: &dyn std::fmt::Display| Failure::new(format!("container {name}: {error}"));

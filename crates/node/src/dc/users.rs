@@ -90,8 +90,9 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    /// A number is never a name, or a guest could have `-u 1000` mean root.
     fn matches(&self, word: &str) -> bool {
-        self.name == word || word.parse() == Ok(self.number)
+        word.parse().map_or(self.name == word, |number: u32| number == self.number)
     }
 
     fn field(&self, index: usize) -> Option<&'a str> {
@@ -150,6 +151,7 @@ mod tests {
         let unknown = resolve("4711:4712").unwrap();
         assert_eq!((unknown.uid, unknown.gid, unknown.home.to_str()), (4711, 4712, Some("/")));
         assert_eq!(resolve("0").unwrap().home, Path::new("/root"));
+        assert_eq!(resolve_in("1000", "1000:x:0:0::/:", "").unwrap().uid, 1000);
     }
 
     #[test]
