@@ -292,9 +292,11 @@ impl Host {
                         return Err(does_not_end(name));
                     }
                 }
-                // One with --rm is gone already.
-                if let Some(_reserved) = entry.reserve()? {
-                    self.remove_detached(&entry);
+                match entry.reserve()? {
+                    Some(_reserved) => self.remove_detached(&entry),
+                    None if entry.phase() == Phase::Running => return Err(runs(name)),
+                    // One with --rm is gone already.
+                    None => {}
                 }
                 Ok(())
             }
