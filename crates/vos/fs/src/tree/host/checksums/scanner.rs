@@ -73,8 +73,8 @@ impl Checksums {
             if self.of(&child.status).is_none() {
                 if now.abs_diff(child.status.changed.0) < rest.as_secs() {
                     self.expect_work();
-                } else {
-                    self.scan_file(child)?;
+                } else if let Err(errno) = self.scan_file(child) {
+                    log::warn!("no checksums for {:?}: errno {errno}", child.name);
                 }
             }
             seen.extend(Some(FileId::from(&child.status)).filter(|file| self.has(*file)));
