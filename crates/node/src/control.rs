@@ -105,6 +105,11 @@ fn converse(
     loop {
         let (request, descriptors) = match wire::receive::<Request>(stream) {
             Err(WireError::Closed) => return Ok(()),
+            // A newer command would take silence for this daemon's death.
+            Err(error @ WireError::Malformed(_)) => {
+                let failure = Failure::new(format!("{error} If not: dvs node restart --all"));
+                return answers.send(&Response::Failed(failure), &[]);
+            }
             other => other?,
         };
         log::debug!("asked: {}", brief(&request));
