@@ -222,3 +222,20 @@ fn neighbours_find_each_other_after_a_restart() {
     cluster.good(&["rm", "-f", "a", "b", "c"]);
     cluster.end();
 }
+
+#[test]
+fn programs_that_are_paused_while_they_are_placed_go_on() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let script = "while :; do /bin/echo >>count; done";
+    cluster.good(&["run", "-d", "--name", "busy", "--place", "spread", "sh", "-c", script]);
+    let count = || fs::metadata(cluster.0.work().join("count")).map_or(0, |file| file.len());
+    for _ in 0..50 {
+        cluster.good(&["pause", "busy"]);
+        cluster.good(&["unpause", "busy"]);
+        let before = count();
+        eventually("it goes on", || count() > before + 2);
+    }
+    cluster.good(&["rm", "-f", "busy"]);
+    cluster.end();
+}

@@ -178,6 +178,18 @@ impl Core {
         self.programs.values().filter(waits).map(|entry| entry.made.id).collect()
     }
 
+    /// The processes of programs that have not come to their exec yet.
+    #[must_use]
+    pub fn starting(&self) -> Vec<u32> {
+        let starts = |entry: &&Entry| matches!(entry.phase, Phase::Starting { .. });
+        self.programs.values().filter(starts).map(|entry| entry.made.host_pid).collect()
+    }
+
+    /// All processes were sent `SIGCONT`, which discards the stops that wait here as it does those in the kernel.
+    pub fn all_continued(&mut self) {
+        self.programs.values_mut().for_each(|entry| entry.stop_pending = false);
+    }
+
     /// An order is about to be carried out; what the program did before has been looked at.
     pub fn ordered(&mut self, id: LaunchId, number: u32, signal: i32) {
         let Some(entry) = self.ids.get(&id).and_then(|pid| self.programs.get_mut(pid)) else {

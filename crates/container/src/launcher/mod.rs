@@ -202,6 +202,11 @@ impl Launcher {
             }
             LauncherRequest::Signal { request, target, signal, sender } => {
                 let errno = self.signal(target, signal, sender).err().unwrap_or(0);
+                if (target, signal) == (-1, libc::SIGCONT) {
+                    // A stop that was not looked at yet is older, too.
+                    self.core.starting().into_iter().try_for_each(|pid| self.look_at(pid))?;
+                    self.core.all_continued();
+                }
                 self.report(&LauncherEvent::Signalled { request, errno })
             }
             LauncherRequest::Open { request, path, flags } => {
