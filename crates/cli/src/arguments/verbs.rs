@@ -85,3 +85,24 @@ pub(crate) enum Verb {
     /// Copy files into and out of containers.
     Cp(CopyArguments),
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::arguments::CommandLine;
+    use clap::Parser;
+
+    #[test]
+    fn both_spellings_are_read_and_a_programs_words_are_not() {
+        for (typed, meant) in [
+            ("dvs container rm web", "Container(Verb(Rm("),
+            ("dvs --host h container top web", "Container(Verb(Top { container: Some("),
+            ("dvs container prune", "Container(Prune("),
+            ("dvs top --json", "Verb(Top { container: None"),
+            ("dvs run top container", r#"command: ["top", "container"]"#),
+        ] {
+            let command = CommandLine::try_parse_from(typed.split(' ')).unwrap().command;
+            assert!(format!("{command:?}").contains(meant), "{typed}: {command:?}");
+        }
+        assert!(CommandLine::try_parse_from(["dvs", "--host"]).is_err());
+    }
+}
