@@ -255,14 +255,19 @@ impl Launcher {
     }
 
     /// Opens a file of the guest's tree with the rights of the container's root; `flags` are completed
-    /// by [`OPEN_FLAGS`], so that only the tree itself is waited for.
+    /// by [`OPEN_FLAGS`], so that only the tree itself is waited for. The result is the file's only descriptor.
     ///
     /// # Errors
     /// errno; also as [`Launcher::signal`].
     pub fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32> {
         let path = Bytes::from(path.to_vec());
         let flags = flags | OPEN_FLAGS;
-        self.ask(|request| LauncherRequest::Open { request, path, flags })?.file()
+        let file = self.ask(|request| LauncherRequest::Open { request, path, flags })?.file()?;
+        // The launcher closes its copy after it has sent it. Until then a FIFO would have an end that nobody knows of.
+        if flags & libc::O_PATH == 0 {
+            self.ask(|request| LauncherRequest::Barrier { request })?;
+        }
+        Ok(file)
     }
 
     /// Has the launcher do once more what another node has done in the guest's tree, whose server changes nothing

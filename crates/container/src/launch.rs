@@ -286,6 +286,11 @@ pub enum LauncherRequest {
         /// What.
         repetition: Repetition,
     },
+    /// Nothing; the answer shows that all earlier requests are over. Answer: `Signalled`.
+    Barrier {
+        /// The daemon's number for this request.
+        request: u64,
+    },
 }
 
 /// A folder of the guest's tree.

@@ -11,6 +11,7 @@ use dvs_sys::descriptor;
 use dvs_sys::words::Words;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 use support::{LIMIT, is_running, output_spec, possible, read_all, spec, start};
 
 #[test]
@@ -404,11 +405,16 @@ fn files_of_the_tree_are_opened_without_waiting() {
     let mut writer = std::fs::File::from(open(b"/fifo", libc::O_WRONLY).unwrap());
     writer.write_all(b"through").unwrap();
     drop(writer);
-    // The launcher may not have closed its own copy yet.
-    dvs_sys::descriptor::set_nonblocking(reader.as_fd(), false).unwrap();
     let mut text = String::new();
     reader.read_to_string(&mut text).unwrap();
     assert_eq!(text, "through");
+    drop(reader);
+    for round in 0..2000 {
+        drop(open(b"/fifo", libc::O_RDONLY).unwrap());
+        let writer =
+            std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&fifo);
+        assert!(writer.is_err(), "round {round}: the launcher still has it open");
+    }
     assert_eq!(open(b"/none", libc::O_RDONLY).unwrap_err(), libc::ENOENT);
     assert_eq!(open(b"fifo", libc::O_RDONLY).unwrap_err(), libc::EINVAL);
     running.finish();

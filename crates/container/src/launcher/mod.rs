@@ -239,6 +239,9 @@ impl Launcher {
                 let errno = repeat::repeat(&repetition).err().unwrap_or(0);
                 self.report(&LauncherEvent::Repeated { request, errno })
             }
+            LauncherRequest::Barrier { request } => {
+                self.report(&LauncherEvent::Signalled { request, errno: 0 })
+            }
             LauncherRequest::Order { id, number, signal, sender } => {
                 self.order(id, number, signal, sender)
             }
