@@ -23,7 +23,7 @@ def sync(path):
 
 
 def change(top, seed, number, sync=sync):
-    """The same tree, seed and number give the same change."""
+    """The same tree, seed and number give the same change. Returns what had to be synced."""
     choose = random.Random(f'{seed} {number}')
     folders = sorted((top / 'tree').iterdir())
     folder, other = choose.choice(folders), choose.choice(folders)
@@ -51,6 +51,7 @@ def change(top, seed, number, sync=sync):
         changed = [folder.parent]
     for path in changed:
         sync(path)
+    return changed
 
 
 if __name__ == '__main__':

@@ -60,10 +60,12 @@ def one_container(first_crash):
 
             found, before = json.loads(line()), picture(NATIVE)
             if found != before:
-                change(NATIVE, seed, done, sync=id)
+                unsynced = change(NATIVE, seed, done, sync=id)
                 done += 1
                 differ = [name for name in found | before if found.get(name) != before.get(name)]
                 assert found == picture(NATIVE), f'after crash {first_crash + number}: {differ}'
+                # Its maker was killed before it had synced it, and from now on it counts as acknowledged.
+                run(DVS, 'exec', 'box', 'sync', *(path.relative_to(NATIVE) for path in unsynced))
             if number == CRASHES_OF_A_CONTAINER:
                 break
             print(seed, done, file=inside.stdin, flush=True)
