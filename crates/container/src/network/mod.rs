@@ -67,6 +67,10 @@ const NODES_END: u16 = 0xff00;
 /// The hardware address of the way outside; its last four bytes are its mark.
 pub const GATEWAY_MAC: Mac = [0x02, 0xdc, 0xff, 0xff, 0xff, 0xfe];
 const GATEWAY_MARK: u32 = 0xffff_fffe;
+/// Where the connections are taken that the gateway gives back. Programs cannot have this TCP port, so it is always the
+/// same, and none of the ephemeral ones, which belong to nodes.
+const GATEWAY_PORT: u16 = 61_077;
+const _: () = assert!(GATEWAY_PORT > EPHEMERAL.1);
 /// The mark of connections that the daemon makes to programs in the name of clients outside: all
 /// addresses are here, so that what answers them stays.
 pub const CLIENTS_MARK: u32 = 0xffff_fffd;
@@ -305,13 +309,13 @@ pub(crate) fn build(network: &DcNetwork, tun: Option<File>) -> Result<Handles, B
     // The kernel's own first rule, which would keep everything here.
     route::remove_rule(&routes, &Rule::new(0, LOCAL_TABLE)).step("remove the local rule")?;
     let filter = Netlink::open(libc::NETLINK_NETFILTER).step("open netfilter (needs nf_tables)")?;
-    let outside = inet::transparent_listener(SocketAddr::from((ADDRESS, 0)))
+    let outside = inet::transparent_listener(SocketAddr::from((ADDRESS, GATEWAY_PORT)))
         .step("listen for connections to the outside")?;
-    let port = inet::local_address(&outside).step("listen for connections to the outside")?.port();
-    nft::prepare(&filter, libc::AF_INET, index, (GATEWAY_MARK, port))
+    nft::prepare(&filter, libc::AF_INET, index, (GATEWAY_MARK, GATEWAY_PORT))
         .step("mark arriving packets (needs nf_tables and nft_tproxy)")?;
     // Programs then find no route for IPv6, as on a host without it.
-    let second = ipv6::build(&routes, &filter, index, port).or_else(|_| outside.try_clone());
+    let second =
+        ipv6::build(&routes, &filter, index, GATEWAY_PORT).or_else(|_| outside.try_clone());
     let outside = [outside, second.step("listen for connections to the outside")?];
     let handles = Handles {
         device,
