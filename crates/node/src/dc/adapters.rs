@@ -99,6 +99,14 @@ impl RemoteDescription for Description {
         self.shared.receive(call.0, usize::try_from(length).unwrap_or(usize::MAX), wait)
     }
 
+    fn send(&self, call: CallId, data: &[u8], wait: bool) -> Result<u32, i32> {
+        Ok(u32::try_from(self.shared.send(call.0, data, wait)?).unwrap_or(u32::MAX))
+    }
+
+    fn has_met_writer(&self) -> Result<bool, i32> {
+        self.shared.has_met_writer()
+    }
+
     fn poll(&self, events: u32, wake: Option<Wake>) -> Result<u32, i32> {
         let wake = wake.map(|Wake { number, wake }| dvs_carry::Wake { number, wake });
         self.shared.poll(events, wake)
@@ -215,24 +223,32 @@ impl Hooks for TreeHooks {
         Some(Opening { thread, call: line, flags })
     }
 
-    fn fifo_opening(&self, fifo: InodeId, writers: bool, opening: Opening) -> Result<(), i32> {
+    fn is_going_on(&self, opening: &Opening) -> bool {
+        OpenCall::is_going_on(opening.thread, &opening.call)
+    }
+
+    fn fifo_opening(
+        &self,
+        fifo: &Attributes,
+        opening: &Opening,
+    ) -> Result<Option<Arc<dyn RemoteDescription>>, i32> {
         let carrier = self.carrier.get().and_then(Weak::upgrade).ok_or(libc::EIO)?;
-        let fifo = FifoId { number: fifo.number, generation: fifo.generation };
-        let end = if writers { FifoEnd::Writers } else { FifoEnd::Real };
-        if !writers && opening.flags & (libc::O_RDWR | libc::O_NONBLOCK) != 0 {
-            // Held open for others to read too (make's jobserver, `exec 3<>fifo`), which they can do
-            // on this node only.
-            if let Some(personality) = self.personality() {
-                personality.shares_by_tree();
+        let Attributes { inode: InodeId { number, generation }, mode, uid, gid, .. } = *fifo;
+        let shown = FileAttributes { mode, uid, gid, links: 1, ..FileAttributes::default() };
+        let end = if opening.only_writes() { FifoEnd::Writers } else { FifoEnd::Real };
+        let Opening { thread, call, flags } = opening.clone();
+        let opener = Opener { thread, call, writes: flags & libc::O_ACCMODE != libc::O_RDONLY };
+        match carrier.fifo_opening(FifoId { number, generation }, end, opener, shown) {
+            Ok(loan) => Ok(loan.map(|shared| {
+                Arc::new(Description { shared, foreign: true, known: Mutex::default() }) as _
+            })),
+            Err(refusal) => {
+                if let Some(personality) = self.personality() {
+                    personality.fifo_refused(thread, &refusal.to_string());
+                }
+                Err(libc::ENFILE)
             }
         }
-        let Opening { thread, call, .. } = opening;
-        carrier.fifo_opening(fifo, end, Opener { thread, call }).map_err(|refusal| {
-            if let Some(personality) = self.personality() {
-                personality.fifo_refused(thread, &refusal.to_string());
-            }
-            libc::EXDEV
-        })
     }
 
     fn follows_moves(&self) -> bool {

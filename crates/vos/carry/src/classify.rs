@@ -20,6 +20,8 @@ pub(crate) enum Class {
     FifoReader,
     /// A FIFO of the DC's tree, open for writing.
     FifoWriter,
+    /// A FIFO of the DC's tree, open for both.
+    FifoBoth,
     /// The slave side of a terminal.
     Terminal,
     /// A regular file.
@@ -64,6 +66,9 @@ pub(crate) fn attributes(fd: impl AsFd) -> Result<FileAttributes, SysError> {
     })
 }
 
+/// Stands for the DC's tree; no real device has this number.
+pub(crate) const TREE_DEVICE: u64 = u64::MAX;
+
 /// Set in the inode number that a carried file from outside the tree shows where it is attached. Our
 /// own `fstat` is refused there, so its number tells it from the tree's files.
 pub const FOREIGN_INODE: u64 = 1 << 63;
@@ -104,9 +109,8 @@ pub(crate) fn examine(fd: &OwnedFd, path: &[u8]) -> Result<Examined, SysError> {
             let directory =
                 matches!(pipe::read(fd, &mut []), Err(SysError { errno: libc::EISDIR, .. }));
             let class = classify_unseen(path, flags, pipe::capacity(fd).is_ok(), directory);
-            // No real device has this number: it stands for the tree.
             let attributes =
-                FileAttributes { device: u64::MAX, inode, ..FileAttributes::default() };
+                FileAttributes { device: TREE_DEVICE, inode, ..FileAttributes::default() };
             Ok(Examined { class, flags, attributes, tree_inode: Some(inode) })
         }
         Err(error) => Err(error),
@@ -136,12 +140,14 @@ fn classify_unseen(path: &[u8], flags: i32, is_pipe: bool, is_directory: bool) -
         return match access(flags) {
             libc::O_RDONLY => Class::FifoReader,
             libc::O_WRONLY => Class::FifoWriter,
-            _ => Class::Unsupported(Kind::TreeFifo),
+            _ => Class::FifoBoth,
         };
     }
     match (is_directory, named) {
         (true, true) => Class::ByPath,
         (true, false) => Class::Unsupported(Kind::DeletedDirectory),
+        // Also without a name any more: its users wake each other by futexes.
+        (false, _) if path.starts_with(b"/dev/shm/") => Class::Unsupported(Kind::MemoryFile),
         (false, _) if flags & libc::O_DIRECT != 0 => Class::Unsupported(Kind::DirectFile),
         (false, _) => Class::File,
     }
@@ -256,13 +262,14 @@ mod tests {
         assert_eq!(file(b"/a (deleted)", libc::O_WRONLY | libc::O_APPEND), Class::File);
         assert_eq!(file(b"/a", libc::O_DIRECT), Class::Unsupported(Kind::DirectFile));
         assert_eq!(file(b"/a", libc::O_PATH), Class::ByPath);
+        assert_eq!(file(b"/dev/shm/a (deleted)", read), Class::Unsupported(Kind::MemoryFile));
         assert_eq!(classify_unseen(b"/d", read, false, true), Class::ByPath);
         let deleted = classify_unseen(b"/d (deleted)", read, false, true);
         assert_eq!(deleted, Class::Unsupported(Kind::DeletedDirectory));
         let fifo = |flags| classify_unseen(b"/f", flags, true, false);
         assert_eq!(fifo(read), Class::FifoReader);
         assert_eq!(fifo(libc::O_WRONLY | libc::O_NONBLOCK), Class::FifoWriter);
-        assert_eq!(fifo(libc::O_RDWR), Class::Unsupported(Kind::TreeFifo));
+        assert_eq!(fifo(libc::O_RDWR), Class::FifoBoth);
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl SharedDescription {
         }
     }
 
-    fn done(&self, operation: DescriptionOperation) -> Result<(), i32> {
+    pub(crate) fn done(&self, operation: DescriptionOperation) -> Result<(), i32> {
         match self.call(operation)? {
             DescriptionOutcome::Done => Ok(()),
             _ => Err(libc::EPROTO),
@@ -271,6 +271,8 @@ pub(crate) fn perform(
         // The first belongs to the description's lock, which its keeper has, the others to pipes.
         DescriptionOperation::Lock { .. }
         | DescriptionOperation::Receive { .. }
+        | DescriptionOperation::Send { .. }
+        | DescriptionOperation::FindWriter
         | DescriptionOperation::Poll { .. } => Err(libc::EINVAL),
         DescriptionOperation::Seek { offset, whence } => {
             let whence = i32::try_from(whence).map_err(|_| libc::EINVAL)?;

@@ -183,7 +183,7 @@ pub enum Kind {
     Socket,
     /// A FIFO opened for reading and writing.
     ReadWritePipe,
-    /// A FIFO of the file tree that is open for reading and writing, or not read at this moment.
+    /// A FIFO of the file tree that is not read at this moment.
     TreeFifo,
     /// The controlling terminal's own device.
     ControllingTerminal,
@@ -199,7 +199,7 @@ pub enum Kind {
     DirectFile,
     /// A file with `fcntl` locks of this node.
     LockedFile,
-    /// A memfd.
+    /// A memfd, or a file below `/dev/shm`.
     MemoryFile,
     /// A file from outside the tree that has been carried here: what it is cannot be asked here.
     ForeignFile,
@@ -214,7 +214,7 @@ impl std::fmt::Display for Kind {
         formatter.write_str(match self {
             Kind::Socket => "a socket",
             Kind::ReadWritePipe => "a FIFO open for reading and writing",
-            Kind::TreeFifo => "a named FIFO open for both, or that nobody reads now",
+            Kind::TreeFifo => "a named FIFO that nobody reads now",
             Kind::ControllingTerminal => "the controlling terminal",
             Kind::TerminalMaster => "a terminal's master",
             Kind::CharacterDevice => "a character device",
@@ -222,7 +222,7 @@ impl std::fmt::Display for Kind {
             Kind::Anonymous => "an epoll, eventfd, signalfd, timerfd, inotify or pidfd",
             Kind::LockedFile => "a file with record locks",
             Kind::DirectFile => "a file opened with O_DIRECT",
-            Kind::MemoryFile => "a memfd",
+            Kind::MemoryFile => "a memfd or other shared memory",
             Kind::ForeignFile => {
                 "a file from outside the container, carried here from another node"
             }

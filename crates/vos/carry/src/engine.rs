@@ -587,6 +587,15 @@ fn room(fd: impl AsFd) -> Option<usize> {
     Some(capacity.saturating_sub(used).max(PAGE))
 }
 
+/// Whether a pipe has a writer, or something in it.
+pub(crate) fn is_written(reader: &OwnedFd) -> bool {
+    let Ok((_reader, writer)) = pipe::pair(PipeFlags { nonblocking: true, packet: false }) else {
+        return true;
+    };
+    // Nothing and no writer: the end. Nothing yet: EAGAIN.
+    !matches!(pipe::tee(reader, &writer, 1), Ok(0))
+}
+
 /// Whether the readers of a pipe's write end are gone.
 pub(crate) fn no_reader(fd: impl AsFd) -> bool {
     dvs_sys::poll::one(fd, 0, Some(std::time::Duration::ZERO))

@@ -129,6 +129,13 @@ impl Exporter {
             Class::FifoReader => {
                 input(self.fifo(number, tree_inode, FifoEnd::Real, libc::O_RDONLY)?)
             }
+            Class::FifoBoth => Prepared::Input {
+                own: self.fifo(number, tree_inode, FifoEnd::Real, libc::O_RDWR)?,
+                pipe,
+                ahead: false,
+                flags: kept_flags | libc::O_RDWR.cast_unsigned(),
+                attributes,
+            },
             Class::Terminal => {
                 let settings = terminal::attributes(&fd).map_err(failure)?;
                 let size = terminal::window_size(&fd).map_err(failure)?;
@@ -323,7 +330,9 @@ fn start(
 /// but stores of tokens for many (make's jobserver).
 fn stores(seen: &[Seen]) -> Vec<(u64, u64)> {
     let pipe = |one: &Seen| (one.examined.attributes.device, one.examined.attributes.inode);
-    let written = |one: &&Seen| matches!(one.examined.class, Class::PipeWriter | Class::FifoWriter);
+    let written = |one: &&Seen| {
+        matches!(one.examined.class, Class::PipeWriter | Class::FifoWriter | Class::FifoBoth)
+    };
     seen.iter().filter(written).map(pipe).collect()
 }
 

@@ -1,7 +1,7 @@
 //! Named FIFOs between nodes.
 //!
-//! A FIFO of the tree is a pipe of the kernel, and each node's mount has its own. So the *readers* of
-//! a FIFO are kept on one node, where its real pipe is; writers may be anywhere. A writer opens a
+//! A FIFO of the tree is a pipe of the kernel, and each node's mount has its own. So the real pipe is
+//! that of one node, whose program was the first to read; writers may be anywhere. A writer opens a
 //! *writers' end* instead of the real FIFO: another inode of the mount with a pipe of its own, which is
 //! emptied into the real one by an output stream, as the pipe of a placed program is.
 //!
@@ -14,12 +14,14 @@
 //! | role | node | knows |
 //! |---|---|---|
 //! | registrar | the container's home | which node reads, who waits for a reader |
-//! | reader | where the FIFO is read | its openers, the streams that come in |
+//! | reader | where the real pipe is | its openers, the streams that come in |
+//! | borrower | every other node with a reader | whom it has asked |
 //! | writer | every node with a writer | its openers, its stream |
 //!
-//! `core` is the protocol, `bridge` the thread that does what it wants. A second node that opens the
-//! FIFO for reading while the first one does is refused ([`FifoRefusal`]): bytes of a pipe go to one
-//! reader only, and who it is cannot be decided between nodes before one of them really reads.
+//! Bytes of a pipe go to one reader only, and who it is cannot be decided before one of them really reads. So a
+//! reader of another node *borrows* an end of the real pipe, on which each of its reads is done.
+//!
+//! `core` is the protocol, `bridge` the thread that does what it wants.
 
 pub(crate) mod bridge;
 pub(crate) mod core;
@@ -28,8 +30,10 @@ mod simulation;
 
 use serde::{Deserialize, Serialize};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use crate::messages::StreamId;
+use crate::description::SharedDescription;
+use crate::messages::{DescriptionId, StreamId};
 
 /// Most FIFOs that are known at a time, in each role.
 pub const MAX_FIFOS: usize = 16_384;
@@ -59,18 +63,17 @@ pub struct Opener {
     pub thread: u32,
     /// What tells the call from its other calls.
     pub call: String,
+    /// It opens for writing, alone or too.
+    pub writes: bool,
 }
 
-/// Why a FIFO cannot be opened here.
+/// A FIFO cannot be opened: over [`MAX_FIFOS`] or another bound, or the container is ending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum FifoRefusal {
-    /// Another node's programs read it.
-    #[error("the FIFO is being read on node {0}, and a FIFO can be read on one node only")]
-    ReadElsewhere(u16),
-    /// Over [`MAX_FIFOS`], or the container is ending.
-    #[error("too many FIFOs are in use")]
-    TooMany,
-}
+#[error("too many FIFOs are in use")]
+pub struct FifoRefusal;
+
+/// How an opening goes on: by itself, or with an end that was borrowed for it.
+pub(crate) type Opened = Result<Option<Arc<SharedDescription>>, FifoRefusal>;
 
 /// What a bridge needs of the container.
 pub trait FifoHost: Send + Sync {
@@ -95,6 +98,20 @@ pub enum FifoMessage {
     YieldAsked,
     /// To the registrar: nobody reads here (any more), or somebody does.
     Yielded(bool),
+    /// To the reader's node: a program here wants to read, too.
+    Borrow {
+        /// The borrower's number for it.
+        ask: u64,
+        /// And to write.
+        writes: bool,
+    },
+    /// Its answer.
+    Lent {
+        /// As it was asked.
+        ask: u64,
+        /// An end of the real pipe; `None`: that is not here any more.
+        end: Option<DescriptionId>,
+    },
     /// To the registrar: a program here wants to write.
     Want,
     /// Its answer: nobody reads; it will say when somebody does.

@@ -7,12 +7,12 @@ use dvs_sys::error::SysError;
 use dvs_sys::pipe::{self, PipeFlags};
 use dvs_sys::{descriptor, terminal};
 
-use crate::classify::FOREIGN_INODE;
 use crate::core::MAX_WINDOW;
 use crate::description::SharedDescription;
 use crate::descriptor::{Carried, CarriedDescriptor, Local, LocalDescriptor, MAX_DESCRIPTORS};
 use crate::engine::{Engine, OpenFile, StandIn, shown, window_size};
-use crate::messages::{FileAttributes, ProgramKey, StreamId, TerminalAttributes, TerminalSize};
+use crate::messages::{ProgramKey, StreamId, TerminalAttributes, TerminalSize};
+use crate::reading::Pipe;
 use crate::transport::AttachRequest;
 
 /// Status flags that a home may ask for.
@@ -172,15 +172,8 @@ impl Importer {
                 })
             }
             Carried::SharedPipe { description, flags, attributes } => {
-                // Shown as a file that has no offset; its number is found again when a program here
-                // hands it on (see `Engine::shared_pipe`).
-                let inode = FOREIGN_INODE | description.0;
-                let mode = (attributes.mode & !libc::S_IFMT) | libc::S_IFREG;
-                let attributes = FileAttributes { inode, mode, ..attributes };
-                let engine = self.engine.weak();
-                let shared = SharedDescription::of_pipe(engine, from, description, attributes);
-                let shared = Arc::new(shared);
-                self.engine.note_pipe(&shared);
+                let shared = self.engine.stand_in_for_pipe((from, description), attributes);
+                let attributes = shared.pipe.as_ref().map(Pipe::attributes).unwrap_or_default();
                 let request = AttachRequest {
                     description: shared,
                     attributes,

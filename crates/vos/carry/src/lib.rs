@@ -181,6 +181,7 @@ impl Carrier {
     /// A thread is about to open an end of a FIFO: for reading (and perhaps writing too) the FIFO
     /// itself, for writing the writers' end. Returns when it may go on, after at most a message or
     /// two; it waits for its other end in the kernel, and so does an open without `O_NONBLOCK`.
+    /// Where another node reads the FIFO, the answer is what to open instead, with these `attributes`.
     ///
     /// # Errors
     /// [`FifoRefusal`]: the open is to fail.
@@ -189,8 +190,9 @@ impl Carrier {
         fifo: FifoId,
         end: FifoEnd,
         opener: Opener,
-    ) -> Result<(), FifoRefusal> {
-        self.engine.fifo_opening(fifo, end, opener)
+        attributes: FileAttributes,
+    ) -> Result<Option<Arc<SharedDescription>>, FifoRefusal> {
+        self.engine.fifo_opening(fifo, end, opener, attributes)
     }
 
     /// A message from another node, in the order in which they were posted. Never waits; posts what

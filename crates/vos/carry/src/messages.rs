@@ -8,7 +8,7 @@ use crate::fifo::{FifoId, FifoMessage};
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol; leads every encoded message.
-pub const PROTOCOL: u8 = 3;
+pub const PROTOCOL: u8 = 4;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Bytes of stream data that one message carries at most; small, so that streams take turns.
@@ -145,6 +145,16 @@ pub enum DescriptionOperation {
         /// The answer waits for bytes; otherwise `EAGAIN` where there are none.
         wait: bool,
     },
+    /// `write` of a FIFO that is open for both. Answer: `Written`.
+    Send {
+        /// At most [`MAX_PAYLOAD`] bytes.
+        #[serde(with = "serde_bytes")]
+        data: Vec<u8>,
+        /// The answer waits for room for all; otherwise `EAGAIN` where there is none.
+        wait: bool,
+    },
+    /// Whether a FIFO has a writer, or has had one since it was opened. Answer: `Done`, else `EAGAIN`.
+    FindWriter,
     /// `poll` of a pipe. Answer: `Ready`.
     Poll {
         /// What is asked for.
@@ -403,7 +413,10 @@ impl CarryMessage {
                 {
                     return Err(MessageError::Bound("length"));
                 }
-                DescriptionOperation::Write { data, .. } if data.len() > MAX_PAYLOAD => {
+                DescriptionOperation::Write { data, .. }
+                | DescriptionOperation::Send { data, .. }
+                    if data.len() > MAX_PAYLOAD =>
+                {
                     return Err(MessageError::Bound("data"));
                 }
                 _ => {}

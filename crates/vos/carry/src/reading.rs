@@ -1,4 +1,4 @@
-//! Away: reading a pipe that stays at home, as the program needs it.
+//! Away: reading a pipe that stays at home, as the program needs it; and writing to one that is open for both.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -53,6 +53,27 @@ impl SharedDescription {
         match self.interruptible(call, DescriptionOperation::Receive { length, wait })? {
             DescriptionOutcome::Data { data, .. } if data.len() <= length as usize => Ok(data),
             _ => Err(libc::EPROTO),
+        }
+    }
+
+    /// `write` of the first [`MAX_PAYLOAD`] bytes of `data`: how many were taken. `wait` and `call` as in
+    /// [`SharedDescription::receive`]; one that is interrupted after it has written something answers how much.
+    pub fn send(&self, call: u64, data: &[u8], wait: bool) -> Result<usize, i32> {
+        let data = data.get(..MAX_PAYLOAD).unwrap_or(data).to_vec();
+        let most = data.len();
+        match self.interruptible(call, DescriptionOperation::Send { data, wait })? {
+            DescriptionOutcome::Written { length, .. } if length as usize <= most => {
+                Ok(length as usize)
+            }
+            _ => Err(libc::EPROTO),
+        }
+    }
+
+    /// Whether a FIFO has a writer, or has had one since it was opened: what `open` waits for.
+    pub fn has_met_writer(&self) -> Result<bool, i32> {
+        match self.done(DescriptionOperation::FindWriter) {
+            Err(libc::EAGAIN) => Ok(false),
+            done => done.map(|()| true),
         }
     }
 

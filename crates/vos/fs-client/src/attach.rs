@@ -121,6 +121,23 @@ pub trait RemoteDescription: Send + Sync {
         Err(libc::EINVAL)
     }
 
+    /// `write` of a stream; `wait` and `call` as in [`Self::receive`].
+    ///
+    /// # Errors
+    /// errno.
+    fn send(&self, call: CallId, data: &[u8], wait: bool) -> Result<u32, i32> {
+        let _ = (call, data, wait);
+        Err(libc::EINVAL)
+    }
+
+    /// Whether a stream has a writer, or has had one since it was opened.
+    ///
+    /// # Errors
+    /// errno.
+    fn has_met_writer(&self) -> Result<bool, i32> {
+        Ok(true)
+    }
+
     /// Which of the `poll(2)` events are so now (and errors, which are always told). If none is,
     /// `wake` is called when that may have changed.
     ///

@@ -6,6 +6,9 @@
 //! it opens anything the kernel asks for the attributes, since those of a FIFO may not be kept: that is
 //! when [`crate::Hooks::fifo_opening`] is called.
 //!
+//! Where another node has the real pipe, a reader gets a stream that was *borrowed* from there. Its question is
+//! answered with `ESTALE`, upon which the kernel looks the name up once more, and finds the stream.
+//!
 //! The bridge itself opens either end from within the container, by a name that is good once.
 
 use dvs_fs::messages::InodeId;

@@ -1,8 +1,10 @@
 //! What the personality wants to know of the tree's use: programs that begin to share something that
 //! works only within one node.
 
+use crate::attach::RemoteDescription;
 use crate::sockets::SocketFile;
-use dvs_fs::messages::InodeId;
+use dvs_fs::messages::{Attributes, InodeId};
+use std::sync::Arc;
 
 /// What a thread is opening, seen while it waits for the file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,14 +46,25 @@ pub trait Hooks: Send + Sync {
         None
     }
 
+    /// Whether its thread is still in this call.
+    fn is_going_on(&self, opening: &Opening) -> bool {
+        let _ = opening;
+        false
+    }
+
     /// A thread is about to open a FIFO: its writers' end for writing, or itself for anything else.
-    /// Called on a thread that may wait; the open goes on when this returns.
+    /// Called on a thread that may wait; the open goes on when this returns, and gets the stream that is
+    /// returned, if any, in the FIFO's place.
     ///
     /// # Errors
     /// errno of the open.
-    fn fifo_opening(&self, fifo: InodeId, writers: bool, opening: Opening) -> Result<(), i32> {
-        let _ = (fifo, writers, opening);
-        Ok(())
+    fn fifo_opening(
+        &self,
+        fifo: &Attributes,
+        opening: &Opening,
+    ) -> Result<Option<Arc<dyn RemoteDescription>>, i32> {
+        let _ = (fifo, opening);
+        Ok(None)
     }
 
     /// Whether [`Hooks::directory_moved`] wants to be called.

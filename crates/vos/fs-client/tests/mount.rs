@@ -223,9 +223,13 @@ fn writers_of_a_fifo_get_an_end_of_their_own() {
                 }
             }
         }
-        fn fifo_opening(&self, fifo: InodeId, writers: bool, _: Opening) -> Result<(), i32> {
-            self.opened.lock().unwrap().push((fifo, writers));
-            Ok(())
+        fn fifo_opening(
+            &self,
+            fifo: &dvs_fs::messages::Attributes,
+            opening: &Opening,
+        ) -> Result<Option<Arc<dyn dvs_fs_client::RemoteDescription>>, i32> {
+            self.opened.lock().unwrap().push((fifo.inode, opening.only_writes()));
+            Ok(None)
         }
     }
     in_child("writers_of_a_fifo_get_an_end_of_their_own", || {

@@ -1,5 +1,5 @@
 //! Streams from the writers' end of a FIFO, on this or another node, into the FIFO (see
-//! [`crate::fifo`]). They belong to no program: nothing is drained at a program's end.
+//! [`crate::fifo`]), and ends of it that are lent to readers of other nodes. They belong to no program: nothing is drained at a program's end.
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
@@ -7,9 +7,10 @@ use std::sync::{Arc, OnceLock};
 use dvs_sys::descriptor::set_nonblocking;
 
 use super::{Engine, State};
+use crate::classify::TREE_DEVICE;
 use crate::fifo::bridge::Bridge;
-use crate::fifo::{FifoEnd, FifoHost, FifoId, FifoRefusal, Opener};
-use crate::messages::{CarryMessage, ProgramKey, StreamId};
+use crate::fifo::{FifoEnd, FifoHost, FifoId, Opened, Opener};
+use crate::messages::{CarryMessage, DescriptionId, FileAttributes, ProgramKey, StreamId};
 
 /// Called when a stream is over. Under the engine's lock: it must not wait.
 pub(super) type Over = Box<dyn FnOnce() + Send>;
@@ -42,8 +43,27 @@ impl Engine {
         fifo: FifoId,
         end: FifoEnd,
         opener: Opener,
-    ) -> Result<(), FifoRefusal> {
-        self.fifos.get().map_or(Ok(()), |bridge| bridge.opening(fifo, end, opener))
+        attributes: FileAttributes,
+    ) -> Opened {
+        self.fifos.get().map_or(Ok(None), |bridge| bridge.opening(fifo, end, opener, attributes))
+    }
+
+    /// Where the FIFO is read: keeps an end of it for a reader of another node.
+    pub(crate) fn lend_fifo(&self, to: u16, fifo: FifoId, end: OwnedFd) -> Option<DescriptionId> {
+        let program = nobody(self.config.node);
+        self.locked(|state, _| {
+            if !state.home_has_room(1) {
+                return None;
+            }
+            let lent = state.home_reader(to, program, end, (TREE_DEVICE, fifo.number)).ok();
+            state.home_finished(program);
+            lent
+        })
+    }
+
+    /// Whether a program of another node reads this node's FIFO.
+    pub(crate) fn has_lent_fifo(&self, fifo: FifoId) -> bool {
+        self.locked(|state, _| state.home_keeps((TREE_DEVICE, fifo.number)))
     }
 
     /// Opens an end of a FIFO of the tree; `None`: not possible, or FIFOs are not bridged.

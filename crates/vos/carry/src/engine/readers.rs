@@ -1,9 +1,9 @@
-//! Pipes at home that programs elsewhere read as they need: a second reader of a pipe, and whoever
-//! holds both its ends (make's jobserver).
+//! Pipes at home that programs elsewhere read as they need: a second reader of a pipe, whoever
+//! holds both its ends (make's jobserver), and who opens a FIFO that is read on another node.
 //!
 //! Nothing is sent ahead. Each `read` of such a program is one request, done here by one `read` of
 //! the real pipe; so all who read it, here and on other nodes, get each byte once, and the kernel
-//! decides among them as it does natively.
+//! decides among them as it does natively. A FIFO that is open for both is written in the same way.
 //!
 //! One program elsewhere may have the same pipe as an input stream, which is filled ahead (see
 //! [`crate::core::InputSender`]). What it has been sent and has not read is recalled before somebody
@@ -15,15 +15,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dvs_sys::error::SysError;
+use dvs_sys::poll::Epoll;
 
-use super::{Effects, Engine, IN, ONCE, Reply, Request, State, Watched};
+use super::{Effects, Engine, IN, ONCE, OUT, Reply, Request, State, Watched};
 use crate::description::SharedDescription;
 use crate::messages::{
-    CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, ProgramKey,
+    CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes,
+    ProgramKey,
 };
 use crate::reading::Wake;
 
-/// Most reads of one program that wait; further ones are answered `EAGAIN`.
+/// Most reads of one program that wait, and most writes; further ones are answered `EAGAIN`.
 pub const MAX_READS: usize = 1024;
 
 /// Identity of a pipe: device and inode.
@@ -46,8 +48,64 @@ struct Here {
     key: u64,
     pipe: Pipe,
     waiting: VecDeque<Read>,
+    writes: VecDeque<Write>,
     /// The other side polls it and wants to hear when it is ready.
     polled: bool,
+    /// What `fd` is watched for, until the next event.
+    events: u32,
+}
+
+impl Here {
+    fn watch_for(&mut self, epoll: &Epoll, events: u32) {
+        self.events |= events;
+        let _ = epoll.modify(&self.fd, self.events | ONCE, self.key);
+    }
+
+    /// Does the writes that wait, as far as there is room.
+    fn write(&mut self, to: u16, epoll: &Epoll, effects: &mut Effects) {
+        let mut left = VecDeque::new();
+        while let Some(mut write) = self.writes.pop_front() {
+            let rest = write.data.get(write.done..).unwrap_or_default();
+            let errno = match super::write_now(&self.fd, rest) {
+                Ok(count) => {
+                    write.done += count;
+                    libc::EAGAIN
+                }
+                Err(error) => error.errno,
+            };
+            if write.wait && errno == libc::EAGAIN && write.done < write.data.len() {
+                left.push_back(write);
+            } else {
+                effects.post(to, write.answer(errno));
+            }
+        }
+        self.writes = left;
+        if !self.writes.is_empty() {
+            self.watch_for(epoll, OUT);
+        }
+    }
+
+    fn ready(&self, events: i16) -> u32 {
+        let found = dvs_sys::poll::one(&self.fd, events, Some(Duration::ZERO));
+        u32::try_from(found.unwrap_or(libc::POLLERR)).unwrap_or(0)
+    }
+}
+
+struct Write {
+    request: u64,
+    data: Vec<u8>,
+    done: usize,
+    wait: bool,
+}
+
+impl Write {
+    /// `errno` counts if nothing was written.
+    fn answer(&self, errno: i32) -> CarryMessage {
+        let length = u32::try_from(self.done).unwrap_or(u32::MAX);
+        let written = DescriptionOutcome::Written { length, position: 0 };
+        let result = if length > 0 || self.data.is_empty() { Ok(written) } else { Err(errno) };
+        CarryMessage::DescriptionReply { request: self.request, result }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -64,10 +122,22 @@ impl Reader {
 }
 
 impl Engine {
-    /// A stand-in for a pipe of another node is made here.
-    pub(crate) fn note_pipe(&self, shared: &Arc<SharedDescription>) {
-        let name = (shared.home(), shared.description);
-        self.locked(|state, _| state.away.pipes.insert(name, Arc::downgrade(shared)));
+    /// Makes the stand-in for a pipe that another node keeps for this one. It is shown as a file that has no offset;
+    /// its number is found again when a program here hands it on.
+    pub(crate) fn stand_in_for_pipe(
+        &self,
+        (home, description): (u16, DescriptionId),
+        pipe: FileAttributes,
+    ) -> Arc<SharedDescription> {
+        let inode = crate::FOREIGN_INODE | description.0;
+        let mode = (pipe.mode & !libc::S_IFMT) | libc::S_IFREG;
+        let attributes = FileAttributes { inode, mode, ..pipe };
+        let shared =
+            Arc::new(SharedDescription::of_pipe(self.weak(), home, description, attributes));
+        self.locked(|state, _| {
+            state.away.pipes.insert((home, description), Arc::downgrade(&shared))
+        });
+        shared
     }
 
     /// The stand-in with this inode number.
@@ -91,7 +161,8 @@ impl State {
     ) -> Result<DescriptionId, SysError> {
         let number = DescriptionId(self.home.number());
         let key = self.watch(&fd, ONCE, Watched::Reader(number))?;
-        let here = Here { fd, key, pipe, waiting: VecDeque::new(), polled: false };
+        let (waiting, writes) = Default::default();
+        let here = Here { fd, key, pipe, waiting, writes, polled: false, events: 0 };
         self.home.readers.insert(number, Reader { to, source: Source::Here(here) });
         self.home.placed(program, to).descriptions.push(number);
         Ok(number)
@@ -108,6 +179,12 @@ impl State {
         self.home.readers.insert(number, Reader { to, source: Source::Relay(shared) });
         self.home.placed(program, to).descriptions.push(number);
         number
+    }
+
+    /// Whether a pipe is kept for another node.
+    pub(super) fn home_keeps(&self, pipe: Pipe) -> bool {
+        let is_it = |it: &Reader| matches!(&it.source, Source::Here(here) if here.pipe == pipe);
+        self.home.readers.values().any(is_it)
     }
 
     /// Whether somebody waits to read a pipe, before whom nobody may be sent anything ahead.
@@ -150,13 +227,23 @@ impl State {
                 here.waiting.push_back(Read { request, length, wait });
                 self.home_serve(number, effects);
             }
+            DescriptionOperation::Send { .. } if here.writes.len() >= MAX_READS => {
+                answer(effects, Err(libc::EAGAIN));
+            }
+            DescriptionOperation::Send { data, wait } => {
+                here.writes.push_back(Write { request, data, done: 0, wait });
+                here.write(from, &self.epoll, effects);
+            }
+            DescriptionOperation::FindWriter => {
+                // A hang-up is shown only after a writer has come and gone.
+                let found = super::is_written(&here.fd) || here.ready(libc::POLLIN) != 0;
+                answer(effects, found.then_some(DescriptionOutcome::Done).ok_or(libc::EAGAIN));
+            }
             DescriptionOperation::Poll { events, notify } => {
-                let wanted = i16::try_from(events).unwrap_or(libc::POLLIN);
-                let found = dvs_sys::poll::one(&here.fd, wanted, Some(Duration::ZERO));
-                let found = u32::try_from(found.unwrap_or(libc::POLLERR)).unwrap_or(0);
+                let found = here.ready(i16::try_from(events).unwrap_or(libc::POLLIN));
                 if notify && found == 0 {
                     here.polled = true;
-                    let _ = self.epoll.modify(&here.fd, IN | ONCE, here.key);
+                    here.watch_for(&self.epoll, events & (IN | OUT));
                 }
                 answer(effects, Ok(DescriptionOutcome::Ready(found)));
             }
@@ -164,13 +251,15 @@ impl State {
         }
     }
 
-    /// Something may be in a pipe.
+    /// Something may be in a pipe, or room for more.
     pub(super) fn home_reader_happened(&mut self, number: DescriptionId, effects: &mut Effects) {
         let Some(reader) = self.home.readers.get_mut(&number) else { return };
-        if let Source::Here(here) = &mut reader.source
-            && std::mem::take(&mut here.polled)
-        {
-            effects.post(reader.to, CarryMessage::DescriptionReady { description: number });
+        if let Source::Here(here) = &mut reader.source {
+            here.events = 0;
+            if std::mem::take(&mut here.polled) {
+                effects.post(reader.to, CarryMessage::DescriptionReady { description: number });
+            }
+            here.write(reader.to, &self.epoll, effects);
         }
         self.home_serve(number, effects);
     }
@@ -214,7 +303,7 @@ impl State {
         if here.waiting.is_empty() {
             self.home_offer(pipe, effects);
         } else {
-            let _ = self.epoll.modify(&here.fd, IN | ONCE, here.key);
+            here.watch_for(&self.epoll, IN);
         }
     }
 
@@ -242,7 +331,7 @@ impl State {
         }
     }
 
-    /// A read is not wanted any more. False: there is none like it.
+    /// A read or write is not wanted any more. False: there is none like it.
     pub(super) fn home_read_cancelled(
         &mut self,
         from: u16,
@@ -253,20 +342,17 @@ impl State {
             effects.post(home, CarryMessage::DescriptionCancel { request: passed_on });
             return true;
         }
-        let found =
-            self.home.readers.values_mut().filter(|reader| reader.to == from).find_map(|reader| {
-                match &mut reader.source {
-                    Source::Here(here) => {
-                        let at = here.waiting.iter().position(|read| read.request == request)?;
-                        here.waiting.remove(at);
-                        Some(here.pipe)
-                    }
-                    Source::Relay(_) => None,
-                }
-            });
-        let Some(pipe) = found else { return false };
-        let result = Err(libc::EINTR);
-        effects.post(from, CarryMessage::DescriptionReply { request, result });
+        let mut theirs = self.home.readers.values_mut().filter(|reader| reader.to == from);
+        let found = theirs.find_map(|reader| {
+            let Source::Here(here) = &mut reader.source else { return None };
+            if let Some(at) = here.writes.iter().position(|write| write.request == request) {
+                return Some((here.pipe, here.writes.remove(at)?.answer(libc::EINTR)));
+            }
+            here.waiting.remove(here.waiting.iter().position(|read| read.request == request)?);
+            Some((here.pipe, CarryMessage::DescriptionReply { request, result: Err(libc::EINTR) }))
+        });
+        let Some((pipe, answer)) = found else { return false };
+        effects.post(from, answer);
         if !self.home_is_wanted(pipe) {
             self.home_offer(pipe, effects);
         }
@@ -348,18 +434,49 @@ impl State {
 mod tests {
     use super::*;
     use crate::memory::{Delivery, MemoryNetwork};
-    use crate::messages::FileAttributes;
     use dvs_sys::pipe;
     use std::sync::mpsc::channel;
 
     const PATIENCE: Duration = Duration::from_secs(30);
 
     fn stand_in(of: &Arc<Engine>, home: u16, number: DescriptionId) -> Arc<SharedDescription> {
-        let attributes = FileAttributes::default();
-        let shared = SharedDescription::of_pipe(of.weak(), home, number, attributes);
-        let shared = Arc::new(shared);
-        of.note_pipe(&shared);
-        shared
+        of.stand_in_for_pipe((home, number), FileAttributes::default())
+    }
+
+    #[test]
+    fn a_pipe_that_is_open_for_both_is_written_from_another_node() {
+        let network = MemoryNetwork::new(Delivery::Threaded);
+        let carriers = [1, 2].map(|node| network.carrier(node));
+        let [home, away] = carriers.each_ref().map(|carrier| &carrier.engine);
+        let (read, _) = pipe::pair(pipe::PipeFlags::default()).unwrap();
+        let capacity = pipe::capacity(&read).unwrap();
+        let own = pipe::reopen(&read, libc::O_RDWR | libc::O_NONBLOCK).unwrap();
+        let program = ProgramKey { home: 1, number: 1 };
+        let number = home.locked(|state, _| state.home_reader(2, program, own, (1, 1))).unwrap();
+        let both = stand_in(away, 1, number);
+        assert_eq!(both.has_met_writer(), Ok(true));
+        let much = vec![7; 2 * capacity];
+        let drain = || assert_eq!(pipe::read(&read, &mut vec![0; capacity]).unwrap(), capacity);
+        let is_filled = || dvs_sys::poll::one(&read, libc::POLLIN, Some(PATIENCE)).unwrap() != 0;
+
+        assert_eq!(both.send(1, &much, false), Ok(capacity));
+        assert_eq!(both.send(2, b"x", false), Err(libc::EAGAIN));
+        let (sender, woken) = channel();
+        let wake = Wake { number: 1, wake: Box::new(move || sender.send(()).unwrap()) };
+        assert_eq!(both.poll(OUT, Some(wake)), Ok(0));
+        drain();
+        woken.recv_timeout(PATIENCE).unwrap();
+
+        std::thread::scope(|scope| {
+            let whole = scope.spawn(|| both.send(3, &much, true));
+            drain();
+            assert_eq!(whole.join().unwrap(), Ok(much.len()));
+            drain();
+            let part = scope.spawn(|| both.send(4, &much, true));
+            assert!(is_filled());
+            both.interrupt(4);
+            assert_eq!(part.join().unwrap(), Ok(capacity));
+        });
     }
 
     /// A program placed on node 2 starts one on node 3: what it reads is node 1's.

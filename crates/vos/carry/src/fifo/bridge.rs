@@ -7,12 +7,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::Duration;
 
-use dvs_sys::pipe::{self, PipeFlags};
-
-use super::core::{Core, World};
-use super::{FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, Opener};
-use crate::engine::Engine;
-use crate::messages::{CarryMessage, StreamId};
+use super::core::{Core, Loan, World};
+use super::{FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, Opened, Opener};
+use crate::engine::{Engine, is_written};
+use crate::messages::{CarryMessage, DescriptionId, FileAttributes, StreamId};
 
 /// Most events that wait. Openings beyond it are refused; a message of a peer beyond it is lost.
 const MAX_EVENTS: usize = 65_536;
@@ -25,6 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 const READ: i32 = libc::O_RDONLY | libc::O_NONBLOCK;
 const WRITE: i32 = libc::O_WRONLY | libc::O_NONBLOCK;
+const BOTH: i32 = libc::O_RDWR | libc::O_NONBLOCK;
 
 enum Event {
     Reader(FifoId, Opener, u64),
@@ -40,7 +39,8 @@ struct Inbox {
     running: bool,
     stopped: bool,
     last_ask: u64,
-    asks: HashMap<u64, SyncSender<Result<(), FifoRefusal>>>,
+    /// Who waits, and what its FIFO looks like.
+    asks: HashMap<u64, (SyncSender<Opened>, FileAttributes)>,
 }
 
 /// The FIFOs of one (node, DC).
@@ -75,23 +75,24 @@ impl Bridge {
         fifo: FifoId,
         end: FifoEnd,
         opener: Opener,
-    ) -> Result<(), FifoRefusal> {
+        attributes: FileAttributes,
+    ) -> Opened {
         let (sender, receiver) = sync_channel(1);
         let ask = {
             let mut inbox = self.inbox.lock().unwrap();
             if inbox.stopped || inbox.asks.len() >= MAX_EVENTS {
-                return Err(FifoRefusal::TooMany);
+                return Err(FifoRefusal);
             }
             inbox.last_ask += 1;
             let ask = inbox.last_ask;
-            inbox.asks.insert(ask, sender);
+            inbox.asks.insert(ask, (sender, attributes));
             ask
         };
         self.push(match end {
             FifoEnd::Real => Event::Reader(fifo, opener, ask),
             FifoEnd::Writers => Event::Writer(fifo, opener, ask),
         });
-        let answer = receiver.recv_timeout(PATIENCE).unwrap_or(Err(FifoRefusal::TooMany));
+        let answer = receiver.recv_timeout(PATIENCE).unwrap_or(Err(FifoRefusal));
         self.inbox.lock().unwrap().asks.remove(&ask);
         answer
     }
@@ -219,12 +220,20 @@ impl World for Doing<'_> {
         }
     }
 
-    fn answer(&mut self, ask: u64, answer: Result<(), FifoRefusal>) {
+    fn answer(&mut self, ask: u64, answer: Result<Option<Loan>, FifoRefusal>) {
         let asker = self.bridge.inbox.lock().unwrap().asks.remove(&ask);
-        if let Some(asker) = asker {
-            // It waits, or has given up.
+        let Some(engine) = self.bridge.engine.upgrade() else { return };
+        let attributes = asker.as_ref().map(|(_, attributes)| *attributes).unwrap_or_default();
+        // Where the asker has given up, dropping the stand-in returns the loan.
+        let answer = answer.map(|loan| loan.map(|loan| engine.stand_in_for_pipe(loan, attributes)));
+        if let Some((asker, _)) = asker {
             let _ = asker.try_send(answer);
         }
+    }
+
+    fn lend(&mut self, fifo: FifoId, borrower: u16, writes: bool) -> Option<DescriptionId> {
+        let end = self.open(fifo, FifoEnd::Real, if writes { BOTH } else { READ })?;
+        self.bridge.engine.upgrade()?.lend_fifo(borrower, fifo, end)
     }
 
     fn is_opening(&mut self, opener: &Opener) -> bool {
@@ -232,17 +241,13 @@ impl World for Doing<'_> {
     }
 
     fn has_reader(&mut self, fifo: FifoId) -> bool {
-        self.open(fifo, FifoEnd::Real, WRITE).is_some()
+        // A borrower that waits for a writer would take the look for one.
+        self.bridge.engine.upgrade().is_some_and(|engine| engine.has_lent_fifo(fifo))
+            || self.open(fifo, FifoEnd::Real, WRITE).is_some()
     }
 
     fn has_writer(&mut self, fifo: FifoId) -> bool {
-        let Some(end) = self.open(fifo, FifoEnd::Writers, READ) else { return false };
-        let Ok((_reader, writer)) = pipe::pair(PipeFlags { nonblocking: true, packet: false })
-        else {
-            return true;
-        };
-        // Nothing and no writer: the end. Nothing yet: EAGAIN.
-        !matches!(pipe::tee(&end, &writer, 1), Ok(0))
+        self.open(fifo, FifoEnd::Writers, READ).is_some_and(|end| is_written(&end))
     }
 
     fn connect(&mut self, fifo: FifoId, writer: u16) -> Option<(StreamId, u64)> {

@@ -6,17 +6,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{FifoId, FifoMessage, FifoRefusal, MAX_FIFOS, Opener};
-use crate::messages::StreamId;
+use crate::messages::{DescriptionId, StreamId};
 
 /// FIFOs that are looked at for being out of use whenever a new one is read.
 const SWEPT: usize = 2;
+/// How often one opening asks who reads, if that node no longer does when it is asked to lend.
+pub(crate) const MAX_CLAIMS: u32 = 16;
+
+/// An end of the real pipe that another node keeps for this one.
+pub(crate) type Loan = (u16, DescriptionId);
 
 /// What the core asks and tells.
 pub(crate) trait World {
     /// Sends a message, perhaps to this node.
     fn post(&mut self, to: u16, fifo: FifoId, what: FifoMessage);
-    /// Lets an opening go on, or fail.
-    fn answer(&mut self, ask: u64, answer: Result<(), FifoRefusal>);
+    /// Lets an opening go on, by itself or with a loan, or fail.
+    fn answer(&mut self, ask: u64, answer: Result<Option<Loan>, FifoRefusal>);
+    /// Opens the real FIFO for a reader of another node.
+    fn lend(&mut self, fifo: FifoId, borrower: u16, writes: bool) -> Option<DescriptionId>;
     /// Whether a thread is still in the call in which it opens.
     fn is_opening(&mut self, opener: &Opener) -> bool;
     /// Whether somebody has the real FIFO open for reading (or waits for a writer).
@@ -35,11 +42,19 @@ pub(crate) trait World {
     fn decline(&mut self, reader: u16, stream: StreamId);
 }
 
+/// An opening for reading that waits for its answer.
+#[derive(Debug)]
+struct Ask {
+    number: u64,
+    opener: Opener,
+    claims: u32,
+}
+
 /// A FIFO that is read here.
 #[derive(Debug, Default)]
 struct Reader {
     openers: Vec<Opener>,
-    asks: Vec<u64>,
+    asks: Vec<Ask>,
     /// The registrar knows this node as the reader's.
     owned: bool,
     claiming: bool,
@@ -83,6 +98,8 @@ pub(crate) struct Core {
     readers: BTreeMap<FifoId, Reader>,
     /// Where the last look for FIFOs out of use ended.
     swept: FifoId,
+    /// Openings for which a node was asked to lend, by that node and their number.
+    borrowing: BTreeMap<(u16, u64), (FifoId, Ask)>,
     writers: BTreeMap<FifoId, Writer>,
     register: BTreeMap<FifoId, Registered>,
 }
@@ -99,6 +116,7 @@ impl Core {
             registrar,
             readers: BTreeMap::new(),
             swept: FifoId { number: 0, generation: 0 },
+            borrowing: BTreeMap::new(),
             writers: BTreeMap::new(),
             register: BTreeMap::new(),
         }
@@ -118,20 +136,25 @@ impl Core {
         opener: Opener,
         ask: u64,
     ) {
-        if !self.readers.contains_key(&fifo) {
+        self.find_pipe(world, fifo, Ask { number: ask, opener, claims: 0 });
+    }
+
+    fn find_pipe(&mut self, world: &mut dyn World, fifo: FifoId, ask: Ask) {
+        let new = !self.readers.contains_key(&fifo);
+        if new {
             self.sweep(world);
-            if self.readers.len() >= MAX_FIFOS {
-                world.answer(ask, Err(FifoRefusal::TooMany));
-                return;
-            }
         }
-        let reader = self.readers.entry(fifo).or_default();
-        replace(&mut reader.openers, opener);
-        if reader.owned {
-            world.answer(ask, Ok(()));
+        if ask.claims >= MAX_CLAIMS || new && self.readers.len() >= MAX_FIFOS {
+            world.answer(ask.number, Err(FifoRefusal));
             return;
         }
-        reader.asks.push(ask);
+        let reader = self.readers.entry(fifo).or_default();
+        replace(&mut reader.openers, ask.opener.clone());
+        if reader.owned {
+            world.answer(ask.number, Ok(None));
+            return;
+        }
+        reader.asks.push(Ask { claims: ask.claims + 1, ..ask });
         if !reader.claiming {
             reader.claiming = true;
             world.post(self.registrar, fifo, FifoMessage::Claim);
@@ -165,7 +188,7 @@ impl Core {
         ask: u64,
     ) {
         if self.writers.len() >= MAX_FIFOS && !self.writers.contains_key(&fifo) {
-            world.answer(ask, Err(FifoRefusal::TooMany));
+            world.answer(ask, Err(FifoRefusal));
             return;
         }
         let Some(writer) = self.writers.get_mut(&fifo) else {
@@ -177,7 +200,7 @@ impl Core {
         };
         replace(&mut writer.openers, opener);
         match writer.stage {
-            Stage::Open(..) if world.guard(fifo) => world.answer(ask, Ok(())),
+            Stage::Open(..) if world.guard(fifo) => world.answer(ask, Ok(None)),
             Stage::Open(..) => {
                 world.unguard(fifo);
                 writer.stage = Stage::Wanted { told: false };
@@ -185,7 +208,7 @@ impl Core {
                 world.post(self.registrar, fifo, FifoMessage::Want);
             }
             // The kernel lets it wait, or fail if it does not want to.
-            Stage::Wanted { told: true } => world.answer(ask, Ok(())),
+            Stage::Wanted { told: true } => world.answer(ask, Ok(None)),
             Stage::Wanted { told: false } | Stage::Connecting(_) => writer.asks.push(ask),
         }
     }
@@ -214,7 +237,7 @@ impl Core {
     fn drop_writer(&mut self, world: &mut dyn World, fifo: FifoId) {
         world.unguard(fifo);
         for ask in self.writers.remove(&fifo).into_iter().flat_map(|writer| writer.asks) {
-            world.answer(ask, Ok(()));
+            world.answer(ask, Ok(None));
         }
     }
 
@@ -240,6 +263,17 @@ impl Core {
                 self.claimed(world, fifo, result);
             }
             FifoMessage::YieldAsked if from == self.registrar => self.yield_asked(world, fifo),
+            FifoMessage::Borrow { ask, writes } => {
+                let owned = self.readers.get(&fifo).is_some_and(|reader| reader.owned);
+                let end = if owned { world.lend(fifo, from, writes) } else { None };
+                world.post(from, fifo, FifoMessage::Lent { ask, end });
+                self.attempt(world, fifo);
+            }
+            FifoMessage::Lent { ask, end } => match (self.borrowing.remove(&(from, ask)), end) {
+                (Some(_), Some(end)) => world.answer(ask, Ok(Some((from, end)))),
+                (Some((fifo, ask)), None) => self.find_pipe(world, fifo, ask),
+                (None, _) => {}
+            },
             FifoMessage::Connect => {
                 if self.readers.len() >= MAX_FIFOS && !self.readers.contains_key(&fifo) {
                     world.post(from, fifo, FifoMessage::NoReader);
@@ -254,7 +288,7 @@ impl Core {
                 {
                     *told = true;
                     for ask in writer.asks.drain(..) {
-                        world.answer(ask, Ok(()));
+                        world.answer(ask, Ok(None));
                     }
                 }
             }
@@ -290,7 +324,13 @@ impl Core {
             reader.openers.clear();
         }
         for ask in reader.asks.drain(..) {
-            world.answer(ask, result.map_err(FifoRefusal::ReadElsewhere));
+            let Err(lender) = result else {
+                world.answer(ask.number, Ok(None));
+                continue;
+            };
+            let borrow = FifoMessage::Borrow { ask: ask.number, writes: ask.opener.writes };
+            world.post(lender, fifo, borrow);
+            self.borrowing.insert((lender, ask.number), (fifo, ask));
         }
         self.attempt(world, fifo);
     }
@@ -373,7 +413,7 @@ impl Core {
         if world.join(fifo, from, stream, credit) {
             writer.stage = Stage::Open(from, stream);
             for ask in writer.asks.drain(..) {
-                world.answer(ask, Ok(()));
+                world.answer(ask, Ok(None));
             }
             writer.openers.retain(|opener| world.is_opening(opener));
             if writer.openers.is_empty() {
@@ -510,6 +550,12 @@ impl Core {
         }
         for reader in self.readers.values_mut() {
             reader.connecting.remove(&node);
+        }
+        let (unanswered, others): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.borrowing).into_iter().partition(|((at, _), _)| *at == node);
+        self.borrowing = others;
+        for (fifo, ask) in unanswered.into_values() {
+            self.find_pipe(world, fifo, ask);
         }
         for (fifo, writer) in &mut self.writers {
             if writer.stage == Stage::Connecting(node) {

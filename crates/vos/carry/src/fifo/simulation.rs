@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use super::core::{Core, World};
+use super::core::{Core, Loan, MAX_CLAIMS, World};
 use super::{FifoId, FifoMessage, FifoRefusal, Opener};
-use crate::messages::StreamId;
+use crate::messages::{DescriptionId, StreamId};
 use crate::test_random::Random;
 
 const NODES: u16 = 3;
@@ -39,6 +39,7 @@ enum State {
 
 #[derive(Debug)]
 struct Thread {
+    /// Whose pipe it has: its own node's, or the one that has lent it an end.
     node: u16,
     writes: bool,
     blocking: bool,
@@ -63,6 +64,8 @@ struct Model {
     /// Streams where they are written: (node, reader's node, stream).
     incoming: Vec<(u16, u16, StreamId)>,
     over: VecDeque<(u16, u16, StreamId)>,
+    /// The nodes of ends that were lent and have not arrived.
+    loans: Vec<u16>,
     streams: u64,
 }
 
@@ -72,7 +75,8 @@ impl Model {
             it.node == node && !it.writes && matches!(it.state, State::Blocked | State::Has)
         };
         let threads = if end == End::Real { self.threads.iter().filter(theirs).count() } else { 0 };
-        threads + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
+        let loans = self.loans.iter().filter(|at| **at == node && end == End::Real).count();
+        threads + loans + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
     }
 
     fn writers(&self, node: u16, end: End) -> usize {
@@ -146,11 +150,27 @@ impl World for At<'_> {
         self.model.post(self.node, to, Wire::Fifo(what));
     }
 
-    fn answer(&mut self, ask: u64, answer: Result<(), FifoRefusal>) {
-        let thread = &mut self.model.threads[ask as usize];
-        if thread.state == State::Asking {
-            thread.state = if answer.is_ok() { State::Entering } else { State::Gone };
+    fn answer(&mut self, ask: u64, answer: Result<Option<Loan>, FifoRefusal>) {
+        let (model, index) = (&mut *self.model, ask as usize);
+        let asks = model.threads[index].state == State::Asking;
+        match answer {
+            Ok(Some((lender, _))) => {
+                let at = model.loans.iter().position(|at| *at == lender).expect("it was lent");
+                model.loans.remove(at);
+                if asks {
+                    model.threads[index].node = lender;
+                    model.enter(index);
+                }
+            }
+            Ok(None) if asks => model.threads[index].state = State::Entering,
+            Ok(None) => {}
+            Err(FifoRefusal) => panic!("refused: {:?}", model.threads),
         }
+    }
+
+    fn lend(&mut self, _: FifoId, _: u16, _: bool) -> Option<DescriptionId> {
+        self.model.loans.push(self.node);
+        Some(DescriptionId(0))
     }
 
     fn is_opening(&mut self, opener: &Opener) -> bool {
@@ -228,7 +248,7 @@ impl Cluster {
     fn opens(&mut self, node: u16, writes: bool, blocking: bool) {
         let index = self.model.threads.len();
         self.model.threads.push(Thread { node, writes, blocking, state: State::Asking });
-        let opener = Opener { thread: index as u32, call: String::new() };
+        let opener = Opener { thread: index as u32, call: String::new(), writes };
         self.on(node, |core, world| match writes {
             true => core.writer_opens(world, FIFO, opener, index as u64),
             false => core.reader_opens(world, FIFO, opener, index as u64),
@@ -354,7 +374,7 @@ impl Cluster {
             .map(|it| it.node)
             .collect();
         nodes.dedup();
-        assert!(nodes.windows(2).all(|two| two[0] == two[1]), "read on two nodes: {nodes:?}");
+        assert!(nodes.windows(2).all(|two| two[0] == two[1]), "two real pipes: {nodes:?}");
         if writers == 0 {
             let held: usize = (1..=NODES).map(|node| self.model.writers(node, End::Real)).sum();
             assert_eq!(held, 0, "the reader never sees the end: {:?}", self.model.threads);
@@ -421,29 +441,61 @@ fn ends_on_any_nodes_find_each_other() {
         cluster.settle(&mut random);
         cluster.check();
         assert!(cluster.model.incoming.is_empty() && cluster.model.outgoing.is_empty());
-        assert!(cluster.model.guards.is_empty(), "seed {seed}");
+        assert!(cluster.model.guards.is_empty() && cluster.model.loans.is_empty(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_second_reading_node_is_refused_and_later_not() {
+fn further_readers_borrow_the_pipe_until_nobody_reads() {
     let mut random = Random(1);
     let mut cluster = Cluster::new();
-    cluster.opens(2, false, true);
-    cluster.settle(&mut random);
-    cluster.opens(3, false, true);
-    cluster.settle(&mut random);
-    assert_eq!(cluster.model.threads[0].state, State::Blocked);
-    assert_eq!(cluster.model.threads[1].state, State::Gone, "refused");
-    cluster.opens(3, true, true);
-    cluster.settle(&mut random);
-    assert_eq!(cluster.model.threads[0].state, State::Has);
-    assert_eq!(cluster.model.threads[2].state, State::Has);
+    let mut open = |cluster: &mut Cluster, node, writes| {
+        cluster.opens(node, writes, true);
+        cluster.settle(&mut random);
+        let thread = cluster.model.threads.last().unwrap();
+        (thread.node, thread.state)
+    };
+    assert_eq!(open(&mut cluster, 2, false), (2, State::Blocked));
+    assert_eq!(open(&mut cluster, 3, false), (2, State::Blocked));
+    assert_eq!(open(&mut cluster, 3, true), (3, State::Has));
+    assert!(cluster.model.threads.iter().all(|thread| thread.state == State::Has));
     cluster.model.threads[0].state = State::Gone;
+    assert_eq!(open(&mut cluster, 1, false), (2, State::Has), "a borrower keeps it there");
+    cluster.model.threads[1].state = State::Gone;
+    cluster.model.threads[3].state = State::Gone;
+    assert_eq!(open(&mut cluster, 1, false), (1, State::Has), "the writer is still there");
+}
+
+#[test]
+fn a_reader_whose_lender_is_lost_has_the_pipe_itself() {
+    let mut random = Random(4);
+    let mut cluster = Cluster::new();
+    cluster.opens(3, false, false);
     cluster.settle(&mut random);
-    cluster.opens(1, false, true);
+    cluster.opens(2, false, false);
+    while !cluster.model.wires.contains_key(&(2, 3)) {
+        assert!(cluster.work(&mut random));
+    }
+    cluster.model.wires.clear();
+    cluster.model.threads[0].state = State::Gone;
+    for node in [1, 2] {
+        cluster.on(node, |core, world| core.node_gone(world, 3));
+    }
     cluster.settle(&mut random);
-    assert_eq!(cluster.model.threads[3].state, State::Has, "the writer is still there");
+    assert_eq!((cluster.model.threads[1].node, cluster.model.threads[1].state), (2, State::Has));
+}
+
+#[test]
+#[should_panic(expected = "refused")]
+fn an_opening_that_is_never_lent_anything_ends() {
+    let mut cluster = Cluster::new();
+    cluster.opens(2, false, true);
+    for _ in 0..MAX_CLAIMS {
+        cluster.on(2, |core, world| {
+            core.message(world, 1, FIFO, FifoMessage::Claimed(Err(3)));
+            core.message(world, 3, FIFO, FifoMessage::Lent { ask: 0, end: None });
+        });
+    }
 }
 
 #[test]
@@ -477,8 +529,11 @@ fn fifos_out_of_use_are_given_up() {
         fn post(&mut self, _: u16, _: FifoId, what: FifoMessage) {
             self.0 += usize::from(what == FifoMessage::Yielded(true));
         }
-        fn answer(&mut self, _: u64, answer: Result<(), FifoRefusal>) {
-            assert_eq!(answer, Ok(()));
+        fn answer(&mut self, _: u64, answer: Result<Option<Loan>, FifoRefusal>) {
+            assert_eq!(answer, Ok(None));
+        }
+        fn lend(&mut self, _: FifoId, _: u16, _: bool) -> Option<DescriptionId> {
+            None
         }
         fn is_opening(&mut self, _: &Opener) -> bool {
             false
@@ -506,7 +561,7 @@ fn fifos_out_of_use_are_given_up() {
     let count = 3 * super::MAX_FIFOS as u64;
     for number in 1..=count {
         let fifo = FifoId { number, generation: 0 };
-        let opener = Opener { thread: 1, call: String::new() };
+        let opener = Opener { thread: 1, call: String::new(), writes: false };
         core.reader_opens(&mut world, fifo, opener, number);
         core.message(&mut world, 1, fifo, FifoMessage::Claimed(Ok(())));
         core.tick(&mut world);

@@ -127,6 +127,16 @@ impl AttachedTable {
         Some(table.add((description, Arc::default()), like.flags, node, offset))
     }
 
+    /// Opens a stream that has no name.
+    pub(super) fn add_stream(
+        &self,
+        stream: Arc<dyn RemoteDescription>,
+        flags: u32,
+        node: u64,
+    ) -> u64 {
+        self.table.lock().unwrap().add((stream, Arc::default()), flags, node, Offset::Own)
+    }
+
     /// Opens a description outside the tree again, by its node. Where it is written or read is then
     /// the kernel's affair; the shared offset moves along, since a description has only the one.
     pub(super) fn open_again(&self, node: u64, flags: u32) -> Result<u64, i32> {
@@ -235,6 +245,9 @@ impl Session {
     pub(super) fn attached_attributes(&self, h: &Header) -> Result<Attributes, i32> {
         if let Some(attributes) = self.attached.looked_up(h.node, h.pid) {
             return Ok(attributes);
+        }
+        if let Some(stream) = self.loans.found(h) {
+            return stream.attributes();
         }
         match self.node(h.node, |node| node.inode)? {
             Some(inode) => Ok(self.client.attributes(convert::credentials(h), inode)?.0),

@@ -43,7 +43,7 @@ impl Session {
         let mark = self.client.mark();
         let (attributes, until) = self.client.attributes(convert::credentials(h), inode)?;
         if let Some(opening) = self.fifo_opened(h, &attributes, writers) {
-            return self.before_fifo_opens(device, h, (inode, writers), opening, &attributes);
+            return self.before_fifo_opens(device, h, opening, attributes);
         }
         if attributes.mode & libc::S_IFMT == libc::S_IFSOCK
             && self.is_unmet(h.node)
@@ -99,8 +99,8 @@ impl Session {
     }
 
     pub(super) fn open(
-        &self,
-        device: &Device,
+        self: &Arc<Self>,
+        device: &Arc<Device>,
         h: &Header,
         (flags, open_flags): (u32, u32),
         body: &mut Body,
@@ -111,6 +111,9 @@ impl Session {
         let (inode, place, locked) =
             self.node(h.node, |node| (node.inode, node.place, node.locked))?;
         let Some(inode) = inode else {
+            if let Some(stream) = self.loans.found(h) {
+                return self.open_borrowed(device, h, stream, flags);
+            }
             return self.opened_attached(self.attached.open_again(h.node, flags)?, body);
         };
         let credentials = convert::credentials(h);
@@ -303,6 +306,9 @@ impl Session {
         // Pages written back belong where they are, whatever file the kernel found to write them.
         let from_pages = write_flags & flag::WRITE_CACHE != 0;
         if let Some(file) = self.description_for(h, handle, from_pages) {
+            if file.description.is_stream() {
+                return self.send_attached(device, h, file, data, flags);
+            }
             return self.write_attached(device, h, file, offset, data);
         }
         let held = whole.filter(|_| data.len() >= MIN_HELD);

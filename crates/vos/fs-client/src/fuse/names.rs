@@ -1,6 +1,7 @@
 //! Operations on names: lookup, making, renaming, listing.
 
 use super::convert;
+use super::fifos::is_fifo;
 use super::nodes::Place;
 use super::serve::{Answer, Served, Session, is_special};
 use crate::cache::{Mark, Until};
@@ -92,6 +93,14 @@ impl Session {
             let name_valid = self.name_valid(found.name, found.in_kernel);
             return Some(Entry { name_valid, ..Entry::default() });
         };
+        if is_fifo(attributes.mode)
+            && let Some(entry) = self.borrowed_entry(h, attributes.inode)
+        {
+            if found.counted {
+                self.client.forget(&[(attributes.inode, 1)]);
+            }
+            return Some(entry);
+        }
         let writers = self.wants_writers_end(h, &attributes);
         let node = if writers {
             self.nodes.lock().unwrap().enter_writers(attributes.inode, found.counted)?

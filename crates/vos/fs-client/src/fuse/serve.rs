@@ -2,6 +2,7 @@
 
 use super::attached::{self, AttachedTable};
 use super::convert;
+use super::fifos::Loans;
 use super::interrupts::Interrupts;
 use super::lasting::Lasting;
 use super::nodes::{Node, Nodes};
@@ -48,6 +49,7 @@ pub(super) struct Session {
     pub(super) interrupts: Interrupts,
     pub(super) waiters: Arc<Waiters>,
     pub(super) attached: AttachedTable,
+    pub(super) loans: Loans,
     pub(super) releases: Releases,
     pub(super) priming: Priming,
     pub(super) owners: Owners,
@@ -79,6 +81,7 @@ impl Session {
             interrupts: Interrupts::default(),
             waiters: Arc::default(),
             attached: AttachedTable::default(),
+            loans: Loans::default(),
             releases: Releases::default(),
             priming: Priming::default(),
             owners: Owners::default(),

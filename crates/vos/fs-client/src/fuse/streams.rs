@@ -44,6 +44,23 @@ impl Session {
         })
     }
 
+    /// `write` of a stream.
+    pub(super) fn send_attached(
+        self: &Arc<Self>,
+        device: &Arc<Device>,
+        h: &Header,
+        file: Arc<AttachedFile>,
+        data: &[u8],
+        flags: u32,
+    ) -> Served {
+        let (data, wait) = (data.to_vec(), flags & libc::O_NONBLOCK.cast_unsigned() == 0);
+        self.on_description(device, h, file, move |file, call| {
+            let mut body = Body::new();
+            body.size(file.description.send(call, &data, wait)?);
+            Ok(body.bytes().to_vec())
+        })
+    }
+
     /// `poll`, `select`, `epoll`. Never `ENOSYS`: the kernel would not ask again for any file.
     pub(super) fn poll(
         self: &Arc<Self>,
