@@ -520,3 +520,22 @@ fn real_time_signals_that_the_caller_ignores_stay_ignored() {
     assert_eq!(world::finish(ignoring).good(), "alive\n");
     world.nothing_left();
 }
+
+#[test]
+fn programs_are_kept_together_as_long_as_they_share_something() {
+    needs_containers!();
+    let world = World::new();
+    // A child's pid is of the block of the node on which it was forked.
+    let script = r#"
+        nodes() { for i in 1 2 3 4; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l; }
+        shared() {
+            eval "$1"; together=$(nodes); sleep 1.2; echo $together $(nodes)
+            eval "$2"; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
+        }
+        shared ': >/dev/shm/memory' 'rm /dev/shm/memory'
+        shared 'perl -e "semget 77, 1, 01600"' 'ipcrm -S 77'
+        shared 'perl -e "msgget 77, 01600"' 'ipcrm -Q 77'"#;
+    let ran = world.run(&["--nodes", "3", "--place", "spread", "--", "bash", "-c", script]);
+    assert_eq!(ran.good(), "1 1\n1 1\n1 1\n");
+    world.nothing_left();
+}

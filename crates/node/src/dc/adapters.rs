@@ -294,14 +294,14 @@ impl Hooks for TreeHooks {
         {
             log::debug!("a socket that other nodes do not find: errno {errno}");
             if let Some(personality) = self.personality() {
-                personality.shares_by_tree();
+                personality.shares_socket();
             }
         }
     }
 
     fn shared_memory_seen(&self, _pid: u32, _writable: bool) {
         if let Some(personality) = self.personality() {
-            personality.shares_by_tree();
+            personality.shares_memory();
         }
     }
 }

@@ -48,9 +48,8 @@ impl Launch for ContainerLauncher {
         });
     }
 
-    fn visit(&self, path: &[u8]) -> Result<(), i32> {
-        let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-        self.launcher.open(path, flags).map(drop)
+    fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32> {
+        self.launcher.open(path, flags)
     }
 
     fn release(&self, id: LaunchId) {

@@ -42,6 +42,11 @@ pub trait Files: Send + Sync {
         None
     }
 
+    /// Whether there may be anything below `/dev/shm`.
+    fn has_shared_memory(&self) -> bool {
+        true
+    }
+
     /// A program of this node is about to watch files; when this returns, changes by others are told.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -295,6 +295,8 @@ pub enum Note {
     },
     /// A program of the sending node shares something.
     Shares(Thing),
+    /// All of that is gone, as far as it [can end](Thing::can_end).
+    SharesNoMore,
     /// Answer to [`Note::StopAsked`]: the program was stopped (true), or has got the signal.
     StopAnswer {
         /// Which.

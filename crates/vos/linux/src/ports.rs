@@ -95,12 +95,11 @@ pub trait Launch: Send + Sync {
     /// The processes of the container: pid outside, pid inside.
     fn processes(&self) -> Vec<(u32, u32)>;
 
-    /// Has the container's kernel look a directory up, by its path. If it knows the directory under
-    /// another one, it moves it: working directories below show the new one, and `..` is right.
+    /// Opens a file in the container, as its root.
     ///
     /// # Errors
     /// errno.
-    fn visit(&self, path: &[u8]) -> Result<(), i32>;
+    fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32>;
 
     /// Lets a held program go on.
     fn release(&self, id: LaunchId);

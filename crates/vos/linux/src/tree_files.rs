@@ -125,6 +125,13 @@ fn verdict(mode: u32) -> Verdict {
     }
 }
 
+/// On whose behalf directories are read.
+const US: Credentials = Credentials { uid: 0, gid: 0, pid: 0, umask: 0 };
+
+fn is_name(entry: &DirectoryEntry) -> bool {
+    entry.name != b"." && entry.name != b".."
+}
+
 /// Bytes of names asked for at a time when a directory is read.
 const LISTING: u32 = 64 << 10;
 /// Most pieces of one directory that are read.
@@ -136,14 +143,13 @@ impl TreeFiles {
         &self,
         directory: InodeId,
         wanted: impl Fn(&DirectoryEntry) -> bool,
-    ) -> Option<DirectoryEntry> {
-        let us = Credentials { uid: 0, gid: 0, pid: 0, umask: 0 };
+    ) -> Result<Option<DirectoryEntry>, i32> {
         let open = Operation::Open { inode: directory, flags: libc::O_DIRECTORY.cast_unsigned() };
-        let Outcome::Opened { handle, .. } = self.client.perform(us, open).ok()?.outcome else {
-            return None;
+        let Outcome::Opened { handle, .. } = self.client.perform(US, open)?.outcome else {
+            return Err(libc::EIO);
         };
         let mut cookie = 0;
-        let mut found = None;
+        let mut found = Err(libc::EIO);
         for _ in 0..MAX_PIECES {
             let read = Operation::ReadDirectory {
                 inode: directory,
@@ -152,17 +158,19 @@ impl TreeFiles {
                 bytes: LISTING,
                 plus: false,
             };
-            let answer = self.client.perform(us, read).map(|answer| answer.outcome);
+            let answer = self.client.perform(US, read).map(|answer| answer.outcome);
             let Ok(Outcome::Directory(entries)) = answer else { break };
-            let Some(last) = entries.last() else { break };
-            cookie = last.cookie;
-            found = entries.into_iter().find(&wanted);
-            if found.is_some() {
-                break;
+            let last = entries.last().map(|last| last.cookie);
+            match (entries.into_iter().find(&wanted), last) {
+                (None, Some(last)) => cookie = last,
+                (entry, _) => {
+                    found = Ok(entry);
+                    break;
+                }
             }
         }
         let release = Operation::Release { inode: directory, handle, owner: None };
-        let _ = self.client.perform(us, release);
+        let _ = self.client.perform(US, release);
         found
     }
 }
@@ -198,6 +206,12 @@ impl Files for TreeFiles {
         interpreter(start.as_ref())
     }
 
+    fn has_shared_memory(&self) -> bool {
+        let below = |parent: Attributes, name: &[u8]| self.child(US, parent.inode, name).ok()?;
+        let folder = self.client.root().and_then(|root| below(below(root, b"dev")?, b"shm"));
+        folder.is_none_or(|folder| self.entry(folder.inode, is_name) != Ok(None))
+    }
+
     fn watch(&self) -> Result<(), i32> {
         self.client.watch()
     }
@@ -220,10 +234,8 @@ impl Files for TreeFiles {
             if names.len() >= MAX_COMPONENTS {
                 return None;
             }
-            let above = self.entry(id(here), |entry| entry.name == b"..")?.inode;
-            names.push(self.entry(id(above), |entry| {
-                entry.inode == here && entry.name != b"." && entry.name != b".."
-            })?);
+            let above = self.entry(id(here), |entry| entry.name == b"..").ok()??.inode;
+            names.push(self.entry(id(above), |entry| entry.inode == here && is_name(entry)).ok()??);
             here = above;
         }
         let names = names.iter().rev().flat_map(|entry| [b"/", entry.name.as_slice()]);

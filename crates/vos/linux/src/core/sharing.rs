@@ -4,6 +4,9 @@
 //! The first node on which a program begins to share something by name becomes the node on which all
 //! later programs run that could find it; a program that reaches for a thing that lives on another
 //! node is ended with a sentence rather than left to wait for ever or to find something else.
+//!
+//! Shared memory, semaphores and queues can be listed, so their node sees when the last one is gone, and programs
+//! spread again. What was begun by a socket lasts as long as its node.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,8 +19,10 @@ pub const MAX_NAME: usize = 256;
 /// Something that programs share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Thing {
-    /// Memory and the like that is found through the file tree or inherited, and FIFOs held open.
+    /// Memory below `/dev/shm`, or an object of System V without a key.
     Unnamed,
+    /// A socket that does not reach over nodes, or not with what it passes.
+    Socket,
     /// A TCP port of the loopback addresses.
     Tcp(u16),
     /// A UDP port of the loopback addresses.
@@ -34,6 +39,14 @@ pub enum Thing {
     Queue(Vec<u8>),
 }
 
+impl Thing {
+    /// Whether its node can see that it is gone.
+    #[must_use]
+    pub fn can_end(&self) -> bool {
+        !matches!(self, Thing::Socket | Thing::Tcp(_) | Thing::Udp(_) | Thing::Unix(_))
+    }
+}
+
 impl std::fmt::Display for Thing {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text = |name: &[u8]| {
@@ -41,7 +54,8 @@ impl std::fmt::Display for Thing {
             String::from_utf8_lossy(&shown).into_owned()
         };
         match self {
-            Thing::Unnamed => formatter.write_str("shared memory or a FIFO that is held open"),
+            Thing::Unnamed => formatter.write_str("shared memory"),
+            Thing::Socket => formatter.write_str("a socket"),
             Thing::Tcp(port) => write!(formatter, "TCP port {port} of localhost"),
             Thing::Udp(port) => write!(formatter, "UDP port {port} of localhost"),
             Thing::Unix(name) => write!(formatter, "the unix socket {}", text(name)),
@@ -66,7 +80,8 @@ pub enum Found {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sharing {
     here: u16,
-    together: Option<u16>,
+    /// The nodes on which something is shared, and whether all of it can end.
+    nodes: BTreeMap<u16, bool>,
     things: BTreeMap<Thing, u16>,
 }
 
@@ -74,17 +89,15 @@ impl Sharing {
     /// Nothing is shared.
     #[must_use]
     pub fn new(here: u16) -> Self {
-        Sharing { here, together: None, things: BTreeMap::new() }
+        Sharing { here, nodes: BTreeMap::new(), things: BTreeMap::new() }
     }
 
     /// A program of a node begins to share something; true if that is new.
     pub fn begins(&mut self, node: u16, thing: Thing) -> bool {
-        // Two nodes that begin at the same time agree on the lower one.
-        let together = self.together.map_or(node, |now| now.min(node));
-        let moved = self.together != Some(together);
-        self.together = Some(together);
-        if thing == Thing::Unnamed || self.things.contains_key(&thing) {
-            return moved;
+        let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
+        let changed = self.nodes.insert(node, can_end) != Some(can_end);
+        if matches!(thing, Thing::Unnamed | Thing::Socket) || self.things.contains_key(&thing) {
+            return changed;
         }
         if self.things.len() < MAX_THINGS {
             self.things.insert(thing, node);
@@ -107,18 +120,22 @@ impl Sharing {
         self.things.values().any(|node| *node != self.here)
     }
 
-    /// The node on which programs are kept together.
+    /// The node on which programs are kept together. Two that begin at the same time agree on the lower one.
     #[must_use]
     pub fn together(&self) -> Option<u16> {
-        self.together
+        self.nodes.keys().next().copied()
+    }
+
+    /// A node has nothing any more of all that can end.
+    pub fn ends(&mut self, node: u16) {
+        self.things.retain(|thing, owner| *owner != node || !thing.can_end());
+        self.nodes.retain(|other, can_end| *other != node || !*can_end);
     }
 
     /// A node is lost, with all that was shared there.
     pub fn node_lost(&mut self, node: u16) {
         self.things.retain(|_, owner| *owner != node);
-        if self.together == Some(node) {
-            self.together = self.things.values().min().copied();
-        }
+        self.nodes.remove(&node);
     }
 }
 
@@ -149,6 +166,21 @@ mod tests {
         assert_eq!(sharing.together(), Some(3));
         sharing.node_lost(3);
         assert_eq!(sharing.together(), None);
+    }
+
+    #[test]
+    fn programs_spread_again_when_nothing_is_shared_any_more() {
+        let mut sharing = Sharing::new(1);
+        sharing.begins(2, Thing::Memory(7));
+        sharing.begins(3, Thing::Unnamed);
+        sharing.ends(2);
+        assert_eq!((sharing.find(&Thing::Memory(7)), sharing.together()), (Found::Here, Some(3)));
+        sharing.ends(3);
+        assert_eq!(sharing.together(), None);
+        assert!(sharing.begins(3, Thing::Unnamed) && sharing.begins(3, Thing::Socket));
+        assert!(!sharing.begins(3, Thing::Unnamed));
+        sharing.ends(3);
+        assert_eq!(sharing.together(), Some(3), "nobody sees the socket go");
     }
 
     #[test]

@@ -13,6 +13,7 @@ pub(crate) mod family;
 pub(crate) mod ghosts;
 pub(crate) mod identity;
 pub(crate) mod lasting;
+pub(crate) mod objects;
 pub(crate) mod openings;
 pub(crate) mod peers;
 pub(crate) mod pids;
@@ -133,6 +134,7 @@ pub struct Personality {
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
     pub(crate) blocks: Mutex<pids::Blocks>,
     pub(crate) sharing: Mutex<Sharing>,
+    pub(crate) objects: Mutex<objects::Objects>,
     pub(crate) pinned: Mutex<shared::Pinned>,
     pub(crate) watchers: watchers::Watchers,
     pub(crate) counters: Counters,
@@ -215,6 +217,7 @@ impl Personality {
             programs: Mutex::default(),
             placement: Mutex::new(placement),
             blocks: Mutex::default(),
+            objects: Mutex::default(),
             pinned: Mutex::default(),
             watchers: watchers::Watchers::default(),
             counters: Counters::default(),
@@ -421,8 +424,10 @@ impl Personality {
             self.away_event(crate::core::away::Event::Tick);
             let now = self.now();
             self.release_streams(|holds| holds.expire(now));
+            self.look_for_objects();
             let waits = || {
-                self.away.lock().unwrap().waits()
+                self.objects.lock().unwrap().may_exist()
+                    || self.away.lock().unwrap().waits()
                     || self.home.lock().unwrap().waits()
                     || !self.holds.lock().unwrap().is_empty()
             };

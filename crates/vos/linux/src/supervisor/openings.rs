@@ -67,6 +67,12 @@ fn line(thread: u32) -> Option<String> {
     std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()
 }
 
+/// Whether a thread is in one of these calls, or runs, so that the kernel does not say.
+pub(super) fn may_be_in(thread: u32, calls: &[i64]) -> bool {
+    let number = |line: &str| line.split_ascii_whitespace().next()?.parse().ok();
+    line(thread).is_some_and(|line| number(&line).is_none_or(|number| calls.contains(&number)))
+}
+
 impl OpenCall {
     /// Whether the thread is still in it.
     #[must_use]

@@ -63,7 +63,10 @@ impl Personality {
                 Answer::Done(0)
             }
             Request::Moved { path } => {
-                Answer::Done(self.launcher.visit(&path.0).err().unwrap_or(0))
+                // A kernel that finds a directory which it knows under another path moves it: working
+                // directories below show the new one, and `..` is right.
+                let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
+                Answer::Done(self.launcher.open(&path.0, flags).err().unwrap_or(0))
             }
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),
@@ -130,6 +133,7 @@ impl Personality {
                 }
             }
             Note::Shares(thing) => self.shared_elsewhere(from, thing),
+            Note::SharesNoMore => self.sharing.lock().unwrap().ends(from),
             Note::StopAnswer { placement, stop } => {
                 if self.runs_on(placement, from) {
                     self.stop_answer(placement, stop);

@@ -102,12 +102,12 @@ impl Personality {
             }
             libc::SYS_bind => {
                 if let Some(thing) = self.address(call, Side::Serve) {
-                    self.begin(&thing);
+                    self.begin(&thing, Some(call));
                 }
             }
             libc::SYS_listen => {
                 if let Some(thing) = listening(call) {
-                    self.begin(&thing);
+                    self.begin(&thing, Some(call));
                 }
             }
             libc::SYS_connect => {
@@ -120,9 +120,14 @@ impl Personality {
         let _ = self.listener.proceed(call.id);
     }
 
-    /// A file-system hook: a program here holds a FIFO open for others or used `/dev/shm`.
-    pub fn shares_by_tree(&self) {
-        self.begin(&Thing::Unnamed);
+    /// A file-system hook: a program here has opened a file below `/dev/shm`.
+    pub fn shares_memory(&self) {
+        self.begin(&Thing::Unnamed, None);
+    }
+
+    /// A program here has a socket that does not reach over nodes.
+    pub fn shares_socket(&self) {
+        self.begin(&Thing::Socket, None);
     }
 
     /// Another node tells that something is shared there.
@@ -130,19 +135,29 @@ impl Personality {
         self.sharing.lock().unwrap().begins(node, thing);
     }
 
-    fn begin(&self, thing: &Thing) {
-        let new = self.sharing.lock().unwrap().begins(self.config.node, thing.clone());
-        if new {
-            let others: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
-            for node in others.into_iter().filter(|node| *node != self.config.node) {
-                self.post(node, &Note::Shares(thing.clone()));
-            }
+    /// `call` is about to make the thing; without one it exists.
+    fn begin(&self, thing: &Thing, call: Option<&Notification>) {
+        let mut sharing = self.sharing.lock().unwrap();
+        if thing.can_end() {
+            self.objects.lock().unwrap().used(call.map(|call| call.pid), self.now());
+            self.want_ticks();
+        }
+        if sharing.begins(self.config.node, thing.clone()) {
+            self.post_to_all(&Note::Shares(thing.clone()));
+        }
+    }
+
+    /// Tells all other nodes. Called under the lock of `sharing`, so that they hear of changes in their order.
+    pub(super) fn post_to_all(&self, note: &Note) {
+        let nodes: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
+        for node in nodes.into_iter().filter(|node| *node != self.config.node) {
+            self.post(node, note);
         }
     }
 
     fn keyed(&self, call: &Notification, key: i32, thing: fn(i32) -> Thing) {
         if key == libc::IPC_PRIVATE {
-            self.begin(&Thing::Unnamed);
+            self.begin(&Thing::Unnamed, Some(call));
         } else {
             self.begin_or_end(call, &thing(key));
         }
@@ -150,7 +165,7 @@ impl Personality {
 
     fn begin_or_end(&self, call: &Notification, thing: &Thing) {
         if !self.end_if_elsewhere(call, thing) {
-            self.begin(thing);
+            self.begin(thing, Some(call));
         }
     }
 

@@ -134,7 +134,7 @@ impl Personality {
                     && is_named(socket) =>
             {
                 log::debug!("a socket of datagrams that some nodes do not find: errno {errno}");
-                self.shares_by_tree();
+                self.shares_socket();
                 Some(Outcome::Done(0))
             }
             Err(errno @ (libc::EADDRINUSE | libc::EINVAL)) => Some(Outcome::Done(errno)),
@@ -174,7 +174,7 @@ impl Personality {
             );
             tell(&status, line);
         }
-        self.shares_by_tree();
+        self.shares_socket();
     }
 
     /// Connects to a program of another node; `None`: there is none, the kernel knows best.
