@@ -31,12 +31,12 @@ pub enum Reason {
     NotFound,
     /// Set-user-id, set-group-id or file capabilities.
     Privileged,
-    /// A scheduling policy, capabilities, pending signals or another setting that is not carried.
+    /// A timer, a scheduling policy, capabilities, pending signals or another setting that is not carried.
     Settings,
     /// Landlock, memory policy, another root or another setting that leaves no trace (or none that is
     /// cheap to look for), in the caller or a process it descends from.
     Pinned,
-    /// It shares memory, FIFOs or sockets with programs of this node.
+    /// It shares memory or sockets with programs of this node.
     Sharing,
     /// A shell with a terminal (see `supervisor::terminals`).
     Terminal,
@@ -135,12 +135,12 @@ impl fmt::Display for Reason {
             Reason::NotFound => "no such program",
             Reason::Privileged => "set-user-id, set-group-id or file capabilities",
             Reason::Settings => {
-                "has a scheduling policy, capabilities or pending signals that are not carried"
+                "has a timer, a scheduling policy, capabilities or pending signals that are not carried"
             }
             Reason::Pinned => {
                 "it or an ancestor is a subreaper, or has Landlock, another root or the like"
             }
-            Reason::Sharing => "shares memory, FIFOs or sockets with programs here",
+            Reason::Sharing => "shares memory or sockets with programs here",
             Reason::Terminal => "a shell with a terminal",
             Reason::Observer => "looks at processes or terminals, which are here",
             Reason::Descriptors => "has open sockets or other descriptors that are not carried",
