@@ -9,21 +9,19 @@ use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Mutex, Weak};
 
-use crate::CarrierConfig;
 use crate::engine::Engine;
 use crate::messages::{
     DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes, MAX_PAYLOAD, Position,
 };
 use crate::reading::Pipe;
 
-/// Most threads that do operations at home.
-pub const MAX_WORKERS: usize = 16;
+/// Most operations that are done at home at a time; further ones are answered `EAGAIN`. None may wait for its turn:
+/// where a description was handed on from node to node and back, those before it may be waiting for this very one.
+pub const MAX_WORKERS: usize = 1024;
 /// Most `flock` calls that wait for a lock, each in a thread of its own; further ones get `ENOLCK`.
 pub const MAX_LOCK_WAITERS: usize = 256;
-/// Most operations that wait for one; further ones are answered `EAGAIN`.
-pub const MAX_QUEUE: usize = 4096;
 
 /// Away: an open file description that lives at home. Dropping it closes it there.
 #[derive(Debug)]
@@ -309,92 +307,4 @@ fn retry<T>(mut call: impl FnMut() -> std::io::Result<T>) -> Result<T, i32> {
 
 fn errno(error: &std::io::Error) -> i32 {
     error.raw_os_error().unwrap_or(libc::EIO)
-}
-
-/// One thing to do.
-pub(crate) type Job = Box<dyn FnOnce() + Send>;
-
-/// Threads that do what may block; they appear when needed and stay.
-pub(crate) struct Workers {
-    config: CarrierConfig,
-    queue: Mutex<Queue>,
-    wake: Condvar,
-}
-
-#[derive(Default)]
-struct Queue {
-    jobs: VecDeque<Job>,
-    threads: usize,
-    idle: usize,
-    stopped: bool,
-}
-
-impl Workers {
-    pub(crate) fn new(config: CarrierConfig) -> Arc<Self> {
-        Arc::new(Workers { config, queue: Mutex::default(), wake: Condvar::new() })
-    }
-
-    /// Gives the job to a worker, or back when there is no room for it.
-    pub(crate) fn submit(self: &Arc<Self>, job: Job) -> Result<(), Job> {
-        self.accept(job, MAX_QUEUE)
-    }
-
-    /// Gives a worker something to close; the number of open descriptions bounds these. Without any
-    /// worker it is done here.
-    pub(crate) fn close(self: &Arc<Self>, job: Job) {
-        if let Err(job) = self.accept(job, usize::MAX) {
-            job();
-        }
-    }
-
-    fn accept(self: &Arc<Self>, job: Job, most: usize) -> Result<(), Job> {
-        let mut queue = self.queue.lock().unwrap();
-        if queue.stopped || queue.jobs.len() >= most {
-            return Err(job);
-        }
-        if queue.idle <= queue.jobs.len() && queue.threads < MAX_WORKERS {
-            let workers = Arc::clone(self);
-            let started = std::thread::Builder::new()
-                .name("carry-files".into())
-                .spawn(move || workers.work());
-            match started {
-                Ok(_) => queue.threads += 1,
-                Err(_) if queue.threads == 0 => return Err(job),
-                Err(_) => {}
-            }
-        }
-        queue.jobs.push_back(job);
-        self.wake.notify_one();
-        Ok(())
-    }
-
-    /// Ends the threads once they have nothing to do; what waits is dropped.
-    pub(crate) fn stop(&self) {
-        let mut queue = self.queue.lock().unwrap();
-        queue.stopped = true;
-        // Dropped without the lock: what a job holds may call the engine.
-        let jobs = std::mem::take(&mut queue.jobs);
-        drop(queue);
-        self.wake.notify_all();
-        drop(jobs);
-    }
-
-    fn work(&self) {
-        self.config.enter();
-        let mut queue = self.queue.lock().unwrap();
-        loop {
-            if let Some(job) = queue.jobs.pop_front() {
-                drop(queue);
-                job();
-                queue = self.queue.lock().unwrap();
-            } else if queue.stopped {
-                queue.threads -= 1;
-                return;
-            } else {
-                queue.idle += 1;
-                queue = self.wake.wait(queue).unwrap();
-                queue.idle -= 1;
-            }
-        }
-    }
 }

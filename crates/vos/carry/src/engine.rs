@@ -22,12 +22,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use dvs_pool::{Job, Limits, Pool};
 use dvs_sys::error::SysError;
 use dvs_sys::pipe::{self, PAGE, PipeFlags};
 use dvs_sys::poll::{Epoll, Event, EventFd};
 
 use crate::CarrierConfig;
-use crate::description::{Job, Workers};
+use crate::description::MAX_WORKERS;
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, StreamId,
 };
@@ -45,6 +46,8 @@ pub const MAX_STREAMS: usize = 65_536;
 pub const MAX_DESCRIPTIONS: usize = 65_536;
 /// Most operations on shared descriptions that wait for their reply.
 pub const MAX_REQUESTS: usize = 65_536;
+/// Threads that close files; the number of open descriptions bounds what waits for them.
+const CLOSERS: Limits = Limits::new("carry-close", 16, usize::MAX);
 /// Size of the pipe that input is copied through; holds what one tee(2) gives.
 const SCRATCH: usize = 1 << 20;
 /// How long the end of a program's output waits for the program's own end, which mostly follows at once:
@@ -164,7 +167,8 @@ pub(crate) struct Engine {
     outbox: Mutex<Outbox>,
     transport: Arc<dyn CarryTransport>,
     pub(crate) attacher: Arc<dyn Attacher>,
-    workers: Arc<Workers>,
+    workers: Pool,
+    closers: Pool,
     epoll: Arc<Epoll>,
     wake: Arc<EventFd>,
     next_request: AtomicU64,
@@ -194,6 +198,11 @@ impl Engine {
         let _ = pipe::set_capacity(&scratch.1, SCRATCH);
         let single = pipe::pair(PipeFlags { nonblocking: true, packet: false })?;
         pipe::set_capacity(&single.1, PAGE)?;
+        let pool = |limits| {
+            let config = config.clone();
+            Pool::beginning_with(limits, move || config.enter())
+        };
+        let (workers, closers) = (pool(Limits::waiters("carry-files", MAX_WORKERS)), pool(CLOSERS));
         let engine = Arc::new_cyclic(|this| Engine {
             state: Mutex::new(State {
                 epoll: Arc::clone(&epoll),
@@ -211,7 +220,8 @@ impl Engine {
             outbox: Mutex::default(),
             transport,
             attacher,
-            workers: Workers::new(config.clone()),
+            workers,
+            closers,
             epoll,
             wake,
             next_request: AtomicU64::new(1),
@@ -303,13 +313,13 @@ impl Engine {
     /// Does what work under the lock has left.
     fn perform(&self, effects: Effects) {
         for job in effects.jobs {
-            if let Err(refused) = self.workers.submit(job) {
-                // Dropping a job answers its request with EAGAIN.
-                drop(refused);
-            }
+            // Dropping a job answers its request with EAGAIN.
+            let _ = self.workers.run(job);
         }
         for job in effects.closing {
-            self.workers.close(job);
+            if let Err(job) = self.closers.run(job) {
+                job();
+            }
         }
         for callback in effects.callbacks {
             callback();
@@ -514,6 +524,7 @@ impl Engine {
             bridge.stop();
         }
         self.workers.stop();
+        self.closers.stop();
         let _ = self.wake.signal();
     }
 

@@ -12,7 +12,6 @@ use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
 use crate::parked::Parked;
-use crate::pool::Waiters;
 use crate::settle::settle;
 use crate::sockets::SocketNames;
 use crate::transport::{FsTransport, TransportError};
@@ -22,6 +21,7 @@ use dvs_fs::messages::{
     PROTOCOL, Reply, Request, Stale,
 };
 use dvs_journal::Journal;
+use dvs_pool::Pool;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -124,7 +124,7 @@ pub struct Client {
     pub(crate) part: OnceLock<&'static str>,
     queue: Arc<Queue>,
     /// For recalls that may have to wait.
-    waiters: Arc<Waiters>,
+    waiters: Pool,
     gone: AtomicBool,
     start: Instant,
     root: Mutex<Option<Entry>>,
@@ -165,7 +165,7 @@ impl Client {
             invalidators: RwLock::default(),
             part: OnceLock::new(),
             queue: Arc::default(),
-            waiters: Arc::default(),
+            waiters: Pool::new(crate::WAITERS),
             gone: AtomicBool::new(false),
             start: Instant::now(),
             root: Mutex::default(),
@@ -274,7 +274,7 @@ impl Client {
     /// Does something that may wait, on a thread of its own. False: there is none.
     pub(crate) fn in_background(&self, work: impl FnOnce(&Client) + Send + 'static) -> bool {
         let client = self.itself.upgrade();
-        client.is_some_and(|client| self.waiters.run(Box::new(move || work(&client))))
+        client.is_some_and(|client| self.waiters.run(move || work(&client)).is_ok())
     }
 
     /// What is no recall.

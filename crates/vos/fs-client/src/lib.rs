@@ -30,7 +30,6 @@ mod mapped;
 pub mod notices;
 pub mod numbering;
 mod parked;
-mod pool;
 mod settle;
 pub mod sockets;
 pub mod transport;
@@ -44,3 +43,8 @@ pub use notices::Invalidator;
 pub use sockets::SocketFile;
 pub use transport::{FsTransport, TransportError};
 pub use watching::{Folder, Step, Watchers};
+
+/// Threads for what may wait without bound: locks, attached descriptions, and names and pages that the
+/// kernel gives up only when it is done with them. They are apart from those that read the device and obey
+/// other recalls, so that whatever waits never stops what does not.
+const WAITERS: dvs_pool::Limits = dvs_pool::Limits::waiters("fs-waiter", 1024);

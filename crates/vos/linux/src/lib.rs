@@ -32,7 +32,6 @@ pub mod ids;
 pub mod image;
 pub mod messages;
 pub mod observers;
-mod pool;
 pub mod ports;
 pub mod reason;
 pub mod statistics;

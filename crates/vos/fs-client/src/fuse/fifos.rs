@@ -104,7 +104,7 @@ impl Session {
         let (opening, stream) = (loan.opening.clone(), Arc::downgrade(&loan.stream));
         self.loans.0.lock().unwrap().insert(thread, loan);
         let (session, end) = (Arc::clone(self), Instant::now() + NAME_LIFE);
-        let watched = self.waiters.run(Box::new(move || {
+        let watched = self.waiters.run(move || {
             for pause in pauses() {
                 std::thread::sleep(pause);
                 let Some(stream) = stream.upgrade().filter(|it| session.loans.has(thread, it))
@@ -115,11 +115,11 @@ impl Session {
                     session.loans.remove(thread, &stream);
                 }
             }
-        }));
-        if !watched {
+        });
+        if watched.is_err() {
             self.loans.0.lock().unwrap().remove(&thread);
         }
-        watched
+        watched.is_ok()
     }
 
     /// The entry of what was borrowed for the caller, if it looks that FIFO up.

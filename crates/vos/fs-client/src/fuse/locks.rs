@@ -100,7 +100,7 @@ impl Session {
     ) -> Served {
         let (session, device, unique) = (Arc::clone(self), Arc::clone(device), h.unique);
         self.interrupts.enter(unique);
-        let taken = self.waiters.run(Box::new(move || {
+        let taken = self.waiters.run(move || {
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
                 .unwrap_or(Err(libc::EIO));
             session.interrupts.leave(unique);
@@ -109,8 +109,8 @@ impl Session {
                 Ok(data) => device.reply(unique, 0, &data),
                 Err(errno) => device.reply(unique, errno, &[]),
             };
-        }));
-        if !taken {
+        });
+        if taken.is_err() {
             self.interrupts.leave(unique);
             return Err(refusal);
         }

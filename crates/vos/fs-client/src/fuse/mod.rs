@@ -1,7 +1,7 @@
 //! The FUSE mount: the kernel's requests, done by a [`Client`].
 //!
 //! `readers` are the threads that read the device; each request is decoded, done and answered on the
-//! thread that read it, except those that may wait without bound (`pool`). `names` and `files` are
+//! thread that read it, except those that may wait without bound. `names` and `files` are
 //! the operations, `locks`, `attached` and `streams` those that wait, `kernel` is the way back: invalidation.
 
 mod attached;
@@ -33,7 +33,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use crate::pool::MAX_WAITERS;
 pub use interrupts::MAX_EARLY;
 pub use lasting::{Estate, KeepSeats, Lasting, MAX_SEATS};
 pub use readers::{MAX_READERS, MOUNT_WAIT};

@@ -14,8 +14,8 @@ use crate::cache::{Mark, Until};
 use crate::client::Client;
 use crate::hooks::Hooks;
 use crate::notices::Invalidator;
-use crate::pool::Waiters;
 use dvs_fs::messages::{Attributes, Handle, InodeId, Operation as Ask, Outcome};
+use dvs_pool::Pool;
 use dvs_sys::fuse::abi::init;
 use dvs_sys::fuse::reply::{Body, StatFs};
 use dvs_sys::fuse::{Device, Header, Operation, Request};
@@ -47,7 +47,7 @@ pub(super) struct Session {
     pub(super) hooks: Arc<dyn Hooks>,
     pub(super) nodes: Mutex<Nodes>,
     pub(super) interrupts: Interrupts,
-    pub(super) waiters: Arc<Waiters>,
+    pub(super) waiters: Pool,
     pub(super) attached: AttachedTable,
     pub(super) loans: Loans,
     pub(super) releases: Releases,
@@ -79,7 +79,7 @@ impl Session {
             hooks,
             nodes: Mutex::new(nodes),
             interrupts: Interrupts::default(),
-            waiters: Arc::default(),
+            waiters: Pool::new(crate::WAITERS),
             attached: AttachedTable::default(),
             loans: Loans::default(),
             releases: Releases::default(),
@@ -135,7 +135,7 @@ impl Session {
         if !others.is_empty() {
             // Not here: see `drop_pages`.
             let drop = move || others.iter().for_each(|other| other.content(inode));
-            self.waiters.run(Box::new(drop));
+            let _ = self.waiters.run(drop);
         }
     }
 

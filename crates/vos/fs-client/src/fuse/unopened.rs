@@ -187,10 +187,11 @@ impl Session {
     /// wait for other nodes, so no thread that these wait for may do it. False: no thread can.
     pub(super) fn drop_pages(&self, inode: InodeId, then: impl FnOnce() + Send + 'static) -> bool {
         let kernel = self.unopened.as_ref().and_then(|files| files.kernel.get()).cloned();
-        self.waiters.run(Box::new(move || {
+        let job = move || {
             kernel.iter().for_each(|kernel| kernel.content(inode));
             then();
-        }))
+        };
+        self.waiters.run(job).is_ok()
     }
 }
 

@@ -6,7 +6,6 @@
 
 mod changes;
 pub(crate) mod execute;
-mod pool;
 #[cfg(test)]
 mod tests;
 
@@ -17,11 +16,14 @@ use crate::tree::Tree;
 use crate::tree::host::checksums::Checksums;
 use crate::tree::host::{HostTree, Succession};
 use dvs_journal::Journal;
-use pool::Pool;
+use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+/// Threads for what may take long; further jobs run on their callers' threads.
+const WORKERS: Limits = Limits::new("fs-worker", 8, 1024);
 
 /// Takes one reply.
 pub type ReplySink = Box<dyn FnOnce(Reply) + Send>;
@@ -90,7 +92,7 @@ pub struct FileServer {
     host: Option<Arc<HostTree>>,
     /// Of a kept tree.
     checksums: Option<Arc<Checksums>>,
-    pool: Arc<Pool>,
+    pool: Pool,
     timer: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -156,9 +158,9 @@ impl FileServer {
             watching: AtomicBool::new(false),
             watched: AtomicBool::new(false),
         });
-        let pool = Arc::new(Pool::new());
+        let pool = Pool::new(WORKERS);
         let timer = {
-            let (shared, pool) = (Arc::clone(&shared), Arc::clone(&pool));
+            let (shared, pool) = (Arc::clone(&shared), pool.clone());
             std::thread::Builder::new()
                 .name("fs-timer".into())
                 .spawn(move || keep_time(&shared, &pool))
@@ -235,7 +237,7 @@ impl Drop for FileServer {
         if let Some(timer) = self.timer.take() {
             let _ = timer.join();
         }
-        self.pool.end();
+        self.pool.finish();
     }
 }
 
@@ -244,7 +246,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Lets the core take an event and does what it wants, and what comes of that.
-fn step(shared: &Arc<Shared>, pool: &Arc<Pool>, event: Event) {
+fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
     let mut commands = VecDeque::from(decide(shared, event));
     while let Some(command) = commands.pop_front() {
         match command {
@@ -292,12 +294,12 @@ fn step(shared: &Arc<Shared>, pool: &Arc<Pool>, event: Event) {
                     Event::Executed { ticket, result, directories, changes }
                 };
                 if slow {
-                    let (shared, further) = (Arc::clone(shared), Arc::clone(pool));
+                    let (shared, further) = (Arc::clone(shared), pool.clone());
                     let served = Journal::served();
-                    let job = Box::new(move || {
+                    let job = move || {
                         let event = Journal::serve(served, || work(&shared));
                         step(&shared, &further, event);
-                    });
+                    };
                     // A full pool slows its callers down instead of growing.
                     if let Err(job) = pool.run(job) {
                         job();
@@ -344,11 +346,11 @@ fn decide(shared: &Shared, event: Event) -> Vec<Command> {
 }
 
 /// Starts the thread that takes what changes behind the server's back, once there can be something.
-fn watch(shared: &Arc<Shared>, pool: &Arc<Pool>) {
+fn watch(shared: &Arc<Shared>, pool: &Pool) {
     if !shared.tree.watches() || shared.watching.swap(true, Relaxed) {
         return;
     }
-    let (weak, tree, pool) = (Arc::downgrade(shared), Arc::clone(&shared.tree), Arc::clone(pool));
+    let (weak, tree, pool) = (Arc::downgrade(shared), Arc::clone(&shared.tree), pool.clone());
     let started = std::thread::Builder::new().name("fs-watch".into()).spawn(move || {
         while let Some(outside) = tree.outside_changes() {
             let Some(shared) = weak.upgrade() else { return };
@@ -362,7 +364,7 @@ fn watch(shared: &Arc<Shared>, pool: &Arc<Pool>) {
 }
 
 /// The timer's thread: gives the core its ticks when one is due.
-fn keep_time(shared: &Arc<Shared>, pool: &Arc<Pool>) {
+fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
     /// Longest sleep; then what is over is swept out.
     const IDLE: Duration = Duration::from_secs(60);
     let mut timer = lock(&shared.timer);

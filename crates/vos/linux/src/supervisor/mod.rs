@@ -38,12 +38,12 @@ use crate::core::usage::Accounts;
 use crate::files::Files;
 use crate::image::Baseline;
 use crate::messages::{Note, encode};
-use crate::pool::Pool;
 use crate::ports::{Carry, Connections, Launch, Peers, Pids};
 use crate::statistics::{Counters, Statistics};
 use dvs_carry::ProgramKey;
 use dvs_pm::messages::Load;
 use dvs_pm::placement::Policy;
+use dvs_pool::{Limits, Pool};
 use dvs_sys::error::SysError;
 use dvs_sys::pid_namespace::PidNamespace;
 use dvs_sys::poll::Epoll;
@@ -228,9 +228,9 @@ impl Personality {
             wake,
             reception: reception::Reception::default(),
             lasting,
-            pool: Pool::new("linux-server", MAX_SERVERS, MAX_REQUESTS),
-            deliveries: Pool::new("linux-signals", 1, MAX_REQUESTS),
-            endings: Pool::new("linux-endings", 1, MAX_REQUESTS),
+            pool: Pool::new(Limits::new("linux-server", MAX_SERVERS, MAX_REQUESTS)),
+            deliveries: Pool::new(Limits::new("linux-signals", 1, MAX_REQUESTS)),
+            endings: Pool::new(Limits::new("linux-endings", 1, MAX_REQUESTS)),
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
