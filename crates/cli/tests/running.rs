@@ -539,3 +539,20 @@ fn programs_are_kept_together_as_long_as_they_share_something() {
     assert_eq!(ran.good(), "1 1\n1 1\n1 1\n");
     world.nothing_left();
 }
+
+#[test]
+fn a_file_of_the_caller_is_handed_on_from_node_to_node() {
+    needs_containers!();
+    let world = World::new();
+    let script = "[ $1 = 0 ] && exec perl -e 'syswrite STDOUT, (-s STDOUT) . qq( bytes\\ncut); truncate STDOUT, 16'\n\
+                  echo $1; sh deep $(($1 - 1)); true";
+    fs::write(world.work().join("deep"), script).unwrap();
+    let log = world.work().join("log");
+    let mut command =
+        world.dvs(&["run", "--nodes=3", "--place=spread", "--stats", "sh", "deep", "4"]);
+    command.stdout(fs::File::create(&log).unwrap()).stderr(Stdio::piped());
+    let ran = wait(command.spawn().unwrap());
+    assert!(ran.code == 0 && !ran.err.contains("not carried"), "{ran:?}");
+    assert_eq!(fs::read_to_string(&log).unwrap(), "4\n3\n2\n1\n8 bytes\n");
+    world.nothing_left();
+}

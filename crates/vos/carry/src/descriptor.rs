@@ -201,7 +201,7 @@ pub enum Kind {
     LockedFile,
     /// A memfd, or a file below `/dev/shm`.
     MemoryFile,
-    /// A file from outside the tree that has been carried here: what it is cannot be asked here.
+    /// A file from outside the tree that has been carried here, and cannot be told from another one.
     ForeignFile,
     /// A directory that has no name any more.
     DeletedDirectory,

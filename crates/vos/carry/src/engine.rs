@@ -9,6 +9,7 @@
 mod away;
 mod fifos;
 mod files;
+mod foreign;
 mod home;
 mod locks;
 mod offsets;
@@ -502,6 +503,7 @@ impl Engine {
     pub(crate) fn description_dropped(&self, home: u16, description: DescriptionId) {
         self.locked(|state, effects| {
             state.away.pipes.remove(&(home, description));
+            state.away.foreign.remove(&(home, description));
             if !state.stopped {
                 effects.post(home, CarryMessage::DescriptionDropped { description });
             }

@@ -159,14 +159,27 @@ impl Exporter {
             }
             Class::File => {
                 let flags = flags.cast_unsigned();
-                Prepared::File { fd, flags, position, attributes, inode: tree_inode, path }
+                Prepared::File {
+                    fd,
+                    flags,
+                    position,
+                    attributes,
+                    inode: tree_inode,
+                    path,
+                    origin: None,
+                }
             }
             Class::ByPath => open(path),
             Class::Device(device) => open(device.as_bytes().to_vec()),
             Class::Unsupported(Kind::ForeignFile) => {
-                let shared = self.engine.shared_pipe(attributes.inode);
+                if let Some(shared) = self.engine.shared_pipe(attributes.inode) {
+                    return Ok(Prepared::Relay { shared, flags: flags.cast_unsigned() });
+                }
                 let refusal = Refusal::Unsupported { number, kind: Kind::ForeignFile };
-                Prepared::Relay { shared: shared.ok_or(refusal)?, flags: flags.cast_unsigned() }
+                let (origin, attributes) =
+                    self.engine.foreign_file(attributes.inode, flags).ok_or(refusal)?;
+                let (flags, origin) = (flags.cast_unsigned(), Some(origin));
+                Prepared::File { fd, flags, position, attributes, inode: None, path, origin }
             }
             Class::Unsupported(kind) => return Err(Refusal::Unsupported { number, kind }),
         })
@@ -267,6 +280,8 @@ enum Prepared {
         attributes: FileAttributes,
         inode: Option<u64>,
         path: Vec<u8>,
+        /// Where it has come from itself, if it is outside the tree.
+        origin: Option<Arc<SharedDescription>>,
     },
 }
 
@@ -316,8 +331,8 @@ fn start(
                 }
                 Carried::Terminal { stream, flags, credit, owner, attributes, size }
             }
-            Prepared::File { fd, flags, position, attributes, inode, path } => {
-                let description = state.home_description(to, program, fd);
+            Prepared::File { fd, flags, position, attributes, inode, path, origin } => {
+                let description = state.home_description(to, program, fd, origin);
                 Carried::Description { description, flags, position, attributes, inode, path }
             }
         };

@@ -159,6 +159,9 @@ impl Importer {
             Carried::Description { description, flags, position, attributes, inode, path } => {
                 let engine = self.engine.weak();
                 let shared = Arc::new(SharedDescription::new(engine, from, description, position));
+                if inode.is_none() {
+                    self.engine.note_foreign(&shared, attributes, flags.cast_signed());
+                }
                 let description = Arc::clone(&shared);
                 let path = self
                     .engine

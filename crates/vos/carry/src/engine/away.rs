@@ -84,6 +84,8 @@ pub(super) struct Away {
     halves: Vec<(Instant, Name)>,
     /// Stand-ins of pipes that are read on demand.
     pub(super) pipes: HashMap<(u16, DescriptionId), Weak<SharedDescription>>,
+    /// Files from outside the tree.
+    pub(super) foreign: HashMap<(u16, DescriptionId), super::foreign::Foreign>,
 }
 
 impl State {

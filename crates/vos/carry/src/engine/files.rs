@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use super::locks::{DescriptionLock, Waiter};
 use super::{Effects, Engine, State};
-use crate::description;
+use crate::description::{self, SharedDescription};
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes,
     ProgramKey,
@@ -18,6 +18,8 @@ pub(super) struct Description {
     pub(super) program: ProgramKey,
     pub(super) file: Arc<File>,
     pub(super) lock: Arc<DescriptionLock>,
+    /// See [`super::foreign`].
+    pub(super) origin: Option<Arc<SharedDescription>>,
 }
 
 /// A request that waits for a lock.
@@ -54,15 +56,20 @@ impl State {
             self.home_lock((from, request), file, &lock, operation, engine, effects);
             return;
         }
+        let origin = found.origin.clone();
         // Answers EAGAIN if it is dropped undone, because no worker has room for it.
         let answer = Answer { engine, to: from, request, result: Err(libc::EAGAIN) };
         effects.jobs.push(Box::new(move || {
             let Some(engine) = answer.engine.upgrade() else { return };
-            let result = match operation {
-                DescriptionOperation::Lock { operation } => {
+            use DescriptionOperation::{Attributes, Lock, Seek, Truncate};
+            let result = match (operation, origin) {
+                (Lock { operation }, _) => {
                     lock.now(&file, operation).map(|()| DescriptionOutcome::Done)
                 }
-                other => description::perform(&file, other, &|file| engine.attributes(file)),
+                (asked @ (Attributes | Seek { .. } | Truncate { .. }), Some(origin)) => {
+                    origin.call(asked)
+                }
+                (other, _) => description::perform(&file, other, &|file| engine.attributes(file)),
             };
             drop(file);
             answer.finish(result);

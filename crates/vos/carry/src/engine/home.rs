@@ -163,11 +163,18 @@ impl State {
         to: u16,
         program: ProgramKey,
         fd: OwnedFd,
+        origin: Option<Arc<crate::SharedDescription>>,
     ) -> DescriptionId {
         let number = DescriptionId(self.home.number());
         self.home.descriptions.insert(
             number,
-            Description { to, program, file: Arc::new(File::from(fd)), lock: Arc::default() },
+            Description {
+                to,
+                program,
+                file: Arc::new(File::from(fd)),
+                lock: Arc::default(),
+                origin,
+            },
         );
         self.home.placed(program, to).descriptions.push(number);
         number
