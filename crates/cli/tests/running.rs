@@ -556,3 +556,23 @@ fn a_file_of_the_caller_is_handed_on_from_node_to_node() {
     assert_eq!(fs::read_to_string(&log).unwrap(), "4\n3\n2\n1\n8 bytes\n");
     world.nothing_left();
 }
+
+#[test]
+fn sockets_of_the_caller_stay_outside_and_keep_nothing_at_home() {
+    needs_containers!();
+    let world = World::new();
+    let (mut ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
+    let end = || std::os::fd::OwnedFd::from(theirs.try_clone().unwrap());
+    let script = "test -p /dev/stdin -a -p /dev/stdout && rev && seq 100000; true";
+    let mut command =
+        world.dvs(&["run", "--nodes=2", "--place=spread", "--stats", "sh", "-c", script]);
+    let child = command.stdin(end()).stdout(end()).stderr(Stdio::piped()).spawn().unwrap();
+    drop((command, theirs));
+    ours.write_all(b"olleh\n").unwrap();
+    ours.shutdown(std::net::Shutdown::Write).unwrap();
+    let lines: Vec<String> = BufReader::new(ours).lines().map(Result::unwrap).collect();
+    assert_eq!((lines.first().map(String::as_str), lines.len()), (Some("hello"), 100_001));
+    let ran = wait(child);
+    assert!(ran.code == 0 && ran.err.contains("n2: 2 programs placed"), "{ran:?}");
+    world.nothing_left();
+}

@@ -223,7 +223,9 @@ fn stream(
         Some(fd) => {
             let fd = fd.map_err(|error| streams(&error))?;
             match crate::streams::stdio::kind(fd.as_fd()).map_err(|error| streams(&error))? {
-                crate::streams::stdio::Kind::Harmless => Ok(fd),
+                crate::streams::stdio::Kind::Harmless | crate::streams::stdio::Kind::Socket => {
+                    Ok(fd)
+                }
                 crate::streams::stdio::Kind::Terminal => Err(Failure::new(
                     "a tar stream is no text for a terminal; connect a pipe or file",
                 )),

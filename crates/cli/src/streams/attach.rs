@@ -1,6 +1,7 @@
 //! Following one program: its terminal or standard streams, signals to it, its end.
 
 use crate::failure::{Failure, print_warning};
+use crate::streams::copier::Copier;
 use crate::streams::line::Line;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
@@ -8,7 +9,6 @@ use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::signals::{self, SignalFd};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Signals that this command does not act on itself but hands to the program.
@@ -24,9 +24,10 @@ const INSISTING: Duration = Duration::from_secs(1);
 const STARTING: Duration = Duration::from_secs(1);
 /// How long a program may outlive the terminal that it was connected to.
 const HUNG_UP: Duration = Duration::from_secs(3);
-/// How long copied output may still come after the container is gone. All its writers are dead, so
-/// only a stopped terminal of ours can hold it up.
+/// How long more output is waited for after the program's end: what it has left running may have its descriptors.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+/// How often signals are looked at meanwhile.
+const DRAIN_STEP: Duration = Duration::from_millis(50);
 
 /// The signals that this command takes, held back until they are read. To be made while the process
 /// has one thread, so that no thread is interrupted by them.
@@ -170,7 +171,7 @@ struct Following<'a> {
     signals: &'a SignalFd,
     streams: Option<Streams>,
     started: bool,
-    copiers: Vec<JoinHandle<()>>,
+    copiers: Vec<Copier>,
     terminal: Option<OwnedFd>,
     raw: Option<Raw>,
     /// When ^C came last.
@@ -249,34 +250,28 @@ impl Following<'_> {
     /// The program runs: its streams are connected.
     fn start(&mut self, descriptors: Vec<OwnedFd>) -> Result<(), Failure> {
         self.started = true;
+        let (input, output, error) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         match self.streams.take() {
             Some(Streams::Plain(stdio)) => {
                 // Our copies of the program's ends go, or its readers would never see an end.
                 drop(stdio.program);
                 for (from, target) in stdio.outputs {
-                    self.copiers.push(copier("output", move || match target {
-                        Target::Output => terminal::copy(from, std::io::stdout()),
-                        Target::Error => terminal::copy(from, std::io::stderr()),
-                    })?);
+                    let to = if target == Target::Output { output.as_fd() } else { error.as_fd() };
+                    self.copiers.push(Copier::start(from.as_fd(), to)?);
                 }
                 if let Some(to) = stdio.input {
-                    input_copier(to)?;
+                    Copier::start(input.as_fd(), to.as_fd())?;
                 }
             }
             Some(Streams::Terminal { interactive }) => {
                 let master = descriptors.into_iter().next().ok_or_else(|| {
                     Failure::new("the node gave no terminal; are both of the same version of dvs?")
                 })?;
-                let duplicate = |fd: &OwnedFd| {
-                    fd.try_clone().map_err(|error| Failure::new(format!("the terminal: {error}")))
-                };
                 terminal::follow_size(&master);
-                let from = duplicate(&master)?;
-                self.copiers
-                    .push(copier("output", move || terminal::copy(from, std::io::stdout()))?);
+                self.copiers.push(Copier::start(master.as_fd(), output.as_fd())?);
                 if interactive {
                     self.raw = Some(Raw::enter()?);
-                    input_copier(duplicate(&master)?)?;
+                    Copier::start(input.as_fd(), master.as_fd())?;
                 }
                 self.terminal = Some(master);
             }
@@ -329,21 +324,24 @@ impl Following<'_> {
         before.is_some_and(|before| now.duration_since(before) < INSISTING)
     }
 
-    /// Waits for the last output and puts the terminal back.
+    /// Waits for the last output, however slowly that is read, unless a signal says not to; and puts the terminal back.
     fn finish(mut self) {
         // Without programs the other side of the terminal says EIO, so copying ends.
         self.terminal.take();
         self.streams.take();
-        let (done, all) = std::sync::mpsc::channel();
-        let copiers = std::mem::take(&mut self.copiers);
-        if !copiers.is_empty() {
-            let waiting = std::thread::Builder::new().spawn(move || {
-                let ended = copiers.into_iter().all(|copier| copier.join().is_ok());
-                // Nobody listens any more when the time was over.
-                let _ = done.send(ended);
-            });
-            if waiting.is_ok() && all.recv_timeout(DRAIN_PATIENCE).is_err() {
-                log::warn!("output is still held up; it is left");
+        let end = Instant::now() + DRAIN_PATIENCE;
+        let is_told_to_end = || {
+            std::iter::from_fn(|| self.signals.take().ok()?)
+                .any(|taken| FORWARDED.contains(&taken.signal))
+        };
+        'all: for copier in &self.copiers {
+            while !copier.ends_within(DRAIN_STEP)
+                && !(Instant::now() > end && copier.waits_for_more())
+            {
+                if is_told_to_end() {
+                    log::warn!("output is still held up; it is left");
+                    break 'all;
+                }
             }
         }
         self.raw.take();
@@ -355,23 +353,4 @@ const SI_KERNEL: i32 = 0x80;
 
 fn own_pid() -> i32 {
     i32::try_from(std::process::id()).unwrap_or(0)
-}
-
-fn copier(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Failure> {
-    std::thread::Builder::new()
-        .name(name.into())
-        .spawn(body)
-        .map_err(|error| Failure::new(format!("no thread for the program's {name}: {error}")))
-}
-
-/// Copies our standard input. The thread is left alone at the end: it waits in a read.
-fn input_copier(to: OwnedFd) -> Result<(), Failure> {
-    copier("input", move || {
-        let input = std::io::stdin().as_fd().try_clone_to_owned();
-        match input {
-            Ok(input) => terminal::copy(input, std::fs::File::from(to)),
-            Err(error) => log::debug!("standard input: {error}"),
-        }
-    })
-    .map(|_| ())
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod attach;
 pub(crate) mod attached;
+pub(crate) mod copier;
 pub(crate) mod detach;
 pub(crate) mod line;
 pub(crate) mod stdio;

@@ -1,8 +1,9 @@
 //! What the program's standard input, output and error are.
 //!
-//! Pipes, files, sockets and `/dev/null` are handed over as they are: the host kernel's own path, no
-//! byte is copied. A terminal is never handed over, because a program inside could read from it,
-//! change it or type into it: its output is copied by this command, its input only with `-i`. Folders
+//! Pipes, files and `/dev/null` are handed over as they are: the host kernel's own path, no byte is
+//! copied. A terminal is never handed over, because a program inside could read from it, change it or
+//! type into it: its output is copied by this command, its input only with `-i`. Nor is a socket, which
+//! systemd and Node.js give: it would lead into the host's network, and keep every program at home. Folders
 //! and devices are refused: a folder's descriptor would lead out of the container.
 
 use crate::failure::Failure;
@@ -15,7 +16,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 pub(crate) enum Kind {
     /// A terminal.
     Terminal,
-    /// A pipe, regular file, socket or harmless device.
+    /// A socket.
+    Socket,
+    /// A pipe, regular file or harmless device.
     Harmless,
     /// A folder, disk or other device, by its name.
     Refused(&'static str),
@@ -41,7 +44,7 @@ pub(crate) enum Plan {
 pub(crate) fn plan(
     kinds: [Kind; 3],
     interactive: bool,
-    same_terminal: bool,
+    same_output: bool,
 ) -> Result<[Plan; 3], Failure> {
     const NAMES: [&str; 3] = ["input", "output", "error"];
     for (kind, name) in kinds.iter().zip(NAMES) {
@@ -54,13 +57,15 @@ pub(crate) fn plan(
     let input = match kinds[0] {
         Kind::Terminal if interactive => Plan::Copy,
         Kind::Terminal => Plan::Null,
+        Kind::Socket => Plan::Copy,
         _ => Plan::Pass,
     };
-    let output = if kinds[1] == Kind::Terminal { Plan::Copy } else { Plan::Pass };
-    let error = match kinds[2] {
-        Kind::Terminal if output == Plan::Copy && same_terminal => Plan::AsOutput,
-        Kind::Terminal => Plan::Copy,
-        _ => Plan::Pass,
+    let is_copied = |kind| matches!(kind, Kind::Terminal | Kind::Socket);
+    let output = if is_copied(kinds[1]) { Plan::Copy } else { Plan::Pass };
+    let error = match is_copied(kinds[2]) {
+        true if output == Plan::Copy && same_output => Plan::AsOutput,
+        true => Plan::Copy,
+        false => Plan::Pass,
     };
     Ok([input, output, error])
 }
@@ -77,6 +82,9 @@ pub(crate) fn kind(fd: BorrowedFd<'_>) -> std::io::Result<Kind> {
     let file = File::from(fd.try_clone_to_owned()?);
     let metadata = file.metadata()?;
     let kind = metadata.file_type();
+    if kind.is_socket() {
+        return Ok(Kind::Socket);
+    }
     if kind.is_dir() {
         return Ok(Kind::Refused("a folder"));
     }

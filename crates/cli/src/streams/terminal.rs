@@ -5,12 +5,8 @@ use crate::failure::Failure;
 use dvs_node::protocol::WindowSize;
 use dvs_sys::descriptor::Poll;
 use dvs_sys::terminal::{self, Attributes};
-use std::fs::File;
-use std::io::{IsTerminal, Read, Write};
+use std::io::IsTerminal;
 use std::os::fd::{AsFd, OwnedFd};
-
-/// Bytes moved at a time.
-const CHUNK: usize = 16 << 10;
 
 /// The caller's terminal in raw mode; put back when dropped.
 #[derive(Debug)]
@@ -66,41 +62,5 @@ pub(crate) fn follow_size(master: &OwnedFd) {
     let size = terminal::WindowSize { rows: size.rows, columns: size.columns, width: 0, height: 0 };
     if let Err(error) = terminal::set_window_size(master.as_fd(), size) {
         log::debug!("window size: {error}");
-    }
-}
-
-/// Copies until the end of input. A write error ends it as well: nobody reads any more.
-pub(crate) fn copy(from: OwnedFd, mut to: impl Write) {
-    let mut from = File::from(from);
-    let mut buffer = vec![0; CHUNK];
-    loop {
-        match from.read(&mut buffer) {
-            // A terminal whose last program is gone says EIO.
-            Ok(0) => break,
-            Ok(got) => {
-                let bytes = buffer.get(..got).unwrap_or_default();
-                if to.write_all(bytes).and_then(|()| to.flush()).is_err() {
-                    break;
-                }
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(_) => break,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn copying_ends_with_the_input() {
-        let (reader, mut writer) = std::io::pipe().unwrap();
-        let mut copied = Vec::new();
-        std::thread::scope(|scope| {
-            scope.spawn(move || writer.write_all(&[7; 3 * CHUNK + 5]).unwrap());
-            copy(reader.into(), &mut copied);
-        });
-        assert_eq!(copied.len(), 3 * CHUNK + 5);
     }
 }

@@ -1,0 +1,103 @@
+//! Threads that copy between the caller's terminal or socket and what a program has in its place.
+
+use crate::failure::Failure;
+use std::fs::File;
+use std::io::{ErrorKind, Read, Write};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// Bytes moved at a time.
+const CHUNK: usize = 16 << 10;
+
+/// One such thread. It goes on when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Copier {
+    /// It has copied all that there is so far.
+    waits: Arc<AtomicBool>,
+    ended: Receiver<()>,
+}
+
+impl Copier {
+    /// Copies until the end of input, or until nobody reads any more.
+    pub(crate) fn start(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<Copier, Failure> {
+        let start = || {
+            let (from, to) = (from.try_clone_to_owned()?, to.try_clone_to_owned()?);
+            let (waits, (running, ended)) = (Arc::<AtomicBool>::default(), channel());
+            let its = Arc::clone(&waits);
+            std::thread::Builder::new().name("copier".into()).spawn(move || {
+                // A terminal whose last program is gone says EIO.
+                let _ = copy(from, to, &its);
+                drop(running);
+            })?;
+            std::io::Result::Ok(Copier { waits, ended })
+        };
+        start().map_err(|error| Failure::new(format!("copying input and output: {error}")))
+    }
+
+    /// Whether it has ended within this time.
+    pub(crate) fn ends_within(&self, time: Duration) -> bool {
+        self.ended.recv_timeout(time) != Err(RecvTimeoutError::Timeout)
+    }
+
+    /// Whether it has copied all that there is so far.
+    pub(crate) fn waits_for_more(&self) -> bool {
+        self.waits.load(SeqCst)
+    }
+}
+
+/// The caller's descriptors may be non-blocking.
+fn copy(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> {
+    use dvs_sys::poll::one as poll;
+    let (mut from, mut to) = (File::from(from), File::from(to));
+    let is_early = |error: &std::io::Error| {
+        matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+    };
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        if poll(&from, libc::POLLIN, Some(Duration::ZERO))? == 0 {
+            waits.store(true, SeqCst);
+            poll(&from, libc::POLLIN, None)?;
+            waits.store(false, SeqCst);
+        }
+        let mut rest = match from.read(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(count) => buffer.get(..count).unwrap_or_default(),
+            Err(error) if is_early(&error) => continue,
+            Err(error) => return Err(error),
+        };
+        while !rest.is_empty() {
+            match to.write(rest) {
+                Ok(count) => rest = rest.get(count..).unwrap_or_default(),
+                Err(error) if is_early(&error) => drop(poll(&to, libc::POLLOUT, None)?),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsFd;
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn all_is_copied_to_a_socket_that_does_not_block() {
+        const MUCH: usize = 4 << 20;
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ours.set_nonblocking(true).unwrap();
+        let copier = Copier::start(reader.as_fd(), ours.as_fd()).unwrap();
+        drop((reader, ours));
+        assert!(!copier.ends_within(Duration::ZERO));
+        let mut copied = Vec::new();
+        std::thread::scope(|scope| {
+            scope.spawn(move || writer.write_all(&vec![7; MUCH]).unwrap());
+            theirs.read_to_end(&mut copied).unwrap();
+        });
+        assert!(copied.len() == MUCH && copier.ends_within(Duration::from_secs(60)));
+    }
+}
