@@ -4,7 +4,7 @@ mod world;
 
 use serde_json::json;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::Stdio;
 use world::{World, finish};
 
@@ -55,7 +55,30 @@ fn files_are_copied_both_ways() {
     assert_eq!(piped.good(), "src/\n");
     let piped = shell(&world, "tar cf - src | $DVS cp - box:/mnt");
     assert_eq!((piped.code, inside(&["cat", "/mnt/src/link"]).good()), (0, "text"));
+    let links = "cd /srv; mkdir -m 700 own; echo x >own/a; ln own/a own/b; ln -s a own/soft\n\
+                 ln -s own way; ln -s nothing dangling";
+    inside(&["sh", "-c", links]).good();
+    let of = |name: &str| work.join(name).symlink_metadata().unwrap();
+    good(&["cp", "box:/srv/own", "."]);
+    assert_eq!((of("own").mode() & 0o777, of("own/a").ino()), (0o700, of("own/b").ino()));
+    good(&["cp", "box:/srv/way/.", "content"]);
+    good(&["cp", "-L", "box:/srv/way", "followed"]);
+    good(&["cp", "-L", "box:/srv/own/soft", "file"]);
+    good(&["cp", "box:/srv/way", "."]);
+    good(&["cp", "box:/srv/dangling", "."]);
+    assert!(of("content").is_dir() && of("followed").is_dir() && of("file").is_file());
+    for link in ["content/soft", "followed/soft", "way", "dangling"] {
+        assert!(of(link).is_symlink(), "{link}");
+    }
+    good(&["cp", "dangling", "box:/mnt"]);
+    good(&["cp", "way", "box:/mnt"]);
+    good(&["cp", "-L", "way", "box:/mnt/followed"]);
+    good(&["cp", "way/.", "box:/tmp"]);
+    let seen =
+        "cd /mnt; readlink dangling way followed/soft; stat -c %a followed /tmp; stat -c %h /tmp/a";
+    assert_eq!(inside(&["sh", "-c", seen]).good(), "nothing\nown\na\n700\n1777\n2\n");
     let complains = |words: &[&str], told: &[&str]| world.output(words).complains(125, told);
+    complains(&["cp", "-L", "box:/srv/dangling", "."], &["No such file"]);
     complains(&["cp", "box:/no/such", "."], &["box:/no/such", "No such file"]);
     complains(&["cp", "no-such", "box:/srv"], &["no-such"]);
     complains(&["cp", "src", "box:/no/such/place"], &["/no/such/place", "make it first"]);

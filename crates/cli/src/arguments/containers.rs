@@ -312,7 +312,7 @@ pub(crate) struct UpdateArguments {
   dvs cp web:/etc - | tar t          a tar stream
 
 The container must have tar. A file takes the name of the target, or goes into it where that
-is a folder; so does a folder. Copied out are files, folders and symbolic links, as your own and
+is a folder; so does a folder. Copied out are files, folders and links, as your own and
 without set-user-id bits; copied in they belong to its root.")]
 pub(crate) struct CopyArguments {
     /// From: PATH, DC:PATH, or - for a tar stream from standard input.
@@ -321,6 +321,9 @@ pub(crate) struct CopyArguments {
     /// To: PATH, DC:PATH, or - for a tar stream to standard output.
     #[arg(value_name = "TO", allow_hyphen_values = true)]
     pub(crate) to: OsString,
+    /// If FROM is a symbolic link, copy what it leads to.
+    #[arg(short = 'L', long)]
+    pub(crate) follow_link: bool,
     #[command(flatten)]
     pub(crate) list: ListArguments,
 }

@@ -1,18 +1,17 @@
 //! `dvs cp`: files into and out of a container, as a tar stream that a `tar` inside makes or takes.
-//!
-//! What comes out was written by a guest: only plain files, folders and links are taken from it, with
-//! the permission bits alone, and never outside the target (`tar::Archive` sees to that).
 
+use super::archive::{self, Place};
 use crate::arguments::containers::CopyArguments;
 use crate::failure::Failure;
 use crate::streams::line::{self, Line};
+use crate::streams::stdio::{self, Kind};
 use dvs_node::folders::reason;
 use dvs_node::managing::ContainerState;
 use dvs_node::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{PipeReader, PipeWriter, Read};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::thread::JoinHandle;
@@ -60,33 +59,28 @@ impl End {
 /// # Errors
 /// When one of the ends does not exist or cannot be used.
 pub(crate) fn cp(arguments: &CopyArguments) -> Result<u8, Failure> {
-    let CopyArguments { from, to, list } = arguments;
+    let CopyArguments { from, to, follow_link, list } = arguments;
     if list.json && to == "-" {
         return Err(Failure::new(
             "--json and the tar stream cannot share standard output; leave --json away",
         ));
     }
     let copied = serde_json::json!({ "from": from.to_string_lossy(), "to": to.to_string_lossy() });
-    match copy(End::parse(from)?, End::parse(to)?)? {
+    match copy(End::parse(from)?, End::parse(to)?, *follow_link)? {
         0 => crate::output::done(list.json, &copied),
         code => Ok(code),
     }
 }
 
-fn copy(from: End, to: End) -> Result<u8, Failure> {
+fn copy(from: End, to: End, follow: bool) -> Result<u8, Failure> {
     match (from, to) {
-        (End::Inside(name, path), End::Here(target)) => copy_out(&name, &path, &target),
+        (End::Inside(name, path), End::Here(target)) => copy_out(&name, &path, &target, follow),
         (End::Inside(name, path), End::Stream) => {
-            let (folder, word) = split(&path)?;
-            let make = tar_of(&folder, &word);
-            stream(&name, &make, None, Some(std::io::stdout().as_fd().try_clone_to_owned()))
+            send(&name, &path, follow, ours(std::io::stdout().as_fd())?)
         }
-        (End::Here(source), End::Inside(name, path)) => copy_in(&source, &name, &path),
+        (End::Here(source), End::Inside(name, path)) => copy_in(&source, &name, &path, follow),
         (End::Stream, End::Inside(name, path)) => {
-            let take = [b"tar".as_slice(), b"-x", b"-f", b"-", b"--no-same-owner", b"-C"];
-            let mut words: Vec<Vec<u8>> = take.iter().map(|word| word.to_vec()).collect();
-            words.push(path.as_os_str().as_bytes().to_vec());
-            stream(&name, &words, Some(std::io::stdin().as_fd().try_clone_to_owned()), None)
+            take(&name, &path, ours(std::io::stdin().as_fd())?)
         }
         (End::Inside(..), End::Inside(..)) => Err(Failure::new(
             "one end must be on this machine; copy in two steps, or: dvs cp A:PATH - | dvs cp - B:PATH",
@@ -95,24 +89,21 @@ fn copy(from: End, to: End) -> Result<u8, Failure> {
     }
 }
 
-/// Folder and last name of a path inside; the root has none.
-fn split(path: &Path) -> Result<(PathBuf, Vec<u8>), Failure> {
+/// The folder in which a path inside is packed, and its name there: `.` for a folder's content.
+fn split(path: &Path) -> Result<(&Path, &Path), Failure> {
     if path.components().any(|part| part == Component::ParentDir) {
         return Err(Failure::new(format!("{}: write the path without '..'", path.display())));
     }
     match (path.parent(), path.file_name()) {
-        (Some(folder), Some(name)) => Ok((folder.to_owned(), name.as_bytes().to_vec())),
-        _ => Ok((PathBuf::from("/"), b".".to_vec())),
+        (Some(folder), Some(name)) if !means_content(path) => Ok((folder, Path::new(name))),
+        _ => Ok((path, Path::new("."))),
     }
 }
 
-fn tar_of(folder: &Path, name: &[u8]) -> Vec<Vec<u8>> {
-    let mut words: Vec<Vec<u8>> =
-        [b"tar".as_slice(), b"-c", b"-f", b"-", b"-C"].iter().map(|word| word.to_vec()).collect();
-    words.push(folder.as_os_str().as_bytes().to_vec());
-    words.push(b"--".to_vec());
-    words.push(name.to_vec());
-    words
+/// The words of a program inside: fixed ones, then paths.
+fn words(fixed: &str, paths: &[&Path]) -> Vec<Text> {
+    let paths = paths.iter().map(|path| Text(path.as_os_str().as_bytes().to_vec()));
+    fixed.split(' ').map(Text::from).chain(paths).collect()
 }
 
 /// A program in a container whose streams are ours.
@@ -125,14 +116,14 @@ impl Inside {
     /// Starts it. `input` and `output`: the program's own ends.
     fn start(
         container: &str,
-        words: &[Vec<u8>],
+        arguments: Vec<Text>,
         input: OwnedFd,
         output: OwnedFd,
     ) -> Result<Inside, Failure> {
         let (client, details) = super::find(container)?;
         let (complaints, error) = std::io::pipe().map_err(|error| streams(&error))?;
         let program = ProgramOptions {
-            arguments: words.iter().map(|word| Text(word.clone())).collect(),
+            arguments,
             directory: Some("/".into()),
             user: Some("0:0".into()),
             umask: 0o22,
@@ -193,10 +184,10 @@ impl Inside {
     }
 
     /// The same; an exit code other than 0 is a failure.
-    fn end_well(self, what: &str) -> Result<(), Failure> {
+    fn end_well(self, what: &str) -> Result<u8, Failure> {
         let (code, text) = self.end()?;
         if code == 0 {
-            return Ok(());
+            return Ok(0);
         }
         let said = text.lines().next().unwrap_or("no reason was given");
         Err(Failure::new(format!("{what}: {said} (exit code {code})")))
@@ -212,40 +203,51 @@ fn null() -> Result<OwnedFd, Failure> {
     file.map(OwnedFd::from).map_err(|error| streams(&error))
 }
 
-/// Runs a tar inside between it and one of our streams.
-fn stream(
-    name: &str,
-    words: &[Vec<u8>],
-    input: Option<std::io::Result<OwnedFd>>,
-    output: Option<std::io::Result<OwnedFd>>,
-) -> Result<u8, Failure> {
-    let end = |given: Option<std::io::Result<OwnedFd>>| match given {
-        Some(fd) => {
-            let fd = fd.map_err(|error| streams(&error))?;
-            match crate::streams::stdio::kind(fd.as_fd()).map_err(|error| streams(&error))? {
-                crate::streams::stdio::Kind::Harmless | crate::streams::stdio::Kind::Socket => {
-                    Ok(fd)
-                }
-                crate::streams::stdio::Kind::Terminal => Err(Failure::new(
-                    "a tar stream is no text for a terminal; connect a pipe or file",
-                )),
-                crate::streams::stdio::Kind::Refused(what) => {
-                    Err(Failure::new(format!("the stream is {what}; put a pipe between (cat)")))
-                }
-            }
+/// One of our streams, for a tar inside.
+fn ours(fd: BorrowedFd<'_>) -> Result<OwnedFd, Failure> {
+    match stdio::kind(fd).map_err(|error| streams(&error))? {
+        Kind::Harmless | Kind::Socket => fd.try_clone_to_owned().map_err(|error| streams(&error)),
+        Kind::Terminal => {
+            Err(Failure::new("a tar stream is no text for a terminal; connect a pipe or file"))
         }
-        None => null(),
-    };
-    let (input, output) = (end(input)?, end(output)?);
-    Inside::start(name, words, input, output)?.end_well(&format!("copying with {name}"))?;
-    Ok(0)
+        Kind::Refused(what) => {
+            Err(Failure::new(format!("the stream is {what}; put a pipe between (cat)")))
+        }
+    }
 }
 
-/// Whether a path inside is a folder (`-d`) or there at all (`-e`).
+/// Writes a path inside as a tar stream. `follow`: if it is a link, what that leads to, under its name.
+fn send(name: &str, path: &Path, follow: bool, output: OwnedFd) -> Result<u8, Failure> {
+    let (folder, word) = split(path)?;
+    let whole = format!("{name}:{}", path.display());
+    let follow = follow || ends_with_slash(path);
+    if !is(name, "-e", path)? && (follow || !is(name, "-L", path)?) {
+        return Err(Failure::new(format!("{whole}: No such file or directory")));
+    }
+    let (tar, word) = match follow {
+        // With -h the links in it would be followed, too.
+        true if is(name, "-d", path)? => ("tar -c -f - -C", word.join(".")),
+        true => ("tar -c -h -f - -C", word.to_owned()),
+        false => ("tar -c -f - -C", word.to_owned()),
+    };
+    let tar = words(tar, &[folder, Path::new("--"), &word]);
+    Inside::start(name, tar, null()?, output)?.end_well(&whole)
+}
+
+/// Unpacks a tar stream in a folder inside.
+fn take(name: &str, folder: &Path, input: OwnedFd) -> Result<u8, Failure> {
+    let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
+    Inside::start(name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
+}
+
+/// Whether a path inside is a folder (`-d`), a link (`-L`) or leads to anything (`-e`).
 fn is(name: &str, what: &str, path: &Path) -> Result<bool, Failure> {
-    let words = [b"test".to_vec(), what.as_bytes().to_vec(), path.as_os_str().as_bytes().to_vec()];
-    let (code, _) = Inside::start(name, &words, null()?, null()?)?.end()?;
-    Ok(code == 0)
+    let test = words(&format!("test {what}"), &[path]);
+    Ok(Inside::start(name, test, null()?, null()?)?.end()?.0 == 0)
+}
+
+fn ends_with_slash(path: &Path) -> bool {
+    path.as_os_str().as_bytes().ends_with(b"/")
 }
 
 /// Whether the content of a folder is meant, not itself: `folder/.`.
@@ -254,174 +256,99 @@ fn means_content(path: &Path) -> bool {
     bytes.ends_with(b"/.") || bytes == b"."
 }
 
-fn copy_out(name: &str, path: &Path, target: &Path) -> Result<u8, Failure> {
-    let (folder, word) = split(path)?;
-    let whole = format!("{name}:{}", path.display());
-    if !is(name, "-e", path)? {
-        return Err(Failure::new(format!("{whole}: No such file or directory")));
-    }
-    let source_is_folder = is(name, "-d", path)?;
-    let place = place(
-        source_is_folder,
-        means_content(path) || word == b".",
-        OsStr::from_bytes(&word),
-        target,
-        Look { folder: target.is_dir(), there: target.symlink_metadata().is_ok() },
-        |parent| Ok(parent.is_dir()),
+/// Runs the two ends of a pipe beside each other. Each closes its end, and so ends the other.
+fn piped<R, W: Send>(
+    read: impl FnOnce(PipeReader) -> R,
+    write: impl FnOnce(PipeWriter) -> W + Send,
+) -> Result<(R, W), Failure> {
+    let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| write(writer));
+        Ok((read(reader), writing.join().map_err(|_| Failure::new("copying failed"))?))
+    })
+}
+
+fn copy_out(name: &str, path: &Path, target: &Path, follow: bool) -> Result<u8, Failure> {
+    let (_, word) = split(path)?;
+    let look =
+        Look::at(target, |path| Ok(path.is_dir()), || Ok(target.symlink_metadata().is_ok()))?;
+    let (unpacked, sent) = piped(
+        |reader| archive::unpack(reader, word, |folder| place(folder, word, target, look)),
+        |writer| send(name, path, follow, writer.into()),
     )?;
-    let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
-    let tar = Inside::start(name, &tar_of(&folder, &word), null()?, writer.into())?;
-    let unpacked = unpack(reader, &word, &place);
-    let ended = tar.end_well(&whole);
     // If both failed the first one is the reason of the second.
-    unpacked.and(ended)?;
-    Ok(0)
+    unpacked.and(sent)
 }
 
-/// What is known of a target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Look {
-    folder: bool,
-    there: bool,
-}
-
-/// Where a source comes to lie, by docker's rules (`docker cp --help`).
-fn place(
-    source_is_folder: bool,
-    content: bool,
-    name: &OsStr,
-    target: &Path,
-    look: Look,
-    is_folder: impl Fn(&Path) -> Result<bool, Failure>,
-) -> Result<PathBuf, Failure> {
-    let shown = target.display();
-    if look.folder {
-        return Ok(if content && source_is_folder { target.to_owned() } else { target.join(name) });
+fn copy_in(source: &Path, name: &str, path: &Path, follow: bool) -> Result<u8, Failure> {
+    let failed = |error| Failure::new(format!("{}: {}", source.display(), reason(&error)));
+    let word = source.file_name().filter(|_| !means_content(source)).unwrap_or(OsStr::new("."));
+    let real = if follow { source.canonicalize().map_err(failed)? } else { source.to_owned() };
+    let found = real.symlink_metadata().map_err(failed)?;
+    if !found.is_dir() && !found.is_file() && !found.is_symlink() {
+        return Err(Failure::new(format!("{} is no file, folder or link", source.display())));
     }
-    if source_is_folder && look.there {
-        return Err(Failure::new(format!("{shown} is a file, and a folder cannot become one")));
-    }
-    if !source_is_folder && target.as_os_str().as_bytes().ends_with(b"/") {
-        return Err(Failure::new(format!("the folder {shown} does not exist; make it first")));
-    }
-    let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-    if !is_folder(parent.unwrap_or(Path::new(".")))? {
-        return Err(Failure::new(format!("the folder of {shown} does not exist; make it first")));
-    }
-    Ok(target.to_owned())
-}
-
-/// Takes the entries of a stream whose first name is `word` to `place`.
-fn unpack(from: impl Read, word: &[u8], place: &Path) -> Result<(), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::new(format!("{}: {}", place.display(), reason(&error)));
-    let mut archive = tar::Archive::new(from);
-    archive.set_preserve_permissions(false);
-    let first = Path::new(OsStr::from_bytes(word));
-    for entry in archive.entries().map_err(failed)? {
-        let mut entry = entry.map_err(failed)?;
-        let path = entry.path().map_err(failed)?.into_owned();
-        let kind = entry.header().entry_type();
-        let Ok(rest) = path.strip_prefix(first) else {
-            return Err(Failure::new(format!("the container sent {}, unasked", path.display())));
-        };
-        let plain = rest.components().all(|part| matches!(part, Component::Normal(_)));
-        if !plain {
-            return Err(Failure::new(format!("the container sent {}, unasked", path.display())));
-        }
-        if !(kind.is_file() || kind.is_dir() || kind.is_symlink()) {
-            crate::failure::print_warning(&format!(
-                "{} is left out: only files, folders and symbolic links are copied",
-                path.display()
-            ));
-            continue;
-        }
-        if rest.as_os_str().is_empty() && kind.is_dir() {
-            std::fs::create_dir_all(place).map_err(failed)?;
-            continue;
-        }
-        if rest.as_os_str().is_empty() {
-            entry.unpack(place).map_err(failed)?;
-            continue;
-        }
-        // Renamed below the target; `unpack_in` refuses what would lead out of it by a link.
-        std::fs::create_dir_all(place).map_err(failed)?;
-        unpack_below(&mut entry, place, rest).map_err(failed)?;
-    }
-    Ok(())
-}
-
-/// Writes one entry below a folder, following no link on the way.
-fn unpack_below<R: Read>(
-    entry: &mut tar::Entry<'_, R>,
-    place: &Path,
-    rest: &Path,
-) -> std::io::Result<()> {
-    let mut way = place.to_owned();
-    let mut parts = rest.components().peekable();
-    while let Some(part) = parts.next() {
-        way.push(part);
-        if parts.peek().is_none() {
-            break;
-        }
-        match way.symlink_metadata() {
-            Ok(found) if found.is_dir() => {}
-            Ok(_) => {
-                return Err(std::io::Error::other(format!("{} is no folder", way.display())));
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                std::fs::create_dir(&way)?;
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    match way.symlink_metadata() {
-        Ok(found) if found.is_dir() && entry.header().entry_type().is_dir() => return Ok(()),
-        // What lies there is replaced, and a link is not written through.
-        Ok(found) if !found.is_dir() => std::fs::remove_file(&way)?,
-        _ => {}
-    }
-    entry.unpack(&way).map(|_| ())
-}
-
-fn copy_in(source: &Path, name: &str, path: &Path) -> Result<u8, Failure> {
-    let shown = source.display().to_string();
-    let failed = |error: &std::io::Error| Failure::new(format!("{shown}: {}", reason(error)));
-    let metadata = std::fs::metadata(source).map_err(|error| failed(&error))?;
-    if !metadata.is_dir() && !metadata.is_file() {
-        return Err(Failure::new(format!("{shown} is neither a file nor a folder")));
-    }
-    let real = source.canonicalize().map_err(|error| failed(&error))?;
-    let word = source.file_name().or_else(|| real.file_name()).unwrap_or(OsStr::new("."));
-    let look = Look { folder: is(name, "-d", path)?, there: is(name, "-e", path)? };
-    let place = place(metadata.is_dir(), means_content(source), word, path, look, |parent| {
-        is(name, "-d", parent)
-    })?;
-    let below = place.strip_prefix("/").unwrap_or(&place).to_owned();
-    let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
-    let words: Vec<Vec<u8>> = ["tar", "-x", "-f", "-", "--no-same-owner", "-C", "/"]
-        .iter()
-        .map(|w| w.as_bytes().to_vec())
-        .collect();
-    let tar = Inside::start(name, &words, reader.into(), null()?)?;
-    let packed = pack(writer, &real, &below, metadata.is_dir());
-    let ended = tar.end_well(&format!("{name}:{}", path.display()));
+    let place = place(found.is_dir(), Path::new(word), path, look_inside(name, path)?)?;
+    let (taken, packed) = piped(
+        |reader| take(name, Path::new("/"), reader.into()),
+        |writer| archive::pack(writer, &real, &place),
+    )?;
     // A tar that ends early says why; ours sees a closed pipe only.
-    ended.and(packed.map_err(|error| failed(&error)))?;
-    Ok(0)
+    if taken == Ok(0) { packed.map(|()| 0).map_err(failed) } else { taken }
 }
 
-fn pack(to: impl Write, source: &Path, below: &Path, folder: bool) -> std::io::Result<()> {
-    let mut archive = tar::Builder::new(to);
-    archive.follow_symlinks(false);
-    if !folder {
-        archive.append_path_with_name(source, below)?;
-    } else if below.as_os_str().is_empty() {
-        archive.append_dir_all(".", source)?;
-    } else {
-        archive.append_dir_all(below, source)?;
+/// What is at a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Look {
+    Folder,
+    /// Anything else.
+    File,
+    Nothing,
+    /// Not even the folder that it would be in.
+    NoWay,
+}
+
+impl Look {
+    fn at(
+        target: &Path,
+        is_folder: impl Fn(&Path) -> Result<bool, Failure>,
+        is_there: impl Fn() -> Result<bool, Failure>,
+    ) -> Result<Look, Failure> {
+        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
+        Ok(if is_folder(target)? {
+            Look::Folder
+        } else if is_there()? {
+            Look::File
+        } else if is_folder(parent.unwrap_or(Path::new(".")))? {
+            Look::Nothing
+        } else {
+            Look::NoWay
+        })
     }
-    archive.into_inner()?.flush()
+}
+
+fn look_inside(name: &str, path: &Path) -> Result<Look, Failure> {
+    Look::at(path, |path| is(name, "-d", path), || is(name, "-e", path))
+}
+
+/// Where a source of this name (`.`: a folder's content) comes to lie, by docker's rules (`docker cp --help`).
+fn place(is_folder: bool, name: &Path, target: &Path, look: Look) -> Result<Place, Failure> {
+    let shown = target.display();
+    let wrong = match look {
+        Look::Folder if name != Path::new(".") => {
+            return Ok(Place { path: target.join(name), merged: false });
+        }
+        Look::Folder => return Ok(Place { path: target.to_owned(), merged: true }),
+        Look::File if is_folder => format!("{shown} is a file, and a folder cannot become one"),
+        _ if !is_folder && ends_with_slash(target) => {
+            format!("the folder {shown} does not exist; make it first")
+        }
+        Look::NoWay => format!("the folder of {shown} does not exist; make it first"),
+        Look::File | Look::Nothing => {
+            return Ok(Place { path: target.components().collect(), merged: false });
+        }
+    };
+    Err(Failure::new(wrong))
 }
 
 #[cfg(test)]
@@ -440,83 +367,17 @@ mod tests {
 
     #[test]
     fn places_are_dockers() {
-        let put = |folder, content, target: &str, look| {
-            place(folder, content, OsStr::new("src"), Path::new(target), look, |_| Ok(true))
+        let put = |folder, name: &str, target: &str, look| {
+            place(folder, Path::new(name), Path::new(target), look).map(|place| place.path).ok()
         };
-        let (nothing, file, dir) = (
-            Look { folder: false, there: false },
-            Look { folder: false, there: true },
-            Look { folder: true, there: true },
-        );
-        assert_eq!(put(false, false, "/t/new", nothing).unwrap(), Path::new("/t/new"));
-        assert_eq!(put(false, false, "/t/old", file).unwrap(), Path::new("/t/old"));
-        assert_eq!(put(false, false, "/t", dir).unwrap(), Path::new("/t/src"));
-        assert_eq!(put(true, false, "/t", dir).unwrap(), Path::new("/t/src"));
-        assert_eq!(put(true, true, "/t", dir).unwrap(), Path::new("/t"));
-        assert_eq!(put(true, false, "/t/new", nothing).unwrap(), Path::new("/t/new"));
-        assert!(put(true, false, "/t/old", file).is_err());
-        assert!(put(false, false, "/t/new/", nothing).is_err());
-    }
-
-    fn archive(entries: &[(&str, tar::EntryType, u32)]) -> Vec<u8> {
-        let mut builder = tar::Builder::new(Vec::new());
-        for (path, kind, mode) in entries {
-            let mut header = tar::Header::new_gnu();
-            // Names as a hostile guest writes them.
-            header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
-            header.set_entry_type(*kind);
-            header.set_mode(*mode);
-            header.set_size(if *kind == tar::EntryType::Regular { 2 } else { 0 });
-            if *kind == tar::EntryType::Symlink {
-                header.set_link_name("/etc").unwrap();
-            }
-            header.set_cksum();
-            let data: &[u8] = if *kind == tar::EntryType::Regular { b"hi" } else { b"" };
-            builder.append(&header, data).unwrap();
-        }
-        builder.into_inner().unwrap()
-    }
-
-    #[test]
-    fn hostile_streams_do_not_lead_out() {
-        use std::os::unix::fs::PermissionsExt;
-        use tar::EntryType::{Char, Directory, Regular, Symlink};
-        let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("to");
-        for (path, told) in
-            [("src/../../x", "unasked"), ("/etc/x", "unasked"), ("other", "unasked")]
-        {
-            let bytes = archive(&[("src/", Directory, 0o755), (path, Regular, 0o644)]);
-            let failure = unpack(bytes.as_slice(), b"src", &place).unwrap_err();
-            assert!(failure.message.contains(told), "{failure}");
-        }
-        let bytes = archive(&[
-            ("src/", Directory, 0o755),
-            ("src/link", Symlink, 0o777),
-            ("src/link/x", Regular, 0o644),
-        ]);
-        let failure = unpack(bytes.as_slice(), b"src", &place).unwrap_err();
-        assert!(failure.message.contains("no folder"), "{failure}");
-        let bytes = archive(&[("src/link", Regular, 0o4755), ("src/dev", Char, 0o666)]);
-        unpack(bytes.as_slice(), b"src", &place).unwrap();
-        let metadata = place.join("link").symlink_metadata().unwrap();
-        assert!(metadata.is_file(), "the link was replaced, not written through");
-        assert_eq!(metadata.permissions().mode() & 0o7000, 0, "no set-user-id");
-        assert!(!place.join("dev").exists());
-    }
-
-    #[test]
-    fn what_is_packed_is_unpacked() {
-        let root = tempfile::tempdir().unwrap();
-        let source = root.path().join("src");
-        std::fs::create_dir_all(source.join("a/b")).unwrap();
-        std::fs::write(source.join("a/b/file"), "text").unwrap();
-        std::os::unix::fs::symlink("b/file", source.join("a/link")).unwrap();
-        let mut bytes = Vec::new();
-        pack(&mut bytes, &source, Path::new("src"), true).unwrap();
-        let place = root.path().join("copy");
-        unpack(bytes.as_slice(), b"src", &place).unwrap();
-        assert_eq!(std::fs::read_to_string(place.join("a/link")).unwrap(), "text");
-        assert!(place.join("a/link").is_symlink());
+        assert_eq!(put(false, "src", "/t/new", Look::Nothing), Some("/t/new".into()));
+        assert_eq!(put(false, "src", "/t/old", Look::File), Some("/t/old".into()));
+        assert_eq!(put(false, "src", "/t", Look::Folder), Some("/t/src".into()));
+        assert_eq!(put(true, "src", "/t", Look::Folder), Some("/t/src".into()));
+        assert_eq!(put(true, ".", "/t", Look::Folder), Some("/t".into()));
+        assert_eq!(put(true, "src", "/t/new", Look::Nothing), Some("/t/new".into()));
+        assert_eq!(put(true, "src", "/t/old", Look::File), None);
+        assert_eq!(put(false, "src", "/t/new/", Look::Nothing), None);
+        assert_eq!(put(false, "src", "/t/no/new", Look::NoWay), None);
     }
 }

@@ -1,5 +1,6 @@
 //! Commands about containers that are there: each name is sent to the daemon that is its home.
 
+mod archive;
 pub(crate) mod copy;
 pub(crate) mod details;
 pub(crate) mod lists;

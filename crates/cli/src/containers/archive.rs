@@ -1,0 +1,257 @@
+//! The tar streams of `dvs cp`, made from files of this machine and turned into them.
+//!
+//! What comes out of a container was written by a guest: only plain files, folders and links are taken from
+//! it, without set-id bits, and nothing outside the target is written or linked to.
+
+use crate::failure::{Failure, print_warning};
+use dvs_node::folders::reason;
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+/// Where a source comes to lie.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Place {
+    /// Its path.
+    pub(super) path: PathBuf,
+    /// That is a folder which takes the source's content, and otherwise stays as it is.
+    pub(super) merged: bool,
+}
+
+/// Takes the entries of a stream whose first one is called `first`. `place` is told whether that is a folder.
+///
+/// # Errors
+/// For an entry that was not asked for, or cannot be written.
+pub(super) fn unpack(
+    mut from: impl Read,
+    first: &Path,
+    place: impl Fn(bool) -> Result<Place, Failure>,
+) -> Result<(), Failure> {
+    let broken = |error| Failure::new(format!("the container's tar stream: {}", reason(&error)));
+    let mut archive = tar::Archive::new(&mut from);
+    let mut top: Option<(Place, bool)> = None;
+    let mut open = OpenFolders::default();
+    for entry in archive.entries().map_err(broken)? {
+        let mut entry = entry.map_err(broken)?;
+        let name = entry.path().map_err(broken)?.into_owned();
+        let kind = entry.header().entry_type();
+        let unasked = || Failure::new(format!("the container sent {}, unasked", name.display()));
+        let rest = below(&name, first).ok_or_else(unasked)?;
+        // The source itself comes first, and only a folder has more.
+        let (path, root) = match (&top, rest.as_os_str().is_empty()) {
+            (None, true) if !kind.is_hard_link() => {
+                let (place, _) = top.insert((place(kind.is_dir())?, kind.is_dir()));
+                if place.merged {
+                    continue;
+                }
+                (place.path.clone(), None)
+            }
+            (Some((place, true)), false) => (place.path.join(rest), Some(&place.path)),
+            _ => return Err(unasked()),
+        };
+        let failed = |error| Failure::new(format!("{}: {}", path.display(), reason(&error)));
+        if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
+            warn_left_out(&name);
+            continue;
+        }
+        root.map_or(Ok(()), |root| check_way(root, rest)).map_err(failed)?;
+        open.leave_for(&path);
+        // What lies there is replaced, and a link is not written through.
+        if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+            fs::remove_file(&path).map_err(failed)?;
+        }
+        if kind.is_dir() {
+            entry.header().mode().and_then(|mode| open.enter(&path, mode)).map_err(failed)?;
+        } else if let Some(root) = root.filter(|_| kind.is_hard_link()) {
+            let other = entry.link_name().map_err(broken)?.unwrap_or_default();
+            let other = below(&other, first).ok_or_else(unasked)?;
+            check_way(root, other).map_err(failed)?;
+            fs::hard_link(root.join(other), &path).map_err(failed)?;
+        } else {
+            entry.unpack(&path).map_err(failed)?;
+        }
+    }
+    // A tar fills its last block, and fails if nobody reads that.
+    io::copy(&mut from, &mut io::sink()).map(drop).map_err(broken)
+}
+
+fn warn_left_out(name: &Path) {
+    print_warning(&format!("{} is left out: it is no file, folder or link", name.display()));
+}
+
+/// What follows `first` in a name, if that is plain names only.
+fn below<'a>(name: &'a Path, first: &Path) -> Option<&'a Path> {
+    let rest = name.strip_prefix(first).ok()?;
+    rest.components().all(|part| matches!(part, Component::Normal(_))).then_some(rest)
+}
+
+/// Only folders lie between `root` and what is `rest` below it: a link could lead anywhere.
+fn check_way(root: &Path, rest: &Path) -> io::Result<()> {
+    let mut way = root.to_owned();
+    for part in rest.parent().into_iter().flatten() {
+        way.push(part);
+        if !way.symlink_metadata()?.is_dir() {
+            return Err(io::Error::other(format!("{} is no folder", way.display())));
+        }
+    }
+    Ok(())
+}
+
+/// The folders around the current entry, outermost first, with their modes. They get those when they are
+/// left, because a mode may forbid filling them.
+#[derive(Default)]
+struct OpenFolders(Vec<(PathBuf, u32)>);
+
+impl OpenFolders {
+    fn enter(&mut self, path: &Path, mode: u32) -> io::Result<()> {
+        if !path.is_dir() {
+            fs::create_dir(path)?;
+        }
+        let mode = mode & 0o1777;
+        // Somebody else's folder takes files all the same, and keeps its mode.
+        if fs::set_permissions(path, Permissions::from_mode(mode | 0o700)).is_ok() {
+            self.0.push((path.to_owned(), mode));
+        }
+        Ok(())
+    }
+
+    fn leave_for(&mut self, next: &Path) {
+        let is_left = |(path, _): &mut (PathBuf, u32)| {
+            !next.parent().is_some_and(|parent| parent.starts_with(path))
+        };
+        while let Some((path, mode)) = self.0.pop_if(is_left) {
+            if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode)) {
+                print_warning(&format!("the mode of {}: {}", path.display(), reason(&error)));
+            }
+        }
+    }
+}
+
+impl Drop for OpenFolders {
+    fn drop(&mut self) {
+        self.leave_for(Path::new(""));
+    }
+}
+
+/// Writes a stream that, unpacked at the root, puts `source` at its place. No link is followed.
+///
+/// # Errors
+/// When a file cannot be read, or nobody reads the stream.
+pub(super) fn pack(to: impl Write, source: &Path, place: &Place) -> io::Result<()> {
+    let mut archive = tar::Builder::new(to);
+    archive.follow_symlinks(false);
+    let top = place.path.strip_prefix("/").unwrap_or(&place.path);
+    let mut todo = vec![(source.to_owned(), top.to_owned())];
+    let mut first_names: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
+    while let Some((path, name)) = todo.pop() {
+        let found = path.symlink_metadata()?;
+        let mut header = tar::Header::new_gnu();
+        header.set_metadata(&found);
+        header.set_size(0);
+        if found.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                todo.push((entry.path(), name.join(entry.file_name())));
+            }
+            if !(place.merged && name == top) {
+                archive.append_data(&mut header, &name, io::empty())?;
+            }
+        } else if found.file_type().is_fifo() {
+            archive.append_data(&mut header, &name, io::empty())?;
+        } else if !found.is_file() && !found.is_symlink() {
+            warn_left_out(&path);
+        } else if let Some(first) = first_names.get(&(found.dev(), found.ino())) {
+            header.set_entry_type(tar::EntryType::Link);
+            archive.append_link(&mut header, &name, first)?;
+        } else {
+            archive.append_path_with_name(&path, &name)?;
+            if found.nlink() > 1 {
+                first_names.insert((found.dev(), found.ino()), name);
+            }
+        }
+    }
+    archive.into_inner()?.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tar::EntryType::{self, Char, Directory, Link, Regular, Symlink};
+
+    /// Unpacks entries (name, kind, what it links to) as a hostile guest writes them.
+    fn take(entries: &[(&str, EntryType, &str)], to: &Path) -> Result<(), Failure> {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (path, kind, link) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
+            header.set_link_name_literal(link).unwrap();
+            header.set_entry_type(*kind);
+            header.set_mode(0o6755);
+            header.set_size(0);
+            header.set_cksum();
+            builder.append(&header, io::empty()).unwrap();
+        }
+        let bytes = builder.into_inner().unwrap();
+        unpack(bytes.as_slice(), Path::new("src"), |_| Ok(Place { path: to.into(), merged: false }))
+    }
+
+    #[test]
+    fn hostile_streams_do_not_lead_out() {
+        let root = tempfile::tempdir().unwrap();
+        let (to, outside) = (root.path().join("to"), root.path().join("outside"));
+        fs::create_dir(&outside).unwrap();
+        fs::write(outside.join("secret"), "").unwrap();
+        let out = outside.to_str().unwrap();
+        let secret = format!("{out}/secret");
+        let (folder, link) = (("src/", Directory, ""), ("src/link", Symlink, out));
+        for (entries, told) in [
+            (&[("src", Symlink, out), ("src/x", Regular, "")][..], "unasked"),
+            // The link that the stream before has left is replaced.
+            (&[folder, ("src/x", Regular, ""), ("src/../outside/x", Regular, "")], "unasked"),
+            (&[("src", Link, &secret)], "unasked"),
+            (&[folder, ("src", Symlink, out)], "unasked"),
+            (&[folder, ("/etc/x", Regular, "")], "unasked"),
+            (&[folder, ("other", Regular, "")], "unasked"),
+            (&[folder, link, ("src/link/x", Regular, "")], "no folder"),
+            (&[folder, ("src/hard", Link, &secret)], "unasked"),
+            (&[folder, ("src/hard", Link, "src/../outside/secret")], "unasked"),
+            (&[folder, link, ("src/hard", Link, "src/link/secret")], "no folder"),
+        ] {
+            let failure = take(entries, &to).unwrap_err();
+            assert!(failure.message.contains(told), "{entries:?}: {failure}");
+            assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{entries:?}");
+            assert_eq!(fs::metadata(&secret).unwrap().nlink(), 1, "{entries:?}");
+        }
+        take(&[folder, ("src/link", Regular, ""), ("src/dev", Char, "")], &to).unwrap();
+        let metadata = to.join("link").symlink_metadata().unwrap();
+        assert!(metadata.is_file(), "the link was replaced, not written through");
+        assert_eq!((metadata.mode() | to.metadata().unwrap().mode()) & 0o7000, 0, "no set-id");
+        assert!(!to.join("dev").exists());
+    }
+
+    #[test]
+    fn what_is_packed_is_unpacked() {
+        let root = tempfile::tempdir().unwrap();
+        let (source, copy) = (root.path().join("src"), root.path().join("copy"));
+        fs::create_dir_all(source.join("a/b")).unwrap();
+        fs::write(source.join("a/b/file"), "text").unwrap();
+        fs::hard_link(source.join("a/b/file"), source.join("hard")).unwrap();
+        std::os::unix::fs::symlink("b/file", source.join("a/link")).unwrap();
+        let set = |path: PathBuf, mode| fs::set_permissions(path, Permissions::from_mode(mode));
+        set(source.clone(), 0o700).and(set(source.join("a/b"), 0o550)).unwrap();
+        let mut bytes = Vec::new();
+        pack(&mut bytes, &source, &Place { path: "/src".into(), merged: false }).unwrap();
+        let place = Place { path: copy.clone(), merged: false };
+        unpack(bytes.as_slice(), Path::new("src"), |_| Ok(place.clone())).unwrap();
+        let of = |name: &str| copy.join(name).symlink_metadata().unwrap();
+        let modes = [of(".").mode() & 0o777, of("a/b").mode() & 0o777];
+        // Or an ordinary user could not remove them.
+        set(source.join("a/b"), 0o700).and(set(copy.join("a/b"), 0o700)).unwrap();
+        assert_eq!(modes, [0o700, 0o550]);
+        assert_eq!(fs::read_to_string(copy.join("a/link")).unwrap(), "text");
+        assert!(of("a/link").is_symlink());
+        assert_eq!(of("hard").ino(), of("a/b/file").ino());
+    }
+}
