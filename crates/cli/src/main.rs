@@ -78,8 +78,8 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         }
         Command::Metrics(arguments) => metrics::metrics(&arguments),
         Command::Events(arguments) => events::events(&arguments),
-        Command::Up(arguments) => up::up(&arguments.project, arguments.remove_orphans),
-        Command::Down(arguments) => up::down(&arguments.project, arguments.volumes),
+        Command::Up(arguments) => up::up(&arguments),
+        Command::Down(arguments) => up::down(&arguments),
         Command::Diff(arguments) => up::diff(&arguments),
         Command::Man { folder } => arguments::man::man(folder.as_deref()),
         Command::Fs(FsCommand::Check(arguments)) => containers::check_files(&arguments),

@@ -145,6 +145,46 @@ fn a_file_is_made_true() {
 }
 
 #[test]
+fn options_and_files_of_compose_users_work() {
+    needs_containers!();
+    let world = World::new();
+    world.output(&["node", "start"]).good();
+    let write = |name: &str, text: &str| fs::write(world.work().join(name), text).unwrap();
+    let file = r#"
+services:
+  a:
+    command: sh -c 'trap "" TERM; echo $$A $WORD >/data/said; exec sleep 1000'
+    stop_grace_period: 1h
+    env_file: vars
+    volumes: ["./new/folder:/data"]
+    depends_on: [b]
+  b: {command: sleep 1000}
+  c: {command: sleep 1000}
+"#;
+    write("dvs.yaml", file);
+    write(".env", "WORD=beside");
+    write("vars", "export A='one' # note");
+    let dvs = |line: &str| world.output(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(dvs("diff").code, 1);
+    dvs("up nobody").complains(125, &["nobody"]);
+    assert!(!world.work().join("new").exists());
+    assert_eq!(dvs("up -p x a").good(), "create x-b\ncreate x-a\n");
+    let said = || fs::read_to_string(world.work().join("new/folder/said")).unwrap_or_default();
+    world::eventually("it has both", || said() == "one beside\n");
+    assert_eq!(dvs("up -p x --remove-orphans c").good(), "create x-c\n");
+    assert_eq!(dvs("up -p x -t 0 --force-recreate a").good(), "keep x-b\nreplace x-a\n");
+    write("vars", "A=two");
+    assert_eq!(dvs("diff -p x").out, "replace x-a\n");
+    write("dvs.yaml", file.split("  c:").next().unwrap());
+    let down = dvs("down -p x -t 0");
+    down.complains(0, &["x-c", "--remove-orphans"]);
+    assert_eq!(down.out, "remove x-a\nremove x-b\n");
+    assert_eq!(dvs("down -p x --remove-orphans").good(), "remove x-c\n");
+    world.output(&["node", "stop", "--all"]).good();
+    world.nothing_left();
+}
+
+#[test]
 fn services_start_when_what_they_wait_for_is_so() {
     needs_containers!();
     let world = World::new();

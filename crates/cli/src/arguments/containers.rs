@@ -354,8 +354,22 @@ pub(crate) struct ProjectArguments {
     /// The file [default: dvs.yaml, compose.yaml, docker-compose.yaml of this folder].
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
+    /// The project's name [default: COMPOSE_PROJECT_NAME, the file's `name`, the folder's].
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project_name: Option<String>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
+}
+
+/// How `dvs up` and `dvs down` end containers.
+#[derive(Debug, Args)]
+pub(crate) struct EndingArguments {
+    /// Remove containers of the project that are not in the file any more.
+    #[arg(long)]
+    pub(crate) remove_orphans: bool,
+    /// Seconds until a container that is stopped is ended by force [default: its own].
+    #[arg(short, long, value_name = "S")]
+    pub(crate) timeout: Option<u32>,
 }
 
 /// Arguments of `dvs down`.
@@ -363,6 +377,8 @@ pub(crate) struct ProjectArguments {
 pub(crate) struct DownArguments {
     #[command(flatten)]
     pub(crate) project: ProjectArguments,
+    #[command(flatten)]
+    pub(crate) ending: EndingArguments,
     /// Remove the project's named volumes, too, with all that is in them.
     #[arg(short, long)]
     pub(crate) volumes: bool,
@@ -373,10 +389,15 @@ pub(crate) struct DownArguments {
 pub(crate) struct UpArguments {
     #[command(flatten)]
     pub(crate) project: ProjectArguments,
-    /// Remove containers of the project that are not in the file any more.
+    #[command(flatten)]
+    pub(crate) ending: EndingArguments,
+    /// Replace the containers although they are as described.
     #[arg(long)]
-    pub(crate) remove_orphans: bool,
+    pub(crate) force_recreate: bool,
     /// Accepted as docker has it: services always run detached.
     #[arg(short, long)]
     pub(crate) detach: bool,
+    /// Only these, and those that they depend on.
+    #[arg(value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
 }

@@ -5,10 +5,11 @@
 //! without it, and refused where they do not.
 
 use crate::failure::Failure;
-use crate::project::interpolation::interpolate;
+use crate::project::dotenv;
+use crate::project::interpolation::{Variable, interpolate};
 use dvs_node::protocol::ImageOption;
 use serde_norway::{Mapping, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most services of one file.
 const MAX_SERVICES: usize = 256;
@@ -21,6 +22,19 @@ pub(crate) const PROJECT: &str = "dvs.project";
 pub(crate) const SERVICE: &str = "dvs.service";
 /// Label with a mark of what the service was made from.
 pub(crate) const MARK: &str = "dvs.mark";
+
+/// The network of services that name none.
+const DEFAULT: &str = "default";
+/// Keys of compose's services that are warned about.
+const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_parent configs cpu_count \
+    cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpuset credential_spec \
+    develop dns dns_opt dns_search domainname external_links extra_hosts group_add ipc isolation \
+    label_file links logging mac_address mem_reservation mem_swappiness memswap_limit \
+    oom_kill_disable oom_score_adj pid platform post_start pre_stop profiles pull_policy scale \
+    secrets shm_size storage_opt sysctls tmpfs userns_mode uts";
+/// Why others are refused.
+const WEAKER: &str = "not built yet, and without it there is less confinement than the file asks for; leave it away if that will do";
+const INCOMPLETE: &str = "not built yet; write here what it would bring in";
 
 /// A file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +60,8 @@ pub(crate) struct Service {
     pub(crate) words: Vec<String>,
     /// Variables that are its own, as `NAME`.
     pub(crate) variables: Vec<String>,
+    /// Shared folders of the host that are made if nothing is there.
+    pub(crate) folders: Vec<String>,
     /// Changes when the words do.
     pub(crate) mark: String,
     /// What must be so with other services before it starts.
@@ -63,22 +79,57 @@ pub(crate) enum Condition {
     Completed,
 }
 
-/// Reads a file. `folder`: the name of the folder it is in; `variable`: the caller's environment, for
-/// `${NAME}`.
+/// What a file is read in.
+#[derive(Clone, Copy)]
+pub(crate) struct Surroundings<'a> {
+    /// The name of the folder that it is in.
+    pub(crate) folder: &'a str,
+    /// The project's name, if the command line says it.
+    pub(crate) name: Option<&'a str>,
+    /// The caller's environment.
+    pub(crate) variable: Variable<'a>,
+    /// The text of another file, if there is one.
+    pub(crate) file: &'a dyn Fn(&str) -> Result<Option<String>, Failure>,
+}
+
+impl Surroundings<'_> {
+    /// The variables of a file, if there is one.
+    fn variables(
+        &self,
+        path: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Vec<(String, String)>>, Failure> {
+        let Some(text) = (self.file)(path)? else { return Ok(None) };
+        let mut unset = Vec::new();
+        let all = dotenv::parse(&text, self.variable, &mut unset)
+            .map_err(|failure| Failure::new(format!("{path}, {}", failure.message)))?;
+        warn_unset(unset, warnings);
+        Ok(Some(all))
+    }
+}
+
+fn warn_unset(names: Vec<String>, warnings: &mut Vec<String>) {
+    for name in BTreeSet::from_iter(names) {
+        warnings.push(format!("the variable {name} is not set; it is taken as empty"));
+    }
+}
+
+/// Reads a file.
 ///
 /// # Errors
 /// A sentence that names the place in the file.
-pub(crate) fn parse(
-    text: &str,
-    folder: &str,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<Project, Failure> {
+pub(crate) fn parse(text: &str, around: Surroundings<'_>) -> Result<Project, Failure> {
+    let mut warnings = Vec::new();
+    let beside = around.variables(".env", &mut warnings)?.unwrap_or_default();
+    let variable = |name: &str| (around.variable)(name).or_else(|| dotenv::last(&beside, name));
+    let around = Surroundings { variable: &variable, ..around };
     let mut root: Value = serde_norway::from_str(text)
         .map_err(|error| Failure::new(crate::failure::one_line(&error.to_string())))?;
     root.apply_merge().map_err(|error| Failure::new(error.to_string()))?;
-    interpolate(&mut root, variable)?;
+    let mut unset = Vec::new();
+    interpolate(&mut root, &variable, &mut unset)?;
+    warn_unset(unset, &mut warnings);
     let root = mapping(&root, "the file")?;
-    let mut warnings = Vec::new();
     let mut name = None;
     let mut nodes = None;
     let mut found = None;
@@ -97,11 +148,15 @@ pub(crate) fn parse(
                 "{}: not built yet; services that need it will not find it",
                 word(key, "the file")?
             )),
+            "include" => return Err(Failure::new(format!("include: {INCOMPLETE}"))),
             other => return Err(unknown("the file", other, &["name", "nodes", "services"])),
         }
     }
-    let name = name.unwrap_or_else(|| plain_name(folder));
+    let given = around.name.map(str::to_owned).or_else(|| variable("COMPOSE_PROJECT_NAME"));
+    let name = given.filter(|name| !name.is_empty()).or(name);
+    let name = name.unwrap_or_else(|| plain_name(around.folder));
     dvs_node::names::check("project", &name)?;
+    networks.0.entry(DEFAULT.to_owned()).or_insert_with(|| name.clone());
     let found = found.ok_or_else(|| Failure::new("services: missing"))?;
     if found.len() > MAX_SERVICES {
         return Err(Failure::new(format!("services: more than {MAX_SERVICES}")));
@@ -111,7 +166,8 @@ pub(crate) fn parse(
     for (key, value) in found {
         let service = word(key, "services")?;
         dvs_node::names::check("service", &service)?;
-        let (made, behind) = one((&name, &networks, &volumes), &service, value, &mut warnings)?;
+        let (made, behind) =
+            one((&name, &networks, &volumes), around, &service, value, &mut warnings)?;
         services.insert(service.clone(), made);
         after.insert(service, behind.into_iter().map(|(name, _)| name).collect());
     }
@@ -129,6 +185,7 @@ fn plain_name(folder: &str) -> String {
 /// One service: itself, and those it starts after.
 fn one(
     (project, networks, volumes): (&str, &Outside, &Outside),
+    around: Surroundings<'_>,
     name: &str,
     value: &Value,
     warnings: &mut Vec<String>,
@@ -138,7 +195,8 @@ fn one(
     let mut words: Vec<String> = Vec::new();
     let mut command = Vec::new();
     let mut after = Vec::new();
-    let mut variables = Vec::new();
+    let (mut from_files, mut variables) = (Vec::new(), Vec::new());
+    let mut folders = Vec::new();
     let mut flags = Vec::new();
     // What follows an entrypoint comes before the command.
     let mut before = Vec::new();
@@ -160,20 +218,26 @@ fn one(
             "image" => option("--image", image(&word(value, &at)?, &at)?),
             "volumes" => {
                 for share in list(value, &at)? {
-                    option("--volume", volume(share, &at, &|name| volumes.called(project, name))?);
+                    let (source, rest, made) = volume(share, &at)?;
+                    let source = match source.strip_prefix('~') {
+                        Some(below) => in_home(below, around.variable, &at)?,
+                        None if source.starts_with(['.', '/']) || rest.is_empty() => source,
+                        None => volumes.called(project, &source),
+                    };
+                    option("--volume", format!("{source}{rest}"));
+                    if made && source.starts_with(['.', '/']) {
+                        folders.push(source);
+                    }
                 }
             }
             "environment" => {
                 for (name, value) in pairs(value, &at)? {
                     variables.push(name.clone());
+                    let value = value.or_else(|| (around.variable)(&name));
                     option("--env", value.map_or(name.clone(), |value| format!("{name}={value}")));
                 }
             }
-            "env_file" => {
-                for file in one_or_list(value, &at)? {
-                    option("--env-file", file);
-                }
-            }
+            "env_file" => from_files = env_files(value, &at, around, warnings)?,
             "labels" => {
                 for (name, value) in pairs(value, &at)? {
                     option("--label", format!("{name}={}", value.unwrap_or_default()));
@@ -211,7 +275,7 @@ fn one(
                 }
             }
             "healthcheck" => {
-                for (name, value) in health(value, &at)? {
+                for (name, value) in health(value, &at, warnings)? {
                     option(&name, value);
                 }
             }
@@ -239,11 +303,15 @@ fn one(
             }
             // Its neighbours reach every port.
             "expose" => {}
-            "secrets" | "configs" | "links" | "dns" | "logging" | "extra_hosts" | "profiles"
-            | "platform" | "pull_policy" | "sysctls" => {
+            key if WITHOUT_EFFECT.split_whitespace().any(|known| known == key) => {
                 warnings.push(format!("{at}: not built yet; it has no effect"));
             }
-            "privileged" | "cap_add" | "devices" | "security_opt" => {
+            "privileged" | "read_only" if !flag(value, &at)? => {}
+            "read_only" | "cap_drop" | "security_opt" | "runtime" => {
+                return Err(Failure::new(format!("{at}: {WEAKER}")));
+            }
+            "extends" | "volumes_from" => return Err(Failure::new(format!("{at}: {INCOMPLETE}"))),
+            "privileged" | "cap_add" | "devices" | "device_cgroup_rules" | "gpus" => {
                 return Err(Failure::new(format!(
                     "{at}: a container never gets a privilege of the host; leave it away"
                 )));
@@ -259,8 +327,11 @@ fn one(
     }
     // Services find each other by their names.
     if !own_network {
-        words.push(format!("--network={project}"));
+        words.push(format!("--network={}", networks.called(project, DEFAULT)));
     }
+    // As words they count for the mark; `environment` comes later, and so wins.
+    words.splice(..0, from_files.iter().map(|(name, value)| format!("--env={name}={value}")));
+    variables.extend(from_files.into_iter().map(|(name, _)| name));
     if words.iter().any(|word| is_named_network(word)) {
         words.push(format!("--network-alias={name}"));
     }
@@ -278,6 +349,7 @@ fn one(
         container,
         words: all,
         variables,
+        folders,
         mark,
         awaits: after.clone(),
     };
@@ -316,7 +388,10 @@ impl Outside {
                     "external" if flag(value, &at)? => {
                         named.entry(key.clone()).or_insert_with(|| key.clone());
                     }
-                    "external" => {}
+                    "internal" if flag(value, &at)? => {
+                        return Err(Failure::new(format!("{at}.internal: {WEAKER}")));
+                    }
+                    "external" | "internal" => {}
                     other => warnings.push(format!("{at}.{other}: it has no effect")),
                 }
             }
@@ -443,11 +518,13 @@ fn word(value: &Value, at: &str) -> Result<String, Failure> {
 }
 
 fn flag(value: &Value, at: &str) -> Result<bool, Failure> {
-    value.as_bool().ok_or_else(|| Failure::new(format!("{at}: true or false is expected")))
+    // What a variable has filled in is text.
+    let flag = word(value, at).ok().and_then(|word| word.parse().ok());
+    flag.ok_or_else(|| Failure::new(format!("{at}: true or false is expected")))
 }
 
 fn count(value: &Value, at: &str) -> Result<u16, Failure> {
-    let number = value.as_u64().and_then(|number| u16::try_from(number).ok());
+    let number = word(value, at).ok().and_then(|word| word.parse().ok());
     number
         .filter(|number| (1..=64).contains(number))
         .ok_or_else(|| Failure::new(format!("{at}: a number from 1 to 64 is expected")))
@@ -538,34 +615,66 @@ fn image(word: &str, at: &str) -> Result<String, Failure> {
     )))
 }
 
-/// One of `volumes`, short or long, as `--volume` has it; `called`: what a named one is called outside.
-fn volume(value: &Value, at: &str, called: &dyn Fn(&str) -> String) -> Result<String, Failure> {
+/// The variables of `env_file`: one or a list of `PATH` or `{path: PATH, required: false}`.
+fn env_files(
+    value: &Value,
+    at: &str,
+    around: Surroundings<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(String, String)>, Failure> {
+    let mut all = Vec::new();
+    for file in value.as_sequence().map_or(std::slice::from_ref(value), Vec::as_slice) {
+        let path = word(file.get("path").unwrap_or(file), at)?;
+        let required = file.get("required").map_or(Ok(true), |value| flag(value, at))?;
+        if file.get("format").is_some() {
+            warnings.push(format!("{at}.format: not built yet; it has no effect"));
+        }
+        match around.variables(&path, warnings)? {
+            None if required => return Err(Failure::new(format!("{at}: there is no {path}"))),
+            found => all.extend(found.unwrap_or_default()),
+        }
+    }
+    Ok(all)
+}
+
+/// One of `volumes`, short or long: its source, what follows that in `--volume`, and whether a missing
+/// folder is made.
+fn volume(value: &Value, at: &str) -> Result<(String, String, bool), Failure> {
     let Some(long) = value.as_mapping() else {
         let word = word(value, at)?;
-        return Ok(match word.split_once(':') {
-            Some((name, path)) if !name.starts_with(['.', '/']) => {
-                format!("{}:{path}", called(name))
-            }
-            _ => word,
-        });
+        let (source, rest) = word.split_at(word.find(':').unwrap_or(word.len()));
+        return Ok((source.to_owned(), rest.to_owned(), !rest.is_empty()));
     };
-    let (mut source, mut target, mut mode) = (None, None, "");
+    let (mut source, mut target, mut mode, mut made) = (None, None, "", false);
     for (key, value) in long {
-        match word(key, at)?.as_str() {
-            "source" | "src" => source = Some(word(value, at)?),
-            "target" | "destination" | "dst" => target = Some(word(value, at)?),
-            "read_only" if flag(value, at)? => mode = ":ro",
-            "read_only" => {}
-            "type" if ["bind", "volume"].contains(&word(value, at)?.as_str()) => {}
-            other => return Err(unknown(at, other, &["type", "source", "target", "read_only"])),
+        match (word(key, at)?.as_str(), value.get("create_host_path")) {
+            ("source" | "src", _) => source = Some(word(value, at)?),
+            ("target" | "destination" | "dst", _) => target = Some(word(value, at)?),
+            ("read_only", _) => mode = if flag(value, at)? { ":ro" } else { "" },
+            ("type", _) if ["bind", "volume"].contains(&word(value, at)?.as_str()) => {}
+            ("type", _) => {
+                return Err(Failure::new(format!("{at}.type: there are bind and volume")));
+            }
+            ("bind", Some(create)) => made = flag(create, at)?,
+            // Of docker on other systems.
+            ("consistency", _) => {}
+            (other, _) => {
+                return Err(unknown(at, other, &["type", "source", "target", "read_only"]));
+            }
         }
     }
     match (source, target) {
-        (Some(source), Some(target)) if source.starts_with(['.', '/']) => {
-            Ok(format!("{source}:{target}{mode}"))
-        }
-        (Some(source), Some(target)) => Ok(format!("{}:{target}{mode}", called(&source))),
+        (Some(source), Some(target)) => Ok((source, format!(":{target}{mode}"), made)),
         _ => Err(Failure::new(format!("{at}: source and target are needed"))),
+    }
+}
+
+/// The path of which `below` follows a `~`.
+fn in_home(below: &str, variable: Variable<'_>, at: &str) -> Result<String, Failure> {
+    let home = variable("HOME").filter(|home| home.starts_with('/'));
+    match home.filter(|_| below.is_empty() || below.starts_with('/')) {
+        Some(home) => Ok(home + below),
+        None => Err(Failure::new(format!("{at}: ~{below} is not known; write the whole path"))),
     }
 }
 
@@ -581,7 +690,11 @@ fn ulimit(value: &Value, at: &str) -> Result<String, Failure> {
     Ok(format!("{}:{}", word(part("soft")?, at)?, word(part("hard")?, at)?))
 }
 
-fn health(value: &Value, at: &str) -> Result<Vec<(String, String)>, Failure> {
+fn health(
+    value: &Value,
+    at: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(String, String)>, Failure> {
     let mut options = Vec::new();
     for (key, value) in mapping(value, at)? {
         let key = word(key, at)?;
@@ -612,6 +725,10 @@ fn health(value: &Value, at: &str) -> Result<Vec<(String, String)>, Failure> {
             }
             "disable" if flag(value, at)? => return Ok(Vec::new()),
             "disable" => continue,
+            "start_interval" => {
+                warnings.push(format!("{at}.{key}: not built yet; it has no effect"));
+                continue;
+            }
             "interval" => "--health-interval",
             "timeout" => "--health-timeout",
             "retries" => "--health-retries",
@@ -683,12 +800,22 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Project, Failure> {
+        read_beside(text, &[])
+    }
+
+    fn read_beside(text: &str, files: &[(&str, &str)]) -> Result<Project, Failure> {
         let variable = |name: &str| match name {
             "TAG" => Some("7".to_owned()),
-            "EMPTY" => Some(String::new()),
+            "HOME" => Some("/home/u".to_owned()),
             _ => None,
         };
-        parse(text, "My Shop!", &variable)
+        let file = |path: &str| {
+            Ok(files.iter().find(|(name, _)| *name == path).map(|(_, text)| (*text).to_owned()))
+        };
+        parse(
+            text,
+            Surroundings { folder: "My Shop!", name: None, variable: &variable, file: &file },
+        )
     }
 
     const FILE: &str = r#"
@@ -776,6 +903,9 @@ services:
         };
         let own = ["--network=myshop", "--network-alias=web"];
         assert_eq!(networks("services: {web: {command: x}}"), own);
+        assert_eq!(networks("services: {web: {command: x, networks: [default]}}"), own);
+        let renamed = "networks: {default: {name: other}}\nservices: {web: {command: x}}";
+        assert_eq!(networks(renamed)[0], "--network=other");
         assert_eq!(
             networks("services: {web: {command: x, network_mode: host}}"),
             ["--network=host"]
@@ -792,13 +922,32 @@ services:
     #[test]
     fn volumes_are_folders_or_have_names() {
         let text = "volumes: {data: , old: {external: true}}\n\
-                    services: {web: {command: x, volumes: [\"data:/a:ro\", \"old:/b\", \"./c:/c\", /d, \
+                    services: {web: {command: x, volumes: [\"data:/a:ro\", \"old:/b\", \"./c:/c\", /d, \"~/f:/f\", \
                     {type: volume, source: data, target: /e, read_only: true}]}}";
         let project = read(text).unwrap();
         assert_eq!(project.warnings, Vec::<String>::new());
         let words = project.services[0].words.iter();
         let volumes: Vec<_> = words.filter_map(|word| word.strip_prefix("--volume=")).collect();
-        assert_eq!(volumes, ["myshop_data:/a:ro", "old:/b", "./c:/c", "/d", "myshop_data:/e:ro"]);
+        let short = ["myshop_data:/a:ro", "old:/b", "./c:/c", "/d", "/home/u/f:/f"];
+        assert_eq!(volumes, [&short[..], &["myshop_data:/e:ro"]].concat());
+        assert_eq!(project.services[0].folders, ["./c", "/home/u/f"]);
+    }
+
+    #[test]
+    fn variables_come_from_files_too() {
+        let text = "services: {web: {command: x $TAG $B $NO, environment: [A=own, B], \
+                    env_file: [vars, {path: none, required: false}], tmpfs: /t, read_only: false}}";
+        let with = |vars| read_beside(text, &[(".env", "TAG=8\nB=b"), ("vars", vars)]).unwrap();
+        let project = with("export A='1'\nC=$B");
+        let web = &project.services[0];
+        let set: Vec<_> = web.words.iter().filter_map(|word| word.strip_prefix("--env=")).collect();
+        assert_eq!(set, ["A=1", "C=b", "A=own", "B=b"]);
+        assert!(web.variables.contains(&"C".to_owned()));
+        assert!(web.words.ends_with(&["x", "7", "b"].map(String::from)), "the caller's go first");
+        let [unset, tmpfs] = project.warnings.as_slice() else { panic!("{project:?}") };
+        assert!(unset.contains("NO is not set") && tmpfs.contains("tmpfs: not built"));
+        assert_ne!(with("A=1\nC=other").services[0].mark, web.mark);
+        assert_eq!(with("A=1\nC=b # the same").services[0].mark, web.mark);
     }
 
     #[test]
@@ -817,6 +966,10 @@ services:
         wrong("services: {web: {command: x, image: nginx}}", "registries");
         wrong("services: {web: {command: x, build: .}}", "services.web.build");
         wrong("services: {web: {command: x, privileged: true}}", "privilege");
+        wrong("services: {web: {command: x, cap_drop: [ALL]}}", "less confinement");
+        wrong("services: {web: {command: x, read_only: true}}", "less confinement");
+        wrong("networks: {back: {internal: true}}", "less confinement");
+        wrong("services: {web: {command: x, env_file: none}}", "env_file: there is no none");
         wrong("services: {web: {command: x, volumes: [{source: x}]}}", "source and target");
         wrong("services: {web: {command: x, depends_on: [db]}}", "db");
         wrong(

@@ -1,19 +1,21 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
-use crate::arguments::containers::ProjectArguments;
+use crate::arguments::containers::{DownArguments, ProjectArguments, UpArguments};
 use crate::arguments::verbs::Verb;
 use crate::arguments::{Command, CommandLine, ListArguments};
 use crate::containers;
 use crate::failure::{Failure, of_clap, print_warning};
 use crate::output;
-use crate::project::compose::{self, Condition, MARK, PROJECT, Project, SERVICE, Service};
+use crate::project::compose::{
+    self, Condition, MARK, PROJECT, Project, SERVICE, Service, Surroundings,
+};
 use crate::run::detached;
 use clap::Parser;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::managing::{ContainerDetails, ContainerState, Health, ManageRequest};
 use dvs_node::volumes;
 use std::collections::BTreeSet;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -100,30 +102,55 @@ fn plan(project: &Project, there: &[ContainerDetails]) -> Vec<Todo> {
     todo
 }
 
-/// Reads the file, goes into its folder, tells what it wants that is not done.
-fn read(file: Option<&Path>) -> Result<Project, Failure> {
-    let path: PathBuf = match file {
-        Some(path) => path.to_owned(),
-        None => FILES.iter().map(PathBuf::from).find(|path| path.exists()).ok_or_else(|| {
-            Failure::new(format!("no {} here; name the file with -f", FILES.join(", ")))
-        })?,
-    };
+/// The file that is named, or the one of this folder.
+pub(crate) fn file(arguments: &ProjectArguments) -> Option<PathBuf> {
+    arguments.file.clone().or_else(|| FILES.iter().map(PathBuf::from).find(|path| path.exists()))
+}
+
+/// The text of a file, if there is one.
+fn text_of(path: &Path) -> Result<Option<String>, Failure> {
     let failed = |what: &str| Failure::new(format!("{}: {what}", path.display()));
     let mut text = String::new();
-    std::fs::File::open(&path)
-        .and_then(|file| file.take(compose::MAX_FILE + 1).read_to_string(&mut text))
-        .map_err(|error| failed(&reason(&error)))?;
-    if text.len() as u64 > compose::MAX_FILE {
-        return Err(failed(&format!("longer than {} bytes", compose::MAX_FILE)));
+    let read = std::fs::File::open(path)
+        .and_then(|file| file.take(compose::MAX_FILE + 1).read_to_string(&mut text));
+    match read {
+        // Python's virtual environments are folders that are often called .env.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
+            Ok(None)
+        }
+        Err(error) => Err(failed(&reason(&error))),
+        Ok(length) if length as u64 > compose::MAX_FILE => {
+            Err(failed(&format!("longer than {} bytes", compose::MAX_FILE)))
+        }
+        Ok(_) => Ok(Some(text)),
     }
+}
+
+/// Reads the file, goes into its folder, tells what it wants that is not done.
+fn read(arguments: &ProjectArguments) -> Result<Project, Failure> {
+    let here = std::env::current_dir().unwrap_or_default();
+    let path = file(arguments).ok_or_else(|| {
+        Failure::new(format!(
+            "no {} in {}; name the file with -f",
+            FILES.join(", "),
+            here.display()
+        ))
+    })?;
+    let failed = |what: &str| Failure::new(format!("{}: {what}", path.display()));
+    let text = text_of(&path)?
+        .ok_or_else(|| Failure::new(format!("there is no file {}", here.join(&path).display())))?;
     let whole = path.canonicalize().map_err(|error| failed(&reason(&error)))?;
     let folder = whole.parent().unwrap_or(Path::new("/"));
     // Paths of the file are relative to it, and its folder is the one that is shared.
     std::env::set_current_dir(folder).map_err(|error| failed(&reason(&error)))?;
     let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let variable = |name: &str| std::env::var(name).ok();
-    let project =
-        compose::parse(&text, &name, &variable).map_err(|failure| failed(&failure.message))?;
+    let around = Surroundings {
+        folder: &name,
+        name: arguments.project_name.as_deref(),
+        variable: &|name| std::env::var(name).ok(),
+        file: &|path| text_of(Path::new(path)),
+    };
+    let project = compose::parse(&text, around).map_err(|failure| failed(&failure.message))?;
     project
         .warnings
         .iter()
@@ -131,10 +158,16 @@ fn read(file: Option<&Path>) -> Result<Project, Failure> {
     Ok(project)
 }
 
-/// Checks and fits out one service as `dvs run -d` would.
+/// The folders that are still to be made for a service.
+fn missing(service: &Service) -> impl Iterator<Item = &String> {
+    service.folders.iter().filter(|folder| !Path::new(folder).exists())
+}
+
+/// Checks and fits out one service as `dvs run -d` would, without the folders that are still [`missing`].
 fn request(service: &Service) -> Result<detached::Parts, Failure> {
-    let words =
-        ["dvs".to_owned(), "run".to_owned()].into_iter().chain(service.words.iter().cloned());
+    let later: Vec<String> = missing(service).map(|folder| format!("--volume={folder}:")).collect();
+    let own = service.words.iter().filter(|word| !later.iter().any(|it| word.starts_with(it)));
+    let words = ["dvs", "run"].into_iter().chain(own.map(String::as_str));
     let wrong = |what: &str| Failure::new(format!("services.{}: {what}", service.name));
     let line = CommandLine::try_parse_from(words).map_err(|error| wrong(&of_clap(&error)))?;
     let Command::Verb(Verb::Run(arguments)) = line.command else {
@@ -143,31 +176,73 @@ fn request(service: &Service) -> Result<detached::Parts, Failure> {
     let (options, mut program, detached) =
         detached::request(&arguments).map_err(|failure| wrong(&failure.message))?;
     // A service does not depend on who starts it.
-    let mut named: Vec<String> = service.variables.clone();
-    for path in &arguments.program.env_file {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        named.extend(text.lines().filter_map(|line| line.split('=').next()).map(str::to_owned));
-    }
     program.environment.retain(|text| {
         let name = text.0.split(|byte| *byte == b'=').next().unwrap_or_default();
         let is = |known: &str| known.as_bytes() == name;
-        BASE.iter().any(|known| is(known)) || named.iter().any(|known| is(known))
+        BASE.iter().any(|known| is(known)) || service.variables.iter().any(|known| is(known))
     });
     Ok((options, program, detached))
+}
+
+/// Leaves the services that are named and those that they depend on; all if none is.
+fn choose(project: &mut Project, names: &[String]) -> Result<(), Failure> {
+    let is_known = |name: &String| project.services.iter().any(|service| service.name == *name);
+    if let Some(name) = names.iter().find(|name| !is_known(name)) {
+        return Err(Failure::new(format!("no service of {} is called {name}", project.name)));
+    }
+    let mut wanted = names.to_vec();
+    // Each stands behind those that it depends on.
+    for service in project.services.iter().rev() {
+        if names.is_empty() || wanted.contains(&service.name) {
+            wanted.extend(service.awaits.iter().map(|(name, _)| name.clone()));
+        }
+    }
+    project.services.retain(|service| names.is_empty() || wanted.contains(&service.name));
+    Ok(())
+}
+
+fn warn_of_orphan(name: &str, project: &Project) {
+    print_warning(&format!(
+        "{name} belongs to {} and is not in the file any more; remove it with --remove-orphans",
+        project.name
+    ));
 }
 
 /// `dvs up`.
 ///
 /// # Errors
 /// For a mistake in the file, before anything is done; or the first container that cannot be started.
-pub(crate) fn up(arguments: &ProjectArguments, remove_orphans: bool) -> Result<u8, Failure> {
-    let project = read(arguments.file.as_deref())?;
+pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
+    let UpArguments { ending, services: names, .. } = arguments;
+    let list = &arguments.project.list;
+    let whole = read(&arguments.project)?;
+    let mut project = whole.clone();
+    choose(&mut project, names)?;
     // All mistakes are found before anything is done.
-    let requests = project.services.iter().map(request).collect::<Result<Vec<_>, Failure>>()?;
+    let all = || project.services.iter().map(request).collect::<Result<Vec<_>, Failure>>();
+    let mut requests = all()?;
+    let folders: Vec<&String> = project.services.iter().flat_map(missing).collect();
+    for folder in &folders {
+        std::fs::create_dir_all(folder)
+            .map_err(|error| Failure::new(format!("making {folder}: {}", reason(&error))))?;
+    }
+    if !folders.is_empty() {
+        requests = all()?;
+    }
     let wanted = requests.iter().filter_map(|(options, ..)| options.nodes).max();
     let wanted = project.nodes.into_iter().chain(wanted).max().unwrap_or(1);
     let client = detached::staying_node(wanted)?;
-    let todo = plan(&project, &containers::of_all(true));
+    let there = containers::of_all(true);
+    let mut todo = plan(&project, &there);
+    // A service that was not chosen is no orphan.
+    let orphans = plan(&whole, &there);
+    todo.retain(|step| step.step != Step::Remove || orphans.contains(step));
+    for (step, service) in todo.iter_mut().zip(&project.services) {
+        let named = names.is_empty() || names.contains(&service.name);
+        if arguments.force_recreate && named && step.step != Step::Create {
+            step.step = Step::Replace;
+        }
+    }
     let mut requests: Vec<Option<detached::Parts>> = requests.into_iter().map(Some).collect();
     let mut done = Vec::new();
     for step in &todo {
@@ -182,17 +257,14 @@ pub(crate) fn up(arguments: &ProjectArguments, remove_orphans: bool) -> Result<u
                 home.be_patient()?;
                 containers::ask(&home, ManageRequest::Start(name))?;
             }
-            Step::Remove if !remove_orphans => {
-                print_warning(&format!(
-                    "{name} belongs to {} and is not in the file any more; remove it with --remove-orphans",
-                    project.name
-                ));
+            Step::Remove if !ending.remove_orphans => {
+                warn_of_orphan(&name, &project);
                 continue;
             }
-            Step::Remove => end(&name)?,
+            Step::Remove => end(&name, ending.timeout)?,
             Step::Create | Step::Replace => {
                 if step.step == Step::Replace {
-                    end(&name)?;
+                    end(&name, ending.timeout)?;
                 }
                 let parts = step.service.and_then(|index| requests.get_mut(index)?.take());
                 if let Some((options, program, detached)) = parts {
@@ -200,12 +272,12 @@ pub(crate) fn up(arguments: &ProjectArguments, remove_orphans: bool) -> Result<u
                 }
             }
         }
-        if !arguments.list.json {
+        if !list.json {
             output::print_line(&format!("{} {}", step.step.word(), step.container))?;
         }
         done.push(step.clone());
     }
-    print(&done, &arguments.list)?;
+    print(&done, list)?;
     Ok(0)
 }
 
@@ -247,11 +319,10 @@ fn is_so(container: &ContainerDetails, condition: Condition) -> Result<bool, Fai
 }
 
 /// Stops and removes one.
-fn end(name: &str) -> Result<(), Failure> {
+fn end(name: &str, seconds: Option<u32>) -> Result<(), Failure> {
     let home = containers::home_of(name)?;
     home.be_patient()?;
-    let stop =
-        ManageRequest::Stop { name: name.to_owned(), signal: None, seconds: None, restart: false };
+    let stop = ManageRequest::Stop { name: name.to_owned(), signal: None, seconds, restart: false };
     containers::ask(&home, stop)?;
     // One with --rm is gone by now.
     if containers::of_node(&home, true)?.iter().any(|found| found.info.name == name) {
@@ -264,31 +335,32 @@ fn end(name: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// For a mistake in the file, or when a container cannot be ended.
-pub(crate) fn down(arguments: &ProjectArguments, with_volumes: bool) -> Result<u8, Failure> {
-    let project = read(arguments.file.as_deref())?;
-    let nothing = Project { services: Vec::new(), ..project.clone() };
-    let there = containers::of_all(true);
-    let mut todo = plan(&nothing, &there);
+pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
+    let DownArguments { project: ProjectArguments { list, .. }, ending, .. } = arguments;
+    let project = read(&arguments.project)?;
+    let mut todo = Vec::new();
     // Those that others depend on go last.
-    let place = |step: &Todo| {
-        let names = project.services.iter().map(|service| &service.container);
-        names.clone().position(|name| *name == step.container)
-    };
-    todo.sort_by_key(|step| std::cmp::Reverse(place(step)));
+    for step in plan(&project, &containers::of_all(true)).into_iter().rev() {
+        match step.step {
+            Step::Create => {}
+            Step::Remove if !ending.remove_orphans => warn_of_orphan(&step.container, &project),
+            _ => todo.push(Todo { step: Step::Remove, ..step }),
+        }
+    }
     for step in &todo {
-        end(&step.container)?;
-        if !arguments.list.json {
+        end(&step.container, ending.timeout)?;
+        if !list.json {
             output::print_line(&format!("remove {}", step.container))?;
         }
     }
-    if with_volumes {
+    if arguments.volumes {
         let state = Folders::of_process().state;
         let there = volumes::all(&state)?;
         for name in own_volumes(&project).into_iter().filter(|name| there.contains(name)) {
             crate::containers::volumes::remove(&state, &name)?;
         }
     }
-    print(&todo, &arguments.list)?;
+    print(&todo, list)?;
     Ok(0)
 }
 
@@ -305,7 +377,7 @@ fn own_volumes(project: &Project) -> BTreeSet<String> {
 /// # Errors
 /// For a mistake in the file.
 pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
-    let project = read(arguments.file.as_deref())?;
+    let project = read(arguments)?;
     for service in &project.services {
         request(service)?;
     }
@@ -400,6 +472,7 @@ mod tests {
             container: format!("shop-{name}"),
             words: Vec::new(),
             variables: Vec::new(),
+            folders: Vec::new(),
             mark: "m".into(),
             awaits: Vec::new(),
         };
@@ -439,6 +512,7 @@ mod tests {
             container: "web".into(),
             words: words.iter().map(ToString::to_string).collect(),
             variables: vec!["A".into()],
+            folders: Vec::new(),
             mark: String::new(),
             awaits: Vec::new(),
         };
