@@ -116,6 +116,30 @@ fn a_node_is_restarted_under_its_containers() {
 }
 
 #[test]
+fn events_and_stats_go_on_with_the_next_daemon() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep("first", "echo up; exec sleep 1000");
+    let mut events = cluster.begin(&["events", "--since", "1h", "-f", "type=container"]);
+    let mut stats = cluster.begin(&["stats", "--json"]);
+    let mut told = read_until(events.stdout.as_mut().unwrap(), "start first");
+    read_until(stats.stdout.as_mut().unwrap(), "first");
+    cluster.good(&["node", "restart", "n1"]);
+    cluster.keep("second", "echo up; exec sleep 1000");
+    told += &read_until(events.stdout.as_mut().unwrap(), "start second");
+    read_until(stats.stdout.as_mut().unwrap(), "second");
+    for once in ["create first", "create second"] {
+        assert_eq!(told.matches(once).count(), 1, "{told}");
+    }
+    for mut child in [events, stats] {
+        child.kill().unwrap();
+        assert_eq!(wait(child).err, "");
+    }
+    cluster.good(&["rm", "-f", "first", "second"]);
+    cluster.end();
+}
+
+#[test]
 fn a_change_that_its_daemon_died_over_is_asked_for_once() {
     needs_containers!();
     let cluster = Cluster::new("1");

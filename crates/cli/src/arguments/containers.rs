@@ -271,7 +271,7 @@ pub(crate) struct EventsArguments {
     /// End at this time: a time, or how long ago (0s: now).
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
-    /// Only those that fit: container=NAME, event=ACTION, node=NAME.
+    /// Only those that fit: container=NAME, event=ACTION, node=NAME, type=container.
     #[arg(short, long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
     #[command(flatten)]

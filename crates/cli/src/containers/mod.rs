@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 /// How long a command waits for another daemon when the one that it waited at has ended, and the pause
 /// between two looks.
-const AGAIN: Duration = Duration::from_secs(10);
+pub(crate) const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_PAUSE: Duration = Duration::from_millis(20);
 
 /// Asks a daemon about containers; the answer is of the managing kind, or plain.

@@ -3,6 +3,7 @@
 use crate::arguments::containers::EventsArguments;
 use crate::arguments::times;
 use crate::cluster::nodes;
+use crate::containers::AGAIN;
 use crate::failure::Failure;
 use crate::output;
 use dvs_node::client::Client;
@@ -11,12 +12,18 @@ use dvs_node::managing::{Event, ManageRequest, ManageResponse};
 use dvs_node::protocol::{Request, Response};
 use dvs_sys::clock;
 use dvs_sys::descriptor::{self, Poll};
+use std::collections::BTreeMap;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// Between two looks for daemons that have come, milliseconds.
+const PAUSE: u32 = 250;
 
 /// `dvs events`.
 ///
 /// # Errors
-/// When no node runs, or one ends meanwhile.
+/// When no node runs, or none does any more.
 pub(crate) fn events(arguments: &EventsArguments) -> Result<u8, Failure> {
     let now = clock::real();
     let moment = |option: &str, word: &Option<String>| {
@@ -25,51 +32,104 @@ pub(crate) fn events(arguments: &EventsArguments) -> Result<u8, Failure> {
     let since = moment("--since", &arguments.since)?;
     let until = moment("--until", &arguments.until)?;
     let filters = Filters::parse(&arguments.filter)?;
-    let reached = nodes::all(&Folders::of_process());
-    if let Some(failure) = reached.failures.into_iter().next() {
-        return Err(failure);
-    }
-    let clients: Vec<Client> = reached.nodes.into_iter().map(|(client, _)| client).collect();
-    if clients.is_empty() {
-        return Err(Failure::new("no node runs; start one: dvs node start"));
-    }
     // The past needs no waiting; the future is waited for until it is over.
     let follow = until.is_none_or(|until| until > now);
-    let mut past = Vec::new();
-    for client in &clients {
-        client.be_patient()?;
-        client.send(&Request::Manage(ManageRequest::Events { since, follow }), &[])?;
-        past.extend(next(client)?.unwrap_or_default());
-    }
-    past.sort_by_key(|event| event.time);
+    let mut daemons = Daemons { since: since.unwrap_or(now), follow, ..Daemons::default() };
+    let mut events = Vec::new();
+    daemons.join(&mut events)?;
+    let mut reached = Instant::now();
     let fits = |event: &Event| filters.fit(event) && until.is_none_or(|until| event.time <= until);
-    let mut heard = past.iter().filter(|event| fits(event)).try_fold(true, |heard, event| {
-        Ok::<bool, Failure>(heard && print(event, arguments.list.json)?)
-    })?;
-    while follow && heard {
-        let limit = match until.map(|until| until.saturating_sub(clock::real())) {
-            Some(rest) if rest <= 0 => break,
-            Some(rest) => Some(u32::try_from(rest / 1_000_000 + 1).unwrap_or(u32::MAX)),
-            None => None,
-        };
-        let mut waits: Vec<Poll<'_>> =
-            clients.iter().map(|client| Poll::readable(client.as_fd())).collect();
-        descriptor::poll(&mut waits, limit)
-            .map_err(|error| Failure::new(format!("waiting for events: {error}")))?;
-        let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
-        for (client, _) in clients.iter().zip(&ready).filter(|(_, ready)| **ready) {
-            for event in next(client)?.unwrap_or_default().iter().filter(|event| fits(event)) {
-                heard = heard && print(event, arguments.list.json)?;
+    loop {
+        events.sort_by_key(|event| event.time);
+        for event in events.drain(..).filter(fits) {
+            if !print(&event, arguments.list.json)? {
+                return Ok(0);
             }
         }
+        let rest = until.map_or(i64::MAX, |until| until.saturating_sub(clock::real()));
+        if !follow || rest <= 0 {
+            return Ok(0);
+        }
+        let limit = u32::try_from(rest / 1_000_000 + 1).unwrap_or(PAUSE).min(PAUSE);
+        daemons.hear(limit, &mut events)?;
+        match daemons.join(&mut events) {
+            Err(failure) if daemons.heard.is_empty() && reached.elapsed() > AGAIN => {
+                return Err(failure);
+            }
+            _ if daemons.heard.is_empty() => {}
+            _ => reached = Instant::now(),
+        }
     }
-    Ok(0)
 }
 
-fn next(client: &Client) -> Result<Option<Vec<Event>>, Failure> {
+/// The daemons of this host, which come and go, by their folders.
+#[derive(Default)]
+struct Daemons {
+    since: i64,
+    follow: bool,
+    heard: BTreeMap<PathBuf, Client>,
+    /// Time of a node's last event: its next daemon goes on behind it.
+    told: BTreeMap<PathBuf, i64>,
+}
+
+impl Daemons {
+    /// Begins to listen to those that are new, and adds what they have to tell.
+    ///
+    /// # Errors
+    /// When one does not answer, or there is none.
+    fn join(&mut self, events: &mut Vec<Event>) -> Result<(), Failure> {
+        let folders = Folders::of_process();
+        let alive = nodes::all_folders(&folders);
+        // The nodes of a single command do not come back.
+        self.told.retain(|folder, _| alive.contains(folder) || folder.starts_with(folders.nodes()));
+        let mut failure =
+            alive.is_empty().then(|| Failure::new("no node runs; start one: dvs node start"));
+        for folder in alive {
+            if self.heard.contains_key(&folder) {
+                continue;
+            }
+            let since =
+                Some(self.told.get(&folder).map_or(self.since, |time| self.since.max(time + 1)));
+            let ask = |client: &Client| {
+                let request = ManageRequest::Events { since, follow: self.follow };
+                client.send(&Request::Manage(request), &[])?;
+                next(client)
+            };
+            match Client::question(&folder, ask) {
+                Ok((client, past)) => self.note(folder, client, past, events),
+                Err(error) => failure = Some(error),
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Adds what is told within so many milliseconds, and forgets those that have ended.
+    fn hear(&mut self, limit: u32, events: &mut Vec<Event>) -> Result<(), Failure> {
+        let mut waits: Vec<Poll<'_>> =
+            self.heard.values().map(|client| Poll::readable(client.as_fd())).collect();
+        descriptor::poll(&mut waits, Some(limit))
+            .map_err(|error| Failure::new(format!("waiting for events: {error}")))?;
+        let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
+        for ((folder, client), ready) in std::mem::take(&mut self.heard).into_iter().zip(ready) {
+            match if ready { next(&client) } else { Ok(Vec::new()) } {
+                Ok(more) => self.note(folder, client, more, events),
+                Err(_) if client.is_gone() => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, folder: PathBuf, client: Client, more: Vec<Event>, events: &mut Vec<Event>) {
+        self.told.extend(more.last().map(|last| (folder.clone(), last.time)));
+        self.heard.insert(folder, client);
+        events.extend(more);
+    }
+}
+
+fn next(client: &Client) -> Result<Vec<Event>, Failure> {
     match client.receive()?.0 {
-        Response::Manage(ManageResponse::Events(events)) => Ok(Some(events)),
-        Response::Done => Ok(None),
+        Response::Manage(ManageResponse::Events(events)) => Ok(events),
         other => Err(client.unexpected(&other)),
     }
 }
@@ -108,7 +168,7 @@ struct Filters(Vec<(String, String)>);
 
 impl Filters {
     fn parse(words: &[String]) -> Result<Filters, Failure> {
-        const KINDS: [&str; 3] = ["container", "event", "node"];
+        const KINDS: [&str; 4] = ["container", "event", "node", "type"];
         let parse = |word: &String| {
             let pair = word.split_once('=').filter(|(kind, _)| KINDS.contains(kind));
             pair.map(|(kind, value)| (kind.to_owned(), value.to_owned())).ok_or_else(|| {
@@ -125,6 +185,7 @@ impl Filters {
         let has = |kind: &str| match kind {
             "container" => event.container.as_str(),
             "event" => event.action.as_str(),
+            "type" => "container",
             _ => event.node.as_str(),
         };
         self.0.iter().all(|(kind, _)| {
@@ -155,6 +216,7 @@ mod tests {
         };
         assert!(fit(&[]) && fit(&["event=die", "event=start", "container=web"]));
         assert!(!fit(&["event=die", "container=x"]) && fit(&["node=n1"]));
+        assert!(fit(&["type=container"]) && !fit(&["type=network"]));
         assert!(Filters::parse(&["x=1".into()]).is_err());
     }
 }

@@ -6,6 +6,7 @@ use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_node::client::Client;
+use dvs_node::cluster;
 use dvs_node::folders::Folders;
 use dvs_node::managing::{ManageRequest, ManageResponse, Usage};
 use dvs_sys::clock;
@@ -66,17 +67,22 @@ impl Meter {
     }
 }
 
-/// One look at all nodes.
-pub(crate) fn look(clients: &[Client]) -> Vec<Usage> {
-    let mut all = Vec::new();
-    for client in clients {
-        match containers::ask(client, ManageRequest::Usage(None)) {
-            Ok(Some(ManageResponse::Usage(list))) => all.extend(list),
-            Ok(_) => {}
-            Err(failure) => print_warning(&failure.message),
-        }
+/// What the containers of a daemon use.
+///
+/// # Errors
+/// The daemon's failure.
+pub(crate) fn usage(client: &Client) -> Result<Vec<Usage>, Failure> {
+    match containers::ask(client, ManageRequest::Usage(None))? {
+        Some(ManageResponse::Usage(list)) => Ok(list),
+        _ => Ok(Vec::new()),
     }
-    all
+}
+
+/// One look at these nodes.
+pub(crate) fn look(clients: &[Client]) -> Vec<Usage> {
+    let lists = clients.iter().map(usage);
+    let warn = |failure: &Failure| print_warning(&failure.message);
+    lists.flat_map(|list| list.inspect_err(warn).unwrap_or_default()).collect()
 }
 
 /// `dvs stats`.
@@ -89,20 +95,27 @@ pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
             containers::ask(client, ManageRequest::Usage(Some(name.clone())))
         })?;
     }
-    let reached = nodes::all(&Folders::of_process());
-    reached.failures.iter().for_each(|failure| print_warning(&failure.message));
-    let clients: Vec<Client> = reached.nodes.into_iter().map(|(client, _)| client).collect();
+    let mut failed = Vec::new();
+    // At the daemons that run at that moment. One that fails once is just being replaced.
+    let mut look = || {
+        let folders = nodes::all_folders(&Folders::of_process());
+        let (lists, failures) = cluster::ask_folders(&folders, usage);
+        let again = failures.iter().filter(|failure| failed.contains(*failure));
+        again.for_each(|failure| print_warning(&failure.message));
+        failed = failures;
+        lists.into_iter().flat_map(|(_, list)| list).collect::<Vec<Usage>>()
+    };
     let wanted = |usage: &Usage| {
         arguments.containers.is_empty() || arguments.containers.contains(&usage.container)
     };
     let mut meter = Meter::default();
     let once = arguments.no_stream;
     let pause = if once { SHORT } else { Duration::from_secs(u64::from(arguments.interval)) };
-    meter.rows(look(&clients), clock::monotonic());
+    meter.rows(look(), clock::monotonic());
     let screen = std::io::stdout().is_terminal() && !once && !arguments.list.json;
     loop {
         std::thread::sleep(pause);
-        let mut looked = look(&clients);
+        let mut looked = look();
         looked.retain(wanted);
         let rows = meter.rows(looked, clock::monotonic());
         let text = if arguments.list.json {
