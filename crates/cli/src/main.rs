@@ -22,7 +22,6 @@ use failure::{EXIT_DVS, Failure};
 use monitor::{events, metrics, stats, top};
 use project::up;
 use run::ports;
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use streams::attached;
 
@@ -65,7 +64,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         dvs_node::journal::start_to_standard_error("dvs");
     }
     if let Some(address) = host(&line) {
-        return remote::run(&address, wants_terminal(&line.command));
+        return remote::run(&address, &line.command);
     }
     match line.command {
         Command::Verb(verb) | Command::Container(ContainerCommand::Verb(verb)) => {
@@ -97,6 +96,9 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
                 .unwrap_or(EXIT_DVS))
         }
         Command::Internal(InternalCommand::Shim { .. }) => dvs_node::shim::main().map(|()| 0),
+        Command::Internal(InternalCommand::Look { container, path }) => {
+            copy::look(&container, &path)
+        }
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))
@@ -127,7 +129,7 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
         Verb::Top { container, list } => {
             lists::ps(&PsArguments { container, why: false, all: false, quiet: false, list })
         }
-        Verb::Cp(arguments) => copy::cp(&arguments),
+        Verb::Cp(arguments) => copy::cp(&arguments, None),
     }
 }
 
@@ -139,20 +141,6 @@ fn host(line: &CommandLine) -> Option<String> {
         Command::Completion { .. } | Command::Man { .. } | Command::Internal(_)
     );
     line.host.clone().or_else(variable).filter(|_| !here)
-}
-
-/// Whether a command that runs on another machine needs a terminal there.
-fn wants_terminal(command: &Command) -> bool {
-    let (Command::Verb(verb) | Command::Container(ContainerCommand::Verb(verb))) = command else {
-        return false;
-    };
-    let wanted = match verb {
-        Verb::Run(arguments) => arguments.program.tty && !arguments.life.detach,
-        Verb::Exec(arguments) => arguments.program.tty,
-        Verb::Attach(_) => true,
-        _ => false,
-    };
-    wanted && std::io::stdin().is_terminal()
 }
 
 fn completion(shell: clap_complete::Shell) -> Result<u8, Failure> {

@@ -295,6 +295,50 @@ fn another_machine_is_reached_through_ssh() {
     reach(&["--host", "ssh://-oX", "ps"], None).complains(125, &["--host"]);
     fs::write(&ssh, "#!/bin/sh\nexit 255\n").unwrap();
     reach(&["--host", &far, "ps"], None).complains(125, &["ssh to me@box failed"]);
+    reach(&["--host", &far, "run", "true"], None).complains(125, &["ssh to me@box failed"]);
+    world.nothing_left();
+}
+
+#[test]
+fn files_are_this_machines_and_exit_codes_the_programs_with_another_host() {
+    needs_containers!();
+    let world = World::new();
+    let work = world.work();
+    // The far side has a home folder of its own.
+    let ssh =
+        "#!/bin/sh\nfor word; do last=$word; done\ncd far && TMPDIR=$PWD exec sh -c \"$last\"";
+    shell(&world, &format!("mkdir far src; echo '{ssh}' >ssh; chmod +x ssh")).good();
+    for (name, text) in [("src/file", "text"), ("vars", "A=it's\nB\n"), ("labels", "l=1\nm=1")] {
+        fs::write(work.join(name), text).unwrap();
+    }
+    let reach = |program: &str, line: &str| {
+        let mut command = world.dvs(&line.split(' ').collect::<Vec<_>>());
+        command.env("PATH", format!("{}:{}", work.display(), std::env::var("PATH").unwrap()));
+        command.env("DVS_HOST", format!("ssh://box{program}")).env("B", "here");
+        finish(command)
+    };
+    let far = |line: &str| reach(env!("CARGO_BIN_EXE_dvs"), line);
+    world.output(&["node", "start"]).good();
+    far("run -d --name web -l m=2 --label-file labels --env-file vars sleep 1000").good();
+    assert_eq!(far("inspect web").json()[0]["labels"], json!({"l": "1", "m": "2"}));
+    assert_eq!(far("exec web printenv A B").good(), "it's\nhere\n");
+    assert_eq!(far("exec --env-file=labels web printenv l").good(), "1\n");
+    far("cp src web:/srv/new").good();
+    far("cp -L web:/srv/new back").good();
+    assert_eq!(fs::read_to_string(work.join("back/file")).unwrap(), "text");
+    far("cp web:/no/such .").complains(125, &["No such file"]);
+    far("cp src nobody:/srv").complains(125, &["nobody"]);
+    assert_eq!(world::files(&work.join("far")), Vec::<String>::new());
+    for code in [127, 255] {
+        fs::write(work.join("far/end"), format!("exit {code}")).unwrap();
+        let ran = far("exec web sh end");
+        assert_eq!((ran.code, ran.err.as_str()), (code, ""));
+    }
+    reach("/no/dvs", "ps").complains(125, &["there is no /no/dvs"]);
+    let up = far("up -f vars");
+    assert!(up.err.contains("looked for on box") && up.err.contains("far/vars"), "{up:?}");
+    far("rm -f web").good();
+    world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();
 }
 

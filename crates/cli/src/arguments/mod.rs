@@ -664,6 +664,13 @@ pub(crate) enum InternalCommand {
     Host,
     /// The far side of `dvs node add`.
     Member,
+    /// Tells a `dvs --host ... cp` by its exit code what is at its target.
+    Look {
+        /// In which container.
+        container: String,
+        /// The target.
+        path: PathBuf,
+    },
     /// The keeper of one container on one node; started by its daemon with a socket.
     Keeper {
         /// Arguments of the keeper.

@@ -1,16 +1,30 @@
 //! `dvs --host ssh://[USER@]HOST[:PORT][/PATH/TO/dvs] ...`: the command runs on another machine, by that
 //! machine's own dvs. Keys, agents and jump hosts are the business of the system's ssh.
+//!
+//! As with docker's `-H`, the files of `cp`, `--env-file` and `--label-file` are this machine's.
 
-use crate::failure::{EXIT_DVS, Failure};
+use crate::arguments;
+use crate::arguments::containers::{DownArguments, UpArguments};
+use crate::arguments::verbs::{ContainerCommand, Verb};
+use crate::containers::copy;
+use crate::failure::{Failure, print_warning};
+use crate::project::up;
+use crate::run::{detached, environment};
+use crate::streams::line::ticket;
+use dvs_node::folders::reason;
 use std::ffi::{OsStr, OsString};
+use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
 
 /// Environment variable that names the host where `--host` does not.
 pub(crate) const VARIABLE: &str = "DVS_HOST";
 /// What ssh itself ends with when it fails (ssh(1)).
-const SSH_FAILED: i32 = 255;
+const SSH_FAILED: u8 = 255;
+/// Runs the dvs there, which is `$0`. A shell's own 127 could not be told from a program's.
+const START: &str = r#"command -v "$0" >/dev/null || { echo "dvs: there is no $0 on that host; name it: --host ssh://HOST/PATH/TO/dvs" >&2; exit 125; }; exec "$0" "$@""#;
 
 /// Where to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +83,92 @@ impl Target {
         let destination = user.map_or_else(|| host.to_owned(), |user| format!("{user}@{host}"));
         Ok(Target { destination, port, program })
     }
+
+    /// Runs a script there, with the dvs as `$0` and these words; ssh's exit code.
+    fn shell(&self, script: &str, words: &[OsString], streams: Streams) -> Result<u8, Failure> {
+        let mut ssh = Command::new("ssh");
+        ssh.args(ssh_arguments(self, script, words, matches!(streams, Streams::Terminal)));
+        if let Streams::Own(input, output) = streams {
+            ssh.stdin(input).stdout(output);
+        }
+        ssh.env_remove(VARIABLE).status().map(exit_code).map_err(|error| {
+            Failure::new(format!(
+                "ssh cannot be run: {}; install it (apt-get install openssh-client)",
+                reason(&error)
+            ))
+        })
+    }
+
+    /// An exit code, unless it is that of a failure of ssh.
+    fn reached(&self, code: u8) -> Result<u8, Failure> {
+        if code != SSH_FAILED {
+            return Ok(code);
+        }
+        let to = &self.destination;
+        Err(Failure::new(format!("ssh to {to} failed; does this work: ssh {to} true")))
+    }
+
+    /// Runs the dvs there between two streams; its exit code. It says itself why it fails.
+    ///
+    /// # Errors
+    /// When ssh is not there or fails.
+    pub(crate) fn dvs(
+        &self,
+        words: &[OsString],
+        input: Stdio,
+        output: Stdio,
+    ) -> Result<u8, Failure> {
+        self.reached(self.shell(START, words, Streams::Own(input, output))?)
+    }
+
+    /// Brings variables there in a file, because every user can read a command line. Returns the beginning of a
+    /// script that opens it as descriptor 3 and removes it.
+    fn bring(&self, files: &[PathBuf]) -> Result<String, Failure> {
+        let text = environment::as_one_file(files)?;
+        let path = format!(r#""${{TMPDIR:-/tmp}}/dvs-env-{:x}""#, ticket().number);
+        let script = format!("umask 077; set -C; cat >{path}");
+        let (code, written) = copy::piped(
+            |reader| self.shell(&script, &[], Streams::Own(reader.into(), Stdio::null())),
+            |mut writer| writer.write_all(&text),
+        )?;
+        if self.reached(code?)? != 0 || written.is_err() {
+            return Err(Failure::new(format!("--env-file did not get to {}", self.destination)));
+        }
+        Ok(format!("exec 3<{path}; rm -f {path}; "))
+    }
+}
+
+/// What ssh is connected to.
+enum Streams {
+    /// Our own.
+    Ours,
+    /// The same, and it makes a terminal there.
+    Terminal,
+    /// This input and output.
+    Own(Stdio, Stdio),
+}
+
+fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
+    u8::try_from(code).unwrap_or(u8::MAX)
+}
+
+/// Puts `others` in the place of an option with its values. The last `behind` words are a program's.
+fn replace(words: &mut Vec<OsString>, behind: usize, option: &str, mut others: Vec<OsString>) {
+    let program = words.split_off(words.len().saturating_sub(behind));
+    let mut old = std::mem::take(words).into_iter();
+    while let Some(word) = old.next() {
+        match word.as_bytes().strip_prefix(option.as_bytes()) {
+            Some([]) => drop(old.next()),
+            Some([b'=', ..]) => {}
+            _ => {
+                words.push(word);
+                continue;
+            }
+        }
+        words.append(&mut others);
+    }
+    words.extend(program);
 }
 
 /// The words of a command line behind the program's name, without `--host` and its value. Only what
@@ -112,7 +212,12 @@ fn quoted(word: &OsStr) -> Vec<u8> {
 }
 
 /// The arguments of ssh.
-fn ssh_arguments(target: &Target, words: &[OsString], terminal: bool) -> Vec<OsString> {
+fn ssh_arguments(
+    target: &Target,
+    script: &str,
+    words: &[OsString],
+    terminal: bool,
+) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = Vec::new();
     arguments.push(if terminal { "-t" } else { "-T" }.into());
     if let Some(port) = target.port {
@@ -121,8 +226,9 @@ fn ssh_arguments(target: &Target, words: &[OsString], terminal: bool) -> Vec<OsS
     }
     arguments.push("--".into());
     arguments.push(target.destination.clone().into());
-    let mut line = quoted(OsStr::new(&target.program));
-    for word in words {
+    // The login shell there need not be a POSIX one.
+    let mut line = b"exec sh -c".to_vec();
+    for word in [script.into(), target.program.clone().into()].iter().chain(words) {
         line.push(b' ');
         line.extend_from_slice(&quoted(word));
     }
@@ -133,35 +239,47 @@ fn ssh_arguments(target: &Target, words: &[OsString], terminal: bool) -> Vec<OsS
 /// Runs this command there; its exit code.
 ///
 /// # Errors
-/// When ssh is not there or fails.
-pub(crate) fn run(address: &str, terminal: bool) -> Result<u8, Failure> {
+/// When ssh is not there or fails, or a file of this machine cannot be used.
+pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Failure> {
+    use arguments::Command::{Container, Diff, Down, Up};
     let target = Target::parse(address)?;
-    let words = without_host(std::env::args_os().skip(1));
-    let status = Command::new("ssh")
-        .args(ssh_arguments(&target, &words, terminal))
-        .env_remove(VARIABLE)
-        .status()
-        .map_err(|error| {
-            Failure::new(format!(
-                "ssh cannot be run: {}; install it (apt-get install openssh-client)",
-                dvs_node::folders::reason(&error)
-            ))
-        })?;
-    match (status.code(), status.signal()) {
-        (Some(SSH_FAILED), _) => Err(Failure::new(format!(
-            "ssh to {} failed; does this work: ssh {} true",
-            target.destination, target.destination
-        ))),
-        (Some(127), _) if target.program == "dvs" => Err(Failure {
-            exit: EXIT_DVS,
-            message: format!(
-                "exit code 127 from {0}: if dvs was not found there, name it: --host ssh://{0}/PATH/TO/dvs",
-                target.destination
-            ),
-        }),
-        (Some(code), _) => Ok(u8::try_from(code).unwrap_or(u8::MAX)),
-        (None, signal) => Ok(128_u8.saturating_add(u8::try_from(signal.unwrap_or(0)).unwrap_or(0))),
+    let mut words = without_host(std::env::args_os().skip(1));
+    let verb = match command {
+        arguments::Command::Verb(verb) | Container(ContainerCommand::Verb(verb)) => Some(verb),
+        Up(UpArguments { project, .. }) | Down(DownArguments { project, .. }) | Diff(project) => {
+            if let Some(file) = up::file(project).filter(|file| file.exists()) {
+                print_warning(&format!(
+                    "{} of this machine is not read: the file is looked for on {}, from the home folder there",
+                    file.display(),
+                    target.destination
+                ));
+            }
+            None
+        }
+        _ => None,
+    };
+    let (files, behind, terminal): (&[PathBuf], _, _) = match verb {
+        Some(Verb::Cp(arguments)) => return copy::cp(arguments, Some(&target)),
+        Some(Verb::Run(run)) => {
+            let labels = detached::labels(&run.life)?.into_iter();
+            let labels = labels.map(|(name, value)| format!("--label={name}={value}").into());
+            replace(&mut words, run.command.len(), "--label-file", labels.collect());
+            (&run.program.env_file, run.command.len(), run.program.tty && !run.life.detach)
+        }
+        Some(Verb::Exec(exec)) => (&exec.program.env_file, exec.command.len(), exec.program.tty),
+        Some(Verb::Attach(_)) => (&[], 0, true),
+        _ => return target.reached(target.shell(START, &words, Streams::Ours)?),
+    };
+    let opening = if files.is_empty() { String::new() } else { target.bring(files)? };
+    replace(&mut words, behind, "--env-file", vec!["--env-file=/dev/fd/3".into()]);
+    let terminal = terminal && std::io::stdin().is_terminal();
+    let streams = if terminal { Streams::Terminal } else { Streams::Ours };
+    let code = target.shell(&(opening + START), &words, streams)?;
+    if code == SSH_FAILED {
+        // A program can end so, too: it is taken for that if ssh works.
+        target.reached(target.shell(":", &[], Streams::Own(Stdio::null(), Stdio::null()))?)?;
     }
+    Ok(code)
 }
 
 #[cfg(test)]
@@ -204,10 +322,18 @@ mod tests {
         let kept = without_host(["--host=ssh://x", "ps"].iter().map(OsString::from));
         let target = Target::parse("ssh://me@box:7").unwrap();
         assert_eq!(
-            ssh_arguments(&target, &kept, false),
-            ["-T", "-p", "7", "--", "me@box", "dvs ps"]
+            ssh_arguments(&target, "a b", &kept, false),
+            ["-T", "-p", "7", "--", "me@box", "exec sh -c 'a b' dvs ps"]
         );
         assert_eq!(quoted(OsStr::new("it's $HOME")), b"'it'\\''s $HOME'");
         assert_eq!(quoted(OsStr::new("")), b"''");
+    }
+
+    #[test]
+    fn options_are_replaced_and_a_programs_words_are_not() {
+        let line = "run --file a --filer --file=b -d cat --file c";
+        let mut words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        replace(&mut words, 3, "--file", vec!["new".into()]);
+        assert_eq!(words, ["run", "new", "--filer", "-d", "cat", "--file", "c"]);
     }
 }

@@ -1,19 +1,23 @@
 //! `dvs cp`: files into and out of a container, as a tar stream that a `tar` inside makes or takes.
+//!
+//! With `--host` the stream goes through ssh, to a `dvs cp` there that has `-` as its other end.
 
 use super::archive::{self, Place};
 use crate::arguments::containers::CopyArguments;
+use crate::cluster::remote::Target;
 use crate::failure::Failure;
 use crate::streams::line::{self, Line};
 use crate::streams::stdio::{self, Kind};
 use dvs_node::folders::reason;
 use dvs_node::managing::ContainerState;
 use dvs_node::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+use std::process::Stdio;
 use std::thread::JoinHandle;
 
 /// Most bytes kept of what the `tar` inside complains about.
@@ -54,11 +58,11 @@ impl End {
     }
 }
 
-/// `dvs cp`.
+/// `dvs cp`; `far`: the container is on that machine.
 ///
 /// # Errors
 /// When one of the ends does not exist or cannot be used.
-pub(crate) fn cp(arguments: &CopyArguments) -> Result<u8, Failure> {
+pub(crate) fn cp(arguments: &CopyArguments, far: Option<&Target>) -> Result<u8, Failure> {
     let CopyArguments { from, to, follow_link, list } = arguments;
     if list.json && to == "-" {
         return Err(Failure::new(
@@ -66,21 +70,23 @@ pub(crate) fn cp(arguments: &CopyArguments) -> Result<u8, Failure> {
         ));
     }
     let copied = serde_json::json!({ "from": from.to_string_lossy(), "to": to.to_string_lossy() });
-    match copy(End::parse(from)?, End::parse(to)?, *follow_link)? {
+    match copy(far, End::parse(from)?, End::parse(to)?, *follow_link)? {
         0 => crate::output::done(list.json, &copied),
         code => Ok(code),
     }
 }
 
-fn copy(from: End, to: End, follow: bool) -> Result<u8, Failure> {
+fn copy(far: Option<&Target>, from: End, to: End, follow: bool) -> Result<u8, Failure> {
     match (from, to) {
-        (End::Inside(name, path), End::Here(target)) => copy_out(&name, &path, &target, follow),
-        (End::Inside(name, path), End::Stream) => {
-            send(&name, &path, follow, ours(std::io::stdout().as_fd())?)
+        (End::Inside(name, path), End::Here(target)) => {
+            copy_out(far, &name, &path, &target, follow)
         }
-        (End::Here(source), End::Inside(name, path)) => copy_in(&source, &name, &path, follow),
+        (End::Inside(name, path), End::Stream) => {
+            send(far, &name, &path, follow, ours(std::io::stdout().as_fd())?)
+        }
+        (End::Here(source), End::Inside(name, path)) => copy_in(far, &source, &name, &path, follow),
         (End::Stream, End::Inside(name, path)) => {
-            take(&name, &path, ours(std::io::stdin().as_fd())?)
+            take(far, &name, &path, ours(std::io::stdin().as_fd())?)
         }
         (End::Inside(..), End::Inside(..)) => Err(Failure::new(
             "one end must be on this machine; copy in two steps, or: dvs cp A:PATH - | dvs cp - B:PATH",
@@ -217,7 +223,18 @@ fn ours(fd: BorrowedFd<'_>) -> Result<OwnedFd, Failure> {
 }
 
 /// Writes a path inside as a tar stream. `follow`: if it is a link, what that leads to, under its name.
-fn send(name: &str, path: &Path, follow: bool, output: OwnedFd) -> Result<u8, Failure> {
+fn send(
+    far: Option<&Target>,
+    name: &str,
+    path: &Path,
+    follow: bool,
+    output: OwnedFd,
+) -> Result<u8, Failure> {
+    if let Some(far) = far {
+        let mut words = vec!["cp".into(), spelled(name, path), "-".into()];
+        words.splice(1..1, follow.then(|| "-L".into()));
+        return far.dvs(&words, Stdio::null(), output.into());
+    }
     let (folder, word) = split(path)?;
     let whole = format!("{name}:{}", path.display());
     let follow = follow || ends_with_slash(path);
@@ -235,9 +252,18 @@ fn send(name: &str, path: &Path, follow: bool, output: OwnedFd) -> Result<u8, Fa
 }
 
 /// Unpacks a tar stream in a folder inside.
-fn take(name: &str, folder: &Path, input: OwnedFd) -> Result<u8, Failure> {
+fn take(far: Option<&Target>, name: &str, folder: &Path, input: OwnedFd) -> Result<u8, Failure> {
+    if let Some(far) = far {
+        let words = ["cp".into(), "-".into(), spelled(name, folder)];
+        return far.dvs(&words, input.into(), Stdio::null());
+    }
     let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
     Inside::start(name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
+}
+
+/// `DC:PATH`.
+fn spelled(name: &str, path: &Path) -> OsString {
+    [OsStr::new(name), path.as_os_str()].join(OsStr::new(":"))
 }
 
 /// Whether a path inside is a folder (`-d`), a link (`-L`) or leads to anything (`-e`).
@@ -257,7 +283,10 @@ fn means_content(path: &Path) -> bool {
 }
 
 /// Runs the two ends of a pipe beside each other. Each closes its end, and so ends the other.
-fn piped<R, W: Send>(
+///
+/// # Errors
+/// When there is no pipe to be had.
+pub(crate) fn piped<R, W: Send>(
     read: impl FnOnce(PipeReader) -> R,
     write: impl FnOnce(PipeWriter) -> W + Send,
 ) -> Result<(R, W), Failure> {
@@ -268,19 +297,31 @@ fn piped<R, W: Send>(
     })
 }
 
-fn copy_out(name: &str, path: &Path, target: &Path, follow: bool) -> Result<u8, Failure> {
+fn copy_out(
+    far: Option<&Target>,
+    name: &str,
+    path: &Path,
+    target: &Path,
+    follow: bool,
+) -> Result<u8, Failure> {
     let (_, word) = split(path)?;
     let look =
         Look::at(target, |path| Ok(path.is_dir()), || Ok(target.symlink_metadata().is_ok()))?;
     let (unpacked, sent) = piped(
         |reader| archive::unpack(reader, word, |folder| place(folder, word, target, look)),
-        |writer| send(name, path, follow, writer.into()),
+        |writer| send(far, name, path, follow, writer.into()),
     )?;
     // If both failed the first one is the reason of the second.
     unpacked.and(sent)
 }
 
-fn copy_in(source: &Path, name: &str, path: &Path, follow: bool) -> Result<u8, Failure> {
+fn copy_in(
+    far: Option<&Target>,
+    source: &Path,
+    name: &str,
+    path: &Path,
+    follow: bool,
+) -> Result<u8, Failure> {
     let failed = |error| Failure::new(format!("{}: {}", source.display(), reason(&error)));
     let word = source.file_name().filter(|_| !means_content(source)).unwrap_or(OsStr::new("."));
     let real = if follow { source.canonicalize().map_err(failed)? } else { source.to_owned() };
@@ -288,19 +329,29 @@ fn copy_in(source: &Path, name: &str, path: &Path, follow: bool) -> Result<u8, F
     if !found.is_dir() && !found.is_file() && !found.is_symlink() {
         return Err(Failure::new(format!("{} is no file, folder or link", source.display())));
     }
-    let place = place(found.is_dir(), Path::new(word), path, look_inside(name, path)?)?;
+    let code = match far {
+        Some(far) => {
+            let words = ["internal".into(), "look".into(), "--".into(), name.into(), path.into()];
+            far.dvs(&words, Stdio::null(), Stdio::null())?
+        }
+        None => look(name, path)?,
+    };
+    let Some(look) = Look::ALL.into_iter().find(|look| *look as u8 == code) else {
+        return Ok(code);
+    };
+    let place = place(found.is_dir(), Path::new(word), path, look)?;
     let (taken, packed) = piped(
-        |reader| take(name, Path::new("/"), reader.into()),
+        |reader| take(far, name, Path::new("/"), reader.into()),
         |writer| archive::pack(writer, &real, &place),
     )?;
     // A tar that ends early says why; ours sees a closed pipe only.
     if taken == Ok(0) { packed.map(|()| 0).map_err(failed) } else { taken }
 }
 
-/// What is at a target.
+/// What is at a target. The numbers are exit codes that no failure has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Look {
-    Folder,
+    Folder = 10,
     /// Anything else.
     File,
     Nothing,
@@ -309,6 +360,8 @@ enum Look {
 }
 
 impl Look {
+    const ALL: [Look; 4] = [Look::Folder, Look::File, Look::Nothing, Look::NoWay];
+
     fn at(
         target: &Path,
         is_folder: impl Fn(&Path) -> Result<bool, Failure>,
@@ -327,8 +380,12 @@ impl Look {
     }
 }
 
-fn look_inside(name: &str, path: &Path) -> Result<Look, Failure> {
-    Look::at(path, |path| is(name, "-d", path), || is(name, "-e", path))
+/// What is at a path inside, as an exit code.
+///
+/// # Errors
+/// When there is no such container.
+pub(crate) fn look(name: &str, path: &Path) -> Result<u8, Failure> {
+    Look::at(path, |path| is(name, "-d", path), || is(name, "-e", path)).map(|look| look as u8)
 }
 
 /// Where a source of this name (`.`: a folder's content) comes to lie, by docker's rules (`docker cp --help`).

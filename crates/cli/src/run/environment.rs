@@ -3,11 +3,12 @@
 //! looks like a secret; then files and `-e`, which may name those.
 
 use crate::failure::Failure;
+use dvs_node::folders::reason;
 use dvs_node::protocol::Text;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Names (a `*` at the end: beginnings) of variables that belong to the caller's session.
 const SESSION: [&str; 28] = [
@@ -107,22 +108,66 @@ pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
     if let Some(directory) = sources.directory {
         variables.insert("PWD".into(), directory.into());
     }
-    for (path, text) in &sources.files {
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
-            if line.is_empty() || line.starts_with(b"#") {
-                continue;
-            }
-            apply(&mut variables, &sources.caller, OsStr::from_bytes(line)).map_err(|what| {
-                Failure::new(format!("{}, line {}: {what}", path.display(), index + 1))
-            })?;
-        }
-    }
+    apply_files(&mut variables, &sources.caller, &sources.files)?;
     for option in sources.options {
         apply(&mut variables, &sources.caller, option)
             .map_err(|what| Failure::new(format!("-e: {what}")))?;
     }
     Ok(variables.into_iter().map(|(name, value)| text(name, &value)).collect())
+}
+
+/// The texts of `--env-file`.
+///
+/// # Errors
+/// When one cannot be read.
+pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<(&Path, Vec<u8>)>, Failure> {
+    let mut files = Vec::new();
+    for path in paths {
+        let text = std::fs::read(path).map_err(|error| {
+            Failure::new(format!("--env-file {}: {}", path.display(), reason(&error)))
+        })?;
+        files.push((path.as_path(), text));
+    }
+    Ok(files)
+}
+
+/// What files set, as one that means the same on another machine.
+///
+/// # Errors
+/// When one cannot be read, or has a malformed line.
+pub(crate) fn as_one_file(paths: &[PathBuf]) -> Result<Vec<u8>, Failure> {
+    let mut variables = Variables::new();
+    apply_files(&mut variables, &std::env::vars_os().collect(), &read(paths)?)?;
+    let mut lines = Vec::new();
+    for (name, value) in variables {
+        if value.as_bytes().contains(&b'\n') {
+            let name = name.display();
+            return Err(Failure::new(format!(
+                "{name} has several lines; give it by -e {name}=VALUE"
+            )));
+        }
+        lines.push(text(name, &value).0);
+    }
+    Ok(lines.join(&b'\n'))
+}
+
+fn apply_files(
+    variables: &mut Variables,
+    caller: &Variables,
+    files: &[(&Path, Vec<u8>)],
+) -> Result<(), Failure> {
+    for (path, text) in files {
+        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let line = line.strip_suffix(b"\r").unwrap_or(line);
+            if line.is_empty() || line.starts_with(b"#") {
+                continue;
+            }
+            apply(variables, caller, OsStr::from_bytes(line)).map_err(|what| {
+                Failure::new(format!("{}, line {}: {what}", path.display(), index + 1))
+            })?;
+        }
+    }
+    Ok(())
 }
 
 fn text(name: OsString, value: &OsStr) -> Text {

@@ -313,16 +313,9 @@ fn program(
     shows: &dyn Fn(&Path) -> bool,
     inherit: bool,
 ) -> Result<ProgramOptions, Failure> {
-    let mut files = Vec::new();
-    for path in &arguments.env_file {
-        let text = std::fs::read(path).map_err(|error| {
-            Failure::new(format!("--env-file {}: {}", path.display(), reason(&error)))
-        })?;
-        files.push((path.as_path(), text));
-    }
     let environment = environment::build(&Sources {
         caller: std::env::vars_os().collect(),
-        files,
+        files: environment::read(&arguments.env_file)?,
         options: &arguments.env,
         directory: None,
         shows,
