@@ -353,7 +353,8 @@ fn the_busiest_are_on_top() {
     world.output(&["node", "start"]).good();
     world.output(&["run", "-d", "--name", "idle", "--", "sleep", "1000"]).good();
     assert!(world.output(&["top"]).good().contains("idle"));
-    assert_eq!(world.output(&["top", "--json"]).json()["nodes"][0]["node"], "n1");
+    let all = world.output(&["top", "--json"]).json();
+    assert!(all["nodes"][0]["node"] == "n1" && all["processes"][0]["node"] == "n1", "{all}");
     let (ours, theirs) = terminal::open_pair(std::path::Path::new(terminal::PTMX)).unwrap();
     let before = terminal::attributes(theirs.as_fd()).unwrap();
     let mut command = world.dvs(&["top"]);
@@ -375,6 +376,11 @@ fn the_busiest_are_on_top() {
     }
     assert_eq!(world::wait(child).code, 0);
     assert_eq!(terminal::attributes(theirs.as_fd()).unwrap(), before, "put back");
+    let child = command.spawn().unwrap();
+    world::read_until(&mut terminal_file, "idle");
+    dvs_sys::process::kill(child.id().cast_signed(), libc::SIGTERM).unwrap();
+    assert_eq!(world::wait(child).code, 143);
+    assert_eq!(terminal::attributes(theirs.as_fd()).unwrap(), before, "also after a signal");
     world.output(&["rm", "-f", "idle"]).good();
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();

@@ -73,7 +73,7 @@ pub(crate) enum Verb {
     Update(UpdateArguments),
     /// Show what containers use, on each node.
     Stats(StatsArguments),
-    /// Show nodes and containers, the busiest first, until q; or the processes of one container.
+    /// Show nodes, links, containers and processes, the busiest first, until q; or the processes of one container.
     #[command(after_help = "Examples:\n  dvs top\n  dvs top web\n  dvs top --json")]
     Top {
         /// List this container's processes, as dvs ps does.

@@ -26,10 +26,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
         });
     }
     let of = &arguments.container;
-    let ask = |client: &Client| match client.ask(&Request::Processes(of.clone()))? {
-        Response::Processes(list) => Ok(list),
-        other => Err(client.unexpected(&other)),
-    };
+    let ask = |client: &Client| processes(client, of.clone());
     let mut processes: Vec<ProcessInfo> = if let Some(name) = of {
         containers::question(name, ask)?
     } else {
@@ -48,6 +45,17 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
         process_table(&processes, arguments).print()?;
     }
     Ok(0)
+}
+
+/// The processes of the containers whose home a daemon is, or of one of them.
+///
+/// # Errors
+/// The daemon's failure.
+pub(crate) fn processes(client: &Client, of: Option<String>) -> Result<Vec<ProcessInfo>, Failure> {
+    match client.ask(&Request::Processes(of))? {
+        Response::Processes(list) => Ok(list),
+        other => Err(client.unexpected(&other)),
+    }
 }
 
 fn process_table(processes: &[ProcessInfo], arguments: &PsArguments) -> Table {
@@ -78,7 +86,8 @@ fn process_table(processes: &[ProcessInfo], arguments: &PsArguments) -> Table {
     table
 }
 
-fn process_json(process: &ProcessInfo, why: bool) -> serde_json::Value {
+/// One process of a list.
+pub(crate) fn process_json(process: &ProcessInfo, why: bool) -> serde_json::Value {
     let mut value = serde_json::json!({
         "container": process.container,
         "pid": process.pid,
