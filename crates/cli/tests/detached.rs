@@ -187,6 +187,23 @@ fn stopping_asks_first_and_then_forces() {
 }
 
 #[test]
+fn several_are_stopped_at_the_same_time() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    // Each ends only when the other has been asked to.
+    for (name, other) in [("a", "b"), ("b", "a")] {
+        let script = format!(
+            "trap 'touch {name}' TERM; echo up; until [ -e {name} -a -e {other} ]; do sleep 0.02; done"
+        );
+        cluster.keep(name, &[], &script);
+        cluster.until_logged(name, "up");
+    }
+    assert_eq!(cluster.good(&["stop", "-t", "30", "a", "b"]), "a\nb\n");
+    assert_eq!(cluster.good(&["wait", "a", "b"]), "0\n0\n");
+    cluster.end_removing(&["a", "b"]);
+}
+
+#[test]
 fn a_followed_container_can_be_stopped_and_waited_for() {
     needs_containers!();
     let cluster = Cluster::new("1");

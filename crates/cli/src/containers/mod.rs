@@ -32,6 +32,8 @@ use std::time::{Duration, Instant};
 /// between two looks.
 pub(crate) const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_PAUSE: Duration = Duration::from_millis(20);
+/// Most containers that are stopped at the same time.
+const MAX_AT_ONCE: usize = 50;
 
 /// Asks a daemon about containers; the answer is of the managing kind, or plain.
 ///
@@ -214,14 +216,29 @@ fn patiently(name: &str, request: ManageRequest) -> Result<Option<ManageResponse
 /// See [`each`].
 pub(crate) fn stop(arguments: &StopArguments, restart: bool) -> Result<u8, Failure> {
     let signal = arguments.signal.as_deref().map(named_signals::signal).transpose()?;
-    let done = if restart { "restarted" } else { "stopped" };
-    each(&arguments.names.containers, &arguments.names.list, done, |name| {
-        let name = name.to_owned();
-        patiently(
-            &name.clone(),
-            ManageRequest::Stop { name, signal, seconds: arguments.time, restart },
-        )
-        .map(|_| ())
+    let NamesArguments { containers, list } = &arguments.names;
+    let act = |name: &str| {
+        let request =
+            ManageRequest::Stop { name: name.to_owned(), signal, seconds: arguments.time, restart };
+        patiently(name, request).map(|_| ())
+    };
+    // As docker has it: one after the other, so that the rest go on serving.
+    if restart {
+        return each(containers, list, "restarted", act);
+    }
+    let mut results = containers.chunks(MAX_AT_ONCE).flat_map(|names| at_once(names, &act));
+    each(containers, list, "stopped", |_| results.next().unwrap_or(Ok(())))
+}
+
+/// Does something with all of some containers at the same time; the results in their order.
+fn at_once(
+    names: &[String],
+    act: &(impl Fn(&str) -> Result<(), Failure> + Sync),
+) -> Vec<Result<(), Failure>> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = names.iter().map(|name| scope.spawn(|| act(name))).collect();
+        let lost = |_| Err(Failure::new("a thread of this command failed"));
+        threads.into_iter().map(|thread| thread.join().unwrap_or_else(lost)).collect()
     })
 }
 
