@@ -126,9 +126,14 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
         Verb::Update(arguments) => containers::update(&arguments),
         Verb::Stats(arguments) => stats::stats(&arguments),
         Verb::Top { container: None, list } => top::top(&list),
-        Verb::Top { container, list } => {
-            lists::ps(&PsArguments { container, why: false, all: false, quiet: false, list })
-        }
+        Verb::Top { container, list } => lists::ps(&PsArguments {
+            container,
+            why: false,
+            all: false,
+            quiet: false,
+            filter: Vec::new(),
+            list,
+        }),
         Verb::Cp(arguments) => copy::cp(&arguments, None),
     }
 }

@@ -420,6 +420,9 @@ fn health_is_looked_after() {
     cluster.keep("checked", &words, FOREVER);
     cluster.until("checked", "healthy", |all| all["health"] == "healthy");
     assert!(cluster.good(&["ls", "--filter", "health=healthy"]).contains("(healthy)"));
+    assert!(cluster.good(&["ps", "--filter", "health=healthy"]).contains("(healthy)"));
+    assert_eq!(cluster.good(&["ps", "-aq", "-f", "name=other"]), "");
+    assert_eq!(cluster.good(&["logs", "--tail", "-1", "checked"]), "up\n");
     std::fs::remove_file(cluster.0.work().join("well")).unwrap();
     cluster.until("checked", "unhealthy", |all| all["health"] == "unhealthy");
     assert_eq!(cluster.inspect("checked")["state"], "running");
@@ -438,6 +441,8 @@ fn options_of_docker_users_work() {
     assert_eq!(world.run(&all).good(), "12\n99\n100\n");
     assert_eq!(world.run(&["--entrypoint", "echo", "--", "a", "b"]).good(), "a b\n");
     assert_eq!(world.run(&["--entrypoint", "pwd"]).code, 0);
+    assert_eq!(world.run(&["--entrypoint", "", "--pids-limit", "-1", "echo", "hi"]).good(), "hi\n");
+    world.run(&["--ulimit", "nofile=-1", "true"]).complains(0, &["nofile=-1 is lowered to"]);
     world.nothing_left();
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct LifeArguments {
     /// Seconds until it is ended by force after that [default: 10].
     #[arg(long, value_name = "S")]
     pub(crate) stop_timeout: Option<u32>,
-    /// Program to run in place of CMD's first word, which becomes its first argument.
+    /// Program to run in place of CMD's first word, which becomes its first argument; empty: none.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) entrypoint: Option<OsString>,
     /// A resource limit of its programs, such as nofile=1024:4096.
@@ -134,8 +134,14 @@ pub(crate) struct LogsArguments {
     /// Nothing older: a time (2026-01-31T10:00:00Z, or seconds since 1970) or how long ago (10m).
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
-    /// Only so many of the last lines; all: every one.
-    #[arg(short = 'n', long, value_name = "N", default_value = "all")]
+    /// Only so many of the last lines; all or -1: every one.
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "N",
+        default_value = "all",
+        allow_negative_numbers = true
+    )]
     pub(crate) tail: String,
     /// Begin each line with its time.
     #[arg(short, long)]

@@ -338,9 +338,9 @@ pub(crate) struct RunArguments {
     /// Memory it may use on each node, such as 512m or 2g.
     #[arg(short, long, value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Processes and threads it may have on each node.
-    #[arg(long, value_name = "N", alias = "pids-limit", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) pids: Option<u32>,
+    /// Processes and threads it may have on each node; -1 or 0: any number.
+    #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true, value_parser = -1..=i64::from(u32::MAX))]
+    pub(crate) pids: Option<i64>,
     /// Keep all writes in the container: the current folder becomes copy-on-write.
     #[arg(long)]
     pub(crate) isolated: bool,
@@ -438,6 +438,9 @@ pub(crate) struct PsArguments {
     /// List the names of containers instead, as `dvs ls -q` does.
     #[arg(short, long, conflicts_with_all = ["container", "why", "json"])]
     pub(crate) quiet: bool,
+    /// List the containers that fit instead, as `dvs ls --filter` does.
+    #[arg(short, long, value_name = "KIND=VALUE", conflicts_with_all = ["container", "why"])]
+    pub(crate) filter: Vec<String>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
 }

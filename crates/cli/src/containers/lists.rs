@@ -17,11 +17,11 @@ use dvs_node::protocol::{ProcessInfo, Request, Response};
 /// # Errors
 /// When the container does not exist.
 pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
-    if arguments.all || arguments.quiet {
+    if arguments.all || arguments.quiet || !arguments.filter.is_empty() {
         return details::list(&ContainersArguments {
             all: arguments.all,
             quiet: arguments.quiet,
-            filter: Vec::new(),
+            filter: arguments.filter.clone(),
             list: ListArguments { json: arguments.list.json },
         });
     }
@@ -136,7 +136,14 @@ mod tests {
 
     fn arguments(container: Option<&str>, why: bool) -> PsArguments {
         let list = ListArguments { json: false };
-        PsArguments { quiet: false, container: container.map(str::to_owned), why, all: false, list }
+        PsArguments {
+            quiet: false,
+            container: container.map(str::to_owned),
+            why,
+            all: false,
+            filter: Vec::new(),
+            list,
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::output;
 use crate::project::compose::{
     self, Condition, MARK, PROJECT, Project, SERVICE, Service, Surroundings,
 };
-use crate::run::detached;
+use crate::run::{self, detached};
 use clap::Parser;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::managing::{ContainerDetails, ContainerState, Health, ManageRequest};
@@ -232,6 +232,8 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let wanted = requests.iter().filter_map(|(options, ..)| options.nodes).max();
     let wanted = project.nodes.into_iter().chain(wanted).max().unwrap_or(1);
     let client = detached::staying_node(wanted)?;
+    let words = project.services.iter().flat_map(|service| &service.words);
+    run::warn_of_lowered(&client, words.filter_map(|word| word.strip_prefix("--ulimit=")));
     let there = containers::of_all(true);
     let mut todo = plan(&project, &there);
     // A service that was not chosen is no orphan.

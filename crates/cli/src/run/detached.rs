@@ -25,6 +25,7 @@ use std::os::fd::AsFd;
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
     let client = node(arguments)?;
+    run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     let name = start(&client, options, program, detached)?;
     if !arguments.life.json {
         output::print_line(&name)?;

@@ -158,7 +158,7 @@ fn apply_files(
 ) -> Result<(), Failure> {
     for (path, text) in files {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
+            let line = line.strip_suffix(b"\r").unwrap_or(line).trim_ascii_start();
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
@@ -253,7 +253,7 @@ mod tests {
     fn files_come_before_options() {
         let options = [OsString::from("A=option")];
         let mut both = sources(&options, &|_| false);
-        both.files = vec![(Path::new("f"), b"# note\nA=file\r\nB=2\n\nCC\n".to_vec())];
+        both.files = vec![(Path::new("f"), b" # note\nA=file\r\n B=2\n \nCC\n".to_vec())];
         let built = lines(&build(&both).unwrap());
         assert!(built.contains(&"A=option".to_owned()) && built.contains(&"B=2".to_owned()));
         both.files = vec![(Path::new("f"), b"B=2\n=oops\n".to_vec())];

@@ -16,6 +16,7 @@ use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
 use crate::streams::attach::{self, Signals, Streams};
 use crate::streams::line::{self, Line};
+use dvs_node::client::Client;
 use dvs_node::cluster::Ephemeral;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::names;
@@ -89,6 +90,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
             wanted - available
         )));
     }
+    warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     options.placement = place.map(Into::into).unwrap_or_default();
     let request = Request::Run(Box::new(options), Box::new(program));
     let clean = || {
@@ -187,7 +189,7 @@ pub(crate) fn options(
     let shared = shares::ordered(shared)?;
     let shows = |path: &Path| shares::shows(&shared, path);
     let mut command = arguments.command.clone();
-    if let Some(entrypoint) = &arguments.life.entrypoint {
+    if let Some(entrypoint) = arguments.life.entrypoint.as_ref().filter(|word| !word.is_empty()) {
         command.insert(0, entrypoint.clone());
     }
     let mut program = program(&arguments.program, command, &shows, true)?;
@@ -213,7 +215,7 @@ pub(crate) fn options(
         ports,
         millicpus: arguments.cpus.as_deref().map(quantities::millicpus).transpose()?,
         memory: arguments.memory.as_deref().map(quantities::memory).transpose()?,
-        pids: arguments.pids,
+        pids: arguments.pids.and_then(|pids| u32::try_from(pids).ok()).filter(|pids| *pids > 0),
         shares: shared,
         labels: detached::labels(&arguments.life)?,
         stop_signal: arguments
@@ -354,6 +356,22 @@ fn limits() -> Vec<(u32, u64, u64)> {
         Some((resource, soft, hard))
     };
     RESOURCES.into_iter().filter_map(own).collect()
+}
+
+/// Says which `--ulimit`s are above what a node can give: its own hard limits.
+pub(crate) fn warn_of_lowered<'a>(home: &Client, ulimits: impl Iterator<Item = &'a str>) {
+    for word in ulimits {
+        if let Ok((resource, _, hard)) = named_signals::ulimit(word)
+            && let Ok(node) = home.node()
+            && let Ok((_, most)) = process::prlimit(node.pid, resource, None)
+            && most < hard
+        {
+            print_warning(&format!(
+                "--ulimit {word} is lowered to {most}, the hard limit of node {}",
+                node.name
+            ));
+        }
+    }
 }
 
 fn print_statistics(form: StatsArgument, statistics: &Statistics) {
