@@ -38,7 +38,7 @@ fn files_are_copied_both_ways() {
     // A folder that is not there takes the name; one that is there takes it in.
     good(&["cp", "src", "box:/srv/new"]);
     assert_eq!(inside(&["cat", "/srv/new/link"]).good(), "text");
-    good(&["cp", "src", "box:/srv"]);
+    good(&["cp", "src/deep/..", "box:/srv"]);
     assert_eq!(inside(&["cat", "/srv/src/deep/file"]).good(), "text");
     good(&["cp", "src/.", "box:/srv"]);
     assert_eq!(inside(&["cat", "/srv/deep/file"]).good(), "text");

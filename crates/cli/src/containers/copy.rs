@@ -323,8 +323,11 @@ fn copy_in(
     follow: bool,
 ) -> Result<u8, Failure> {
     let failed = |error| Failure::new(format!("{}: {}", source.display(), reason(&error)));
-    let word = source.file_name().filter(|_| !means_content(source)).unwrap_or(OsStr::new("."));
-    let real = if follow { source.canonicalize().map_err(failed)? } else { source.to_owned() };
+    // `..` has a name only in its whole path.
+    let whole = follow || source.ends_with("..");
+    let real = if whole { source.canonicalize().map_err(failed)? } else { source.to_owned() };
+    let word = source.file_name().or(real.file_name()).filter(|_| !means_content(source));
+    let word = word.map_or(Path::new("."), Path::new);
     let found = real.symlink_metadata().map_err(failed)?;
     if !found.is_dir() && !found.is_file() && !found.is_symlink() {
         return Err(Failure::new(format!("{} is no file, folder or link", source.display())));
@@ -339,7 +342,7 @@ fn copy_in(
     let Some(look) = Look::ALL.into_iter().find(|look| *look as u8 == code) else {
         return Ok(code);
     };
-    let place = place(found.is_dir(), Path::new(word), path, look)?;
+    let place = place(found.is_dir(), word, path, look)?;
     let (taken, packed) = piped(
         |reader| take(far, name, Path::new("/"), reader.into()),
         |writer| archive::pack(writer, &real, &place),
