@@ -576,3 +576,27 @@ fn sockets_of_the_caller_stay_outside_and_keep_nothing_at_home() {
     assert!(ran.code == 0 && ran.err.contains("n2: 2 programs placed"), "{ran:?}");
     world.nothing_left();
 }
+
+#[test]
+fn suspending_the_command_stops_programs_on_all_nodes() {
+    needs_containers!();
+    let world = World::new();
+    fs::write(world.work().join("ticks"), "(while :; do echo >>count; done); :").unwrap();
+    let words = ["run", "--nodes=3", "--place=spread", "sh", "-c", "sh -c 'sh ticks; :'; :"];
+    let child = world.dvs(&words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let send = |signal| dvs_sys::process::kill(child.id().cast_signed(), signal).unwrap();
+    let ticks = || {
+        let count = || fs::metadata(world.work().join("count")).map_or(0, |found| found.len());
+        let before = count();
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        count() > before
+    };
+    eventually("it runs", ticks);
+    send(libc::SIGTSTP);
+    eventually("it is stopped", || !ticks());
+    send(libc::SIGCONT);
+    eventually("it goes on", ticks);
+    send(libc::SIGTERM);
+    assert_eq!(wait(child).code, 143);
+    world.nothing_left();
+}

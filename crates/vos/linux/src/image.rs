@@ -4,6 +4,7 @@
 use crate::files::{Files, Probe, Verdict};
 use crate::ids::IdMap;
 use crate::reason::Reason;
+use crate::supervisor::groups::Group;
 use dvs_carry::InheritedDescriptor;
 use dvs_container::launch::{Bytes, LaunchCredentials, LaunchSpec, MAX_STRINGS, SessionSpec};
 use dvs_sys::error::SysError;
@@ -137,6 +138,8 @@ pub struct Image {
     pub process: u32,
     /// Its parent, outside.
     pub parent: u32,
+    /// Its process group on this node.
+    pub(crate) group: Group,
     /// The process.
     pub handle: OwnedFd,
     /// Its pid in the DC.
@@ -249,6 +252,7 @@ pub fn read(
         descriptors_end,
         process,
         parent: status.parent,
+        group: Group::of(status),
         handle,
         pid: status.inner_process(),
         empty_string,

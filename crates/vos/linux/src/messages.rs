@@ -124,6 +124,9 @@ pub enum Request {
         /// Its path.
         path: Bytes,
     },
+    /// Whether anybody is left in the process group of a program that has ended there. Answer: `Done`, `ESRCH`
+    /// if not.
+    HasMembers(Placement),
     /// A signal for a process or group that is known there. Answer: `Done`.
     Signal {
         /// Process (above 0) or process group (below -1).
@@ -269,7 +272,11 @@ pub enum Note {
         status: i32,
         /// What it and its children used.
         usage: Usage,
+        /// It has left somebody in its process group; [`Note::Emptied`] follows some time.
+        left: bool,
     },
+    /// Nobody is left in the process group of a program that has ended.
+    Emptied(Placement),
     /// The program stopped.
     Stopped {
         /// Which.
@@ -312,7 +319,8 @@ mod tests {
 
     #[test]
     fn frames_are_checked() {
-        let note = Note::Ended { placement: Placement(7), status: 9, usage: Usage::default() };
+        let note =
+            Note::Ended { placement: Placement(7), status: 9, usage: Usage::default(), left: true };
         let bytes = encode(&note).unwrap();
         assert_eq!(decode::<Note>(&bytes), Ok(note));
         assert_eq!(decode::<Note>(&bytes[..bytes.len() - 1]), Err(FrameError::Malformed));

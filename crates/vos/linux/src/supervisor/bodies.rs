@@ -1,6 +1,7 @@
 //! Programs of other nodes that run here: held, released, signalled, their end reported.
 
 use super::Personality;
+use super::groups::stopping;
 use crate::core::Placement;
 use crate::core::away::{Command, Event, Key};
 use crate::core::usage::Usage;
@@ -88,9 +89,11 @@ impl Bodies {
         self.by_id.get(&id).copied()
     }
 
-    /// The process group and session at home of the one with a pid of the DC.
-    pub(crate) fn standing(&self, pid: u32) -> Option<(u32, u32)> {
-        self.by_pid(pid).map(|body| (body.group, body.session))
+    /// One whose group gets a signal; `counted`: one that its ghost is about to take, too.
+    pub(crate) fn signalled_with_group(&mut self, key: Key, counted: Option<i32>) -> Option<Body> {
+        let body = self.by_key.get_mut(&key)?;
+        body.got_with_group |= counted.map_or(0, |signal| 1 << (signal - 1));
+        Some(body.clone())
     }
 
     /// The one with a pid of the DC is in another process group or session from now on.
@@ -226,6 +229,7 @@ impl Personality {
             self.learn_baseline(launched.host_pid);
         }
         let body = Body { pid: launched.pid, process: launched.host_pid, ..body };
+        self.end_branch(&mut self.branches.lock().unwrap(), body.pid);
         self.bodies.lock().unwrap().insert(body);
         self.want_ticks();
         let commands = self.away.lock().unwrap().step(Event::Launched(key));
@@ -289,7 +293,8 @@ impl Personality {
                 let usage = self.bodies.lock().unwrap().used.get(&key).copied();
                 let (placement, usage) = (key.placement, usage.unwrap_or_default());
                 // Home shows the end when it has all that the program wrote: one wakes it for both.
-                if let Ok(note) = encode(&Note::Ended { placement, status, usage }) {
+                let left = self.branches.lock().unwrap().left_of(key).is_some();
+                if let Ok(note) = encode(&Note::Ended { placement, status, usage, left }) {
                     let _ = self.peers.post_with_output(key.home, note);
                 }
                 self.want_ticks();
@@ -311,7 +316,8 @@ impl Personality {
             // Its pids may be used again from now on.
             let body = bodies.remove(key);
             // What its own children used on further nodes, this node's kernel does not know.
-            let elsewhere = body.map(|body| self.used_elsewhere(body.process));
+            let elsewhere = body.as_ref().map(|body| self.used_elsewhere(body.process));
+            body.into_iter().for_each(|body| self.keep_branch(body));
             bodies.used.insert(key, usage.and(elsewhere.unwrap_or_default()));
             key
         };
@@ -393,6 +399,7 @@ impl Personality {
             }
             _ if terminal => {
                 // Its own group here: the program and what it started in that group.
+                self.tell_branches(pid, signal, sender, false);
                 let personality = Arc::clone(self);
                 let to_group = move |result: Result<(), i32>| match result {
                     Ok(()) => done(),
@@ -439,58 +446,9 @@ impl Personality {
             return false;
         };
         let Ok(status) = TaskStatus::read(body.process) else { return false };
-        let bit = 1 << (signal - 1);
-        let stop = (status.caught | status.ignored | status.blocked) & bit == 0;
-        let signal = if stop { libc::SIGSTOP } else { signal };
+        let signal = stopping(&status, signal);
         self.launcher.order(body.id, order, signal, sender);
-        stop
-    }
-
-    /// A signal goes to the ghost's group at home: for the program's children here that are in it,
-    /// and with `whole` for the program itself, all at once.
-    pub(crate) fn deliver_to_group(
-        self: &Arc<Self>,
-        key: Key,
-        signal: i32,
-        sender: SignalSender,
-        whole: bool,
-    ) {
-        let (body, sender_is_here) = {
-            let mut bodies = self.bodies.lock().unwrap();
-            let sender_is_here = bodies.by_pid(sender.pid).is_some();
-            let Some(body) = bodies.by_key.get_mut(&key) else { return };
-            if whole && signal != libc::SIGKILL {
-                body.got_with_group |= 1 << (signal - 1);
-            }
-            (body.clone(), sender_is_here)
-        };
-        let group = -(body.pid as i32);
-        if whole && sender.uid == 0 && signal != libc::SIGKILL && self.has_ghost(&sender) {
-            let personality = Arc::clone(self);
-            let job = move || {
-                if personality.send_by_ghost(group, signal, sender) != Some(0) {
-                    let _ = personality.launcher.signal(group, signal, Some(sender));
-                }
-            };
-            if self.deliveries.run(job).is_ok() {
-                return;
-            }
-        }
-        // A sender that runs here has its own number, so nobody can send to a group in its name; to one
-        // after the other a signal can be queued that names it.
-        if whole && sender.uid == 0 && (!sender_is_here || signal == libc::SIGKILL) {
-            let sender = (signal != libc::SIGKILL).then_some(sender);
-            self.launcher.signal_then(group, signal, sender, Box::new(|_| ()));
-            return;
-        }
-        for process in self.processes_of_group(body.pid) {
-            let is_body = process.pid == body.pid;
-            if (is_body && whole) || (!is_body && may_signal(sender.uid, process.users)) {
-                let sender = (signal != libc::SIGKILL && signal != libc::SIGSTOP).then_some(sender);
-                let target = process.pid as i32;
-                self.launcher.signal_then(target, signal, sender, Box::new(|_| ()));
-            }
-        }
+        signal == libc::SIGSTOP
     }
 
     /// The home node's number of a placed program given by its pid in the DC.

@@ -194,6 +194,7 @@ impl Personality {
             parent: image.parent,
             handle: image.handle,
             path: spec.path.0.clone(),
+            group: image.group,
             descriptors_end: image.descriptors_end,
         };
         let prepare = Prepare { placement, lowest_open, spec, group, session, descriptors };

@@ -1,6 +1,7 @@
 //! The ghosts of this node: what they report, and how they are told to end.
 
 use super::Personality;
+use super::groups::Group;
 use crate::core::home::{Command, Event};
 use crate::core::usage::Ancestor;
 use crate::core::{KILLED, Placement};
@@ -49,6 +50,10 @@ pub(crate) struct Ghost {
     /// Its end will be heard of by `handle`.
     watched: bool,
     name: [u8; 16],
+    /// Its process group at its exec.
+    group: Group,
+    /// A program has sent it the `SIGTSTP` that it will report next.
+    expects_stop: bool,
     descriptors_end: u32,
     /// It has been seen to look like its program.
     looks_so: bool,
@@ -105,6 +110,11 @@ impl Ghosts {
         self.pids.get(&placement).copied()
     }
 
+    /// A program is about to send `SIGTSTP` to one.
+    pub(crate) fn expect_stop(&mut self, pid: u32) {
+        self.by_pid.entry(pid).and_modify(|ghost| ghost.expects_stop = true);
+    }
+
     pub(crate) fn remove(&mut self, pid: u32, placement: Placement) -> Option<Ghost> {
         if self.by_pid.get(&pid)?.placement != placement {
             return None;
@@ -131,6 +141,7 @@ pub(crate) struct GhostToBe {
     pub(crate) parent: u32,
     pub(crate) handle: OwnedFd,
     pub(crate) path: Vec<u8>,
+    pub(crate) group: Group,
     pub(crate) descriptors_end: u32,
 }
 
@@ -158,6 +169,8 @@ impl Personality {
             handle,
             watched: true,
             name: name_of(&future.path),
+            group: future.group,
+            expects_stop: false,
             descriptors_end: future.descriptors_end,
             looks_so: false,
             committed: false,
@@ -250,6 +263,7 @@ impl Personality {
             if let Some(ghost) = self.ghosts.lock().unwrap().by_pid.get_mut(&pid) {
                 ghost.committed = true;
                 self.counters.placed(ghost.node);
+                self.branches.lock().unwrap().begins(placement, node, ghost.group);
             }
             self.post(node, &Note::Release(placement));
         }
@@ -333,12 +347,19 @@ impl Personality {
             self.answer_ghost(call.id, pid);
             return;
         };
+        let sender = SignalSender { pid: 0, uid: 0, code: 0, value: 0 };
+        let unexpected = |ghost: &mut Ghost| !std::mem::take(&mut ghost.expects_stop);
+        if signal == libc::SIGTSTP
+            && self.ghosts.lock().unwrap().by_pid.get_mut(&pid).is_some_and(unexpected)
+            && self.is_suspended_by_key(call.pid)
+        {
+            self.post(node, &Note::GroupSignal { placement, signal, sender, whole: false });
+        }
         let mut ghosts = self.ghosts.lock().unwrap();
         if let Some(ghost) = ghosts.by_pid.get_mut(&pid)
             && ghost.finish.is_none()
         {
             ghost.waiting = Some(call.id);
-            let sender = SignalSender { pid: 0, uid: 0, code: 0, value: 0 };
             let order = ghost.next_order();
             self.post(node, &Note::StopAsked { placement, signal, sender, order });
         } else {

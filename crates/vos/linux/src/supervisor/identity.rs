@@ -5,6 +5,7 @@
 //! means "the group that this program is in at home", and the home node is asked.
 
 use super::Personality;
+use super::groups::Group;
 use crate::messages::{Answer, Identity, Request, encode};
 use dvs_sys::ghost::Order;
 use dvs_sys::seccomp::Notification;
@@ -123,7 +124,7 @@ impl Personality {
     pub(crate) fn identity_of(&self, pid: u32) -> Result<Identity, i32> {
         let body = self.bodies.lock().unwrap().by_pid(pid).cloned();
         if let Some(body) = body {
-            let users = TaskStatus::read(body.process).map(|status| self.inner_users(&status));
+            let users = TaskStatus::read(body.process).map(|status| self.users_of(&status));
             let users = users.map_err(|error| error.errno)?;
             return Ok(Identity { parent: 0, group: body.group, session: body.session, users });
         }
@@ -150,35 +151,28 @@ impl Personality {
             parent => TaskStatus::read(parent).map_or(0, |parent| at(&parent.ns_process)),
         };
         let (group, session) = self.standing_of(&status);
-        Ok(Identity { parent, group, session, users: self.inner_users(&status) })
+        Ok(Identity { parent, group, session, users: self.users_of(&status) })
     }
 
     /// Process group and session of a process of this node that is not placed here.
     pub(crate) fn standing_of(&self, status: &TaskStatus) -> (u32, u32) {
         let at = |list: &[u32]| list.get(1).copied().unwrap_or(0);
         let (mut group, mut session) = (at(&status.ns_group), at(&status.ns_session));
-        let bodies = self.bodies.lock().unwrap();
-        if let Some((at_home, _)) = bodies.standing(group) {
+        if let Some((at_home, _)) = self.standing(group) {
             group = at_home;
         }
-        let above = if session == 0 || bodies.standing(session).is_some() {
-            drop(bodies);
-            self.body_above(status)
-        } else {
-            drop(bodies);
-            None
-        };
-        if let Some((_, at_home)) =
-            above.and_then(|body| self.bodies.lock().unwrap().standing(body))
+        if (session == 0 || self.standing(session).is_some())
+            && let Some((_, at_home)) = self.body_above(status).and_then(|body| self.standing(body))
         {
             session = at_home;
         }
         (group, session)
     }
 
-    fn inner_users(&self, status: &TaskStatus) -> (u32, u32) {
-        let inside = |id| self.baseline().map_or(id, |baseline| baseline.user(id));
-        (inside(status.uids[0]), inside(status.uids[2]))
+    /// Process group and session at home of the placed program with this pid, also if only its branch is left.
+    pub(crate) fn standing(&self, pid: u32) -> Option<(u32, u32)> {
+        let (bodies, branches) = (self.bodies.lock().unwrap(), self.branches.lock().unwrap());
+        bodies.by_pid(pid).or_else(|| branches.left_by(pid)).map(|body| (body.group, body.session))
     }
 
     /// The placed program that a process descends from.
@@ -221,7 +215,16 @@ impl Personality {
     pub(crate) fn order_group(&self, pid: u32, order: Order) -> i32 {
         match self.order(pid, order) {
             Ok(value) if value < 0 => i32::try_from(-value).unwrap_or(libc::EINVAL),
-            Ok(_) => 0,
+            Ok(_) => {
+                let ghost =
+                    self.ghosts.lock().unwrap().get(pid).map(|it| (it.placement, it.process));
+                if let Some((placement, process)) = ghost
+                    && let Ok(status) = TaskStatus::read(process)
+                {
+                    self.branches.lock().unwrap().moved(placement, Group::of(&status));
+                }
+                0
+            }
             Err(errno) => errno,
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod convert;
 pub(crate) mod exec;
 pub(crate) mod family;
 pub(crate) mod ghosts;
+pub(crate) mod groups;
 pub(crate) mod identity;
 pub(crate) mod lasting;
 pub(crate) mod objects;
@@ -131,6 +132,8 @@ pub struct Personality {
     pub(crate) line: Mutex<Option<usage::Line>>,
     pub(crate) ghosts: Mutex<ghosts::Ghosts>,
     pub(crate) bodies: Mutex<bodies::Bodies>,
+    /// Locked after `ghosts` and `bodies`.
+    pub(crate) branches: Mutex<groups::Branches>,
     pub(crate) programs: Mutex<programs::Programs>,
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
     pub(crate) blocks: Mutex<pids::Blocks>,
@@ -216,6 +219,7 @@ impl Personality {
             line: Mutex::default(),
             ghosts: Mutex::default(),
             bodies: Mutex::default(),
+            branches: Mutex::default(),
             programs: Mutex::default(),
             placement: Mutex::new(placement),
             blocks: Mutex::default(),
@@ -327,6 +331,7 @@ impl Personality {
         self.blocks.lock().unwrap().node_lost(node);
         self.sharing.lock().unwrap().node_lost(node);
         self.offers.lock().unwrap().node_lost(node);
+        self.branches.lock().unwrap().node_lost(node);
         self.carry.node_gone(node);
         self.home_event(Event::NodeLost(node));
         self.away_event(crate::core::away::Event::HomeLost(node));

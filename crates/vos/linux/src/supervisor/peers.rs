@@ -68,6 +68,13 @@ impl Personality {
                 let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
                 Answer::Done(self.launcher.open(&path.0, flags).err().unwrap_or(0))
             }
+            Request::HasMembers(placement) => {
+                Answer::Done(if self.has_members(Key { home: from, placement }) {
+                    0
+                } else {
+                    libc::ESRCH
+                })
+            }
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),
             Request::Signal { target, signal, sender } => {
@@ -109,7 +116,11 @@ impl Personality {
                 }
             }
             Note::Query(placement) => self.home_event(home::Event::Query { from, placement }),
-            Note::Ended { placement, status, usage } => {
+            Note::Emptied(placement) => self.branches.lock().unwrap().ends(placement, from),
+            Note::Ended { placement, status, usage, left } => {
+                if !left {
+                    self.branches.lock().unwrap().ends(placement, from);
+                }
                 if self.runs_on(placement, from) {
                     self.account(placement, usage);
                 }

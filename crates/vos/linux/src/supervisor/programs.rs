@@ -5,7 +5,7 @@ use super::Personality;
 use crate::core::usage::Usage;
 use crate::ports::LaunchFailure;
 use crate::reason::Reason;
-use dvs_container::launch::{LaunchId, LaunchSpec, LauncherEvent};
+use dvs_container::launch::{LaunchId, LaunchSpec, LauncherEvent, SignalSender};
 use dvs_sys::task::{TaskStat, TaskStatus, text};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -180,6 +180,10 @@ impl Personality {
         group: bool,
     ) -> Result<(), i32> {
         let target = program.pid as i32;
+        if group {
+            let sender = SignalSender { pid: 0, uid: 0, code: libc::SI_USER, value: 0 };
+            self.tell_group(program.pid, signal, sender);
+        }
         self.launcher.signal(if group { -target } else { target }, signal, None)
     }
 

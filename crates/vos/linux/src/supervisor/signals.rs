@@ -1,12 +1,12 @@
-//! `kill`: targets on other nodes, process groups that reach over nodes, and the stop signal that no
-//! ghost can see.
+//! `kill`: targets on other nodes, and the stop signal that no ghost can see. For groups see [`super::groups`].
 
 use super::Personality;
 use super::bodies::may_signal;
+use super::groups::is_terminal_stop;
 use crate::core::Placement;
 use crate::core::holds::Holds;
 use crate::core::home::Event;
-use crate::messages::{Answer, Note, Request, encode};
+use crate::messages::{Answer, Request, encode};
 use dvs_container::launch::SignalSender;
 use dvs_sys::ghost::Order;
 use dvs_sys::seccomp::Notification;
@@ -19,37 +19,6 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// `si_code` of `tgkill`.
 const SI_TKILL: i32 = -6;
 
-/// A process as far as signals go.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Target {
-    pub(crate) pid: u32,
-    /// Real and saved user id.
-    pub(crate) users: (u32, u32),
-}
-
-/// A ghost of a process group.
-#[derive(Debug)]
-struct Member {
-    pid: u32,
-    node: u16,
-    placement: Placement,
-    status: TaskStatus,
-}
-
-impl Member {
-    fn is_stopped(&self) -> bool {
-        self.status.state == b'T'
-    }
-}
-
-/// Whether a signal is given to all of a group at once. Stopping and going on are not: ghosts decide
-/// about them. Nor are real-time signals, which are counted.
-fn is_for_all_at_once(signal: i32) -> bool {
-    (1..32).contains(&signal)
-        && !is_terminal_stop(signal)
-        && !matches!(signal, libc::SIGSTOP | libc::SIGCONT)
-}
-
 /// Code and value of the `siginfo_t` of `rt_sigqueueinfo`. Who sends it is not taken from there: it
 /// decides about permission.
 fn queued_by(task: u32, address: u64) -> Result<(i32, u64), i32> {
@@ -58,10 +27,6 @@ fn queued_by(task: u32, address: u64) -> Result<(i32, u64), i32> {
     let four = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk::<4>().copied());
     let word = |at| four(at).map_or(0, u32::from_ne_bytes);
     Ok((word(8).cast_signed(), u64::from(word(24)) | u64::from(word(28)) << 32))
-}
-
-fn is_terminal_stop(signal: i32) -> bool {
-    matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU)
 }
 
 impl Personality {
@@ -79,7 +44,7 @@ impl Personality {
                 let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
                 let is_body = self.bodies.lock().unwrap().by_pid(pid).is_some();
                 if is_ghost {
-                    signal == libc::SIGSTOP
+                    matches!(signal, libc::SIGSTOP | libc::SIGTSTP)
                 } else if is_body {
                     is_terminal_stop(signal)
                 } else {
@@ -88,8 +53,9 @@ impl Personality {
             }
             -1 => false,
             group => {
-                let alone =
-                    self.home.lock().unwrap().is_empty() && self.bodies.lock().unwrap().is_empty();
+                let alone = self.home.lock().unwrap().is_empty()
+                    && self.bodies.lock().unwrap().is_empty()
+                    && self.branches.lock().unwrap().is_empty();
                 !alone || self.is_foreign(group.unsigned_abs())
             }
         };
@@ -136,19 +102,14 @@ impl Personality {
             self.stop_after(pid, signal, sender);
             return None;
         }
-        let group = if target == 0 {
-            status.ns_group.last().copied().unwrap_or(0)
-        } else {
-            target.unsigned_abs()
-        };
-        if target == 0
-            && let Some((home, _)) = self.body_home(group)
-        {
-            let at_home = self.bodies.lock().unwrap().standing(group).map_or(group, |who| who.0);
-            return Some(self.ask_signal(home, -(at_home as i32), signal, sender));
-        }
+        let own = status.ns_group.last().copied().unwrap_or(0);
+        let branch_of = self.standing(own).map(|(group, _)| group).filter(|_| target == 0);
+        let group = branch_of.unwrap_or(if target == 0 { own } else { target.unsigned_abs() });
         if let Some(owner) = self.foreign_owner(group) {
-            return Some(self.ask_signal(owner, -(group as i32), signal, sender));
+            return Some(self.ask_signal(owner, -group.cast_signed(), signal, sender));
+        }
+        if branch_of.is_some() || self.lives_elsewhere_alone(group) {
+            return Some(self.signal_request(-group.cast_signed(), signal, sender));
         }
         self.tell_group(group, signal, sender);
         None
@@ -211,13 +172,17 @@ impl Personality {
         if target > 0 {
             let pid = target as u32;
             let Ok(process) = self.process_of(pid) else { return libc::ESRCH };
-            let Some(found) = self.target(pid, process) else { return libc::ESRCH };
-            if !may_signal(sender.uid, found.users) {
+            let Ok(status) = TaskStatus::read(process) else { return libc::ESRCH };
+            if !may_signal(sender.uid, self.users_of(&status)) {
                 return libc::EPERM;
             }
             self.stop_after(pid, signal, sender);
         } else if target < -1 {
+            let elsewhere = self.lives_elsewhere_alone(target.unsigned_abs());
             self.tell_group(target.unsigned_abs(), signal, sender);
+            if elsewhere {
+                return 0;
+            }
         } else {
             return libc::EINVAL;
         }
@@ -262,96 +227,20 @@ impl Personality {
         Some(i32::try_from(-result).unwrap_or(libc::EINVAL))
     }
 
-    /// A ghost cannot see SIGSTOP: its program is stopped along with it.
-    fn stop_after(&self, pid: u32, signal: i32, sender: SignalSender) {
-        if signal != libc::SIGSTOP {
+    /// A ghost cannot see SIGSTOP: its program is stopped along with it. Nor who has sent SIGTSTP.
+    pub(super) fn stop_after(&self, pid: u32, signal: i32, sender: SignalSender) {
+        if !matches!(signal, libc::SIGSTOP | libc::SIGTSTP) {
             return;
         }
         let process = self.ghosts.lock().unwrap().get(pid).map(|ghost| ghost.process);
-        let allowed = process
-            .and_then(|process| self.target(pid, process))
-            .is_some_and(|target| may_signal(sender.uid, target.users));
-        if allowed {
+        let status = process.and_then(|process| TaskStatus::read(process).ok());
+        if !status.is_some_and(|status| may_signal(sender.uid, self.users_of(&status))) {
+            return;
+        }
+        if signal == libc::SIGSTOP {
             self.forward(pid, signal, sender, false);
-        }
-    }
-
-    /// A signal goes to a process group of this node: the group's placed programs have it before the
-    /// call goes on, and what they have started elsewhere, which is in the group, too.
-    fn tell_group(&self, group: u32, signal: i32, sender: SignalSender) {
-        if signal == 0 {
-            return;
-        }
-        let members = self.ghosts_of_group(group);
-        let may = |member: &Member| may_signal(sender.uid, self.users_of(&member.status));
-        let at_once = is_for_all_at_once(signal);
-        if at_once {
-            let placements: Vec<Placement> = members
-                .iter()
-                // A stopped one takes nothing, but is killed.
-                .filter(|member| signal == libc::SIGKILL || !member.is_stopped())
-                .filter(|member| may(member))
-                .map(|member| member.placement)
-                .collect();
-            self.hold_streams(signal, &placements);
-        }
-        for member in members {
-            let (placement, whole) = (member.placement, at_once && may(&member));
-            self.post(member.node, &Note::GroupSignal { placement, signal, sender, whole });
-            self.stop_after(member.pid, signal, sender);
-        }
-    }
-
-    /// A terminal has sent a signal to a ghost's whole group, and this is the first ghost that says so:
-    /// output is held back until all have said so and their programs have it.
-    pub(crate) fn hold_rest_of_group(&self, process: u32, pid: u32, signal: i32) {
-        let placement = self.home.lock().unwrap().ghost(pid).map(|(_, placement)| placement);
-        let Some(placement) = placement else { return };
-        if self.holds.lock().unwrap().expects(placement, signal) {
-            return;
-        }
-        let group = TaskStatus::read(process).ok();
-        let Some(group) = group.and_then(|status| status.ns_group.last().copied()) else { return };
-        let members = self.ghosts_of_group(group);
-        let placements: Vec<Placement> = members
-            .iter()
-            .filter(|member| !member.is_stopped())
-            .map(|member| member.placement)
-            .collect();
-        // The terminal has sent it to all that are here already.
-        if placements.len() > 1 {
-            self.hold_streams(signal, &placements);
-        }
-    }
-
-    /// The ghosts of this node in a process group (the container's number).
-    fn ghosts_of_group(&self, group: u32) -> Vec<Member> {
-        let ghosts = self.home.lock().unwrap().ghosts().collect::<Vec<_>>();
-        ghosts
-            .into_iter()
-            .filter_map(|(pid, node, placement)| {
-                let process = self.ghosts.lock().unwrap().get(pid).map(|ghost| ghost.process)?;
-                let status = TaskStatus::read(process).ok()?;
-                (status.ns_group.last() == Some(&group)).then_some(Member {
-                    pid,
-                    node,
-                    placement,
-                    status,
-                })
-            })
-            .collect()
-    }
-
-    fn hold_streams(&self, signal: i32, placements: &[Placement]) {
-        let now = self.now();
-        // Under the lock: nobody releases what is not held yet.
-        let mut holds = self.holds.lock().unwrap();
-        if holds.begin(now, signal, placements) {
-            for placement in placements {
-                self.carry.hold(self.key_of(*placement));
-            }
-            drop(holds);
-            self.want_ticks();
+        } else {
+            self.ghosts.lock().unwrap().expect_stop(pid);
         }
     }
 
@@ -376,26 +265,10 @@ impl Personality {
         }
     }
 
-    fn users_of(&self, status: &TaskStatus) -> (u32, u32) {
+    /// Real and saved user id.
+    pub(super) fn users_of(&self, status: &TaskStatus) -> (u32, u32) {
         let inside = |id| self.baseline().map_or(id, |baseline| baseline.user(id));
         (inside(status.uids[0]), inside(status.uids[2]))
-    }
-
-    fn target(&self, pid: u32, process: u32) -> Option<Target> {
-        let status = TaskStatus::read(process).ok()?;
-        Some(Target { pid, users: self.users_of(&status) })
-    }
-
-    /// The processes of this node in a process group (the container's number).
-    pub(crate) fn processes_of_group(&self, group: u32) -> Vec<Target> {
-        let processes = self.launcher.processes();
-        processes
-            .into_iter()
-            .filter_map(|(process, pid)| {
-                let status = TaskStatus::read(process).ok()?;
-                (status.ns_group.get(1) == Some(&group)).then(|| self.target(pid, process))?
-            })
-            .collect()
     }
 }
 
@@ -412,15 +285,5 @@ mod tests {
         let queued = queued_by(own, information.as_ptr() as u64);
         assert_eq!(queued, Ok((libc::SI_QUEUE, 1 | 2 << 32)));
         assert_eq!(queued_by(own, 8), Err(libc::EFAULT));
-    }
-
-    #[test]
-    fn stopping_and_counted_signals_are_not_for_all_at_once() {
-        for signal in [0, libc::SIGSTOP, libc::SIGCONT, libc::SIGTSTP, libc::SIGTTIN, 32, 64] {
-            assert!(!is_for_all_at_once(signal), "{signal}");
-        }
-        for signal in [libc::SIGTERM, libc::SIGKILL, libc::SIGINT, libc::SIGUSR1] {
-            assert!(is_for_all_at_once(signal), "{signal}");
-        }
     }
 }
