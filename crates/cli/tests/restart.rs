@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 use world::cluster::Cluster;
-use world::{WATCHER, eventually, kill_for_good, read_until, wait};
+use world::{WATCHER, eventually, kill_for_good, process_with, read_until, wait};
 
 impl Cluster {
     fn keep(&self, name: &str, script: &str) {
@@ -305,16 +305,6 @@ fn files_are_copied_though_the_daemon_is_killed() {
     assert!(back[512..].starts_with(&text), "{} bytes", back.len());
     cluster.good(&["rm", "-f", "stays"]);
     cluster.end();
-}
-
-/// The process outside whose last argument is this.
-fn process_with(argument: &str) -> Option<i32> {
-    let wanted = format!("\0{argument}\0");
-    fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let line = fs::read(entry.path().join("cmdline")).ok()?;
-        line.ends_with(wanted.as_bytes()).then_some(pid)
-    })
 }
 
 #[test]

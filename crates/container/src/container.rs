@@ -165,6 +165,7 @@ impl Container {
         // The keeper may have been killed: make sure from here.
         if !wait_for_end(&self.init_pidfd, Duration::ZERO) {
             let _ = process::pidfd_send_signal(self.init_pidfd.as_fd(), libc::SIGKILL);
+            crate::cgroup::thaw(&self.cgroups);
             if !wait_for_end(&self.init_pidfd, END_TIMEOUT) {
                 left.push(format!("pid 1 of the container (process {}) does not end", self.init));
             }

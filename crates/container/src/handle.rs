@@ -50,7 +50,7 @@ impl LaunchError {
 /// What happens in a container, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContainerEvent {
-    /// `Exited`, `Stopped` or `Continued` of a program.
+    /// `Exited`, `Stopped` or `Continued` of a program; `Resumed`, if the container was taken over frozen.
     Program(LauncherEvent),
     /// The container has ended; no further event follows.
     Gone,
@@ -488,7 +488,7 @@ impl Shared {
             LauncherEvent::Pids { request, last } => {
                 request_done(request, last.map(Answered::Number));
             }
-            LauncherEvent::Rejected | LauncherEvent::Resumed { .. } => {}
+            LauncherEvent::Rejected => {}
             event => events(ContainerEvent::Program(event)),
         }
     }

@@ -341,6 +341,8 @@ pub(crate) fn end_process(pid: u32) {
 impl Drop for Keeper {
     fn drop(&mut self) {
         if !self.stopped {
+            // One that outlives its daemon would take the end of the connection for no order.
+            self.end();
             self.stop();
         }
     }

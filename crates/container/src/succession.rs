@@ -9,7 +9,7 @@ use crate::messages::{FromKeeper, ToKeeper, VERSION};
 use crate::network::Handles;
 use crate::prepared::{BUILD_TIMEOUT, Keeper, lost, receive};
 use crate::spec::ContainerSpec;
-use dvs_sys::descriptor;
+use dvs_sys::{clock, descriptor};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -57,8 +57,9 @@ pub struct Orphan {
     pub kept: Vec<Kept>,
     /// The highest number that a program has had.
     last: LaunchId,
-    /// Programs that run: number, pid inside, pid outside.
-    pub running: Vec<(LaunchId, u32, u32)>,
+    /// Programs that run: number, pid inside, pid outside. `None`: the launcher is frozen with them, and tells
+    /// by the event `Resumed` when it is thawed.
+    pub running: Option<Vec<(LaunchId, u32, u32)>>,
     /// `Exited` of programs, which the old daemon may not have heard.
     pub ended: Vec<LauncherEvent>,
     keeper: Keeper,
@@ -86,6 +87,8 @@ pub fn take_over(socket: &Path) -> Result<Orphan, StartError> {
     else {
         return Err(lost("unexpected message"));
     };
+    // From here on a failure ends the container at once.
+    let keeper = Keeper::at(socket, u32::try_from(peer.pid).unwrap_or(0));
     if version != VERSION {
         return Err(lost("it was made by another version of dvs"));
     }
@@ -94,7 +97,7 @@ pub fn take_over(socket: &Path) -> Result<Orphan, StartError> {
     let (listener, launcher, init_pidfd, multiplexer) = (next()?, next()?, next()?, next()?);
     let (mut kept, mut network) = (Vec::new(), None);
     loop {
-        match receive(socket.as_fd(), BUILD_TIMEOUT)? {
+        match receive(keeper.socket.as_fd(), BUILD_TIMEOUT)? {
             (FromKeeper::Kept { kind: NETWORK, .. }, descriptors) => {
                 network = Handles::from(&mut descriptors.into_iter());
             }
@@ -105,11 +108,15 @@ pub fn take_over(socket: &Path) -> Result<Orphan, StartError> {
             _ => return Err(lost("unexpected message")),
         }
     }
-    let resumed = receive::<LauncherEvent>(launcher.as_fd(), BUILD_TIMEOUT)?;
-    let (LauncherEvent::Resumed { last, running, ended }, _) = resumed else {
-        return Err(lost("unexpected event"));
+    let (last, running, ended) = if crate::cgroup::is_frozen(&cgroups) {
+        // No daemon has counted as far as the nanoseconds of the clock.
+        (LaunchId(clock::real().unsigned_abs()), None, Vec::new())
+    } else {
+        match receive(launcher.as_fd(), BUILD_TIMEOUT)?.0 {
+            LauncherEvent::Resumed { last, running, ended } => (last, Some(running), ended),
+            _ => return Err(lost("unexpected event")),
+        }
     };
-    let keeper = Keeper::at(socket, u32::try_from(peer.pid).unwrap_or(0));
     Ok(Orphan {
         spec: *spec,
         kept,

@@ -325,6 +325,16 @@ pub fn kill_for_good(daemon: i32) {
     }
 }
 
+/// The process outside whose last argument is this.
+pub fn process_with(argument: &str) -> Option<i32> {
+    let wanted = format!("\0{argument}\0");
+    fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let line = fs::read(entry.path().join("cmdline")).ok()?;
+        line.ends_with(wanted.as_bytes()).then_some(pid)
+    })
+}
+
 /// The process that has the folder of a daemon or shim.
 pub fn owner(folder: &Path) -> Option<i32> {
     dvs_node::client::identify(folder).ok().map(|(_, pid)| pid.cast_signed())

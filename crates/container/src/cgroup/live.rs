@@ -15,6 +15,8 @@ const REMOVE_PAUSE: Duration = Duration::from_millis(5);
 const PARENT_TRIES: u32 = 16;
 /// Most folders that [`sweep`] looks at.
 const MAX_SWEPT: usize = 1024;
+/// The file of a freezer (v1, v2), and what is in it while programs run.
+const THAWED: [(&str, &str); 2] = [("freezer.state", "THAWED"), ("cgroup.freeze", "0")];
 
 /// The cgroups of one container.
 #[derive(Debug, Default)]
@@ -150,6 +152,26 @@ fn fill(folder: &Folder) -> Result<(), (String, io::Error)> {
 
 fn write(file: &Path, text: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(file)?.write_all(text.as_bytes())
+}
+
+/// The freezer among a container's folders if it is on, and the text that thaws it.
+fn frozen(paths: &[String]) -> Option<(PathBuf, &'static str)> {
+    let mut files =
+        paths.iter().flat_map(|path| THAWED.map(|(name, text)| (Path::new(path).join(name), text)));
+    files.find(|(file, text)| std::fs::read_to_string(file).is_ok_and(|now| now.trim() != *text))
+}
+
+/// Whether what is in the folders of a container is frozen.
+#[must_use]
+pub fn is_frozen(paths: &[String]) -> bool {
+    frozen(paths).is_some()
+}
+
+/// Lets it go on, in the place of a keeper that is gone: under v1 nothing dies while it is frozen.
+pub fn thaw(paths: &[String]) {
+    if let Some((file, text)) = frozen(paths) {
+        let _ = write(&file, text);
+    }
 }
 
 /// Removes folders of a container and, when they were the last ones, the common parent. What could

@@ -8,4 +8,4 @@ mod live;
 pub mod plan;
 pub mod unit;
 
-pub use live::{Cgroups, remove, sweep};
+pub use live::{Cgroups, is_frozen, remove, sweep, thaw};

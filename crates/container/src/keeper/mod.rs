@@ -284,8 +284,8 @@ impl Keeper {
                 match frame::receive::<ToKeeper>(self.socket.as_fd()) {
                     Ok((ToKeeper::Freeze(frozen), _)) => {
                         let errno = cgroups.freeze(frozen).err().unwrap_or(0);
-                        frame::send(self.socket.as_fd(), &FromKeeper::Frozen(errno), &[])
-                            .step("answer")?;
+                        // A daemon that has died meanwhile is no reason to end.
+                        let _ = frame::send(self.socket.as_fd(), &FromKeeper::Frozen(errno), &[]);
                     }
                     Ok((ToKeeper::Keep { kind, number }, descriptors)) => {
                         self.succession.keep(kind, number, descriptors);

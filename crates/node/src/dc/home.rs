@@ -159,6 +159,10 @@ impl Home {
         let program = lasting.first().cloned();
         let program = program.ok_or_else(|| Failure::new("its first program is not known"))?;
         let _ = home.first.set(program.clone());
+        if lasting.was_paused() {
+            // Once more: the daemon before may not have got to it.
+            home.freeze(true)?;
+        }
         home.seal(&Vec::new());
         home.part.personality.find_watchers();
         followed::look_after(&home);
@@ -497,6 +501,8 @@ impl Home {
             }
             result
         };
+        // As long as anything may stand still, a successor of this daemon finds it noted.
+        self.lasting.iter().for_each(|lasting| lasting.note_paused(true));
         let result = ask(frozen);
         match (&result, frozen) {
             (Ok(()), _) => self.frozen.store(frozen, Ordering::SeqCst),
@@ -507,6 +513,7 @@ impl Home {
             }
             (Err(_), false) => {}
         }
+        self.lasting.iter().for_each(|lasting| lasting.note_paused(self.is_frozen()));
         result
     }
 

@@ -59,6 +59,8 @@ pub(crate) const OUTPUT: u32 = 33;
 const PORTS: u32 = 34;
 /// Kind of the journal's word about a program that a command follows, by its ticket.
 pub(super) const PROGRAM: u32 = 35;
+/// Kind of the journal's word about whether the container is paused.
+const PAUSED: u32 = 36;
 
 /// What a container was made with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -212,7 +214,8 @@ impl Lasting {
         left.ended = std::mem::take(&mut orphan.ended);
         let knows = |id: LaunchId| {
             let ended = |event: &LauncherEvent| matches!(event, LauncherEvent::Exited { id: it, .. } if *it == id);
-            orphan.running.iter().any(|(it, ..)| *it == id) || left.ended.iter().any(ended)
+            orphan.running.as_ref().is_none_or(|all| all.iter().any(|(it, ..)| *it == id))
+                || left.ended.iter().any(ended)
         };
         let (id, pid, host_pid) = saved.first;
         let id = LaunchId(id);
@@ -355,6 +358,16 @@ impl Lasting {
         }
         let made = container.outlive(&folder.join(DOOR), PATIENCE);
         made.map_err(|errno| crate::folders::reason(&std::io::Error::from_raw_os_error(errno)))
+    }
+
+    /// Notes whether the container is to be paused.
+    pub(crate) fn note_paused(&self, paused: bool) {
+        self.journal.put(Key::new(PAUSED, 0), &paused);
+    }
+
+    /// What a daemon before has noted so; once.
+    pub(crate) fn was_paused(&self) -> bool {
+        self.journal.take(PAUSED).pop().is_some_and(|(_, paused)| paused)
     }
 
     /// Notes what the container is made with now.

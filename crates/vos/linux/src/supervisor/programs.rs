@@ -204,6 +204,17 @@ impl Personality {
                 self.body_stopped(id, Some(signal), order);
             }
             LauncherEvent::Continued { id, order } => self.body_stopped(id, None, order),
+            // Programs were adopted unseen: those that the launcher does not know count as killed.
+            LauncherEvent::Resumed { last, ref running, ref ended } => {
+                ended.iter().for_each(|event| self.launcher_event(event));
+                let mut lost: Vec<LaunchId> =
+                    self.programs.lock().unwrap().running.keys().copied().collect();
+                lost.retain(|id| *id <= last && running.iter().all(|(runs, ..)| runs != id));
+                for id in lost {
+                    let (status, cpu, max_resident) = (crate::core::KILLED, (0, 0), 0);
+                    self.launcher_event(&LauncherEvent::Exited { id, status, cpu, max_resident });
+                }
+            }
             _ => {}
         }
     }

@@ -1,0 +1,117 @@
+//! Commands that meet a container in the middle of something: paused, restarting, or without its daemon.
+
+mod world;
+
+use dvs_sys::process;
+use dvs_sys::task::TaskStat;
+use std::fs;
+use world::cluster::Cluster;
+use world::{eventually, kill_for_good, read_until, wait};
+
+impl Cluster {
+    fn complains(&self, words: &[&str], told: &[&str]) {
+        self.0.output(words).complains(125, told);
+    }
+
+    /// Runs a shell script in the detached container `it`.
+    fn keep(&self, words: &[&str], script: &str) {
+        let script = format!("up() {{ echo up; }}; {script}");
+        self.good(&[&["run", "-d", "--name", "it"], words, &["--", "sh", "-c", &script]].concat());
+        eventually("it is up", || self.good(&["logs", "it"]).starts_with("up\n"));
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.0.work().join(file)).unwrap_or_default()
+    }
+
+    fn end_removing(self) {
+        self.good(&["rm", "-f", "it"]);
+        self.end();
+    }
+}
+
+/// Skips a test where containers get no cgroups.
+macro_rules! needs_cgroups {
+    () => {
+        needs_containers!();
+        if process::effective_ids().0 != 0 {
+            return println!("SKIPPED: limits need root");
+        }
+    };
+}
+
+const FOREVER: &str = "up; exec sleep 1000";
+
+fn stays_paused(limits: &[&str]) {
+    let cluster = Cluster::new("2");
+    for nodes in ["1", "2"] {
+        let words = [&["--nodes", nodes, "-p", "80"], limits].concat();
+        cluster.keep(&words, "up; while :; do echo >>count; sleep 0.01; done");
+        let mut reads = cluster.begin(&["exec", "-i", "it", "sh", "-c", "echo up; cat; exit 5"]);
+        read_until(reads.stdout.as_mut().unwrap(), "up");
+        cluster.good(&["pause", "it"]);
+        cluster.good(&["node", "restart", "--all"]);
+        let count = cluster.read("count");
+        cluster.0.kill_daemon();
+        assert_eq!(cluster.inspect("it")["state"], "paused", "on {nodes} nodes");
+        assert_eq!(cluster.read("count"), count);
+        cluster.good(&["unpause", "it"]);
+        eventually("it goes on", || cluster.read("count") != count);
+        drop(reads.stdin.take());
+        assert_eq!(wait(reads).code, 5);
+        cluster.good(&["exec", "it", "true"]);
+        cluster.0.kill_daemon();
+        assert_eq!(cluster.inspect("it")["state"], "running");
+        cluster.good(&["pause", "it"]);
+        cluster.0.kill_daemon();
+        cluster.good(&["stop", "it"]);
+        assert_eq!(cluster.inspect("it")["exit_code"], 143);
+        cluster.good(&["rm", "it"]);
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_pause_by_the_freezer_outlives_the_daemon() {
+    needs_cgroups!();
+    stays_paused(&["-m", "100m"]);
+}
+
+#[test]
+fn a_pause_by_signals_outlives_the_daemon() {
+    needs_containers!();
+    stays_paused(&[]);
+}
+
+#[test]
+fn nothing_stays_frozen_of_a_container_that_cannot_be_taken_over() {
+    needs_cgroups!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&["-m", "100m"], FOREVER);
+    cluster.good(&["pause", "it"]);
+    kill_for_good(cluster.0.daemon().unwrap());
+    let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
+    let files = kept.unwrap().unwrap().path().join("files");
+    fs::remove_dir_all(&files).and_then(|()| fs::write(&files, "")).unwrap();
+    cluster.good(&["node", "start"]);
+    assert_eq!(cluster.inspect("it")["exit_code"], 137);
+    cluster.end_removing();
+}
+
+#[test]
+fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
+    needs_cgroups!();
+    let cluster = Cluster::new("1");
+    let seconds = process::id().to_string();
+    cluster.keep(&["-m", "100m"], &format!("up; exec sleep {seconds}"));
+    let mut program = None;
+    eventually("it sleeps", || {
+        program = world::process_with(&seconds);
+        program.is_some()
+    });
+    cluster.good(&["pause", "it"]);
+    let parent = |pid| TaskStat::read(pid).unwrap().parent;
+    let keeper = parent(parent(program.unwrap().cast_unsigned()));
+    process::kill(keeper.cast_signed(), libc::SIGKILL).unwrap();
+    cluster.end_removing();
+}
