@@ -115,3 +115,80 @@ fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
     process::kill(keeper.cast_signed(), libc::SIGKILL).unwrap();
     cluster.end_removing();
 }
+
+#[test]
+fn the_last_wish_counts_during_a_restart() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&[], "trap 'echo >>asked' TERM; up; until rm go 2>&-; do sleep 0.02; done");
+    // Both commands wait for the end that `go` brings.
+    let during_restart = |verb: &str| {
+        let commands = ["restart", verb].map(|verb| {
+            let asked = cluster.read("asked");
+            let command = cluster.begin(&[verb, "--time", "50", "it"]);
+            eventually("it is asked to end", || cluster.read("asked") != asked);
+            command
+        });
+        fs::write(cluster.0.work().join("go"), "").unwrap();
+        commands.map(wait)
+    };
+    for ran in during_restart("restart") {
+        ran.good();
+    }
+    eventually("it runs again", || cluster.good(&["logs", "it"]) == "up\nup\n");
+    let [restart, stop] = during_restart("stop");
+    stop.good();
+    restart.complains(125, &["stopped by another command"]);
+    assert_eq!(cluster.inspect("it")["state"], "exited");
+
+    cluster.good(&["start", "it"]);
+    eventually("it runs again", || cluster.good(&["logs", "it"]) == "up\nup\nup\n");
+    let asked = cluster.read("asked");
+    let restart = cluster.begin(&["restart", "--time", "50", "it"]);
+    eventually("it is asked to end", || cluster.read("asked") != asked);
+    cluster.good(&["rm", "-f", "it"]);
+    assert_eq!(wait(restart).code, 125);
+    cluster.end();
+}
+
+#[test]
+fn a_start_is_joined_by_another_and_not_overlooked_by_rm() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    cluster.keep(&["--nodes", "2"], FOREVER);
+    cluster.good(&["kill", "it"]);
+    for start in [(); 4].map(|()| cluster.begin(&["start", "it"])) {
+        wait(start).good();
+    }
+    cluster.good(&["kill", "it"]);
+    let (start, removal) = (cluster.begin(&["start", "it"]), cluster.begin(&["rm", "it"]));
+    let (start, removal) = (wait(start), wait(removal));
+    assert!((start.code == 0) != (removal.code == 0), "{start:?} {removal:?}");
+    cluster.0.output(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
+#[test]
+fn a_crash_loop_counts_as_started_and_is_ended_by_kill() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&["--restart", "always"], "up; false");
+    eventually("its pauses are long", || {
+        let all = cluster.inspect("it");
+        all["restarts"].as_u64() > Some(3) && all["state"] == "restarting"
+    });
+    cluster.good(&["start", "it"]);
+    cluster.good(&["kill", "it"]);
+    assert_eq!(cluster.inspect("it")["state"], "exited");
+    cluster.end_removing();
+}
+
+#[test]
+fn a_restart_is_no_end_that_removes_a_container() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&["--rm"], FOREVER);
+    cluster.good(&["restart", "it"]);
+    assert_eq!(cluster.inspect("it")["state"], "running");
+    cluster.end_removing();
+}

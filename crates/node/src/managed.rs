@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 
 /// How long an end by force may take: a part's own bounds are shorter.
 const FORCE_PATIENCE: Duration = Duration::from_secs(60);
+/// How often `rm -f` ends a container that others start again before it is removed.
+const REMOVE_TRIES: u32 = 4;
 
 /// A container by its name.
 enum Found {
@@ -85,7 +87,7 @@ impl Host {
         self.forget(&name);
         let entry = entry?;
         self.events().tell("create", &name, Vec::new());
-        match entry.begin(self) {
+        match entry.begin(self, false) {
             Ok((pid, warnings)) => Ok(Response::Started { container: name, pid, warnings }),
             Err(failure) => {
                 // Nothing ran, so there is nothing to keep.
@@ -120,8 +122,7 @@ impl Host {
     pub(crate) fn settle_detached(&self, patience: Duration) {
         let deadline = Instant::now() + patience;
         for entry in self.detached().all() {
-            entry.stir();
-            if !entry.wait_ended(deadline.saturating_duration_since(Instant::now())) {
+            if !entry.wait_ended(entry.stir(), deadline.saturating_duration_since(Instant::now())) {
                 log::error!("container {} has not ended", entry.name());
             }
         }
@@ -161,12 +162,10 @@ impl Host {
         list
     }
 
-    /// Starts one that has ended.
+    /// Starts one that has ended. As docker has it, any other one is started already.
     pub(crate) fn start_again(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
         match self.find(name)? {
-            // As docker has it, a running one is started already.
-            Found::Detached(entry) if entry.phase() == Phase::Running => Ok(()),
-            Found::Detached(entry) => entry.begin(self).map(|_| ()),
+            Found::Detached(entry) => entry.begin(self, false).map(|_| ()),
             Found::Followed(_) => Ok(()),
         }
     }
@@ -182,16 +181,16 @@ impl Host {
         match self.find(name)? {
             Found::Detached(entry) => {
                 let (options, _) = entry.options();
-                entry.ask_to_end();
+                let asked = entry.ask_to_end(restart);
                 let home = self.home(name).ok();
                 if !self.end_in_order(home.as_ref(), &options, signal, seconds, |patience| {
-                    entry.wait_ended(patience)
+                    entry.wait_ended(asked, patience)
                 }) {
                     return Err(does_not_end(name));
                 }
                 self.events().tell("stop", name, Vec::new());
                 if restart {
-                    entry.begin(self)?;
+                    entry.begin(self, true)?;
                     self.events().tell("restart", name, Vec::new());
                 }
                 Ok(())
@@ -249,56 +248,68 @@ impl Host {
         if !(1..=64).contains(&signal) {
             return Err(Failure::new(format!("{signal} is no signal; they are 1 to 64")));
         }
-        let found = self.find(name)?;
-        let home = self.home(name).map_err(|_| {
-            Failure::new(format!("container {name} does not run; start it: dvs start {name}"))
-        })?;
-        if let Found::Detached(entry) = &found {
-            let (options, _) = entry.options();
-            let stopping = options.stop_signal.unwrap_or(libc::SIGTERM);
-            if signal == libc::SIGKILL || signal == stopping {
-                entry.ask_to_end();
+        match self.find(name)? {
+            Found::Detached(entry) if entry.phase() == Phase::Exited => {
+                return Err(Failure::new(format!(
+                    "container {name} does not run; start it: dvs start {name}"
+                )));
             }
-        }
-        if signal == libc::SIGKILL {
-            home.end();
-            let gone = match &found {
-                Found::Detached(entry) => entry.wait_ended(FORCE_PATIENCE),
-                Found::Followed(home) => self.wait_gone(home, FORCE_PATIENCE),
-            };
-            if !gone {
-                return Err(does_not_end(name));
+            Found::Detached(entry) if signal == libc::SIGKILL => self.end_by_force(name, &entry)?,
+            Found::Detached(entry) => {
+                let stops = signal == entry.options().0.stop_signal.unwrap_or(libc::SIGTERM);
+                if stops {
+                    entry.ask_to_end(false);
+                }
+                match self.home(name) {
+                    Ok(home) => home.signal_first(signal)?,
+                    // Between two runs: there is no next one.
+                    Err(_) if stops => {}
+                    Err(_) => {
+                        return Err(Failure::new(format!(
+                            "container {name} is between two runs; try again, or end it: dvs kill {name}"
+                        )));
+                    }
+                }
             }
-        } else {
-            home.signal_first(signal)?;
+            Found::Followed(home) if signal == libc::SIGKILL => {
+                home.end();
+                if !self.wait_gone(&home, FORCE_PATIENCE) {
+                    return Err(does_not_end(name));
+                }
+            }
+            Found::Followed(home) => home.signal_first(signal)?,
         }
         self.events().tell("kill", name, vec![("signal".to_owned(), signal.to_string())]);
         Ok(())
+    }
+
+    /// Ends a detached one at once and for good, in whatever phase it is.
+    fn end_by_force(&self, name: &str, entry: &Entry) -> Result<(), Failure> {
+        let asked = entry.ask_to_end(false);
+        if let Ok(home) = self.home(name) {
+            home.end();
+        }
+        if entry.wait_ended(asked, FORCE_PATIENCE) { Ok(()) } else { Err(does_not_end(name)) }
     }
 
     /// Removes a container. With `force` a running one is ended first.
     pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
         match self.find(name)? {
             Found::Detached(entry) => {
-                if entry.phase() != Phase::Exited {
-                    if !force {
-                        return Err(runs(name));
+                for _ in 0..REMOVE_TRIES {
+                    match entry.reserve()? {
+                        Some(_reserved) => self.remove_detached(&entry),
+                        // One with --rm is gone already.
+                        None if entry.phase() == Phase::Removed => {}
+                        None if force => {
+                            self.end_by_force(name, &entry)?;
+                            continue;
+                        }
+                        None => break,
                     }
-                    entry.ask_to_end();
-                    if let Ok(home) = self.home(name) {
-                        home.end();
-                    }
-                    if !entry.wait_ended(FORCE_PATIENCE) {
-                        return Err(does_not_end(name));
-                    }
+                    return Ok(());
                 }
-                match entry.reserve()? {
-                    Some(_reserved) => self.remove_detached(&entry),
-                    None if entry.phase() == Phase::Running => return Err(runs(name)),
-                    // One with --rm is gone already.
-                    None => {}
-                }
-                Ok(())
+                Err(runs(name))
             }
             Found::Followed(_) if !force => Err(runs(name)),
             Found::Followed(home) => {

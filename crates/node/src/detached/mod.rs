@@ -51,6 +51,10 @@ pub(crate) enum Phase {
     Removed,
 }
 
+/// A moment in a container's life. Who waits for an end needs one: it may be started again before they look.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mark(u64);
+
 /// One detached container.
 pub(crate) struct Entry {
     folder: PathBuf,
@@ -64,6 +68,8 @@ struct State {
     phase: Phase,
     /// Counts the starts.
     life: u64,
+    /// Counts the times that it was started after it had stayed ended.
+    begun: u64,
     program: Option<Arc<dyn Program>>,
     pid: Option<u32>,
     /// Its standard input or terminal, for `attach`.
@@ -129,27 +135,32 @@ impl Entry {
         Some(exit.ok_or_else(|| Failure::new(format!("container {name} has no exit status"))))
     }
 
-    /// Waits until it neither runs nor is going to by itself; false: not in this time.
-    pub(crate) fn wait_ended(&self, patience: Duration) -> bool {
-        let alive = |state: &mut State| !matches!(state.phase, Phase::Exited | Phase::Removed);
+    /// Waits until it neither runs nor is going to by itself, or has been like that since [`Entry::ask_to_end`] or
+    /// [`Entry::stir`] gave the mark; false: not in this time.
+    pub(crate) fn wait_ended(&self, since: Mark, patience: Duration) -> bool {
+        let alive = |state: &mut State| {
+            state.begun == since.0 && !matches!(state.phase, Phase::Exited | Phase::Removed)
+        };
         let waited = self.changed.wait_timeout_while(self.lock(), patience, alive);
         !alive(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// From now on its end is what a user wanted: it stays ended.
-    pub(crate) fn ask_to_end(&self) {
+    /// From now on its end is what a user wanted: no policy starts it again. `to_restart`: that user will. Of
+    /// several such wishes the last counts.
+    pub(crate) fn ask_to_end(&self, to_restart: bool) -> Mark {
         let mut state = self.lock();
         state.asked = true;
-        state.record.stopped = true;
+        state.record.stopped = !to_restart;
         self.save(&state);
-        drop(state);
         self.changed.notify_all();
+        Mark(state.begun)
     }
 
     /// Lets its thread look again at what it waits for.
-    pub(crate) fn stir(&self) {
-        let _held = self.lock();
+    pub(crate) fn stir(&self) -> Mark {
+        let state = self.lock();
         self.changed.notify_all();
+        Mark(state.begun)
     }
 
     fn save(&self, state: &State) {
@@ -382,6 +393,7 @@ impl Entry {
                 record,
                 phase: Phase::Exited,
                 life: 0,
+                begun: 0,
                 program: None,
                 pid: None,
                 input: None,

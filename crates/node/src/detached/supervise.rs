@@ -3,15 +3,15 @@
 
 use super::pump::Source;
 use super::restart::{Next, Run};
-use super::{Entry, Exit, Phase, pump, seconds};
+use super::{Entry, Exit, Phase, State, pump, seconds};
 use crate::control::Started;
 use crate::host::Host;
 use crate::managing::{Health, UNSEEN_TERMINAL};
 use crate::protocol::{EXIT_KILLED, EndedHow, Failure};
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long the last output may take once the container is gone; all its writers are dead.
@@ -26,42 +26,48 @@ const INPUT: u64 = 0;
 pub(crate) type Began = Result<(u32, Vec<String>), Failure>;
 
 impl Entry {
-    /// Starts it, if it does not run; returns when its first program runs or could not be started.
+    /// Starts it, unless that is done or being done; returns when its first program runs or could not be started.
+    /// `restart`: this follows an end that was asked for to that purpose.
     ///
     /// # Errors
     /// Why not.
-    pub(crate) fn begin(self: &Arc<Self>, host: &Arc<Host>) -> Began {
-        {
-            let mut state = self.unvisited()?;
-            match state.phase {
-                Phase::Exited => {}
-                Phase::Removed => {
-                    return Err(Failure::new(format!(
-                        "container {} has been removed",
-                        state.record.name
-                    )));
-                }
-                Phase::Starting | Phase::Running | Phase::Waiting => {
-                    return Err(Failure::new(format!(
-                        "container {} runs already",
-                        state.record.name
-                    )));
-                }
+    pub(crate) fn begin(self: &Arc<Self>, host: &Arc<Host>, restart: bool) -> Began {
+        let mut state = self.unvisited()?;
+        let refused =
+            |why: &str| Err(Failure::new(format!("container {} {why}", state.record.name)));
+        match state.phase {
+            Phase::Removed => return refused("has been removed"),
+            _ if restart && state.record.stopped => {
+                return refused(
+                    "was stopped by another command meanwhile, and is not started again",
+                );
             }
-            state.phase = Phase::Starting;
-            state.asked = false;
-            state.record.stopped = false;
-            state.restarts = super::Restarts::default();
+            Phase::Starting | Phase::Running | Phase::Waiting => return self.join(state),
+            Phase::Exited => {}
         }
+        state.phase = Phase::Starting;
+        state.begun += 1;
+        state.asked = false;
+        state.record.stopped = false;
+        state.restarts = super::Restarts::default();
+        drop(state);
         let (sender, first) = channel();
         self.spawn(host, Some(sender))?;
-        first.recv_timeout(START_PATIENCE).unwrap_or_else(|_| {
-            Err(Failure::new(format!(
-                "container {} has not started within {} s",
-                self.name(),
-                START_PATIENCE.as_secs()
-            )))
-        })
+        first.recv_timeout(START_PATIENCE).unwrap_or_else(|_| Err(is_late(&self.name())))
+    }
+
+    /// How the start that somebody else has begun comes out.
+    fn join(&self, state: MutexGuard<'_, State>) -> Began {
+        let starts = |state: &mut State| state.phase == Phase::Starting;
+        let waited = self.changed.wait_timeout_while(state, START_PATIENCE, starts);
+        let state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        match (state.phase, &state.record.exit) {
+            (Phase::Starting, _) => Err(is_late(&state.record.name)),
+            (Phase::Exited | Phase::Removed, Some(Exit { code, error: Some(error), .. })) => {
+                Err(Failure { exit: *code, message: error.clone() })
+            }
+            _ => Ok((state.pid.unwrap_or(0), Vec::new())),
+        }
     }
 
     /// Starts it because its daemon has started: nobody waits, and a start that fails (its other nodes
@@ -188,9 +194,9 @@ impl Entry {
 
     /// Waits for the next start; false: somebody wants it ended meanwhile.
     fn pause(&self, host: &Host, pause: Duration) -> bool {
-        let waits = |state: &mut super::State| !state.asked && !host.is_stopping();
+        let waits = |state: &mut State| !state.asked && !host.is_stopping();
         let waited = self.changed.wait_timeout_while(self.lock(), pause, waits);
-        let mut state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if !waits(&mut state) {
             return false;
         }
@@ -200,9 +206,13 @@ impl Entry {
     }
 
     fn stay(self: &Arc<Self>, host: &Arc<Host>, exit: &Exit) {
+        let state = self.lock();
+        let restarts = state.asked && !state.record.stopped;
+        let goes = state.record.detached.remove_at_end && !restarts;
+        drop(state);
         self.finish(host, Phase::Exited, exit);
         // When the daemon ends it may be the last that is heard of it; a removal is a user's wish.
-        if self.lock().record.detached.remove_at_end {
+        if goes && let Ok(Some(_reserved)) = self.reserve() {
             host.remove_detached(self);
         }
     }
@@ -386,10 +396,14 @@ impl Entry {
 
     /// Waits, at most as long as the run of this number; false: that is over.
     pub(crate) fn pause_in_run(&self, life: u64, pause: Duration) -> bool {
-        let runs = |state: &mut super::State| state.life == life && state.phase == Phase::Running;
+        let runs = |state: &mut State| state.life == life && state.phase == Phase::Running;
         let waited = self.changed.wait_timeout_while(self.lock(), pause, runs);
-        runs(&mut waited.unwrap_or_else(std::sync::PoisonError::into_inner).0)
+        runs(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
     }
+}
+
+fn is_late(name: &str) -> Failure {
+    Failure::new(format!("container {name} has not started within {} s", START_PATIENCE.as_secs()))
 }
 
 fn exit_of(how: EndedHow) -> Exit {
