@@ -192,3 +192,33 @@ fn a_restart_is_no_end_that_removes_a_container() {
     assert_eq!(cluster.inspect("it")["state"], "running");
     cluster.end_removing();
 }
+
+#[test]
+fn an_update_is_shown_or_fails_as_a_whole() {
+    needs_cgroups!();
+    let cluster = Cluster::new("2");
+    let limits = || {
+        let lines = cluster.good(&["stats", "--no-stream", "--json"]);
+        let all =
+            lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        all.map(|it| it["memory_limit_bytes"].as_u64().unwrap() >> 20).collect::<Vec<_>>()
+    };
+    // With swap or cgroup v2 the kernel takes any limit.
+    let refuses = fs::exists("/sys/fs/cgroup/memory/memory.limit_in_bytes").unwrap()
+        && fs::read_to_string("/proc/swaps").unwrap_or_default().lines().count() < 2;
+    for nodes in [1, 2] {
+        let words = ["--nodes", &nodes.to_string(), "-m", "200m", "--rm"];
+        cluster.keep(&words, "x=$(printf %20000000s x); up; sleep 1000; echo $x");
+        cluster.good(&["update", "-m", "150m", "it"]);
+        assert_eq!(limits(), vec![150; nodes]);
+        cluster.0.kill_daemon();
+        if refuses {
+            cluster.complains(&["update", "-m", "10m", "it"], &["--memory", "uses more"]);
+        }
+        cluster.complains(&["update", "-m", "1g", "--restart", "always", "it"], &["--rm"]);
+        assert_eq!(limits(), vec![150; nodes]);
+        assert_eq!(cluster.inspect("it")["limits"]["memory_bytes"], 150 << 20);
+        cluster.good(&["rm", "-f", "it"]);
+    }
+    cluster.end();
+}

@@ -8,7 +8,7 @@ use crate::detached::{Entry, Phase};
 use crate::host::{Host, Served};
 use crate::managing::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_LABELS,
-    MAX_STOP_SECONDS, NewLimits, STOP_SECONDS, Usage,
+    MAX_STOP_SECONDS, NewLimits, RestartPolicy, STOP_SECONDS, Usage,
 };
 use crate::networks::NetworkChange;
 use crate::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
@@ -398,22 +398,28 @@ impl Host {
     /// Changes limits of a container; what could not be changed now.
     pub(crate) fn update(&self, name: &str, limits: &NewLimits) -> Result<Vec<String>, Failure> {
         let found = self.find(name)?;
+        match (&found, limits.restart) {
+            (Found::Followed(_), Some(_)) => {
+                return Err(Failure::new(format!(
+                    "--restart: container {name} is followed by a command and ends with it"
+                )));
+            }
+            (Found::Detached(entry), Some(policy))
+                if policy != RestartPolicy::No && entry.options().1.remove_at_end =>
+            {
+                return Err(Failure::new(format!(
+                    "--restart {policy}: container {name} was run with --rm, and is removed at its end"
+                )));
+            }
+            _ => {}
+        }
+        let warnings = self.home(name).map_or(Ok(Vec::new()), |home| home.limit(limits))?;
         if let Found::Detached(entry) = &found {
             entry.change(|options, detached| {
-                options.millicpus = limits.millicpus.or(options.millicpus);
-                options.memory = limits.memory.or(options.memory);
-                options.pids = limits.pids.or(options.pids);
+                limits.apply(options);
                 detached.restart = limits.restart.unwrap_or(detached.restart);
             });
-        } else if limits.restart.is_some() {
-            return Err(Failure::new(format!(
-                "--restart: container {name} is followed by a command and ends with it"
-            )));
         }
-        let warnings = match self.home(name) {
-            Ok(home) => home.limit(limits),
-            Err(_) => Vec::new(),
-        };
         self.events().tell("update", name, Vec::new());
         Ok(warnings)
     }

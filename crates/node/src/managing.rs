@@ -211,6 +211,15 @@ pub struct NewLimits {
     pub restart: Option<RestartPolicy>,
 }
 
+impl NewLimits {
+    /// Puts them in the place of those in a container's options.
+    pub(crate) fn apply(&self, options: &mut ContainerOptions) {
+        options.millicpus = self.millicpus.or(options.millicpus);
+        options.memory = self.memory.or(options.memory);
+        options.pids = self.pids.or(options.pids);
+    }
+}
+
 /// What a container uses on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Usage {

@@ -384,9 +384,7 @@ impl Home {
     pub(crate) fn change_networks(self: &Arc<Self>, change: &NetworkChange) -> Result<(), Failure> {
         change.apply(&mut lock(&self.options));
         self.meet_neighbours().map_err(Failure::new)?;
-        if let Some((lasting, saved)) = self.lasting.as_ref().zip(self.saved()) {
-            lasting.save(&saved);
-        }
+        self.save();
         let others: Vec<u16> = self.others().iter().copied().collect();
         let asked =
             self.host.ask_all(&others, JOIN_PATIENCE, || Call::HasNeighbours { dc: self.id() });
@@ -538,23 +536,40 @@ impl Home {
         all.into_iter().map(named).collect()
     }
 
-    /// Gives it other limits on every node; what could not be changed, a sentence each.
-    pub(crate) fn limit(&self, limits: &NewLimits) -> Vec<String> {
+    /// Gives it other limits on every node; what has to wait for its next start, a sentence each.
+    ///
+    /// # Errors
+    /// When a node refuses one; then all have the old ones again.
+    pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
+        let ContainerOptions { millicpus, memory, pids, .. } = *lock(&self.options);
+        let warnings = self.limit_parts(limits).inspect_err(|_| {
+            let old = NewLimits { millicpus, memory, pids, restart: None };
+            if let Err(failure) = self.limit_parts(&old) {
+                log::warn!("{failure}");
+            }
+        })?;
+        limits.apply(&mut lock(&self.options));
+        self.save();
+        Ok(warnings)
+    }
+
+    fn limit_parts(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
         let others: Vec<u16> = self.others().iter().copied().collect();
         let dc = self.description.id;
         let call = || Call::Limit { dc, limits: limits.clone() };
         let asked = self.host.ask_all(&others, LEAVE_PATIENCE, call);
-        let mut warnings = self.part.limit(limits);
-        for (node, answer) in asked.wait() {
+        let (own, answers) = (self.part.limit(limits), asked.wait());
+        let mut warnings = own?;
+        for (node, answer) in answers {
             match answer {
                 Ok(Answer::Limited(theirs)) => warnings.extend(theirs),
-                other => warnings.push(self.host.failure(node, &other).message),
+                other => return Err(self.host.failure(node, &other)),
             }
         }
         // The nodes of one machine say the same.
         warnings.sort();
         warnings.dedup();
-        warnings
+        Ok(warnings)
     }
 
     /// What makes it outlive this daemon, if it is to.
@@ -573,6 +588,13 @@ impl Home {
         let Some(folder) = folder.as_ref() else { return };
         if let Err(why) = lasting.seal(&saved, self.part.container(), &folder.path) {
             log::warn!("container {} ends with its daemon: {why}", self.name());
+        }
+    }
+
+    /// Its options have changed: the next daemon is to know.
+    fn save(&self) {
+        if let Some((lasting, saved)) = self.lasting.as_ref().zip(self.saved()) {
+            lasting.save(&saved);
         }
     }
 

@@ -4,12 +4,15 @@
 //! changed where there was one; a new kind of limit comes with the next start.
 
 use crate::managing::NewLimits;
+use crate::protocol::Failure;
 use std::path::Path;
 
 /// Length of a period in which CPU time is measured, microseconds; as the container was started with.
 const PERIOD: u64 = 100_000;
 /// Least CPU time in a period that the kernel accepts.
 const LEAST_QUOTA: u64 = 1_000;
+/// The file with the limit of memory (v1, v2).
+const MEMORY: [&str; 2] = ["memory.limit_in_bytes", "memory.max"];
 
 /// One limit: its name for people, and the files (v1, v2) with what is written there.
 struct Limit {
@@ -30,13 +33,7 @@ fn wanted(limits: &NewLimits) -> Vec<Limit> {
         });
     }
     if let Some(bytes) = limits.memory {
-        all.push(Limit {
-            option: "--memory",
-            files: [
-                ("memory.limit_in_bytes", bytes.to_string()),
-                ("memory.max", bytes.to_string()),
-            ],
-        });
+        all.push(Limit { option: "--memory", files: MEMORY.map(|name| (name, bytes.to_string())) });
     }
     if let Some(count) = limits.pids {
         let text = count.to_string();
@@ -49,8 +46,11 @@ fn wanted(limits: &NewLimits) -> Vec<Limit> {
     all
 }
 
-/// Writes them into a container's cgroups; what could not be changed, a sentence each.
-pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Vec<String> {
+/// Writes them into a container's cgroups; what has to wait for its next start, a sentence each.
+///
+/// # Errors
+/// The first that the kernel refuses; those before it are written.
+pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     for limit in wanted(limits) {
         let found = cgroups.iter().find_map(|folder| {
@@ -66,16 +66,22 @@ pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Vec<String> {
             ));
             continue;
         };
-        if let Err(error) = std::fs::write(&path, text) {
-            warnings.push(format!(
-                "{}: {}: {}",
-                limit.option,
-                path.display(),
-                crate::folders::reason(&error)
-            ));
-        }
+        std::fs::write(&path, text).map_err(|error| {
+            let why = match error.raw_os_error() {
+                Some(libc::EBUSY) => "the container uses more than that now; give more".to_owned(),
+                _ => format!("{}: {}", path.display(), crate::folders::reason(&error)),
+            };
+            Failure::new(format!("{}: {why}", limit.option))
+        })?;
     }
-    warnings
+    Ok(warnings)
+}
+
+/// The limit of memory that is in force, bytes.
+pub(crate) fn memory(cgroups: &[String]) -> Option<u64> {
+    let mut files =
+        cgroups.iter().flat_map(|folder| MEMORY.map(|name| Path::new(folder).join(name)));
+    files.find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
 }
 
 /// How many programs the kernel has ended because a container's memory was used up.
@@ -105,12 +111,12 @@ mod tests {
         std::fs::write(folder.path().join("cpu.max"), "max").unwrap();
         let limits =
             NewLimits { millicpus: Some(1500), memory: Some(1 << 30), ..NewLimits::default() };
-        let warnings = change(&[path], &limits);
+        let warnings = change(&[path], &limits).unwrap();
         let written = std::fs::read_to_string(folder.path().join("cpu.max")).unwrap();
         assert_eq!(written, "150000 100000");
         assert_eq!(warnings.len(), 1);
         assert!(warnings[0].contains("--memory") && warnings[0].contains("next start"));
-        assert!(change(&[], &NewLimits::default()).is_empty());
+        assert!(change(&[], &NewLimits::default()).unwrap().is_empty());
     }
 
     #[test]

@@ -532,11 +532,11 @@ impl Part {
     /// What it uses.
     pub(crate) fn usage(&self) -> Usage {
         let placed = self.personality.statistics().received;
-        Usage { placed, ..usage::of(&self.container, self.description.memory) }
+        Usage { placed, ..usage::of(&self.container) }
     }
 
-    /// Gives it other limits; what could not be changed, a sentence each.
-    pub(crate) fn limit(&self, wanted: &NewLimits) -> Vec<String> {
+    /// Gives it other limits; see [`super::limits::change`].
+    pub(crate) fn limit(&self, wanted: &NewLimits) -> Result<Vec<String>, Failure> {
         super::limits::change(&self.container.cgroups, wanted)
     }
 

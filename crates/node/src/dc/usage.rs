@@ -23,7 +23,8 @@ struct Share {
 }
 
 /// Sums up a container.
-pub(crate) fn of(container: &Container, memory_limit: Option<u64>) -> Usage {
+pub(crate) fn of(container: &Container) -> Usage {
+    let memory_limit = super::limits::memory(&container.cgroups);
     let mut usage = Usage { memory_limit, ..Usage::default() };
     let processes = processes(container);
     usage.processes = u32::try_from(processes.len()).unwrap_or(u32::MAX);

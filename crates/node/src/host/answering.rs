@@ -111,9 +111,13 @@ impl Host {
                     Answer::Done
                 },
             ),
-            Call::Limit { dc, limits } => self
-                .part_of(dc, from)
-                .map_or_else(|| unknown(dc), |part| Answer::Limited(part.limit(&limits))),
+            Call::Limit { dc, limits } => self.part_of(dc, from).map_or_else(
+                || unknown(dc),
+                |part| match part.limit(&limits) {
+                    Ok(warnings) => Answer::Limited(warnings),
+                    Err(failure) => Answer::Failed(failure.message),
+                },
+            ),
             Call::Assign { dc, name, nodes } => match self.assign_part(from, (dc, name), &nodes) {
                 Ok(()) => Answer::Done,
                 Err(failure) => Answer::Failed(failure.message),

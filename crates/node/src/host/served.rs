@@ -78,7 +78,7 @@ impl Served {
         either!(self.usage())
     }
 
-    pub(crate) fn limit(&self, limits: &NewLimits) -> Vec<String> {
+    pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
         either!(self.limit(limits))
     }
 

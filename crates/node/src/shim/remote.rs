@@ -162,8 +162,10 @@ impl Remote {
         self.ask(Question::Usage).unwrap_or_default()
     }
 
-    pub(crate) fn limit(&self, limits: &NewLimits) -> Vec<String> {
-        self.ask(Question::Limit(limits.clone())).unwrap_or_else(|failure| vec![failure.message])
+    pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
+        let done = self.ask(Question::Limit(limits.clone()));
+        lock(&self.facts).take();
+        done?
     }
 
     pub(crate) fn change_networks(
