@@ -222,3 +222,34 @@ fn an_update_is_shown_or_fails_as_a_whole() {
     }
     cluster.end();
 }
+
+#[test]
+fn the_log_outlives_its_daemon_and_tells_of_containers_and_nodes() {
+    needs_containers!();
+    let cluster = Cluster(world::World::new());
+    let mut start = cluster.0.dvs(&["node", "start", "--count", "2"]);
+    start.env("DVS_LOG", "info").env("DVS_LOG_FORMAT", "json");
+    world::finish(start).good();
+    cluster.good(&["node", "restart", "--all"]);
+    cluster.0.kill_daemon();
+    kill_for_good(cluster.0.daemon().unwrap());
+    cluster.good(&["node", "start"]);
+    cluster.keep(&[], "up; exit 3");
+    assert_eq!(cluster.0.run(&["--name", "followed", "false"]).code, 1);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.good(&["node", "stop", "n2"]);
+    let log = || fs::read_to_string(cluster.0.run_folder().join("nodes/n1/log")).unwrap();
+    for told in [
+        "container it: start",
+        "container it: die exitCode=",
+        "container followed runs on n1",
+        "container followed is gone, with status 1",
+        "node 2 is linked",
+        "node 2 is gone",
+    ] {
+        eventually(told, || log().contains(told));
+    }
+    assert_eq!(log().matches("serves at").count(), 4);
+    assert!(log().lines().all(|line| line.starts_with('{')), "{}", log());
+    cluster.end();
+}

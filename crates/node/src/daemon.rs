@@ -171,6 +171,7 @@ impl Ready {
         journal::start(&config.name, folder);
         if config.session.is_none() {
             place.sign(&config)?;
+            journal::note_options(folder);
         }
         // A daemon that was killed leaves its socket.
         let old = link_socket(folder);
@@ -221,6 +222,9 @@ impl Ready {
         drop(listener);
         host.end();
         log::info!("node {} ends", host.config().name);
+        if !host.is_renewing() {
+            journal::remove(&folder.path);
+        }
         drop(folder);
         host.is_renewing()
     }

@@ -33,8 +33,10 @@ impl Events {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps one.
+    /// Keeps one, and logs it.
     pub(crate) fn tell(&self, action: &str, container: &str, attributes: Vec<(String, String)>) {
+        let more = || attributes.iter().flat_map(|(name, value)| [" ", name, "=", value]);
+        log::info!("container {container}: {action}{}", more().collect::<String>());
         let mut kept = self.lock();
         if kept.events.len() >= MAX_EVENTS {
             kept.events.pop_front();

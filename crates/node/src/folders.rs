@@ -208,7 +208,7 @@ impl Folders {
     /// Removes what crashed daemons, sessions and containers have left. Errors are logged only: the
     /// next command tries again.
     pub fn clean_stale(&self) {
-        clean_below(&self.nodes(), |_| true);
+        clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)));
         clean_below(&self.shims(), |_| true);
         clean_below(&self.sessions(), |_| true);
         clean_below(&self.state, |name| name.starts_with("dc-"));
@@ -268,7 +268,7 @@ pub fn leave_session(path: &Path) {
 }
 
 /// A folder with its lock held: nobody takes it for stale. Removed with all that is in it when it is
-/// dropped.
+/// dropped, unless it has a log.
 #[derive(Debug)]
 pub struct OwnedFolder {
     /// The folder.
@@ -318,10 +318,20 @@ impl OwnedFolder {
 
 impl Drop for OwnedFolder {
     fn drop(&mut self) {
-        if !self.left {
+        if self.left {
+            return;
+        }
+        if !has_log(&self.path) {
             remove_tree_logged(&self.path);
+        } else if let Err(error) = std::fs::remove_file(self.path.join("lock")) {
+            log::warn!("giving up {}: {error}", self.path.display());
         }
     }
+}
+
+/// A node's folder with a log is not removed: that says what went wrong, and the next daemon goes on with it.
+fn has_log(folder: &Path) -> bool {
+    folder.join(crate::journal::FILE).exists()
 }
 
 /// The folder of a container's run, by its number in hexadecimal.
@@ -678,6 +688,17 @@ mod tests {
         folders.tidy();
         assert!(!folders.run.exists());
         remove_tree(&root).unwrap();
+    }
+
+    #[test]
+    fn a_folder_with_a_log_is_given_up_and_not_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("nodes/n1");
+        let folder = OwnedFolder::make(&path).unwrap().unwrap();
+        let _of_its_guard = folder.lock().unwrap();
+        std::fs::write(path.join("log"), "").unwrap();
+        drop(folder);
+        assert!(has_log(&path) && OwnedFolder::make(&path).unwrap().is_some());
     }
 
     #[test]

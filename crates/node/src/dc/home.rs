@@ -810,7 +810,8 @@ impl Home {
         let dc = DcId(self.description.id);
         self.host.dvk().dc(dc, NodeId(self.host.node())).close();
         self.folder.lock().unwrap_or_else(PoisonError::into_inner).take();
-        log::info!("container {} is gone", self.name());
+        let status = self.outcome().map(|how| format!(", with status {}", how.exit_code()));
+        log::info!("container {} is gone{}", self.name(), status.unwrap_or_default());
     }
 
     fn sum(&self, parts: &BTreeMap<u16, PartStatistics>, wall_microseconds: u64) -> Statistics {

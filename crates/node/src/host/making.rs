@@ -131,7 +131,13 @@ impl Host {
             log::debug!("link: {event:?}");
             let Some(host) = weak.upgrade() else { return };
             match event {
-                NodeEvent::NodeUp { node, .. } => host.shims.compare(&host, node.0),
+                NodeEvent::NodeUp { node, .. } => {
+                    // The links of a shim begin with every container.
+                    if host.duty.is_none() {
+                        log::info!("node {} is linked", node.0);
+                    }
+                    host.shims.compare(&host, node.0);
+                }
                 NodeEvent::NodeDown { node, .. } => host.node_lost(node.0),
                 NodeEvent::Refused { .. } => {}
             }

@@ -372,6 +372,7 @@ impl Host {
         self.enter(&name, Served::Here(Arc::clone(&home)));
         match home.start(&program, descriptors, Follower::First) {
             Ok((running, terminal)) => {
+                log::info!("container {name} runs on {}", home.info().nodes.join(", "));
                 self.fill_warm();
                 Ok(Started {
                     container: name,
