@@ -253,3 +253,20 @@ fn the_log_outlives_its_daemon_and_tells_of_containers_and_nodes() {
     assert!(log().lines().all(|line| line.starts_with('{')), "{}", log());
     cluster.end();
 }
+
+#[test]
+fn health_is_not_judged_during_a_pause() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let checked = |command| ["--health-cmd", command, "--health-interval", "200ms"];
+    cluster.keep(&[&checked("true")[..], &["--health-retries", "1"]].concat(), FOREVER);
+    eventually("it is healthy", || cluster.inspect("it")["health"] == "healthy");
+    cluster.good(&["pause", "it"]);
+    // The checks of another one tell the time.
+    let clock = checked("echo >>checks");
+    cluster.good(&[&["run", "-d", "--name", "clock"], &clock[..], &["sleep", "1000"]].concat());
+    eventually("checks were due", || cluster.read("checks").len() > 3);
+    assert_eq!(cluster.inspect("it")["health"], "healthy");
+    cluster.good(&["rm", "-f", "clock"]);
+    cluster.end_removing();
+}

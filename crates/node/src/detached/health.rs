@@ -54,7 +54,15 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, options: He
         let mut judge = Judge::new(&options);
         let began = Instant::now();
         while entry.pause_in_run(life, Duration::from_millis(options.interval)) {
-            let good = check(&entry, &host, &options);
+            let is_paused = || host.home(&entry.name()).is_ok_and(|home| home.is_frozen());
+            if is_paused() {
+                continue;
+            }
+            let good = check(&entry, &host, &options, is_paused);
+            // A pause may have come in its way.
+            if !good && is_paused() {
+                continue;
+            }
             let health = judge.looked(good, began.elapsed());
             if !entry.note_health(&host, life, health) {
                 return;
@@ -66,8 +74,13 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, options: He
     }
 }
 
-/// Runs the command once.
-fn check(entry: &Entry, host: &Arc<Host>, options: &HealthOptions) -> bool {
+/// Runs the command once. It does not time out while its container is paused.
+fn check(
+    entry: &Entry,
+    host: &Arc<Host>,
+    options: &HealthOptions,
+    is_paused: impl Fn() -> bool,
+) -> bool {
     let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
     let streams: Result<Vec<OwnedFd>, _> = (0..3).map(|_| null()).collect();
     let Ok(streams) = streams else { return false };
@@ -93,13 +106,20 @@ fn check(entry: &Entry, host: &Arc<Host>, options: &HealthOptions) -> bool {
         started.program.end_now();
         return false;
     }
-    match ended.recv_timeout(Duration::from_millis(options.timeout)) {
-        Ok(ended) => ended.how.exit_code() == 0,
-        Err(RecvTimeoutError::Timeout) => {
-            started.program.end_now();
-            false
+    let timeout = Duration::from_millis(options.timeout);
+    let mut was_paused = false;
+    loop {
+        match ended.recv_timeout(timeout) {
+            Ok(ended) => return ended.how.exit_code() == 0,
+            Err(RecvTimeoutError::Timeout) if is_paused() => was_paused = true,
+            // After a pause it has its whole time.
+            Err(RecvTimeoutError::Timeout) if was_paused => was_paused = false,
+            Err(RecvTimeoutError::Timeout) => {
+                started.program.end_now();
+                return false;
+            }
+            Err(RecvTimeoutError::Disconnected) => return false,
         }
-        Err(RecvTimeoutError::Disconnected) => false,
     }
 }
 
