@@ -270,3 +270,25 @@ fn health_is_not_judged_during_a_pause() {
     cluster.good(&["rm", "-f", "clock"]);
     cluster.end_removing();
 }
+
+#[test]
+fn a_container_is_found_by_its_id_and_told_of_without_its_node() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&["--ulimit", "nofile=99:100"], FOREVER);
+    let all = cluster.inspect("it");
+    assert_eq!(all["ulimits"]["nofile"], serde_json::json!({ "soft": 99, "hard": 100 }));
+    let id = all["id"].as_str().unwrap();
+    assert_eq!(cluster.inspect(id), all);
+    cluster.good(&["exec", id, "true"]);
+    cluster.good(&["stats", "--no-stream", id]);
+    for verb in ["logs", "ps", "pause", "unpause", "stop", "wait"] {
+        cluster.good(&[verb, id]);
+    }
+    cluster.good(&["node", "stop", "--all"]);
+    cluster.0.output(&["ps", "-a"]).complains(0, &["it, kept", "dvs node start --name n1"]);
+    cluster.complains(&["rm", "it"], &["it is kept", "dvs node start --name n1"]);
+    cluster.good(&["node", "start", "--name", "n1"]);
+    cluster.good(&["rm", id]);
+    cluster.end();
+}

@@ -103,7 +103,7 @@ fn converse(
     running: &mut Option<Arc<dyn Program>>,
 ) -> Result<(), WireError> {
     loop {
-        let (request, descriptors) = match wire::receive::<Request>(stream) {
+        let (mut request, descriptors) = match wire::receive::<Request>(stream) {
             Err(WireError::Closed) => return Ok(()),
             // A newer command would take silence for this daemon's death.
             Err(error @ WireError::Malformed(_)) => {
@@ -113,6 +113,11 @@ fn converse(
             other => other?,
         };
         log::debug!("asked: {}", brief(&request));
+        if let Some(container) = request.container_mut()
+            && let Some(name) = host.name_by_id(container)
+        {
+            *container = name;
+        }
         match request {
             Request::Signal { .. } | Request::EndNow | Request::Detach => {
                 steer(&request, running.as_deref(), answers)?;

@@ -39,3 +39,4 @@ mod warm;
 pub mod wire;
 
 pub use dc::part::missing_network;
+pub use detached::{Kept, kept};

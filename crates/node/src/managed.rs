@@ -36,6 +36,15 @@ impl Host {
         }
     }
 
+    /// The name of the container that has this id, unless one has it for its name.
+    pub(crate) fn name_by_id(&self, id: &str) -> Option<String> {
+        if id.is_empty() || self.find(id).is_ok() {
+            return None;
+        }
+        let found = self.details(true).into_iter().find(|details| details.info.id == id);
+        found.map(|details| details.info.name)
+    }
+
     fn find_detached(&self, name: &str, what: &str) -> Result<Arc<Entry>, Failure> {
         match self.find(name)? {
             Found::Detached(entry) => Ok(entry),

@@ -345,6 +345,29 @@ pub enum ManageRequest {
     },
 }
 
+impl ManageRequest {
+    /// The container that it is about, if that is there already.
+    pub(crate) fn container_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Start(name)
+            | Self::Stop { name, .. }
+            | Self::Kill { name, .. }
+            | Self::Remove { name, .. }
+            | Self::Rename { name, .. }
+            | Self::Network(name, _)
+            | Self::Wait(name)
+            | Self::Output { name, .. }
+            | Self::Attach { name, .. }
+            | Self::Freeze { name, .. }
+            | Self::Update { name, .. }
+            | Self::CheckFiles(name)
+            | Self::Snapshot { container: name, .. } => Some(name),
+            Self::Usage(name) => name.as_mut(),
+            Self::Run(..) | Self::List { .. } | Self::Events { .. } => None,
+        }
+    }
+}
+
 /// Daemon to command line.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ManageResponse {

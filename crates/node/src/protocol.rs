@@ -418,6 +418,18 @@ pub struct ProgramOptions {
     pub terminal: Option<WindowSize>,
 }
 
+impl Request {
+    /// The container that it is about, if that is there already.
+    pub(crate) fn container_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Request::Exec(name, ..) | Request::Visit(name, _) | Request::Remove(name) => Some(name),
+            Request::Processes(name) => name.as_mut(),
+            Request::Manage(request) => request.container_mut(),
+            _ => None,
+        }
+    }
+}
+
 /// Names a program for its command, also at the next daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {

@@ -46,7 +46,7 @@ pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
 pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
     names::check("volume", name)?;
     let path = folder(state, name);
-    for (container, options) in crate::detached::kept(state)? {
+    for crate::Kept { name: container, options, .. } in crate::kept(state)? {
         if options.shares.iter().any(|share| share.host == path) {
             return Err(Failure::new(format!(
                 "volume {name} is shared with {container}, whose node is stopped; remove that first: dvs node start; dvs rm -f {container}"

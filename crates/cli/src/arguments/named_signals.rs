@@ -54,7 +54,7 @@ pub(crate) fn signal(word: &str) -> Result<i32, Failure> {
 }
 
 /// getrlimit(2); as docker names them.
-const LIMITS: [(&str, u32); 15] = [
+pub(crate) const LIMITS: [(&str, u32); 15] = [
     ("as", libc::RLIMIT_AS),
     ("core", libc::RLIMIT_CORE),
     ("cpu", libc::RLIMIT_CPU),

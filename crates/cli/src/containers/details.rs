@@ -1,7 +1,7 @@
 //! Lists of containers (`dvs dc ls`) and everything about one (`dvs inspect`).
 
 use crate::arguments::containers::{ContainersArguments, NamesArguments};
-use crate::arguments::times;
+use crate::arguments::{named_signals, times};
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -19,6 +19,9 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
     let all = arguments.all || filters.asks_for_ended();
     let mut found = containers::of_all(all);
     found.retain(|container| filters.fit(container));
+    if all {
+        containers::warn_of_stopped_nodes();
+    }
     if arguments.quiet {
         for container in &found {
             output::print_line(&container.info.name)?;
@@ -179,6 +182,7 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         let text = |words: &[Text]| -> Vec<String> {
             words.iter().map(|word| String::from_utf8_lossy(&word.0).into_owned()).collect()
         };
+        value["ulimits"] = ulimits(&program.limits);
         value["program"] = serde_json::json!({
             "arguments": text(&program.arguments),
             "environment": text(&program.environment),
@@ -188,6 +192,16 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         });
     }
     value
+}
+
+/// By name; `null` is unlimited.
+fn ulimits(limits: &[(u32, u64, u64)]) -> serde_json::Value {
+    let bound = |value: u64| (value != u64::MAX).then_some(value);
+    let named = named_signals::LIMITS.iter().filter_map(|(name, wanted)| {
+        let (_, soft, hard) = limits.iter().find(|(resource, ..)| resource == wanted)?;
+        Some((*name, serde_json::json!({ "soft": bound(*soft), "hard": bound(*hard) })))
+    });
+    named.collect()
 }
 
 fn seconds(milliseconds: u64) -> f64 {

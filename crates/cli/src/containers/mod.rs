@@ -18,6 +18,7 @@ use crate::arguments::quantities;
 use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::output;
+use dvs_node::Kept;
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::Folders;
@@ -26,6 +27,7 @@ use dvs_node::managing::{
 };
 use dvs_node::names;
 use dvs_node::protocol::{Request, Response};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// How long a command waits for another daemon when the one that it waited at has ended, and the pause
@@ -88,17 +90,53 @@ pub(crate) fn of_all(all: bool) -> Vec<ContainerDetails> {
     found
 }
 
-/// The daemon that is a container's home, and the container.
+/// The daemon that is a container's home, and the container, by its name or id.
 ///
 /// # Errors
 /// When there is no such container.
 pub(crate) fn find(container: &str) -> Result<(Client, ContainerDetails), Failure> {
     names::check("container", container)?;
-    find_by(|found| found.info.name == container).map_err(|unreached| {
+    // A name goes before an id.
+    let found = find_by(|found| found.info.name == container).or_else(|unreached| {
+        let is_number = container.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_number && unreached.is_none() { find_run(container) } else { Err(unreached) }
+    });
+    found.map_err(|unreached| {
+        let is_it = |kept: &Kept| kept.name == container || kept.id == container;
         unreached.unwrap_or_else(|| {
-            Failure::new(format!("no container is called {container}; there are: dvs dc ls -a"))
+            Failure::new(match of_stopped_nodes().into_iter().find(is_it) {
+                Some(Kept { node, .. }) => format!("container {container} is {}", kept_by(&node)),
+                None => format!("no container is called {container}; there are: dvs dc ls -a"),
+            })
         })
     })
+}
+
+/// The containers whose nodes do not run.
+fn of_stopped_nodes() -> Vec<Kept> {
+    let folders = Folders::of_process();
+    let live = folders.live_nodes();
+    let kept =
+        dvs_node::kept(&folders.state).inspect_err(|failure| print_warning(&failure.message));
+    let mut kept = kept.unwrap_or_default();
+    kept.retain(|kept| !live.iter().any(|folder| folder.ends_with(&kept.node)));
+    kept
+}
+
+fn kept_by(node: &str) -> String {
+    format!("kept by node {node}, which does not run; start it: dvs node start --name {node}")
+}
+
+/// Says which containers no list has, since their nodes do not run.
+fn warn_of_stopped_nodes() {
+    let mut nodes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for Kept { node, name, .. } in of_stopped_nodes() {
+        nodes.entry(node).or_default().insert(name);
+    }
+    for (node, names) in nodes {
+        let names = Vec::from_iter(names).join(", ");
+        print_warning(&format!("not listed: {names}, {}", kept_by(&node)));
+    }
 }
 
 /// The same by the number of its last run.

@@ -233,15 +233,39 @@ pub(crate) struct Registry {
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
 }
 
-/// Names and options of the containers that any node keeps in a state folder, whether that node runs or not.
-pub(crate) fn kept(state: &Path) -> Result<Vec<(String, ContainerOptions)>, Failure> {
+/// A detached container as its record has it.
+#[derive(Debug)]
+pub struct Kept {
+    /// Name of its home.
+    pub node: String,
+    /// Its name.
+    pub name: String,
+    /// Number of its last run.
+    pub id: String,
+    /// What it was made with.
+    pub options: ContainerOptions,
+}
+
+/// The containers that any node keeps in a state folder, whether that node runs or not.
+///
+/// # Errors
+/// When a record cannot be read.
+pub fn kept(state: &Path) -> Result<Vec<Kept>, Failure> {
     let below = |folder: PathBuf| {
         std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
     };
     let mut all = Vec::new();
     for folder in below(state.join("kept")).flat_map(below) {
         match Record::load(&folder) {
-            Ok(record) => all.push((record.name, record.options)),
+            Ok(Record { name, number, options, .. }) => {
+                let node = folder.parent().and_then(Path::file_name).unwrap_or_default();
+                all.push(Kept {
+                    node: node.to_string_lossy().into_owned(),
+                    name,
+                    id: number,
+                    options,
+                });
+            }
             // Just being made or removed.
             Err(_) if !folder.join("record").exists() => {}
             Err(why) => {
