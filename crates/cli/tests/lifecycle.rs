@@ -292,3 +292,23 @@ fn a_container_is_found_by_its_id_and_told_of_without_its_node() {
     cluster.good(&["rm", id]);
     cluster.end();
 }
+
+#[test]
+fn a_snapshot_says_that_its_container_was_removed() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&[], "up; cd /srv; seq 2000 | xargs mkdir");
+    cluster.good(&["wait", "it"]);
+    let mut taking = cluster.begin(&["snapshot", "create", "it", "then"]);
+    let folder = cluster.0.state_folder().join("snapshots/then");
+    eventually("it copies", || folder.exists() || taking.try_wait().unwrap().is_some());
+    cluster.good(&["rm", "it"]);
+    let taken = wait(taking);
+    if taken.code == 0 {
+        assert_eq!(fs::read_dir(folder.join("root/srv")).unwrap().count(), 2000);
+        cluster.good(&["snapshot", "rm", "then"]);
+    } else {
+        taken.complains(125, &["it was removed"]);
+    }
+    cluster.end();
+}

@@ -3,6 +3,7 @@
 //! `snapshots/NAME` holds a copy of a kept tree ([`dvs_fs::tree::host::snapshot`]), and is complete once it has its
 //! description. The folder is locked: exclusively while it is made or removed, shared while it is cloned.
 
+use crate::detached::Phase;
 use crate::folders::{private_folder, reason, remove_tree};
 use crate::host::Host;
 use crate::protocol::{Failure, ImageOption};
@@ -105,6 +106,12 @@ impl Host {
         let image = entry.options().0.image;
         let taken =
             self.paused(container, || snapshot::take(&entry.files(), &folder)).and_then(|copied| {
+                // Also a copy that worked may lack what was removed under it.
+                if entry.phase() == Phase::Removed {
+                    return Err(Failure::new(format!(
+                        "container {container} was removed while its snapshot was taken"
+                    )));
+                }
                 let done = copied.and_then(|bytes| complete(&folder, container, &image, bytes));
                 done.map_err(|error| failed(name, &error))
             });
