@@ -62,6 +62,10 @@ struct Options {
     /// Cases may take so many times as long: for emulated machines.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     slowdown: u32,
+    /// Start each case through so many shells: its own is then a placed program, whose descriptors and process
+    /// group have come by way of other nodes.
+    #[arg(long, default_value_t = 0)]
+    depth: usize,
     /// Cases at a time.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -315,23 +319,25 @@ impl<'a> Runner<'a> {
         };
         let script = folder.join("case.sh");
         std::fs::write(&script, &case.script).context("cannot write the script")?;
+        let mut words = ["sh", "-c", r#""$@"; exit $?"#, "sh"].repeat(self.options.depth);
+        words.push(&case.shell);
         let mut command = match (side, &self.shared) {
-            (Against::Native, _) => self.dvs.session(&case.shell),
+            (Against::Native, _) => self.dvs.session("env"),
             (Against::Dvs, None) => {
                 let mut command = self.dvs.run(self.cluster);
                 if let Some(network) = &case.network {
                     command.args(["--network", network]);
                 }
-                command.args(["--stats=json", "--", &case.shell]);
+                command.args(["--stats=json", "--"]);
                 command
             }
             (Against::Dvs, Some((name, _))) => {
                 let mut command = self.dvs.session(self.dvs.binary());
-                command.args(["exec", "-w"]).arg(&folder).args([name, "--", &case.shell]);
+                command.args(["exec", "-w"]).arg(&folder).args([name, "--"]);
                 command
             }
         };
-        command.arg("./case.sh").current_dir(&folder);
+        command.args(words).arg("./case.sh").current_dir(&folder);
         let timeout = case.timeout * self.options.slowdown;
         let (mut observation, pid) = observe::run_with_pid(&mut command, &folder, timeout)?;
         let mut told = Told::default();
