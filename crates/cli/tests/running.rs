@@ -290,7 +290,7 @@ fn exec_ps_and_rm() {
         "--",
         "sh",
         "-c",
-        "echo up; exec sleep 1000",
+        "i=0; while [ $((i += 1)) -lt 100000 ]; do :; done; echo up; exec sleep 1000",
     ]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -306,6 +306,7 @@ fn exec_ps_and_rm() {
     let list = world.output(&["ps", "web", "--why", "--json"]).json();
     assert_eq!(list[0]["command"], "sleep 1000");
     assert!(list[0]["why"].as_str().unwrap().len() > 3);
+    assert!(list[0]["cpu_seconds"].as_f64().unwrap() > 0.0, "{list}");
     assert!(world.output(&["ps", "web"]).good().contains("sleep 1000"));
     assert_eq!(world.output(&["dc", "rm", "web"]).good(), "web\n");
     drop(output);

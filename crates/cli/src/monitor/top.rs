@@ -121,12 +121,13 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
         usage.extend(stats::usage(client).unwrap_or_default());
         processes.extend(lists::processes(client, None).unwrap_or_default());
     }
+    processes.sort_by_key(|process| std::cmp::Reverse(process.cpu_microseconds));
     let mut rows = meter.rows(usage, clock::monotonic());
     rows.sort_by(|left, right| right.cpu_percent.total_cmp(&left.cpu_percent));
     Ok(View { nodes, containers: found, rows, processes })
 }
 
-/// The processes of the busiest parts of containers: a daemon does not tell what each process uses.
+/// The processes of the busiest parts of containers; within each, those that have used most come first.
 fn busiest(view: &View) -> impl Iterator<Item = &ProcessInfo> {
     let of_part = |Row { usage, .. }: &Row| {
         let part = (usage.container.clone(), usage.node.clone());

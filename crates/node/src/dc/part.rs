@@ -496,7 +496,7 @@ impl Part {
             node: name_of(process.node),
             user: process.user,
             state: process.state,
-            cpu_microseconds: 0,
+            cpu_microseconds: process.cpu,
             command: process.command,
             why: match process.place {
                 Place::From(home) => format!("placed by {}", name_of(home)),

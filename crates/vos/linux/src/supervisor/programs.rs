@@ -92,6 +92,8 @@ pub struct ProcessInfo {
     pub node: u16,
     /// State letter, as `ps` shows it.
     pub state: char,
+    /// CPU time that it has used, in microseconds.
+    pub cpu: u64,
     /// Command line, arguments separated by spaces; the name in brackets if there is none.
     pub command: String,
     /// Where it runs and why.
@@ -263,6 +265,7 @@ impl Personality {
             user: self.baseline().map_or(status.uids[0], |baseline| baseline.user(status.uids[0])),
             node: self.config.node,
             state: char::from(stat.state),
+            cpu: (stat.cpu.0 + stat.cpu.1) * (1_000_000 / dvs_sys::task::TICKS_PER_SECOND),
             command: command(process, &status),
             place,
         })
