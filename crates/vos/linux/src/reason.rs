@@ -31,7 +31,7 @@ pub enum Reason {
     NotFound,
     /// Set-user-id, set-group-id or file capabilities.
     Privileged,
-    /// A timer, a scheduling policy, capabilities, pending signals or another setting that is not carried.
+    /// A scheduling policy, capabilities, pending signals or another setting that is not carried.
     Settings,
     /// Landlock, memory policy, another root or another setting that leaves no trace (or none that is
     /// cheap to look for), in the caller or a process it descends from.
@@ -135,7 +135,7 @@ impl fmt::Display for Reason {
             Reason::NotFound => "no such program",
             Reason::Privileged => "set-user-id, set-group-id or file capabilities",
             Reason::Settings => {
-                "has a timer, a scheduling policy, capabilities or pending signals that are not carried"
+                "has a scheduling policy, capabilities or pending signals that are not carried"
             }
             Reason::Pinned => {
                 "it or an ancestor is a subreaper, or has Landlock, another root or the like"

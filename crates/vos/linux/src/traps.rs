@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 33] = [
+pub const TRAPS: [(i64, &str); 31] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -31,8 +31,6 @@ pub const TRAPS: [(i64, &str); 33] = [
     // The container's filter traps the usage of children only.
     (libc::SYS_getrusage, "what placed children used"),
     (libc::SYS_times, "what placed children used"),
-    (libc::SYS_alarm, "timers, which outlive an exec and leave no trace"),
-    (libc::SYS_setitimer, "timers, which outlive an exec and leave no trace"),
     (libc::SYS_chroot, "another root directory"),
     (libc::SYS_personality, "leaves no trace that is cheap to look for"),
     (libc::SYS_shmget, "shared memory"),

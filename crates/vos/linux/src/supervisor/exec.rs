@@ -135,9 +135,6 @@ impl Personality {
         if self.is_pinned(status.process) {
             return Err(Reason::Pinned);
         }
-        if self.timers.lock().unwrap().has(status.process) {
-            return Err(Reason::Settings);
-        }
         let image = image::read(call, &status, baseline, &*self.files)?;
         Ok((image, self.standing_of(&status)))
     }

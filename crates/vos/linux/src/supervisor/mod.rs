@@ -25,7 +25,6 @@ pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod sockets;
 pub(crate) mod terminals;
-pub(crate) mod timers;
 pub(crate) mod unix;
 pub(crate) mod usage;
 pub(crate) mod watchers;
@@ -140,7 +139,6 @@ pub struct Personality {
     pub(crate) sharing: Mutex<Sharing>,
     pub(crate) objects: Mutex<objects::Objects>,
     pub(crate) pinned: Mutex<shared::Pinned>,
-    pub(crate) timers: Mutex<timers::Timers>,
     pub(crate) watchers: watchers::Watchers,
     pub(crate) counters: Counters,
     pub(crate) watcher: Epoll,
@@ -225,7 +223,6 @@ impl Personality {
             blocks: Mutex::default(),
             objects: Mutex::default(),
             pinned: Mutex::default(),
-            timers: Mutex::default(),
             watchers: watchers::Watchers::default(),
             counters: Counters::default(),
             watcher,

@@ -156,7 +156,6 @@ impl Personality {
             | libc::SYS_setpgid
             | libc::SYS_setsid => return self.identity_at_once(call),
             libc::SYS_prctl => return self.prctl_at_once(call),
-            libc::SYS_alarm | libc::SYS_setitimer => self.timer_set(call),
             libc::SYS_prlimit64 | libc::SYS_setpriority | libc::SYS_getpriority => {
                 return self.setting_at_once(call);
             }
