@@ -1,7 +1,8 @@
 //! Copying up: what only the read-only layer has gets a file of its own in the upper one.
 //!
 //! The copy is made under a temporary name and moved into place, so it is never seen half done. Of a
-//! directory only itself is copied; it stays merged with the lower one. Parents are copied first.
+//! directory only itself is copied; it stays merged with the lower one. Parents are copied first. The copy of a file gets
+//! all names by which the file has been found; names that nobody has used go on meaning the original.
 
 use super::marks::Mark;
 use super::nodes::{Key, Lower, Record, Side};
@@ -46,6 +47,7 @@ impl HostTree {
                 return Err(libc::EROFS);
             }
             if record.upper.is_some() {
+                self.link_other_names(&record)?;
                 return Ok(record);
             }
             // Upwards to the highest that is not there yet. Regions' roots are.
@@ -60,6 +62,37 @@ impl HostTree {
             let limit = if highest.number == inode.number { limit } else { None };
             self.copy_up_one(highest.id(), limit)?;
         }
+    }
+
+    /// Gives a file's copy the names that only its original has.
+    pub(super) fn link_other_names(&self, record: &Record) -> Result<()> {
+        if !record.lacks_names() {
+            return Ok(());
+        }
+        for other in record.others.iter().filter(|(_, side)| *side == Side::Lower) {
+            let (place @ (parent, name), _) = other;
+            let directory = match self.copy_up(InodeId { number: *parent, generation: 0 }, None) {
+                Err(libc::ESTALE | libc::ENOENT) => {
+                    self.table().drop_name(record.number, place);
+                    continue;
+                }
+                directory => directory?,
+            };
+            let _names = self.directory_locks.lock(*parent);
+            let found = self.find(&directory, name)?.filter(|it| it.number == record.number);
+            if !found.is_some_and(|found| found.others.contains(other)) {
+                self.table().drop_name(record.number, place);
+                continue;
+            }
+            let copy = self.descriptor_of(record.number, Side::Upper)?;
+            let (folder, name) = (self.descriptor_of(*parent, Side::Upper)?, c_name(name)?);
+            let (seconds, nanoseconds) = hostfile::status(folder.as_fd()).map_err(errno)?.modified;
+            hostfile::link_descriptor(copy.as_fd(), folder.as_fd(), &name).map_err(errno)?;
+            let before = SetTime::To(seconds, nanoseconds);
+            let _ = hostfile::set_times(folder.as_fd(), SetTime::Keep, before);
+            self.table().add_name(record.number, place.clone(), Side::Upper);
+        }
+        Ok(())
     }
 
     fn copy_up_one(&self, inode: InodeId, limit: Option<u64>) -> Result<()> {
@@ -87,7 +120,9 @@ impl HostTree {
         self.set_copied_attributes(fd.as_fd(), key, &status)?;
         let Some((parent, name)) = record.place.clone() else {
             // Without a name, as its original: the descriptor keeps it.
-            self.table().set_upper(record.number, key, fd);
+            let mut table = self.table();
+            table.set_upper(record.number, key, fd);
+            table.leave_original(record.number);
             return Ok(());
         };
         let directory = self.descriptor_of(parent, Side::Upper)?;

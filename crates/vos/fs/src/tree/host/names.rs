@@ -228,7 +228,7 @@ impl HostTree {
             hostfile::link_descriptor(fd.as_fd(), directory_fd.as_fd(), &name_c).map_err(errno)?;
         }
         let mut table = self.table();
-        table.set_place(record.number, Some((directory.number, name.to_vec())));
+        table.add_name(record.number, (directory.number, name.to_vec()), Side::Upper);
         let known = table.get_mut(record.number)?;
         known.references += 1;
         let record = known.clone();
@@ -253,7 +253,7 @@ impl HostTree {
         Err(libc::EBUSY)
     }
 
-    /// One try; nothing when the name has come to mean another directory meanwhile.
+    /// One try; nothing when the name has come to mean another directory, or a copy that lacks names, meanwhile.
     fn try_remove(
         &self,
         parent: InodeId,
@@ -271,13 +271,14 @@ impl HostTree {
         };
         let peeked = self.peek(&directory, name)?.ok_or(libc::ENOENT)?;
         check(&peeked)?;
+        self.link_other_names(&peeked)?;
         let victim_number = peeked.number;
         let directory = self.copy_up(parent, None)?;
         // The victim's too, so that nothing is made in a directory while it goes.
         let _names =
             self.directory_locks.lock_all([directory.number, victim_number, victim_number]);
         let victim = self.find(&directory, name)?.ok_or(libc::ENOENT)?;
-        if directory_wanted && victim.number != victim_number {
+        if directory_wanted && victim.number != victim_number || victim.lacks_names() {
             return Ok(None);
         }
         check(&victim)?;
@@ -358,11 +359,7 @@ impl HostTree {
             write(&self.partners).remove(key);
             self.note_partner(key, None);
         }
-        let mut table = self.table();
-        table.set_place(record.number, None);
-        if let Ok(known) = table.get_mut(record.number) {
-            known.gone = last;
-        }
+        self.table().lose_place(record.number, last);
     }
 
     /// Forgets what was kept beside files that exist no longer, and closes them.
@@ -439,6 +436,9 @@ impl HostTree {
             // Two names of one object: rename(2) does nothing.
             return Ok(Some(Renamed { moved: Some(source.id()), other: None }));
         }
+        for file in target.iter().chain([&source]) {
+            self.link_other_names(file)?;
+        }
         // The names may have gone meanwhile, and their objects with them: then look again.
         let up = |inode: InodeId| match self.copy_up(inode, None) {
             Err(libc::ESTALE) => Ok(None),
@@ -465,7 +465,8 @@ impl HostTree {
         };
         let number = |record: &Option<Held<'_>>| record.as_ref().map(|record| record.number);
         let target_is_up = now_target.as_ref().is_none_or(|t| !exchange || t.upper.is_some());
-        if number(&now_target) != number(&target) || !target_is_up {
+        let lacks_names = now_target.iter().chain([&now_source]).any(|it| it.lacks_names());
+        if number(&now_target) != number(&target) || !target_is_up || lacks_names {
             return Ok(None);
         }
         self.move_locked(&from, name, &now_source, &to, new_name, now_target.as_deref(), exchange)

@@ -19,6 +19,9 @@ pub(super) const MAX_CACHED: usize = 2048;
 /// Most numbers that are remembered for objects that nobody refers to.
 const MAX_NUMBERS: usize = 1 << 21;
 
+/// Other names that are remembered of one file.
+const MAX_OTHER_NAMES: usize = 64;
+
 /// Numbers are below this: a double holds each exactly, as some languages want it.
 const NUMBERS: u64 = (1 << 53) - 1;
 
@@ -82,6 +85,9 @@ pub(super) struct Record {
     pub(super) kind: u32,
     /// One of its names; none for the root and for what has lost its name.
     pub(super) place: Option<(u64, Vec<u8>)>,
+    /// Other names by which it was found (hard links), oldest first, each with the layer that has the name. A client
+    /// may use any of them without asking again. Their directories may be forgotten, and then it does not.
+    pub(super) others: Vec<(Place, Side)>,
     pub(super) upper: Option<Key>,
     pub(super) lower: Option<Lower>,
     pub(super) upper_fd: Option<Arc<OwnedFd>>,
@@ -113,6 +119,11 @@ impl Record {
     /// The file that counts.
     pub(super) fn side(&self) -> Side {
         if self.upper.is_some() { Side::Upper } else { Side::Lower }
+    }
+
+    /// Whether it is copied up, and has names that the copy has yet to get.
+    pub(super) fn lacks_names(&self) -> bool {
+        self.upper.is_some() && self.others.iter().any(|(_, side)| *side == Side::Lower)
     }
 
     fn fd(&self, side: Side) -> Option<&Arc<OwnedFd>> {
@@ -232,7 +243,11 @@ impl Table {
         };
         let number = match known.copied().or_else(copy) {
             Some(number) => {
-                self.set_place(number, new.place);
+                let side = if new.upper.is_some() { Side::Upper } else { Side::Lower };
+                match new.place {
+                    Some(place) if new.kind != libc::S_IFDIR => self.add_name(number, place, side),
+                    place => self.set_place(number, place),
+                }
                 number
             }
             None => {
@@ -284,6 +299,7 @@ impl Table {
             region,
             kind,
             place: None,
+            others: Vec::new(),
             upper: None,
             lower: None,
             upper_fd: None,
@@ -378,6 +394,63 @@ impl Table {
     /// Whether somebody has the object open.
     pub(super) fn is_open(&self, number: u64) -> bool {
         self.records.get(&number).is_some_and(|record| record.open > 0)
+    }
+
+    /// A file has this name in a layer, maybe besides others. Its place stays one of the layer that counts.
+    pub(super) fn add_name(&mut self, number: u64, place: Place, side: Side) {
+        let Some(record) = self.records.get_mut(&number) else { return };
+        record.others.retain(|(other, _)| *other != place);
+        if record.others.len() >= MAX_OTHER_NAMES {
+            record.others.remove(0);
+        }
+        if side == Side::Lower && record.upper.is_some() {
+            record.others.push((place, side));
+            return;
+        }
+        if let Some(old) = record.place.as_ref().filter(|old| **old != place) {
+            record.others.push((old.clone(), record.side()));
+        }
+        self.set_place(number, Some(place));
+    }
+
+    /// A file is not found by this other name any more.
+    pub(super) fn drop_name(&mut self, number: u64, place: &Place) {
+        if let Some(record) = self.records.get_mut(&number) {
+            record.others.retain(|(other, _)| other != place);
+        }
+    }
+
+    /// An object has lost the name that is its place; another one takes over, unless it was the last.
+    pub(super) fn lose_place(&mut self, number: u64, last: bool) {
+        let Some(record) = self.records.get(&number) else { return };
+        let serves = |((parent, _), side): &&(Place, Side)| {
+            !last && *side == record.side() && self.records.contains_key(parent)
+        };
+        let next = record.others.iter().rfind(serves).map(|(place, _)| place.clone());
+        if let Some(place) = &next {
+            self.drop_name(number, place);
+        }
+        self.set_place(number, next);
+        if let Some(record) = self.records.get_mut(&number) {
+            record.gone = last;
+        }
+        if last {
+            self.leave_original(number);
+        }
+    }
+
+    /// A file's copy has no name and can get none: names of its original mean another object from now on.
+    pub(super) fn leave_original(&mut self, number: u64) {
+        if let Some(record) = self.records.get_mut(&number)
+            && record.upper.is_some()
+            && !record.is_directory()
+            && let Some(lower) = record.lower.take()
+        {
+            record.others.clear();
+            self.by_key.remove(&(record.region, lower.key));
+            self.numbers.remove(&(record.region, lower.key));
+            self.note(number);
+        }
     }
 
     /// The object is now found there, or nowhere.

@@ -137,6 +137,72 @@ fn hard_links_are_one_object() {
     assert!(at(&tree, "dir/c3").is_ok() && at(&tree, "c").is_ok());
 }
 
+/// A file of the image with the names `c` and `dir/c2`, both of which a client has looked up.
+fn tree_with_two_names() -> (Folder, HostTree, InodeId) {
+    let (folder, tree) = tree_with_image();
+    std::fs::hard_link(folder.at("image/c"), folder.at("image/dir/c2")).expect("linked");
+    let file = at(&tree, "c").expect("there").attributes.inode;
+    assert_eq!(number(&tree, "dir/c2"), file.number);
+    (folder, tree, file)
+}
+
+#[test]
+fn a_file_of_the_image_that_loses_a_name_is_changed_by_its_other_one() {
+    for replaced in [false, true] {
+        let (_folder, tree, file) = tree_with_two_names();
+        let lost =
+            if replaced { rename(&tree, "dir/a", "dir/c2", 0) } else { unlink(&tree, "dir/c2") };
+        lost.expect("gone");
+        // By the object, as a client does that remembers the name.
+        let (root, name) = above(&tree, "c3").expect("a parent");
+        assert_eq!(tree.link(&CALLER, file, root, name).expect("linked").attributes.links, 2);
+        append(&tree, "c3", "!").expect("written");
+        rename(&tree, "c", "d", 0).expect("renamed");
+        assert_eq!(read(&tree, "d"), Ok("old c!".into()));
+    }
+}
+
+#[test]
+fn every_name_of_a_copied_file_can_be_moved_and_removed() {
+    for (first, second) in [("c", "dir/c2"), ("dir/c2", "c")] {
+        let (folder, tree, _) = tree_with_two_names();
+        std::fs::hard_link(folder.at("image/c"), folder.at("image/late")).expect("linked");
+        append(&tree, first, "!").expect("written");
+        unlink(&tree, first).expect("removed");
+        rename(&tree, "late", "later", 0).expect("renamed");
+        assert_eq!(read(&tree, "later"), Ok("old c!".into()));
+        unlink(&tree, second).expect("removed");
+        assert_eq!(at(&tree, "later").expect("there").attributes.links, 1);
+        assert!(at(&tree, first).is_err() && at(&tree, second).is_err());
+    }
+}
+
+#[test]
+fn a_name_that_is_first_used_when_the_copy_is_gone_means_the_original() {
+    let (folder, tree) = tree_with_image();
+    std::fs::hard_link(folder.at("image/c"), folder.at("image/c2")).expect("linked");
+    append(&tree, "c", "!").expect("written");
+    unlink(&tree, "c").expect("removed");
+    rename(&tree, "c2", "c3", 0).expect("renamed");
+    assert_eq!(read(&tree, "c3"), Ok("old c".into()));
+}
+
+#[test]
+fn files_that_are_made_by_link_and_unlink_keep_no_descriptor() {
+    const FILES: usize = 3 * super::super::nodes::MAX_CACHED / 2;
+    let (_folder, tree) = tree_with_image();
+    for index in 0..FILES {
+        write(&tree, "new", "").expect("written");
+        let file = at(&tree, "new").expect("there").attributes.inode;
+        let path = format!("dir/{index}");
+        let (parent, name) = above(&tree, &path).expect("a parent");
+        tree.link(&CALLER, file, parent, name).expect("linked");
+        unlink(&tree, "new").expect("removed");
+    }
+    assert!(tree.table().load().1 < FILES * 3 / 4);
+    assert_eq!(read(&tree, "dir/0"), Ok(String::new()));
+}
+
 #[test]
 fn links_are_never_followed_by_the_server() {
     let (folder, tree) = tree_with_image();
