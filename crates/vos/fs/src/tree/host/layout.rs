@@ -366,7 +366,8 @@ impl HostTree {
     /// own), so the cache is there, and a link leads to it. `ldconfig` replaces the link by a cache.
     fn put_loader_cache(&self) {
         const LIMIT: u64 = 1 << 20;
-        const PLACE: &[u8] = b"usr/lib/ld.so.cache";
+        // `ldconfig` takes all in this folder for a library whose name begins with "ld" or "lib".
+        const PLACE: &[u8] = b"usr/lib/.loader-cache";
         let Some(image) = self.regions[0].lower.as_ref() else { return };
         let content = hostfile::path_beneath(image.fd.as_fd(), c"etc/ld.so.cache")
             .and_then(|path| {
@@ -380,7 +381,7 @@ impl HostTree {
         let read =
             content.map(|file| std::fs::File::from(file).take(LIMIT).read_to_end(&mut cache));
         let free = hostfile::path_beneath(image.fd.as_fd(), c"usr/lib").is_ok()
-            && hostfile::path_beneath(image.fd.as_fd(), c"usr/lib/ld.so.cache").is_err();
+            && hostfile::path_beneath(image.fd.as_fd(), c"usr/lib/.loader-cache").is_err();
         if free && matches!(read, Some(Ok(1..))) {
             self.places.put_file(PLACE, 0o644, &cache);
             self.places.put_link(b"etc/ld.so.cache", &[b"../", PLACE].concat());
