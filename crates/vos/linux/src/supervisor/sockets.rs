@@ -281,6 +281,10 @@ fn bind_anywhere(network: &dyn Sockets, socket: &SocketCall<'_>, bytes: &[u8]) -
             return Outcome::Done(error.errno);
         }
         let Ok(address) = inet::local_address(&socket.socket) else { return Outcome::Done(0) };
+        // With `IP_BIND_ADDRESS_NO_PORT` the port is chosen by `connect` (ip(7)), and there is none to claim.
+        if address.port() == 0 {
+            return Outcome::Done(0);
+        }
         match network.claim(socket.info.cookie, binding(socket, address), false) {
             Ok(()) => {
                 network.settled(socket.info.cookie, true);
