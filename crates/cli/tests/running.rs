@@ -579,6 +579,21 @@ fn sockets_of_the_caller_stay_outside_and_keep_nothing_at_home() {
 }
 
 #[test]
+fn input_that_a_program_does_not_read_stays_in_the_callers_socket() {
+    needs_containers!();
+    let world = World::new();
+    let (mut ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
+    ours.write_all(b"one\ntwo\nthree\n").unwrap();
+    drop(ours);
+    for (script, said) in [("true", ""), ("read x; echo $x", "one\n"), ("cat", "two\nthree\n")] {
+        let mut command = world.dvs(&["run", "sh", "-c", script]);
+        command.stdin(std::os::fd::OwnedFd::from(theirs.try_clone().unwrap()));
+        assert_eq!(finish(command).good(), said);
+    }
+    world.nothing_left();
+}
+
+#[test]
 fn suspending_the_command_stops_programs_on_all_nodes() {
     needs_containers!();
     let world = World::new();

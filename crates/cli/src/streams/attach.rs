@@ -8,6 +8,7 @@ use crate::streams::terminal::{self, Raw};
 use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::signals::{self, SignalFd};
+use std::io::IsTerminal;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -155,6 +156,7 @@ pub(crate) fn follow(
         streams: Some(streams),
         started: false,
         copiers: Vec::new(),
+        offer: None,
         terminal: None,
         raw: None,
         interrupted: None,
@@ -172,6 +174,8 @@ struct Following<'a> {
     streams: Option<Streams>,
     started: bool,
     copiers: Vec<Copier>,
+    /// Of input that comes from a socket.
+    offer: Option<Copier>,
     terminal: Option<OwnedFd>,
     raw: Option<Raw>,
     /// When ^C came last.
@@ -259,8 +263,12 @@ impl Following<'_> {
                     let to = if target == Target::Output { output.as_fd() } else { error.as_fd() };
                     self.copiers.push(Copier::start(from.as_fd(), to)?);
                 }
-                if let Some(to) = stdio.input {
-                    Copier::start(input.as_fd(), to.as_fd())?;
+                match stdio.input {
+                    Some(to) if input.is_terminal() => {
+                        drop(Copier::start(input.as_fd(), to.as_fd())?)
+                    }
+                    Some(to) => self.offer = Some(Copier::offer(input.as_fd(), to.as_fd())?),
+                    None => {}
                 }
             }
             Some(Streams::Terminal { interactive }) => {
@@ -330,6 +338,13 @@ impl Following<'_> {
         self.terminal.take();
         self.streams.take();
         let end = Instant::now() + DRAIN_PATIENCE;
+        // It has yet to take what the program has read.
+        while self
+            .offer
+            .as_ref()
+            .is_some_and(|it| !it.waits_for_more() && !it.ends_within(DRAIN_STEP))
+            && Instant::now() < end
+        {}
         let is_told_to_end = || {
             std::iter::from_fn(|| self.signals.take().ok()?)
                 .any(|taken| FORWARDED.contains(&taken.signal))

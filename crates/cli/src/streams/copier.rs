@@ -1,9 +1,11 @@
 //! Threads that copy between the caller's terminal or socket and what a program has in its place.
 
 use crate::failure::Failure;
+use dvs_sys::pipe;
+use dvs_sys::poll::one as poll;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -23,13 +25,27 @@ pub(crate) struct Copier {
 impl Copier {
     /// Copies until the end of input, or until nobody reads any more.
     pub(crate) fn start(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<Copier, Failure> {
+        Copier::spawn(from, to, copy)
+    }
+
+    /// The same from a socket into a pipe. What is not read from the pipe stays in the socket, for the caller's
+    /// next command.
+    pub(crate) fn offer(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<Copier, Failure> {
+        Copier::spawn(from, to, offer)
+    }
+
+    fn spawn(
+        from: BorrowedFd<'_>,
+        to: BorrowedFd<'_>,
+        work: fn(OwnedFd, OwnedFd, &AtomicBool) -> std::io::Result<()>,
+    ) -> Result<Copier, Failure> {
         let start = || {
             let (from, to) = (from.try_clone_to_owned()?, to.try_clone_to_owned()?);
             let (waits, (running, ended)) = (Arc::<AtomicBool>::default(), channel());
             let its = Arc::clone(&waits);
             std::thread::Builder::new().name("copier".into()).spawn(move || {
                 // A terminal whose last program is gone says EIO.
-                let _ = copy(from, to, &its);
+                let _ = work(from, to, &its);
                 drop(running);
             })?;
             std::io::Result::Ok(Copier { waits, ended })
@@ -49,19 +65,45 @@ impl Copier {
 }
 
 /// The caller's descriptors may be non-blocking.
+fn is_early(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}
+
+fn wait_for_more(from: &impl AsFd, waits: &AtomicBool) -> std::io::Result<()> {
+    if poll(from, libc::POLLIN, Some(Duration::ZERO))? == 0 {
+        waits.store(true, SeqCst);
+        poll(from, libc::POLLIN, None)?;
+        waits.store(false, SeqCst);
+    }
+    Ok(())
+}
+
+fn offer(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> {
+    // With room for one page, a pipe can be written to only when it is empty.
+    pipe::set_capacity(&to, pipe::PAGE)?;
+    // Whatever kind of socket it is: this type can peek.
+    let (mut from, mut to) = (std::net::TcpStream::from(from), File::from(to));
+    let mut buffer = [0; pipe::PAGE];
+    loop {
+        wait_for_more(&from, waits)?;
+        let offered = match from.peek(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(count) => buffer.get_mut(..count).unwrap_or_default(),
+            Err(error) if is_early(&error) => continue,
+            Err(error) => return Err(error),
+        };
+        to.write_all(offered)?;
+        while poll(&to, libc::POLLOUT, None)? == 0 {}
+        let taken = offered.len().saturating_sub(pipe::available(&to)?);
+        from.read_exact(offered.get_mut(..taken).unwrap_or_default())?;
+    }
+}
+
 fn copy(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> {
-    use dvs_sys::poll::one as poll;
     let (mut from, mut to) = (File::from(from), File::from(to));
-    let is_early = |error: &std::io::Error| {
-        matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
-    };
     let mut buffer = vec![0; CHUNK];
     loop {
-        if poll(&from, libc::POLLIN, Some(Duration::ZERO))? == 0 {
-            waits.store(true, SeqCst);
-            poll(&from, libc::POLLIN, None)?;
-            waits.store(false, SeqCst);
-        }
+        wait_for_more(&from, waits)?;
         let mut rest = match from.read(&mut buffer) {
             Ok(0) => return Ok(()),
             Ok(count) => buffer.get(..count).unwrap_or_default(),
@@ -81,7 +123,6 @@ fn copy(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::fd::AsFd;
     use std::os::unix::net::UnixStream;
 
     #[test]
