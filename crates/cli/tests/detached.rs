@@ -488,6 +488,37 @@ fn a_terminal_can_be_left_and_come_back_to() {
 }
 
 #[test]
+fn run_with_detach_keys_shows_the_first_output_and_can_be_left() {
+    needs_containers!();
+    use dvs_sys::terminal;
+    use std::os::fd::AsFd;
+    let cluster = Cluster::new("1");
+    let (ours, theirs) = terminal::open_pair(std::path::Path::new(terminal::PTMX)).unwrap();
+    let size = terminal::WindowSize { rows: 33, columns: 99, width: 0, height: 0 };
+    terminal::set_window_size(ours.as_fd(), size).unwrap();
+    let before = terminal::attributes(theirs.as_fd()).unwrap();
+    let run = |name: &str, script: &str| -> Child {
+        let words = ["run", "-it", "--detach-keys=ctrl-x", "--name", name, "sh", "-c", script];
+        let copy = || Stdio::from(theirs.try_clone().unwrap());
+        cluster.0.dvs(&words).stdin(copy()).stdout(copy()).stderr(copy()).spawn().unwrap()
+    };
+    let mut typing = std::fs::File::from(ours.try_clone().unwrap());
+    let child = run("brief", "echo at once; exit 3");
+    read_until(&mut typing, "at once");
+    assert_eq!(wait(child).code, 3);
+    let child = run("long", "stty size; read line; echo got $line; sleep 600");
+    read_until(&mut typing, "33 99");
+    typing.write_all(b"this\n").unwrap();
+    read_until(&mut typing, "got this");
+    typing.write_all(&[0x18]).unwrap();
+    assert_eq!(wait(child).code, 0);
+    assert_eq!(terminal::attributes(theirs.as_fd()).unwrap(), before, "put back");
+    assert_eq!(cluster.inspect("long")["state"], "running");
+    cluster.complains(&["run", "-it", "--detach-keys=a", "true"], &["needs a terminal"]);
+    cluster.end_removing(&["brief", "long"]);
+}
+
+#[test]
 fn pipes_can_be_attached() {
     needs_containers!();
     let cluster = Cluster::new("1");

@@ -12,6 +12,10 @@ pub(crate) struct LifeArguments {
     /// Let it run without this command, and print its name. Its output is kept: dvs logs.
     #[arg(short, long)]
     pub(crate) detach: bool,
+    /// With -it: keep it as -d does, and stay attached until these keys are typed, such as ctrl-p,ctrl-q.
+    #[arg(long, value_name = "KEYS", requires_all = ["interactive", "tty"])]
+    #[arg(conflicts_with_all = ["detach", "rm", "hosts", "stats"])]
+    pub(crate) detach_keys: Option<String>,
     /// With -d: print the name as JSON.
     #[arg(long, requires = "detach")]
     pub(crate) json: bool,
@@ -64,6 +68,7 @@ impl Default for LifeArguments {
     fn default() -> Self {
         LifeArguments {
             detach: false,
+            detach_keys: None,
             json: false,
             rm: false,
             restart: "no".into(),

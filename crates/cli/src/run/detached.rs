@@ -8,7 +8,9 @@ use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::output;
 use crate::run;
+use crate::streams::detach::DetachKeys;
 use crate::streams::line::ticket;
+use crate::streams::{attached, terminal};
 use dvs_node::client::Client;
 use dvs_node::cluster;
 use dvs_node::folders::{Folders, reason};
@@ -16,6 +18,7 @@ use dvs_node::managing::{
     DetachedOptions, HealthOptions, ManageRequest, RestartPolicy, UNSEEN_TERMINAL,
 };
 use dvs_node::protocol::{Request, Response};
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
 /// Runs it and prints its name.
@@ -31,6 +34,23 @@ pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
         output::print_line(&name)?;
     }
     output::done(arguments.life.json, &serde_json::json!({ "container": name }))
+}
+
+/// `dvs run -it --detach-keys`: the same, and attached from its first output on.
+///
+/// # Errors
+/// When its program did not come to run.
+pub(super) fn run_attached(arguments: &RunArguments, keys: &str) -> Result<u8, Failure> {
+    let keys = DetachKeys::parse(keys)?;
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new("--detach-keys needs a terminal as standard input; use -d"));
+    }
+    let (options, mut program, detached) = request(arguments)?;
+    program.terminal = terminal::size().or(program.terminal);
+    let client = node(arguments)?;
+    run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
+    let name = start(&client, options, program, detached)?;
+    attached::follow(&name, Some(0), Some(keys))
 }
 
 /// What is asked of the node.

@@ -37,6 +37,9 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     if arguments.life.detach {
         return detached::run(&arguments);
     }
+    if let Some(keys) = &arguments.life.detach_keys {
+        return detached::run_attached(&arguments, keys);
+    }
     if arguments.life.restart != "no" || arguments.life.health_cmd.is_some() {
         return Err(Failure::new(
             "--restart and --health-cmd are for containers that their node keeps; add -d",

@@ -26,9 +26,21 @@ const CHUNK: usize = 16 << 10;
 /// When there is no such container, it does not run, or it has ended with its daemon.
 pub(crate) fn attach(arguments: &AttachArguments) -> Result<u8, Failure> {
     let keys = DetachKeys::parse(&arguments.detach_keys)?;
+    follow(&arguments.container, None, (!arguments.no_stdin).then_some(keys))
+}
+
+/// Shows a container's output since a time (of `dvs logs`; none: from now on). With `keys`, our input goes to it.
+///
+/// # Errors
+/// As [`attach`].
+pub(crate) fn follow(
+    container: &str,
+    since: Option<i64>,
+    keys: Option<DetachKeys>,
+) -> Result<u8, Failure> {
     let signals = Signals::take()?;
-    let mut line = Line::to(&arguments.container)?;
-    let request = ManageRequest::Attach { name: arguments.container.clone(), since: None };
+    let mut line = Line::to(container)?;
+    let request = ManageRequest::Attach { name: container.to_owned(), since };
     line.ask(Request::Manage(request), &[])?;
     let (response, descriptors) = loop {
         if let Some(answer) = line.receive(&[])? {
@@ -44,13 +56,13 @@ pub(crate) fn attach(arguments: &AttachArguments) -> Result<u8, Failure> {
     let size = input.as_ref().filter(|_| terminal);
     if let Some(master) = size {
         terminal::follow_size(master);
-        if std::io::stdin().is_terminal() && !arguments.no_stdin {
+        if std::io::stdin().is_terminal() && keys.is_some() {
             raw = Some(Raw::enter()?);
         }
     }
     // Readable when the keys were typed.
     let left = Arc::new(EventFd::new().map_err(|error| failed(&error))?);
-    if let Some(to) = input.as_ref().filter(|_| !arguments.no_stdin) {
+    if let Some((to, keys)) = input.as_ref().zip(keys) {
         let to = to.try_clone().map_err(|error| failed(&error))?;
         let left = Arc::clone(&left);
         std::thread::Builder::new()
