@@ -242,7 +242,10 @@ impl Personality {
         }
         match self.convert(caller) {
             // By now the program may run already.
-            Conversion::Ghost => self.note_ancestors(pid, placement, parent),
+            Conversion::Ghost => {
+                self.note_group(pid);
+                self.note_ancestors(pid, placement, parent);
+            }
             Conversion::Own => {
                 if !is_dying(caller.thread) {
                     self.counters.stayed(caller.thread, Reason::Failed);

@@ -12,7 +12,7 @@ use crate::messages::{Answer, Note, Request, encode};
 use dvs_container::launch::SignalSender;
 use dvs_sys::process::kill;
 use dvs_sys::task::{TaskStat, TaskStatus};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,11 +51,6 @@ impl Branches {
     /// A program runs on another node from now on.
     pub(crate) fn begins(&mut self, placement: Placement, node: u16, group: Group) {
         self.elsewhere.insert(placement, (node, group));
-    }
-
-    /// Its ghost has joined another group.
-    pub(crate) fn moved(&mut self, placement: Placement, group: Group) {
-        self.elsewhere.entry(placement).and_modify(|branch| branch.1 = group);
     }
 
     /// Its node says that the branch is empty.
@@ -143,8 +138,10 @@ impl Personality {
             let taking = ghosts.iter().filter(|(_, (_, ghost))| takes(ghost));
             self.hold_streams(signal, &taking.map(|(placement, _)| *placement).collect::<Vec<_>>());
         }
+        let living: BTreeSet<Placement> =
+            self.home.lock().unwrap().ghosts().map(|(.., placement)| placement).collect();
         for (placement, node) in self.branches_of(group) {
-            if !ghosts.contains_key(&placement) {
+            if !ghosts.contains_key(&placement) && !living.contains(&placement) {
                 self.post(node, &Note::GroupSignal { placement, signal, sender, whole: at_once });
             }
         }
@@ -208,6 +205,34 @@ impl Personality {
             } else if may && self.ghosts.lock().unwrap().get(pid).is_none() {
                 send(pid.cast_signed(), stopping(&status, signal));
             }
+        }
+    }
+
+    /// Sends a signal to a group's members on this node, as far as the sender may; errno.
+    pub(super) fn signal_members(&self, group: u32, signal: i32, sender: SignalSender) -> i32 {
+        let send = |target| self.launcher.signal(target, signal, None).err().unwrap_or(0);
+        if sender.uid == 0 {
+            return send(-group.cast_signed());
+        }
+        let errnos = self.members_of(group).into_iter().map(|Member { pid, status }| {
+            let may = signal == libc::SIGCONT || may_signal(sender.uid, self.users_of(&status));
+            if may { send(pid.cast_signed()) } else { libc::EPERM }
+        });
+        errnos.min().unwrap_or(libc::ESRCH)
+    }
+
+    /// Notes the group of a ghost anew: it has changed it, or its parent may have while it was being placed.
+    pub(crate) fn note_group(&self, pid: u32) {
+        let ghost =
+            self.ghosts.lock().unwrap().get(pid).map(|ghost| (ghost.placement, ghost.process));
+        let Some((placement, process)) = ghost else { return };
+        let known = self.branches.lock().unwrap().elsewhere.get(&placement).map(|branch| branch.1);
+        if TaskStat::read(process)
+            .is_ok_and(|stat| known.is_some_and(|group| group.0 != stat.group))
+            && let Ok(status) = TaskStatus::read(process)
+            && let Some(branch) = self.branches.lock().unwrap().elsewhere.get_mut(&placement)
+        {
+            branch.1 = Group::of(&status);
         }
     }
 

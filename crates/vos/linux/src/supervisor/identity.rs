@@ -5,7 +5,6 @@
 //! means "the group that this program is in at home", and the home node is asked.
 
 use super::Personality;
-use super::groups::Group;
 use crate::messages::{Answer, Identity, Request, encode};
 use dvs_sys::ghost::Order;
 use dvs_sys::seccomp::Notification;
@@ -216,13 +215,7 @@ impl Personality {
         match self.order(pid, order) {
             Ok(value) if value < 0 => i32::try_from(-value).unwrap_or(libc::EINVAL),
             Ok(_) => {
-                let ghost =
-                    self.ghosts.lock().unwrap().get(pid).map(|it| (it.placement, it.process));
-                if let Some((placement, process)) = ghost
-                    && let Ok(status) = TaskStatus::read(process)
-                {
-                    self.branches.lock().unwrap().moved(placement, Group::of(&status));
-                }
+                self.note_group(pid);
                 0
             }
             Err(errno) => errno,

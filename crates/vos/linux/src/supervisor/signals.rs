@@ -67,13 +67,17 @@ impl Personality {
 
     /// Sends a signal that concerns more than this node.
     pub(crate) fn kill(self: &Arc<Self>, call: &Notification) {
-        match self.kill_elsewhere(call) {
+        let (target, signal) = (call.arguments[0] as i32, call.arguments[1] as i32);
+        let Ok(status) = TaskStatus::read(call.pid) else {
+            let _ = self.listener.proceed(call.id);
+            return;
+        };
+        match self.kill_elsewhere(&status, target, signal) {
             None => {
-                let (target, signal) = (call.arguments[0] as i32, call.arguments[1] as i32);
                 if self.listener.proceed(call.id).is_err() && target < -1 {
                     // The caller has been killed meanwhile, and programs elsewhere have the signal
                     // already: so have the rest of the group.
-                    let _ = self.launcher.signal(target, signal, None);
+                    self.signal_members(target.unsigned_abs(), signal, self.sender_of(&status));
                 }
             }
             Some(0) => {
@@ -86,10 +90,8 @@ impl Personality {
     }
 
     /// What another node says; `None`: the call goes on here.
-    fn kill_elsewhere(&self, call: &Notification) -> Option<i32> {
-        let (target, signal) = (call.arguments[0] as i32, call.arguments[1] as i32);
-        let status = TaskStatus::read(call.pid).ok()?;
-        let sender = self.sender_of(&status);
+    fn kill_elsewhere(&self, status: &TaskStatus, target: i32, signal: i32) -> Option<i32> {
+        let sender = self.sender_of(status);
         if target > 0 {
             let pid = target as u32;
             if let Some((home, _)) = self.body_home(pid) {
@@ -169,7 +171,9 @@ impl Personality {
 
     /// Another node sends a signal to a process or group of this one; errno.
     pub(crate) fn signal_request(&self, target: i32, signal: i32, sender: SignalSender) -> i32 {
-        if target > 0 {
+        if !(0..=64).contains(&signal) {
+            return libc::EINVAL;
+        } else if target > 0 {
             let pid = target as u32;
             let Ok(process) = self.process_of(pid) else { return libc::ESRCH };
             let Ok(status) = TaskStatus::read(process) else { return libc::ESRCH };
@@ -194,7 +198,10 @@ impl Personality {
         {
             return errno;
         }
-        let plain = signal == 0 || silent || target < 0;
+        if target < 0 {
+            return self.signal_members(target.unsigned_abs(), signal, sender);
+        }
+        let plain = signal == 0 || silent;
         self.launcher.signal(target, signal, (!plain).then_some(sender)).err().unwrap_or(0)
     }
 
