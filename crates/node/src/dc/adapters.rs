@@ -51,6 +51,7 @@ fn position(position: Position) -> dvs_carry::Position {
     match position {
         Position::Sequential => dvs_carry::Position::Sequential,
         Position::At(offset) => dvs_carry::Position::At(offset),
+        Position::Apart(offset) => dvs_carry::Position::Apart(offset),
     }
 }
 
@@ -223,6 +224,10 @@ impl Hooks for TreeHooks {
         Some(Opening { thread, call: line, flags })
     }
 
+    fn names_offset(&self, pid: u32, writes: bool) -> bool {
+        dvs_linux::names_offset(pid, writes)
+    }
+
     fn is_going_on(&self, opening: &Opening) -> bool {
         OpenCall::is_going_on(opening.thread, &opening.call)
     }
@@ -248,6 +253,13 @@ impl Hooks for TreeHooks {
                 }
                 Err(libc::ENFILE)
             }
+        }
+    }
+
+    fn fifo_unreachable(&self, opening: &Opening) {
+        if let Some(personality) = self.personality() {
+            let why = "a FIFO that is read on another node can be opened by its name only";
+            personality.fifo_refused(opening.thread, why);
         }
     }
 

@@ -8,6 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Weak};
 
@@ -247,13 +248,19 @@ pub(crate) fn perform(
         DescriptionOperation::Read { position, length } => {
             seek_to(file, position)?;
             let mut data = vec![0; usize::try_from(length).unwrap_or(0).min(MAX_PAYLOAD)];
-            let count = retry(|| file.read(&mut data))?;
+            let count = retry(|| match position {
+                Position::Apart(offset) => file.read_at(&mut data, offset),
+                _ => file.read(&mut data),
+            })?;
             data.truncate(count);
             Ok(DescriptionOutcome::Data { data, position: told(file) })
         }
         DescriptionOperation::Write { position, data } => {
             seek_to(file, position)?;
-            let count = retry(|| file.write(&data))?;
+            let count = retry(|| match position {
+                Position::Apart(offset) => file.write_at(&data, offset),
+                _ => file.write(&data),
+            })?;
             let length = u32::try_from(count).map_err(|_| libc::EOVERFLOW)?;
             Ok(DescriptionOutcome::Written { length, position: told(file) })
         }

@@ -129,6 +129,10 @@ impl Exporter {
             Class::FifoReader => {
                 input(self.fifo(number, tree_inode, FifoEnd::Real, libc::O_RDONLY)?)
             }
+            // Programs look at what their standard streams are, and would not see a pipe.
+            Class::FifoBoth if number <= libc::STDERR_FILENO => {
+                return Err(Refusal::Unsupported { number, kind: Kind::ReadWritePipe });
+            }
             Class::FifoBoth => Prepared::Input {
                 own: self.fifo(number, tree_inode, FifoEnd::Real, libc::O_RDWR)?,
                 pipe,

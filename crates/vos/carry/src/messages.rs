@@ -101,6 +101,8 @@ pub enum Position {
     Sequential,
     /// The description's position is set to this first (`lseek`).
     At(u64),
+    /// There, and the description's position stays (`pread`, `pwrite`).
+    Apart(u64),
 }
 
 /// An operation on a shared description.

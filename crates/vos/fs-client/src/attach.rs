@@ -33,6 +33,8 @@ pub enum Position {
     Sequential,
     /// There; the shared offset is afterwards behind it.
     At(u64),
+    /// There, and the shared offset stays (`pread`, `pwrite`).
+    Apart(u64),
 }
 
 /// What a read or write did.

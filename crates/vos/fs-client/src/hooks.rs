@@ -46,6 +46,13 @@ pub trait Hooks: Send + Sync {
         None
     }
 
+    /// Whether the caller's read or write is one with an offset of its own (`pread`), which the kernel does not say.
+    /// Called on a thread that may wait.
+    fn names_offset(&self, pid: u32, writes: bool) -> bool {
+        let _ = (pid, writes);
+        false
+    }
+
     /// Whether its thread is still in this call.
     fn is_going_on(&self, opening: &Opening) -> bool {
         let _ = opening;
@@ -65,6 +72,11 @@ pub trait Hooks: Send + Sync {
     ) -> Result<Option<Arc<dyn RemoteDescription>>, i32> {
         let _ = (fifo, opening);
         Ok(None)
+    }
+
+    /// An open fails, because the stream for it cannot be put in the FIFO's place: it goes by no name.
+    fn fifo_unreachable(&self, opening: &Opening) {
+        let _ = opening;
     }
 
     /// Whether [`Hooks::directory_moved`] wants to be called.

@@ -9,7 +9,7 @@ use dvs_fs::messages::{
 use dvs_sys::fuse::reply::{Body, Entry};
 use dvs_sys::fuse::{Device, Header};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -31,14 +31,30 @@ pub(super) struct AttachedFile {
     flags: u32,
     node: u64,
     offset: Mutex<Offset>,
+    /// The last read or write was one at the shared offset.
+    in_sequence: AtomicBool,
     /// The server's handle for what the description itself cannot do (record locks, holes).
     side: Mutex<Option<Handle>>,
 }
 
 impl AttachedFile {
-    /// The kernel will advance its offset by `count` bytes from `offset`.
-    fn advance(&self, offset: u64, count: u64) {
-        if let Offset::Shared(local) = &mut *self.offset.lock().unwrap() {
+    /// What a request at the kernel's `offset` means. One that goes on where a plain read or write has ended is
+    /// taken for another such, so that `is_apart`, which looks at the caller, is seldom asked.
+    fn position(&self, offset: u64, is_apart: impl FnOnce() -> bool) -> Position {
+        let position = self.offset.lock().unwrap().position(offset);
+        if position == Position::Sequential && self.in_sequence.load(Ordering::Relaxed) {
+            return position;
+        }
+        let apart = is_apart();
+        self.in_sequence.store(!apart, Ordering::Relaxed);
+        if apart { Position::Apart(offset) } else { position }
+    }
+
+    /// The kernel will advance its offset by `count` bytes from `offset`, unless the call had one of its own.
+    fn advance(&self, position: Position, offset: u64, count: u64) {
+        if !matches!(position, Position::Apart(_))
+            && let Offset::Shared(local) = &mut *self.offset.lock().unwrap()
+        {
             self.description.local_offset(local.advance(offset, count));
         }
     }
@@ -86,7 +102,8 @@ impl Table {
         self.last += 1;
         let handle = ATTACHED | self.last;
         let (offset, side) = (Mutex::new(offset), Mutex::default());
-        let file = AttachedFile { description, attachment, flags, node, offset, side };
+        let in_sequence = AtomicBool::new(false);
+        let file = AttachedFile { description, attachment, flags, node, offset, in_sequence, side };
         self.open.insert(handle, Arc::new(file));
         handle
     }
@@ -141,7 +158,7 @@ impl AttachedTable {
     /// the kernel's affair; the shared offset moves along, since a description has only the one.
     pub(super) fn open_again(&self, node: u64, flags: u32) -> Result<u64, i32> {
         let file = self.of_node(node).ok_or(libc::ESTALE)?;
-        if flags & libc::O_TRUNC.cast_unsigned() != 0 {
+        if flags & libc::O_TRUNC.cast_unsigned() != 0 && !file.description.is_stream() {
             file.description.set_size(0)?;
         }
         let shared = (Arc::clone(&file.description), Arc::clone(&file.attachment));
@@ -266,14 +283,16 @@ impl Session {
         device: &Arc<Device>,
         h: &Header,
         file: Arc<AttachedFile>,
-        offset: u64,
+        (offset, for_pages): (u64, bool),
         length: u32,
     ) -> Served {
+        let (session, pid) = (Arc::clone(self), h.pid);
         self.on_description(device, h, file, move |file, call| {
-            let position = file.offset.lock().unwrap().position(offset);
+            let position =
+                file.position(offset, || for_pages || session.hooks.names_offset(pid, false));
             let mut moved = file.description.read(call, position, length)?;
             moved.what.truncate(length as usize);
-            file.advance(offset, moved.what.len() as u64);
+            file.advance(position, offset, moved.what.len() as u64);
             Ok(moved.what)
         })
     }
@@ -283,17 +302,20 @@ impl Session {
         device: &Arc<Device>,
         h: &Header,
         file: Arc<AttachedFile>,
-        offset: u64,
+        (offset, from_pages): (u64, bool),
         data: &[u8],
     ) -> Served {
         let data = data.to_vec();
         let session = Arc::clone(self);
-        let node = h.node;
+        let (node, pid) = (h.node, h.pid);
         self.on_description(device, h, file, move |file, call| {
-            let position = match (file.appends(), &*file.offset.lock().unwrap()) {
-                (false, at) => at.position(offset),
-                (true, Offset::Shared(_)) => Position::Sequential,
-                (true, Offset::Own) => Position::At(file.description.attributes()?.size),
+            let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
+            let position = match (file.appends(), shared) {
+                (false, _) => {
+                    file.position(offset, || from_pages || session.hooks.names_offset(pid, true))
+                }
+                (true, true) => Position::Sequential,
+                (true, false) => Position::At(file.description.attributes()?.size),
             };
             let result = file.description.write(call, position, &data);
             if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
@@ -303,7 +325,7 @@ impl Session {
             if moved.what as usize > data.len() {
                 return Err(libc::EIO);
             }
-            file.advance(offset, u64::from(moved.what));
+            file.advance(position, offset, u64::from(moved.what));
             let mut body = Body::new();
             body.size(moved.what);
             Ok(body.bytes().to_vec())

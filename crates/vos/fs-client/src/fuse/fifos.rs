@@ -40,6 +40,15 @@ impl Loans {
         Some(Arc::clone(&loan.stream))
     }
 
+    /// Whether the call has begun anew without a lookup, as it does through `/proc/PID/fd`.
+    fn was_not_found(&self, thread: u32, opening: &Opening) -> bool {
+        self.0
+            .lock()
+            .unwrap()
+            .get(&thread)
+            .is_some_and(|loan| loan.node.is_none() && loan.opening == *opening)
+    }
+
     fn has(&self, thread: u32, stream: &Arc<dyn RemoteDescription>) -> bool {
         self.0.lock().unwrap().get(&thread).is_some_and(|loan| Arc::ptr_eq(&loan.stream, stream))
     }
@@ -88,6 +97,10 @@ impl Session {
     ) -> Served {
         let (session, thread) = (Arc::clone(self), h.pid);
         self.later(device, h, libc::EAGAIN, move || {
+            if session.loans.was_not_found(thread, &opening) {
+                session.hooks.fifo_unreachable(&opening);
+                return Err(libc::EXDEV);
+            }
             if let Some(stream) = session.hooks.fifo_opening(&attributes, &opening)? {
                 let loan = Loan { fifo: attributes.inode, opening, stream, node: None };
                 return Err(if session.offer(thread, loan) { libc::ESTALE } else { libc::ENFILE });

@@ -276,7 +276,13 @@ impl Session {
             if file.description.is_stream() {
                 return self.receive_attached(device, h, file, length, arguments.flags);
             }
-            return self.read_attached(device, h, file, arguments.offset, length);
+            return self.read_attached(
+                device,
+                h,
+                file,
+                (arguments.offset, !arguments.direct),
+                length,
+            );
         }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, arguments.handle)?;
@@ -309,7 +315,7 @@ impl Session {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
             }
-            return self.write_attached(device, h, file, offset, data);
+            return self.write_attached(device, h, file, (offset, from_pages), data);
         }
         let held = whole.filter(|_| data.len() >= MIN_HELD);
         let held = held.and_then(|whole| SharedBytes::of(whole, data));

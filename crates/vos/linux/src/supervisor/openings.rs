@@ -1,5 +1,6 @@
 //! What a thread is opening, seen while it waits in the call: FIFOs are opened without anybody being
-//! asked, but not without their attributes being asked for (see `dvs_fs_client::fifo`).
+//! asked, but not without their attributes being asked for (see `dvs_fs_client::fifo`). In the same way a `pread` is told
+//! from a `read`.
 
 use super::Personality;
 use super::shared::tell;
@@ -29,7 +30,7 @@ pub struct OpenCall {
     pub flags: i32,
 }
 
-/// Where a thread is, by its line.
+/// What a thread is in, by its line.
 #[derive(Debug, PartialEq, Eq)]
 enum Place {
     /// On a processor, or waiting for one: the kernel does not say.
@@ -38,6 +39,8 @@ enum Place {
     Opens(i32),
     /// In one whose flags are in memory, there.
     OpensBy(u64),
+    /// In one that has an offset of its own for what it reads, or writes.
+    Apart { reads: bool, writes: bool },
     /// Somewhere else.
     Elsewhere,
 }
@@ -59,12 +62,52 @@ fn place(line: &str) -> Place {
         libc::SYS_openat => flags(2),
         libc::SYS_creat => Place::Opens(libc::O_WRONLY),
         libc::SYS_openat2 => Place::OpensBy(argument(2)),
+        libc::SYS_pread64
+        | libc::SYS_preadv
+        | libc::SYS_pwrite64
+        | libc::SYS_pwritev
+        | libc::SYS_io_submit => Place::Apart { reads: true, writes: true },
+        libc::SYS_preadv2 | libc::SYS_pwritev2 if argument(3) != u64::MAX => {
+            Place::Apart { reads: true, writes: true }
+        }
+        libc::SYS_sendfile => Place::Apart { reads: argument(2) != 0, writes: false },
+        libc::SYS_splice | libc::SYS_copy_file_range => {
+            Place::Apart { reads: argument(1) != 0, writes: argument(3) != 0 }
+        }
         _ => Place::Elsewhere,
     }
 }
 
 fn line(thread: u32) -> Option<String> {
     std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()
+}
+
+/// The line of a thread that is about to wait for the file system, once it does.
+fn line_of_waiting(thread: u32) -> Option<String> {
+    for look in 0..MAX_LOOKS {
+        let line = line(thread)?;
+        if place(&line) != Place::Running {
+            return Some(line);
+        }
+        if look >= QUICK_LOOKS {
+            std::thread::sleep(PAUSE);
+        } else {
+            std::thread::yield_now();
+        }
+    }
+    log::warn!("thread {thread} waits for the file system and is never seen to wait");
+    None
+}
+
+/// Whether a thread (its pid outside) that is about to wait for the file system reads, or writes, at an offset that
+/// its call names, and not at the file's.
+#[must_use]
+pub fn names_offset(thread: u32, is_writing: bool) -> bool {
+    match line_of_waiting(thread).map(|line| place(&line)) {
+        Some(Place::Apart { writes, .. }) if is_writing => writes,
+        Some(Place::Apart { reads, .. }) => reads,
+        _ => false,
+    }
 }
 
 /// Whether a thread is in one of these calls, or runs, so that the kernel does not say.
@@ -110,28 +153,16 @@ impl Personality {
         if thread == self.launcher.process() {
             return None;
         }
-        for look in 0..MAX_LOOKS {
-            let line = line(thread)?;
-            let flags = match place(&line) {
-                Place::Running => {
-                    if look >= QUICK_LOOKS {
-                        std::thread::sleep(PAUSE);
-                    } else {
-                        std::thread::yield_now();
-                    }
-                    continue;
-                }
-                Place::Opens(flags) => flags,
-                Place::OpensBy(address) => {
-                    let bytes = TaskMemory::new(thread).bytes(address, 8).ok()?;
-                    u64::from_ne_bytes(bytes.try_into().ok()?) as u32 as i32
-                }
-                Place::Elsewhere => return None,
-            };
-            return (flags & libc::O_PATH == 0).then_some(OpenCall { thread, line, flags });
-        }
-        log::warn!("thread {thread} waits for the file system and is never seen to wait");
-        None
+        let line = line_of_waiting(thread)?;
+        let flags = match place(&line) {
+            Place::Opens(flags) => flags,
+            Place::OpensBy(address) => {
+                let bytes = TaskMemory::new(thread).bytes(address, 8).ok()?;
+                u64::from_ne_bytes(bytes.try_into().ok()?) as u32 as i32
+            }
+            _ => return None,
+        };
+        (flags & libc::O_PATH == 0).then_some(OpenCall { thread, line, flags })
     }
 
     /// Says on a program's stderr why its FIFO could not be opened.
