@@ -8,8 +8,8 @@ use std::time::Duration;
 
 /// Time for one command in a machine.
 const COMMAND: Duration = Duration::from_secs(600);
-/// Kills of each machine's daemon.
-const CRASHES: u32 = 17;
+/// Kills of each machine's daemon, under each of the two ways.
+const CRASHES: u32 = 50;
 /// Restarts of each machine's node.
 const RESTARTS: u32 = 1;
 /// Kills the daemon as soon as one answers.
