@@ -265,7 +265,7 @@ impl Following<'_> {
                 }
                 match stdio.input {
                     Some(to) if input.is_terminal() => {
-                        drop(Copier::start(input.as_fd(), to.as_fd())?)
+                        drop(Copier::start(input.as_fd(), to.as_fd())?);
                     }
                     Some(to) => self.offer = Some(Copier::offer(input.as_fd(), to.as_fd())?),
                     None => {}
@@ -350,9 +350,8 @@ impl Following<'_> {
                 .any(|taken| FORWARDED.contains(&taken.signal))
         };
         'all: for copier in &self.copiers {
-            while !copier.ends_within(DRAIN_STEP)
-                && !(Instant::now() > end && copier.waits_for_more())
-            {
+            let is_given_up = || Instant::now() > end && copier.waits_for_more();
+            while !copier.ends_within(DRAIN_STEP) && !is_given_up() {
                 if is_told_to_end() {
                     log::warn!("output is still held up; it is left");
                     break 'all;
