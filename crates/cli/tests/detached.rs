@@ -519,6 +519,24 @@ fn run_with_detach_keys_shows_the_first_output_and_can_be_left() {
 }
 
 #[test]
+fn cp_hands_no_socket_of_the_host_to_a_container() {
+    needs_containers!();
+    use std::os::fd::OwnedFd;
+    let cluster = Cluster::new("1");
+    let script = r#"seq 300000 >/srv/numbers; mkdir /srv/back
+        printf '#!/bin/sh\n[ -S /dev/stdin -o -S /dev/stdout ] || exec /bin/tar "$@"; exit 9' >/usr/local/bin/tar
+        chmod +x /usr/local/bin/tar; echo ready; sleep 600"#;
+    cluster.keep("job", &[], script);
+    cluster.until_logged("job", "ready");
+    let (from, to) = std::os::unix::net::UnixStream::pair().unwrap();
+    let out = cluster.0.dvs(&["cp", "job:/srv/numbers", "-"]).stdout(OwnedFd::from(from)).spawn();
+    let back = cluster.0.dvs(&["cp", "-", "job:/srv/back"]).stdin(OwnedFd::from(to)).spawn();
+    assert_eq!([out, back].map(|child| wait(child.unwrap()).code), [0, 0]);
+    cluster.good(&["exec", "job", "cmp", "/srv/numbers", "/srv/back/numbers"]);
+    cluster.end_removing(&["job"]);
+}
+
+#[test]
 fn pipes_can_be_attached() {
     needs_containers!();
     let cluster = Cluster::new("1");

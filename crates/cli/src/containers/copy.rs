@@ -6,6 +6,7 @@ use super::archive::{self, Place};
 use crate::arguments::containers::CopyArguments;
 use crate::cluster::remote::Target;
 use crate::failure::Failure;
+use crate::streams::copier::Copier;
 use crate::streams::line::{self, Line};
 use crate::streams::stdio::{self, Kind};
 use dvs_node::folders::reason;
@@ -19,9 +20,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// Most bytes kept of what the `tar` inside complains about.
 const MAX_COMPLAINT: u64 = 4096;
+/// How long more of a stream is waited for after the end of its `tar`.
+const DRAIN: Duration = Duration::from_secs(10);
 
 /// One end of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,12 +86,15 @@ fn copy(far: Option<&Target>, from: End, to: End, follow: bool) -> Result<u8, Fa
             copy_out(far, &name, &path, &target, follow)
         }
         (End::Inside(name, path), End::Stream) => {
-            send(far, &name, &path, follow, ours(std::io::stdout().as_fd())?)
+            let (output, copier) = our_output()?;
+            let sent = send(far, &name, &path, follow, output);
+            // Something inside may have kept the pipe.
+            while copier.as_ref().is_some_and(|it| !it.ends_within(DRAIN) && !it.waits_for_more()) {
+            }
+            sent
         }
         (End::Here(source), End::Inside(name, path)) => copy_in(far, &source, &name, &path, follow),
-        (End::Stream, End::Inside(name, path)) => {
-            take(far, &name, &path, ours(std::io::stdin().as_fd())?)
-        }
+        (End::Stream, End::Inside(name, path)) => take(far, &name, &path, our_input()?),
         (End::Inside(..), End::Inside(..)) => Err(Failure::new(
             "one end must be on this machine; copy in two steps, or: dvs cp A:PATH - | dvs cp - B:PATH",
         )),
@@ -209,10 +216,32 @@ fn null() -> Result<OwnedFd, Failure> {
     file.map(OwnedFd::from).map_err(|error| streams(&error))
 }
 
-/// One of our streams, for a tar inside.
-fn ours(fd: BorrowedFd<'_>) -> Result<OwnedFd, Failure> {
+/// Our input, for a tar inside.
+fn our_input() -> Result<OwnedFd, Failure> {
+    let ours = std::io::stdin();
+    if let Some(input) = handed_over(ours.as_fd())? {
+        return Ok(input);
+    }
+    let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
+    Copier::start(ours.as_fd(), writer.as_fd())?;
+    Ok(reader.into())
+}
+
+/// Our output, for a tar inside; and who copies it, if that is a pipe in its place.
+fn our_output() -> Result<(OwnedFd, Option<Copier>), Failure> {
+    let ours = std::io::stdout();
+    if let Some(output) = handed_over(ours.as_fd())? {
+        return Ok((output, None));
+    }
+    let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
+    Ok((writer.into(), Some(Copier::start(reader.as_fd(), ours.as_fd())?)))
+}
+
+/// A duplicate of one of our streams; none of a socket, which would lead into the host's network.
+fn handed_over(fd: BorrowedFd<'_>) -> Result<Option<OwnedFd>, Failure> {
     match stdio::kind(fd).map_err(|error| streams(&error))? {
-        Kind::Harmless | Kind::Socket => fd.try_clone_to_owned().map_err(|error| streams(&error)),
+        Kind::Harmless => fd.try_clone_to_owned().map(Some).map_err(|error| streams(&error)),
+        Kind::Socket => Ok(None),
         Kind::Terminal => {
             Err(Failure::new("a tar stream is no text for a terminal; connect a pipe or file"))
         }
