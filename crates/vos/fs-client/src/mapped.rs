@@ -17,8 +17,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// How long the token stays after its first page has come, so that programs get something done with it.
-const STAY: Duration = Duration::from_millis(2);
+/// How long the token stays after its first page has come, so that programs get something done with it: at least,
+/// and at most.
+const STAY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
+/// Between these it stays so many times as long as that page took. Programs need several pages for one step, and on a
+/// slow node or link a fixed time would be over before they had them.
+const PAGES_PER_STAY: u32 = 8;
 /// How long a fault lets the first sweep go on; each further sweep gets as much more.
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
 /// Most sweeps that faults may spoil; then these fail, and their programs get `SIGBUS`.
@@ -29,7 +33,7 @@ enum Token {
     #[default]
     Away,
     Asked,
-    /// Since then; `None`: its first page is still on its way.
+    /// Until then at least; `None`: its first page is still on its way.
     Here(Option<Instant>),
     /// In the sweep with this number, which is spoilt if a fault was served meanwhile.
     Leaving {
@@ -156,8 +160,10 @@ impl Client {
             return Err(errno);
         }
         self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(None));
+        let asked = Instant::now();
         let pages = read();
-        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now())));
+        let stay = (asked.elapsed() * PAGES_PER_STAY).clamp(STAY[0], STAY[1]);
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now() + stay)));
         pages
     }
 
@@ -187,7 +193,7 @@ impl Client {
             state = match state.token(inode) {
                 // The wish for it has overtaken the token.
                 Token::Asked | Token::Here(None) => mapped.changed.wait(state).unwrap(),
-                Token::Here(Some(since)) => match STAY.checked_sub(since.elapsed()) {
+                Token::Here(Some(until)) => match until.checked_duration_since(Instant::now()) {
                     Some(rest) => mapped.changed.wait_timeout(state, rest).unwrap().0,
                     None => break,
                 },
