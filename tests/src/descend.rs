@@ -26,6 +26,16 @@ pub fn adopt_orphans() -> anyhow::Result<()> {
 /// children in `own` (which their owner waits for) are not.
 #[must_use]
 pub fn list(own: &[u32]) -> Vec<Descendant> {
+    walk(|child| !own.contains(&child))
+}
+
+/// The same, but nothing is reaped: for callers whose other threads start and wait for children.
+#[must_use]
+pub fn look() -> Vec<Descendant> {
+    walk(|_| false)
+}
+
+fn walk(reaps: impl Fn(u32) -> bool) -> Vec<Descendant> {
     let mut found = Vec::new();
     let mut queue = vec![std::process::id()];
     let this = std::process::id();
@@ -36,7 +46,7 @@ pub fn list(own: &[u32]) -> Vec<Descendant> {
             for pid in text.split_whitespace().filter_map(|word| word.parse::<u32>().ok()) {
                 let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
                 if stat.contains(") Z ") {
-                    if parent == this && !own.contains(&pid) {
+                    if parent == this && reaps(pid) {
                         let target = i32::try_from(pid).unwrap_or(0);
                         let _ = dvs_sys::process::wait(target, libc::WNOHANG, 0);
                     }

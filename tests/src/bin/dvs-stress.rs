@@ -382,16 +382,24 @@ impl Stress {
     }
 
     fn restarts(&self) -> anyhow::Result<String> {
-        let kills = self.count(6, 100);
         let folder = self.fresh_folder()?;
         self.good(&["node", "start"])?;
+        let outcome = self.load_under_kills(&folder);
+        self.good(&["node", "stop", "--all", "--force"])?;
+        let told = outcome?;
+        self.nothing_left()?;
+        Ok(told)
+    }
+
+    fn load_under_kills(&self, folder: &Path) -> anyhow::Result<String> {
+        let kills = self.count(6, 100);
         self.good(&["run", "-d", "--name", "load", "--", "bash", "-c", LOAD])?;
         let mut counts = self.dvs.dvs();
-        counts.args(["exec", "-w"]).arg(&folder).args(["load", "--", "bash", "-c", COUNT]);
+        counts.args(["exec", "-w"]).arg(folder).args(["load", "--", "bash", "-c", COUNT]);
         let counts = counts.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let over = AtomicBool::new(false);
         let outcome = std::thread::scope(|scope| {
-            let programs = scope.spawn(|| self.programs_in_a_row(&folder, &over));
+            let programs = scope.spawn(|| self.programs_in_a_row(folder, &over));
             let killed = self.kill_below_load(kills);
             over.store(true, Ordering::SeqCst);
             let programs = programs.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
@@ -399,26 +407,21 @@ impl Stress {
         });
         std::fs::write(folder.join("stop"), "")?;
         let counts = counts.wait_with_output()?;
-        let outcome = outcome.and_then(|programs| {
-            let lines = String::from_utf8_lossy(&counts.stdout);
-            let numbers = lines.lines().map(|line| line.parse().unwrap_or(0));
-            let whole = numbers.eq(1..=lines.lines().count());
-            ensure!(counts.status.code() == Some(9) && whole, "exec: {}: {lines}", counts.status);
-            let status = self.good(&["wait", "load"])?;
-            let output = self.good(&["logs", "load"])?;
-            ensure!(status == "7\n", "status {status}output: {output}");
-            self.good(&["rm", "load"])?;
-            Ok((output, programs))
-        });
-        self.good(&["node", "stop", "--all", "--force"])?;
-        let (output, programs) = outcome?;
+        let programs = outcome?;
+        let lines = String::from_utf8_lossy(&counts.stdout);
+        let numbers = lines.lines().map(|line| line.parse().unwrap_or(0));
+        let whole = numbers.eq(1..=lines.lines().count());
+        ensure!(counts.status.code() == Some(9) && whole, "exec: {}: {lines}", counts.status);
+        let status = self.good(&["wait", "load"])?;
+        let output = self.good(&["logs", "load"])?;
+        ensure!(status == "7\n", "status {status}output: {output}");
+        self.good(&["rm", "load"])?;
         let wrong: Vec<&str> = output.lines().filter(|line| line.contains("wrong")).collect();
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
         let numbers: Vec<u64> = output.lines().filter_map(|line| line.parse().ok()).collect();
         ensure!(numbers.iter().copied().eq(1..=numbers.len() as u64), "lines are lost: {output}");
         let ends = output.lines().filter(|line| line.starts_with("end of")).count();
         ensure!(ends == 4, "{output}");
-        self.nothing_left()?;
         Ok(format!(
             "{kills} daemons killed under {} programs in a row, and {programs} of dvs exec",
             numbers.len()
@@ -449,11 +452,14 @@ impl Stress {
             command.args(["exec", "-w"]).arg(folder).args(["load", "--", "sh", "-c", &script]);
             let output = command.stdin(Stdio::null()).output()?;
             let errors = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.code() == Some(3), "exec {count}: {}: {errors}", output.status);
+            let right = output.status.code() == Some(3) && errors.is_empty();
+            ensure!(right, "exec {count}: {}: {errors}", output.status);
         }
         let ran = std::fs::read_to_string(folder.join("execs"))?;
-        let wanted: String = (1..=count).map(|number| format!("{number}\n")).collect();
-        ensure!(ran == wanted, "of {count} programs of exec ran: {ran}");
+        let mut lines = ran.lines();
+        let wrong = (1..=count).find(|number| lines.next() != Some(&number.to_string()));
+        ensure!(wrong.is_none(), "program {wrong:?} of exec did not run once");
+        ensure!(lines.next().is_none(), "the last program of exec ran twice");
         Ok(count)
     }
 
@@ -463,7 +469,7 @@ impl Stress {
         for round in 0..kills {
             let started = Instant::now();
             let daemon = loop {
-                let all = descend::list(&[]);
+                let all = descend::look();
                 let found = all.iter().find(|it| it.name == "dvs-n1" && it.pid != killed);
                 if let Some(daemon) = found {
                     break daemon.pid;
@@ -529,7 +535,8 @@ files() { # a folder
   while [ ! -e stop ]; do i=$((i+1))
     mkdir $1 && echo $i >$1/a && mv $1/a $1/b && [ "$(cat $1/b)" = $i ] && ln $1/b $1/c &&
       echo more >>$1/c && [ "$(wc -l <$1/b)" = 2 ] && ln -s b $1/d && [ "$(head -n1 $1/d)" = $i ] &&
-      exec 7<>$1/e && rm $1/e && echo $i >&7 && exec 7>&- && rm -r $1 || echo "wrong: files $1 $i"
+      exec 7<>$1/e && rm $1/e && echo $i >&7 && exec 7>&- && rm -r $1 ||
+      { echo "wrong: files $1 $i:" $(ls -li $1; head $1/*); rm -rf $1; }
   done
   echo "end of files, $i rounds"
 }
@@ -550,7 +557,8 @@ programs() {
   done
   echo "end of programs, $i rounds"
 }
-files shared & files /var/tmp/own & build & programs & wait
+exec 2> >(sed -u 's/^/wrong: /')
+files shared & files /var/tmp/own & build & programs & wait $(jobs -p)
 exit 7
 "##;
 
