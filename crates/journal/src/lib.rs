@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, compiler_fence};
 use std::sync::{Mutex, PoisonError};
 use store::{Key, Memory, Store};
 
@@ -34,6 +34,8 @@ impl Memory for SharedMemory {
         if let Some(place) = self.bytes_mut().get_mut(at..at + bytes.len()) {
             place.copy_from_slice(bytes);
         }
+        // The process may die between any two instructions: stores must happen in the order of the program.
+        compiler_fence(Ordering::SeqCst);
     }
 
     fn clear(&mut self, start: usize, length: usize) {

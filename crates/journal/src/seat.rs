@@ -12,6 +12,7 @@
 
 use crate::store::Memory;
 use dvs_sys::shared::SharedMemory;
+use std::os::fd::OwnedFd;
 
 /// Where the request begins; before it are the answer and what is known of it.
 const REQUEST: usize = 4096;
@@ -41,7 +42,20 @@ impl Seat {
     /// # Errors
     /// When there is no memory.
     pub fn new(length: usize) -> std::io::Result<Seat> {
-        let mut memory = SharedMemory::new(c"dvs-seat", REQUEST + length.next_multiple_of(4096))?;
+        Seat::over(SharedMemory::new(c"dvs-seat", REQUEST + length.next_multiple_of(4096))?)
+    }
+
+    /// A seat of a predecessor.
+    ///
+    /// # Errors
+    /// When the descriptor is none of a seat.
+    pub fn open(memory: OwnedFd) -> std::io::Result<Seat> {
+        Seat::over(SharedMemory::map(memory)?)
+    }
+
+    /// Every page must be mapped in this process: where the kernel would have to do that for one that is being
+    /// killed, it fails the request with `EIO`.
+    fn over(mut memory: SharedMemory) -> std::io::Result<Seat> {
         memory.populate()?;
         Ok(Seat(memory))
     }
@@ -50,12 +64,6 @@ impl Seat {
     #[must_use]
     pub fn memory(&self) -> &SharedMemory {
         &self.0
-    }
-}
-
-impl From<SharedMemory> for Seat {
-    fn from(memory: SharedMemory) -> Seat {
-        Seat(memory)
     }
 }
 

@@ -26,7 +26,6 @@ use dvs_journal::seat::Seat;
 use dvs_journal::store::Key;
 use dvs_linux::{LastingCalls, Personality, ProgramRef};
 use dvs_net::publish::{Published, Reserved};
-use dvs_sys::shared::SharedMemory;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -279,7 +278,7 @@ impl Lasting {
     /// When there is no memory.
     pub(crate) fn calls(&self) -> std::io::Result<LastingCalls> {
         let seat = match self.left().calls.take() {
-            Some(memory) => Seat::from(SharedMemory::map(memory)?),
+            Some(memory) => Seat::open(memory)?,
             None => {
                 let seat = Seat::new(4096)?;
                 self.keeping.keep(CALLS, 0, &[seat.memory().as_fd()]);

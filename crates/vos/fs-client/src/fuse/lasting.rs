@@ -19,7 +19,6 @@ use dvs_journal::seat::{self, Seat};
 use dvs_journal::store::Key;
 use dvs_sys::fuse::reply::Body;
 use dvs_sys::fuse::{Device, Operation, Request};
-use dvs_sys::shared::SharedMemory;
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -85,7 +84,7 @@ impl Estate {
         let numbered = |(key, value): (Key, u64)| (key.first, value);
         let mut desks = Vec::new();
         for (device, memory) in seats {
-            let seat = Seat::from(SharedMemory::map(memory)?);
+            let seat = Seat::open(memory)?;
             desks.push(Desk { device: Arc::new(Device::from(device)), seat });
         }
         let agreed = journal.take::<u64>(AGREED).first().map(|(_, flags)| *flags);
@@ -99,6 +98,12 @@ impl Estate {
             .partition(|(_, file)| !begun.contains(&file.request));
         for (handle, _) in again {
             journal.remove(Key::new(FILE, handle));
+        }
+        for desk in &mut desks {
+            // A closing that was done is not done again: its handle may be given to another file before that.
+            if desk.closing().is_some_and(|closed| files.iter().all(|(open, _)| *open != closed)) {
+                desk.seat.keep_answer(0, &[]);
+            }
         }
         let nodes = journal.take::<u64>(NODE).into_iter().map(numbered).collect();
         let held = Left::take(journal, &begun);
@@ -137,8 +142,12 @@ impl Estate {
         let journal = Arc::clone(&lasting.journal);
         client.outlive(&journal, self.held);
         let known: std::collections::HashSet<u64> = known.iter().copied().collect();
-        let nodes = self.nodes.into_iter().filter(|(number, _)| known.contains(number));
-        let nodes = Nodes::lasting(Arc::clone(&journal), nodes);
+        let (nodes, lost): (Vec<_>, Vec<_>) =
+            self.nodes.into_iter().partition(|(number, _)| known.contains(number));
+        if !lost.is_empty() {
+            log::warn!("{} objects that programs may use are not known any more", lost.len());
+        }
+        let nodes = Nodes::lasting(Arc::clone(&journal), nodes.into_iter());
         let session = Session::new(client, hooks, options.alone, Some(lasting), nodes);
         session.agree(self.agreed);
         let session = Arc::new(session);
@@ -191,6 +200,17 @@ impl Desk {
         (self.seat.left() == seat::Left::Request).then(|| self.request().1)
     }
 
+    /// The handle that such a request closes.
+    fn closing(&self) -> Option<u64> {
+        self.unanswered()?;
+        match Request::decode(self.request().0, false)?.operation? {
+            Operation::Release { handle, .. } | Operation::ReleaseDir { handle, .. } => {
+                Some(handle)
+            }
+            _ => None,
+        }
+    }
+
     /// Serves what is in the seat and answers it; `before` as in [`Session::serve`].
     pub(super) fn answer(
         &mut self,
@@ -208,6 +228,9 @@ impl Desk {
             }),
             None => Ok(Answer::Nothing),
         };
+        if let Err(errno @ (libc::ESTALE | libc::EIO | libc::EBADF)) = served {
+            log::warn!("errno {errno} for {:?}", Request::decode(bytes, false).map(|it| it.header));
+        }
         self.reply(unique, served, body);
         self.seat.leave();
         if let Some(lasting) = &session.lasting {
