@@ -356,8 +356,7 @@ fn usage_limits_and_events_are_told() {
     assert!(cluster.good(&["stats", "--no-stream", "busy"]).starts_with("CONTAINER "));
     let ran = cluster.0.output(&["update", "--memory", "1g", "--cpus", "1", "busy"]);
     assert_eq!(ran.out, "busy\n");
-    // The container has no group for its CPU time.
-    assert!(ran.code == 0 && ran.err.contains("--cpus"), "{ran:?}");
+    assert_eq!(ran.code, 0, "{ran:?}");
     let limits = &cluster.inspect("busy")["limits"];
     assert_eq!((&limits["memory_bytes"], &limits["cpus"]), (&(1 << 30).into(), &1.0.into()));
     metrics_are_served(&cluster);
@@ -516,6 +515,38 @@ fn run_with_detach_keys_shows_the_first_output_and_can_be_left() {
     assert_eq!(cluster.inspect("long")["state"], "running");
     cluster.complains(&["run", "-it", "--detach-keys=a", "true"], &["needs a terminal"]);
     cluster.end_removing(&["brief", "long"]);
+}
+
+#[test]
+fn a_program_of_exec_can_be_left_and_writes_on() {
+    needs_containers!();
+    use dvs_sys::terminal;
+    let cluster = Cluster::new("2");
+    let (ours, theirs) = terminal::open_pair(std::path::Path::new(terminal::PTMX)).unwrap();
+    let mut typing = std::fs::File::from(ours);
+    // Far more than a terminal holds, after the keys and after the death of a daemon.
+    let script = "echo up; read line; echo got $line; for step in 1 2; do
+        until [ -e /tmp/go$step ]; do sleep 0.02; done; seq 100000 && : >/tmp/did$step; done";
+    for nodes in ["1", "2"] {
+        cluster.good(&["run", "-d", "--nodes", nodes, "--name", "it", "sleep", "600"]);
+        let copy = || Stdio::from(theirs.try_clone().unwrap());
+        let mut exec = cluster.0.dvs(&["exec", "-it", "it", "sh", "-c", script]);
+        let child = exec.stdin(copy()).stdout(copy()).stderr(copy()).spawn().unwrap();
+        read_until(&mut typing, "up");
+        typing.write_all(b"this\n").unwrap();
+        read_until(&mut typing, "got this");
+        typing.write_all(&[0x10, 0x11]).unwrap();
+        assert_eq!(wait(child).code, 0);
+        for step in [1, 2] {
+            cluster.good(&["exec", "it", "touch", &format!("/tmp/go{step}")]);
+            let did = ["exec", "it", "test", "-e", &format!("/tmp/did{step}")];
+            eventually("it has written all", || cluster.0.output(&did).code == 0);
+            cluster.0.kill_daemon();
+        }
+        cluster.good(&["rm", "-f", "it"]);
+    }
+    cluster.complains(&["exec", "-it", "--detach-keys=ctrl-", "it", "true"], &["ctrl-LETTER"]);
+    cluster.end_removing(&[]);
 }
 
 #[test]

@@ -42,10 +42,14 @@ macro_rules! needs_cgroups {
 
 const FOREVER: &str = "up; exec sleep 1000";
 
-fn stays_paused(limits: &[&str]) {
-    let cluster = Cluster::new("2");
+/// `without`: for `DVS_WITHOUT`.
+fn stays_paused(without: &str) {
+    let cluster = Cluster(world::World::new());
+    let mut start = cluster.0.dvs(&["node", "start", "--count", "2"]);
+    start.env("DVS_WITHOUT", without);
+    world::finish(start).good();
     for nodes in ["1", "2"] {
-        let words = [&["--nodes", nodes, "-p", "80"], limits].concat();
+        let words = ["--nodes", nodes, "-p", "80"];
         cluster.keep(&words, "up; while :; do echo >>count; sleep 0.01; done");
         let mut reads = cluster.begin(&["exec", "-i", "it", "sh", "-c", "echo up; cat; exit 5"]);
         read_until(reads.stdout.as_mut().unwrap(), "up");
@@ -74,13 +78,13 @@ fn stays_paused(limits: &[&str]) {
 #[test]
 fn a_pause_by_the_freezer_outlives_the_daemon() {
     needs_cgroups!();
-    stays_paused(&["-m", "100m"]);
+    stays_paused("");
 }
 
 #[test]
 fn a_pause_by_signals_outlives_the_daemon() {
     needs_containers!();
-    stays_paused(&[]);
+    stays_paused("cgroups");
 }
 
 #[test]
@@ -220,6 +224,32 @@ fn an_update_is_shown_or_fails_as_a_whole() {
         assert_eq!(cluster.inspect("it")["limits"]["memory_bytes"], 150 << 20);
         cluster.good(&["rm", "-f", "it"]);
     }
+    cluster.end();
+}
+
+#[test]
+fn a_limit_can_be_added_and_taken_away() {
+    needs_cgroups!();
+    let cluster = Cluster::new("2");
+    let many = "for i in $(seq 60); do sleep 0.5 & done; wait";
+    let forks = || cluster.0.output(&["exec", "it", "sh", "-c", many]).code == 0;
+    for nodes in ["1", "2"] {
+        cluster.keep(&["--nodes", nodes, "--place", "home"], FOREVER);
+        assert!(cluster.good(&["stats", "--no-stream", "--json"]).contains("limit_bytes\":null"));
+        let ran = cluster.0.output(&["update", "--pids", "30", "--cpus", "1", "-m", "1g", "it"]);
+        assert_eq!((ran.code, ran.err.as_str()), (0, ""));
+        assert!(!forks());
+        cluster.good(&["update", "--pids", "-1", "--cpus", "-1", "-m", "-1", "it"]);
+        assert!(forks());
+        assert!(cluster.inspect("it")["limits"]["memory_bytes"].is_null());
+        cluster.good(&["rm", "-f", "it"]);
+    }
+    cluster.complains(&["update", "--pids", "0", "it"], &["--pids 0"]);
+    let mut followed = cluster.begin(&["run", "-i", "--name", "it", "sh", "-c", "echo up; cat"]);
+    read_until(followed.stdout.as_mut().unwrap(), "up");
+    cluster.complains(&["update", "--pids", "30", "it"], &["no cgroups", "-d"]);
+    drop(followed.stdin.take());
+    assert_eq!(wait(followed).code, 0);
     cluster.end();
 }
 

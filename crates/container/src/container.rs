@@ -219,7 +219,7 @@ impl Container {
     }
 
     /// Stops everything in the container, or lets it go on: by its cgroup freezer (launcher included;
-    /// the guest sees nothing), or, in a container without limits, which has none, by `SIGSTOP` and
+    /// the guest sees nothing), or, in a container that has none, by `SIGSTOP` and
     /// `SIGCONT` to all processes of the guest.
     ///
     /// # Errors

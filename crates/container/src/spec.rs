@@ -202,6 +202,23 @@ pub struct Limits {
     pub pids: Option<u64>,
 }
 
+impl Limits {
+    /// Limits that hold nothing back. A container gets their cgroups where that can be done, without a warning
+    /// where not, so that it can be limited while it runs.
+    pub const OPEN: Limits =
+        Limits { milli_cpus: Some(u32::MAX), memory: Some(u64::MAX), pids: Some(u32::MAX as u64) };
+
+    /// Without those that are [open](Limits::OPEN).
+    #[must_use]
+    pub fn binding(self) -> Limits {
+        Limits {
+            milli_cpus: self.milli_cpus.filter(|_| self.milli_cpus != Limits::OPEN.milli_cpus),
+            memory: self.memory.filter(|_| self.memory != Limits::OPEN.memory),
+            pids: self.pids.filter(|_| self.pids != Limits::OPEN.pids),
+        }
+    }
+}
+
 /// Clocks of a container against the host's, nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClockOffsets {

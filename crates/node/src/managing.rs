@@ -212,11 +212,18 @@ pub struct NewLimits {
 }
 
 impl NewLimits {
+    /// In the place of a limit of CPU time: there is none any more.
+    pub const NO_CPUS: u32 = u32::MAX;
+    /// The same for memory.
+    pub const NO_MEMORY: u64 = u64::MAX;
+    /// The same for processes.
+    pub const NO_PIDS: u32 = u32::MAX;
+
     /// Puts them in the place of those in a container's options.
     pub(crate) fn apply(&self, options: &mut ContainerOptions) {
-        options.millicpus = self.millicpus.or(options.millicpus);
-        options.memory = self.memory.or(options.memory);
-        options.pids = self.pids.or(options.pids);
+        options.millicpus = self.millicpus.or(options.millicpus).filter(|it| *it != Self::NO_CPUS);
+        options.memory = self.memory.or(options.memory).filter(|it| *it != Self::NO_MEMORY);
+        options.pids = self.pids.or(options.pids).filter(|it| *it != Self::NO_PIDS);
     }
 }
 

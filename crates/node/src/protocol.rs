@@ -378,6 +378,13 @@ pub struct ContainerOptions {
     pub trusted_network: Option<Subnet>,
 }
 
+impl ContainerOptions {
+    /// Whether it has a limit of CPU time, memory or processes.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.millicpus.is_some() || self.memory.is_some() || self.pids.is_some()
+    }
+}
+
 /// Size of a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WindowSize {

@@ -194,8 +194,13 @@ impl Features {
 #[must_use]
 pub fn direct_mmap() -> bool {
     static PRESENT: OnceLock<bool> = OnceLock::new();
-    let wanted = || std::env::var_os("DVS_WITHOUT").is_none_or(|name| name != "direct-mmap");
-    *PRESENT.get_or_init(|| version() >= (6, 6) && wanted())
+    *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("direct-mmap"))
+}
+
+/// Whether `DVS_WITHOUT` names this: tests have a machine do without what it has.
+#[must_use]
+pub fn is_left_out(feature: &str) -> bool {
+    std::env::var_os("DVS_WITHOUT").is_some_and(|name| name == feature)
 }
 
 fn version() -> (u32, u32) {

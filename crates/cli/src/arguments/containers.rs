@@ -217,7 +217,7 @@ pub(crate) struct AttachArguments {
     #[arg(long)]
     pub(crate) no_stdin: bool,
     /// Keys that leave it to itself: ctrl-LETTER or characters, with commas between.
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
+    #[arg(long, value_name = "KEYS", default_value = crate::streams::detach::USUAL)]
     pub(crate) detach_keys: String,
     /// Which.
     #[arg(value_name = "DC")]
@@ -294,19 +294,19 @@ pub(crate) struct EventsArguments {
 #[command(after_help = "Examples:
   dvs update --cpus 1.5 --memory 2g web
   dvs update --restart unless-stopped web
+  dvs update --pids -1 web            no limit any more
 
-A limit takes effect at once where the container was started with one of its kind, else at its next
-start, which is then said.")]
+Limits take effect at once. A container that was run without -d and without any limit can get none.")]
 pub(crate) struct UpdateArguments {
-    /// CPUs it may use on each node.
-    #[arg(long, value_name = "N")]
+    /// CPUs it may use on each node; -1: all.
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) cpus: Option<String>,
-    /// Memory it may use on each node.
-    #[arg(short, long, value_name = "SIZE")]
+    /// Memory it may use on each node; -1: all.
+    #[arg(short, long, value_name = "SIZE", allow_negative_numbers = true)]
     pub(crate) memory: Option<String>,
-    /// Processes and threads it may have on each node.
-    #[arg(long, value_name = "N", alias = "pids-limit", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) pids: Option<u32>,
+    /// Processes and threads it may have on each node; -1: any number.
+    #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true)]
+    pub(crate) pids: Option<String>,
     /// When it is started again.
     #[arg(long, value_name = "POLICY")]
     pub(crate) restart: Option<String>,

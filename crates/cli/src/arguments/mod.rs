@@ -404,6 +404,9 @@ pub(crate) struct ExecArguments {
     /// Return at once and leave it running; its output is dropped.
     #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
     pub(crate) detach: bool,
+    /// With -it: keys that leave it running, with its output dropped; '' for none.
+    #[arg(long, value_name = "KEYS", default_value = crate::streams::detach::USUAL)]
+    pub(crate) detach_keys: String,
     #[command(flatten)]
     pub(crate) program: ProgramArguments,
     /// The container; `dvs dc ls` lists them.

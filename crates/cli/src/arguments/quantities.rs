@@ -23,6 +23,27 @@ pub(crate) fn millicpus(word: &str) -> Result<u32, Failure> {
     Ok((cpus * 1000.0).round() as u32)
 }
 
+/// A number of processes.
+///
+/// # Errors
+/// A sentence that quotes the word.
+pub(crate) fn pids(word: &str) -> Result<u32, Failure> {
+    let count = word.parse().ok().filter(|count| *count > 0);
+    count.ok_or_else(|| Failure::new(format!("--pids {word}: give a number above 0, or -1")))
+}
+
+/// A limit, if one is given; `none` for `-1`.
+///
+/// # Errors
+/// Those of `parse`.
+pub(crate) fn limit<T>(
+    word: Option<&str>,
+    none: T,
+    parse: fn(&str) -> Result<T, Failure>,
+) -> Result<Option<T>, Failure> {
+    word.map(|word| if word == "-1" { Ok(none) } else { parse(word) }).transpose()
+}
+
 /// `512m`, `2g`, `1048576`: bytes.
 ///
 /// # Errors

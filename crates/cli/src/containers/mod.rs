@@ -445,10 +445,11 @@ pub(crate) fn check_files(arguments: &NamesArguments) -> Result<u8, Failure> {
 /// # Errors
 /// See [`each`]; and when nothing is to be changed.
 pub(crate) fn update(arguments: &UpdateArguments) -> Result<u8, Failure> {
+    let UpdateArguments { cpus, memory, pids, .. } = arguments;
     let limits = NewLimits {
-        millicpus: arguments.cpus.as_deref().map(quantities::millicpus).transpose()?,
-        memory: arguments.memory.as_deref().map(quantities::memory).transpose()?,
-        pids: arguments.pids,
+        millicpus: quantities::limit(cpus.as_deref(), NewLimits::NO_CPUS, quantities::millicpus)?,
+        memory: quantities::limit(memory.as_deref(), NewLimits::NO_MEMORY, quantities::memory)?,
+        pids: quantities::limit(pids.as_deref(), NewLimits::NO_PIDS, quantities::pids)?,
         restart: arguments.restart.as_deref().map(quantities::restart).transpose()?,
     };
     if limits == NewLimits::default() {

@@ -15,6 +15,7 @@ use crate::cluster::nodes::{self, Reached};
 use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
 use crate::streams::attach::{self, Signals, Streams};
+use crate::streams::detach::DetachKeys;
 use crate::streams::line::{self, Line};
 use dvs_node::client::Client;
 use dvs_node::cluster::Ephemeral;
@@ -50,7 +51,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     let signals = Signals::take()?;
     let (mut options, mut program) = options(&arguments)?;
     program.ignored_signals = signals.ignored();
-    let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty)?;
+    let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty, None)?;
     program.terminal = streams.terminal();
 
     let folders = Folders::of_process();
@@ -132,12 +133,14 @@ pub(crate) fn exec(arguments: ExecArguments) -> Result<u8, Failure> {
     if let Some(directory) = &arguments.program.workdir {
         begin_in(&mut program, Path::new("/").join(directory));
     }
+    let keys = DetachKeys::parse(&arguments.detach_keys)?;
     if arguments.detach {
         return detached::exec(arguments.container, program);
     }
     let signals = Signals::take()?;
     program.ignored_signals = signals.ignored();
-    let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty)?;
+    let streams =
+        Streams::arrange(arguments.program.interactive, arguments.program.tty, Some(keys))?;
     program.terminal = streams.terminal();
     let mut line = Line::to(&arguments.container)?;
     let request = Request::Exec(arguments.container, Box::new(program), line::ticket());

@@ -2,6 +2,7 @@
 
 use crate::failure::{Failure, print_warning};
 use crate::streams::copier::Copier;
+use crate::streams::detach::{DetachKeys, Typing};
 use crate::streams::line::Line;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
@@ -103,6 +104,8 @@ pub(crate) enum Streams {
     Terminal {
         /// Our input goes to it.
         interactive: bool,
+        /// Those that leave the program, if it can be left.
+        keys: Option<DetachKeys>,
     },
 }
 
@@ -111,9 +114,17 @@ impl Streams {
     ///
     /// # Errors
     /// Where they cannot be had.
-    pub(crate) fn arrange(interactive: bool, tty: bool) -> Result<Streams, Failure> {
+    pub(crate) fn arrange(
+        interactive: bool,
+        tty: bool,
+        keys: Option<DetachKeys>,
+    ) -> Result<Streams, Failure> {
         if tty {
-            Ok(Streams::Terminal { interactive })
+            // What comes from a pipe is data, whatever is in it.
+            Ok(Streams::Terminal {
+                interactive,
+                keys: keys.filter(|_| std::io::stdin().is_terminal()),
+            })
         } else {
             stdio::arrange(interactive).map(Streams::Plain)
         }
@@ -159,6 +170,8 @@ pub(crate) fn follow(
         offer: None,
         terminal: None,
         raw: None,
+        typing: None,
+        leaves: false,
         interrupted: None,
         early: None,
         last_moment: None,
@@ -178,6 +191,9 @@ struct Following<'a> {
     offer: Option<Copier>,
     terminal: Option<OwnedFd>,
     raw: Option<Raw>,
+    typing: Option<Typing>,
+    /// The keys were typed, and the node was told.
+    leaves: bool,
     /// When ^C came last.
     interrupted: Option<Instant>,
     /// A signal that ends programs came before the program was known to run, and when.
@@ -202,11 +218,20 @@ impl Following<'_> {
             let input = std::io::stdin();
             let mut waits =
                 vec![Poll::readable(self.line.as_fd()), Poll::readable(self.signals.as_fd())];
-            waits.extend(self.raw.as_ref().map(|_| terminal::hang_up(&input)));
+            let mut add = |wait| {
+                waits.push(wait);
+                waits.len() - 1
+            };
+            let hang_up = self.raw.as_ref().map(|_| add(terminal::hang_up(&input)));
+            let keys = self.typing.as_ref().map(|typing| add(Poll::readable(typing.as_fd())));
             descriptor::poll(&mut waits, limit)
                 .map_err(|error| Failure::new(format!("waiting for the program: {error}")))?;
-            let [answer, signal, hung_up] =
-                [0, 1, 2].map(|index| waits.get(index).is_some_and(|wait| wait.ready != 0));
+            let [answer, signal, hung_up, typed] = [Some(0), Some(1), hang_up, keys]
+                .map(|index| index.and_then(|it| waits.get(it)).is_some_and(|it| it.ready != 0));
+            if typed {
+                (self.typing, self.leaves) = (None, true);
+                self.line.signal(Request::Detach)?;
+            }
             if hung_up {
                 self.raw = None;
                 self.last_moment = Some(Instant::now() + HUNG_UP);
@@ -217,7 +242,14 @@ impl Following<'_> {
             }
             if answer {
                 let ours = self.streams.as_ref().map(Streams::descriptors).unwrap_or_default();
-                let Some((response, descriptors)) = self.line.receive(&ours)? else { continue };
+                let Some((response, descriptors)) = self.line.receive(&ours)? else {
+                    if self.leaves && self.line.is_heard() {
+                        // The output goes on, and is not waited for.
+                        self.copiers.clear();
+                        return Ok(Ended { how: EndedHow::Exited(0), statistics: None });
+                    }
+                    continue;
+                };
                 match response {
                     // By another daemon, which goes on with it.
                     Response::Started { .. } if self.started => {}
@@ -271,7 +303,7 @@ impl Following<'_> {
                     None => {}
                 }
             }
-            Some(Streams::Terminal { interactive }) => {
+            Some(Streams::Terminal { interactive, keys }) => {
                 let master = descriptors.into_iter().next().ok_or_else(|| {
                     Failure::new("the node gave no terminal; are both of the same version of dvs?")
                 })?;
@@ -279,7 +311,10 @@ impl Following<'_> {
                 self.copiers.push(Copier::start(master.as_fd(), output.as_fd())?);
                 if interactive {
                     self.raw = Some(Raw::enter()?);
-                    Copier::start(input.as_fd(), master.as_fd())?;
+                    match keys {
+                        Some(keys) => self.typing = Some(Typing::start(master.as_fd(), keys)?),
+                        None => drop(Copier::start(input.as_fd(), master.as_fd())?),
+                    }
                 }
                 self.terminal = Some(master);
             }

@@ -5,20 +5,14 @@ use crate::arguments::containers::AttachArguments;
 use crate::containers::logs::Form;
 use crate::failure::Failure;
 use crate::streams::attach::Signals;
-use crate::streams::detach::DetachKeys;
+use crate::streams::detach::{DetachKeys, Typing};
 use crate::streams::line::Line;
 use crate::streams::terminal::{self, Raw};
 use dvs_node::managing::{ManageRequest, ManageResponse};
 use dvs_node::protocol::{Request, Response};
 use dvs_sys::descriptor::{self, Poll};
-use dvs_sys::poll::EventFd;
-use std::fs::File;
-use std::io::{IsTerminal, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
-
-/// Bytes moved at a time.
-const CHUNK: usize = 16 << 10;
+use std::io::IsTerminal;
+use std::os::fd::AsFd;
 
 /// `dvs attach`.
 ///
@@ -60,29 +54,18 @@ pub(crate) fn follow(
             raw = Some(Raw::enter()?);
         }
     }
-    // Readable when the keys were typed.
-    let left = Arc::new(EventFd::new().map_err(|error| failed(&error))?);
-    if let Some((to, keys)) = input.as_ref().zip(keys) {
-        let to = to.try_clone().map_err(|error| failed(&error))?;
-        let left = Arc::clone(&left);
-        std::thread::Builder::new()
-            .name("input".into())
-            .spawn(move || type_into(to, keys, &left))
-            .map_err(|error| failed(&error))?;
-    }
+    let typing = input.as_ref().zip(keys).map(|(to, keys)| Typing::start(to.as_fd(), keys));
+    let typing = typing.transpose()?;
     let mut form = Form::new(false, false);
     let code = loop {
         let ours = std::io::stdin();
-        let mut waits = vec![
-            Poll::readable(line.as_fd()),
-            Poll::readable(signals.as_fd()),
-            Poll::readable((*left).as_fd()),
-        ];
+        let mut waits = vec![Poll::readable(line.as_fd()), Poll::readable(signals.as_fd())];
+        // Either ends the command.
+        waits.extend(typing.as_ref().map(|typing| Poll::readable(typing.as_fd())));
         waits.extend(raw.as_ref().map(|_| terminal::hang_up(&ours)));
         descriptor::poll(&mut waits, None).map_err(|error| failed(&error))?;
-        let [answer, signal, keys, hung_up] =
-            [0, 1, 2, 3].map(|index| waits.get(index).is_some_and(|wait| wait.ready != 0));
-        if keys || hung_up {
+        let [answer, signal] = [0, 1].map(|index| waits.get(index).is_some_and(|it| it.ready != 0));
+        if waits.iter().skip(2).any(|wait| wait.ready != 0) {
             break 0;
         }
         if signal {
@@ -114,31 +97,4 @@ pub(crate) fn follow(
     };
     drop(raw);
     Ok(code)
-}
-
-/// Copies what is typed until the keys come, which `left` tells. The end of the input is not passed on:
-/// the program's input stays open for who attaches next.
-fn type_into(to: OwnedFd, mut keys: DetachKeys, left: &EventFd) {
-    let mut to = File::from(to);
-    let mut input = std::io::stdin().lock();
-    let mut buffer = vec![0; CHUNK];
-    loop {
-        match input.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(got) => {
-                let (passed, found) = keys.feed(buffer.get(..got).unwrap_or_default());
-                if to.write_all(&passed).is_err() {
-                    break;
-                }
-                if found {
-                    if let Err(error) = left.signal() {
-                        log::error!("leaving: {error}");
-                    }
-                    return;
-                }
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(_) => break,
-        }
-    }
 }

@@ -100,24 +100,38 @@ fn offer(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> 
 }
 
 fn copy(from: OwnedFd, to: OwnedFd, waits: &AtomicBool) -> std::io::Result<()> {
-    let (mut from, mut to) = (File::from(from), File::from(to));
+    let to = File::from(to);
+    each_piece(&File::from(from), waits, |piece| write_all(&to, piece).map(|()| true))
+}
+
+/// Hands on what is read, until the end of input or until `take` says false. `waits`: set while there is nothing.
+pub(super) fn each_piece(
+    mut from: &File,
+    waits: &AtomicBool,
+    mut take: impl FnMut(&[u8]) -> std::io::Result<bool>,
+) -> std::io::Result<()> {
     let mut buffer = vec![0; CHUNK];
     loop {
         wait_for_more(&from, waits)?;
-        let mut rest = match from.read(&mut buffer) {
-            Ok(0) => return Ok(()),
-            Ok(count) => buffer.get(..count).unwrap_or_default(),
-            Err(error) if is_early(&error) => continue,
+        match from.read(&mut buffer) {
+            Ok(count) if count > 0 && take(buffer.get(..count).unwrap_or_default())? => {}
+            Ok(_) => return Ok(()),
+            Err(error) if is_early(&error) => {}
             Err(error) => return Err(error),
-        };
-        while !rest.is_empty() {
-            match to.write(rest) {
-                Ok(count) => rest = rest.get(count..).unwrap_or_default(),
-                Err(error) if is_early(&error) => drop(poll(&to, libc::POLLOUT, None)?),
-                Err(error) => return Err(error),
-            }
         }
     }
+}
+
+/// Writes all, also where the descriptor does not block.
+pub(super) fn write_all(mut to: &File, mut rest: &[u8]) -> std::io::Result<()> {
+    while !rest.is_empty() {
+        match to.write(rest) {
+            Ok(count) => rest = rest.get(count..).unwrap_or_default(),
+            Err(error) if is_early(&error) => drop(poll(to, libc::POLLOUT, None)?),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

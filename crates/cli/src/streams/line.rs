@@ -86,7 +86,7 @@ impl Line {
         sent
     }
 
-    /// Sends a signal, or the order to end.
+    /// Sends a signal, or the order to end or to go on alone.
     ///
     /// # Errors
     /// When the daemon is gone.
@@ -94,6 +94,11 @@ impl Line {
         let sent = self.send(&request, &[]);
         self.unheard.push_back(request);
         sent
+    }
+
+    /// Whether all of those were answered.
+    pub(crate) fn is_heard(&self) -> bool {
+        self.unheard.is_empty()
     }
 
     /// That the daemon has died is told by the next answer, if another one may come.

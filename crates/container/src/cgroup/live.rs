@@ -39,17 +39,21 @@ impl Cgroups {
         let mounts = parse_mountinfo(&read("/proc/self/mountinfo"));
         let name = format!("{name}.{}", std::process::id());
         let mut cgroups = Cgroups::default();
-        for folder in plan(&mounts, &read("/proc/self/cgroup"), &name, limits) {
-            cgroups.create_folder(folder, limits);
+        let (own, binding) = (read("/proc/self/cgroup"), limits.binding());
+        // Under v2 controllers are switched on all or none, and systemd may withhold that of the CPU from users.
+        for tried in [*limits, Limits { milli_cpus: binding.milli_cpus, ..*limits }, binding] {
+            cgroups.warnings.clear();
+            for folder in plan(&mounts, &own, &name, &tried) {
+                cgroups.create_folder(folder, &tried);
+            }
+            if !cgroups.folders.is_empty() {
+                break;
+            }
         }
-        let wanted = [
-            (Purpose::Cpu, limits.milli_cpus.is_some()),
-            (Purpose::Memory, limits.memory.is_some()),
-            (Purpose::Pids, limits.pids.is_some()),
-        ];
         let unified = cgroups.folders.iter().any(|folder| folder.purpose == Purpose::Unified);
         let warned = !cgroups.warnings.is_empty();
-        for (purpose, _) in wanted.into_iter().filter(|(_, wanted)| *wanted) {
+        let wanted = [Purpose::Cpu, Purpose::Memory, Purpose::Pids];
+        for purpose in wanted.into_iter().filter(|purpose| purpose.is_in(&binding)) {
             if !unified && !warned && !cgroups.folders.iter().any(|f| f.purpose == purpose) {
                 cgroups
                     .warnings
@@ -60,18 +64,8 @@ impl Cgroups {
     }
 
     fn create_folder(&mut self, folder: Folder, limits: &Limits) {
-        let asked = match folder.purpose {
-            Purpose::Cpu => limits.milli_cpus.is_some(),
-            Purpose::Memory => limits.memory.is_some(),
-            Purpose::Pids => limits.pids.is_some(),
-            Purpose::Unified => {
-                limits.milli_cpus.is_some() || limits.memory.is_some() || limits.pids.is_some()
-            }
-            // Nobody asks for it: without it programs are stopped by signals.
-            Purpose::Freezer => false,
-        };
         // Only what was asked for and what freezes is made: every folder costs time at the start.
-        if !asked && folder.freeze(true).is_none() {
+        if !folder.purpose.is_in(limits) && folder.freeze(true).is_none() {
             return;
         }
         match fill(&folder) {
@@ -79,7 +73,7 @@ impl Cgroups {
             Err((step, error)) => {
                 let _ = std::fs::remove_dir(&folder.path);
                 let _ = folder.path.parent().map(std::fs::remove_dir);
-                if asked {
+                if folder.purpose.is_in(&limits.binding()) {
                     self.warnings.push(format!(
                         "{}: {step}: {error}; see: dvs doctor",
                         folder.purpose.loss()

@@ -27,6 +27,18 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// Whether these limits need such a folder. None needs a freezer: without it programs are stopped by signals.
+    #[must_use]
+    pub fn is_in(self, limits: &Limits) -> bool {
+        match self {
+            Purpose::Cpu => limits.milli_cpus.is_some(),
+            Purpose::Memory => limits.memory.is_some(),
+            Purpose::Pids => limits.pids.is_some(),
+            Purpose::Unified => *limits != Limits::default(),
+            Purpose::Freezer => false,
+        }
+    }
+
     /// What a user loses without it.
     #[must_use]
     pub fn loss(self) -> &'static str {
@@ -87,22 +99,42 @@ pub fn plan(mounts: &[MountEntry], own: &str, name: &str, limits: &Limits) -> Ve
     if v1.is_empty() { v2_folder(mounts, own, name, limits).into_iter().collect() } else { v1 }
 }
 
+/// One limit as the kernel is told of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setting {
+    /// What it limits.
+    pub purpose: Purpose,
+    /// File and text under v1.
+    pub v1: (&'static str, String),
+    /// File and text under v2.
+    pub v2: (&'static str, String),
+}
+
+/// What is written for these limits; those that are open lift a limit that there was.
+#[must_use]
+pub fn settings(limits: &Limits) -> Vec<Setting> {
+    let binding = limits.binding();
+    let text = |limit: Option<u64>, none: &str| limit.map_or(none.into(), |it| it.to_string());
+    let quota = binding.milli_cpus.map(quota);
+    let cpu = Setting {
+        purpose: Purpose::Cpu,
+        v1: ("cpu.cfs_quota_us", text(quota, "-1")),
+        v2: ("cpu.max", format!("{} {PERIOD}", text(quota, "max"))),
+    };
+    let memory = Setting {
+        purpose: Purpose::Memory,
+        v1: ("memory.limit_in_bytes", text(binding.memory, "-1")),
+        v2: ("memory.max", text(binding.memory, "max")),
+    };
+    let count = ("pids.max", text(binding.pids, "max"));
+    let pids = Setting { purpose: Purpose::Pids, v1: count.clone(), v2: count };
+    [cpu, memory, pids].into_iter().filter(|it| it.purpose.is_in(limits)).collect()
+}
+
 fn v1_values(purpose: Purpose, limits: &Limits) -> Vec<(&'static str, String)> {
-    match purpose {
-        Purpose::Cpu => limits.milli_cpus.map_or_else(Vec::new, |milli| {
-            vec![
-                ("cpu.cfs_period_us", PERIOD.to_string()),
-                ("cpu.cfs_quota_us", quota(milli).to_string()),
-            ]
-        }),
-        Purpose::Memory => limits
-            .memory
-            .map_or_else(Vec::new, |bytes| vec![("memory.limit_in_bytes", bytes.to_string())]),
-        Purpose::Pids => {
-            limits.pids.map_or_else(Vec::new, |count| vec![("pids.max", count.to_string())])
-        }
-        Purpose::Freezer | Purpose::Unified => Vec::new(),
-    }
+    let period = (purpose == Purpose::Cpu).then(|| ("cpu.cfs_period_us", PERIOD.to_string()));
+    let own = settings(limits).into_iter().filter(|setting| setting.purpose == purpose);
+    period.into_iter().chain(own.map(|setting| setting.v1)).collect()
 }
 
 fn quota(milli_cpus: u32) -> u64 {
@@ -127,20 +159,11 @@ fn v2_folder(mounts: &[MountEntry], own: &str, name: &str, limits: &Limits) -> O
     if base.ends_with(super::unit::LEAF) {
         base.pop();
     }
-    let mut values = Vec::new();
-    let mut controllers = Vec::new();
-    if let Some(milli) = limits.milli_cpus {
-        controllers.push("+cpu");
-        values.push(("cpu.max", format!("{} {PERIOD}", quota(milli))));
-    }
-    if let Some(bytes) = limits.memory {
-        controllers.push("+memory");
-        values.push(("memory.max", bytes.to_string()));
-    }
-    if let Some(count) = limits.pids {
-        controllers.push("+pids");
-        values.push(("pids.max", count.to_string()));
-    }
+    let values = settings(limits).into_iter().map(|setting| setting.v2).collect();
+    let controllers =
+        [(Purpose::Cpu, "+cpu"), (Purpose::Memory, "+memory"), (Purpose::Pids, "+pids")];
+    let controllers: Vec<&str> =
+        controllers.into_iter().filter(|it| it.0.is_in(limits)).map(|it| it.1).collect();
     // A folder with processes cannot hand controllers to its children (except the root): that shows
     // as EBUSY when they are switched on, and becomes a warning.
     let enable = if controllers.is_empty() {
@@ -222,6 +245,16 @@ mod tests {
         assert!(plan(&parse_mountinfo(part), "8:pids:/other\n", "dc", &ALL).is_empty());
         assert!(plan(&parse_mountinfo(part), "8:pids:/box/../..\n", "dc", &ALL).is_empty());
         assert!(plan(&[], OWN_V1, "dc", &ALL).is_empty());
+    }
+
+    #[test]
+    fn open_limits_are_written_as_none() {
+        let texts = |limits| settings(&limits).into_iter().map(|it| (it.v1.1, it.v2.1));
+        let open = [("-1", "max 100000"), ("-1", "max"), ("max", "max")];
+        assert!(texts(Limits::OPEN).eq(open.map(|(v1, v2)| (v1.to_owned(), v2.to_owned()))));
+        assert_eq!(texts(Limits::default()).count(), 0);
+        let one = Limits { pids: Some(7), ..Limits::OPEN };
+        assert_eq!(one.binding(), Limits { pids: Some(7), ..Limits::default() });
     }
 
     #[test]

@@ -94,10 +94,8 @@ impl Ahead {
 
     /// Whether a container with these options can have such a tree.
     pub(crate) fn suits(options: &ContainerOptions, nodes: usize) -> bool {
-        let limited =
-            options.millicpus.is_some() || options.memory.is_some() || options.pids.is_some();
         let plain = options.image == ImageOption::Host && options.network != NetworkOption::Host;
-        nodes == 1 && plain && !limited
+        nodes == 1 && plain && !options.is_limited()
     }
 
     /// Whether what was looked at in the image has not been changed since.

@@ -8,7 +8,7 @@
 //! If the command has ended while there was no daemon, the next one ends the program, as this one would have.
 
 use super::home::Home;
-use super::lasting::{Lasting, PROGRAM, TERMINAL};
+use super::lasting::{Keeping, Lasting, PROGRAM, TERMINAL};
 use crate::host::Program;
 use dvs_container::launch::LaunchId;
 use dvs_journal::Journal;
@@ -17,6 +17,8 @@ use dvs_linux::ProgramRef;
 use dvs_sys::task::TaskStat;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -88,6 +90,26 @@ pub(super) fn forget(lasting: &Lasting, ticket: u64, terminal: bool) {
         lasting.keeping.release(TERMINAL, ticket);
     }
     lasting.journal.remove(Key::new(PROGRAM, ticket));
+}
+
+/// Drops what is written to the terminal of a program that its command has left, until nobody has that open: closing
+/// it would hang the program up, and a full one stop it. `kept`: where it is kept for the next daemon, and its ticket.
+pub(super) fn discard(terminal: OwnedFd, kept: Option<(Arc<Keeping>, u64)>) {
+    let spawned = std::thread::Builder::new().name("discard".into()).spawn(move || {
+        let (mut terminal, mut buffer) = (File::from(terminal), [0; 4096]);
+        while dvs_sys::poll::one(&terminal, libc::POLLIN, None).is_ok() {
+            match terminal.read(&mut buffer).map_err(|error| error.kind()) {
+                Ok(1..) | Err(ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+                _ => break,
+            }
+        }
+        if let Some((keeping, ticket)) = kept {
+            keeping.release(TERMINAL, ticket);
+        }
+    });
+    if let Err(error) = spawned {
+        log::error!("no thread for the terminal of a program that was left: {error}");
+    }
 }
 
 /// What a daemon that died had noted, by ticket.

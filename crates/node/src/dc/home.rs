@@ -174,6 +174,8 @@ impl Home {
         let Plan { id, name, options, members, folder, command, defaults, notify, lasting, kept } =
             plan;
         let lasting = lasting.map(Arc::new);
+        let NewLimits { millicpus, memory, pids, .. } =
+            super::limits::at_start(&options, kept.is_some());
         let node = host.node();
         let image_root = options.image.folder().map_or_else(|| "/".into(), PathBuf::from);
         let cloned = crate::snapshots::folder_of(&host.config().state, &options.image);
@@ -240,9 +242,9 @@ impl Home {
             has_neighbours: !options.networks.is_empty(),
             everywhere: options.publish_everywhere.then(|| Everywhere::of(&ports)),
             trusted_network: options.trusted_network,
-            millicpus: options.millicpus,
-            memory: options.memory,
-            pids: options.pids,
+            millicpus,
+            memory,
+            pids,
             single,
             own_usr,
             files: fs.address(),
@@ -536,14 +538,13 @@ impl Home {
         all.into_iter().map(named).collect()
     }
 
-    /// Gives it other limits on every node; what has to wait for its next start, a sentence each.
+    /// Gives it other limits on every node; what has no effect, a sentence each.
     ///
     /// # Errors
     /// When a node refuses one; then all have the old ones again.
     pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
-        let ContainerOptions { millicpus, memory, pids, .. } = *lock(&self.options);
+        let old = super::limits::or_open(&lock(&self.options));
         let warnings = self.limit_parts(limits).inspect_err(|_| {
-            let old = NewLimits { millicpus, memory, pids, restart: None };
             if let Err(failure) = self.limit_parts(&old) {
                 log::warn!("{failure}");
             }

@@ -241,6 +241,9 @@ impl Lasting {
         for (ticket, ..) in never_ran {
             followed::forget(&lasting, ticket, terminals.remove(&ticket).is_some());
         }
+        for (ticket, terminal) in terminals {
+            followed::discard(terminal, Some((Arc::clone(&lasting.keeping), ticket)));
+        }
         Ok(Found { saved, lasting, lock, streams })
     }
 

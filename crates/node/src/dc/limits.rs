@@ -1,69 +1,62 @@
 //! Other limits for a part that runs: written into the cgroups that it has; and who met one.
 //!
-//! A cgroup is made at the start for what was asked for then (each costs time), so a limit can be
-//! changed where there was one; a new kind of limit comes with the next start.
+//! Each cgroup costs time at the start. So a container that is detached or has any limit gets all of them, and
+//! others get none: they are mostly short.
 
 use crate::managing::NewLimits;
-use crate::protocol::Failure;
+use crate::protocol::{ContainerOptions, Failure};
+use dvs_container::cgroup::plan::{Purpose, settings};
+use dvs_container::spec::Limits;
 use std::path::Path;
 
-/// Length of a period in which CPU time is measured, microseconds; as the container was started with.
-const PERIOD: u64 = 100_000;
-/// Least CPU time in a period that the kernel accepts.
-const LEAST_QUOTA: u64 = 1_000;
 /// The file with the limit of memory (v1, v2).
 const MEMORY: [&str; 2] = ["memory.limit_in_bytes", "memory.max"];
 
-/// One limit: its name for people, and the files (v1, v2) with what is written there.
-struct Limit {
-    option: &'static str,
-    files: [(&'static str, String); 2],
+/// Cgroup v1 shows this much memory, and more, where there is no limit.
+const NO_LIMIT: u64 = 1 << 62;
+
+/// The limits of a container's options; those that it does not have are [open](Limits::OPEN).
+pub(crate) fn or_open(options: &ContainerOptions) -> NewLimits {
+    NewLimits {
+        millicpus: options.millicpus.or(Some(NewLimits::NO_CPUS)),
+        memory: options.memory.or(Some(NewLimits::NO_MEMORY)),
+        pids: options.pids.or(Some(NewLimits::NO_PIDS)),
+        restart: None,
+    }
 }
 
-fn wanted(limits: &NewLimits) -> Vec<Limit> {
-    let mut all = Vec::new();
-    if let Some(milli) = limits.millicpus {
-        let quota = (u64::from(milli) * PERIOD / 1000).max(LEAST_QUOTA);
-        all.push(Limit {
-            option: "--cpus",
-            files: [
-                ("cpu.cfs_quota_us", quota.to_string()),
-                ("cpu.max", format!("{quota} {PERIOD}")),
-            ],
-        });
-    }
-    if let Some(bytes) = limits.memory {
-        all.push(Limit { option: "--memory", files: MEMORY.map(|name| (name, bytes.to_string())) });
-    }
-    if let Some(count) = limits.pids {
-        let text = count.to_string();
-        // Both versions call it the same.
-        all.push(Limit {
-            option: "--pids",
-            files: [("pids.max", text.clone()), ("pids.max", text)],
-        });
-    }
-    all
+/// Those that a container's parts are made with.
+pub(crate) fn at_start(options: &ContainerOptions, detached: bool) -> NewLimits {
+    let open = detached && !dvs_sys::features::is_left_out("cgroups");
+    if open || options.is_limited() { or_open(options) } else { NewLimits::default() }
 }
 
-/// Writes them into a container's cgroups; what has to wait for its next start, a sentence each.
+/// Writes them into a container's cgroups; what has no effect, a sentence each.
 ///
 /// # Errors
 /// The first that the kernel refuses; those before it are written.
 pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
-    for limit in wanted(limits) {
+    let NewLimits { millicpus: milli_cpus, memory, pids, .. } = *limits;
+    let limits = Limits { milli_cpus, memory, pids: pids.map(u64::from) };
+    for setting in settings(&limits) {
+        let option = match setting.purpose {
+            Purpose::Cpu => "--cpus",
+            Purpose::Memory => "--memory",
+            _ => "--pids",
+        };
         let found = cgroups.iter().find_map(|folder| {
-            limit.files.iter().find_map(|(name, text)| {
+            [&setting.v1, &setting.v2].into_iter().find_map(|(name, text)| {
                 let path = Path::new(folder).join(name);
                 path.exists().then_some((path, text))
             })
         });
         let Some((path, text)) = found else {
-            warnings.push(format!(
-                "{0}: the container was started without {0}, so it takes effect at its next start",
-                limit.option
-            ));
+            if setting.purpose.is_in(&limits.binding()) {
+                warnings.push(format!(
+                    "{option} has no effect now, as the container has no cgroup for it; see: dvs doctor"
+                ));
+            }
             continue;
         };
         std::fs::write(&path, text).map_err(|error| {
@@ -71,7 +64,7 @@ pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Result<Vec<Strin
                 Some(libc::EBUSY) => "the container uses more than that now; give more".to_owned(),
                 _ => format!("{}: {}", path.display(), crate::folders::reason(&error)),
             };
-            Failure::new(format!("{}: {why}", limit.option))
+            Failure::new(format!("{option}: {why}"))
         })?;
     }
     Ok(warnings)
@@ -81,7 +74,8 @@ pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Result<Vec<Strin
 pub(crate) fn memory(cgroups: &[String]) -> Option<u64> {
     let mut files =
         cgroups.iter().flat_map(|folder| MEMORY.map(|name| Path::new(folder).join(name)));
-    files.find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
+    let limit = files.find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
+    limit.filter(|bytes| *bytes < NO_LIMIT)
 }
 
 /// How many programs the kernel has ended because a container's memory was used up.
@@ -115,8 +109,8 @@ mod tests {
         let written = std::fs::read_to_string(folder.path().join("cpu.max")).unwrap();
         assert_eq!(written, "150000 100000");
         assert_eq!(warnings.len(), 1);
-        assert!(warnings[0].contains("--memory") && warnings[0].contains("next start"));
-        assert!(change(&[], &NewLimits::default()).unwrap().is_empty());
+        assert!(warnings[0].contains("--memory") && warnings[0].contains("no cgroup"));
+        assert!(change(&[], &or_open(&ContainerOptions::default())).unwrap().is_empty());
     }
 
     #[test]

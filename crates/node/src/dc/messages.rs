@@ -214,7 +214,7 @@ pub(crate) enum Answer {
     Processes(Vec<ProcessInfo>),
     /// What it uses.
     Usage(Box<Usage>),
-    /// What has to wait for the next start, a sentence each.
+    /// What has no effect, a sentence each.
     Limited(Vec<String>),
     /// It did not work; a sentence.
     Failed(String),

@@ -2,12 +2,13 @@
 
 use super::{Follower, Home};
 use crate::dc::followed;
+use crate::dc::lasting::Lasting;
 use crate::host::Program;
 use crate::protocol::{Ended, EndedHow};
 use dvs_linux::ProgramRef;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A program that a user started.
 pub(crate) struct Running {
@@ -15,6 +16,8 @@ pub(crate) struct Running {
     program: ProgramRef,
     follower: Follower,
     has_terminal: bool,
+    /// Its other end, until the command leaves the program.
+    terminal: Mutex<Option<OwnedFd>>,
     detached: AtomicBool,
 }
 
@@ -30,6 +33,11 @@ impl Running {
             program,
             follower,
             has_terminal: terminal.is_some(),
+            terminal: Mutex::new(
+                terminal
+                    .filter(|_| !matches!(follower, Follower::First))
+                    .and_then(|it| it.try_clone().ok()),
+            ),
             detached: false.into(),
         }
     }
@@ -39,13 +47,10 @@ impl Running {
         matches!(self.follower, Follower::First)
     }
 
-    /// No next daemon is to wait for its command.
-    fn forget_command(&self) {
-        if let (Follower::Command { ticket, .. }, Some(lasting)) =
-            (self.follower, &self.home.lasting)
-        {
-            followed::forget(lasting, ticket, self.has_terminal);
-        }
+    /// Where its command is noted for the next daemon, and by which ticket.
+    fn noted(&self) -> Option<(&Lasting, u64)> {
+        let Follower::Command { ticket, .. } = self.follower else { return None };
+        Some((self.home.lasting.as_deref()?, ticket))
     }
 
     /// Pid inside.
@@ -77,7 +82,9 @@ impl Program for Running {
 
     fn wait(&self) -> Ended {
         let ended = self.seen_to_end();
-        self.forget_command();
+        if let Some((lasting, ticket)) = self.noted() {
+            followed::forget(lasting, ticket, self.has_terminal);
+        }
         if self.is_first() {
             self.home.clean_up();
             self.home.host.has_left(&self.home);
@@ -98,7 +105,14 @@ impl Program for Running {
 
     fn detach(&self) {
         self.detached.store(!self.is_first(), Ordering::Relaxed);
-        self.forget_command();
+        if let Some((lasting, ticket)) = self.noted() {
+            followed::forget(lasting, ticket, false);
+        }
+        if let Some(terminal) = self.terminal.lock().unwrap_or_else(PoisonError::into_inner).take()
+        {
+            let kept = self.noted().map(|(lasting, ticket)| (Arc::clone(&lasting.keeping), ticket));
+            followed::discard(terminal, kept);
+        }
     }
 
     fn abandon(&self) {
