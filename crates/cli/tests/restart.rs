@@ -64,6 +64,26 @@ fn programs_go_on_when_their_daemon_is_killed() {
 }
 
 #[test]
+fn what_a_killed_daemon_was_trying_costs_no_files() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep("own", "echo mine >>/var/tmp/file; echo up; exec sleep 1000");
+    let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
+    // What the look for a file system's abilities makes, and removes if it comes to its end.
+    let left = kept.unwrap().unwrap().path().join("files/work/try-file");
+    let written = || cluster.good(&["exec", "own", "cat", "/var/tmp/file"]);
+    fs::write(&left, "").unwrap();
+    cluster.0.kill_daemon();
+    assert_eq!(written(), "mine\n");
+    cluster.good(&["kill", "own"]);
+    fs::write(&left, "").unwrap();
+    cluster.good(&["start", "own"]);
+    eventually("it has written again", || written() == "mine\nmine\n");
+    cluster.good(&["rm", "-f", "own"]);
+    cluster.end();
+}
+
+#[test]
 fn programs_that_watch_files_hear_of_the_host_from_the_next_daemon_too() {
     needs_containers!();
     if let Err(error) = dvs_sys::fanotify::Fanotify::new() {

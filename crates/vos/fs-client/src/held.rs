@@ -37,19 +37,36 @@ impl Left {
         again.into_iter().for_each(|(key, _)| journal.remove(key));
         Left(rest)
     }
+
+    /// It cannot be written back.
+    pub(crate) fn give_up(self, journal: &Journal) {
+        for (key, _) in self.0 {
+            log::warn!("a change of file {} is lost", key.first);
+            journal.remove(key);
+        }
+    }
 }
 
 impl Client {
-    /// From now on what is held back outlives this process; `left`: what a predecessor held back.
-    pub(crate) fn outlive(&self, journal: &Arc<Journal>, left: Left) {
-        for (key, (_, held)) in left.0 {
-            let inode = InodeId { number: key.first, generation: 0 };
-            if let Err(errno) = self.do_held(inode, held) {
-                log::warn!("a change of a file is lost: {inode:?}: errno {errno}");
-            }
-            journal.remove(key);
-        }
+    /// From now on what is held back outlives this process.
+    pub(crate) fn outlive(&self, journal: &Arc<Journal>) {
         let _ = self.journal.set(Arc::clone(journal));
+    }
+
+    /// Writes back what a predecessor held back. What remains is of files that were not found, or have failed.
+    pub(crate) fn write_back_left(&self, journal: &Journal, left: Left) -> Left {
+        let mut rest: Vec<(Key, (u64, Held))> = Vec::new();
+        for (key, (request, held)) in left.0 {
+            let inode = InodeId { number: key.first, generation: 0 };
+            // Nothing overtakes what came before it.
+            let waits = rest.last().is_some_and(|(before, _)| before.first == key.first);
+            if waits || self.do_held(inode, held.clone()).is_err() {
+                rest.push((key, (request, held)));
+            } else {
+                journal.remove(key);
+            }
+        }
+        Left(rest)
     }
 
     fn do_held(&self, inode: InodeId, held: Held) -> Result<(), i32> {

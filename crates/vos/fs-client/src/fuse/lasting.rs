@@ -140,7 +140,8 @@ impl Estate {
         });
         client.adopt_files(files);
         let journal = Arc::clone(&lasting.journal);
-        client.outlive(&journal, self.held);
+        let held = client.write_back_left(&journal, self.held);
+        client.outlive(&journal);
         let known: std::collections::HashSet<u64> = known.iter().copied().collect();
         let (nodes, lost): (Vec<_>, Vec<_>) =
             self.nodes.into_iter().partition(|(number, _)| known.contains(number));
@@ -155,6 +156,8 @@ impl Estate {
         for desk in &mut desks {
             desk.answer_left(&session);
         }
+        // A file below a folder that was being renamed is found only now.
+        session.client.write_back_left(&journal, held).give_up(&journal);
         journal.all_answered();
         let readers = Readers::resume(session, desks, options.readers)?;
         Ok(MountHandle::new(readers))

@@ -26,7 +26,6 @@ mod streams;
 mod unopened;
 
 use crate::client::Client;
-use crate::held::Left;
 use crate::hooks::Hooks;
 use dvs_fs::messages::InodeId;
 use std::os::fd::OwnedFd;
@@ -98,7 +97,7 @@ impl Mount {
         options: MountOptions,
         lasting: Lasting,
     ) -> Result<MountHandle, ServeError> {
-        client.outlive(&lasting.journal, Left::default());
+        client.outlive(&lasting.journal);
         let nodes = nodes::Nodes::lasting(Arc::clone(&lasting.journal), std::iter::empty());
         let session = serve::Session::new(client, hooks, options.alone, Some(lasting), nodes);
         let readers = readers::Readers::start(Arc::new(session), fd.into(), options.readers)?;

@@ -242,7 +242,8 @@ impl HostTree {
             upper_life: Life::Private,
         };
         let failed = |errno| state(std::io::Error::from_raw_os_error(errno));
-        if config.kept && !only_look {
+        // A tree that exists has shown it. Its caller would take a failure for a reason to begin another one.
+        if config.kept && !again {
             kept::check_support(config, tree.work.as_fd())?;
         }
         let (region, root) = ((region, libc::S_IFDIR), Some(Arc::new(root)));
