@@ -10,5 +10,6 @@ pub mod crashes;
 pub mod descend;
 pub mod machine;
 pub mod observe;
+pub mod takeover;
 pub mod tree;
 pub mod vm;

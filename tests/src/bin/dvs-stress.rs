@@ -9,7 +9,7 @@ use dvs_tests::census::Census;
 use dvs_tests::command::{Cluster, Dvs, User};
 use dvs_tests::machine::{Scope, Snapshot, left_over};
 use dvs_tests::observe::{self, End, Observation};
-use dvs_tests::{compare, crashes, descend};
+use dvs_tests::{compare, crashes, descend, takeover};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
@@ -25,6 +25,13 @@ const END: Duration = Duration::from_secs(60);
 const EMPTY_LOCK: &str = "guard";
 /// Time for one of the long programs.
 const LONG: Duration = Duration::from_secs(180);
+/// Most system calls of a daemon until it serves its container.
+const MAX_TAKEOVER: u32 = 20_000;
+/// A guard gives up after some daemons in a row that have lived less than this.
+const WORKED: Duration = Duration::from_millis(200);
+
+/// Kills daemons: how many.
+type Killer = fn(&Stress) -> anyhow::Result<u32>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -40,6 +47,8 @@ enum Part {
     Commands,
     /// Kills of the daemon under a container that goes on.
     Restarts,
+    /// Kills of its successor, at one system call of the takeover after the other.
+    Takeovers,
     /// Kills and rolling restarts of daemons under builds that span their nodes.
     Crashes,
     /// The same with hosts that are linked by TLS.
@@ -122,7 +131,8 @@ fn run(options: Options) -> anyhow::Result<usize> {
             Part::Daemons => stress.daemons(),
             Part::Build => stress.build(),
             Part::Commands => stress.commands(),
-            Part::Restarts => stress.restarts(),
+            Part::Restarts => stress.restarts(Stress::kill_below_load),
+            Part::Takeovers => stress.restarts(Stress::kill_in_takeovers),
             Part::Crashes | Part::HostCrashes => stress.crashes(part),
         };
         let outcome = outcome.and_then(|told| {
@@ -381,18 +391,17 @@ impl Stress {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    fn restarts(&self) -> anyhow::Result<String> {
+    fn restarts(&self, kill: Killer) -> anyhow::Result<String> {
         let folder = self.fresh_folder()?;
         self.good(&["node", "start"])?;
-        let outcome = self.load_under_kills(&folder);
+        let outcome = self.load_under_kills(&folder, kill);
         self.good(&["node", "stop", "--all", "--force"])?;
         let told = outcome?;
         self.nothing_left()?;
         Ok(told)
     }
 
-    fn load_under_kills(&self, folder: &Path) -> anyhow::Result<String> {
-        let kills = self.count(6, 100);
+    fn load_under_kills(&self, folder: &Path, kill: Killer) -> anyhow::Result<String> {
         self.good(&["run", "-d", "--name", "load", "--", "bash", "-c", LOAD])?;
         let mut counts = self.dvs.dvs();
         counts.args(["exec", "-w"]).arg(folder).args(["load", "--", "bash", "-c", COUNT]);
@@ -400,14 +409,16 @@ impl Stress {
         let over = AtomicBool::new(false);
         let outcome = std::thread::scope(|scope| {
             let programs = scope.spawn(|| self.programs_in_a_row(folder, &over));
-            let killed = self.kill_below_load(kills);
+            // On a thread that has no children of its own.
+            let killed = scope.spawn(|| kill(self)).join();
             over.store(true, Ordering::SeqCst);
-            let programs = programs.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
-            killed.and(programs)
+            let panicked = |_| anyhow::anyhow!("a thread panicked");
+            let programs = programs.join().map_err(panicked)?;
+            anyhow::Ok((killed.map_err(panicked)??, programs?))
         });
         std::fs::write(folder.join("stop"), "")?;
         let counts = counts.wait_with_output()?;
-        let programs = outcome?;
+        let (kills, programs) = outcome?;
         let lines = String::from_utf8_lossy(&counts.stdout);
         let numbers = lines.lines().map(|line| line.parse().unwrap_or(0));
         let whole = numbers.eq(1..=lines.lines().count());
@@ -464,7 +475,8 @@ impl Stress {
     }
 
     /// Kills the daemon at random moments of its life, also while it takes over from the last one.
-    fn kill_below_load(&self, kills: u32) -> anyhow::Result<()> {
+    fn kill_below_load(&self) -> anyhow::Result<u32> {
+        let kills = self.count(6, 100);
         let mut killed = 0;
         for round in 0..kills {
             let started = Instant::now();
@@ -482,7 +494,22 @@ impl Stress {
             dvs_sys::process::kill(i32::try_from(daemon)?, libc::SIGKILL)?;
             killed = daemon;
         }
-        Ok(())
+        Ok(kills)
+    }
+
+    /// Kills successors later and later in their lives, until they have come to serve.
+    fn kill_in_takeovers(&self) -> anyhow::Result<u32> {
+        let step = self.count(100, 1);
+        let mut calls = self.random(Part::Takeovers, 0).random_range(1..=step);
+        let (mut kills, mut served) = (0, 0);
+        while served < self.count(1, 50) {
+            ensure!(calls < MAX_TAKEOVER, "no successor serves after {calls} calls");
+            served += u32::from(takeover::kill_successor(calls)?);
+            (kills, calls) = (kills + 2, calls + step);
+            self.good(&["exec", "load", "true"]).with_context(|| format!("after call {calls}"))?;
+            std::thread::sleep(WORKED);
+        }
+        Ok(kills)
     }
 }
 
@@ -558,7 +585,9 @@ programs() {
   echo "end of programs, $i rounds"
 }
 exec 2> >(sed -u 's/^/wrong: /')
+echo early >/var/tmp/early; exec 8</var/tmp/early
 files shared & files /var/tmp/own & build & programs & wait $(jobs -p)
+[ "$(cat /var/tmp/early - <&8 | wc -l)" = 2 ] || echo "wrong: what was written first is gone"
 exit 7
 "##;
 

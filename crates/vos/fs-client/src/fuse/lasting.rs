@@ -231,9 +231,6 @@ impl Desk {
             }),
             None => Ok(Answer::Nothing),
         };
-        if let Err(errno @ (libc::ESTALE | libc::EIO | libc::EBADF)) = served {
-            log::warn!("errno {errno} for {:?}", Request::decode(bytes, false).map(|it| it.header));
-        }
         self.reply(unique, served, body);
         self.seat.leave();
         if let Some(lasting) = &session.lasting {
@@ -250,7 +247,11 @@ impl Desk {
         };
         self.seat.keep_answer(errno, body);
         // It fails when the caller was killed meanwhile, or with the mount: nobody waits then.
-        let _ = self.device.reply(unique, errno, body);
+        let heard = self.device.reply(unique, errno, body).is_ok();
+        if heard && matches!(errno, libc::ESTALE | libc::EBADF) {
+            let header = Request::decode(self.request().0, false).map(|request| request.header);
+            log::warn!("what a program uses is not known: errno {errno} for {header:?}");
+        }
     }
 
     /// Answers what an earlier process has taken from the kernel.
