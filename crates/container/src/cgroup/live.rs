@@ -41,7 +41,9 @@ impl Cgroups {
         let mut cgroups = Cgroups::default();
         let (own, binding) = (read("/proc/self/cgroup"), limits.binding());
         // Under v2 controllers are switched on all or none, and systemd may withhold that of the CPU from users.
-        for tried in [*limits, Limits { milli_cpus: binding.milli_cpus, ..*limits }, binding] {
+        let choices = [*limits, Limits { milli_cpus: binding.milli_cpus, ..*limits }, binding];
+        // No folder for the freezer alone: below a cgroup that has refused controllers it may refuse processes, too.
+        for tried in choices.into_iter().filter(|tried| *tried != Limits::default()) {
             cgroups.warnings.clear();
             for folder in plan(&mounts, &own, &name, &tried) {
                 cgroups.create_folder(folder, &tried);
