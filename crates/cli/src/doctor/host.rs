@@ -44,18 +44,16 @@ fn line(name: &str, good: bool, yes: String, no: String) -> Line {
     }
 }
 
-/// Subordinate ids are given out by two set-user-id helpers.
+/// Other runtimes need two set-user-id helpers, so people look for them here.
 fn id_helpers(uid: u32, there: bool) -> Line {
-    line(
-        "id helpers",
-        uid == 0 || there,
-        if uid == 0 {
-            "Root needs no newuidmap.".to_owned()
-        } else {
-            "newuidmap and newgidmap are there.".to_owned()
-        },
-        "newuidmap or newgidmap is missing, which containers with more than one user will need: apt-get install uidmap.".to_owned(),
-    )
+    let sentence = match (uid, there) {
+        (0, _) => "Root needs no newuidmap.",
+        (_, true) => "newuidmap and newgidmap are there; this version does not need them.",
+        (_, false) => {
+            "newuidmap or newgidmap is missing (apt-get install uidmap); this version does not need them."
+        }
+    };
+    Line { name: "id helpers".to_owned(), verdict: Verdict::Good, sentence: sentence.to_owned() }
 }
 
 /// Limits need a cgroup that this user may write, and in v2 one without other processes. `own`: `/proc/self/cgroup`.
@@ -100,7 +98,7 @@ fn inotify(instances: u64, watches: u64) -> Line {
     )
 }
 
-/// `pids.max` of the own cgroup; none: no limit.
+/// The least `pids.max` of the own cgroup and those above, where systemd has that of a login; none: no limit.
 fn limit_of_group(own: &str, read: impl Fn(&str) -> String) -> Option<u64> {
     let v1 = own.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -113,7 +111,8 @@ fn limit_of_group(own: &str, read: impl Fn(&str) -> String) -> Option<u64> {
             Path::new("/sys/fs/cgroup").join(path.trim_start_matches('/'))
         }
     };
-    read(&base.join("pids.max").display().to_string()).trim().parse().ok()
+    let limit = |group: &Path| read(&group.join("pids.max").to_string_lossy()).trim().parse().ok();
+    base.ancestors().filter_map(limit).min()
 }
 
 /// A node and all that runs on it count against both.
@@ -199,6 +198,7 @@ mod tests {
             _ => String::new(),
         };
         assert_eq!(limit_of_group("8:pids:/a\n0::/\n", read), Some(77));
+        assert_eq!(limit_of_group("8:pids:/a/login\n", read), Some(77));
         assert_eq!(limit_of_group("0::/b\n", read), None);
         assert_eq!(limit_of_group("", read), None);
     }

@@ -125,7 +125,7 @@ fn look() -> Vec<Line> {
     let descriptors = process::prlimit(0, libc::RLIMIT_NOFILE, None).map_or(0, |(_, hard)| hard);
     lines.push(open_files(descriptors));
     lines.push(pid_space(&read("/proc/sys/kernel/pid_max")));
-    lines.push(user(process::effective_ids().0, &read("/etc/subuid")));
+    lines.push(user(process::effective_ids().0));
     lines.extend(host::look(process::effective_ids().0));
     let reached = nodes::all(&folders);
     lines.push(daemons(&reached));
@@ -183,12 +183,9 @@ fn pid_space(pid_max: &str) -> Line {
 }
 
 /// What ids a container can have.
-fn user(uid: u32, subuid: &str) -> Line {
-    let named = |line: &str| line.split(':').next() == Some(&uid.to_string());
+fn user(uid: u32) -> Line {
     let (verdict, sentence) = if uid == 0 {
         (Verdict::Good, "Run as root: a container has 65536 users of its own.".to_owned())
-    } else if subuid.lines().any(named) {
-        (Verdict::Good, "This user has subordinate ids.".to_owned())
     } else {
         (
             Verdict::Limited,
@@ -241,8 +238,8 @@ mod tests {
         assert!(open_files(256).sentence.contains("ulimit"));
         assert!(pid_space("4096\n").sentence.contains("sysctl kernel.pid_max"));
         assert_eq!(pid_space("4194304\n").verdict, Verdict::Good);
-        assert_eq!(user(1000, "").verdict, Verdict::Limited);
-        assert_eq!(user(0, "").verdict, Verdict::Good);
+        assert_eq!(user(1000).verdict, Verdict::Limited);
+        assert_eq!(user(0).verdict, Verdict::Good);
         let failed = folder("run folder", Path::new("/x"), Some(Failure::new("/x is open; chmod")));
         assert_eq!(
             (failed.verdict, failed.sentence.as_str()),
