@@ -56,6 +56,10 @@ run           | -d --name job echo said | job   | "container":"job"   | --restar
 logs          | -f job              | said      | "stream":"stdout"   | -n x job       | --tail
 wait          | job                 | 0         | "exit_code":0       |                | DC
 dc prune      |                     | job       | ["job"]             | extra          | extra
+run           | -d --name last true | last      | "container":"last"  | --restart x true | --restart
+wait          | last                | 0         | "exit_code":0       | nobody         | nobody
+container ls  | -a                  | last      | "container":"last"  | -f odd=1       | odd
+container prune |                   | last      | ["last"]            | extra          | extra
 up            |                     | shop-a    | "container":"shop-a" | -f nothing    | nothing
 diff          |                     |           | [                   | -f nothing     | nothing
 dc rm         | shop-a              | shop-a    | ["shop-a"]          | nobody         | nobody
@@ -117,8 +121,10 @@ fn no_command_is_left_out() {
         .iter()
         .map(String::as_str)
         .filter(|page| !is_group(page))
-        // These share their grammar and code with the short spelling.
-        .filter(|page| !page.starts_with("container "))
+        // The other verbs share their grammar and code with the short spelling.
+        .filter(|page| {
+            page.strip_prefix("container ").is_none_or(|verb| ["ls", "prune"].contains(&verb))
+        })
         .collect();
     assert_eq!(commands, rows().map(|row| row[0]).chain(ELSEWHERE).collect());
 }

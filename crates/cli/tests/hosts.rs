@@ -322,7 +322,7 @@ fn who_may_not_join_is_told_why() {
     assert_eq!(join(&["--name", "second", "--json"], &token).json()[0]["node"], "second");
     join(&[], &token).complains(125, &["second", "already"]);
     net.output(2, &["node", "stop", "--all"]).good();
-    net.output(2, &["node", "leave"]).good();
+    assert_eq!(net.output(2, &["node", "leave", "--json"]).json()["left"], "second");
     join(&[], &token).complains(125, &["not valid"]);
     net.output(1, &["node", "leave"]).complains(125, &["first", "stop it first"]);
     net.output(1, &["node", "stop", "--all"]).good();

@@ -117,6 +117,10 @@ fn a_file_is_made_true() {
         (1, "create work-db\ncreate work-web\n"),
         "{before:?}"
     );
+    let planned = world.output(&["diff", "--json"]);
+    let steps: serde_json::Value = serde_json::from_str(&planned.out).unwrap();
+    let create = |name: &str| json!({"container": name, "step": "create"});
+    assert_eq!((planned.code, steps), (1, json!([create("work-db"), create("work-web")])));
     let up = world.output(&["up"]);
     assert_eq!((up.code, up.out.as_str()), (0, "create work-db\ncreate work-web\n"), "{up:?}");
     assert_eq!(world.output(&["diff"]).good(), "");

@@ -337,12 +337,14 @@ fn hosts_are_added_started_again_and_commanded_over_ssh() {
     servers.ready();
     servers.run(&["node", "add", "behind"]).complains(125, &["host behind", "--listen"]);
     servers.run(&["node", "add", "b", "c", "--name", "x"]).complains(125, &["single host"]);
-    servers.run(&["node", "add", "root@b"]).complains(0, &["a cluster was made", "10.77.0.1:7117"]);
+    let added = servers.run(&["node", "add", "root@b"]);
+    added.complains(0, &["a cluster was made", "10.77.0.1:7117"]);
+    assert!(added.out.starts_with("NODE ") && added.out.contains("\nb "), "{added:?}");
     servers.run(&["node", "add", "c", "--name", "b"]).complains(125, &["host c", "--name"]);
     servers.net.output(3, &["node", "start", "--listen", &Net::address(3)]).good();
     servers.run(&["node", "add", "c"]).complains(125, &["host c", "another cluster"]);
     servers.net.output(3, &["node", "stop", "--all"]).good();
-    servers.net.output(3, &["node", "leave", "--force", "--json"]).json();
+    servers.net.output(3, &["node", "leave", "--force"]).good();
     let first = servers.run(&["node", "add", "--json", "c"]).json();
 
     let far = format!("ssh://root@b{}", servers.cached(2)[0].0.display());
