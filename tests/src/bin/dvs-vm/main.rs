@@ -218,7 +218,18 @@ fn limits(machines: &mut Machines) -> anyhow::Result<String> {
     ensure!(said.text.contains("Resource temporarily"), "40 processes within 12: {}", said.text);
     let within = home.run("dvs run --nodes 1 --memory 64m --pids 12 -- echo fits", COMMAND)?;
     ensure!(within.status == 0 && within.text == "fits\n", "{within:?}");
-    Ok("memory and processes are limited".to_owned())
+    let greedy = "dvs exec later dd if=/dev/zero of=/dev/null bs=100M count=1";
+    for line in [
+        "dvs run -d --nodes 1 --name later -- sleep 100000",
+        &format!("dvs update -m 32m later && {{ {greedy}; [ $? = 137 ]; }}"),
+        "dvs pause later && grep -rx 'frozen 1' /sys/fs/cgroup --include cgroup.events",
+        "dvs node restart --all && dvs unpause later",
+        &format!("dvs update -m -1 later && {greedy} && dvs rm -f later"),
+    ] {
+        machines.home(line).context(line.to_owned())?;
+    }
+    machines.all_linked()?;
+    Ok("memory and processes are limited, also later; a pause outlives its daemon".to_owned())
 }
 
 fn one_time(machines: &mut Machines) -> anyhow::Result<String> {

@@ -56,6 +56,9 @@ pub(crate) fn user(machines: &mut Machines) -> anyhow::Result<String> {
         )),
         &as_user("systemctl --user start dvs"),
         &as_user(LIMITED),
+        &as_user("dvs run -d --name later sleep 1000 && dvs update -m 32m later"),
+        &as_user("dvs exec later dd if=/dev/zero of=/dev/null bs=100M count=1; [ $? = 137 ]"),
+        &as_user("dvs rm -f later"),
     ] {
         home.run(line, COMMAND)?.good().context(line.to_owned())?;
     }
