@@ -14,6 +14,7 @@ mod inner;
 mod ipc;
 mod link;
 mod network;
+mod pause;
 mod programs;
 mod ssh;
 mod start;
@@ -58,6 +59,8 @@ enum What {
     Ssh,
     /// `dvs exec` beside crun's, and a sample of `dvs stats` with 1,000 processes beside ps.
     Commands,
+    /// How long a program waits when its daemon crashes or is replaced.
+    Pause,
     /// A program started and awaited on another node.
     Placed,
     /// The same on the container's own node.
@@ -141,6 +144,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Start => start::measure(&bench, rounds(30), &mut report)?,
         What::Ssh => ssh::measure(&bench, rounds(10), &mut report)?,
         What::Commands => commands::measure(&bench, rounds(30), &mut report)?,
+        What::Pause => pause::measure(&bench, rounds(20), &mut report)?,
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
@@ -164,6 +168,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             start::measure(&bench, rounds(30), &mut report)?;
             ssh::measure(&bench, rounds(10), &mut report)?;
             commands::measure(&bench, rounds(30), &mut report)?;
+            pause::measure(&bench, rounds(20), &mut report)?;
             programs::placed(&bench, rounds(10), &mut report)?;
             programs::local(&bench, rounds(10), &mut report)?;
             programs::calls(&bench, rounds(10), &mut report)?;
