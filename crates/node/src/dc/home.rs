@@ -1,6 +1,7 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
 mod running;
+mod update;
 
 use super::ahead::{Ahead, PlannedFolder};
 use super::everywhere::Everywhere;
@@ -536,41 +537,6 @@ impl Home {
             ..usage
         };
         all.into_iter().map(named).collect()
-    }
-
-    /// Gives it other limits on every node; what has no effect, a sentence each.
-    ///
-    /// # Errors
-    /// When a node refuses one; then all have the old ones again.
-    pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
-        let old = super::limits::or_open(&lock(&self.options));
-        let warnings = self.limit_parts(limits).inspect_err(|_| {
-            if let Err(failure) = self.limit_parts(&old) {
-                log::warn!("{failure}");
-            }
-        })?;
-        limits.apply(&mut lock(&self.options));
-        self.save();
-        Ok(warnings)
-    }
-
-    fn limit_parts(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
-        let others: Vec<u16> = self.others().iter().copied().collect();
-        let dc = self.description.id;
-        let call = || Call::Limit { dc, limits: limits.clone() };
-        let asked = self.host.ask_all(&others, LEAVE_PATIENCE, call);
-        let (own, answers) = (self.part.limit(limits), asked.wait());
-        let mut warnings = own?;
-        for (node, answer) in answers {
-            match answer {
-                Ok(Answer::Limited(theirs)) => warnings.extend(theirs),
-                other => return Err(self.host.failure(node, &other)),
-            }
-        }
-        // The nodes of one machine say the same.
-        warnings.sort();
-        warnings.dedup();
-        Ok(warnings)
     }
 
     /// What makes it outlive this daemon, if it is to.
