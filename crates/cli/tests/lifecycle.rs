@@ -250,6 +250,13 @@ fn a_limit_can_be_added_and_taken_away() {
     cluster.complains(&["update", "--pids", "30", "it"], &["no cgroups", "-d"]);
     drop(followed.stdin.take());
     assert_eq!(wait(followed).code, 0);
+    let words = ["run", "-i", "--pids", "99", "--name", "other", "sh", "-c", "echo up; cat"];
+    let mut followed = cluster.begin(&words);
+    read_until(followed.stdout.as_mut().unwrap(), "up");
+    cluster.good(&["update", "--pids", "-1", "other"]);
+    cluster.good(&["update", "--pids", "30", "other"]);
+    drop(followed.stdin.take());
+    assert_eq!(wait(followed).code, 0);
     cluster.end();
 }
 

@@ -413,13 +413,6 @@ impl Host {
                     "--restart: container {name} is followed by a command and ends with it"
                 )));
             }
-            (Found::Followed(_), None)
-                if self.home(name)?.facts().is_some_and(|it| !it.options.is_limited()) =>
-            {
-                return Err(Failure::new(format!(
-                    "container {name} has no cgroups, which would have slowed its start; to be limited later, it must be run with -d or with any limit"
-                )));
-            }
             (Found::Detached(entry), Some(policy))
                 if policy != RestartPolicy::No && entry.options().1.remove_at_end =>
             {

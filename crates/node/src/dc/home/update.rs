@@ -10,8 +10,15 @@ impl Home {
     /// Gives it other limits on every node; what has no effect, a sentence each.
     ///
     /// # Errors
-    /// When a node refuses one; then all have the old ones again.
+    /// When it was made without cgroups. When a node refuses one; then all have the old ones again.
     pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
+        // The description has the limits of the start, open ones too; one that was taken over has its cgroups anyway.
+        if self.description.pids.is_none() && self.lasting.is_none() {
+            return Err(Failure::new(format!(
+                "container {} has no cgroups, which would have slowed its start; to be limited later, it must be run with -d or with any limit",
+                self.name()
+            )));
+        }
         let old = limits::or_open(&lock(&self.options));
         let warnings = self.limit_parts(limits).inspect_err(|_| {
             if let Err(failure) = self.limit_parts(&old) {
