@@ -356,7 +356,7 @@ fn usage_limits_and_events_are_told() {
     assert!(cluster.good(&["stats", "--no-stream", "busy"]).starts_with("CONTAINER "));
     let ran = cluster.0.output(&["update", "--memory", "1g", "--cpus", "1", "busy"]);
     assert_eq!(ran.out, "busy\n");
-    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!((ran.code, ran.err.as_str()), (0, ""));
     let limits = &cluster.inspect("busy")["limits"];
     assert_eq!((&limits["memory_bytes"], &limits["cpus"]), (&(1 << 30).into(), &1.0.into()));
     metrics_are_served(&cluster);

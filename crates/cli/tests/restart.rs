@@ -70,7 +70,7 @@ fn what_a_killed_daemon_was_trying_costs_no_files() {
     cluster.keep("own", "echo mine >>/var/tmp/file; echo up; exec sleep 1000");
     let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
     // What the look for a file system's abilities makes, and removes if it comes to its end.
-    let left = kept.unwrap().unwrap().path().join("files/work/try-file");
+    let left = kept.unwrap().unwrap().path().join("files").join("work").join("try-file");
     let written = || cluster.good(&["exec", "own", "cat", "/var/tmp/file"]);
     fs::write(&left, "").unwrap();
     cluster.0.kill_daemon();

@@ -110,6 +110,7 @@ mod tests {
         assert_eq!(written, "150000 100000");
         assert_eq!(warnings.len(), 1);
         assert!(warnings[0].contains("--memory") && warnings[0].contains("no cgroup"));
+        assert!(change(&[], &NewLimits::default()).unwrap().is_empty());
         assert!(change(&[], &or_open(&ContainerOptions::default())).unwrap().is_empty());
     }
 

@@ -24,7 +24,7 @@ pub(crate) enum Held {
 }
 
 /// What a predecessor has left, with the requests that it belongs to.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Left(Vec<(Key, (u64, Held))>);
 
 impl Left {
