@@ -137,7 +137,7 @@ impl Session {
             self.prime(device, (h.node, inode), credentials, handle);
         }
         self.note_open(handle.0, inode, flags);
-        let quiet = if is_deferred(handle) && !locked { open::NOFLUSH } else { 0 };
+        let quiet = self.flush_mode(flags, is_deferred(handle) && !locked);
         body.open(check(handle)?, self.cache_mode((inode, handle), flags, content) | quiet);
         Ok(Answer::Body)
     }
@@ -152,12 +152,12 @@ impl Session {
         let (inode, locked) = self.node(h.node, plain).ok()?;
         let inode = inode?;
         if let Some(handle) = self.client.open_parked(inode, flags) {
-            body.open(handle.0, open::KEEP_CACHE);
+            body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, false));
             return Some(Answer::Body);
         }
         let handle = self.client.open_here(convert::credentials(h), inode, flags)?;
         self.note_open(handle.0, inode, flags);
-        body.open(handle.0, open::KEEP_CACHE | if locked { 0 } else { open::NOFLUSH });
+        body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, !locked));
         Some(Answer::Body)
     }
 
@@ -243,6 +243,12 @@ impl Session {
         if place == Place::SharedMemory {
             self.hooks.shared_memory_seen(h.pid, writes(flags));
         }
+    }
+
+    /// Whether the kernel may close a descriptor without a word. That word ends record locks, unless the kernel keeps
+    /// them itself or nobody takes any (`lockless`), and has what was written reach the server.
+    fn flush_mode(&self, flags: u32, lockless: bool) -> u32 {
+        if (self.alone || lockless) && !writes(flags) { open::NOFLUSH } else { 0 }
     }
 
     /// How the kernel caches a file that is being opened. For writing: not at all, since a buffered

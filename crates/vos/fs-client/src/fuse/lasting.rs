@@ -214,23 +214,28 @@ impl Desk {
         }
     }
 
-    /// Serves what is in the seat and answers it; `before` as in [`Session::serve`].
-    pub(super) fn answer(
-        &mut self,
+    /// Serves what is in the seat; `before` as in [`Session::serve`].
+    pub(super) fn serve(
+        &self,
         session: &Arc<Session>,
         body: &mut Body,
         before: impl FnOnce(&Request<'_>),
-    ) {
+    ) -> Served {
         let (bytes, unique) = self.request();
         body.clear();
-        let served = match Request::decode(bytes, session.setxattr_extended()) {
+        match Request::decode(bytes, session.setxattr_extended()) {
             // A bug in one operation must not take the whole tree away.
             Some(request) => Journal::serve(unique, || {
                 let serve = || session.serve(&self.device, (request, None), body, before);
                 catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO))
             }),
             None => Ok(Answer::Nothing),
-        };
+        }
+    }
+
+    /// Answers what was served, and leaves the seat.
+    pub(super) fn finish(&mut self, session: &Session, served: Served, body: &Body) {
+        let unique = self.request().1;
         self.reply(unique, served, body);
         self.seat.leave();
         if let Some(lasting) = &session.lasting {
@@ -275,7 +280,9 @@ impl Desk {
                     )
                 });
                 if !forgets {
-                    self.answer(session, &mut Body::new(), |_| {});
+                    let mut body = Body::new();
+                    let served = self.serve(session, &mut body, |_| ());
+                    self.finish(session, served, &body);
                 }
             }
         }

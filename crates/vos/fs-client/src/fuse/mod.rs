@@ -23,6 +23,7 @@ mod serve;
 mod shown;
 mod sockets;
 mod streams;
+mod turns;
 mod unopened;
 
 use crate::client::Client;
@@ -34,12 +35,13 @@ use std::time::{Duration, Instant};
 
 pub use interrupts::MAX_EARLY;
 pub use lasting::{Estate, KeepSeats, Lasting, MAX_SEATS};
-pub use readers::{MAX_READERS, MOUNT_WAIT};
+pub use readers::MOUNT_WAIT;
+pub use turns::MAX_READERS;
 
 /// How a mount is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MountOptions {
-    /// Threads that always read the device; more are started while these are busy.
+    /// Threads that may work at once; more are started while these wait.
     pub readers: usize,
     /// No other node has a part in the container, now or later: nothing can be recalled between an
     /// answer and the kernel's taking it, so the kernel may keep more.

@@ -3,36 +3,28 @@
 //! A reply must go to the descriptor that the request was read from; each thread has a clone of its
 //! own, with a list of requests of its own in the kernel. When all threads are busy one more takes
 //! part, up to a bound, so that an operation that waits for another node's recall does not stop the
-//! write that this recall needs.
-//!
-//! The kernel gives each request to the thread that has waited longest. So only a few wait there, and
-//! the others for their turn: what few threads do in a row finds its memory in the caches, and several
-//! files closed at once wake one or two of them.
+//! write that this recall needs (see [`super::turns`]).
 
 use super::kernel::Kernel;
 use super::lasting::{Desk, Lasting, MAX_SEATS, MAX_WRITE};
 use super::releases::{Phase, Reader};
-use super::serve::{Answer, Session};
+use super::serve::{Answer, Served, Session};
+use super::turns::{Call, LEAST_READY, Turns};
 use dvs_fs::messages::MAX_IO;
 use dvs_sys::fuse::abi::{self, init};
 use dvs_sys::fuse::reply::{Body, Init};
 use dvs_sys::fuse::{Device, Operation, Request, device};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// Most threads that read the device.
-pub const MAX_READERS: usize = 64;
 /// How long a device may be served before it is mounted.
 pub const MOUNT_WAIT: Duration = Duration::from_secs(30);
 /// Pause between two looks whether it is mounted.
 const MOUNT_PAUSE: Duration = Duration::from_millis(1);
-/// So many wait in the device at least: with only one of them, each request that may wait would have
-/// to call another thread first.
-const LEAST_READING: usize = 2;
-/// Idle threads kept beyond those that wait in the device.
-const KEEP_IDLE: usize = 6;
+/// A thread that nobody has called for so long ends.
+const REST: Duration = Duration::from_secs(2);
 /// Bytes of a reader's buffer: the largest write and its headers.
 const BUFFER: usize = MAX_IO + 4096;
 /// A reader's stack.
@@ -42,24 +34,13 @@ const MAX_PAGES: u16 = 256;
 /// Requests in the background (read-ahead, releases).
 const MAX_BACKGROUND: u16 = 64;
 
-#[derive(Default)]
-struct Count {
-    threads: usize,
-    /// Those that wait in the device.
-    reading: usize,
-    /// Those that wait for their turn to do so.
-    idle: usize,
-    /// The mount is gone.
-    over: bool,
-}
-
 /// The readers of one mount.
 pub(super) struct Readers {
     session: Arc<Session>,
     first: Arc<Device>,
-    /// So many wait in the device.
-    always: usize,
-    count: Mutex<Count>,
+    turns: Mutex<Turns>,
+    /// The mount is gone. Set under the lock of `turns`.
+    over: AtomicBool,
     turn: Condvar,
     ended: Condvar,
     ready: AtomicBool,
@@ -80,20 +61,20 @@ impl Readers {
     pub(super) fn start(
         session: Arc<Session>,
         device: Device,
-        always: usize,
+        cores: usize,
     ) -> std::io::Result<Arc<Readers>> {
-        let readers = Arc::new(Readers::new(session, Arc::new(device), always, Desks::default()));
-        let this = Arc::clone(&readers);
-        readers.spawn(move || this.first())?;
+        let readers = Arc::new(Readers::new(session, Arc::new(device), cores, Desks::default()));
+        readers.turns().call();
+        readers.spawn(Readers::first)?;
         Ok(readers)
     }
 
-    fn new(session: Arc<Session>, first: Arc<Device>, always: usize, desks: Desks) -> Readers {
+    fn new(session: Arc<Session>, first: Arc<Device>, cores: usize, desks: Desks) -> Readers {
         Readers {
             session,
             first,
-            always: always.clamp(LEAST_READING, MAX_READERS),
-            count: Mutex::default(),
+            turns: Mutex::new(Turns::new(cores)),
+            over: AtomicBool::new(false),
             turn: Condvar::new(),
             ended: Condvar::new(),
             ready: AtomicBool::new(false),
@@ -105,13 +86,13 @@ impl Readers {
     pub(super) fn resume(
         session: Arc<Session>,
         desks: Vec<Desk>,
-        always: usize,
+        cores: usize,
     ) -> std::io::Result<Arc<Readers>> {
         let Some(first) = desks.first().map(|desk| Arc::clone(desk.device())) else {
             return Err(std::io::ErrorKind::InvalidInput.into());
         };
         let desks = Desks { made: desks.len(), free: desks };
-        let readers = Arc::new(Readers::new(session, first, always, desks));
+        let readers = Arc::new(Readers::new(session, first, cores, desks));
         readers.begin();
         readers.more();
         if readers.threads() == 0 {
@@ -129,103 +110,90 @@ impl Readers {
     }
 
     pub(super) fn threads(&self) -> usize {
-        self.count.lock().unwrap().threads
+        self.turns().threads()
     }
 
     pub(super) fn wait(&self, timeout: Duration) -> bool {
-        let count = self.count.lock().unwrap();
-        let (count, _) =
-            self.ended.wait_timeout_while(count, timeout, |count| count.threads > 0).unwrap();
-        count.threads == 0
+        let any = |turns: &mut Turns| turns.threads() > 0;
+        !self.ended.wait_timeout_while(self.turns(), timeout, any).unwrap().1.timed_out()
     }
 
-    fn spawn(&self, body: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-        self.count.lock().unwrap().threads += 1;
-        let started = std::thread::Builder::new()
-            .name("fs-reader".into())
-            .stack_size(STACK)
-            .spawn(body)
-            .map(drop);
-        if started.is_err() {
-            self.count.lock().unwrap().threads -= 1;
-        }
-        started
+    fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.turns.lock().unwrap()
+    }
+
+    /// Starts a thread that [`Turns::call`] has counted.
+    fn spawn(
+        self: &Arc<Self>,
+        body: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let this = Arc::clone(self);
+        let thread = std::thread::Builder::new().name("fs-reader".into()).stack_size(STACK);
+        let started = thread.spawn(move || {
+            body(&this);
+            this.leave();
+        });
+        started.map(drop).inspect_err(|_| self.turns().not_started())
     }
 
     /// The thread is about to end.
     fn leave(&self) {
-        let mut count = self.count.lock().unwrap();
-        count.threads -= 1;
-        if count.threads == 0 {
+        let mut turns = self.turns();
+        turns.end();
+        if turns.threads() == 0 {
             self.session.end();
             self.ended.notify_all();
         }
     }
 
-    fn first(self: Arc<Self>) {
-        let mut buffer = vec![0; BUFFER];
+    fn first(self: &Arc<Self>) {
         let device = Arc::clone(&self.first);
-        if !self.wait_for_init(&device, &mut buffer) {
-            self.leave();
-            return;
+        if !self.wait_for_init(&device, &mut vec![0; BUFFER]) {
+            return self.turns().take();
         }
-        if let Some(lasting) = self.session.lasting.clone() {
-            drop(buffer);
-            let desk = Desk::new(0, device, &lasting);
-            self.desks.lock().unwrap().made = 1;
+        let Some(lasting) = &self.session.lasting else {
             self.begin();
-            match desk {
-                Ok(desk) => self.read_at(desk),
-                Err(error) => log::error!("no memory for requests: {error}"),
+            return self.read(&device);
+        };
+        let desk = Desk::new(0, device, lasting);
+        self.desks.lock().unwrap().made = 1;
+        self.begin();
+        match desk {
+            Ok(desk) => self.read_at(desk),
+            Err(error) => {
+                log::error!("no memory for requests: {error}");
+                self.turns().take();
             }
-        } else {
-            self.begin();
-            drop(buffer);
-            self.read(&device);
         }
-        self.leave();
     }
 
-    /// The mount can be used: all but one of the readers that wait in the device are started.
+    /// The mount can be used: all but one of the first readers are started.
     fn begin(self: &Arc<Self>) {
         let kernel = Kernel::new(&self.session, Arc::clone(&self.first));
         self.session.begin(Arc::new(kernel));
         self.ready.store(true, Ordering::Release);
-        for _ in 1..self.always {
+        for _ in 1..LEAST_READY {
             self.more();
         }
     }
 
     /// Has one more thread read, if that is possible; if not, the others go on.
     fn more(self: &Arc<Self>) {
-        let (threads, idle) = {
-            let count = self.count.lock().unwrap();
-            (count.threads, count.idle)
-        };
-        if idle > 0 {
-            self.turn.notify_one();
-            return;
-        }
-        if let Some(lasting) = &self.session.lasting {
-            if let Some(desk) = self.free_desk(lasting) {
-                let this = Arc::clone(self);
-                let _ = self.spawn(move || {
-                    this.read_at(desk);
-                    this.leave();
-                });
+        let call = self.turns().call();
+        match (call, &self.session.lasting) {
+            (None, _) => {}
+            (Some(Call::Wake), _) => self.turn.notify_one(),
+            (Some(Call::Start), Some(lasting)) => match self.free_desk(lasting) {
+                Some(desk) => drop(self.spawn(move |this| this.read_at(desk))),
+                None => self.turns().not_started(),
+            },
+            (Some(Call::Start), None) => {
+                // Without a clone the first descriptor serves as well, only with more contention.
+                let own = self.first.duplicate();
+                let device = own.map_or_else(|_| Arc::clone(&self.first), Arc::new);
+                let _ = self.spawn(move |this| this.read(&device));
             }
-            return;
         }
-        if threads >= MAX_READERS {
-            return;
-        }
-        // Without a clone the first descriptor serves as well, only with more contention.
-        let device = self.first.duplicate().map_or_else(|_| Arc::clone(&self.first), Arc::new);
-        let this = Arc::clone(self);
-        let _ = self.spawn(move || {
-            this.read(&device);
-            this.leave();
-        });
     }
 
     /// Answers INIT. False: that did not come.
@@ -265,7 +233,7 @@ impl Readers {
                 return false;
             }
             let mut flags = flags & wanted();
-            if self.session.lasting.is_some() {
+            if self.session.alone || self.session.lasting.is_some() {
                 // The kernel keeps them itself: no other node can ask for one.
                 flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS);
             }
@@ -289,39 +257,32 @@ impl Readers {
         }
     }
 
-    /// Waits for this thread's turn to read the device. False: the mount is over, or this thread is
-    /// one too many.
-    fn take_turn(&self) -> bool {
-        let mut count = self.count.lock().unwrap();
-        while count.reading >= self.always && !count.over {
-            if count.idle >= KEEP_IDLE {
-                return false;
-            }
-            count.idle += 1;
-            count = self.turn.wait(count).unwrap();
-            count.idle -= 1;
-        }
-        count.reading += usize::from(!count.over);
-        !count.over
+    /// Waits until this thread is called. False: the mount is over, or nobody needs it.
+    fn rest(&self) -> bool {
+        let mut turns = self.turns();
+        turns.rest();
+        let calm = |turns: &mut Turns| !turns.is_called() && !self.over.load(Ordering::Relaxed);
+        self.turn.wait_timeout_while(turns, REST, calm).unwrap().0.get_up()
     }
 
-    /// The device has answered. True: nobody reads it now.
-    fn give_turn(&self, over: bool) -> bool {
-        let mut count = self.count.lock().unwrap();
-        count.reading -= 1;
-        if over {
-            count.over = true;
+    /// The device has answered. `None`: the mount is over; else whether nobody reads it now.
+    fn taken(&self, read: &dvs_sys::error::Result<usize>) -> Option<bool> {
+        let mut turns = self.turns();
+        turns.take();
+        if read.as_ref().is_err_and(device::is_over) {
+            self.over.store(true, Ordering::Relaxed);
             self.turn.notify_all();
+            return None;
         }
-        count.reading == 0
+        Some(turns.lacks_one(true))
     }
 
-    /// Reads, does and answers until the mount is over or this thread is one too many.
+    /// Reads, does and answers until the mount is over or this thread is not needed.
     fn read(self: &Arc<Self>, device: &Arc<Device>) {
         let reader = self.session.releases.reader();
         let mut buffer = Arc::new(vec![0; BUFFER]);
         let mut body = Body::new();
-        while self.take_turn() {
+        loop {
             if Arc::get_mut(&mut buffer).is_none() {
                 // A write that is not done yet holds it.
                 buffer = Arc::new(vec![0; BUFFER]);
@@ -330,24 +291,38 @@ impl Readers {
             reader.enter(Phase::Reading);
             let length = device.read(room);
             reader.enter(Phase::Holding);
-            let over = length.as_ref().is_err_and(device::is_over);
-            let last = self.give_turn(over);
-            if let Ok(length) = length {
-                self.answer(device, &reader, (&buffer, length), last, &mut body);
-            }
+            let Some(last) = self.taken(&length) else { return };
+            let request = (&buffer, length.unwrap_or(0));
+            let served = self.serve(device, &reader, request, last, &mut body);
             reader.enter(Phase::Other);
+            let reads = self.turns().come_back();
+            // A reply fails when its caller was killed meanwhile, or with the mount: nobody waits then.
+            let _ = match served {
+                None | Some((_, Ok(Answer::Nothing | Answer::Later))) => Ok(()),
+                Some((unique, Ok(Answer::Body))) => device.reply(unique, 0, body.bytes()),
+                Some((unique, Ok(Answer::Data(data)))) => device.reply(unique, 0, &data),
+                Some((unique, Err(errno))) => device.reply(unique, errno, &[]),
+            };
+            if !reads && !self.rest() {
+                return;
+            }
         }
     }
 
     /// As `read`, at a desk that outlives this process.
     fn read_at(self: &Arc<Self>, mut desk: Desk) {
         let mut body = Body::new();
-        while self.take_turn() {
+        loop {
             let read = desk.read();
-            let over = read.as_ref().is_err_and(device::is_over);
-            let last = self.give_turn(over);
-            if read.is_ok() {
-                desk.answer(&self.session, &mut body, |request| self.before(request, last));
+            let Some(last) = self.taken(&read) else { break };
+            let before = |request: &Request<'_>| self.before(request, last);
+            let served = read.ok().map(|_| desk.serve(&self.session, &mut body, before));
+            let reads = self.turns().come_back();
+            if let Some(served) = served {
+                desk.finish(&self.session, served, &body);
+            }
+            if !reads && !self.rest() {
+                break;
             }
         }
         self.desks.lock().unwrap().free.push(desk);
@@ -372,40 +347,33 @@ impl Readers {
     /// A request is about to be done. Where that may take long and nobody else reads (`last`), somebody
     /// else begins to.
     fn before(self: &Arc<Self>, request: &Request<'_>, last: bool) {
-        if last && !self.session.is_quick(request) {
+        if last && !self.session.is_quick(request) && self.turns().lacks_one(true) {
             self.more();
         }
     }
 
-    /// Does and answers one request.
-    fn answer(
+    /// Does one request; its number and answer. `None`: it is none.
+    fn serve(
         self: &Arc<Self>,
         device: &Arc<Device>,
         reader: &Reader,
         (buffer, length): (&Arc<Vec<u8>>, usize),
         last: bool,
         body: &mut Body,
-    ) {
-        let bytes = buffer.get(..length).unwrap_or_default();
-        let Some(request) = Request::decode(bytes, self.session.setxattr_extended()) else {
-            return;
-        };
+    ) -> Option<(u64, Served)> {
+        let request = Request::decode(buffer.get(..length)?, self.session.setxattr_extended())?;
         if !matches!(request.operation, Some(Operation::Release { .. })) {
             reader.enter(Phase::Other);
+        }
+        if last && self.turns().lacks_one(false) {
+            self.more();
         }
         let unique = request.header.unique;
         body.clear();
         // A bug in one operation must not take the whole tree away.
         let before = |request: &Request<'_>| self.before(request, last);
         let serve = || self.session.serve(device, (request, Some(buffer)), body, before);
-        let result = catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO));
-        // A reply fails when its caller was killed meanwhile, or with the mount: nobody waits then.
-        let _ = match result {
-            Ok(Answer::Nothing | Answer::Later) => Ok(()),
-            Ok(Answer::Body) => device.reply(unique, 0, body.bytes()),
-            Ok(Answer::Data(data)) => device.reply(unique, 0, &data),
-            Err(errno) => device.reply(unique, errno, &[]),
-        };
+        Some((unique, catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO))))
     }
 }
 
