@@ -192,7 +192,9 @@ impl Context<'_> {
             }
         };
         // Without a daemon that asks for it there is nothing to be done: the keeper ends all.
-        let Some((wanted, has_own_usr)) = next_finish(requests) else { return 1 };
+        let Some((wanted, has_own_usr)) = next_finish(requests, prepared.from_tree) else {
+            return 1;
+        };
         let finished = prepared.finish(self.alone, &wanted, has_own_usr).and_then(|warnings| {
             let done = Finished::Done(warnings);
             frame::send(requests.as_fd(), &done, &[prepared.attach.as_fd()]).step("report")?;
@@ -389,11 +391,15 @@ fn init(forked: &process::Forked, spec: &ContainerSpec, launcher: &OwnedFd) -> i
 }
 
 /// Looks into the root as often as the daemon wants that, until it wants the container; whether `/usr` has its own
-/// file system then.
-fn next_finish(requests: &OwnedFd) -> Option<(Finish, bool)> {
+/// file system then. `is_fuse`: the root is, and is served from the first message on.
+fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, bool)> {
     let mut has_own_usr = false;
     loop {
-        match frame::receive::<ToPrepared>(requests.as_fd()).ok()?.0 {
+        let (message, _) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
+        if std::mem::take(&mut is_fuse) {
+            root::take_second_root(root::ROOT);
+        }
+        match message {
             ToPrepared::Look { paths, own_usr } => {
                 // What fails here fails again at the end, and is told then.
                 has_own_usr |= own_usr && root::place_usr().is_ok();

@@ -8,6 +8,7 @@
 use super::{BuildError, Step};
 use crate::launch::Bytes;
 use crate::spec::{ContainerSpec, Network, RootSpec};
+use dvs_sys::fuse::SECOND_ROOT;
 use dvs_sys::{hostfile, mount};
 use std::ffi::{CStr, CString};
 use std::fs::{File, Permissions};
@@ -166,9 +167,19 @@ pub(super) fn look(paths: &[Bytes], wanted: &dyn Fn(u32) -> bool) {
     }
 }
 
+/// Covers a FUSE file system of the stage, which is served now, with its [`SECOND_ROOT`], if it has one. It is only slower
+/// without.
+pub(super) fn take_second_root(place: &str) {
+    let paths = (CString::new(format!("{place}/{SECOND_ROOT}")), CString::new(place));
+    if let (Ok(second), Ok(place)) = paths {
+        let _ = mount::bind(&second, &place, false);
+    }
+}
+
 /// While the root is on the stage: mounts what `/usr` is to have as a file system of its own. The root must have
 /// that directory.
 pub(super) fn place_usr() -> Result<(), BuildError> {
+    take_second_root(USR);
     mount::relocate(c"usr", c"root/usr").step("mount /usr")
 }
 

@@ -137,6 +137,7 @@ fn attributes(found: &FileAttributes) -> Attributes {
         accessed: time(accessed),
         modified: time(modified),
         changed: time(changed),
+        acls: 0,
     }
 }
 

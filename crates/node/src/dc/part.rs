@@ -38,6 +38,7 @@ use dvs_container::{
     Limits, Network, Prepared, RootSpec, StartError,
 };
 use dvs_dvk::{Dc, Endpoint, Message, MessageKind};
+use dvs_fs::config::IDS;
 use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Client, Mount, MountHandle, MountOptions};
 use dvs_linux::adapters::ContainerLauncher;
@@ -58,8 +59,6 @@ use std::time::Duration;
 const FIRST_ID: u32 = 0x7000_0000;
 /// How many such ranges there are.
 const ID_RANGES: u64 = 4000;
-/// Ids of one container.
-const IDS: u32 = 65_536;
 /// How long the file tree's threads may take to end after the container did.
 const UNMOUNT_PATIENCE: Duration = Duration::from_secs(5);
 

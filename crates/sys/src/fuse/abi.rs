@@ -25,6 +25,8 @@ pub mod init {
     pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
     /// Writes of more than a page.
     pub const BIG_WRITES: u64 = 1 << 5;
+    /// The server applies the umask.
+    pub const DONT_MASK: u64 = 1 << 6;
     /// `flock` is decided by the server.
     pub const FLOCK_LOCKS: u64 = 1 << 10;
     /// Cached pages are dropped when size or modification time changed.
@@ -37,6 +39,8 @@ pub mod init {
     pub const ASYNC_DIO: u64 = 1 << 15;
     /// Parallel lookups and listings in one directory.
     pub const PARALLEL_DIROPS: u64 = 1 << 18;
+    /// The kernel enforces access control lists.
+    pub const POSIX_ACL: u64 = 1 << 20;
     /// Reads of the device give `ECONNABORTED` after an abort.
     pub const ABORT_ERROR: u64 = 1 << 21;
     /// `max_pages` is given.

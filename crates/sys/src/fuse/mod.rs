@@ -11,3 +11,7 @@ pub mod request;
 
 pub use device::Device;
 pub use request::{Header, Operation, Request};
+
+/// The name by which the root of a container's mount is found in itself, as an ordinary node; see
+/// `vos/fs-client/src/fuse/second_root.rs`.
+pub const SECOND_ROOT: &str = ".dvs-root";

@@ -17,6 +17,8 @@ pub struct Header {
     pub gid: u32,
     /// Caller's thread id in the pid namespace of the mount; 0: outside it, or the kernel itself.
     pub pid: u32,
+    /// Caller's umask, where the request makes something that has a mode; else 0.
+    pub umask: u32,
 }
 
 /// A byte-range lock as the kernel gives and takes it.
@@ -207,6 +209,7 @@ pub enum Operation<'a> {
         name: &'a [u8],
         value: &'a [u8],
         flags: u32,
+        kill_set_gid: bool,
     },
     RemoveXattr {
         name: &'a [u8],
@@ -257,27 +260,32 @@ impl<'a> Request<'a> {
     pub fn decode(bytes: &'a [u8], setxattr_extended: bool) -> Option<Request<'a>> {
         let mut cursor = Cursor(bytes);
         let length = cursor.u32()? as usize;
-        let header = Header {
+        let mut header = Header {
             opcode: cursor.u32()?,
             unique: cursor.u64()?,
             node: cursor.u64()?,
             uid: cursor.u32()?,
             gid: cursor.u32()?,
             pid: cursor.u32()?,
+            umask: 0,
         };
         cursor.u32()?;
         if length < HEADER || length > bytes.len() {
             return Some(Request { header, operation: None });
         }
         let mut arguments = Cursor(bytes.get(HEADER..length)?);
-        let operation = decode(header.opcode, &mut arguments, setxattr_extended);
+        let operation = decode(&mut header, &mut arguments, setxattr_extended);
         Some(Request { header, operation })
     }
 }
 
-fn decode<'a>(code: u32, c: &mut Cursor<'a>, setxattr_extended: bool) -> Option<Operation<'a>> {
+fn decode<'a>(
+    header: &mut Header,
+    c: &mut Cursor<'a>,
+    setxattr_extended: bool,
+) -> Option<Operation<'a>> {
     use Operation as O;
-    Some(match code {
+    Some(match header.opcode {
         opcode::INIT => {
             let (major, minor) = (c.u32()?, c.u32()?);
             // A kernel of another major version sends no more than these two.
@@ -309,12 +317,12 @@ fn decode<'a>(code: u32, c: &mut Cursor<'a>, setxattr_extended: bool) -> Option<
         opcode::SYMLINK => O::Symlink { name: c.name()?, target: c.name()? },
         opcode::MKNOD => {
             let (mode, rdev) = (c.u32()?, c.u32()?);
-            c.u64()?;
+            (header.umask, _) = (c.u32()?, c.u32()?);
             O::MkNod { name: c.name()?, mode, rdev }
         }
         opcode::MKDIR => {
             let mode = c.u32()?;
-            c.u32()?;
+            header.umask = c.u32()?;
             O::MkDir { name: c.name()?, mode }
         }
         opcode::UNLINK => O::Unlink { name: c.name()? },
@@ -332,10 +340,15 @@ fn decode<'a>(code: u32, c: &mut Cursor<'a>, setxattr_extended: bool) -> Option<
         opcode::OPEN => O::Open { flags: c.u32()?, open_flags: c.u32()? },
         opcode::OPENDIR => O::OpenDir { flags: c.u32()? },
         opcode::CREATE => {
-            let (flags, mode, _umask, open_flags) = (c.u32()?, c.u32()?, c.u32()?, c.u32()?);
+            let (flags, mode, umask, open_flags) = (c.u32()?, c.u32()?, c.u32()?, c.u32()?);
+            header.umask = umask;
             O::Create { name: c.name()?, flags, mode, open_flags }
         }
-        opcode::TMPFILE => O::TmpFile { flags: c.u32()?, mode: c.u32()? },
+        opcode::TMPFILE => {
+            let (flags, mode) = (c.u32()?, c.u32()?);
+            header.umask = c.u32()?;
+            O::TmpFile { flags, mode }
+        }
         opcode::READ => O::Read(read_arguments(c)?),
         opcode::READDIR => O::ReadDir(read_arguments(c)?),
         opcode::READDIRPLUS => O::ReadDirPlus(read_arguments(c)?),
@@ -353,7 +366,7 @@ fn decode<'a>(code: u32, c: &mut Cursor<'a>, setxattr_extended: bool) -> Option<
         }
         opcode::RELEASE | opcode::RELEASEDIR => {
             let (handle, _flags, release_flags, owner) = (c.u64()?, c.u32()?, c.u32()?, c.u64()?);
-            if code == opcode::RELEASE {
+            if header.opcode == opcode::RELEASE {
                 O::Release { handle, release_flags, owner }
             } else {
                 O::ReleaseDir { handle }
@@ -363,10 +376,10 @@ fn decode<'a>(code: u32, c: &mut Cursor<'a>, setxattr_extended: bool) -> Option<
         opcode::FSYNCDIR => O::FsyncDir { handle: c.u64()?, flags: c.u32()? },
         opcode::SETXATTR => {
             let (size, flags) = (c.u32()? as usize, c.u32()?);
-            if setxattr_extended {
-                c.u64()?;
-            }
-            O::SetXattr { flags, name: c.name()?, value: c.0.get(..size)? }
+            let (more, _) = if setxattr_extended { (c.u32()?, c.u32()?) } else { (0, 0) };
+            // FUSE_SETXATTR_ACL_KILL_SGID
+            let kill_set_gid = more & 1 != 0;
+            O::SetXattr { flags, kill_set_gid, name: c.name()?, value: c.0.get(..size)? }
         }
         opcode::GETXATTR => {
             let size = c.u32()?;
@@ -480,7 +493,7 @@ mod tests {
         let request = Request::decode(&bytes, true).unwrap();
         assert_eq!(
             request.header,
-            Header { opcode: 1, unique: 7, node: 3, uid: 1000, gid: 1001, pid: 42 }
+            Header { opcode: 1, unique: 7, node: 3, uid: 1000, gid: 1001, pid: 42, umask: 0 }
         );
         assert_eq!(request.operation, Some(Operation::Lookup { name: b"file" }));
     }

@@ -23,8 +23,7 @@ const CAPABILITY: &[u8] = b"security.capability";
 
 /// Extended attributes that are asked for again and again (by each exec, by `ls -l`) and that hardly
 /// any file has. Setting one makes the attributes stale, so their absence is kept with these.
-const RARE_XATTRS: [&[u8]; 4] =
-    [CAPABILITY, b"security.selinux", b"system.posix_acl_access", b"system.posix_acl_default"];
+const RARE_XATTRS: [&[u8]; 2] = [CAPABILITY, b"security.selinux"];
 
 /// Until when something may be kept, in milliseconds of the client's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -338,6 +337,7 @@ mod tests {
             accessed: Time::default(),
             modified: Time::default(),
             changed: Time::default(),
+            acls: 0,
         }
     }
 

@@ -228,6 +228,13 @@ impl Client {
         Ok(None)
     }
 
+    /// The attributes of a file that is delegated to this client, as programs here see them.
+    pub(crate) fn delegated(&self, inode: InodeId) -> Option<Attributes> {
+        let file = self.gathering.get(inode)?;
+        let state = file.state.lock().unwrap();
+        (!state.over).then_some(state.attributes)
+    }
+
     fn leave_place(&self, parent: InodeId, name: &[u8]) {
         for file in self.gathering.those(|it| it.place.0 == parent && it.place.1 == name) {
             self.write_back_of(&file, true);

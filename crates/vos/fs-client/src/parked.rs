@@ -92,6 +92,7 @@ mod tests {
             accessed: time,
             modified: time,
             changed: time,
+            acls: 0,
         };
         File {
             handle: Handle(number),

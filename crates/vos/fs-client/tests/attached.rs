@@ -85,6 +85,7 @@ impl RemoteDescription for View {
             accessed: time(it.atime(), it.atime_nsec()),
             modified: time(it.mtime(), it.mtime_nsec()),
             changed: time(it.ctime(), it.ctime_nsec()),
+            acls: 0,
         })
     }
 

@@ -130,6 +130,7 @@ fn attributes(number: u64, size: u64) -> Attributes {
         accessed: Time::default(),
         modified: Time::default(),
         changed: Time::default(),
+        acls: 0,
     }
 }
 

@@ -75,6 +75,9 @@ pub enum IdMap {
     },
 }
 
+/// Users, and groups, that exist in the DC of a daemon that is root: those below this number.
+pub const IDS: u32 = 65_536;
+
 /// User and group of everything that has no owner in the DC.
 pub const NOBODY: u32 = 65534;
 

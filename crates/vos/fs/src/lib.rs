@@ -6,6 +6,7 @@
 //! - [`server`]: threads and time around the two.
 #![forbid(unsafe_code)]
 
+pub mod acl;
 pub mod bytes;
 mod change;
 pub mod config;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 6;
+pub const PROTOCOL: u32 = 7;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -60,7 +60,7 @@ pub struct Credentials {
     pub gid: u32,
     /// Process id inside the DC, 0 when not known.
     pub pid: u32,
-    /// File creation mask; 0 where the kernel has applied it.
+    /// File creation mask. It does not count in a directory that has a default ACL.
     pub umask: u32,
 }
 
@@ -102,6 +102,8 @@ pub struct Attributes {
     pub modified: Time,
     /// Last change of the attributes.
     pub changed: Time,
+    /// 0: it has no [access control list](crate::acl). Else a sum of its lists, which changes with them.
+    pub acls: u32,
 }
 
 /// Permission to cache: until it is recalled, and never longer than its time.
@@ -472,7 +474,7 @@ pub enum Operation {
         /// Its value.
         #[serde(with = "serde_bytes")]
         value: Vec<u8>,
-        /// `XATTR_CREATE`, `XATTR_REPLACE`.
+        /// `XATTR_CREATE`, `XATTR_REPLACE`; [`crate::acl::KILL_SET_GID`].
         flags: u32,
     },
     /// Answer: [`Outcome::Done`].

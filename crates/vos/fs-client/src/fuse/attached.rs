@@ -184,7 +184,7 @@ impl AttachedTable {
     }
 
     /// The attributes of what this thread has looked up and not yet opened.
-    fn looked_up(&self, node: u64, pid: u32) -> Option<Attributes> {
+    pub(super) fn looked_up(&self, node: u64, pid: u32) -> Option<Attributes> {
         let table = self.table.lock().unwrap();
         if table.looked_up.is_empty() { None } else { Some(table.looked_up.get(&(node, pid))?.1) }
     }

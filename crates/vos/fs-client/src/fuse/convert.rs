@@ -11,8 +11,7 @@ use dvs_sys::fuse::request::{FileLock, Header, SetAttr};
 const BLOCK_SIZE: u32 = 4096;
 
 pub(super) fn credentials(header: &Header) -> Credentials {
-    // The kernel has applied the umask.
-    Credentials { uid: header.uid, gid: header.gid, pid: header.pid, umask: 0 }
+    Credentials { uid: header.uid, gid: header.gid, pid: header.pid, umask: header.umask }
 }
 
 pub(super) fn attr(a: &Attributes) -> Attr {

@@ -33,6 +33,12 @@ struct Loan {
 pub(super) struct Loans(Mutex<HashMap<u32, Loan>>);
 
 impl Loans {
+    /// The FIFO that the caller has found a loan for, and whose rights count.
+    pub(super) fn fifo(&self, h: &Header) -> Option<InodeId> {
+        let loans = self.0.lock().unwrap();
+        loans.get(&h.pid).filter(|loan| loan.node == Some(h.node)).map(|loan| loan.fifo)
+    }
+
     /// The stream that this thread has found under a node.
     pub(super) fn found(&self, h: &Header) -> Option<Arc<dyn RemoteDescription>> {
         let loans = self.0.lock().unwrap();

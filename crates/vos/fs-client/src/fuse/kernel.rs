@@ -1,9 +1,11 @@
 //! The way back to the kernel: what it keeps and must not any more.
 
+use super::second_root::SECOND_ROOT_ID;
 use super::serve::Session;
 use crate::notices::Invalidator;
 use dvs_fs::messages::InodeId;
 use dvs_sys::fuse::Device;
+use dvs_sys::fuse::abi::ROOT_ID;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -54,6 +56,9 @@ impl Kernel {
         for id in self.ids(inode) {
             if !self.must_tell(id, offset >= 0) {
                 continue;
+            }
+            if id == ROOT_ID {
+                let _ = self.device.invalidate_inode(SECOND_ROOT_ID, offset, 0);
             }
             while self
                 .device
@@ -108,6 +113,9 @@ impl Invalidator for Kernel {
         if until.is_some_and(|until| !session.client.remaining(until).is_zero()) {
             for id in self.ids(parent) {
                 let _ = self.device.invalidate_entry(id, name);
+                if id == ROOT_ID {
+                    let _ = self.device.invalidate_entry(SECOND_ROOT_ID, name);
+                }
             }
         }
     }

@@ -4,6 +4,7 @@
 //! thread that read it, except those that may wait without bound. `names` and `files` are
 //! the operations, `locks`, `attached` and `streams` those that wait, `kernel` is the way back: invalidation.
 
+mod acls;
 mod attached;
 mod convert;
 mod fifos;
@@ -19,6 +20,7 @@ mod priming;
 mod readers;
 mod releases;
 mod repeating;
+mod second_root;
 mod serve;
 mod shown;
 mod sockets;

@@ -4,6 +4,7 @@
 //! In a mount that outlives this process the id of an object is its number in the tree.
 
 use super::lasting::NODE;
+use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
 use super::sockets::Room;
 use crate::cache::Until;
@@ -101,9 +102,8 @@ impl Nodes {
     /// Of a mount that outlives this process, with the objects that the kernel knows already and its
     /// references to each. The server has counted one.
     pub(super) fn lasting(journal: Arc<Journal>, known: impl Iterator<Item = (u64, u64)>) -> Nodes {
-        /// Above all numbers of objects.
-        const FIRST_OTHER: u64 = 1 << 53;
-        let mut nodes = Nodes { last: FIRST_OTHER, journal: Some(journal), ..Nodes::new() };
+        // Other ids follow this one, which is above all numbers of objects.
+        let mut nodes = Nodes { last: SECOND_ROOT_ID, journal: Some(journal), ..Nodes::new() };
         for (id, lookups) in known.filter(|(id, _)| *id != ROOT_ID) {
             let inode = InodeId { number: id, generation: 0 };
             let node = Node::new(Some(inode), Place::Elsewhere);

@@ -389,6 +389,9 @@ fn wanted() -> u64 {
         | init::READDIRPLUS_AUTO
         | init::ASYNC_DIO
         | init::PARALLEL_DIROPS
+        | init::POSIX_ACL
+        // Only the server knows whether a default ACL takes the umask's place.
+        | init::DONT_MASK
         | init::ABORT_ERROR
         | init::MAX_PAGES
         // The target of a symbolic link never changes while its inode lives.

@@ -35,6 +35,7 @@ fn stand_in(h: &Header, number: u64, directory: bool) -> Attributes {
         accessed: time,
         modified: time,
         changed: time,
+        acls: 0,
     }
 }
 

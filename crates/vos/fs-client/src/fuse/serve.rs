@@ -9,11 +9,13 @@ use super::nodes::{Node, Nodes};
 use super::owners::Owners;
 use super::priming::Priming;
 use super::releases::Releases;
+use super::second_root;
 use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
 use crate::hooks::Hooks;
 use crate::notices::Invalidator;
+use dvs_fs::acl::is_acl;
 use dvs_fs::messages::{Attributes, Handle, InodeId, Operation as Ask, Outcome};
 use dvs_pool::Pool;
 use dvs_sys::fuse::abi::init;
@@ -220,6 +222,9 @@ impl Session {
             }
             Operation::Lookup { name } => self.lookup_at_once(h, name, body),
             Operation::GetAttr { .. } => self.get_attr_at_once(h, body).map(Ok),
+            Operation::GetXattr { name, .. } if is_acl(name) && self.has_no_acl(h) => {
+                Some(Err(libc::ENODATA))
+            }
             _ => None,
         }
     }
@@ -229,10 +234,15 @@ impl Session {
     pub(super) fn serve(
         self: &Arc<Self>,
         device: &Arc<Device>,
-        (request, whole): (Request<'_>, Option<&Arc<Vec<u8>>>),
+        (mut request, whole): (Request<'_>, Option<&Arc<Vec<u8>>>),
         body: &mut Body,
         before: impl FnOnce(&Request<'_>),
     ) -> Served {
+        if second_root::is_wanted(&request) {
+            before(&request);
+            return self.lookup_second_root(&request.header, body);
+        }
+        second_root::translate(&mut request);
         let served = self.repeated(&request, body).or_else(|| self.leave_to_kernel(&request));
         if let Some(served) = served.or_else(|| self.serve_at_once(&request, body)) {
             return served;
@@ -333,6 +343,13 @@ impl Session {
             }
             Operation::FsyncDir { handle, flags } => self.fsync(h, handle, flags),
             Operation::StatFs => self.statfs(h, body),
+            Operation::GetXattr { name, size } if is_acl(name) => {
+                sized(self.acl(h, name)?, size, body)
+            }
+            Operation::SetXattr { name, value, kill_set_gid, .. } if is_acl(name) => {
+                self.set_acl(h, name, Some(value), kill_set_gid)
+            }
+            Operation::RemoveXattr { name } if is_acl(name) => self.set_acl(h, name, None, false),
             Operation::GetXattr { name, size } => {
                 let inode = self.inode(h.node).map_err(|_| libc::ENODATA)?;
                 sized(self.client.xattr(convert::credentials(h), inode, name)?, size, body)
@@ -344,7 +361,7 @@ impl Session {
                     _ => Err(libc::EIO),
                 }
             }
-            Operation::SetXattr { name, value, flags } => {
+            Operation::SetXattr { name, value, flags, .. } => {
                 let inode = self.inode(h.node)?;
                 let (name, value) = (name.to_vec(), value.to_vec());
                 self.done(h, Ask::SetXattr { inode, name, value, flags })

@@ -5,6 +5,9 @@
 //! be refused by a mode that another node changed long ago, only because somebody wrote to the file just now. Two
 //! rules prevent that: the kernel is told nothing about attributes that it does not keep; and it may keep those with
 //! another mode or owner only once it has surely taken them.
+//!
+//! An access control list is kept until the kernel asks for attributes again, or is told. So one that has changed
+//! counts as another mode: else an answer to a lookup could renew the attributes beside the old list.
 
 use dvs_fs::messages::Attributes;
 
@@ -16,11 +19,16 @@ const TAKEN_WITHIN: u64 = 10;
 struct Rights {
     mode: u32,
     ids: (u32, u32),
+    acls: u32,
 }
 
 impl From<&Attributes> for Rights {
     fn from(attributes: &Attributes) -> Rights {
-        Rights { mode: attributes.mode, ids: (attributes.uid, attributes.gid) }
+        Rights {
+            mode: attributes.mode,
+            ids: (attributes.uid, attributes.gid),
+            acls: attributes.acls,
+        }
     }
 }
 
@@ -35,6 +43,8 @@ pub(super) struct Shown {
     answered: Option<(Rights, u64)>,
     /// When it was last told that something is stale.
     told: Option<u64>,
+    /// It was answered an access control list at some time.
+    had_acl: bool,
 }
 
 impl Shown {
@@ -73,6 +83,15 @@ impl Shown {
         self.keeps |= keeps;
     }
 
+    /// The kernel is about to be answered a list of an object with these attributes, or that there is none. It shows
+    /// that to `getxattr` also without attributes, so it is to be told of changes. But where there never was a list, the
+    /// first rule is not broken for that while the kernel may have an old mode.
+    pub(super) fn answer_acl(&mut self, attributes: &Attributes) {
+        self.had_acl |= attributes.acls != 0;
+        let has_mode = self.answered.is_none() && self.taken == Some(attributes.into());
+        self.keeps |= self.had_acl || has_mode;
+    }
+
     fn take(&mut self, rights: Rights) {
         self.taken = Some(rights);
         self.answered = None;
@@ -104,7 +123,20 @@ mod tests {
         let inode = InodeId { number: 2, generation: 0 };
         let (links, uid, gid, rdev, size, blocks) = (1, 0, 0, 0, 0, 0);
         let (accessed, modified, changed) = (time, time, time);
-        Attributes { inode, mode, links, uid, gid, rdev, size, blocks, accessed, modified, changed }
+        Attributes {
+            inode,
+            mode,
+            links,
+            uid,
+            gid,
+            rdev,
+            size,
+            blocks,
+            accessed,
+            modified,
+            changed,
+            acls: 0,
+        }
     }
 
     #[test]
@@ -133,6 +165,27 @@ mod tests {
         assert!(shown.answer(&with(0o755), 111 + TAKEN_WITHIN, true));
         assert!(shown.change(200));
         assert!(shown.answer(&with(0o755), 200, true), "dropping it would do no harm");
+    }
+
+    #[test]
+    fn another_list_counts_as_another_mode() {
+        let mut shown = Shown::default();
+        assert!(shown.answer(&with(0o644), 0, true));
+        assert!(!shown.answer(&Attributes { acls: 7, ..with(0o644) }, 50, true));
+    }
+
+    #[test]
+    fn a_kernel_that_was_answered_a_list_is_told() {
+        let mut shown = Shown::default();
+        assert!(!shown.answer(&with(0o644), 0, false));
+        shown.answer_acl(&with(0o644));
+        assert!(shown.change(1));
+        shown.answer_acl(&with(0o755));
+        assert!(!shown.change(2), "it could miss the new mode");
+        for acls in [7, 0] {
+            shown.answer_acl(&Attributes { acls, ..with(0o755) });
+            assert!(shown.change(3));
+        }
     }
 
     #[test]

@@ -39,6 +39,7 @@ fn attributes(inode: InodeId, mode: u32, (uid, gid): (u32, u32)) -> Attributes {
         accessed: time,
         modified: time,
         changed: time,
+        acls: 0,
     }
 }
 

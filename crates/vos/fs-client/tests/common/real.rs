@@ -38,6 +38,8 @@ pub struct Real {
     pub clients: Arc<Clients>,
     /// Requests for locks so far.
     pub locks: AtomicU64,
+    /// Requests that read or set an access control list so far.
+    pub acls: AtomicU64,
 }
 
 impl Real {
@@ -45,7 +47,7 @@ impl Real {
         let clients = Arc::<Clients>::default();
         let clock = Arc::new(SystemClock);
         let server = FileServer::with_tree(tree, clock, Arc::clone(&clients) as _);
-        Arc::new(Real { server, clients, locks: AtomicU64::new(0) })
+        Arc::new(Real { server, clients, locks: AtomicU64::new(0), acls: AtomicU64::new(0) })
     }
 
     /// The tree that a configuration describes.
@@ -62,6 +64,12 @@ impl FsTransport for Real {
     fn call(&self, request: Request) -> Result<Reply, TransportError> {
         if matches!(request.operation, Operation::SetLock { .. }) {
             self.locks.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Operation::GetXattr { name, .. } | Operation::SetXattr { name, .. } =
+            &request.operation
+            && dvs_fs::acl::is_acl(name)
+        {
+            self.acls.fetch_add(1, Ordering::Relaxed);
         }
         let (sender, receiver) = channel();
         let sink = Box::new(move |reply| drop(sender.send(reply)));

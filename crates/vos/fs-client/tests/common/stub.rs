@@ -310,7 +310,7 @@ impl State {
         let size = if let Content::Link(target) = &content { target.len() as u64 } else { 0 };
         let attributes = Attributes {
             inode: InodeId { number: self.last, generation: 0 },
-            mode,
+            mode: mode & !who.umask,
             links: if matches!(content, Content::Directory(_)) { 2 } else { 1 },
             uid: who.uid,
             gid: who.gid,
@@ -320,6 +320,7 @@ impl State {
             accessed: now,
             modified: now,
             changed: now,
+            acls: 0,
         };
         let object = Object { attributes, content, xattrs: BTreeMap::new(), parent };
         self.objects.insert(self.last, object);
@@ -632,6 +633,7 @@ impl State {
                 let list = names.flat_map(|name| name.iter().copied().chain([0])).collect();
                 Ok(Outcome::Data(list))
             }
+            Operation::SetXattr { name, .. } if dvs_fs::acl::is_acl(name) => Err(libc::EOPNOTSUPP),
             Operation::SetXattr { inode, name, value, flags } => {
                 let xattrs = &mut self.object(*inode)?.xattrs;
                 match (flags.cast_signed(), xattrs.contains_key(name)) {

@@ -49,12 +49,13 @@ struct Shown {
     size: u64,
     modified: Time,
     changed: Time,
+    acls: u32,
 }
 
 impl From<&Attributes> for Shown {
     fn from(attributes: &Attributes) -> Shown {
-        let Attributes { mode, links, uid, gid, size, modified, changed, .. } = *attributes;
-        Shown { mode, links, ids: (uid, gid), size, modified, changed }
+        let Attributes { mode, links, uid, gid, size, modified, changed, acls, .. } = *attributes;
+        Shown { mode, links, ids: (uid, gid), size, modified, changed, acls }
     }
 }
 
@@ -445,6 +446,7 @@ mod tests {
             accessed: time,
             modified: time,
             changed: time,
+            acls: 0,
         }
     }
 

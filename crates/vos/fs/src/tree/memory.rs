@@ -111,6 +111,7 @@ fn attributes(number: u64, mode: u32, uid: u32, gid: u32, now: Time) -> Attribut
         accessed: now,
         modified: now,
         changed: now,
+        acls: 0,
     }
 }
 

@@ -9,6 +9,7 @@ use super::nodes::{Key, Record, Side};
 use super::resolve::{c_name, errno};
 use super::succession::Begun;
 use super::{HostTree, Upper, read, write};
+use crate::acl::is_acl;
 use crate::config::IdMap;
 use crate::messages::{AttributeChanges, Attributes, InodeId, MAX_XATTR, Time, TimeChange};
 use crate::tree::{Caller, Capacity, FileToken, Found, Life, Result, without_privileges};
@@ -47,7 +48,7 @@ fn packed((major, minor): (u32, u32)) -> u32 {
 
 impl HostTree {
     /// Ids and mode of a private upper layer are kept beside.
-    fn overrides_in(&self, region: usize) -> bool {
+    pub(super) fn overrides_in(&self, region: usize) -> bool {
         self.regions[region].upper == Upper::Private && self.ids != IdMap::Identity
     }
 
@@ -55,7 +56,7 @@ impl HostTree {
     pub(super) fn found(&self, record: &Record) -> Result<Found> {
         let fd = self.descriptor(record)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        Ok(self.found_with(record, &status))
+        Ok(self.found_with(record, fd.as_fd(), &status))
     }
 
     /// As [`HostTree::found`]; where the host tells of changes, it may be cached for long.
@@ -69,7 +70,14 @@ impl HostTree {
         Ok(found)
     }
 
-    pub(super) fn found_with(&self, record: &Record, status: &Status) -> Found {
+    /// As [`HostTree::found`], where its file has been looked at.
+    pub(super) fn found_with(&self, record: &Record, fd: BorrowedFd<'_>, status: &Status) -> Found {
+        let mut found = self.found_without_acls(record, status);
+        found.attributes.acls = self.acls_of(record, fd, found.life);
+        found
+    }
+
+    fn found_without_acls(&self, record: &Record, status: &Status) -> Found {
         let region = &self.regions[record.region];
         let side = record.side();
         let placed = self.placed(record);
@@ -86,6 +94,7 @@ impl HostTree {
             accessed: time(status.accessed),
             modified: time(status.modified),
             changed: time(status.changed),
+            acls: 0,
         };
         if side == Side::Upper
             && self.overrides_in(record.region)
@@ -112,28 +121,29 @@ impl HostTree {
         Found { attributes, life }
     }
 
-    /// Gives a new file its owner and mode. `parent`: attributes of its directory.
+    /// Gives a new file its owner, mode and lists. `parent`: attributes of its directory.
     pub(super) fn set_new_attributes(
         &self,
-        region: usize,
+        directory: &Record,
         fd: BorrowedFd<'_>,
         caller: &Caller,
         mode: u32,
         parent: &Attributes,
     ) -> Result<()> {
+        let inherited = self.inherit_acl((directory, parent), fd)?;
         let status = hostfile::status(fd).map_err(errno)?;
         let kind = status.mode & libc::S_IFMT;
         let ids = caller.credentials;
         let inherits = parent.mode & libc::S_ISGID != 0;
         let gid = if inherits { parent.gid } else { ids.gid };
-        let mut mode = mode & 0o7777 & !(ids.umask & 0o777);
+        let mut mode = mode & (0o7000 | inherited.unwrap_or(!ids.umask) & 0o777);
         if inherits && kind == libc::S_IFDIR {
             mode |= libc::S_ISGID;
         }
         if kind == libc::S_IFLNK {
             mode = 0o777;
         }
-        self.set_owner_and_mode(region, fd, &status, ids.uid, gid, mode)
+        self.set_owner_and_mode(directory.region, fd, &status, ids.uid, gid, mode)
     }
 
     /// Gives a copy the owner, mode and times of its original.
@@ -273,14 +283,14 @@ impl HostTree {
         self.found(&self.record(inode)?)
     }
 
-    fn change_owner_and_mode(
+    pub(super) fn change_owner_and_mode(
         &self,
         record: &Record,
         fd: BorrowedFd<'_>,
         changes: &AttributeChanges,
     ) -> Result<()> {
         let status = hostfile::status(fd).map_err(errno)?;
-        let now = self.found_with(record, &status).attributes;
+        let now = self.found_without_acls(record, &status).attributes;
         let uid = changes.uid.unwrap_or(now.uid);
         let gid = changes.gid.unwrap_or(now.gid);
         let mut mode = now.mode;
@@ -319,7 +329,7 @@ impl HostTree {
         let record = self.record(inode)?;
         let fd = self.descriptor(&record)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let now = self.found_with(&record, &status).attributes;
+        let now = self.found_without_acls(&record, &status).attributes;
         if without_privileges(now.mode) == now.mode {
             return Ok(());
         }
@@ -366,6 +376,9 @@ impl HostTree {
     }
 
     pub(super) fn xattr(&self, inode: InodeId, name: &[u8]) -> Result<Vec<u8>> {
+        if is_acl(name) {
+            return self.acl(inode, name);
+        }
         super::xattr::check_name(name)?;
         let record = self.record(inode)?;
         if !matches!(record.kind, libc::S_IFREG | libc::S_IFDIR) {
@@ -381,9 +394,11 @@ impl HostTree {
 
     pub(super) fn xattr_names(&self, inode: InodeId) -> Result<Vec<u8>> {
         let record = self.record(inode)?;
-        if !matches!(record.kind, libc::S_IFREG | libc::S_IFDIR) {
+        if record.kind == libc::S_IFLNK {
             return Ok(Vec::new());
         }
+        let plain = matches!(record.kind, libc::S_IFREG | libc::S_IFDIR);
+        let is_shown = |name: &[u8]| is_acl(name) || plain && super::xattr::is_shown(name);
         let fd = self.descriptor(&record)?;
         let names = match hostfile::list_xattrs(fd.as_fd(), MAX_XATTR) {
             Err(error) if error.errno == libc::EOPNOTSUPP => return Ok(Vec::new()),
@@ -391,7 +406,7 @@ impl HostTree {
         };
         let mut shown: Vec<&[u8]> = names
             .split_inclusive(|byte| *byte == 0)
-            .filter(|name| name.split_last().is_some_and(|(_, name)| super::xattr::is_shown(name)))
+            .filter(|name| name.split_last().is_some_and(|(_, name)| is_shown(name)))
             .collect();
         shown.sort_unstable();
         Ok(shown.concat())
@@ -403,6 +418,9 @@ impl HostTree {
         name: &[u8],
         value: Option<(&[u8], u32)>,
     ) -> Result<()> {
+        if is_acl(name) {
+            return self.change_acl(inode, name, value);
+        }
         super::xattr::check_name(name)?;
         let record = self.record(inode)?;
         let region = &self.regions[record.region];

@@ -117,6 +117,9 @@ impl HostTree {
         }
         let key = Key::from(&hostfile::status(fd.as_fd()).map_err(errno)?);
         self.mark_copy(&record, fd.as_fd(), &status)?;
+        if self.placed(&record).is_none() {
+            self.copy_acls(source.as_fd(), fd.as_fd())?;
+        }
         self.set_copied_attributes(fd.as_fd(), key, &status)?;
         let Some((parent, name)) = record.place.clone() else {
             // Without a name, as its original: the descriptor keeps it.

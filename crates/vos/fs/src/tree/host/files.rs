@@ -90,7 +90,7 @@ impl HostTree {
             effects.push(Effect::Content(inode));
         }
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let found = self.found_with(&record, &status);
+        let found = self.found_with(&record, fd.as_fd(), &status);
         let content = Content::File(Mutex::new((Arc::new(fd), side)));
         let file = self.add_file(OpenFile { inode, access, content });
         Ok(Opened { file, found, effects, new: false, roomy: false })
@@ -144,7 +144,7 @@ impl HostTree {
         let fd = hostfile::create_unnamed(directory_fd.as_fd(), libc::O_RDWR | exclusive, 0o600)
             .map_err(errno)?;
         let region = directory.region;
-        self.set_new_attributes(region, fd.as_fd(), caller, mode, &parent_attributes)?;
+        self.set_new_attributes(&directory, fd.as_fd(), caller, mode, &parent_attributes)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
         let fd = Arc::new(fd);
         let new = New {
@@ -164,9 +164,9 @@ impl HostTree {
         drop(table);
         self.keep_nameless(record.number, fd.as_fd());
         let access = flags as i32 & libc::O_ACCMODE;
+        let found = self.found_with(&record, fd.as_fd(), &status);
         let content = Content::File(Mutex::new((fd, Side::Upper)));
         let file = self.add_file(OpenFile { inode: record.id(), access, content });
-        let found = self.found_with(&record, &status);
         Ok(Opened { file, found, effects: Vec::new(), new: true, roomy: false })
     }
 

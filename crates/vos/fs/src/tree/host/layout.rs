@@ -186,6 +186,10 @@ impl HostTree {
             Way::Begins
         };
         let again = way != Way::Begins;
+        let failed = |errno| state(std::io::Error::from_raw_os_error(errno));
+        if !again {
+            super::acls::end_inheritance(upper_folder.as_fd()).map_err(failed)?;
+        }
         for name in [c"root", c"work"] {
             make_folder(upper_folder.as_fd(), name, again).map_err(&state)?;
         }
@@ -241,7 +245,6 @@ impl HostTree {
             lower_life: Life::Image,
             upper_life: Life::Private,
         };
-        let failed = |errno| state(std::io::Error::from_raw_os_error(errno));
         // A tree that exists has shown it. Its caller would take a failure for a reason to begin another one.
         if config.kept && !again {
             kept::check_support(config, tree.work.as_fd())?;
@@ -315,11 +318,11 @@ impl HostTree {
             Some(fd) => Some((Key::from(&status(&fd)?), fd)),
             None => None,
         };
-        let mut lower_status = None;
+        let mut original = None;
         let lower = match &region.lower {
             Some(layer) => {
                 let found = status(&layer.fd)?;
-                lower_status = Some(found);
+                original = Some((Arc::clone(&layer.fd), found));
                 let path = Arc::new(c".".to_owned());
                 let lower = Lower { path, key: Key::from(&found), empty: false };
                 Some((lower, Some(Arc::clone(&layer.fd))))
@@ -331,7 +334,8 @@ impl HostTree {
         let root = self.table().add_root(number, new)?;
         self.regions.push(Region { root: InodeId { number: root, generation: 0 }, ..region })?;
         // The upper root looks like the folder that it stands for.
-        if let (Some((key, fd)), Some(status)) = (upper_key, lower_status.filter(|_| !again)) {
+        if let (Some((key, fd)), Some((from, status))) = (upper_key, original.filter(|_| !again)) {
+            self.copy_acls(from.as_fd(), fd.as_fd())?;
             self.set_copied_attributes(fd.as_fd(), key, &status)?;
         }
         Ok(())

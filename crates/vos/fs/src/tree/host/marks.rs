@@ -90,7 +90,7 @@ pub(super) fn is_whiteout(status: &Status) -> bool {
 }
 
 /// FNV-1a, 32 bits: against torn and flipped bytes, not against an enemy.
-fn sum(bytes: &[u8]) -> u32 {
+pub(super) fn sum(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 

@@ -20,6 +20,7 @@
 //! kernel resolves links. Nothing but regular files and directories is ever opened. No device node is
 //! ever made. See [`dvs_sys::hostfile`].
 
+mod acls;
 mod ahead;
 mod attributes;
 pub(crate) mod checksums;

@@ -147,8 +147,7 @@ impl HostTree {
             let object = Arc::new(hostfile::path_at(work, &new.name).map_err(errno)?);
             let status = hostfile::status(object.as_fd()).map_err(errno)?;
             new.directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
-            let region = directory.region;
-            self.set_new_attributes(region, object.as_fd(), caller, mode, &parent_attributes)?;
+            self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
             self.place_new(&mut new, fd.as_fd(), &name_c)?;
             return self.learn_made(&directory, name, object).map(|found| (found, made));
         }
@@ -156,8 +155,7 @@ impl HostTree {
         let is_directory = |mode: u32| mode & libc::S_IFMT == libc::S_IFDIR;
         let finish = || -> Result<Arc<OwnedFd>> {
             let object = Arc::new(hostfile::path_at(fd.as_fd(), &name_c).map_err(errno)?);
-            let region = directory.region;
-            self.set_new_attributes(region, object.as_fd(), caller, mode, &parent_attributes)?;
+            self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
             Ok(object)
         };
         let object = finish().inspect_err(|_| {
@@ -175,7 +173,7 @@ impl HostTree {
             region: directory.region,
             kind: status.mode & libc::S_IFMT,
             place: Some((directory.number, name.to_vec())),
-            upper: Some((Key::from(&status), object)),
+            upper: Some((Key::from(&status), Arc::clone(&object))),
             lower: None,
         };
         let mut table = self.table();
@@ -183,7 +181,7 @@ impl HostTree {
         record.references += 1;
         let record = record.clone();
         drop(table);
-        Ok(self.found_with(&record, &status))
+        Ok(self.found_with(&record, object.as_fd(), &status))
     }
 
     pub(super) fn link_object(

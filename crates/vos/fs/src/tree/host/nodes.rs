@@ -98,6 +98,8 @@ pub(super) struct Record {
     pub(super) permanent: bool,
     /// Its last name has been removed.
     pub(super) gone: bool,
+    /// Whether it may have access control lists; `None`: its file must be asked.
+    pub(super) has_acls: Option<bool>,
     /// References that the core holds.
     pub(super) references: u64,
     /// Records whose place is in this directory.
@@ -307,6 +309,7 @@ impl Table {
             pinned: 0,
             permanent: false,
             gone: false,
+            has_acls: None,
             references: 0,
             children: 0,
             open: 0,

@@ -9,6 +9,7 @@ use super::resolve::{c_name, errno};
 use super::walk::{Child, MAX_DEPTH, children, open_quietly, walk};
 use super::whiteouts::copy_owner_and_mode;
 use super::{kept, marks, recover};
+use crate::acl::is_acl;
 use crate::config::{ConfigError, TreeConfig};
 use crate::messages::MAX_XATTR;
 use crate::tree::Result;
@@ -102,6 +103,7 @@ fn fingerprint(folder: &Path) -> Result<u64> {
 fn copy(from: &Path, to: &Path) -> Result<u64> {
     let target = File::open(to).map_err(os_error)?;
     recover::empty(target.as_fd())?;
+    super::acls::end_inheritance(target.as_fd())?;
     hostfile::make_directory_at(target.as_fd(), c"work", 0o700).map_err(errno)?;
     let copier = Copier {
         original: Checksums::open(from).map_err(os_error)?,
@@ -184,10 +186,11 @@ fn copy_attributes(source: &Child, to: BorrowedFd<'_>) -> Result<()> {
         // First, since a new owner takes capabilities away.
         copy_owner_and_mode(to, &source.status)?;
     }
-    if matches!(source.kind(), libc::S_IFREG | libc::S_IFDIR) {
+    if source.kind() != libc::S_IFLNK {
         let names = hostfile::list_xattrs(source.fd.as_fd(), MAX_XATTR).map_err(errno)?;
-        let is_ours =
-            |name: &&[u8]| super::xattr::is_shown(name) || name.starts_with(marks::PREFIX);
+        let is_ours = |name: &&[u8]| {
+            super::xattr::is_shown(name) || is_acl(name) || name.starts_with(marks::PREFIX)
+        };
         for name in names.split(|byte| *byte == 0).filter(is_ours) {
             let name = c_name(name)?;
             let value = hostfile::get_xattr(source.fd.as_fd(), &name, MAX_XATTR).map_err(errno)?;

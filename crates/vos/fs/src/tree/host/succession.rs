@@ -269,7 +269,7 @@ impl HostTree {
         };
         let fd = self.descriptor(&made)?;
         let above = self.found(&directory)?.attributes;
-        self.set_new_attributes(directory.region, fd.as_fd(), caller, mode, &above)?;
+        self.set_new_attributes(&directory, fd.as_fd(), caller, mode, &above)?;
         let found = self.found(&made)?;
         made.keep();
         Ok(Some(found))

@@ -1,6 +1,7 @@
 //! The host tree: unions, hidden places, hostile names, and the same random operations on it and on the
 //! tree in memory.
 
+mod acls;
 mod ahead;
 mod checksums;
 mod keeping;

@@ -1,9 +1,8 @@
 //! Which extended attributes a DC sees.
 //!
-//! `user.*` and `security.capability` (file capabilities, which work in the DC's user namespace only).
-//! Everything else is not supported, as on a file system without it: `trusted.*` belongs to the host's
-//! root, `system.posix_acl_*` would need checks that the client's kernel does not make, `user.dvs.*` is the
-//! server's own.
+//! `user.*` and `security.capability` (file capabilities, which work in the DC's user namespace only), as they
+//! are; access control lists are translated (`acls`). Everything else is not supported, as on a file system
+//! without it: `trusted.*` belongs to the host's root, `user.dvs.*` is the server's own.
 
 use crate::tree::Result;
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::messages::AttributeChanges;
 use crate::tree::host::{snapshot, walk::MAX_DEPTH};
 
-fn cloned(folder: &Folder, config: &TreeConfig) -> HostTree {
+pub(super) fn cloned(folder: &Folder, config: &TreeConfig) -> HostTree {
     let taken = folder.folder("snapshot");
     snapshot::take(&config.upper, &taken).and_then(|_| snapshot::finish(&taken)).unwrap();
     let config = TreeConfig { upper: folder.folder("clone"), ..config.clone() };
