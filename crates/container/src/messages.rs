@@ -139,6 +139,19 @@ pub struct Finish {
     pub first_pid: Option<u32>,
     /// `/usr` is the second FUSE file system, which is served, too.
     pub own_usr: bool,
+    /// Made in this order.
+    pub binds: Vec<Bind>,
+}
+
+/// A folder or file of the root that is shown at another place of it, too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bind {
+    /// Its absolute path, before any such mount is made.
+    pub source: Bytes,
+    /// The other place, which exists.
+    pub target: Bytes,
+    /// Nothing may be changed there.
+    pub read_only: bool,
 }
 
 /// Launcher to daemon: the answer to [`Finish`]. When it is done, with the socket that listens at

@@ -9,7 +9,7 @@ use crate::frame;
 use crate::handle::{EventSink, Launcher};
 use crate::keeper::BuildError;
 use crate::launch::{Bytes, LaunchId};
-use crate::messages::{Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
+use crate::messages::{Bind, Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
 use crate::network::Handles;
 use crate::spec::{ContainerSpec, Network};
 use crate::succession::DescriptorStore;
@@ -40,6 +40,7 @@ pub struct Prepared {
     /// That of what may become its `/usr`.
     usr: Option<OwnedFd>,
     own_usr: bool,
+    binds: Vec<Bind>,
     init: u32,
     launcher_pid: u32,
     warnings: Vec<String>,
@@ -84,6 +85,7 @@ impl Prepared {
             fuse: descriptors.next(),
             usr: descriptors.next(),
             own_usr: false,
+            binds: Vec::new(),
             init,
             launcher_pid,
             warnings,
@@ -154,6 +156,11 @@ impl Prepared {
         self.own_usr = false;
     }
 
+    /// Has these mounts made in its root when it is finished.
+    pub fn bind(&mut self, binds: Vec<Bind>) {
+        self.binds = binds;
+    }
+
     /// Has its FUSE root served from now on, by `serve`, and these files in it opened and read, until the
     /// container is wanted: its programs find them with the kernel.
     ///
@@ -191,6 +198,7 @@ impl Prepared {
             clocks: wanted.clocks,
             first_pid: wanted.first_pid,
             own_usr: self.own_usr,
+            binds: std::mem::take(&mut self.binds),
         };
         let finished =
             frame::send(self.launcher.as_fd(), &ToPrepared::Finish(finish), &[]).map_err(lost);

@@ -44,7 +44,8 @@ impl Unfinished {
             warnings.push(format!("the container has the clocks of the host: {error}"));
         }
         namespace::set_host_name(wanted.hostname.as_bytes()).step("set the host name")?;
-        root::assemble(self.from_tree, (wanted.own_usr, has_own_usr))?;
+        let own_usr = (wanted.own_usr, has_own_usr);
+        warnings.extend(root::assemble(self.from_tree, own_usr, &wanted.binds)?);
         if let Some(first) = wanted.first_pid.filter(|_| wanted.first_pid != self.aimed) {
             inside::aim_pids(alone, self.base.calls, &self.last_pid, Some(first))
                 .map_err(|errno| BuildError::new("choose the first pid", errno))?;

@@ -17,6 +17,7 @@
 //!                        `-- programs
 //! ```
 
+mod binds;
 mod build;
 mod finish;
 mod fuse;

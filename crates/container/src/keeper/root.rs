@@ -7,6 +7,7 @@
 
 use super::{BuildError, Step};
 use crate::launch::Bytes;
+use crate::messages::Bind;
 use crate::spec::{ContainerSpec, Network, RootSpec};
 use dvs_sys::fuse::SECOND_ROOT;
 use dvs_sys::{hostfile, mount};
@@ -186,8 +187,12 @@ pub(super) fn place_usr() -> Result<(), BuildError> {
 /// Moves everything from the stage into the root and makes it the root of all processes of the
 /// container; [`drop_stage`] must follow. `from_tree`: `/dev/shm` is the root's own. (A bound folder
 /// may be the host's, with its `/dev/shm`.) `own_usr`: whether `/usr` is to have a file system of its own, and
-/// whether it has.
-pub(super) fn assemble(from_tree: bool, own_usr: (bool, bool)) -> Result<(), BuildError> {
+/// whether it has. Answers a warning.
+pub(super) fn assemble(
+    from_tree: bool,
+    own_usr: (bool, bool),
+    binds: &[Bind],
+) -> Result<Option<String>, BuildError> {
     match own_usr {
         (true, false) => place_usr()?,
         (false, true) => {
@@ -198,6 +203,7 @@ pub(super) fn assemble(from_tree: bool, own_usr: (bool, bool)) -> Result<(), Bui
     }
     // The first look into the file system.
     std::env::set_current_dir(ROOT).step("enter the root")?;
+    let warning = super::binds::make(binds)?;
     // Before /dev is covered.
     let shared_memory = (from_tree && Path::new("dev/shm").is_dir())
         .then(|| mount::detached_copy(c"dev/shm", false))
@@ -211,7 +217,8 @@ pub(super) fn assemble(from_tree: bool, own_usr: (bool, bool)) -> Result<(), Bui
     if Path::new("sys").is_dir() {
         mount::relocate(c"../sys", c"sys").step("mount /sys")?;
     }
-    mount::pivot_root_here().step("make it the root")
+    mount::pivot_root_here().step("make it the root")?;
+    Ok(warning)
 }
 
 /// The socket where programs attach to the daemon. Its folder is the container's own, so it goes with

@@ -5,9 +5,10 @@ use super::lasting::Lasting;
 use super::links::Clients;
 use crate::folders::{Folders, private_folder, reason};
 use crate::protocol::{
-    ContainerOptions, Failure, ImageOption, NetworkOption, ShareMode, WindowSize,
+    ContainerOptions, Failure, ImageOption, NetworkOption, ShareMode, ShareOption, WindowSize,
 };
 use dvs_container::Prepared;
+use dvs_container::messages::Bind;
 use dvs_container::network::NAME_SERVER;
 use dvs_dvk::{Endpoint, Message};
 use dvs_fs::decode::decode_request;
@@ -20,6 +21,7 @@ use dvs_fs_client::{
 use dvs_sys::{pipe, process, terminal};
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
@@ -135,6 +137,20 @@ impl FileService {
         let server = self.server();
         let tree = server.as_ref().and_then(|server| server.host_tree());
         tree.is_some_and(|tree| tree.is_unshared(b"usr"))
+    }
+
+    /// The mounts that each node makes, so that what is shared twice is one.
+    pub(crate) fn binds(&self, files: &Files<'_>) -> Vec<Bind> {
+        let server = self.server();
+        let tree = server.as_ref().and_then(|server| server.host_tree());
+        let binds = tree.map(|tree| tree.binds(&files.shares())).unwrap_or_default();
+        let bytes = |path: PathBuf| path.into_os_string().into_vec().into();
+        let bind = |dvs_fs::tree::host::Bind { source, target, read_only }| Bind {
+            source: bytes(source),
+            target: bytes(target),
+            read_only,
+        };
+        binds.into_iter().map(bind).collect()
     }
 
     /// Shows what else a container has, in the tree of a server that was started for the image alone; the
@@ -294,6 +310,19 @@ impl FsTransport for LocalFiles {
 }
 
 impl Files<'_> {
+    fn shares(&self) -> Vec<Share> {
+        let share = |share: &ShareOption| Share {
+            host: share.host.clone(),
+            path: share.path.clone(),
+            mode: match share.mode {
+                ShareMode::ReadWrite => dvs_fs::ShareMode::ReadWrite,
+                ShareMode::ReadOnly => dvs_fs::ShareMode::ReadOnly,
+                ShareMode::CopyOnWrite => dvs_fs::ShareMode::CopyOnWrite,
+            },
+        };
+        self.options.shares.iter().map(share).collect()
+    }
+
     /// The tree over this upper folder.
     pub(crate) fn config(&self, upper: PathBuf, kept: bool) -> TreeConfig {
         let Files { options, single, hostname } = *self;
@@ -308,19 +337,7 @@ impl Files<'_> {
             image: options.image.folder().map_or(Image::Host, |path| Image::Directory(path.into())),
             upper,
             kept,
-            shares: options
-                .shares
-                .iter()
-                .map(|share| Share {
-                    host: share.host.clone(),
-                    path: share.path.clone(),
-                    mode: match share.mode {
-                        ShareMode::ReadWrite => dvs_fs::ShareMode::ReadWrite,
-                        ShareMode::ReadOnly => dvs_fs::ShareMode::ReadOnly,
-                        ShareMode::CopyOnWrite => dvs_fs::ShareMode::CopyOnWrite,
-                    },
-                })
-                .collect(),
+            shares: self.shares(),
             ids,
             hidden: vec![folders.run, folders.state],
             hostname: hostname.to_owned(),

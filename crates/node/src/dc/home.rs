@@ -198,12 +198,12 @@ impl Home {
         dc.restrict(&nodes);
         let single = (identity.uid, identity.gid);
         let hostname = options.hostname.as_deref().unwrap_or(&name);
-        let files = Files { options: &options, single, hostname };
+        let wanted = Files { options: &options, single, hostname };
         let (folder, clients, files, ready) = match folder {
             PlannedFolder::New(folder) => {
                 let clients = Arc::new(Clients::default());
                 let (told, lasts) = (Arc::clone(&clients), lasting.as_deref());
-                let files = FileService::start(&files, &folder.path, kept, told, lasts)?;
+                let files = FileService::start(&wanted, &folder.path, kept, told, lasts)?;
                 if members.len() == 1 {
                     files.one_client();
                 }
@@ -211,7 +211,7 @@ impl Home {
             }
             PlannedFolder::Ahead(ready) => {
                 let (container, tree) = *ready;
-                tree.complete(&files)?;
+                tree.complete(&wanted)?;
                 let Ahead { folder, files, clients, client, hooks, mount, .. } = tree;
                 (folder, clients, files, Some((client, Ready { container, hooks, mount })))
             }
@@ -248,6 +248,7 @@ impl Home {
             pids,
             single,
             own_usr,
+            binds: files.binds(&wanted),
             files: fs.address(),
             manager: pm.address(),
             net_server: net_server.as_ref().map(|server| server.address()),

@@ -10,6 +10,7 @@ use crate::managing::{NewLimits, Usage};
 use crate::membership::core::Roster;
 use crate::protocol::{NetworkOption, NodeInfo, ProcessInfo};
 use crate::standing::Standing;
+use dvs_container::messages::Bind;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
 use dvs_pm::placement::Policy;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-const VERSION: u16 = 9;
+const VERSION: u16 = 10;
 /// In the place of the version: the message is in the form that all versions read, see [`encode_stable`].
 const STABLE: u16 = 0;
 /// Most processes of one node told in one answer.
@@ -56,6 +57,8 @@ pub(crate) struct Description {
     pub(crate) single: (u32, u32),
     /// Its `/usr` has a mount of its own on each node.
     pub(crate) own_usr: bool,
+    /// The mounts by which what is shared twice is one.
+    pub(crate) binds: Vec<Bind>,
     /// Endpoint of the file-system server.
     pub(crate) files: Address,
     /// Endpoint of the process manager.

@@ -629,7 +629,7 @@ fn sandbox(
         return Ok((container, mount.map_err(|error| failed("its file tree", &error))?, spec));
     }
     let wanted = |base: &ContainerSpec| container_spec(site, first_pid, base.clone());
-    let (prepared, spec, mut mounted, usr) = match ready {
+    let (mut prepared, spec, mut mounted, usr) = match ready {
         Some(Ready { mut container, mount, .. }) => {
             let spec = wanted(container.spec());
             if !description.own_usr {
@@ -652,6 +652,7 @@ fn sandbox(
         let store = prepared.store().map_err(|error| failed("its keeper", &error))?;
         lasting.begin(store, lock.as_fd());
     }
+    prepared.bind(description.binds.clone());
     let events = Arc::clone(events);
     let finished = prepared.finish(
         &spec,

@@ -41,6 +41,7 @@ pub mod snapshot;
 mod succession;
 #[cfg(test)]
 pub(crate) mod tests;
+mod twice;
 mod union;
 mod walk;
 mod watch;
@@ -64,6 +65,7 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 pub use succession::{KeepFiles, Succession};
+pub use twice::Bind;
 
 /// A read-only layer.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ mod model;
 mod news;
 mod places;
 mod snapshots;
+mod twice;
 mod unions;
 
 use super::HostTree;

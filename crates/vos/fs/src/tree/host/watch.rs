@@ -165,6 +165,8 @@ impl HostTree {
         });
         let mut state = self.watches.state();
         match watch {
+            // The same folder in another region, to which its events go.
+            Ok(watch) if state.by_watch.get(&watch).is_some_and(|other| *other != number) => false,
             Ok(watch) => {
                 state.by_watch.insert(watch, number);
                 state.watched.insert(number, watch);
