@@ -70,7 +70,7 @@ pub(super) struct Lower {
 }
 
 /// Which of an object's two files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Side {
     Upper,
     Lower,
@@ -408,7 +408,7 @@ impl Table {
         }
         if side == Side::Lower && record.upper.is_some() {
             record.others.push((place, side));
-            return;
+            return self.note(number);
         }
         if let Some(old) = record.place.as_ref().filter(|old| **old != place) {
             record.others.push((old.clone(), record.side()));
@@ -420,6 +420,22 @@ impl Table {
     pub(super) fn drop_name(&mut self, number: u64, place: &Place) {
         if let Some(record) = self.records.get_mut(&number) {
             record.others.retain(|(other, _)| other != place);
+            self.note(number);
+        }
+    }
+
+    /// A name means this object or none, whatever an earlier server knew. It looks at all objects.
+    pub(super) fn correct_name(&mut self, place: &Place, means: Option<u64>) {
+        let has_it = |record: &&Record| {
+            record.place.iter().chain(record.others.iter().map(|(it, _)| it)).any(|it| it == place)
+        };
+        let wrong = self.all().filter(has_it).filter(|it| Some(it.number) != means);
+        let wrong: Vec<_> = wrong.map(|it| (it.number, it.place.as_ref() == Some(place))).collect();
+        for (number, is_its_place) in wrong {
+            self.drop_name(number, place);
+            if is_its_place {
+                self.lose_place(number, false);
+            }
         }
     }
 

@@ -10,7 +10,7 @@
 //! either written before the change (masks, copies) or found by the next look at the name.
 
 use super::listing::Listed;
-use super::nodes::{Key, Lower, Record, Table};
+use super::nodes::{Key, Lower, Place, Record, Side, Table};
 use super::places::SavedPlaces;
 use super::union::Held;
 use super::{HostTree, Override, read, write};
@@ -35,6 +35,7 @@ const COPY: u32 = 5;
 const LISTING: u32 = 6;
 const PLACES: u32 = 7;
 const DAMAGED: u32 = 8;
+const OTHER_NAMES: u32 = 9;
 
 /// Keeps open files that have no name beyond the life of this process.
 pub trait KeepFiles: Send + Sync {
@@ -157,7 +158,13 @@ impl HostTree {
         let mut table = self.table();
         for number in table.take_changed() {
             let key = store::Key::new(OBJECT, number);
-            match table.get(InodeId { number, generation: 0 }) {
+            let record = table.get(InodeId { number, generation: 0 });
+            let names = store::Key::new(OTHER_NAMES, number);
+            match record.ok().filter(|record| !record.others.is_empty()) {
+                Some(record) => heritage.journal.put(names, &record.others),
+                None => heritage.journal.remove(names),
+            }
+            match record {
                 Ok(record) => heritage.journal.put(key, &Saved::from(record)),
                 Err(_) => {
                     heritage.journal.remove(key);
@@ -282,7 +289,7 @@ impl HostTree {
         if self.peek(&directory, name)?.is_some() {
             return Ok(None);
         }
-        self.table().set_place(number, None);
+        self.table().correct_name(&(parent.number, name.to_vec()), None);
         Ok(Some(InodeId { number, generation: 0 }))
     }
 
@@ -300,6 +307,8 @@ impl HostTree {
             return Ok(None);
         }
         let other = old.as_ref().map(|held| held.id());
+        self.table().correct_name(&(parent.number, name.to_vec()), other.map(|it| it.number));
+        self.table().correct_name(&(new_parent.number, new_name.to_vec()), Some(number));
         Ok(Some(Renamed { moved: new.as_ref().map(|held| held.id()), other }))
     }
 
@@ -360,6 +369,11 @@ impl HostTree {
             listings.into_iter().map(|(key, listing)| (key.first, listing)).collect();
         let mut table = self.table();
         table.recall(objects.into_iter().map(|(key, saved)| (key.first, saved)).collect());
+        for (key, others) in heritage.journal.take::<Vec<(Place, Side)>>(OTHER_NAMES) {
+            if let Ok(record) = table.get_mut(key.first) {
+                record.others = others;
+            }
+        }
         for (number, file) in files {
             let nameless = hostfile::status(file.as_fd()).is_ok_and(|status| status.links == 0);
             if table.recall_file(number, Arc::new(file), nameless) {

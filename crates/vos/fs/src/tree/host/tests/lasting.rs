@@ -137,3 +137,51 @@ fn a_kept_tree_that_was_read_back_lasts_too() {
     }
     assert_eq!(HostTree::check(&config).expect("a look").wrong, 0);
 }
+
+#[test]
+fn a_file_is_found_by_its_other_names() {
+    // Whether the server dies in the middle of the change, and whether that is a rename over the name.
+    for (dies, renames) in [(false, false), (true, false), (true, true)] {
+        let folder = Folder::new("lasting-links");
+        let image = Image::Directory(folder.folder("image"));
+        let (config, line) = (configuration(&folder, image, Vec::new(), own_ids()), Line::new());
+        let change = |tree: &HostTree| {
+            let change =
+                || if renames { rename(tree, "new", "two", 0) } else { unlink(tree, "two") };
+            Journal::serve(7, change).expect("changed");
+        };
+        let tree = line.next(&config);
+        write(&tree, "new", "").and(write(&tree, "one", "text")).expect("written");
+        let inode = at(&tree, "one").expect("there").attributes.inode;
+        tree.link(&CALLER, inode, ROOT, b"two").expect("linked");
+        tree.write_down();
+        if dies {
+            change(&tree);
+        }
+        drop(tree);
+        let tree = line.next(&config);
+        tree.hold(inode).expect("known");
+        change(&tree);
+        tree.write_down();
+        drop(tree);
+        // This one has no descriptor of it.
+        let found = line.next(&config).attributes(inode);
+        assert_eq!(found.map(|it| it.attributes.links), Ok(1), "{dies} {renames}");
+    }
+}
+
+#[test]
+fn a_copy_gets_the_names_that_an_earlier_server_has_found() {
+    let folder = Folder::new("lasting-image-links");
+    std::fs::hard_link(folder.file("image/one", "old"), folder.at("image/two")).expect("linked");
+    let image = Image::Directory(folder.at("image"));
+    let (config, line) = (configuration(&folder, image, Vec::new(), own_ids()), Line::new());
+    let tree = line.next(&config);
+    let inode = at(&tree, "one").and(at(&tree, "two")).expect("there").attributes.inode;
+    tree.write_down();
+    drop(tree);
+    let tree = line.next(&config);
+    tree.hold(inode).expect("known");
+    tree.close(tree.open(&CALLER, inode, libc::O_WRONLY as u32).expect("opened").file);
+    assert_eq!(tree.attributes(inode).map(|it| it.attributes.links), Ok(2));
+}
