@@ -315,11 +315,9 @@ impl Core {
             Event::Outside(outside) => self.changed_outside(now, outside, &mut out),
             Event::Tick => self.tick(now, &mut out),
         }
-        if self.watching.any() {
-            let recalls = &self.recalls;
-            let told = self.watching.take(now, |number| !recalls.contains_key(&number));
-            out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
-        }
+        // Also when nobody watches any more: what still waits would be due for ever.
+        let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
+        out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
         out
     }
 

@@ -345,6 +345,16 @@ mod tests {
     }
 
     #[test]
+    fn nothing_stays_due_when_the_last_client_stops_watching() {
+        let mut core = crate::core::Core::new(1, None);
+        core.watching = watched_by_a();
+        core.watching.add(A, &made("x"), (None, None), |_| false);
+        core.watching.set(A, Watched::Nothing, [A, B].into_iter());
+        core.step(GATHER, crate::core::Event::Tick);
+        assert_eq!(core.next_deadline(), None);
+    }
+
+    #[test]
     fn nothing_is_told_before_it_can_be_seen_nor_out_of_order() {
         let mut watching = watched_by_a();
         watching.add(A, &made("x"), (Some(7), None), |_| false);
