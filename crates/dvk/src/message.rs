@@ -63,6 +63,10 @@ impl ReplyTo {
         ReplyTo { open: Some((answers, token)) }
     }
 
+    pub(crate) fn token(&self) -> Option<ReplyToken> {
+        self.open.as_ref().map(|(_, token)| *token)
+    }
+
     pub(crate) fn take_token(&mut self) -> Option<ReplyToken> {
         self.open.take().map(|(_, token)| token)
     }

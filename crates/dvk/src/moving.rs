@@ -507,6 +507,13 @@ impl Message {
 }
 
 impl ReplyTo {
+    /// Its ticket, for a state that is sent while it is not known whether the endpoint moves. If it does, this is
+    /// ended by [`ReplyTo::into_ticket`]: dropped, it would tell the caller that there is no answer.
+    #[must_use]
+    pub fn ticket(&self) -> Option<Ticket> {
+        self.token().map(Ticket)
+    }
+
     /// As plain data, to be sent along with the endpoint's state; see [`Endpoint::redeem`].
     ///
     /// # Panics

@@ -10,10 +10,9 @@ use crate::protocol::{
 use dvs_container::Prepared;
 use dvs_container::messages::Bind;
 use dvs_container::network::NAME_SERVER;
-use dvs_dvk::{Endpoint, Message};
-use dvs_fs::decode::decode_request;
-use dvs_fs::messages::{Attributes, ClientId, Credentials, InodeId, Notice, ROOT, Reply, Request};
-use dvs_fs::{ConfigError, FileServer, IdMap, Image, Notifier, Share, SystemClock, TreeConfig};
+use dvs_dvk::Endpoint;
+use dvs_fs::messages::{Attributes, ClientId, Credentials, InodeId, ROOT, Reply, Request};
+use dvs_fs::{ConfigError, FileServer, IdMap, Image, Share, SystemClock, TreeConfig};
 use dvs_fs_client::{
     Client, ClientError, ClientOptions, FsTransport, Mount, MountHandle, MountOptions, ServeError,
     TransportError,
@@ -47,18 +46,6 @@ pub(crate) struct Files<'a> {
     pub(crate) hostname: &'a str,
 }
 
-struct Notices(Arc<Clients>);
-
-impl Notifier for Notices {
-    fn notify(&self, client: ClientId, notice: Notice) {
-        self.0.notify(client, notice);
-    }
-
-    fn fenced(&self, client: ClientId) {
-        self.0.fenced(client);
-    }
-}
-
 impl FileService {
     /// Starts it over the container's folder, or, to be found again after the container's end, over `kept`,
     /// if the file system there can do that.
@@ -75,7 +62,7 @@ impl FileService {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);
-            let notifier = Arc::new(Notices(Arc::clone(&clients)));
+            let notifier = Arc::clone(&clients);
             let clock = Arc::new(SystemClock);
             match lasting {
                 Some(lasting) => {
@@ -186,35 +173,12 @@ impl FileService {
     pub(crate) fn serve(self: &Arc<Self>, endpoint: &Endpoint) {
         let service = Arc::downgrade(self);
         endpoint.set_handler(move |message| {
-            if let Some(service) = service.upgrade() {
-                service.answer(message);
+            if let Some(service) = service.upgrade()
+                && let Some(server) = service.server()
+            {
+                service.clients.answer(&server, message);
             }
         });
-    }
-
-    fn answer(&self, mut message: Message) {
-        let Some(server) = self.server() else { return };
-        let source = message.source;
-        let request = match decode_request(&message.body) {
-            Ok(request) => request,
-            Err(error) => {
-                log::error!("a file-system request of node {}: {error}", source.node);
-                return;
-            }
-        };
-        if !self.clients.heard(request.client, source) {
-            log::error!("node {} speaks for {:?}", source.node, request.client);
-            return;
-        }
-        let reply = message.take_reply();
-        server.handle(
-            request,
-            Box::new(move |answer: Reply| {
-                if let Some(reply) = reply {
-                    reply.reply(postcard::to_stdvec(&answer).unwrap_or_default());
-                }
-            }),
-        );
     }
 
     /// The way of this node's client: no message, no copy.

@@ -1,10 +1,13 @@
 //! How the parts of a container reach each other: every server's own transport, over DVK endpoints.
 
+use super::askers::Askers;
 use super::post::Poster;
 use dvs_carry::{CarryMessage, CarryTransport, NodeGone};
-use dvs_dvk::{Address, CallError, Endpoint, Lane};
+use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind};
+use dvs_fs::decode::decode_request;
 use dvs_fs::messages::{ClientId, Notice, Operation, Reply, Request};
-use dvs_fs_client::{FsTransport, TransportError};
+use dvs_fs::{FileServer, Notifier};
+use dvs_fs_client::{Client, ClientError, ClientOptions, FsTransport, TransportError};
 use dvs_linux::ports::{PeerError, Peers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -37,17 +40,36 @@ impl Directory {
 }
 
 /// To the file-system server on another node.
-pub(crate) struct RemoteFiles {
+struct RemoteFiles {
     endpoint: Endpoint,
     server: Address,
     poster: Arc<Poster>,
 }
 
-impl RemoteFiles {
-    pub(crate) fn new(endpoint: Endpoint, server: Address) -> Self {
-        let poster = Poster::new(endpoint.clone(), Lane::Small);
-        RemoteFiles { endpoint, server, poster }
-    }
+/// A client of the file-system server at an address, wherever that is or moves to. It asks, and hears notices, by
+/// `endpoint`, whose node must be that of `id`.
+///
+/// # Errors
+/// The server does not answer, or refuses.
+pub fn connect_files(
+    endpoint: &Endpoint,
+    server: Address,
+    id: ClientId,
+) -> Result<Arc<Client>, ClientError> {
+    let poster = Poster::new(endpoint.clone(), Lane::Small);
+    let transport = Arc::new(RemoteFiles { endpoint: endpoint.clone(), server, poster });
+    let client = Client::connect(transport, id, ClientOptions::default())?;
+    let weak = Arc::downgrade(&client);
+    endpoint.set_handler(move |message| {
+        let Some(client) = weak.upgrade().filter(|_| message.kind == MessageKind::Post) else {
+            return;
+        };
+        match super::messages::decode::<Notice>(&message.body) {
+            Ok(notice) => client.deliver(notice),
+            Err(error) => log::error!("a notice of the file-system server: {error}"),
+        }
+    });
+    Ok(client)
 }
 
 /// The file-system protocol carries its own version.
@@ -104,6 +126,7 @@ fn transport_error(error: &CallError) -> TransportError {
 #[derive(Default)]
 pub(crate) struct Clients {
     remote: Mutex<BTreeMap<ClientId, Address>>,
+    pub(super) askers: Arc<Askers>,
     poster: OnceLock<Arc<Poster>>,
     local: OnceLock<(ClientId, LocalDelivery)>,
     fenced: OnceLock<Box<dyn Fn(u16) + Send + Sync>>,
@@ -116,10 +139,34 @@ const MAX_CLIENTS: usize = dvs_pm::messages::MAX_MEMBERS;
 
 impl Clients {
     /// Notices to clients elsewhere are posted from here.
-    pub(crate) fn post_from(&self, endpoint: Endpoint) {
-        if self.poster.set(Poster::new(endpoint, Lane::Small)).is_err() {
-            log::error!("the file-system server has two endpoints");
+    pub(crate) fn post_from(&self, endpoint: Endpoint) -> &Arc<Poster> {
+        self.poster.get_or_init(|| Poster::new(endpoint, Lane::Small))
+    }
+
+    /// Gives the server a request that came to its endpoint.
+    pub(crate) fn answer(&self, server: &FileServer, mut message: Message) {
+        let source = message.source;
+        let request = match decode_request(&message.body) {
+            Ok(request) => request,
+            Err(error) => {
+                log::error!("a file-system request of node {}: {error}", source.node);
+                return;
+            }
+        };
+        if !self.heard(request.client, source) {
+            log::error!("node {} speaks for {:?}", source.node, request.client);
+            return;
         }
+        let sink = match message.take_reply() {
+            Some(reply) => self.askers.sink((request.client, request.sequence), reply),
+            None => Box::new(drop),
+        };
+        server.handle(request, sink);
+    }
+
+    /// Where the clients that speak by messages are.
+    pub(super) fn addresses(&self) -> BTreeMap<ClientId, Address> {
+        self.remote.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The client on this node.
@@ -133,14 +180,6 @@ impl Clients {
     pub(crate) fn on_fenced(&self, end: Box<dyn Fn(u16) + Send + Sync>) {
         if self.fenced.set(end).is_err() {
             log::error!("the file-system server's fence was given twice");
-        }
-    }
-
-    /// A client did not obey in time and is cut off.
-    pub(crate) fn fenced(&self, client: ClientId) {
-        log::error!("the file-system client of node {} is cut off", client.node);
-        if let Some(end) = self.fenced.get() {
-            end(client.node);
         }
     }
 
@@ -167,9 +206,17 @@ impl Clients {
         });
         gone
     }
+}
 
-    /// Sends a notice.
-    pub(crate) fn notify(&self, client: ClientId, notice: Notice) {
+impl Notifier for Clients {
+    fn fenced(&self, client: ClientId) {
+        log::error!("the file-system client of node {} is cut off", client.node);
+        if let Some(end) = self.fenced.get() {
+            end(client.node);
+        }
+    }
+
+    fn notify(&self, client: ClientId, notice: Notice) {
         if let Some((local, deliver)) = self.local.get()
             && *local == client
         {

@@ -1,7 +1,7 @@
 //! A container's part on a node that is not its home: built, introduced, ended at the home's word.
 
 use super::everywhere::Everywhere;
-use super::links::RemoteFiles;
+use super::links::connect_files;
 use super::manager::{ManagerClient, Way};
 use super::messages::{Answer, Description, MAX_PROCESSES};
 use super::one_time;
@@ -9,9 +9,8 @@ use super::part::{Part, Site};
 use super::programs::Programs;
 use crate::host::Host;
 use crate::protocol::Failure;
-use dvs_dvk::{DcId, MessageKind, NodeId};
-use dvs_fs::messages::{ClientId, Notice};
-use dvs_fs_client::{Client, ClientOptions};
+use dvs_dvk::{DcId, NodeId};
+use dvs_fs::messages::ClientId;
 use std::sync::Arc;
 
 /// Builds the part.
@@ -48,20 +47,8 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
     dc.restrict(&members);
     let endpoint = dc.bind(&format!("fs-client@{node}")).map_err(|error| failed(&error))?;
     let incarnation = host.dvk().incarnation();
-    let transport = Arc::new(RemoteFiles::new(endpoint.clone(), description.files));
     let id = ClientId { node, incarnation };
-    let client =
-        Client::connect(transport, id, ClientOptions::default()).map_err(|error| failed(&error))?;
-    let weak = Arc::downgrade(&client);
-    endpoint.set_handler(move |message| {
-        let Some(client) = weak.upgrade().filter(|_| message.kind == MessageKind::Post) else {
-            return;
-        };
-        match super::messages::decode::<Notice>(&message.body) {
-            Ok(notice) => client.deliver(notice),
-            Err(error) => log::error!("a notice of the file-system server: {error}"),
-        }
-    });
+    let client = connect_files(&endpoint, description.files, id).map_err(|error| failed(&error))?;
     let manager = dc.endpoint().map_err(|error| failed(&error))?;
     let way = Way::There(manager, description.manager);
     let part = Part::build(Site {

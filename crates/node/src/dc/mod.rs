@@ -2,6 +2,7 @@
 
 pub(crate) mod adapters;
 pub(crate) mod ahead;
+mod askers;
 pub(crate) mod datagrams;
 mod everywhere;
 pub(crate) mod files;
@@ -14,6 +15,7 @@ pub(crate) mod load;
 pub(crate) mod manager;
 pub(crate) mod member;
 pub(crate) mod messages;
+pub(crate) mod movable_files;
 pub(crate) mod neighbours;
 pub(crate) mod network;
 pub(crate) mod one_time;

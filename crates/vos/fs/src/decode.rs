@@ -60,7 +60,7 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Reply, DecodeError> {
     if rest.is_empty() { Ok(reply) } else { Err(DecodeError::Trailing(rest.len())) }
 }
 
-fn check(operation: &Operation) -> Result<(), DecodeError> {
+pub(crate) fn check(operation: &Operation) -> Result<(), DecodeError> {
     let limit = |what, length: usize, most: usize| {
         if length > most { Err(DecodeError::Limit(what)) } else { Ok(()) }
     };

@@ -4,6 +4,7 @@
 //! - [`core`]: who may cache what, open files, locks, repeated requests. Pure.
 //! - [`tree`]: the tree itself, in memory or as a union of host folders.
 //! - [`server`]: threads and time around the two.
+//! - [`state`]: all of it as bytes, for a server that moves.
 #![forbid(unsafe_code)]
 
 pub mod acl;
@@ -14,11 +15,12 @@ pub mod core;
 pub mod decode;
 pub mod messages;
 pub mod server;
+pub mod state;
 pub mod tree;
 
 #[cfg(test)]
 mod test_random;
 
 pub use config::{ConfigError, IdMap, Image, Share, ShareMode, TreeConfig};
-pub use server::{Clock, FileServer, Notifier, ReplySink, SystemClock};
+pub use server::{Arriving, Clock, FileServer, Notifier, ReplySink, Still, SystemClock};
 pub use tree::host::{KeepFiles, Succession};

@@ -15,13 +15,14 @@ use super::subject::Subject;
 use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket};
 use crate::messages::{ClientId, Credentials, InodeId, Notice, Operation, Stale};
 use crate::tree::{FileToken, Found, Opened};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Most files delegated to one client at a time.
 pub(super) const MAX_DELEGATIONS: usize = 256;
 
 /// An operation that waits for delegations before the tree does it.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Held {
     pub(super) running: Running,
     credentials: Credentials,
@@ -31,7 +32,7 @@ pub(super) struct Held {
 }
 
 /// Who has which file.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Delegations {
     holders: HashMap<InodeId, ClientId>,
     counts: BTreeMap<ClientId, usize>,
@@ -193,5 +194,23 @@ fn named(operation: &Operation) -> [Option<InodeId>; 2] {
         | Operation::Seek { inode, .. } => [Some(*inode), None],
         Operation::CopyRange { from, to, .. } => [Some(from.0), (to.0 != from.0).then_some(to.0)],
         _ => [None, None],
+    }
+}
+
+impl Delegations {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        let mut left = self.counts.clone();
+        self.counts.values().all(|count| *count <= MAX_DELEGATIONS)
+            && self.holders.values().all(|holder| {
+                left.get_mut(holder).filter(|left| **left > 0).map(|left| *left -= 1).is_some()
+            })
+    }
+}
+
+impl Held {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        crate::decode::check(&self.operation).is_ok()
     }
 }

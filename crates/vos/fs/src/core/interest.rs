@@ -6,7 +6,9 @@
 //! length of a lease after its last close, so that opening it again can keep the pages.
 
 use crate::messages::{Attributes, ClientId, InodeId, Stale, Time};
+use crate::state::MANY;
 use crate::tree::{Life, Version};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
 /// A point in time, milliseconds of the server's monotonic clock.
@@ -17,7 +19,7 @@ pub const NEVER: Instant = u64::MAX;
 /// Most names, attributes and contents that one client can hold; beyond it nothing may be cached.
 pub const MAX_INTERESTS: usize = 1 << 20;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Held {
     client: ClientId,
     until: Instant,
@@ -27,7 +29,7 @@ struct Held {
     in_kernel: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Content {
     client: ClientId,
     /// Open files of the client.
@@ -41,7 +43,7 @@ struct Content {
 }
 
 /// The part of an object's attributes that tells whether they were changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Shown {
     mode: u32,
     links: u32,
@@ -73,7 +75,7 @@ pub struct Conflict {
 }
 
 /// All interests of a DC's clients.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Interests {
     attributes: HashMap<InodeId, Vec<Held>>,
     /// What all who hold an object's attributes have; nothing where they may have different ones.
@@ -420,6 +422,14 @@ fn drop_from<K: std::hash::Hash + Eq + Clone>(
         map.remove(key);
     }
     removed
+}
+
+impl Interests {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        self.counts.values().all(|count| *count < MANY as usize)
+            && self.content.values().flatten().all(|held| held.opens < MANY)
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 //! `EDEADLK`. The two families do not see each other.
 
 use crate::messages::{ClientId, InodeId, LockFamily, LockKind, LockOwner, LockRange};
+use crate::state::MANY;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Most locks that one client can hold; more are refused with `ENOLCK`.
@@ -16,14 +18,14 @@ pub const MAX_WAITING: usize = 4096;
 /// An owner of locks, unique in the DC.
 pub type Owner = (ClientId, LockOwner);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Lock {
     owner: Owner,
     range: LockRange,
 }
 
 /// A request that waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Waiter {
     inode: InodeId,
     family: LockFamily,
@@ -43,7 +45,7 @@ pub enum Answer {
 }
 
 /// All locks of a DC.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Locks {
     held: HashMap<(InodeId, LockFamily), Vec<Lock>>,
     /// By ticket, which rises: first come, first served.
@@ -311,6 +313,16 @@ impl Locks {
             }
         }
         false
+    }
+}
+
+impl Locks {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        let held = self.held.values().flatten().map(|lock| lock.range);
+        let mut ranges = held.chain(self.waiting.values().map(|waiter| waiter.range));
+        self.counts.values().all(|count| *count < MANY as usize)
+            && ranges.all(|range| range.start <= range.end && range.kind != LockKind::Unlock)
     }
 }
 

@@ -36,6 +36,7 @@ mod requests;
 pub mod session;
 #[cfg(test)]
 mod simulation;
+mod state;
 pub mod subject;
 mod telling;
 mod tokens;
@@ -50,6 +51,7 @@ use contention::Contention;
 use delegations::{Delegations, Held};
 use interest::{Instant, Interests, NEVER};
 use locks::Locks;
+use serde::{Deserialize, Serialize};
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use subject::Subject;
@@ -103,7 +105,7 @@ pub enum Event {
 }
 
 /// What the tree has done.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
     /// Something that has no result.
     Nothing,
@@ -158,7 +160,7 @@ pub enum Command {
 }
 
 /// An operation that the tree is doing.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Running {
     client: ClientId,
     sequence: u64,
@@ -168,7 +170,7 @@ struct Running {
 }
 
 /// A finished operation whose answer waits for recalls.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Waiting {
     running: Running,
     result: Result<Done, i32>,
@@ -181,7 +183,7 @@ struct Waiting {
 }
 
 /// A recall without its answer.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Recall {
     client: ClientId,
     items: Vec<Stale>,
@@ -194,7 +196,7 @@ struct Recall {
 }
 
 /// The state of one DC's file-system server.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Core {
     incarnation: u64,
     /// How long changes may wait for each other; `None`: for ever.
@@ -630,6 +632,8 @@ impl Core {
                 Some((client, true)) => {
                     out.push(Command::Fenced(client));
                     self.end_client(now, client, out);
+                    // A state that came from elsewhere may name a client that has no session.
+                    self.settle(now, number, out);
                 }
                 Some((_, false)) => self.settle(now, number, out),
                 None => {}

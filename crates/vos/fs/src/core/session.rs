@@ -1,7 +1,9 @@
 //! What the server knows of one client's life: its requests, references and open files.
 
 use crate::messages::{Handle, InodeId, Reply};
+use crate::state::FAR;
 use crate::tree::{FileToken, Life};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Most replies that are kept for repeated requests; the oldest are dropped first.
@@ -12,7 +14,7 @@ pub const MAX_RUNNING: usize = 8192;
 pub const MAX_OPEN: usize = 65536;
 
 /// An open file of a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
     /// The object.
     pub inode: InodeId,
@@ -42,7 +44,7 @@ pub enum Admission {
 }
 
 /// One client's life.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Session {
     /// References of its kernel to objects.
     pub references: HashMap<InodeId, u64>,
@@ -108,5 +110,17 @@ impl Session {
         let handle = Handle(self.next_handle);
         self.open.insert(handle, open);
         Some(handle)
+    }
+}
+
+impl Session {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        self.open.len() <= MAX_OPEN
+            && self.running.len() <= MAX_RUNNING
+            && self.replies.len() <= MAX_REPLIES
+            && self.next_handle < FAR
+            && self.open.keys().all(|handle| handle.0 <= self.next_handle)
+            && self.references.values().all(|count| *count < FAR)
     }
 }

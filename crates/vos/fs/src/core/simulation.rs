@@ -1,5 +1,5 @@
 //! Seeded simulation of the core with several clients that cache under leases, over a network that
-//! delays, reorders, repeats and cuts, and a tree whose work takes any time.
+//! delays, reorders, repeats and cuts, and a tree whose work takes any time. Now and then the server moves.
 //!
 //! The clients are models of a kernel with its client: they keep names and attributes for as long as
 //! their leases say, and pages of files as long as nobody recalls them. Every change writes a value of
@@ -718,6 +718,7 @@ impl World {
                     self.now = end;
                 }
             },
+            99 => (self.core, self.tree) = super::state::moved(&self.core, &self.tree, self.now),
             _ => {}
         }
         self.tick();

@@ -5,6 +5,7 @@
 
 use super::{Command, Core};
 use crate::messages::{ClientId, InodeId, Notice, Outcome};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Most files with a token; more are refused with `ENOMEM`.
@@ -25,7 +26,7 @@ pub(super) enum Effect {
 }
 
 /// For each file the holder, and behind it those that wait.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tokens(BTreeMap<InodeId, VecDeque<Asker>>);
 
 impl Tokens {
@@ -86,6 +87,13 @@ impl Core {
                 }
             }
         }
+    }
+}
+
+impl Tokens {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        self.0.len() <= MAX_TOKENS && self.0.values().all(|queue| queue.len() <= super::MAX_CLIENTS)
     }
 }
 

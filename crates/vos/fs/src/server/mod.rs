@@ -6,8 +6,11 @@
 
 mod changes;
 pub(crate) mod execute;
+mod moving;
 #[cfg(test)]
 mod tests;
+
+pub use moving::{Arriving, Still};
 
 use crate::config::{ConfigError, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
@@ -19,7 +22,7 @@ use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 /// Threads for what may take long; further jobs run on their callers' threads.
@@ -77,6 +80,8 @@ struct Shared {
     watching: AtomicBool,
     /// A client is told of changes.
     watched: AtomicBool,
+    /// Whether it has moved away. Locked for writing while it is [`Still`].
+    departed: RwLock<bool>,
 }
 
 #[derive(Default)]
@@ -147,8 +152,17 @@ impl FileServer {
     ) -> Self {
         let now = clock.real();
         let incarnation = (now.seconds as u64) << 30 ^ u64::from(now.nanoseconds);
+        Self::with_core(Core::new(incarnation, Some(CIRCLE_PATIENCE)), tree, clock, notifier)
+    }
+
+    fn with_core(
+        core: Core,
+        tree: Arc<dyn Tree>,
+        clock: Arc<dyn Clock>,
+        notifier: Arc<dyn Notifier>,
+    ) -> Self {
         let shared = Arc::new(Shared {
-            core: Mutex::new(Core::new(incarnation, Some(CIRCLE_PATIENCE))),
+            core: Mutex::new(core),
             sinks: Mutex::default(),
             tree,
             clock,
@@ -157,6 +171,7 @@ impl FileServer {
             timer_changed: Condvar::new(),
             watching: AtomicBool::new(false),
             watched: AtomicBool::new(false),
+            departed: RwLock::default(),
         });
         let pool = Pool::new(WORKERS);
         let timer = {
@@ -211,7 +226,7 @@ impl FileServer {
 
     /// The client will not be heard of again: its open files, locks and leases end.
     pub fn client_gone(&self, client: ClientId) {
-        step(&self.shared, &self.pool, Event::ClientGone(client));
+        step_unasked(&self.shared, &self.pool, Event::ClientGone(client));
         lock(&self.shared.sinks).retain(|(owner, _), _| *owner != client);
     }
 
@@ -243,6 +258,14 @@ impl Drop for FileServer {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// [`step`] for what is no request: it waits while the server is [`Still`], and is nothing to one that has left.
+fn step_unasked(shared: &Arc<Shared>, pool: &Pool, event: Event) {
+    let departed = shared.departed.read().unwrap_or_else(PoisonError::into_inner);
+    if !*departed {
+        step(shared, pool, event);
+    }
 }
 
 /// Lets the core take an event and does what it wants, and what comes of that.
@@ -354,7 +377,7 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
     let started = std::thread::Builder::new().name("fs-watch".into()).spawn(move || {
         while let Some(outside) = tree.outside_changes() {
             let Some(shared) = weak.upgrade() else { return };
-            step(&shared, &pool, Event::Outside(outside));
+            step_unasked(&shared, &pool, Event::Outside(outside));
         }
     });
     if started.is_err() {
@@ -373,7 +396,7 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
         let wait = timer.due.map_or(IDLE, |due| Duration::from_millis(due.saturating_sub(now)));
         if wait.is_zero() {
             drop(timer);
-            step(shared, pool, Event::Tick);
+            step_unasked(shared, pool, Event::Tick);
             timer = lock(&shared.timer);
             continue;
         }
@@ -384,7 +407,7 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
         timer = next;
         if waited.timed_out() && timer.due.is_none() && !timer.ended {
             drop(timer);
-            step(shared, pool, Event::Tick);
+            step_unasked(shared, pool, Event::Tick);
             timer = lock(&shared.timer);
         }
     }

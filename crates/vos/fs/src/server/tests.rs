@@ -1,5 +1,7 @@
 //! The whole server with threads: requests in, replies and notices out.
 
+mod moving;
+
 use super::*;
 use crate::messages::{
     Credentials, Handle, InodeId, Lease, LockFamily, LockKind, LockOwner, LockRange, Outcome,

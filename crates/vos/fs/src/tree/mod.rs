@@ -13,16 +13,18 @@ use crate::messages::{
     AttributeChanges, Attributes, Change, Credentials, DirectoryEntry, InodeId, MAX_NAME, Stale,
     Time, Watched,
 };
+use crate::state::{PackedTree, StateError};
+use serde::{Deserialize, Serialize};
 
 /// Result of a tree operation; the error is an errno.
 pub type Result<T> = std::result::Result<T, i32>;
 
 /// An open file or directory of a tree.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileToken(pub u64);
 
 /// How an object or a name can change, which decides how long it may be cached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Life {
     /// Only through this server, and it is not expected to: a read-only image.
     Image,
@@ -35,7 +37,7 @@ pub enum Life {
 }
 
 /// An object that was found or made.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Its attributes.
     pub attributes: Attributes,
@@ -44,7 +46,7 @@ pub struct Found {
 }
 
 /// Answer to a lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Looked {
     /// The object, or none by this name.
     pub found: Option<Found>,
@@ -53,7 +55,7 @@ pub struct Looked {
 }
 
 /// What an operation made stale for those that have cached it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Attributes of the object.
     Attributes(InodeId),
@@ -73,7 +75,7 @@ pub enum Make<'a> {
 }
 
 /// Result of opening.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
     /// The open file.
     pub file: FileToken,
@@ -103,7 +105,7 @@ pub struct Outside {
 }
 
 /// Result of a change of content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrote {
     /// Bytes taken.
     pub length: u32,
@@ -114,7 +116,7 @@ pub struct Wrote {
 }
 
 /// Tells two states of a file's content apart, as far as attributes can.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Version {
     /// Bytes.
     pub size: u64,
@@ -131,7 +133,7 @@ impl From<&Attributes> for Version {
 }
 
 /// What `statfs` shows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
     /// Block size in bytes.
     pub block_size: u32,
@@ -148,7 +150,7 @@ pub struct Capacity {
 }
 
 /// Result of a rename.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renamed {
     /// The object that moved, if a client may know it.
     pub moved: Option<InodeId>,
@@ -386,6 +388,13 @@ pub trait Tree: Send + Sync {
     }
     /// Drops the objects of a predecessor that nobody holds.
     fn sweep(&self) {}
+    /// What a server on another node goes on with. No operation runs meanwhile.
+    ///
+    /// # Errors
+    /// [`StateError::Stays`].
+    fn pack(&self) -> std::result::Result<PackedTree, StateError> {
+        Err(StateError::Stays("its tree has no form in which to be sent"))
+    }
     /// Whether opening for writing or changing the object can take long (a large copy), so that it
     /// belongs on a thread that may wait.
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {

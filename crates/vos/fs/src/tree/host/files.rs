@@ -19,14 +19,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// An open file.
 #[derive(Debug)]
 pub(super) struct OpenFile {
-    inode: InodeId,
+    pub(super) inode: InodeId,
     /// `O_ACCMODE` bits.
-    access: i32,
-    content: Content,
+    pub(super) access: i32,
+    pub(super) content: Content,
 }
 
 #[derive(Debug)]
-enum Content {
+pub(super) enum Content {
     /// The descriptor, and which file it is of.
     File(Mutex<(Arc<OwnedFd>, Side)>),
     /// The names when it was last read from its start.
@@ -34,9 +34,9 @@ enum Content {
 }
 
 /// Flags that the host's file is opened with besides the access mode.
-const KEPT_FLAGS: i32 = libc::O_SYNC | libc::O_DSYNC;
+pub(super) const KEPT_FLAGS: i32 = libc::O_SYNC | libc::O_DSYNC;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

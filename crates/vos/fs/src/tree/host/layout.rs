@@ -140,6 +140,8 @@ pub(super) enum Way {
     Reads,
     /// The server has died just now, and its journal says all.
     Continues,
+    /// The server comes from another node, and brings all that is no descriptor.
+    Moves,
 }
 
 impl HostTree {
@@ -148,7 +150,7 @@ impl HostTree {
     /// # Errors
     /// A folder that cannot be used, or a share that has no place.
     pub fn open(config: &TreeConfig) -> Result<Self, ConfigError> {
-        Self::build(config, false, None)
+        Self::build(config, false, None, None)
     }
 
     /// Builds a tree that outlives its server, or goes on with that of a server that has died.
@@ -156,7 +158,7 @@ impl HostTree {
     /// # Errors
     /// As [`HostTree::open`].
     pub fn open_lasting(config: &TreeConfig, succession: Succession) -> Result<Self, ConfigError> {
-        Self::build(config, false, Some(succession))
+        Self::build(config, false, Some(succession), None)
     }
 
     /// Looks at a kept upper layer, which a server may be using, without changing it.
@@ -164,13 +166,15 @@ impl HostTree {
     /// # Errors
     /// A folder that cannot be used, or that no server has left.
     pub fn check(config: &TreeConfig) -> Result<Recovered, ConfigError> {
-        Ok(Self::build(&TreeConfig { kept: true, ..config.clone() }, true, None)?.recovered)
+        Ok(Self::build(&TreeConfig { kept: true, ..config.clone() }, true, None, None)?.recovered)
     }
 
-    fn build(
+    /// `way`: where that is not to be seen from the rest.
+    pub(super) fn build(
         config: &TreeConfig,
         only_look: bool,
         succession: Option<Succession>,
+        way: Option<Way>,
     ) -> Result<Self, ConfigError> {
         let state = |error: std::io::Error| ConfigError::Folder {
             what: "state folder",
@@ -178,7 +182,9 @@ impl HostTree {
             error,
         };
         let upper_folder = folder("state folder", &config.upper)?;
-        let way = if succession.as_ref().is_some_and(|it| it.predecessor.is_some()) {
+        let way = if let Some(way) = way {
+            way
+        } else if succession.as_ref().is_some_and(|it| it.predecessor.is_some()) {
             Way::Continues
         } else if config.kept && kept::begin(config, upper_folder.as_fd(), only_look)? {
             Way::Reads
@@ -251,12 +257,13 @@ impl HostTree {
         }
         let (region, root) = ((region, libc::S_IFDIR), Some(Arc::new(root)));
         tree.add_region(region, root, Some(ROOT.number), None, again).map_err(failed)?;
-        if again && !only_look {
+        // A server that moves may yet go on where it is, and use what is there.
+        if again && !only_look && way != Way::Moves {
             super::recover::empty(tree.work.as_fd()).map_err(failed)?;
         }
         if way == Way::Continues {
             tree.recall_union();
-        } else {
+        } else if way != Way::Moves {
             tree.furnish(config, again).map_err(failed)?;
         }
         if way == Way::Reads {
@@ -484,9 +491,12 @@ impl HostTree {
         let names = components(&share.path)?;
         let Some((last, above)) = names.split_last() else { return Err(place(libc::EBUSY)) };
         let (host, kind) = shared(&share.host)?;
+        // A server that moves knows where its shares are by now.
+        let above = if way == Way::Moves { &[] } else { above };
         let directory = self.walk(above).map_err(place)?;
         // The place itself must be there, for its directory's listing.
         let at = match kind {
+            _ if way == Way::Moves => Ok(directory),
             libc::S_IFDIR => self.walk(&names),
             _ => self.place_for_file(directory, last),
         };

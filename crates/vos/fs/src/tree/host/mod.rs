@@ -30,6 +30,7 @@ mod kept;
 mod layout;
 pub mod listing;
 mod marks;
+mod moving;
 mod names;
 mod news;
 mod nodes;
@@ -54,6 +55,7 @@ use super::{
 };
 use crate::config::IdMap;
 use crate::messages::{AttributeChanges, DirectoryEntry, InodeId, Watched};
+use crate::state::{PackedTree, StateError};
 use attributes::Override;
 use checksums::Checksums;
 use files::OpenFile;
@@ -376,6 +378,10 @@ impl Tree for HostTree {
         let dead = self.table().take_dead();
         self.bury(dead);
         HostTree::write_down(self);
+    }
+
+    fn pack(&self) -> std::result::Result<PackedTree, StateError> {
+        self.to_bytes().map(PackedTree::Host)
     }
 
     fn is_slow_to_change(&self, inode: InodeId) -> bool {

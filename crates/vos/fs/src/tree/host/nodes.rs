@@ -7,7 +7,9 @@
 //!
 //! All of this is one short lock; no system call is made under it.
 
+use super::succession::SavedLower;
 use crate::messages::{InodeId, ROOT, Stale};
+use crate::state::{FAR, MANY};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::ffi::CString;
@@ -60,7 +62,8 @@ impl From<&dvs_sys::hostfile::Status> for Key {
 }
 
 /// An object of a read-only layer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SavedLower", into = "SavedLower")]
 pub(super) struct Lower {
     /// Path from the layer's root; `.` for the root.
     pub(super) path: Arc<CString>,
@@ -77,7 +80,7 @@ pub(super) enum Side {
 }
 
 /// A known object.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) number: u64,
     pub(super) region: usize,
@@ -90,7 +93,9 @@ pub(super) struct Record {
     pub(super) others: Vec<(Place, Side)>,
     pub(super) upper: Option<Key>,
     pub(super) lower: Option<Lower>,
+    #[serde(skip)]
     pub(super) upper_fd: Option<Arc<OwnedFd>>,
+    #[serde(skip)]
     pub(super) lower_fd: Option<Arc<OwnedFd>>,
     /// The descriptors stay: the root of a region, or something without a name or about to be renamed.
     pub(super) pinned: u32,
@@ -151,17 +156,20 @@ pub(super) struct New {
 }
 
 /// All known objects.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(super) struct Table {
     records: HashMap<u64, Record>,
     by_key: HashMap<(usize, Key), u64>,
     /// Numbers of objects, also of those that have been forgotten.
     numbers: HashMap<(usize, Key), u64>,
     /// Files that exist no longer.
+    #[serde(skip)]
     dead: Vec<Dead>,
     /// Records with descriptors, in the order in which they will be looked at.
+    #[serde(skip)]
     cached: VecDeque<u64>,
     /// Objects that have changed since that was last asked, where somebody asks.
+    #[serde(skip)]
     changed: Option<Vec<u64>>,
 }
 
@@ -600,5 +608,17 @@ impl Table {
     #[cfg(test)]
     pub(super) fn load(&self) -> (usize, usize) {
         (self.records.len(), self.records.values().map(Record::descriptors).sum())
+    }
+}
+
+impl Record {
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self, table: &Table) -> bool {
+        let mut places = self.place.iter().chain(self.others.iter().map(|(place, _)| place));
+        table.records.get(&self.number).is_some_and(|found| std::ptr::eq(found, self))
+            && places.all(|(_, name)| crate::tree::check_name(name).is_ok())
+            && self.others.len() <= MAX_OTHER_NAMES
+            && self.pinned < MANY
+            && self.references.max(self.children).max(self.open) < FAR
     }
 }

@@ -7,6 +7,7 @@ mod checksums;
 mod keeping;
 mod lasting;
 mod model;
+mod moving;
 mod news;
 mod places;
 mod snapshots;

@@ -111,6 +111,11 @@ impl Watches {
         self.kernel.get().is_some_and(Option::is_some)
     }
 
+    /// The numbers of the folders.
+    pub(super) fn folders(&self) -> Vec<u64> {
+        self.state().watched.keys().copied().collect()
+    }
+
     fn kernel(&self) -> Option<&Kernel> {
         self.kernel.get_or_init(|| Kernel::new().ok()).as_ref()
     }
