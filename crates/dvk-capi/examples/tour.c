@@ -123,7 +123,10 @@ static void moving(dvk_dc *one, dvk_dc *two, dvk_endpoint *client)
     EXPECT(0, dvk_welcome(two, "counter", &arrivals));
     EXPECT(0, dvk_open_movable(one, "counter", &counter));
     EXPECT(0, dvk_address_of(counter, &own));
-    EXPECT(DVK_OTHER, dvk_post(counter, &own, "x", 1));
+    EXPECT(0, dvk_address_of(client, &to));
+    EXPECT(0, dvk_post(counter, &to, "x", 1));
+    EXPECT(0, dvk_receive(client, &own, &message, TIMEOUT));
+    dvk_free(&message);
     EXPECT(0, dvk_post(client, &own, "waits", 5));
     EXPECT(DVK_DENIED, dvk_move(counter, own.node, "nothing", NULL, 0, TIMEOUT));
     EXPECT(0, dvk_move(counter, own.node, "counter", &count, sizeof count, TIMEOUT));

@@ -99,7 +99,7 @@ int dvk_write(const dvk_region *region, size_t at, const void *data, size_t leng
 int dvk_copy(const dvk_endpoint *endpoint, const dvk_region_address *from,
              const dvk_region_address *to, size_t length, int64_t timeout);
 
-/* An endpoint that can move to another process. It receives and answers; others send. */
+/* An endpoint that can move to another process. It has no regions, and copies nothing. */
 int dvk_open_movable(const dvk_dc *dc, const char *name, dvk_endpoint **endpoint);
 /* To a process on a node that takes the kind, or to another one on this node. Whoever receives calls it,
  * with all calls answered; afterwards the endpoint is closed here. */

@@ -57,7 +57,7 @@ fn call_code(error: &CallError) -> i32 {
         CallError::Closed => CLOSED,
         CallError::Cancelled { .. }
         | CallError::InHandler
-        | CallError::ReceivesOnly { .. }
+        | CallError::NotForMovable { .. }
         | CallError::Malformed => OTHER,
     }
 }

@@ -146,8 +146,8 @@ impl Dc {
 
     /// Makes an endpoint that can [move](Endpoint::move_to), with a name or without. In the node's own
     /// process every endpoint can. In a program that is [attached](crate::attach) the daemon has it, and
-    /// the program asks for each message: so it receives and answers, and other endpoints of the program
-    /// send. What it has received and not answered when it moves goes along as a [`crate::Ticket`], or
+    /// the program asks for each message: so it is slower than others, and has no regions and copies
+    /// nothing. What it has received and not answered when it moves goes along as a [`crate::Ticket`], or
     /// its caller waits in vain.
     ///
     /// # Errors

@@ -86,10 +86,10 @@ pub enum CallError {
         /// Bytes of the message.
         size: usize,
     },
-    /// The endpoint is one of an attached process that can move ([`crate::Dc::movable`]): it receives
-    /// and answers, and sends nothing.
-    #[error("{address} only receives and answers; send by another endpoint of the process")]
-    ReceivesOnly {
+    /// The endpoint is one of an attached process that can move ([`crate::Dc::movable`]): it has no
+    /// regions, copies nothing, and manages only itself.
+    #[error("{address} can move, so it neither shares, copies nor manages; use another endpoint")]
+    NotForMovable {
         /// The endpoint.
         address: Address,
     },

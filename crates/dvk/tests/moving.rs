@@ -318,8 +318,7 @@ fn an_endpoint_of_a_program_moves_to_another_one_and_ends_with_it() {
     let server = programs[0].movable(Some("server")).unwrap();
     let (address, client) = (server.address(), cluster.dc(1).endpoint().unwrap());
     assert!(matches!(programs[1].movable(Some("server")), Err(dvs_dvk::NameError::Taken { .. })));
-    let only = CallError::ReceivesOnly { address };
-    assert_eq!(server.post(&client.address(), vec![]), Err(only));
+    assert_eq!(server.share(1).err(), Some(CallError::NotForMovable { address }));
     let error = programs[0].endpoint().unwrap().move_to(2, "server", LONG, Vec::new).unwrap_err();
     assert_eq!(error, MoveError::NotMovable);
     let error = server.move_to(2, "nothing", LONG, Vec::new).unwrap_err();

@@ -44,7 +44,7 @@ const SOON: Duration = Duration::from_micros(200);
 /// but at least so often.
 const QUIET: Duration = Duration::from_millis(2);
 /// How long a process that detaches waits until what it has sent is in the rings.
-const LINGER: Duration = Duration::from_secs(2);
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// How frames get to another process of this node.
 enum Route {
@@ -101,6 +101,10 @@ pub(crate) struct Hub {
     mapping: Mutex<()>,
     map: Mutex<Option<Arc<Slot<Option<SharedMemory>>>>>,
     pub(crate) mapped: Mapped,
+    /// Movable endpoints with messages that the daemon does not have yet.
+    pub(crate) owing: AtomicU64,
+    /// Their calls that wait for answers.
+    pub(crate) awaiting: AtomicU64,
 }
 
 thread_local! {
@@ -131,6 +135,8 @@ impl Hub {
             mapping: Mutex::default(),
             map: Mutex::default(),
             mapped: Mapped::default(),
+            owing: AtomicU64::new(0),
+            awaiting: AtomicU64::new(0),
         }
     }
 
@@ -419,7 +425,10 @@ impl Hub {
         };
         let until = Instant::now() + LINGER;
         while !shared.is_closed() && Instant::now() < until {
-            if self.routes.read().unwrap().values().all(is_done) && is_drained(&self.uplink) {
+            if self.owing.load(Ordering::Acquire) == 0
+                && self.routes.read().unwrap().values().all(is_done)
+                && is_drained(&self.uplink)
+            {
                 return;
             }
             std::thread::sleep(SOON);

@@ -1,7 +1,8 @@
 //! The process's side: an endpoint whose every message is asked for at the daemon.
 
+use super::outbox::Outbox;
 use super::{Body, GuestRequest, HostRequest, MAX_PROCESS_STATE, encode};
-use crate::core::exchange::{EndpointStatistics, Manage};
+use crate::core::exchange::{EndpointStatistics, Manage, SERVICE};
 use crate::core::frame::{MAX_MESSAGE, Status};
 use crate::core::inbox::{From, MessageKind, ReplyToken, Taken};
 use crate::dc::{Dc, DcShared};
@@ -20,17 +21,17 @@ use serde::de::DeserializeOwned;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The daemon has so long for what it can do at once, and for a name.
-const ASK: Duration = Duration::from_secs(15);
+pub(super) const ASK: Duration = Duration::from_secs(15);
 /// An answer may take so much longer than the wait that it was asked for, in nanoseconds.
 const GRACE: u64 = 5_000_000_000;
 
 /// The way to the daemon.
-struct Daemon {
-    dc: Dc,
-    client: Here,
+pub(super) struct Daemon {
+    pub(super) dc: Dc,
+    pub(super) client: Here,
 }
 
 impl Daemon {
@@ -39,7 +40,7 @@ impl Daemon {
     }
 
     /// Asks, and waits for the answer.
-    fn ask<T: DeserializeOwned>(
+    pub(super) fn ask<T: DeserializeOwned>(
         &self,
         request: HostRequest,
         timeout: Duration,
@@ -50,7 +51,7 @@ impl Daemon {
     }
 
     /// Asks without waiting. What has no room now is sent later.
-    fn tell(self: &Arc<Self>, request: HostRequest, deadline: u64, then: Callback) {
+    pub(super) fn tell(self: &Arc<Self>, request: HostRequest, deadline: u64, then: Callback) {
         let (to, body) = (self.client.service(), encode(&ServiceRequest::Host(request)));
         let (kind, lane) = (MessageKind::Call, Lane::Small);
         let outgoing = Outgoing { to, kind, lane, body, deadline };
@@ -65,7 +66,8 @@ impl Daemon {
 
     fn endpoint(self: &Arc<Self>, address: Address, name: Option<String>) -> Endpoint {
         let (gone, handled) = (AtomicBool::new(false), AtomicBool::new(false));
-        let port = Hosted { daemon: Arc::clone(self), address, gone, handled };
+        let outbox = Outbox::new(Arc::clone(self), address);
+        let port = Hosted { daemon: Arc::clone(self), address, gone, handled, outbox };
         let answers = GuestAnswers { daemon: Arc::clone(self) };
         Endpoint::new(Box::new(port), Arc::new(answers), name, true)
     }
@@ -123,6 +125,7 @@ pub(crate) struct Hosted {
     gone: AtomicBool,
     /// It has a handler.
     handled: AtomicBool,
+    outbox: Arc<Outbox>,
 }
 
 fn received(answer: Result<Vec<u8>, CallError>) -> Result<Vec<Taken>, ReceiveError> {
@@ -135,8 +138,23 @@ fn received(answer: Result<Vec<u8>, CallError>) -> Result<Vec<Taken>, ReceiveErr
 }
 
 impl Hosted {
-    fn receives_only(&self) -> CallError {
-        CallError::ReceivesOnly { address: self.address }
+    fn not_for_movable(&self) -> CallError {
+        CallError::NotForMovable { address: self.address }
+    }
+
+    /// What can be said of a message without the daemon.
+    fn check(&self, to: &Address, size: usize) -> Result<(), CallError> {
+        if self.gone.load(Ordering::Acquire) {
+            Err(CallError::Closed)
+        } else if to.dc != self.address.dc {
+            Err(CallError::OtherDc { from: self.address.dc, to: to.dc })
+        } else if to.number == SERVICE {
+            Err(self.not_for_movable())
+        } else if size > MAX_MESSAGE {
+            Err(CallError::TooLarge { size })
+        } else {
+            Ok(())
+        }
     }
 
     fn ask_move(&self, request: HostRequest) -> Result<(), MoveError> {
@@ -153,8 +171,10 @@ impl Hosted {
         if self.gone.load(Ordering::Acquire) {
             return Err(MoveError::Closed);
         }
-        let (endpoint, wait) = (self.address, nanoseconds(timeout));
-        self.ask_move(HostRequest::Freeze { endpoint, wait })
+        let start = Instant::now();
+        self.outbox.freeze(timeout)?;
+        let (endpoint, wait) = (self.address, nanoseconds(timeout.saturating_sub(start.elapsed())));
+        self.ask_move(HostRequest::Freeze { endpoint, wait }).inspect_err(|_| self.outbox.thaw())
     }
 
     /// Takes a move back; the next one can begin when this returns, except in a handler, which must not wait.
@@ -163,6 +183,7 @@ impl Hosted {
         if self.ask_move(request()).is_err() {
             self.daemon.tell(request(), u64::MAX, Box::new(drop));
         }
+        self.outbox.thaw();
     }
 
     pub(crate) fn depart(
@@ -182,6 +203,7 @@ impl Hosted {
         if matches!(done, Ok(()) | Err(MoveError::Gone | MoveError::Closed)) {
             self.gone.store(true, Ordering::Release);
         }
+        self.outbox.thaw();
         done
     }
 }
@@ -200,15 +222,19 @@ impl Port for Hosted {
     }
 
     fn begin(&self, outgoing: Outgoing, waiter: Option<Waiter>) -> Result<u64, Refused> {
-        Err(Refused { error: self.receives_only(), outgoing, waiter })
+        match self.check(&outgoing.to, outgoing.body.len()) {
+            Ok(()) => self.outbox.begin(outgoing, waiter),
+            Err(error) => Err(Refused { error, outgoing, waiter }),
+        }
     }
 
     fn wait_for_room(&self, deadline: u64) {
         self.daemon.client.wait_for_room(deadline);
     }
 
-    fn notify(&self, _: &Address, _: u64) -> Result<(), CallError> {
-        Err(self.receives_only())
+    fn notify(&self, to: &Address, bits: u64) -> Result<(), CallError> {
+        self.check(to, 0)?;
+        self.outbox.notify(to, bits)
     }
 
     fn receive(&self, from: From, deadline: u64, waiter: Waiter) -> Option<u64> {
@@ -239,8 +265,10 @@ impl Port for Hosted {
     }
 
     fn cancel(&self, number: u64) {
-        let request = HostRequest::Cancel { endpoint: self.address, number };
-        self.daemon.tell(request, u64::MAX, Box::new(drop));
+        if !self.outbox.cancel(number) {
+            let request = HostRequest::Cancel { endpoint: self.address, number };
+            self.daemon.tell(request, u64::MAX, Box::new(drop));
+        }
     }
 
     fn block(&self, on: &dyn Completion, long: &mut dyn FnMut()) {
@@ -261,7 +289,7 @@ impl Port for Hosted {
 
     fn manage(&self, of: &Address, what: Manage, timeout: Duration) -> Result<(), CallError> {
         if *of != self.address {
-            return Err(self.receives_only());
+            return Err(self.not_for_movable());
         }
         self.daemon.ask(HostRequest::Manage { endpoint: *of, what }, timeout)?
     }
@@ -271,11 +299,11 @@ impl Port for Hosted {
     }
 
     fn share(&self, _: usize) -> Result<(Arc<SharedMemory>, RegionAddress), CallError> {
-        Err(self.receives_only())
+        Err(self.not_for_movable())
     }
 
     fn grant(&self, _: &RegionAddress, _: &Address, _: Access) -> Result<(), CallError> {
-        Err(self.receives_only())
+        Err(self.not_for_movable())
     }
 
     fn unshare(&self, _: &RegionAddress) {}
@@ -289,8 +317,7 @@ impl Port for Hosted {
 
     fn end(&self) {
         if !self.gone.swap(true, Ordering::AcqRel) {
-            let request = HostRequest::Close { endpoint: self.address };
-            self.daemon.tell(request, u64::MAX, Box::new(drop));
+            self.outbox.close();
         }
     }
 

@@ -3,6 +3,7 @@
 //! A process reaches its own endpoints only, and only by what is here. When it ends they end, and
 //! callers whose requests it had taken hear so.
 
+use super::sending::Calls;
 use super::{Body, GuestRequest, HostRequest, MAX_PROCESS_STATE, encode};
 use crate::core::exchange::{Key, SERVICE};
 use crate::core::frame::Status;
@@ -52,6 +53,7 @@ struct Entry {
     /// Waits for messages whose answer is not sent yet, and their numbers at the exchange.
     waits: Mutex<HashMap<u64, Option<u64>>>,
     unanswered: Mutex<BTreeMap<(Address, u64), ReplyToken>>,
+    calls: Arc<Calls>,
     mover: Mutex<Option<Sender<Step>>>,
     /// Another process serves it now.
     left: AtomicBool,
@@ -151,6 +153,7 @@ impl Entry {
             endpoint,
             waits: Mutex::default(),
             unanswered: Mutex::default(),
+            calls: Arc::default(),
             mover: Mutex::default(),
             left: AtomicBool::new(false),
         }
@@ -218,7 +221,7 @@ impl Entry {
 
     fn cancel(&self, number: u64) {
         let id = self.waits.lock().unwrap().get(&number).copied().flatten();
-        if let Some(id) = id {
+        if let Some(id) = id.or_else(|| self.calls.remove(number)) {
             self.endpoint.port().cancel(id);
         }
     }
@@ -405,6 +408,14 @@ pub(crate) fn answer(
                 Arc::clone(shared).answer(token, answer);
             }
             reply.reply(Vec::new());
+        }
+        HostRequest::Await { endpoint, number } => match hosts.get(&endpoint, life) {
+            Some(entry) => entry.calls.expect(endpoint, number, reply),
+            None => reply.reply(encode(&Err::<Body, _>(CallError::Closed))),
+        },
+        HostRequest::Send { endpoint, to, what } => {
+            let entry = hosts.get(&endpoint, life).ok_or(CallError::Closed);
+            reply.reply(encode(&entry.and_then(|it| it.calls.send(&it.endpoint, to, what))));
         }
         HostRequest::Manage { endpoint, what } => {
             let entry = hosts.get(&endpoint, life).ok_or(CallError::Closed);

@@ -5,20 +5,27 @@
 //! [`crate::Dc::movable`] is the daemon's, and can do whatever the daemon's endpoints can. The process
 //! asks for each of its messages ([`guest`]); the daemon lets each process do with its own endpoints
 //! what it could do itself ([`host`]). So a move needs nothing new, and names, rights, waiting messages
-//! and unanswered calls go along. It costs a question to the daemon for each message.
+//! and unanswered calls go along. It costs a question to the daemon for each message, also for each that
+//! is sent ([`outbox`], [`sending`]).
 
 pub(crate) mod guest;
 pub(crate) mod host;
+mod outbox;
+mod sending;
 #[cfg(test)]
 mod tests;
 
 use crate::core::exchange::Manage;
 use crate::core::inbox::ReplyToken;
-use crate::ids::{Address, NodeId};
+use crate::ids::{Address, Lane, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// Most bytes of the state that comes from, or goes to, an attached process: it is one message.
 pub const MAX_PROCESS_STATE: usize = 2 << 20;
+
+/// Most calls of such endpoints that wait for their answers: a process keeps to it for all of them together, the
+/// daemon holds each to it.
+const MAX_CALLS: usize = 256;
 
 /// What a process asks its daemon for.
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,7 +35,7 @@ pub(crate) enum HostRequest {
     /// A message of it, within so many nanoseconds, and with `more` as many as wait behind it and are
     /// short. `number` names the wait.
     Receive { endpoint: Address, number: u64, from: Option<Address>, wait: u64, more: bool },
-    /// Such a wait is to end.
+    /// Such a wait is to end, or a call.
     Cancel { endpoint: Address, number: u64 },
     /// The answer to a call that was received at it; without a body, why there is none.
     Answer { endpoint: Address, token: ReplyToken, status: u8, body: Body },
@@ -47,6 +54,29 @@ pub(crate) enum HostRequest {
     Thaw { endpoint: Address },
     /// It does.
     Depart { endpoint: Address, to: NodeId, kind: String, state: Body, wait: u64 },
+    /// The end of the call with this number, which is yet to be sent. Asked first, so that the daemon never
+    /// keeps an answer.
+    Await { endpoint: Address, number: u64 },
+    /// It sends something. The answer comes at once, and says whether that was taken.
+    Send { endpoint: Address, to: Address, what: Sent },
+}
+
+/// What an endpoint sends.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Sent {
+    Post {
+        lane: Lane,
+        body: Body,
+    },
+    /// A call that is awaited, for so many nanoseconds; with `rendezvous` a send.
+    Call {
+        number: u64,
+        rendezvous: bool,
+        lane: Lane,
+        body: Body,
+        wait: u64,
+    },
+    Bits(u64),
 }
 
 /// What a daemon asks an attached process for.

@@ -1,7 +1,7 @@
 //! What a program can do to endpoints of others when it does not use our library as it is.
 
-use super::{Body, GuestRequest, HostRequest, encode};
-use crate::core::exchange::{Manage, SERVICE};
+use super::{Body, GuestRequest, HostRequest, MAX_CALLS, Sent, encode};
+use crate::core::exchange::{Manage, REGISTRY, SERVICE};
 use crate::core::inbox::ReplyToken;
 use crate::error::CallError;
 use crate::ids::{Address, DcId, Lane, NodeId, Place};
@@ -49,6 +49,8 @@ fn a_program_reaches_only_its_own_endpoints_at_the_daemon() {
         HostRequest::Thaw { endpoint },
         HostRequest::Depart { endpoint, to: NodeId(1), kind: name(), state: state(), wait },
         HostRequest::Open { name: Some(name()) },
+        HostRequest::Await { endpoint, number },
+        HostRequest::Send { endpoint, to: endpoint, what: Sent::Bits(1) },
     ] {
         // It hears that there is no such endpoint, or nothing: the errors are a few bytes.
         let answer = ask(&hand, &endpoint, ServiceRequest::Host(request));
@@ -82,6 +84,35 @@ fn a_program_reaches_only_its_own_endpoints_at_the_daemon() {
     }
 }
 
+fn call(number: u64) -> Sent {
+    Sent::Call { number, rendezvous: false, lane: Lane::Small, body: Body(vec![1]), wait: u64::MAX }
+}
+
+#[test]
+fn a_program_does_not_speak_to_the_dvk_in_its_daemons_name_nor_awaits_without_bound() {
+    let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+    let dc = node.dc(DcId(4), 1);
+    let program = program(&dc);
+    let (own, hand) = (program.movable(None).unwrap(), program.endpoint().unwrap());
+    let (endpoint, service) = (own.address(), Address { number: SERVICE, ..own.address() });
+    let host = |request| encode(&ServiceRequest::Host(request));
+    let error = |request| {
+        let answer = hand.call(&service, host(request), LONG).unwrap();
+        postcard::from_bytes::<Result<(), CallError>>(&answer).unwrap().unwrap_err()
+    };
+    for number in 0..MAX_CALLS as u64 {
+        let request = host(HostRequest::Await { endpoint, number });
+        hand.call_with(Lane::Small, &service, request, LONG, drop);
+    }
+    let busy = CallError::Busy { address: endpoint };
+    assert_eq!(error(HostRequest::Await { endpoint, number: u64::MAX }), busy);
+    let its_own = Address { number: SERVICE, ..hand.address() };
+    for to in [service, Address { number: REGISTRY, ..service }, its_own] {
+        let denied = CallError::Denied { address: to };
+        assert_eq!(error(HostRequest::Send { endpoint, to, what: call(0) }), denied);
+    }
+}
+
 /// Any address of the daemon's.
 fn endpoint_of(dc: &Dc) -> Address {
     dc.endpoint().unwrap().address()
@@ -110,6 +141,8 @@ fn no_request_of_a_program_breaks_the_daemon() {
         HostRequest::Welcome { kind: "kind".into() },
         HostRequest::Open { name: Some("name".into()) },
         HostRequest::Cancel { endpoint, number },
+        HostRequest::Await { endpoint, number },
+        HostRequest::Send { endpoint, to, what: call(number) },
         HostRequest::Close { endpoint },
     ]
     .map(|request| encode(&ServiceRequest::Host(request)))
