@@ -20,8 +20,8 @@
 //! | [`ByteStream`], [`StreamListener`] | what a pipe or a socket is, between endpoints |
 //! | [`Endpoint::move_to`], [`Dc::welcome`] | an endpoint goes on at another node (for programs: [`Dc::movable`]) |
 //!
-//! Whatever waits has a deadline, can be cancelled ([`Cancellation`]) and has an async form
-//! ([`Endpoint::call_async`], [`Endpoint::receive_async`], ...).
+//! Whatever waits has a deadline and can be cancelled ([`Cancellation`]). Sending, calling, receiving and
+//! copying have an async form ([`Endpoint::call_async`], [`Endpoint::receive_async`], ...).
 //!
 //! A process gets endpoints in one of two ways. It *attaches* to its node's daemon ([`attach`]): that is
 //! for programs, which the daemon need not trust, and costs them a line. Or it is a [`Node`] of the

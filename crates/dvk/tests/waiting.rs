@@ -3,9 +3,11 @@
 mod common;
 
 use common::{Cluster, LONG, eventually};
-use dvs_dvk::{CallError, Cancellation, Endpoint, Lane, MessageKind, NameError, ReceiveError};
+use dvs_dvk::{
+    Access, CallError, Cancellation, Endpoint, Lane, MessageKind, NameError, ReceiveError,
+};
 use std::future::Future;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -106,6 +108,28 @@ fn futures_of_every_primitive_that_waits() {
         assert_eq!(run(server.receive_async(LONG)).unwrap_err(), ReceiveError::Closed);
     });
 }
+
+#[test]
+fn a_copy_of_many_pieces_is_a_future_too() {
+    const LENGTH: usize = (5 << 20) + 77;
+    common::all_ways(|[one, two]| {
+        let (owner, other) = (one.endpoint().unwrap(), two.endpoint().unwrap());
+        let (theirs, ours) = (owner.share(LENGTH).unwrap(), other.share(LENGTH).unwrap());
+        let bytes: Vec<u8> = (0..LENGTH).map(|at| (at / 3) as u8).collect();
+        theirs.write(0, &bytes);
+        let (from, to) = (theirs.address(), ours.address());
+        let copy = || run(Box::pin(other.copy_async(&from, &to, LENGTH, LONG)) as Sendable<'_>);
+        assert_eq!(copy(), Err(CallError::Denied { address: owner.address() }));
+        theirs.grant(&other.address(), Access::READ).unwrap();
+        copy().unwrap();
+        let mut seen = vec![0; LENGTH];
+        ours.read(0, &mut seen);
+        assert!(seen == bytes);
+    });
+}
+
+/// As executors with several threads want it.
+type Sendable<'a> = Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + 'a>>;
 
 #[test]
 fn a_dropped_future_takes_its_request_back() {

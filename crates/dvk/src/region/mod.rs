@@ -153,14 +153,60 @@ impl Endpoint {
         if in_handler() {
             return Err(CallError::InHandler);
         }
-        if let (Some(origin), Some(target)) = (self.port().mapped(from), self.port().mapped(to)) {
-            let at = |place: &RegionAddress| usize::try_from(place.offset).unwrap_or(usize::MAX);
-            target.touch(at(to), length);
-            let done = origin.copy(at(from), &target, at(to), length);
-            return done.then_some(()).ok_or(CallError::NoRegion { address: from.endpoint });
-        }
-        copy(self.port(), from, to, length as u64, timeout)
+        let mapped = copy_mapped(self.port(), from, to, length);
+        mapped.unwrap_or_else(|| copy(self.port(), from, to, length as u64, timeout))
     }
+
+    /// [`Endpoint::copy`] for async code, on any executor. It begins when it is first polled; a future that is
+    /// dropped asks for no further pieces. It maps no region, for which it would have to wait.
+    ///
+    /// # Errors
+    /// As [`Endpoint::copy`].
+    pub async fn copy_async(
+        &self,
+        from: &RegionAddress,
+        to: &RegionAddress,
+        length: usize,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
+        let port = self.port();
+        if let Some(result) = copy_mapped(port, from, to, length) {
+            return result;
+        }
+        let (deadline, length) = (deadline(port.now(), timeout), length as u64);
+        let (mut under_way, mut begun, mut result) = (VecDeque::new(), 0, Ok(()));
+        loop {
+            while begun < length && result.is_ok() && under_way.len() < UNDER_WAY {
+                let next = piece(from, to).min(length - begun);
+                let body = serve::request(&from.at(begun), &to.at(begun), next);
+                let rest = Duration::from_nanos(deadline.saturating_sub(port.now()));
+                under_way.push_back(self.call_async(Lane::Bulk, &port.service(), body, rest));
+                begun += next;
+            }
+            // Also after a failure: nothing is to be written once this has returned.
+            let Some(first) = under_way.pop_front() else { return result };
+            result = result.and(first.await.and_then(|answer| serve::done(&answer)));
+        }
+    }
+}
+
+/// `None`: the process does not have both regions.
+fn copy_mapped(
+    port: &dyn Port,
+    from: &RegionAddress,
+    to: &RegionAddress,
+    length: usize,
+) -> Option<Result<(), CallError>> {
+    let (origin, target) = (port.mapped(from)?, port.mapped(to)?);
+    let at = |place: &RegionAddress| usize::try_from(place.offset).unwrap_or(usize::MAX);
+    target.touch(at(to), length);
+    let done = origin.copy(at(from), &target, at(to), length);
+    Some(done.then_some(()).ok_or(CallError::NoRegion { address: from.endpoint }))
+}
+
+/// Most bytes that are asked for at once. Between nodes a piece is a message.
+fn piece(from: &RegionAddress, to: &RegionAddress) -> u64 {
+    if from.endpoint.node == to.endpoint.node { PIECE * 16 } else { PIECE }
 }
 
 fn copy(
@@ -172,14 +218,12 @@ fn copy(
 ) -> Result<(), CallError> {
     let deadline = deadline(port.now(), timeout);
     let service = port.service();
-    // Between nodes a piece is a message.
-    let piece = if from.endpoint.node == to.endpoint.node { PIECE * 16 } else { PIECE };
     let mut under_way = VecDeque::new();
     let mut begun = 0;
     let (mut result, mut mappable) = (Ok(()), false);
     while begun < length && result.is_ok() || !under_way.is_empty() {
         if begun < length && result.is_ok() && under_way.len() < UNDER_WAY {
-            let next = piece.min(length - begun);
+            let next = piece(from, to).min(length - begun);
             let body = serve::request(&from.at(begun), &to.at(begun), next);
             let slot = Slot::new();
             let waiter = Waiter::Caller(Arc::clone(&slot));
