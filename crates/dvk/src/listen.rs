@@ -364,11 +364,13 @@ impl Reader {
         loop {
             // TLS may hold back a rest of what filled the buffer, which the socket does not show.
             let streams = self.end == self.buffer.len();
-            let mut read = || {
-                wait(&self.stream);
+            let mut read = |readable: bool| {
+                if !readable {
+                    wait(&self.stream);
+                }
                 self.stream.read(&mut self.buffer)
             };
-            match if streams { read() } else { self.poll.wait(self.stream.as_fd(), read) } {
+            match if streams { read(false) } else { self.poll.wait(self.stream.as_fd(), read) } {
                 Ok(0) => return Filled::End,
                 Ok(length) => {
                     (self.start, self.end) = (0, length);

@@ -31,13 +31,19 @@ impl Default for BusyPoll {
 }
 
 impl BusyPoll {
-    /// Calls `wait`, which sleeps until `fd` is readable; before that, polls if that is likely to pay.
-    pub fn wait<T>(&mut self, fd: BorrowedFd<'_>, wait: impl FnOnce() -> T) -> T {
+    /// Calls `wait`, which sleeps until `fd` is readable; before that, polls if that is likely to pay. `wait` is told
+    /// whether polling has found it readable, and need not look again then.
+    pub fn wait<T>(&mut self, fd: BorrowedFd<'_>, wait: impl FnOnce(bool) -> T) -> T {
         let start = Instant::now();
-        while self.polls() && wait_readable(fd, Some(0)) == Ok(false) && start.elapsed() < SHORT {
+        let mut seen = Ok(false);
+        while self.polls() {
+            seen = wait_readable(fd, Some(0));
+            if seen != Ok(false) || start.elapsed() >= SHORT {
+                break;
+            }
             std::thread::yield_now();
         }
-        let result = wait();
+        let result = wait(seen == Ok(true));
         self.learn(start.elapsed());
         result
     }
@@ -87,7 +93,16 @@ mod tests {
     fn polling_ends_when_nothing_comes() {
         let (mut poll, (silent, _writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
         convince(&mut poll);
-        poll.wait(silent.as_fd(), || ());
+        assert!(!poll.wait(silent.as_fd(), |readable| readable));
         assert!(!poll.polls());
+    }
+
+    #[test]
+    fn what_polling_has_seen_is_told() {
+        let (mut poll, (reader, writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
+        crate::pipe::write(&writer, b"x").unwrap();
+        assert!(!poll.wait(reader.as_fd(), |readable| readable), "it has not looked");
+        convince(&mut poll);
+        assert!(poll.wait(reader.as_fd(), |readable| readable));
     }
 }

@@ -167,6 +167,17 @@ pub fn pidfd_open(pid: u32) -> Result<OwnedFd> {
     Ok(own(check("pidfd_open", fd)?))
 }
 
+/// A descriptor that names one thread (`PIDFD_THREAD`).
+///
+/// # Errors
+/// `ESRCH`, `EMFILE`; `EINVAL` before Linux 6.9.
+pub fn pidfd_open_thread(thread: u32) -> Result<OwnedFd> {
+    const THREAD: i32 = libc::O_EXCL;
+    // SAFETY: integers only.
+    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, thread as libc::pid_t, THREAD) };
+    Ok(own(check("pidfd_open", fd)?))
+}
+
 /// A duplicate of descriptor `number` of another process (`pidfd_getfd`).
 ///
 /// # Errors

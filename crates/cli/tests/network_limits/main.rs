@@ -68,6 +68,13 @@ fn fragments_broadcast_and_multicast_reach_other_nodes() {
 }
 
 #[test]
+fn a_socket_that_has_led_to_another_node_finds_its_own_again() {
+    let Some(world) = with_scripts() else { return };
+    wait(script(&world, &["again.py"])).good();
+    world.nothing_left();
+}
+
+#[test]
 fn a_hostile_guest_gets_nowhere() {
     let Some(world) = with_scripts() else { return };
     let both = |address: SocketAddr| {

@@ -7,8 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 
 const BY_FAMILY: u16 = 20;
 const DESTROY: u16 = 21;
-/// `SKNLGRP_INET_TCP_DESTROY` and its kin for UDP and IPv6.
-const DESTROY_GROUPS: std::ops::RangeInclusive<i32> = 1..=4;
+/// `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
+const TCP_ENDS: [i32; 2] = [1, 3];
+/// The same for UDP.
+const UDP_ENDS: [i32; 2] = [2, 4];
 /// Sockets in every state, also those that are only bound (Linux 6.8; ignored before).
 const ALL_STATES: u32 = u32::MAX;
 const ID: usize = 48;
@@ -34,13 +36,15 @@ pub struct Found {
     id: [u8; ID],
 }
 
-/// From now on this socket hears of the end of all TCP and UDP sockets of its network namespace. While somebody
-/// does, each costs the kernel a message.
+/// From now on this socket hears of the end of all sockets of its network namespace that have this protocol
+/// (`IPPROTO_TCP`, `IPPROTO_UDP`). While somebody does, the end of each such socket, in any namespace, wakes a
+/// worker of the kernel.
 ///
 /// # Errors
 /// As [`Netlink::join`].
-pub fn listen_for_ends(netlink: &Netlink) -> Result<()> {
-    DESTROY_GROUPS.into_iter().try_for_each(|group| netlink.join(group))
+pub fn listen_for_ends(netlink: &Netlink, protocol: i32) -> Result<()> {
+    let groups = if protocol == libc::IPPROTO_TCP { TCP_ENDS } else { UDP_ENDS };
+    groups.into_iter().try_for_each(|group| netlink.join(group))
 }
 
 /// Takes the ends that wait.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
@@ -63,7 +63,7 @@ pub enum Ask {
         /// The socket.
         socket: u64,
     },
-    /// Where is who takes what is sent to this address? Answer: `At`.
+    /// Where is who takes what is sent to this address? Answer: `At` or `Stays`.
     Find {
         /// Its protocol.
         protocol: Protocol,
@@ -95,6 +95,8 @@ pub enum Answer {
     Full,
     /// On this node, or nowhere.
     At(Option<u16>),
+    /// On this node, until a [`Notice::Forget`] of the port: who asked need not ask again.
+    Stays(u16),
 }
 
 /// A way for datagrams.
@@ -119,6 +121,8 @@ pub enum Notice {
         /// Where to.
         node: Option<u16>,
     },
+    /// What was said to stay about the listeners of this port no longer holds.
+    Forget(u16),
     /// From another member: an end of a connection is there now.
     Moved(End, Location),
     /// From the same: it was closed at this version.

@@ -4,13 +4,13 @@ mod rig;
 
 use dvs_container::network::ports::{block_of, share_of};
 use dvs_container::network::{mac_of, mark_of};
-use dvs_net::Sockets;
-use dvs_net::messages::{Binding, Protocol};
+use dvs_net::member::MAX_UNWATCHED;
+use dvs_net::messages::Protocol;
 use dvs_net::switch::batch::Batch;
+use dvs_net::{Sockets, Way};
 use dvs_sys::inet;
-use rig::{LIMIT, NODES, Rig, tcp_socket};
+use rig::{LIMIT, NODES, Rig, binding, eventually, tcp_socket};
 use std::net::{TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
 
 #[test]
 fn malformed_and_forged_frames_are_dropped_and_counted() {
@@ -49,25 +49,51 @@ fn a_block_is_leased_when_ports_run_short_and_returned_when_it_is_empty() {
     let chosen =
         || rig.on(2, || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
     for port in first..=last {
-        let (protocol, address) = (Protocol::Tcp, ([127, 0, 0, 1], port).into());
-        let binding = Binding {
-            protocol,
-            address,
-            only_v6: false,
-            reuse_address: false,
-            reuse_port: false,
-            user: 0,
-        };
+        let binding = binding(Protocol::Tcp, ([127, 0, 0, 1], port).into());
         member.expect_port(true);
         member.claim(port.into(), binding, false).unwrap();
     }
     assert_eq!(block_of(chosen()), Some(0));
     assert!(!rig.grants_block(3, 0));
     (first..=last).for_each(|port| member.settled(port.into(), false));
-    let start = Instant::now();
-    while !rig.grants_block(3, 0) {
-        assert!(start.elapsed() < LIMIT, "the block is never returned");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually("the block is returned", || rig.grants_block(3, 0));
     assert!((first..=last).contains(&chosen()));
+}
+
+#[test]
+fn only_the_first_connect_asks_and_a_listener_on_another_node_is_found_at_once() {
+    let Some(rig) = Rig::new() else { return };
+    let (client, target) = (rig.member(3), ([127, 0, 0, 1], 80).into());
+    for node in [1, 2, 1] {
+        let _listener = rig.listen(node, 80, false).unwrap();
+        let there = Way::There { node, mark: mark_of(node) };
+        assert_eq!(client.known(Protocol::Tcp, target), None);
+        assert_eq!(client.find(Protocol::Tcp, target), there);
+        assert_eq!(client.known(Protocol::Tcp, target), Some(there));
+        assert_eq!(rig.listen(3, 80, false).err(), Some(libc::EADDRINUSE));
+    }
+}
+
+#[test]
+fn the_ends_of_connections_are_heard_of_only_where_a_port_is_shared_or_many_are_claimed() {
+    let Some(rig) = Rig::new() else { return };
+    if !rig.member(1).carries_ipv6() {
+        return println!("SKIPPED: needs nft_fwd_netdev");
+    }
+    let hears = |node| {
+        let table = rig.on(node, || std::fs::read_to_string("/proc/thread-self/net/netlink"));
+        table.unwrap().lines().any(|line| {
+            // Address, protocol, port, groups.
+            let words: Vec<&str> = line.split_whitespace().collect();
+            words[1] == libc::NETLINK_SOCK_DIAG.to_string() && words[3] != "00000000"
+        })
+    };
+    let _kept = rig.listen(1, 1, false).unwrap();
+    (2..=MAX_UNWATCHED as u16).for_each(|port| drop(rig.listen(1, port, false).unwrap()));
+    assert!(!hears(1));
+    drop(rig.listen(1, 1000, false).unwrap());
+    drop(rig.listen(2, 1001, true).unwrap());
+    assert!(hears(1) && hears(2));
+    eventually("the closed ones are released", || rig.claims() == 1);
+    assert_eq!(rig.listen(3, 1, false).err(), Some(libc::EADDRINUSE));
 }

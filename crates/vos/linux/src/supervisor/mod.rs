@@ -117,6 +117,7 @@ pub struct Personality {
     /// Whether all other nodes know that names of sockets are on this one.
     sockets_told: Mutex<bool>,
     last_caller: sockets::LastCaller,
+    marks: sockets::Marks,
     /// The container's pid namespace. An ordinary user's daemon may not look at pid 1, so it is learnt
     /// from the first program.
     namespace: OnceLock<PidNamespace>,
@@ -209,6 +210,7 @@ impl Personality {
             offers: Mutex::default(),
             sockets_told: Mutex::default(),
             last_caller: sockets::LastCaller::default(),
+            marks: sockets::Marks::default(),
             init: parts.init,
             baseline: OnceLock::new(),
             away: Mutex::default(),

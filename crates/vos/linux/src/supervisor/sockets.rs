@@ -13,12 +13,13 @@ use dvs_net::messages::{Binding, Protocol};
 use dvs_net::{Sockets, Way};
 use dvs_sys::descriptor::status_flags;
 use dvs_sys::inet::{self, MAX_ADDRESS, SocketInfo};
-use dvs_sys::process::{pidfd_open, pidfd_send_signal};
+use dvs_sys::process::{pidfd_open, pidfd_open_thread, pidfd_send_signal};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStatus, duplicate_descriptor, read_memory};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How often a port is chosen before the caller is told that there is none.
 const MAX_CHOICES: usize = 8;
@@ -34,7 +35,7 @@ struct SocketCall<'a> {
     user: u32,
 }
 
-/// The process that has connected last: mostly it is the next one, too, and to name one takes as long as all
+/// The thread that has connected last: mostly it is the next one, too, and to name one takes as long as all
 /// the rest.
 #[derive(Debug, Default)]
 pub(crate) struct LastCaller(Mutex<Option<(u32, OwnedFd)>>);
@@ -52,14 +53,34 @@ impl LastCaller {
                 duplicate => return duplicate.ok(),
             }
         }
-        if let Ok(process) = pidfd_open(thread) {
+        if let Ok(process) = pidfd_open_thread(thread).or_else(|_| pidfd_open(thread)) {
             let duplicate = duplicate_descriptor(&process, number).ok();
             *last = Some((thread, process));
             return duplicate;
         }
-        // Only its first thread names a process, and keeps its number as long as that lives.
+        // Before Linux 6.9 only its first thread names a process, and keeps its number as long as that lives.
         let process = pidfd_open(TaskStatus::read(thread).ok()?.process).ok()?;
         duplicate_descriptor(&process, number).ok()
+    }
+}
+
+/// Whether a socket that can be connected may have a mark on this node: one that was marked here, and failed to
+/// connect, or one that has dissolved its connection. Until then a connect that stays needs no look at its socket.
+#[derive(Debug, Default)]
+pub(crate) struct Marks(AtomicBool);
+
+impl Marks {
+    fn expect(&self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    fn set(&self, socket: &OwnedFd, mark: u32) -> dvs_sys::error::Result<()> {
+        self.expect();
+        inet::set_mark(socket, mark)
+    }
+
+    fn are_expected(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
     }
 }
 
@@ -77,20 +98,54 @@ impl Personality {
     /// Lets a connect go on at once if no other node has to be asked: to the outside, to what listens where this
     /// node knows it, by datagrams, and by a name while no other node has any. False if one has to be.
     pub(crate) fn connect_at_once(&self, network: &dyn Sockets, call: &Notification) -> bool {
-        let leads = match address_bytes(call).map(|bytes| inet::parse(&bytes)) {
+        let bytes = address_bytes(call);
+        let dissolves = (libc::AF_UNSPEC as u16).to_ne_bytes();
+        if bytes.as_ref().is_some_and(|bytes| bytes.starts_with(&dissolves)) {
+            self.marks.expect();
+        }
+        let leads = match bytes.map(|bytes| inet::parse(&bytes)) {
             // The kernel says what is wrong.
             None => true,
             Some(None) => !self.is_named_elsewhere(),
-            Some(Some(address)) => {
-                let socket = self.last_caller.duplicate(call.pid, call.arguments[0] as u32 as i32);
-                socket.is_some_and(|socket| leads(network, &socket, address))
-                    && network.expect_port(false)
-            }
+            Some(Some(address)) => self.leads(network, call, address) && network.expect_port(false),
         };
         if leads {
             let _ = self.listener.proceed(call.id);
         }
         leads
+    }
+
+    /// Lets a connect to this address find its way, if that is known without asking another node.
+    fn leads(&self, network: &dyn Sockets, call: &Notification, address: SocketAddr) -> bool {
+        let travels = travels(address.ip(), network.carries_ipv6());
+        // Then it does not matter which protocol the socket has: the routes know where datagrams go.
+        let stays = !network.is_own(address.ip()) || travels && network.listens_here(address);
+        if stays && !self.marks.are_expected() {
+            return true;
+        }
+        let number = call.arguments[0] as u32 as i32;
+        let Some(socket) = self.last_caller.duplicate(call.pid, number) else { return false };
+        if stays && inet::mark(&socket) == Ok(0) {
+            return true;
+        }
+        // Only TCP has that state.
+        let protocol = if inet::is_unconnected(&socket) {
+            Protocol::Tcp
+        } else {
+            match inet::protocol(&socket).ok().and_then(protocol_of) {
+                Some(Protocol::Udp) if !stays && !travels => Protocol::Udp,
+                // A connection that exists keeps its way.
+                known => return known.is_some(),
+            }
+        };
+        match if stays { Some(Way::Here) } else { network.known(protocol, address) } {
+            Some(Way::Here) => {
+                stay_here(&socket);
+                true
+            }
+            Some(Way::There { mark, .. }) => travels && self.marks.set(&socket, mark).is_ok(),
+            None => false,
+        }
     }
 
     /// Answers a bind, listen or connect if it is about a socket that reaches over nodes; false if not.
@@ -202,7 +257,7 @@ impl Personality {
                     return Outcome::Ended;
                 }
                 if socket.protocol == Protocol::Tcp
-                    && let Err(error) = inet::set_mark(&socket.socket, mark)
+                    && let Err(error) = self.marks.set(&socket.socket, mark)
                 {
                     return Outcome::Done(error.errno);
                 }
@@ -241,29 +296,6 @@ pub(super) fn address_bytes(call: &Notification) -> Option<Vec<u8>> {
     let length = usize::try_from(length as u32).ok().filter(|length| *length <= MAX_ADDRESS)?;
     let mut bytes = vec![0; length];
     read_memory(call.pid, address, &mut bytes).ok().map(|()| bytes)
-}
-
-/// Lets a connect to this address find its way, if that is known without asking another node.
-fn leads(network: &dyn Sockets, socket: &OwnedFd, address: SocketAddr) -> bool {
-    let Some(protocol) = inet::protocol(socket).ok().and_then(protocol_of) else { return false };
-    let way = match protocol {
-        Protocol::Tcp if !inet::is_unconnected(socket) => return true,
-        _ if !network.is_own(address.ip()) => Some(Way::Here),
-        Protocol::Udp if travels(address.ip(), network.carries_ipv6()) => return true,
-        protocol => network.known(protocol, address),
-    };
-    match way {
-        Some(Way::Here) => {
-            stay_here(socket);
-            true
-        }
-        Some(Way::There { mark, .. })
-            if protocol == Protocol::Tcp && travels(address.ip(), network.carries_ipv6()) =>
-        {
-            inet::set_mark(socket, mark).is_ok()
-        }
-        _ => false,
-    }
 }
 
 /// An earlier attempt may have left the mark of another node.

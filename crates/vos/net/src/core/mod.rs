@@ -2,10 +2,12 @@
 
 pub mod claims;
 pub mod ephemeral;
+pub mod listeners;
 pub mod routes;
 pub mod server;
 #[cfg(test)]
 mod simulation;
 
+pub use listeners::Listeners;
 pub use routes::{Change, Routes};
 pub use server::{Command, Event, MAX_PENDING, MAX_ROUTES, MAX_SOCKETS, Server};

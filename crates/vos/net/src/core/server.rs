@@ -3,7 +3,8 @@
 //! A claim that conflicts with one of another node is not refused at once: news of a closed socket
 //! may still be on its way, so the other node is asked whether its socket exists. A claim on a UDP
 //! port is granted when every node has confirmed its new way for datagrams, so that whoever hears of
-//! the port afterwards reaches it.
+//! the port afterwards reaches it. In the same way a listen is granted when the nodes that have kept an
+//! answer about its port have forgotten it.
 
 use super::claims::{exclude, fits, route_keys};
 use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol, RouteKey};
@@ -16,6 +17,8 @@ pub const MAX_SOCKETS: usize = 65_536;
 pub const MAX_ROUTES: usize = 1024;
 /// Most requests that wait for other nodes.
 pub const MAX_PENDING: usize = 4096;
+/// Most pairs of a port and a node that keeps answers about it; others ask each time.
+pub const MAX_KEEPERS: usize = 65_536;
 
 /// A socket, anywhere in the DC.
 type SocketKey = (u16, u64);
@@ -92,6 +95,8 @@ struct Ticket {
 enum About {
     /// A way for datagrams.
     Route(RouteKey),
+    /// The listeners of a port.
+    Listeners(u16),
     /// Whether a socket exists.
     Socket(SocketKey),
 }
@@ -105,6 +110,8 @@ pub struct Server {
     claims: BTreeMap<SocketKey, Claim>,
     by_port: BTreeMap<(Protocol, u16), BTreeSet<SocketKey>>,
     routes: BTreeMap<RouteKey, u16>,
+    /// TCP ports, and the nodes that keep answers about them.
+    keepers: BTreeSet<(u16, u16)>,
     /// Who holds which block of ephemeral ports.
     leases: BTreeMap<u8, u16>,
     pending: BTreeMap<u64, Pending>,
@@ -160,7 +167,7 @@ impl Server {
                 self.release((from, socket), commands);
                 None
             }
-            Ask::Find { protocol, target } => Some(Answer::At(self.find(from, protocol, target))),
+            Ask::Find { protocol, target } => Some(self.found(from, protocol, target)),
             Ask::Spread { protocol, target } => Some(Answer::At(self.spread(protocol, target))),
             Ask::Lease(block)
                 if block < BLOCKS && *self.leases.entry(block).or_insert(from) == from =>
@@ -213,7 +220,10 @@ impl Server {
         let bindings = old.into_iter().map(|old| old.binding).chain([binding]);
         let keys: BTreeSet<RouteKey> = bindings.flat_map(|binding| route_keys(&binding)).collect();
         let before = self.routes.len();
-        let waits = self.reroute(keys, Some(number), commands);
+        let mut waits = self.reroute(keys, Some(number), commands);
+        if listens {
+            waits.extend(self.recall(port.1, Some(number), commands));
+        }
         if self.routes.len() > MAX_ROUTES.max(before) {
             self.release(key, commands);
             return Some(Answer::Full);
@@ -272,7 +282,46 @@ impl Server {
         })
     }
 
-    /// The answer to an [`Ask::Find`] of a node.
+    /// The answer to an [`Ask::Find`]. It stays true where a listener shares its port with nobody: then no other node
+    /// takes these connections before it has claimed the port.
+    fn found(&mut self, from: u16, protocol: Protocol, target: std::net::SocketAddr) -> Answer {
+        let place = self.find(from, protocol, target);
+        let stays = protocol == Protocol::Tcp
+            && self.keepers.len() < MAX_KEEPERS
+            && self.takers(protocol, target).all(|(.., claim)| !claim.binding.reuse_port);
+        let Some(node) = place.filter(|_| stays) else { return Answer::At(place) };
+        self.keepers.insert((target.port(), from));
+        Answer::Stays(node)
+    }
+
+    /// Has the answers about a port forgotten; the tickets of all who have not confirmed that yet.
+    fn recall(
+        &mut self,
+        port: u16,
+        request: Option<u64>,
+        commands: &mut Vec<Command>,
+    ) -> BTreeSet<u64> {
+        let keepers: Vec<_> = self.keepers.range((port, 0)..=(port, u16::MAX)).copied().collect();
+        for (port, node) in keepers {
+            self.keepers.remove(&(port, node));
+            let ticket = self.ticket(node, About::Listeners(port), None);
+            commands.push(Command::Tell { node, ticket, notice: Notice::Forget(port) });
+        }
+        self.wait_for(About::Listeners(port), request)
+    }
+
+    /// Has a request wait for all notices about something that are not confirmed yet; their tickets.
+    fn wait_for(&mut self, about: About, request: Option<u64>) -> BTreeSet<u64> {
+        let Some(number) = request else { return BTreeSet::new() };
+        let open = self.tickets.iter_mut().filter(|(_, told)| told.about == about);
+        open.map(|(ticket, told)| {
+            told.requests.push(number);
+            *ticket
+        })
+        .collect()
+    }
+
+    /// Who takes what a node sends to an address.
     pub fn find(
         &mut self,
         from: u16,
@@ -321,7 +370,9 @@ impl Server {
             }
             let Some(pending) = self.pending.remove(&number) else { continue };
             match about {
-                About::Route(_) => commands.push(Command::Answer { number, answer: Answer::Done }),
+                About::Route(_) | About::Listeners(_) => {
+                    commands.push(Command::Answer { number, answer: Answer::Done });
+                }
                 About::Socket(rival) if self.claims.contains_key(&rival) => {
                     commands.push(Command::Answer { number, answer: Answer::InUse });
                 }
@@ -333,6 +384,7 @@ impl Server {
 
     fn lost(&mut self, node: u16, commands: &mut Vec<Command>) {
         self.members.remove(&node);
+        self.keepers.retain(|(_, keeper)| *keeper != node);
         // What it asked is answered to nobody.
         self.pending.retain(|_, pending| pending.from != node);
         let gone: Vec<SocketKey> =
@@ -358,6 +410,9 @@ impl Server {
         let Some(claim) = self.claims.remove(&key) else { return };
         self.unlist(key, &claim.binding);
         self.reroute(route_keys(&claim.binding), None, commands);
+        if claim.listens {
+            self.recall(claim.binding.address.port(), None, commands);
+        }
     }
 
     fn unlist(&mut self, key: SocketKey, binding: &Binding) {
@@ -382,13 +437,7 @@ impl Server {
         for key in keys {
             let node = self.destination(key);
             if self.routes.get(&key).copied() == node {
-                let Some(number) = request else { continue };
-                for (ticket, told) in &mut self.tickets {
-                    if told.about == About::Route(key) {
-                        told.requests.push(number);
-                        waits.insert(*ticket);
-                    }
-                }
+                waits.extend(self.wait_for(About::Route(key), request));
                 continue;
             }
             match node {

@@ -132,6 +132,7 @@ impl World {
                         routes.apply(version, key, node);
                         Confirmation::Yes
                     }
+                    Notice::Forget(_) => panic!("nobody has asked for a listener"),
                     Notice::Moved(..) | Notice::Closed(..) => panic!("only members tell of moves"),
                     Notice::Verify { socket, .. } => {
                         let waits = self

@@ -1,12 +1,19 @@
 //! Sockets that have gone, and those that have to: `close` is not trapped, the kernel tells (sock_diag).
+//!
+//! It tells of all sockets of a protocol or of none, and wakes two threads for each. So a node with a few TCP ports that
+//! it shares with nobody does not ask. If one of those is closed, its claim misleads nobody: clients are refused by this
+//! node, and a rival has it looked for.
 
 use super::Member;
-use crate::messages::{Ask, Confirmation, Protocol};
+use crate::messages::{Ask, Binding, Confirmation, Protocol};
 use dvs_container::network::moved::End;
 use dvs_container::network::node_of;
 use dvs_sys::error::SysError;
 use dvs_sys::netlink::diag;
 use std::collections::HashSet;
+
+/// Most claims of a node that does not hear of the ends of TCP sockets.
+pub const MAX_UNWATCHED: usize = 32;
 
 impl Member {
     /// Whether a socket with a claim exists.
@@ -33,7 +40,9 @@ impl Member {
     fn existing(&self, protocol: Protocol) -> Result<HashSet<u64>, SysError> {
         let mut cookies = HashSet::new();
         self.list_sockets(protocol, |found| {
-            cookies.insert(found.cookie);
+            if !found.time_wait {
+                cookies.insert(found.cookie);
+            }
         })?;
         Ok(cookies)
     }
@@ -58,10 +67,25 @@ impl Member {
         claims.remove(socket)
     }
 
-    pub(super) fn listen_for_ends(&self) {
-        self.listens_for_ends.call_once(|| {
-            if let Err(error) = diag::listen_for_ends(&self.ends) {
+    /// Sees to it that the end of a socket that is about to claim this is heard of, if that matters.
+    pub(super) fn watch(&self, binding: &Binding) {
+        if binding.protocol == Protocol::Udp
+            || binding.reuse_port
+            // Clients by IPv6 would be ended, not refused.
+            || !self.ipv6
+            || self.claims.lock().unwrap().by_socket.len() >= MAX_UNWATCHED
+        {
+            self.listen_for_ends(binding.protocol);
+        }
+    }
+
+    pub(super) fn listen_for_ends(&self, protocol: Protocol) {
+        self.listens_for_ends[protocol as usize].call_once(|| {
+            if let Err(error) = diag::listen_for_ends(&self.ends, number_of(protocol)) {
                 log::warn!("closed sockets will keep their ports for a while: {error}");
+            }
+            if !self.settled_claims(protocol).is_empty() {
+                self.run(Member::look_for_all);
             }
         });
     }
@@ -87,20 +111,29 @@ impl Member {
 
     fn look_for_all(&self) {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
-            let mut claimed: Vec<u64> = {
-                let claims = self.claims.lock().unwrap();
-                let of_it =
-                    claims.by_socket.iter().filter(|(_, claim)| claim.binding.protocol == protocol);
-                of_it.map(|(socket, _)| *socket).collect()
-            };
+            let mut gone = self.settled_claims(protocol);
             if protocol == Protocol::Tcp {
-                claimed.extend(self.moved().sockets.keys());
+                gone.extend(self.moved().sockets.keys());
             }
-            let Ok(existing) = self.existing(protocol) else { continue };
-            for socket in claimed.into_iter().filter(|socket| !existing.contains(socket)) {
-                self.socket_gone(socket);
+            // A list can miss a socket that begins to listen while it is made.
+            for _ in 0..2 {
+                if !gone.is_empty() {
+                    let existing = self.existing(protocol);
+                    gone.retain(|socket| existing.as_ref().is_ok_and(|all| !all.contains(socket)));
+                }
             }
+            gone.into_iter().for_each(|socket| self.socket_gone(socket));
         }
+    }
+
+    /// The sockets with a claim that the kernel lists, unless they are gone.
+    fn settled_claims(&self, protocol: Protocol) -> Vec<u64> {
+        let claims = self.claims.lock().unwrap();
+        let settled = claims
+            .by_socket
+            .iter()
+            .filter(|(_, claim)| claim.binding.protocol == protocol && claim.settling == 0);
+        settled.map(|(socket, _)| *socket).collect()
     }
 
     /// Ends the connections whose other end was on a lost node.

@@ -11,8 +11,8 @@ mod moving;
 mod ports;
 mod wire;
 
-use crate::core::Routes;
 use crate::core::claims::fits;
+use crate::core::{Listeners, Routes};
 use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol};
 use crate::outside::neighbours::Neighbours;
 use crate::outside::tcp::Connections;
@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+pub use ends::MAX_UNWATCHED;
 pub use inside::{Inbound, MakeSocket};
 pub use moving::{Move, MoveError};
 pub use wire::Traffic;
@@ -106,6 +107,8 @@ pub trait Sockets: Send + Sync {
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32>;
     /// The kernel has done what was claimed, or not: then the claim is given back.
     fn settled(&self, socket: u64, done: bool);
+    /// Whether a socket of this node takes the connections to this address.
+    fn listens_here(&self, target: SocketAddr) -> bool;
     /// Who takes what is sent to this address, if that is known without asking another node.
     fn known(&self, protocol: Protocol, target: SocketAddr) -> Option<Way>;
     /// Who takes what is sent to this address? May wait.
@@ -208,13 +211,15 @@ pub struct Member {
     device: OwnedFd,
     routing: Mutex<Netlink>,
     sockets: Mutex<Netlink>,
-    /// Hears of sockets that have gone, from the first claim on.
+    /// Hears of sockets that have gone.
     ends: Netlink,
-    listens_for_ends: Once,
+    /// For each protocol.
+    listens_for_ends: [Once; 2],
     filter: Netlink,
     filters: Once,
     claims: Mutex<Claims>,
     routes: Mutex<Routes>,
+    listeners: Mutex<Listeners>,
     ports: ports::Ports,
     moved: Mutex<moving::Moved>,
     /// `::1` passes to other nodes.
@@ -267,11 +272,12 @@ impl Member {
             routing: Mutex::new(routes),
             sockets: Mutex::new(sockets),
             ends,
-            listens_for_ends: Once::new(),
+            listens_for_ends: [Once::new(), Once::new()],
             filter,
             filters: Once::new(),
             claims: Mutex::default(),
             routes: Mutex::default(),
+            listeners: Mutex::default(),
             moved: Mutex::default(),
             connections: Connections::default(),
             datagrams,
@@ -323,6 +329,10 @@ impl Member {
             let confirmation = match notice {
                 Notice::Route { version, key, node } => {
                     member.change_route(version, key, node);
+                    Confirmation::Yes
+                }
+                Notice::Forget(port) => {
+                    member.listeners.lock().unwrap().forget(port);
                     Confirmation::Yes
                 }
                 Notice::Verify { socket, protocol } => member.verify(socket, protocol),
@@ -461,7 +471,7 @@ impl Member {
 
 impl Sockets for Member {
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32> {
-        self.listen_for_ends();
+        self.watch(&binding);
         self.claims.lock().unwrap().set(socket, binding).settling += 1;
         let ask =
             if listens { Ask::Listen { socket, binding } } else { Ask::Bind { socket, binding } };
@@ -490,17 +500,31 @@ impl Sockets for Member {
         }
     }
 
+    fn listens_here(&self, target: SocketAddr) -> bool {
+        self.claims.lock().unwrap().has(Protocol::Tcp, target)
+    }
+
     fn known(&self, protocol: Protocol, target: SocketAddr) -> Option<Way> {
         let here = self.claims.lock().unwrap().has(protocol, target);
         if here || self.network.members.len() < 2 {
             return Some(Way::Here);
+        }
+        if protocol == Protocol::Tcp
+            && let Some(node) = self.listeners.lock().unwrap().get(target)
+        {
+            return Some(self.way_to(Some(node)));
         }
         self.transport.find(protocol, target).map(|place| self.way_to(place))
     }
 
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Way {
         self.known(protocol, target).unwrap_or_else(|| {
+            let asked = self.listeners.lock().unwrap().now();
             match self.transport.ask(&Ask::Find { protocol, target }) {
+                Ok(Answer::Stays(node)) => {
+                    self.listeners.lock().unwrap().keep(asked, target, node);
+                    self.way_to(Some(node))
+                }
                 Ok(Answer::At(place)) => self.way_to(place),
                 _ => Way::Here,
             }

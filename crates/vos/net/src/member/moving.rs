@@ -12,7 +12,7 @@
 //! outside the DC, the daemon's socket that stands for it stays on its node.
 
 use super::Member;
-use crate::messages::Notice;
+use crate::messages::{Notice, Protocol};
 use crate::switch::flows::{FlowError, Flows, Location, Verdict};
 use crate::switch::frame;
 use dvs_container::network::moved::End;
@@ -123,7 +123,7 @@ impl Member {
 
     fn settle(&self, end: End, at: Location, socket: &impl AsFd) -> Result<(), MoveError> {
         let cookie = SocketInfo::of(socket)?.cookie;
-        self.listen_for_ends();
+        self.listen_for_ends(Protocol::Tcp);
         self.relocate(end, at)?;
         self.moved().sockets.insert(cookie, end);
         self.tell_others(&Notice::Moved(end, at));

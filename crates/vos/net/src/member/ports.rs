@@ -94,6 +94,8 @@ impl Member {
             let free = self.routes.lock().unwrap().get(RouteKey::Block(block)).is_none();
             if choice.crowded && free && self.transport.ask(&Ask::Lease(block)) == Ok(Answer::Done)
             {
+                // The claim of a closed socket would keep the block.
+                self.listen_for_ends(Protocol::Tcp);
                 held.blocks.insert(block);
                 choice = choose(self.ports.share, &held.blocks, &usage);
             }

@@ -204,7 +204,8 @@ impl Member {
             }
         };
         let mut poll = BusyPoll::default();
-        while poll.wait(self.device.as_fd(), || self.wait(&self.device)) {
+        let wait = |readable| if readable { !self.is_stopped() } else { self.wait(&self.device) };
+        while poll.wait(self.device.as_fd(), wait) {
             for _ in 0..READ_AT_ONCE {
                 let length = match read_frame(&self.device, &mut buffer) {
                     Ok(length) => length,

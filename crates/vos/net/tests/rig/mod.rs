@@ -4,16 +4,17 @@
 
 use dvs_container::network::{self, DcNetwork};
 use dvs_net::core::{Command, Event, Server};
-use dvs_net::messages::{Answer, Ask, Notice, Protocol};
-use dvs_net::{Member, MemberConfig, SendError, Transport, Unreachable};
+use dvs_net::messages::{Answer, Ask, Binding, Notice, Protocol};
+use dvs_net::{Member, MemberConfig, SendError, Sockets, Transport, Unreachable};
 use dvs_sys::{inet, namespace};
 use std::collections::HashMap;
 use std::fs::File;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Longest wait for anything.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -68,6 +69,24 @@ impl Rig {
         Link { node, hub: Arc::clone(&self.hub) }.ask(&Ask::Lease(block)) == Ok(Answer::Done)
     }
 
+    /// How many sockets the server knows.
+    pub fn claims(&self) -> usize {
+        self.hub.server.lock().unwrap().sockets()
+    }
+
+    /// A listener of localhost on a node, if the port is granted.
+    pub fn listen(&self, node: u16, port: u16, reuse_port: bool) -> Result<TcpListener, i32> {
+        let (socket, address) =
+            (self.on(node, || tcp_socket(false)), ([127, 0, 0, 1], port).into());
+        let cookie = inet::SocketInfo::of(&socket).unwrap().cookie;
+        let binding = Binding { reuse_port, ..binding(Protocol::Tcp, address) };
+        self.member(node).claim(cookie, binding, true)?;
+        inet::bind(&socket, &inet::encode(address)).unwrap();
+        inet::listen(&socket, 8).unwrap();
+        self.member(node).settled(cookie, true);
+        Ok(socket.into())
+    }
+
     /// Does something in the namespace of a node.
     pub fn on<T: Send>(&self, node: u16, body: impl FnOnce() -> T + Send) -> T {
         within(&self.nodes[usize::from(node) - 1].1, body)
@@ -77,6 +96,20 @@ impl Rig {
 impl Drop for Rig {
     fn drop(&mut self) {
         self.nodes.iter().for_each(|(member, _)| member.stop());
+    }
+}
+
+/// A claim without options.
+pub fn binding(protocol: Protocol, address: SocketAddr) -> Binding {
+    Binding { protocol, address, only_v6: false, reuse_address: false, reuse_port: false, user: 0 }
+}
+
+/// Waits until something is so.
+pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !is_so() {
+        assert!(start.elapsed() < LIMIT, "never happened: {what}");
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

@@ -37,6 +37,7 @@ fn find(server: &mut Server, from: u16, target: &str) -> Option<u16> {
     let ask_ = Ask::Find { protocol: Protocol::Tcp, target: target.parse().unwrap() };
     match ask(server, from, 999, ask_, true) {
         Some(Answer::At(place)) => place,
+        Some(Answer::Stays(node)) => Some(node),
         other => panic!("{other:?}"),
     }
 }
@@ -187,4 +188,23 @@ fn a_block_has_one_holder_until_it_is_returned_or_its_node_dies() {
     assert_eq!(ask(&mut server, 2, 8, Ask::Lease(0), true), Some(Answer::Done));
     server.step(Event::NodeLost(2));
     assert_eq!(ask(&mut server, 3, 9, Ask::Lease(0), true), Some(Answer::Done));
+}
+
+#[test]
+fn a_listen_is_granted_when_old_answers_about_its_port_are_forgotten() {
+    let mut server = Server::new([1, 2, 3]);
+    let binding = claim(Protocol::Tcp, "0.0.0.0:80");
+    let listen = Ask::Listen { socket: 7, binding };
+    let find = Ask::Find { protocol: Protocol::Tcp, target: "127.0.0.1:80".parse().unwrap() };
+    ask(&mut server, 1, 1, listen, true);
+    assert_eq!(ask(&mut server, 3, 2, find, true), Some(Answer::Stays(1)));
+    let told = server.step(Event::Ask { from: 1, number: 3, ask: Ask::Release { socket: 7 } });
+    let [Command::Tell { node: 3, ticket, notice: Notice::Forget(80) }] = told[..] else {
+        panic!("{told:?}")
+    };
+    assert_eq!(server.step(Event::Ask { from: 2, number: 4, ask: listen }), []);
+    let confirmed = Event::Confirmed { ticket, confirmation: Some(Confirmation::Yes) };
+    assert_eq!(server.step(confirmed), [Command::Answer { number: 4, answer: Answer::Done }]);
+    server.keepers.extend((0..MAX_KEEPERS).map(|port| (port as u16, 1)));
+    assert_eq!(ask(&mut server, 3, 5, find, true), Some(Answer::At(Some(2))), "too many");
 }
