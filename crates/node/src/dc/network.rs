@@ -4,6 +4,9 @@
 //! |---|---|---|
 //! | `net` | home | the net server (calls, and posts of what is gone) |
 //! | `net@N` | every node | its member: notices of the server and of other members (calls), frames (posts) |
+//!
+//! A server that panics may have left its tables half changed. It is replaced by a new one, with which the members
+//! register.
 
 use super::links::Directory;
 use super::messages::Description;
@@ -15,9 +18,10 @@ use dvs_container::{Container, DcNetwork, Launcher, NetworkHandles};
 use dvs_dvk::{Address, CallError, Endpoint, Lane, Message, MessageKind, ReplyTo};
 use dvs_net::core::{Command, Event, Server};
 use dvs_net::messages::{Answer, Ask, Confirmation, Notice, Protocol, decode, encode};
-use dvs_net::{Member, MemberConfig, SendError, Transport, Unreachable};
-use std::collections::HashMap;
+use dvs_net::{MakeSocket, Member, MemberConfig, SendError, Transport, Unreachable};
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -27,9 +31,17 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a member may take to confirm a notice.
 const NOTICE_PATIENCE: Duration = Duration::from_secs(5);
 
+/// The server, and what its successor would need.
+struct Core {
+    server: Server,
+    incarnation: u16,
+    parts: Vec<u16>,
+    lost: BTreeSet<u16>,
+}
+
 /// The net server of one container.
 pub(crate) struct NetService {
-    core: Mutex<Server>,
+    core: Mutex<Core>,
     replies: Mutex<HashMap<u64, ReplyTo>>,
     next: AtomicU64,
     endpoint: Endpoint,
@@ -41,7 +53,12 @@ impl NetService {
     /// Serves the endpoint.
     pub(crate) fn start(endpoint: Endpoint, members: &[u16]) -> Arc<Self> {
         let service = Arc::new(NetService {
-            core: Mutex::new(Server::new(members.iter().copied())),
+            core: Mutex::new(Core {
+                server: Server::new(members.iter().copied()),
+                incarnation: 0,
+                parts: members.to_vec(),
+                lost: BTreeSet::new(),
+            }),
             replies: Mutex::default(),
             next: AtomicU64::new(1),
             endpoint: endpoint.clone(),
@@ -68,14 +85,15 @@ impl NetService {
         }
     }
 
-    /// Who takes what a program of this node sends to an address.
-    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<u16> {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
-        core.find(self.endpoint.address().node.0, protocol, target)
+    /// Who takes what a program of this node sends to an address, if the server knows.
+    fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<u16>> {
+        let server = &mut self.core.lock().unwrap_or_else(PoisonError::into_inner).server;
+        (!server.is_restarting()).then(|| server.find(self.address().node.0, protocol, target))
     }
 
     /// A node was given up.
     pub(crate) fn node_lost(self: &Arc<Self>, node: u16) {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner).lost.insert(node);
         self.step(Event::NodeLost(node));
     }
 
@@ -96,10 +114,33 @@ impl NetService {
     }
 
     fn step(self: &Arc<Self>, event: Event) {
-        let commands = self.core.lock().unwrap_or_else(PoisonError::into_inner).step(event);
+        self.guarded(|server| server.step(event));
+    }
+
+    /// Has the server decide, and restarts it if it panics.
+    fn guarded(self: &Arc<Self>, decide: impl FnOnce(&mut Server) -> Vec<Command>) {
+        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let decided = catch_unwind(AssertUnwindSafe(|| decide(&mut core.server)));
+        let commands = decided.unwrap_or_else(|_| self.restart(&mut core));
+        drop(core);
         for command in commands {
             self.carry_out(command);
         }
+    }
+
+    fn restart(&self, core: &mut Core) -> Vec<Command> {
+        let Some(incarnation) = core.incarnation.checked_add(1) else {
+            log::error!("the net server has failed too often; no port is granted any more");
+            core.server = Server::default();
+            return Vec::new();
+        };
+        log::error!("the net server has failed, and is restarted");
+        let (server, mut commands) = Server::restarted(core.parts.clone(), &core.lost, incarnation);
+        (core.server, core.incarnation) = (server, incarnation);
+        let replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
+        let again = |number: &u64| Command::Answer { number: *number, answer: Answer::Again };
+        commands.extend(replies.keys().map(again));
+        commands
     }
 
     fn carry_out(self: &Arc<Self>, command: Command) {
@@ -169,7 +210,7 @@ impl Transport for Links {
     }
 
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<u16>> {
-        self.service.as_ref().map(|service| service.find(protocol, target))
+        self.service.as_ref()?.find(protocol, target)
     }
 
     fn tell(&self, ask: &Ask) {
@@ -226,7 +267,7 @@ impl NetPart {
         handles: NetworkHandles,
         endpoint: Endpoint,
         (server, service): (Address, Option<Arc<NetService>>),
-        launcher: Launcher,
+        sockets: MakeSocket,
         host_name: String,
     ) -> Result<NetPart, String> {
         let directory = Arc::new(Directory::default());
@@ -237,7 +278,6 @@ impl NetPart {
             server,
             directory: Arc::clone(&directory),
         };
-        let sockets = Box::new(move |family| launcher.socket(SocketRequest::Tcp(family), None));
         let config = MemberConfig { network, handles, sockets, host_name };
         let member = Member::start(config, Arc::new(links)).map_err(|error| error.to_string())?;
         let weak = Arc::downgrade(&member);
@@ -278,6 +318,11 @@ impl NetPart {
     }
 }
 
+/// Has a container's launcher make the sockets of its member.
+pub(crate) fn sockets_of(launcher: Launcher) -> MakeSocket {
+    Box::new(move |family| launcher.socket(SocketRequest::Tcp(family), None))
+}
+
 /// The network of one node's container.
 pub(crate) fn network_of(
     option: NetworkOption,
@@ -308,3 +353,6 @@ pub(crate) fn open_tunnel(
         |error| format!("--trusted-network: node {node} goes on using its links: {error}");
     opened.map_err(|error| container.warnings.push(warning(error))).ok()
 }
+
+#[cfg(test)]
+mod tests;

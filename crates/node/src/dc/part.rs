@@ -22,7 +22,7 @@ use super::load::{LoadMeter, Subject};
 use super::manager::{Listener as NoticeListener, ManagerClient};
 use super::messages::{Description, PartAddresses, PartStatistics};
 use super::neighbours::AtHome;
-use super::network::{NetPart, NetService, network_of, open_tunnel};
+use super::network::{NetPart, NetService, network_of, open_tunnel, sockets_of};
 use super::one_time::Clocks;
 use super::passing::Passing;
 use super::programs::Programs;
@@ -223,7 +223,7 @@ impl Part {
                     handles,
                     bind("net")?,
                     (server, site.net_service.clone()),
-                    container.launcher.clone(),
+                    sockets_of(container.launcher.clone()),
                     description.hostname.clone(),
                 );
                 Some(part.map_err(|error| failed("its network", &error))?)

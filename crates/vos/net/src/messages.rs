@@ -14,6 +14,13 @@ pub const VERSION: u16 = 3;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
+/// The numbers that an incarnation of the server gives (versions, tickets) are above this one, and so above all of
+/// its predecessors'.
+#[must_use]
+pub fn first_number(incarnation: u16) -> u64 {
+    u64::from(incarnation) << 48
+}
+
 /// What a port belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Protocol {
@@ -80,8 +87,30 @@ pub enum Ask {
     },
     /// The node wants this block of ephemeral ports. Answer: `Done` once every node knows, or `InUse`.
     Lease(u8),
-    /// It has no socket in this block any more. Answer: `Done`.
+    /// It has no socket in this block any more. No answer.
     Return(u8),
+    /// For the server of this incarnation, which has sent a [`Notice::Register`]. Answer: `Done`.
+    Register(u16, Holding),
+}
+
+/// One of the things that a member has from earlier incarnations of the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Holding {
+    /// A claim that was granted.
+    Socket {
+        /// The socket.
+        socket: u64,
+        /// Its claim.
+        binding: Binding,
+        /// Whether it may listen.
+        listens: bool,
+    },
+    /// A block of ephemeral ports.
+    Block(u8),
+    /// A way for datagrams, and the node that it leads to.
+    Route(RouteKey, u16),
+    /// That was all.
+    End,
 }
 
 /// Server to member, in answer.
@@ -97,6 +126,8 @@ pub enum Answer {
     At(Option<u16>),
     /// On this node, until a [`Notice::Forget`] of the port: who asked need not ask again.
     Stays(u16),
+    /// The server was restarted meanwhile: ask the new one.
+    Again,
 }
 
 /// A way for datagrams.
@@ -123,6 +154,8 @@ pub enum Notice {
     },
     /// What was said to stay about the listeners of this port no longer holds.
     Forget(u16),
+    /// The server was restarted, as this incarnation, and waits for all that the member holds.
+    Register(u16),
     /// From another member: an end of a connection is there now.
     Moved(End, Location),
     /// From the same: it was closed at this version.

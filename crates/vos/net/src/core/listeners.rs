@@ -43,6 +43,12 @@ impl Listeners {
         self.changes += 1;
         self.nodes.retain(|(its, _), _| *its != port);
     }
+
+    /// The server was restarted, and does not know what is kept here.
+    pub fn forget_all(&mut self) {
+        self.changes += 1;
+        self.nodes.clear();
+    }
 }
 
 #[cfg(test)]

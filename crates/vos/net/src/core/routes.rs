@@ -1,7 +1,7 @@
 //! A member's copy of the routes for datagrams.
 
 use super::server::MAX_ROUTES;
-use crate::messages::RouteKey;
+use crate::messages::{Holding, RouteKey, first_number};
 use std::collections::BTreeMap;
 
 /// What a member has to change in its kernel.
@@ -21,13 +21,15 @@ const MAX_REMEMBERED: usize = 4 * MAX_ROUTES;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Routes {
     known: BTreeMap<RouteKey, (u64, Option<u16>)>,
+    /// Lower versions are those of a server that has a successor.
+    oldest: u64,
 }
 
 impl Routes {
     /// News from the server; what is to be done, in order.
     pub fn apply(&mut self, version: u64, key: RouteKey, node: Option<u16>) -> Vec<Change> {
         let old = self.known.get(&key).copied();
-        if old.is_some_and(|(known, _)| known >= version) {
+        if version < self.oldest || old.is_some_and(|(known, _)| known >= version) {
             return Vec::new();
         }
         self.known.insert(key, (version, node));
@@ -38,6 +40,12 @@ impl Routes {
         }
         let removed = before.map(|node| Change::Remove(key, node));
         removed.into_iter().chain(node.map(|node| Change::Add(key, node))).collect()
+    }
+
+    /// A restarted server has spoken: the routes that it has to confirm or take back.
+    pub fn register(&mut self, incarnation: u16) -> impl Iterator<Item = Holding> + '_ {
+        self.oldest = self.oldest.max(first_number(incarnation));
+        self.known.iter().filter_map(|(key, (_, node))| Some(Holding::Route(*key, (*node)?)))
     }
 
     /// The node that a key leads to.

@@ -6,6 +6,8 @@
 //! the port afterwards reaches it. In the same way a listen is granted when the nodes that have kept an
 //! answer about its port have forgotten it.
 
+mod restart;
+
 use super::claims::{exclude, fits, route_keys};
 use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol, RouteKey};
 use dvs_container::network::ports::{BLOCKS, block_of, ports_of, share_of};
@@ -97,6 +99,8 @@ enum About {
     Route(RouteKey),
     /// The listeners of a port.
     Listeners(u16),
+    /// That the server was restarted, and how often the node was told so.
+    Restart(u8),
     /// Whether a socket exists.
     Socket(SocketKey),
 }
@@ -120,6 +124,8 @@ pub struct Server {
     version: u64,
     /// Counts clients from outside.
     turn: usize,
+    /// Until all members have registered with a restarted server.
+    restart: Option<restart::Restart>,
 }
 
 impl Server {
@@ -141,6 +147,7 @@ impl Server {
             }
             Event::NodeLost(node) => self.lost(node, &mut commands),
         }
+        self.resume(&mut commands);
         commands
     }
 
@@ -152,6 +159,11 @@ impl Server {
 
     fn ask(&mut self, from: u16, number: u64, ask: Ask, commands: &mut Vec<Command>) {
         let answer = match ask {
+            Ask::Register(incarnation, holding) => {
+                self.register(from, incarnation, holding);
+                Some(Answer::Done)
+            }
+            _ if self.is_restarting() => self.put_off(from, number, ask),
             Ask::Bind { .. } | Ask::Listen { .. } | Ask::Lease(_)
                 if self.pending.len() >= MAX_PENDING =>
             {
@@ -178,7 +190,7 @@ impl Server {
             Ask::Lease(_) => Some(Answer::InUse),
             Ask::Return(block) => {
                 self.end_lease(from, block, commands);
-                Some(Answer::Done)
+                None
             }
         };
         if let Some(answer) = answer {
@@ -321,7 +333,7 @@ impl Server {
         .collect()
     }
 
-    /// Who takes what a node sends to an address.
+    /// Who takes what a node sends to an address. Says nothing true while [`Server::is_restarting`].
     pub fn find(
         &mut self,
         from: u16,
@@ -356,7 +368,10 @@ impl Server {
         confirmation: Option<Confirmation>,
         commands: &mut Vec<Command>,
     ) {
-        let Some(Ticket { about, requests, .. }) = self.tickets.remove(&ticket) else { return };
+        let Some(Ticket { node, about, requests }) = self.tickets.remove(&ticket) else { return };
+        if let (About::Restart(told), None) = (about, confirmation) {
+            self.announce(node, told, commands);
+        }
         if let About::Socket(rival) = about
             && confirmation == Some(Confirmation::Gone)
         {
@@ -370,7 +385,7 @@ impl Server {
             }
             let Some(pending) = self.pending.remove(&number) else { continue };
             match about {
-                About::Route(_) | About::Listeners(_) => {
+                About::Route(_) | About::Listeners(_) | About::Restart(_) => {
                     commands.push(Command::Answer { number, answer: Answer::Done });
                 }
                 About::Socket(rival) if self.claims.contains_key(&rival) => {
@@ -434,25 +449,41 @@ impl Server {
         commands: &mut Vec<Command>,
     ) -> BTreeSet<u64> {
         let mut waits = BTreeSet::new();
+        if self.is_restarting() {
+            return waits;
+        }
         for key in keys {
             let node = self.destination(key);
             if self.routes.get(&key).copied() == node {
                 waits.extend(self.wait_for(About::Route(key), request));
                 continue;
             }
-            match node {
-                Some(node) => self.routes.insert(key, node),
-                None => self.routes.remove(&key),
-            };
-            self.version += 1;
-            let notice = Notice::Route { version: self.version, key, node };
-            for member in self.members.clone() {
-                let ticket = self.ticket(member, About::Route(key), request);
-                waits.insert(ticket);
-                commands.push(Command::Tell { node: member, ticket, notice });
-            }
+            waits.extend(self.route(key, node, request, commands));
         }
         waits
+    }
+
+    /// Tells all members where a way leads; their tickets.
+    fn route(
+        &mut self,
+        key: RouteKey,
+        node: Option<u16>,
+        request: Option<u64>,
+        commands: &mut Vec<Command>,
+    ) -> Vec<u64> {
+        match node {
+            Some(node) => self.routes.insert(key, node),
+            None => self.routes.remove(&key),
+        };
+        self.version += 1;
+        let notice = Notice::Route { version: self.version, key, node };
+        let members = self.members.clone();
+        let tell = |member| {
+            let ticket = self.ticket(member, About::Route(key), request);
+            commands.push(Command::Tell { node: member, ticket, notice });
+            ticket
+        };
+        members.into_iter().map(tell).collect()
     }
 
     /// Where a way has to lead: to the youngest socket that takes its datagrams. Nowhere if its node holds

@@ -69,7 +69,7 @@ impl Member {
             }
             return bound.then_some(self.here());
         }
-        match self.transport.ask(&Ask::Spread { protocol, target }) {
+        match self.ask(&Ask::Spread { protocol, target }) {
             Ok(Answer::At(place)) => place,
             _ => None,
         }

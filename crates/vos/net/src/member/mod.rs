@@ -5,6 +5,7 @@
 //! one while something waits for it.
 
 mod apart;
+mod asking;
 mod ends;
 mod inside;
 mod moving;
@@ -12,7 +13,7 @@ mod ports;
 mod wire;
 
 use crate::core::claims::fits;
-use crate::core::{Listeners, Routes};
+use crate::core::{Holdings, Listeners, Routes};
 use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol};
 use crate::outside::neighbours::Neighbours;
 use crate::outside::tcp::Connections;
@@ -62,7 +63,7 @@ pub trait Transport: Send + Sync {
     /// # Errors
     /// [`Unreachable`].
     fn ask(&self, ask: &Ask) -> Result<Answer, Unreachable>;
-    /// The answer to an [`Ask::Find`], if the server is in this process.
+    /// The answer to an [`Ask::Find`], if the server is in this process and knows it.
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Option<Option<u16>> {
         let _ = (protocol, target);
         None
@@ -145,6 +146,7 @@ struct Claim {
 struct Claims {
     by_socket: HashMap<u64, Claim>,
     by_port: HashMap<(Protocol, u16), HashSet<u64>>,
+    holdings: Holdings,
 }
 
 impl Claims {
@@ -169,6 +171,7 @@ impl Claims {
 
     fn remove(&mut self, socket: u64) -> bool {
         let Some(claim) = self.by_socket.remove(&socket) else { return false };
+        self.holdings.release(socket);
         self.unlist(socket, Claims::port_of(&claim.binding));
         true
     }
@@ -331,6 +334,11 @@ impl Member {
                     member.change_route(version, key, node);
                     Confirmation::Yes
                 }
+                Notice::Register(incarnation) => match member.register(incarnation) {
+                    Ok(()) => Confirmation::Yes,
+                    // Unconfirmed, it comes again.
+                    Err(Unreachable) => return,
+                },
                 Notice::Forget(port) => {
                     member.listeners.lock().unwrap().forget(port);
                     Confirmation::Yes
@@ -475,7 +483,7 @@ impl Sockets for Member {
         self.claims.lock().unwrap().set(socket, binding).settling += 1;
         let ask =
             if listens { Ask::Listen { socket, binding } } else { Ask::Bind { socket, binding } };
-        let result = match self.transport.ask(&ask) {
+        let result = match self.ask(&ask) {
             Ok(Answer::Done) => Ok(()),
             Ok(Answer::InUse) => Err(libc::EADDRINUSE),
             Ok(_) | Err(Unreachable) => Err(libc::ENOBUFS),
@@ -520,7 +528,7 @@ impl Sockets for Member {
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Way {
         self.known(protocol, target).unwrap_or_else(|| {
             let asked = self.listeners.lock().unwrap().now();
-            match self.transport.ask(&Ask::Find { protocol, target }) {
+            match self.ask(&Ask::Find { protocol, target }) {
                 Ok(Answer::Stays(node)) => {
                     self.listeners.lock().unwrap().keep(asked, target, node);
                     self.way_to(Some(node))

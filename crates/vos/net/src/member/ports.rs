@@ -80,8 +80,9 @@ impl Member {
                 || in_range.contains(&ports::ports_of(*block).0)
                 || !usage.is_unused(*block);
             if !needed {
-                // A server that does not answer is gone, and its leases with it.
-                let _ = self.transport.ask(&Ask::Return(*block));
+                self.claims.lock().unwrap().holdings.give_back(*block);
+                // Not waited for: a restarted server waits for this thread to register.
+                self.transport.tell(&Ask::Return(*block));
             }
             needed
         });
@@ -92,8 +93,7 @@ impl Member {
         }
         for block in 0..BLOCKS {
             let free = self.routes.lock().unwrap().get(RouteKey::Block(block)).is_none();
-            if choice.crowded && free && self.transport.ask(&Ask::Lease(block)) == Ok(Answer::Done)
-            {
+            if choice.crowded && free && self.ask(&Ask::Lease(block)) == Ok(Answer::Done) {
                 // The claim of a closed socket would keep the block.
                 self.listen_for_ends(Protocol::Tcp);
                 held.blocks.insert(block);

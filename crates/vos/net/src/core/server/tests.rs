@@ -1,4 +1,5 @@
 use super::*;
+use crate::messages::Holding;
 
 fn claim(protocol: Protocol, text: &str) -> Binding {
     Binding {
@@ -207,4 +208,40 @@ fn a_listen_is_granted_when_old_answers_about_its_port_are_forgotten() {
     assert_eq!(server.step(confirmed), [Command::Answer { number: 4, answer: Answer::Done }]);
     server.keepers.extend((0..MAX_KEEPERS).map(|port| (port as u16, 1)));
     assert_eq!(ask(&mut server, 3, 5, find, true), Some(Answer::At(Some(2))), "too many");
+}
+
+#[test]
+fn a_restarted_server_waits_within_bounds_for_every_member() {
+    let (mut server, mut told) = Server::restarted([1, 2, 3], &[3].into(), 5);
+    assert_eq!(told.len(), 2);
+    let mut announcements = 0;
+    while let Some(Command::Tell { node: 2, ticket, notice: Notice::Register(5) }) = told.pop() {
+        announcements += 1;
+        told = server.step(Event::Confirmed { ticket, confirmation: None });
+    }
+    assert_eq!(announcements, restart::MAX_ANNOUNCEMENTS);
+    for (from, incarnation) in [(1, 5), (2, 4)] {
+        ask(&mut server, from, 0, Ask::Register(incarnation, Holding::End), true);
+    }
+    for number in 0..=MAX_PENDING as u64 {
+        let full = (number == MAX_PENDING as u64).then_some(Answer::Full);
+        assert_eq!(ask(&mut server, 1, number, Ask::Lease(BLOCKS), true), full);
+    }
+    assert_eq!(server.step(Event::NodeLost(2)).len(), MAX_PENDING);
+}
+
+#[test]
+fn a_shared_port_keeps_its_way_through_a_restart() {
+    let binding = Binding { reuse_address: true, ..claim(Protocol::Udp, "0.0.0.0:53") };
+    let key = route_keys(&binding)[0];
+    for taker in [1, 2] {
+        let mut server = Server::restarted([1, 2], &BTreeSet::new(), 1).0;
+        for node in [1, 2] {
+            let socket = Holding::Socket { socket: 7, binding, listens: false };
+            for holding in [socket, Holding::Route(key, taker), Holding::End] {
+                ask(&mut server, node, 0, Ask::Register(1, holding), true);
+            }
+        }
+        assert_eq!(server.routes, [(key, taker)].into());
+    }
 }
