@@ -97,7 +97,7 @@ fn containers_of_a_named_network_find_each_other_by_name() {
     eventually("the server is there", || cluster.0.work().join("port").exists());
     // The first program asks from the home, the second from another node.
     let ask = "for name in db Store; do python3 client.py 8000 $name; done\n\
-               python3 client.py 8001 db; getent hosts db";
+               python3 client.py 8001 db; getent ahostsv4 db | head -1";
     let web = [&["run", "--network", "shop"], &spread[..], &["--", "sh", "-c", ask]].concat();
     let told = cluster.good(&web);
     let address = told.strip_prefix("hello\nhello\nConnection refused\n").expect(&told);

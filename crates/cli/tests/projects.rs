@@ -128,7 +128,7 @@ fn a_file_is_made_true() {
     world::eventually("it greets", || world.output(&["logs", "work-web"]).out == "hello\n");
     let labels = world.output(&["inspect", "work-web"]).json()[0]["labels"].clone();
     assert_eq!(labels["dvs.project"], "work");
-    let found = world.output(&["exec", "work-web", "--", "getent", "hosts", "db"]);
+    let found = world.output(&["exec", "work-web", "--", "getent", "ahostsv4", "db"]);
     assert!(found.good().starts_with("10.78."), "services find each other: {found:?}");
     world.output(&["stop", "work-db"]).good();
     assert_eq!(world.output(&["up"]).good(), "start work-db\nkeep work-web\n");

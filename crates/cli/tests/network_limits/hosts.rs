@@ -156,12 +156,46 @@ fn neighbours_speak_tcp_and_udp_whatever_their_homes() {
             format!("one {own}\none {own}\ntwo {own}\ntwo {own}\nECONNREFUSED\nECONNREFUSED\n")
         );
     }
-    let found = net.output(1, &["exec", "one", "getent", "hosts", "two"]);
+    let found = net.output(1, &["exec", "one", "getent", "ahostsv4", "two"]);
     let address = found.good().split(' ').next().unwrap();
     assert_eq!(
         run(1, "--network other", &format!("ask.py {address}:80")),
         "EHOSTUNREACH\nECONNREFUSED\n"
     );
+    net.end();
+}
+
+#[test]
+fn neighbours_speak_ipv6_if_they_ask_for_it() {
+    let Some(world) = with_hosts() else { return };
+    let net = cluster(&world, 2);
+    let run = |host: u16, options: &str, script: &str| {
+        let text = format!("$dvs run --place spread {options} -- sh -c '{script}; exit'");
+        finish(shell(&world, &net, host, &text)).good().to_owned()
+    };
+    for (host, name, nodes) in [(1, "six", 2), (2, "four", 1)] {
+        let options = format!("-d --nodes {nodes} --name {name} --network shop");
+        run(host, &options, &format!("python3 greeter.py {name}"));
+        eventually("it listens", || net.output(host, &["logs", name]).out == "ready\n");
+    }
+    let ask = r#"of() { getent hosts $1 | cut -d" " -f1; }
+        of six; getent ahosts six | head -1 | cut -d" " -f1
+        python3 ask.py $(of six):80 $(of four):80 $(of six):81"#;
+    let mut six = String::new();
+    for (host, nodes) in [(1, 1), (2, 2)] {
+        let said = run(host, &format!("--nodes {nodes} --network shop"), ask);
+        let lines: Vec<&str> = said.lines().collect();
+        let expected = ["64:ff9b:1::a4e:", "10.78."]
+            .into_iter()
+            .chain(["six 64:ff9b:1::a4e:"; 2])
+            .chain(["four 10.78."; 2])
+            .chain(["ECONNREFUSED"; 2]);
+        let fit = lines.iter().zip(expected).filter(|(line, start)| line.starts_with(start));
+        assert_eq!((fit.count(), lines.len()), (8, 8), "{said}");
+        six = lines[0].to_owned();
+    }
+    let stranger = run(1, "--nodes 1 --network other", &format!("python3 ask.py {six}:80"));
+    assert_eq!(stranger, "EHOSTUNREACH\nECONNREFUSED\n");
     net.end();
 }
 

@@ -3,6 +3,7 @@
 //!
 //! A question is read only as far as its name and type (RFC 1035); anything unusual is passed on.
 
+use super::neighbours::ipv6_of;
 use dvs_container::network::NAME_SERVER;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -12,6 +13,8 @@ pub const PORT: u16 = 53;
 const KEPT: u32 = 60;
 const HEADER: usize = 12;
 const ADDRESS_OF: u16 = 1;
+/// AAAA (RFC 3596).
+const IPV6_ADDRESS_OF: u16 = 28;
 const INTERNET: u16 = 1;
 
 /// The name servers that a `resolv.conf` lists, in order (resolv.conf(5)).
@@ -65,21 +68,25 @@ pub fn own_answer(question: &[u8], find: impl FnOnce(&str) -> Option<Ipv4Addr>) 
         return None;
     }
     let address = find(name.trim_end_matches('.'))?;
-    let answers = u16::from_be_bytes(*kind) == ADDRESS_OF;
+    let found = match u16::from_be_bytes(*kind) {
+        ADDRESS_OF => Some(address.octets().to_vec()),
+        IPV6_ADDRESS_OF => ipv6_of(address).map(|address| address.octets().to_vec()),
+        _ => None,
+    };
     let end = question.len() - rest.len() + 4;
     let mut answer = question.get(..end)?.to_vec();
     // An answer, with authority; the wish for recursion is given back.
     answer[2] = 0x84 | header[2] & 1;
     answer[3] = 0x80;
-    answer[6..HEADER].copy_from_slice(&[0, u8::from(answers), 0, 0, 0, 0]);
-    if answers {
+    answer[6..HEADER].copy_from_slice(&[0, u8::from(found.is_some()), 0, 0, 0, 0]);
+    if let Some(found) = found {
         // The name of the question, by reference.
         answer.extend_from_slice(&[0xc0, HEADER as u8]);
-        answer.extend_from_slice(&ADDRESS_OF.to_be_bytes());
+        answer.extend_from_slice(kind);
         answer.extend_from_slice(&INTERNET.to_be_bytes());
         answer.extend_from_slice(&KEPT.to_be_bytes());
-        answer.extend_from_slice(&[0, 4]);
-        answer.extend_from_slice(&address.octets());
+        answer.extend_from_slice(&[0, found.len() as u8]);
+        answer.extend_from_slice(&found);
     }
     Some(answer)
 }
@@ -117,6 +124,15 @@ mod tests {
         assert_eq!((none.len(), none[7]), (question("web", 28).len(), 0));
         assert_eq!(own_answer(&question("web.example", ADDRESS_OF), web), None);
         assert_eq!(own_answer(&question("other", ADDRESS_OF), web), None);
+    }
+
+    #[test]
+    fn a_neighbour_has_an_address_of_ipv6_too() {
+        let neighbour = |_: &str| Some(Ipv4Addr::new(10, 78, 1, 2));
+        let answer = own_answer(&question("db", IPV6_ADDRESS_OF), neighbour).unwrap();
+        let expected: std::net::Ipv6Addr = "64:ff9b:1::a4e:102".parse().unwrap();
+        let record = [&[0, 28, 0, 1, 0, 0, 0, 60, 0, 16][..], &expected.octets()].concat();
+        assert!(answer[7] == 1 && answer.ends_with(&record), "{answer:?}");
     }
 
     #[test]

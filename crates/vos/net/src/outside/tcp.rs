@@ -1,7 +1,6 @@
 //! Connections to the outside.
 
 use super::names;
-use super::neighbours::Dial;
 use super::packet::{Unreachable, refusal, turn_around, unreachable};
 use super::relay::Relays;
 use crate::member::Member;
@@ -72,12 +71,11 @@ impl Member {
             return;
         }
         let (member, frame) = (Arc::downgrade(self), frame.to_vec());
-        let neighbours = self.neighbours_at(flow.1).map(|(all, to)| (Arc::clone(all), to));
+        let neighbours =
+            self.neighbours_at(Protocol::Tcp, flow).map(|(all, dial)| (Arc::clone(all), dial));
         let spawned = std::thread::Builder::new().name("net-connect".into()).spawn(move || {
             let result = match (neighbours, names::real(flow.1, 0)) {
-                (Some((neighbours, to)), _) => {
-                    neighbours.connect(Dial { protocol: Protocol::Tcp, to, from: flow.0 })
-                }
+                (Some((neighbours, dial)), _) => neighbours.connect(dial),
                 (None, Some(to)) => TcpStream::connect_timeout(&to, CONNECT_LIMIT),
                 (None, None) => Err(std::io::Error::from_raw_os_error(libc::ECONNREFUSED)),
             };

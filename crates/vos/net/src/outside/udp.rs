@@ -3,11 +3,12 @@
 use super::packet::{MAX_DATAGRAM, QUOTED, Unreachable, datagram, message, unreachable};
 use super::{names, neighbours, ping};
 use crate::member::Member;
+use crate::messages::Protocol;
 use dvs_container::network::{ADDRESS, NAME_SERVER, vxlan};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::Epoll;
 use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -30,7 +31,7 @@ enum Kind<'a> {
     Datagrams,
     Echo,
     /// Datagrams to a neighbour of this member's container.
-    Neighbour(&'a Arc<Member>, SocketAddrV4),
+    Neighbour(&'a Arc<Member>, neighbours::Dial),
 }
 
 struct Open {
@@ -120,8 +121,8 @@ impl Datagrams {
         let (socket, ping) = if pings {
             let (socket, way) = ping::open(flow.1, table.next + 1)?;
             (socket, Some(way))
-        } else if let Kind::Neighbour(member, to) = kind {
-            (member.flow_to_neighbour(flow.0, to)?.into(), None)
+        } else if let Kind::Neighbour(member, dial) = kind {
+            (member.flow_to_neighbour(dial)?.into(), None)
         } else {
             let nobody = || std::io::Error::from_raw_os_error(libc::ECONNREFUSED);
             let to = names::real(flow.1, attempt)
@@ -150,7 +151,7 @@ impl Member {
     /// A program's echo request to the outside. Where the host does not let us ask it is lost, as with a
     /// firewall.
     pub(crate) fn ping_outside(&self, flow: Flow, message: &[u8], frame: &[u8]) {
-        if self.neighbours_at(flow.1).is_some() {
+        if self.neighbours_at(Protocol::Udp, flow).is_some() {
             return;
         }
         let sent = self.datagrams.socket(flow, frame, Kind::Echo).and_then(|(socket, way)| {
@@ -192,8 +193,8 @@ impl Member {
             return;
         }
         let send = |kind, data: &[u8]| self.datagrams.socket(flow, frame, kind)?.0.send(data);
-        let sent = match self.neighbours_at(flow.1) {
-            Some((_, to)) => send(Kind::Neighbour(self, to), &neighbours::record(data)),
+        let sent = match self.neighbours_at(Protocol::Udp, flow) {
+            Some((_, dial)) => send(Kind::Neighbour(self, dial), &neighbours::record(data)),
             None => send(Kind::Datagrams, data),
         };
         let Err(error) = sent else { return };
@@ -230,7 +231,7 @@ impl Member {
             })
         };
         let Some((flow, socket, first, ping)) = found else { return };
-        let records = self.neighbours_at(flow.1).is_some();
+        let records = self.neighbours_at(Protocol::Udp, flow).is_some();
         for _ in 0..ANSWERS_AT_ONCE {
             let answer = match socket.recv(buffer) {
                 Ok(0) if records => {

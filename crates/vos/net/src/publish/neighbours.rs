@@ -2,12 +2,12 @@
 
 use super::{Back, Flow, Publisher, WayIn};
 use crate::messages::Protocol;
-use crate::outside::neighbours::{Dial, record};
+use crate::outside::neighbours::{Dial, ipv6_of, record};
 use crate::outside::packet::MAX_DATAGRAM;
 use dvs_sys::descriptor::{SocketKind, shut_down, socket_pair};
 use std::collections::HashMap;
 use std::io::IoSlice;
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
@@ -28,12 +28,21 @@ impl Drop for Records {
 }
 
 impl Publisher {
-    /// Connects to a program in the name of a neighbour's, which it sees at `client`.
+    /// Connects to a program in the name of a neighbour's, which it sees at `client`, or at the address of IPv6 that
+    /// belongs to that. As at a published port, who comes by IPv6 is taken by a program of IPv4 if there is no other.
     ///
     /// # Errors
     /// errno; `ECONNREFUSED`: nobody listens.
     pub fn connect_for(self: &Arc<Self>, dial: Dial, client: Ipv4Addr) -> Result<TcpStream, i32> {
-        let (port, client) = (dial.to.port(), (client.into(), dial.from));
+        let by_ipv6 = ipv6_of(client).filter(|_| dial.ipv6);
+        match by_ipv6.map(|client| self.connect_as(dial, client.into())) {
+            Some(Ok(connected)) => Ok(connected),
+            _ => self.connect_as(dial, client.into()),
+        }
+    }
+
+    fn connect_as(self: &Arc<Self>, dial: Dial, client: IpAddr) -> Result<TcpStream, i32> {
+        let (port, client) = (dial.to.port(), (client, dial.from));
         if dial.protocol == Protocol::Tcp {
             return match self.way_in(port, client)? {
                 WayIn::Here(program) => Ok(program.into()),
