@@ -172,6 +172,13 @@ impl Connections for Outward {
         opening.attach(end, program.process)
     }
 
+    fn leads_here(&self, path: &[u8]) -> bool {
+        // A socket of datagrams is turned away for its kind where the kernel has found one by the file, and the
+        // listener notices nothing.
+        let request = SocketRequest::Reaching { to: Bytes::from(path.to_vec()), hidden: false };
+        self.launcher.socket(request, None).is_err_and(|errno| errno == libc::EPROTOTYPE)
+    }
+
     fn binds(&self, thread: u32, socket: &OwnedFd, name: &[u8]) -> Result<(), i32> {
         self.datagrams.binds(thread, socket.as_fd(), name)
     }

@@ -212,6 +212,9 @@ pub trait Connections: Send + Sync {
     /// errno as connect(2) has it; `EAGAIN` when too many wait at that socket.
     fn connect(&self, node: u16, connecting: &Connecting<'_>) -> Result<(), i32>;
 
+    /// Whether the file at an absolute path is that of a socket for connections on this node. May wait.
+    fn leads_here(&self, path: &[u8]) -> bool;
+
     /// A thread is about to bind a socket of datagrams to a path in the tree, by itself: programs of all nodes will
     /// find it when it has.
     ///

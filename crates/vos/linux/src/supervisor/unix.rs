@@ -197,7 +197,9 @@ impl Personality {
             // Connected already: the kernel would look for the name first.
             return (other == name).then_some(Err(libc::EISCONN));
         }
-        if name.is_empty() || is_here(call.pid, &name) {
+        // A listener keeps its name when its file is removed, and the path may be another one's by now.
+        let leads_here = || name.first() == Some(&0) || connections.leads_here(&name);
+        if name.is_empty() || (listens_here(call.pid, &name) && leads_here()) {
             return None;
         }
         let directory = match name.first() {
@@ -308,9 +310,9 @@ fn may_make(status: &TaskStatus, path: &str) -> bool {
     owns && path.symlink_metadata().is_err()
 }
 
-/// Whether a socket of this node has the name; relative ones are not looked for, as they may mean
-/// several.
-fn is_here(thread: u32, name: &[u8]) -> bool {
+/// Whether a listener of this node was bound by the name; relative ones are not looked for, as they may
+/// mean several.
+fn listens_here(thread: u32, name: &[u8]) -> bool {
     if !matches!(name.first(), Some(b'/' | 0)) {
         return false;
     }
@@ -364,14 +366,14 @@ mod tests {
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         let _abstract = UnixListener::bind_addr(&address).unwrap();
         let here = std::process::id();
-        assert!(is_here(here, path.as_os_str().as_encoded_bytes()));
-        assert!(is_here(here, format!("\0{name}").as_bytes()));
-        assert!(!is_here(here, b"/socket"), "a part of a name");
-        assert!(!is_here(here, format!("\0{name}x").as_bytes()));
+        assert!(listens_here(here, path.as_os_str().as_encoded_bytes()));
+        assert!(listens_here(here, format!("\0{name}").as_bytes()));
+        assert!(!listens_here(here, b"/socket"), "a part of a name");
+        assert!(!listens_here(here, format!("\0{name}x").as_bytes()));
         drop(_path);
         // A child of another test of this process may hold a copy between its fork and its exec.
         let end = std::time::Instant::now() + std::time::Duration::from_secs(60);
-        while is_here(here, path.as_os_str().as_encoded_bytes()) {
+        while listens_here(here, path.as_os_str().as_encoded_bytes()) {
             assert!(std::time::Instant::now() < end, "only the file is left");
             std::thread::yield_now();
         }
