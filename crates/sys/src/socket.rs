@@ -2,6 +2,7 @@
 
 use crate::descriptor::{Poll, poll};
 use crate::error::{Result, SysError, check};
+use crate::inet::{get, set};
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -98,6 +99,73 @@ pub fn look_ahead(socket: impl AsFd, buffer: &mut [u8], records: bool) -> Result
         Err(SysError { errno: libc::EFAULT, .. }) => Ok(Ahead::Descriptors),
         Err(error) => Err(error),
     }
+}
+
+/// Looks at as many whole writes as fit into `buffer`, of those that wait in a unix socket; where the first does not
+/// fit, at as much of it. Returns their length.
+///
+/// # Errors
+/// `EAGAIN` when there is nothing; `ECONNRESET`.
+pub fn look_at_whole(socket: impl AsFd, buffer: &mut [u8]) -> Result<usize> {
+    // As in `look_ahead`.
+    match receive(socket, buffer, true, libc::MSG_DONTWAIT | libc::MSG_PEEK) {
+        Err(SysError { errno: libc::EFAULT, .. }) => Ok(buffer.len()),
+        heard => heard.map(|heard| heard.length),
+    }
+}
+
+/// Whether nothing that was written to a unix socket waits at its other end (`SIOCOUTQ`).
+pub fn is_all_read(socket: impl AsFd) -> bool {
+    let mut memory: libc::c_int = 0;
+    // SAFETY: the request writes one int into `memory`.
+    let done = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut memory) };
+    // While the kernel wakes those who wait for room it still counts one byte; a message takes hundreds.
+    done == 0 && memory <= 1
+}
+
+const BUFFERS: [i32; 2] = [libc::SO_SNDBUF, libc::SO_RCVBUF];
+
+/// `SO_SNDBUF` and `SO_RCVBUF`.
+///
+/// # Errors
+/// `ENOTSOCK`.
+pub fn buffers(socket: &impl AsFd) -> Result<[i32; 2]> {
+    let [send, receive] = BUFFERS.map(|option| get(socket, libc::SOL_SOCKET, option));
+    Ok([send?, receive?])
+}
+
+/// Has [`buffers`] say these, as far as the host allows.
+///
+/// # Errors
+/// `ENOTSOCK`.
+pub fn set_buffers(socket: &impl AsFd, sizes: [i32; 2]) -> Result<()> {
+    for ((option, size), now) in BUFFERS.into_iter().zip(sizes).zip(buffers(socket)?) {
+        if size != now {
+            // The kernel doubles it.
+            set(socket, (libc::SOL_SOCKET, option), size / 2, "setsockopt")?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the options that change how a unix socket is read and written are those of a new one.
+pub fn has_plain_options(socket: &impl AsFd) -> bool {
+    const SO_PASSPIDFD: i32 = 76;
+    const SO_PASSRIGHTS: i32 = 83;
+    let numbers = [
+        (libc::SO_PASSCRED, 0),
+        (libc::SO_PASSSEC, 0),
+        (SO_PASSPIDFD, 0),
+        (SO_PASSRIGHTS, 1),
+        (libc::SO_RCVLOWAT, 1),
+        (libc::SO_PEEK_OFF, -1),
+    ];
+    // One that the kernel does not know has not been set.
+    let is_new = |(option, new)| get(socket, libc::SOL_SOCKET, option).unwrap_or(new) == new;
+    let is_endless =
+        |option| get(socket, libc::SOL_SOCKET, option).is_ok_and(|time: [u32; 5]| time == [0; 5]);
+    numbers.into_iter().all(is_new)
+        && [libc::SO_RCVTIMEO, libc::SO_SNDTIMEO].into_iter().all(is_endless)
 }
 
 /// `beyond`: there is one more byte of room, which nobody can write to.
@@ -276,6 +344,22 @@ mod tests {
         }
         close(two, &one);
         assert_eq!(look(&mut buffer).unwrap(), Ahead::Plain(0));
+    }
+
+    #[test]
+    fn looking_at_whole_writes_cuts_none_that_fits() {
+        let (one, two) = UnixStream::pair().unwrap();
+        assert!(is_all_read(&two));
+        for write in [&b"abc"[..], b"de", b"fghi"] {
+            send_now(&two, &[IoSlice::new(write)]).unwrap();
+        }
+        let seen =
+            [2, 3, 4, 5, 8, 9, 20].map(|room| look_at_whole(&one, &mut vec![0; room]).unwrap());
+        assert_eq!(seen, [2, 3, 3, 5, 5, 9, 9]);
+        receive_now(&one, &mut [0; 8]).unwrap();
+        assert!(!is_all_read(&two));
+        receive_now(&one, &mut [0]).unwrap();
+        assert!(is_all_read(&two));
     }
 
     #[test]

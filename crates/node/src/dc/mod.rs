@@ -8,6 +8,7 @@ mod everywhere;
 pub(crate) mod files;
 pub(crate) mod followed;
 pub(crate) mod home;
+mod inherited;
 pub(crate) mod lasting;
 pub(crate) mod limits;
 pub(crate) mod links;

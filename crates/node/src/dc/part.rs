@@ -16,6 +16,7 @@ use super::adapters::{AttachPort, FifoPort, TerminalPort, TreeHooks, WatchPort};
 use super::ahead::Ahead;
 use super::datagrams::{DatagramPart, PartGround};
 use super::files::{FileService, part_usr};
+use super::inherited::Inherited;
 use super::lasting::{self, Lasting};
 use super::links::{CarryLinks, Directory, LinuxLinks};
 use super::load::{LoadMeter, Subject};
@@ -236,7 +237,7 @@ impl Part {
         let sockets = network.as_ref().map(|network| Arc::downgrade(&network.member));
         let passing = Passing::new(*node, container.launcher.clone(), sockets.clone());
         let passing = Arc::new(passing);
-        let streams = if description.members.len() > 1 {
+        let (streams, doors) = if description.members.len() > 1 {
             let doors = PartDoors {
                 launcher: container.launcher.clone(),
                 member: sockets,
@@ -253,9 +254,9 @@ impl Part {
             let datagrams = DatagramPart::start(*node, bind("datagrams")?, &doors, ground);
             let datagrams = datagrams.map_err(|error| failed("its sockets", &error))?;
             let part = StreamPart::start(*node, bind("streams")?, &doors, datagrams);
-            Some(part.map_err(|error| failed("its connections", &error))?)
+            (Some(part.map_err(|error| failed("its connections", &error))?), Some(doors))
         } else {
-            None
+            (None, None)
         };
         let datagrams = OutsideDatagrams::new(*node, streams.as_ref());
         let answered = datagrams.publisher();
@@ -284,8 +285,9 @@ impl Part {
         let carrier = Carrier::start(config, links, attacher)
             .map_err(|error| failed("its carrier", &error))?;
         let carrier = Arc::new(carrier);
-        if let Some(part) = &streams {
+        if let (Some(part), Some(doors)) = (&streams, doors) {
             passing.begin(&carrier, &part.streams);
+            carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
         }
         let listener = container
             .listener

@@ -4,7 +4,9 @@
 //! [`OutputReceiver`] at home (it fills the real one). An input stream is an [`InputSender`] at home
 //! (it looks into the real pipe) and an [`InputFeeder`] away (it fills the body's pipe). A terminal is
 //! an output stream that away undoes [`Newlines`] of, and whose input home lets go by a [`Keyboard`].
+//! A socket has an [`InputSender`] too, and a [`Backlog`] on either side.
 
+mod backlog;
 mod input;
 mod keyboard;
 mod newlines;
@@ -12,6 +14,7 @@ mod output;
 #[cfg(test)]
 mod simulation;
 
+pub use backlog::Backlog;
 pub use input::{INPUT_WINDOW, InputFeeder, InputSender, layout};
 pub use keyboard::{Keyboard, KeyboardStep, MAX_PAUSE};
 pub use newlines::Newlines;

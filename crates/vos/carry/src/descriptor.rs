@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use serde::{Deserialize, Serialize};
 
 use crate::messages::{DescriptionId, FileAttributes, StreamId, TerminalAttributes, TerminalSize};
+use crate::sockets::SocketLooks;
 
 /// Most descriptors of one program that are carried (the launcher passes at most 250).
 pub const MAX_DESCRIPTORS: usize = 250;
@@ -111,6 +112,13 @@ pub enum Carried {
         /// Offset to seek to.
         offset: Option<u64>,
     },
+    /// An end of a `socketpair`. Importing it may wait.
+    Socket {
+        /// What the nodes call it.
+        stream: StreamId,
+        /// What its stand-in shows.
+        looks: SocketLooks,
+    },
 }
 
 impl Carried {
@@ -179,7 +187,7 @@ pub enum Refusal {
 /// Kinds of descriptors that cannot be carried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A socket.
+    /// A socket other than a plain end of a `socketpair` of streams.
     Socket,
     /// A FIFO opened for reading and writing.
     ReadWritePipe,

@@ -33,6 +33,7 @@ use crate::description::MAX_WORKERS;
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, StreamId,
 };
+use crate::sockets::Sockets;
 use crate::transport::{Attacher, CarryTransport};
 
 pub use home::DrainOutcome;
@@ -175,6 +176,7 @@ pub(crate) struct Engine {
     next_request: AtomicU64,
     fifos: fifos::Fifos,
     terminals: terminals::Terminals,
+    pub(crate) sockets: Sockets,
     this: Weak<Engine>,
 }
 
@@ -228,6 +230,7 @@ impl Engine {
             next_request: AtomicU64::new(1),
             fifos: fifos::Fifos::default(),
             terminals: terminals::Terminals::default(),
+            sockets: Sockets::default(),
             this: this.clone(),
             config,
         });
@@ -364,10 +367,13 @@ impl Engine {
             }
             return;
         }
+        if let CarryMessage::Socket { stream, note } = message {
+            return self.sockets.tell(move |relay| relay.hear(from, stream, note));
+        }
         let this = self.weak();
         self.locked(|state, effects| match message {
             // See above.
-            CarryMessage::Fifo { .. } => {}
+            CarryMessage::Fifo { .. } | CarryMessage::Socket { .. } => {}
             CarryMessage::StreamReady { stream } => state.home_ready(from, stream, effects),
             CarryMessage::StreamData { stream, records, bytes } => {
                 // Output streams are numbered by us, input streams by the sender.
@@ -444,6 +450,7 @@ impl Engine {
 
     /// Another node is gone: nothing more comes from it.
     pub(crate) fn node_gone(&self, node: u16) {
+        self.sockets.tell(move |relay| relay.node_gone(node));
         self.locked(|state, effects| {
             state.home_node_gone(node, effects);
             state.away_node_gone(node, effects);
@@ -456,6 +463,11 @@ impl Engine {
         if let Some(bridge) = self.fifos.get() {
             bridge.node_gone(node);
         }
+    }
+
+    /// Posts a message, behind all that were caused before.
+    pub(crate) fn post(&self, to: u16, message: CarryMessage) {
+        self.locked(|_, effects| effects.post(to, message));
     }
 
     /// Posts a reply made by a worker.
@@ -525,6 +537,7 @@ impl Engine {
         if let Some(bridge) = self.fifos.get() {
             bridge.stop();
         }
+        self.sockets.stop();
         self.workers.stop();
         self.closers.stop();
         let _ = self.wake.signal();

@@ -16,6 +16,7 @@ use crate::engine::{DrainOutcome, Effects, Engine, State, carried, no_reader, te
 use crate::fifo::FifoEnd;
 use crate::messages::{FileAttributes, ProgramKey, TerminalAttributes, TerminalSize};
 use crate::reading::Pipe;
+use crate::sockets::{Real, SocketLooks, Then};
 
 /// Status flags that a stand-in takes over.
 const CARRIED_FLAGS: i32 = libc::O_NONBLOCK;
@@ -70,19 +71,29 @@ impl Exporter {
         // All that may touch a file system is done before the lock, and after it.
         let mut prepared = VecDeque::with_capacity(seen.len());
         for one in seen {
-            prepared.push_back((one.descriptor.number, self.prepare(one, &stores)?));
+            prepared.push_back((one.descriptor.number, self.prepare((to, program), one, &stores)?));
         }
-        self.engine.locked(|state, effects| {
-            let result = start(state, to, (program, ghost), &mut prepared);
+        let mut sockets = Vec::new();
+        let carried = self.engine.locked(|state, effects| {
+            let result = start(state, to, (program, ghost), &mut prepared, &mut sockets);
             if result.is_err() {
                 state.home_abort(program, effects);
                 effects.close(prepared);
             }
             result
-        })
+        })?;
+        for real in sockets {
+            self.engine.sockets.tell(move |relay| relay.enter_real(real));
+        }
+        Ok(carried)
     }
 
-    fn prepare(&self, seen: Seen, stores: &[(u64, u64)]) -> Result<Prepared, Refusal> {
+    fn prepare(
+        &self,
+        whose: (u16, ProgramKey),
+        seen: Seen,
+        stores: &[(u64, u64)],
+    ) -> Result<Prepared, Refusal> {
         if let Some(number) = seen.duplicate_of {
             return Ok(Prepared::Stateless(Carried::DuplicateOf(number)));
         }
@@ -185,6 +196,10 @@ impl Exporter {
                 let (flags, origin) = (flags.cast_unsigned(), Some(origin));
                 Prepared::File { fd, flags, position, attributes, inode: None, path, origin }
             }
+            Class::Unsupported(Kind::Socket) => {
+                let (real, looks) = self.engine.real_socket(whose, (number, fd, flags))?;
+                Prepared::Socket { real, looks }
+            }
             Class::Unsupported(kind) => return Err(Refusal::Unsupported { number, kind }),
         })
     }
@@ -206,6 +221,7 @@ impl Exporter {
     /// The placement did not happen: forgets the program and closes what was kept for it.
     pub fn abort(&self, program: ProgramKey) {
         self.engine.locked(|state, effects| state.home_abort(program, effects));
+        self.engine.sockets.tell(move |relay| relay.withdraw(program));
     }
 
     /// The body has ended; calls `done` once all that it wrote before is in home's pipes and
@@ -213,7 +229,17 @@ impl Exporter {
     /// shown. `done` may be called before this returns, by whatever thread; it must not block.
     pub fn drain(&self, program: ProgramKey, done: impl FnOnce(DrainOutcome) + Send + 'static) {
         self.engine.locked(|state, effects: &mut Effects| {
-            state.home_drain(program, Box::new(done), effects);
+            if !state.home_has_sockets(program) {
+                return state.home_drain(program, Box::new(done), effects);
+            }
+            let engine = self.engine.weak();
+            let sockets = move |outcome| {
+                let then = Then::new(move || done(outcome));
+                if let Some(engine) = engine.upgrade() {
+                    engine.sockets.tell(move |relay| relay.drain(program, then));
+                }
+            };
+            state.home_drain(program, Box::new(sockets), effects);
         });
     }
 
@@ -227,11 +253,13 @@ impl Exporter {
     /// meanwhile is noticed as ever.
     pub fn hold(&self, program: ProgramKey) {
         self.engine.locked(|state, _| state.home_hold(program));
+        self.engine.sockets.tell(move |relay| relay.hold(program));
     }
 
     /// See [`Exporter::hold`].
     pub fn release(&self, program: ProgramKey) {
         self.engine.locked(|state, effects| state.home_release(program, effects));
+        self.engine.sockets.tell(move |relay| relay.release(program));
     }
 
     /// The terminal of the program may have another size or other attributes now (its ghost got
@@ -263,6 +291,10 @@ enum Prepared {
         flags: u32,
         attributes: FileAttributes,
     },
+    Socket {
+        real: Real,
+        looks: SocketLooks,
+    },
     /// A pipe of a third node, read on demand.
     Relay {
         shared: Arc<SharedDescription>,
@@ -289,12 +321,14 @@ enum Prepared {
     },
 }
 
-/// Enters what was prepared into the tables. What is left in the list is closed by the caller.
+/// Enters what was prepared into the tables. What is left in the list is closed by the caller, who also
+/// sees to the `sockets`.
 fn start(
     state: &mut State,
     to: u16,
     (program, ghost): (ProgramKey, u32),
     prepared: &mut VecDeque<(i32, Prepared)>,
+    sockets: &mut Vec<Real>,
 ) -> Result<Vec<CarriedDescriptor>, Refusal> {
     if !state.home_has_room(prepared.len()) {
         return Err(Refusal::TooMany);
@@ -321,6 +355,12 @@ fn start(
                     let description = state.home_reader(to, program, own, pipe).map_err(failure)?;
                     Carried::SharedPipe { description, flags, attributes }
                 }
+            }
+            Prepared::Socket { real, looks } => {
+                let stream = real.stream();
+                state.home_socket(to, program);
+                sockets.push(real);
+                Carried::Socket { stream, looks }
             }
             Prepared::Relay { shared, flags } => {
                 let attributes = shared.pipe.as_ref().map(Pipe::attributes).unwrap_or_default();
@@ -380,6 +420,7 @@ fn same(left: &Seen, right: &Seen) -> bool {
         return false;
     }
     matches!(a.class, Class::PipeReader | Class::PipeWriter | Class::FifoReader | Class::FifoWriter)
+        || a.class == Class::Unsupported(Kind::Socket)
         || pipe::same_description(&left.descriptor.fd, &right.descriptor.fd).unwrap_or(false)
 }
 

@@ -13,6 +13,7 @@ use crate::descriptor::{Carried, CarriedDescriptor, Local, LocalDescriptor, MAX_
 use crate::engine::{Engine, OpenFile, StandIn, shown, window_size};
 use crate::messages::{ProgramKey, StreamId, TerminalAttributes, TerminalSize};
 use crate::reading::Pipe;
+use crate::sockets::{Relay, Then};
 use crate::transport::AttachRequest;
 
 /// Status flags that a home may ask for.
@@ -98,7 +99,7 @@ impl Importer {
             return Err(ImportError::Malformed(-1));
         }
         let mut made: Vec<(i32, Made)> = Vec::with_capacity(descriptors.len());
-        let mut files = Vec::new();
+        let (mut files, mut sockets) = (Vec::new(), Vec::new());
         for CarriedDescriptor { number, what } in descriptors {
             let known = |wanted: i32| made.iter().any(|(number, _)| *number == wanted);
             if number < 0 || known(number) {
@@ -109,6 +110,13 @@ impl Importer {
                     Made::Ready(Local::DuplicateOf(other))
                 }
                 Carried::DuplicateOf(_) => return Err(ImportError::Malformed(number)),
+                Carried::Socket { stream, looks } => {
+                    let made = self.engine.stand_in_socket((program, stream), number, looks);
+                    let (theirs, stand_in) =
+                        made.map_err(|error| ImportError::Failed { number, error })?;
+                    sockets.push(stand_in);
+                    Made::Ready(Local::Fd(theirs))
+                }
                 what => {
                     self.make(from, what).map_err(|error| ImportError::Failed { number, error })?
                 }
@@ -122,14 +130,20 @@ impl Importer {
             };
             made.push((number, one));
         }
-        self.start(from, program, made, files)
+        let locals = self.start(from, program, made, files, !sockets.is_empty())?;
+        for stand_in in sockets {
+            self.engine.sockets.tell(move |relay| relay.enter_stand_in(stand_in));
+        }
+        Ok(locals)
     }
 
     /// Makes one, without anything that outlives an error.
     fn make(&self, from: u16, what: Carried) -> Result<Made, SysError> {
         match what {
             // Taken care of by the caller.
-            Carried::DuplicateOf(_) => Err(SysError::new("import", libc::EINVAL)),
+            Carried::DuplicateOf(_) | Carried::Socket { .. } => {
+                Err(SysError::new("import", libc::EINVAL))
+            }
             Carried::Output { stream, flags, credit, owner } => {
                 let (ours, theirs) = pipe::pair(PipeFlags { nonblocking: false, packet: true })?;
                 self.prepare(&ours, &theirs, flags, owner)?;
@@ -239,6 +253,7 @@ impl Importer {
         program: ProgramKey,
         made: Vec<(i32, Made)>,
         files: Vec<OpenFile>,
+        sockets: bool,
     ) -> Result<Vec<LocalDescriptor>, ImportError> {
         let mut files = files;
         self.engine.locked(|state, effects| {
@@ -265,7 +280,7 @@ impl Importer {
                 }
             }
             state.away_files(program, std::mem::take(&mut files));
-            state.away_expect(program);
+            state.away_expect(program, sockets);
             Ok(locals)
         })
     }
@@ -290,16 +305,40 @@ impl Importer {
         })
     }
 
+    /// The program exists as the process with this pid outside: from now on it is seen when it closes a socket.
+    pub fn body_exists(&self, program: ProgramKey, process: u32) {
+        self.with_sockets(program, move |relay| relay.body_exists(program, process));
+    }
+
+    /// A signal has ended the body; [`Importer::body_ended`] follows. Its end will not wait for room in a socket.
+    pub fn body_killed(&self, program: ProgramKey) {
+        self.with_sockets(program, move |relay| relay.body_killed(program));
+    }
+
+    /// Has something done with a program's sockets, if it has any; else `job` is dropped.
+    fn with_sockets(&self, program: ProgramKey, job: impl FnOnce(&mut Relay) + Send + 'static) {
+        if self.engine.locked(|state, _| state.away_has_sockets(program)) {
+            self.engine.sockets.tell(job);
+        }
+    }
+
     /// The body has ended and its descriptors are closed (its exit was reported): sends what it wrote
     /// and says what it read. Home's drain ends with it. `sent` is called, by whatever thread and
     /// perhaps before this returns, when all of it is on its way (or the home is gone); it must not
     /// block. A body whose output nobody takes waits here, as it would have waited in its last write.
     pub fn body_ended(&self, program: ProgramKey, sent: impl FnOnce() + Send + 'static) {
-        self.engine.body_ended(program, Box::new(sent));
+        let engine = Arc::clone(&self.engine);
+        // Sockets first: the rest ends with the message that all has been sent.
+        let rest = Then::new(move || engine.body_ended(program, Box::new(sent)));
+        self.with_sockets(program, move |relay| {
+            relay.body_ended(program);
+            drop(rest);
+        });
     }
 
     /// The program never ran here: closes everything made for it.
     pub fn abort(&self, program: ProgramKey) {
+        self.with_sockets(program, move |relay| relay.discard(program));
         self.engine.locked(|state, effects| state.away_abort(program, effects));
     }
 }

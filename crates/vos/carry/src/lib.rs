@@ -10,6 +10,7 @@
 //! | write end of a pipe | a local pipe, emptied into home's as there is room in it |
 //! | read end of a pipe | a local pipe, filled with copies; home's is emptied as the body reads |
 //! | the same for a second program, or with the write end | a file whose every read is done at home |
+//! | end of a `socketpair` of streams | an end of a local pair: written like the one, read like the other |
 //! | terminal | a local pseudo terminal, emptied into home's; typed input comes when it is waited for |
 //! | regular file | kept open at home, read and written there ([`SharedDescription`]) |
 //! | FIFO of the tree | as a pipe |
@@ -37,6 +38,7 @@ mod importer;
 pub mod memory;
 pub mod messages;
 mod reading;
+mod sockets;
 #[cfg(test)]
 mod test_random;
 mod transport;
@@ -63,6 +65,9 @@ pub use messages::{
     Position, ProgramKey, StreamId, TerminalAttributes, TerminalSize,
 };
 pub use reading::Wake;
+pub use sockets::{
+    MAX_SOCKET_DATA, MAX_SOCKETS, Maker, Parcel, SocketHost, SocketLooks, SocketNote,
+};
 pub use transport::{AttachRequest, Attacher, CarryTransport, NoAttacher, NodeGone};
 
 use dvs_sys::error::SysError;
@@ -161,6 +166,11 @@ impl Carrier {
         self.engine.watch_terminals(host);
     }
 
+    /// From now on programs that inherit an end of a `socketpair` can be placed, and placed here.
+    pub fn carry_sockets(&self, host: Arc<dyn SocketHost>) {
+        self.engine.sockets.begin(host);
+    }
+
     /// Whether the terminal with this device number stands in for one of another node.
     #[must_use]
     pub fn is_stand_in(&self, device: u64) -> bool {
@@ -211,7 +221,8 @@ impl Carrier {
     #[must_use]
     pub fn counts(&self) -> Counts {
         let (exported, imported, descriptions) = self.engine.counts();
-        Counts { exported, imported, descriptions }
+        let (reals, stand_ins) = self.engine.sockets.counts();
+        Counts { exported: exported + reals, imported: imported + stand_ins, descriptions }
     }
 
     /// Ends all streams and threads; everything later does nothing.

@@ -5,10 +5,11 @@
 //! of one pair of nodes arrive in the order in which they were posted, or the peer is gone.
 
 use crate::fifo::{FifoId, FifoMessage};
+use crate::sockets::{MAX_SOCKET_DATA, SocketNote};
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol; leads every encoded message.
-pub const PROTOCOL: u8 = 4;
+pub const PROTOCOL: u8 = 5;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Bytes of stream data that one message carries at most; small, so that streams take turns.
@@ -34,6 +35,16 @@ pub struct ProgramKey {
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
 )]
 pub struct StreamId(pub u64);
+
+impl StreamId {
+    /// The bits below those that say which node has given a number.
+    pub(crate) const OWN_BITS: u32 = 48;
+
+    /// The node that has given it.
+    pub(crate) fn node(self) -> u16 {
+        (self.0 >> Self::OWN_BITS) as u16
+    }
+}
 
 /// An open file description kept at home; the home's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -348,6 +359,13 @@ pub enum CarryMessage {
         /// What.
         what: FifoMessage,
     },
+    /// About an inherited socket.
+    Socket {
+        /// Which.
+        stream: StreamId,
+        /// What.
+        note: SocketNote,
+    },
 }
 
 /// A message could not be decoded; the sender is broken or hostile.
@@ -407,6 +425,11 @@ impl CarryMessage {
                 if !records.is_empty() && (sum != bytes.len() || !each) {
                     return Err(MessageError::Bound("records"));
                 }
+            }
+            CarryMessage::Socket { note: SocketNote::Data { bytes, .. }, .. }
+                if bytes.is_empty() || bytes.len() > MAX_SOCKET_DATA =>
+            {
+                return Err(MessageError::Bound("bytes"));
             }
             CarryMessage::DescriptionRequest { operation, .. } => match operation {
                 DescriptionOperation::Read { length, .. }
@@ -492,6 +515,11 @@ mod tests {
         ] {
             let message = CarryMessage::StreamData { stream: StreamId(1), records, bytes };
             assert!(matches!(CarryMessage::decode(&message.encode()), Err(MessageError::Bound(_))));
+        }
+        for length in [0, MAX_SOCKET_DATA + 1] {
+            let note = SocketNote::Data { bytes: vec![0; length], parcel: None };
+            let message = CarryMessage::Socket { stream: StreamId(1), note };
+            assert_eq!(CarryMessage::decode(&message.encode()), Err(MessageError::Bound("bytes")));
         }
         let read = CarryMessage::DescriptionRequest {
             request: 1,

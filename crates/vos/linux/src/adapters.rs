@@ -151,7 +151,13 @@ impl Carry for Carrier {
         })
     }
 
-    fn body_ready(&self, program: ProgramKey, duplicate: &dyn Fn(i32) -> Option<OwnedFd>) -> bool {
+    fn body_ready(
+        &self,
+        program: ProgramKey,
+        process: u32,
+        duplicate: &dyn Fn(i32) -> Option<OwnedFd>,
+    ) -> bool {
+        self.importer().body_exists(program, process);
         self.importer().body_ready(program, duplicate)
     }
 
@@ -159,7 +165,10 @@ impl Carry for Carrier {
         self.importer().abort(program);
     }
 
-    fn body_ended(&self, program: ProgramKey) {
+    fn body_ended(&self, program: ProgramKey, killed: bool) {
+        if killed {
+            self.importer().body_killed(program);
+        }
         self.importer().body_ended(program, || ());
     }
 

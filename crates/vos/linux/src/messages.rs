@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 6;
+pub const VERSION: u16 = 7;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 

@@ -153,7 +153,7 @@ pub trait Carry: Send + Sync {
     fn release(&self, program: ProgramKey);
     /// At home: the program and its ghost are over.
     fn finished(&self, program: ProgramKey);
-    /// Away: what the program gets.
+    /// Away: what the program gets. Waits for the launcher if there is a socket among it.
     ///
     /// # Errors
     /// errno.
@@ -163,9 +163,14 @@ pub trait Carry: Send + Sync {
         program: ProgramKey,
         descriptors: Vec<CarriedDescriptor>,
     ) -> Result<Vec<LocalDescriptor>, i32>;
-    /// Away: the program is held, and has its descriptors; `duplicate` gives a copy of one by its
-    /// number. False: it should not run here.
-    fn body_ready(&self, program: ProgramKey, duplicate: &dyn Fn(i32) -> Option<OwnedFd>) -> bool;
+    /// Away: the program is held as `process` (its pid outside), and has its descriptors; `duplicate` gives a
+    /// copy of one by its number. False: it should not run here.
+    fn body_ready(
+        &self,
+        program: ProgramKey,
+        process: u32,
+        duplicate: &dyn Fn(i32) -> Option<OwnedFd>,
+    ) -> bool;
     /// Away: the program was not started.
     fn discard(&self, program: ProgramKey);
     /// At home: size or attributes of the program's terminal may have changed.
@@ -180,8 +185,8 @@ pub trait Carry: Send + Sync {
         attributes: TerminalAttributes,
         flush: bool,
     ) -> Option<Result<(), i32>>;
-    /// Away: the program ended, and what it had open is closed.
-    fn body_ended(&self, program: ProgramKey);
+    /// Away: the program ended, by a signal if `killed`, and what it had open is closed.
+    fn body_ended(&self, program: ProgramKey, killed: bool);
     /// A node is gone.
     fn node_gone(&self, node: u16);
 }

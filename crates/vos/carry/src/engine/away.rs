@@ -69,6 +69,8 @@ pub(super) struct Body {
     streams: Vec<Name>,
     /// Its shared files.
     pub(super) files: Vec<OpenFile>,
+    /// It has sockets.
+    sockets: bool,
     /// The body has ended; whom to tell that what it wrote has been sent.
     ended: Option<Sent>,
 }
@@ -154,8 +156,13 @@ impl State {
     }
 
     /// The end of this program will be told to its home, whatever it has open.
-    pub(crate) fn away_expect(&mut self, program: ProgramKey) {
-        self.away.bodies.entry(program).or_default();
+    pub(crate) fn away_expect(&mut self, program: ProgramKey, sockets: bool) {
+        self.away.bodies.entry(program).or_default().sockets = sockets;
+    }
+
+    /// Whether a program has sockets.
+    pub(crate) fn away_has_sockets(&self, program: ProgramKey) -> bool {
+        self.away.bodies.get(&program).is_some_and(|body| body.sockets)
     }
 
     fn away_insert(&mut self, name: Name, stream: Stream) {

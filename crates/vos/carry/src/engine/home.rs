@@ -62,6 +62,8 @@ pub(super) struct Placed {
     marks: Option<Vec<(StreamId, u64)>>,
     /// Offsets that are being set and files that are being closed (see `offsets`).
     pub(super) moving: usize,
+    /// It has sockets, which are drained after all else.
+    sockets: bool,
     lost: bool,
     done: Option<Done>,
 }
@@ -91,7 +93,7 @@ impl Home {
     /// Numbers of this node alone: of two nodes that place programs on each other each numbers its own
     /// streams, and a message about one must not be taken for one about the other's.
     pub(super) fn new(node: u16) -> Self {
-        Home { next: u64::from(node) << 48, ..Home::default() }
+        Home { next: u64::from(node) << StreamId::OWN_BITS, ..Home::default() }
     }
 
     pub(super) fn number(&mut self) -> u64 {
@@ -155,6 +157,21 @@ impl State {
         self.home.streams.insert(stream, Stream { to, program, fd, key, events: ONCE, kind });
         self.home.placed(program, to).streams.push(stream);
         Ok(stream)
+    }
+
+    /// A number for a socket.
+    pub(crate) fn home_stream_number(&mut self) -> StreamId {
+        StreamId(self.home.number())
+    }
+
+    /// A program has a socket.
+    pub(crate) fn home_socket(&mut self, to: u16, program: ProgramKey) {
+        self.home.placed(program, to).sockets = true;
+    }
+
+    /// Whether it has.
+    pub(crate) fn home_has_sockets(&self, program: ProgramKey) -> bool {
+        self.home.programs.get(&program).is_some_and(|placed| placed.sockets)
     }
 
     /// Keeps a description for the other side.
@@ -516,7 +533,11 @@ impl State {
     /// Calls `done` once all output of the ended body is written.
     pub(crate) fn home_drain(&mut self, program: ProgramKey, done: Done, effects: &mut Effects) {
         match self.home.programs.get_mut(&program) {
-            Some(placed) if !placed.streams.is_empty() || !placed.descriptions.is_empty() => {
+            Some(placed)
+                if placed.sockets
+                    || !placed.streams.is_empty()
+                    || !placed.descriptions.is_empty() =>
+            {
                 placed.done = Some(done);
                 self.home_check_drain(program, effects);
             }

@@ -144,7 +144,7 @@ fn is_programs_own(errno: i32) -> bool {
 
 impl Personality {
     /// A home node asks for a program to be held; `answer` is called when it is, or cannot be. Waits
-    /// for nothing.
+    /// for nothing but the making of sockets.
     pub(crate) fn prepare(self: &Arc<Self>, from: u16, prepare: Prepare, answer: Answered) {
         let Prepare { placement, lowest_open, spec, group, session, descriptors } = prepare;
         let key = Key { home: from, placement };
@@ -216,10 +216,11 @@ impl Personality {
             }
         };
         let handle = OnceCell::new();
-        let ready = self.carry.body_ready(Personality::away_key(key), &|number| {
-            let handle = handle.get_or_init(|| pidfd_open(launched.host_pid).ok());
-            duplicate_descriptor(handle.as_ref()?, number).ok()
-        });
+        let ready =
+            self.carry.body_ready(Personality::away_key(key), launched.host_pid, &|number| {
+                let handle = handle.get_or_init(|| pidfd_open(launched.host_pid).ok());
+                duplicate_descriptor(handle.as_ref()?, number).ok()
+            });
         if !ready {
             log::debug!("the open files of {key:?} cannot be watched here");
             self.launcher.abort(body.id);
@@ -340,7 +341,7 @@ impl Personality {
     }
 
     fn report_end(self: &Arc<Self>, key: Key, status: i32) {
-        self.carry.body_ended(Personality::away_key(key));
+        self.carry.body_ended(Personality::away_key(key), libc::WIFSIGNALED(status));
         self.away_event(Event::Exited(key, status));
     }
 

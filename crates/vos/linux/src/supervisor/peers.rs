@@ -4,7 +4,8 @@ use super::Personality;
 use super::bodies::{Answered, TakenSignal};
 use crate::core::away::{self, Key};
 use crate::core::home;
-use crate::messages::{Answer, Note, Request, decode, encode};
+use crate::messages::{Answer, Note, Prepare, Request, decode, encode};
+use dvs_carry::Carried;
 use dvs_sys::ghost::Order;
 use std::sync::Arc;
 
@@ -18,6 +19,11 @@ fn encoded(answer: &Answer) -> Vec<u8> {
     encode(answer).unwrap_or_default()
 }
 
+/// Their stand-ins are made by the launcher, which may wait for the thread that brings requests.
+fn has_sockets(prepare: &Prepare) -> bool {
+    prepare.descriptors.iter().any(|one| matches!(one.what, Carried::Socket { .. }))
+}
+
 impl Personality {
     /// A request of another node's personality. Never waits: the answer comes from another thread.
     pub fn handle_call(self: &Arc<Self>, from: u16, bytes: &[u8], reply: Reply) {
@@ -27,7 +33,7 @@ impl Personality {
         };
         let request = match request {
             // Waits for nothing, and a change of threads costs as much as the rest of it.
-            Request::Prepare(prepare) if bytes.len() <= MAX_AT_ONCE => {
+            Request::Prepare(prepare) if bytes.len() <= MAX_AT_ONCE && !has_sockets(&prepare) => {
                 self.prepare(from, *prepare, Box::new(move |answer| reply(encoded(&answer))));
                 return;
             }

@@ -1,0 +1,73 @@
+//! Who has a socket open, as `/proc` shows it.
+
+use std::path::PathBuf;
+
+use dvs_sys::task;
+
+/// Most descriptors and threads that one search looks at.
+const MAX_LOOKED_AT: usize = 1 << 16;
+
+/// A descriptor of a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Holder {
+    /// Its pid outside.
+    pub(super) process: u32,
+    pub(super) number: u32,
+}
+
+impl Holder {
+    /// Whether it is the socket with this inode number.
+    pub(super) fn has(self, inode: u64) -> bool {
+        task::link(self.process, &format!("fd/{}", self.number))
+            .is_ok_and(|link| link == format!("socket:[{inode}]").as_bytes())
+    }
+}
+
+/// Looks among a program and its descendants, then among the orphans that `reaper` has: in this order a socket is
+/// found also if it is inherited meanwhile, or its holder's parent ends.
+pub(super) fn find(inode: u64, program: Option<u32>, reaper: u32) -> Option<Holder> {
+    search(inode, [reaper].into_iter().chain(program).collect(), MAX_LOOKED_AT)
+}
+
+fn search(inode: u64, mut waiting: Vec<u32>, mut left: usize) -> Option<Holder> {
+    while let Some(process) = waiting.pop() {
+        for number in numbers(process, "fd") {
+            left = left.checked_sub(1)?;
+            let holder = Holder { process, number };
+            if holder.has(inode) {
+                return Some(holder);
+            }
+        }
+        for thread in numbers(process, "task") {
+            left = left.checked_sub(1)?;
+            let children = task::text(process, &format!("task/{thread}/children"));
+            let children = String::from_utf8(children.unwrap_or_default()).unwrap_or_default();
+            waiting.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
+        }
+    }
+    None
+}
+
+/// The names in a folder of a process.
+fn numbers(process: u32, folder: &str) -> impl Iterator<Item = u32> {
+    let entries = PathBuf::from(format!("/proc/{process}/{folder}")).read_dir();
+    let entries = entries.into_iter().flatten().map_while(Result::ok);
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    #[test]
+    fn a_search_is_bounded() {
+        let (socket, _peer) = UnixStream::pair().unwrap();
+        let inode = dvs_sys::stat::fstat(&socket).unwrap().inode;
+        let (process, number) = (std::process::id(), socket.as_raw_fd().cast_unsigned());
+        assert_eq!(search(inode, vec![process], MAX_LOOKED_AT), Some(Holder { process, number }));
+        assert_eq!(search(inode, vec![process], 1), None);
+    }
+}
