@@ -302,14 +302,13 @@ impl Hooks for TreeHooks {
             mode,
             owner,
         });
-        if let Err(errno) = datagrams.made(pid, file)
-            && exists
-        {
-            log::debug!("a socket that other nodes do not find: errno {errno}");
-            if let Some(personality) = self.personality() {
-                personality.shares_socket();
+        let personality = self.personality.get().cloned().unwrap_or_default();
+        datagrams.made(pid, file, move |errno| {
+            if exists {
+                log::debug!("a socket that other nodes do not find: errno {errno}");
+                personality.upgrade().inspect(|personality| personality.shares_socket());
             }
-        }
+        });
     }
 
     fn shared_memory_seen(&self, _pid: u32, _writable: bool) {

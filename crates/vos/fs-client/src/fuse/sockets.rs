@@ -112,7 +112,7 @@ impl Session {
         Ok(Answer::Body)
     }
 
-    /// MKNOD of a socket that others are to hear of: answered when they have.
+    /// MKNOD of a socket that others are to hear of: answered when they have, or are slow to.
     pub(super) fn make_socket(
         self: &Arc<Self>,
         device: &Arc<Device>,

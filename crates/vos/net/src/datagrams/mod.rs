@@ -36,6 +36,11 @@ pub const MAX_SOCKETS: usize = 4096;
 pub const MAX_ASKED: usize = 64;
 /// How long the end of a program waits for what it has sent.
 const SETTLE_LIMIT: Duration = Duration::from_secs(5);
+/// How long a bind keeps its folder locked for the other nodes. They may be waiting for that very lock, here and there
+/// at once: to tell a watcher, or to connect to a socket in the folder.
+const LOCK_LIMIT: Duration = Duration::from_millis(250);
+/// Most names that are being told of; a further bind waits for its own to the end.
+const MAX_MAKING: usize = 16;
 /// Epoll keys of the thread's own descriptors; sockets have rising numbers.
 const WAKE: u64 = u64::MAX;
 const CLOSINGS: u64 = u64::MAX - 1;
@@ -138,8 +143,10 @@ struct State {
     own: HashMap<u64, Own>,
     /// Threads in the call that binds one of them.
     binding: HashMap<u32, u64>,
-    /// Those of them whose file is being made.
-    making: BTreeSet<u32>,
+    /// Those of them whose file is being made, each with a number for that.
+    makers: HashMap<u32, u64>,
+    /// These numbers, until the file leads to its socket everywhere.
+    making: BTreeSet<u64>,
     stand_ins: HashMap<SocketId, Arc<StandIn>>,
     slots: HashMap<u64, Slot>,
     /// Stand-ins that may have something.
@@ -327,25 +334,43 @@ impl Datagrams {
         let mut state = self.state();
         let binds = state.binding.contains_key(&thread);
         if binds {
-            state.making.insert(thread);
+            let making = *state.makers.entry(thread).or_insert_with(|| self.number());
+            state.making.insert(making);
         }
         binds
     }
 
     /// The file of the socket that a thread binds exists, or errno: it does not, or others cannot be led to it.
-    /// Returns when programs everywhere find it.
-    ///
-    /// # Errors
-    /// errno: not everybody will.
-    pub fn made(self: &Arc<Self>, thread: u32, file: Result<File, i32>) -> Result<(), i32> {
-        let number = self.state().binding.remove(&thread).ok_or(libc::ESRCH);
-        let offered = number.and_then(|number| {
-            let place = Place::Tree(file?);
-            self.offer(number, place, || Ok(()))
-        });
-        self.state().making.remove(&thread);
-        self.made.notify_all();
-        offered
+    /// Returns when programs everywhere find it, or after a short time; who looks at the file elsewhere waits for the
+    /// rest ([`Datagrams::meet`]). `failed` is called, perhaps later, with an errno if not everybody will.
+    pub fn made(
+        self: &Arc<Self>,
+        thread: u32,
+        file: Result<File, i32>,
+        failed: impl Fn(i32) + Clone + Send + 'static,
+    ) {
+        let (number, making, has_room) = {
+            let mut state = self.state();
+            let number = state.binding.remove(&thread).ok_or(libc::ESRCH);
+            (number, state.makers.remove(&thread), state.making.len() <= MAX_MAKING)
+        };
+        let datagrams = Arc::clone(self);
+        let offer = move || {
+            let offer = |number| match datagrams.offer(number, Place::Tree(file?), || Ok(())) {
+                // It has been closed meanwhile.
+                Err(libc::ESRCH) => Ok(()),
+                offered => offered,
+            };
+            number.and_then(offer).unwrap_or_else(&failed);
+            datagrams.state().making.retain(|other| Some(*other) != making);
+            datagrams.made.notify_all();
+        };
+        let apart = std::thread::Builder::new().name("net-offer".into());
+        if !has_room || apart.spawn(offer.clone()).is_err() {
+            return offer();
+        }
+        let goes_on = |state: &mut State| making.is_some_and(|it| state.making.contains(&it));
+        drop(self.made.wait_timeout_while(self.state(), LOCK_LIMIT, goes_on));
     }
 
     /// A program has found the file of a socket: returns when that leads to the socket, if it is one of datagrams of

@@ -380,7 +380,9 @@ fn who_finds_the_file_of_a_socket_waits_until_that_leads_to_it() {
             std::thread::yield_now();
         }
         made.store(true, Ordering::SeqCst);
-        assert_eq!(one.made(7, Err(libc::EEXIST)), Err(libc::EEXIST));
+        let (failed, errno) = channel();
+        one.made(7, Err(libc::EEXIST), move |errno| failed.send(errno).unwrap());
+        assert_eq!(errno.recv(), Ok(libc::EEXIST));
     });
     assert!(!one.makes(7));
 }
