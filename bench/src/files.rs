@@ -1,5 +1,6 @@
 //! The file system: the same calls and programs on the host's own file system, in a container at
-//! home, and on another node of three. All in the same folder, which is shared with the container.
+//! home, and on another node of three. All in the same folder, which is shared with the container,
+//! unless they are in its own `/tmp`.
 
 use crate::Bench;
 use crate::figures::{Compare, Report, Series};
@@ -36,11 +37,17 @@ struct Load {
     goals: [Option<&'static str>; 2],
 }
 
-const LOADS: [Load; 6] = [
+const LOADS: [Load; 7] = [
     Load {
         title: "tar xf of 2,000 small files",
         prepare: "rm -rf unpacked; mkdir unpacked",
         command: "exec tar -xf tree.tar -C unpacked",
+        goals: [Some("×3"), Some("×5")],
+    },
+    Load {
+        title: "tar xf of the same into /tmp, where directories are leased",
+        prepare: "cd ${TMPDIR:-/tmp}; rm -rf unpacked; mkdir unpacked",
+        command: "exec tar -xf tree.tar -C ${TMPDIR:-/tmp}/unpacked",
         goals: [Some("×3"), Some("×5")],
     },
     Load {
@@ -105,7 +112,7 @@ fn goals_of_call(name: &str) -> [Option<&'static str>; 2] {
     match name {
         "stat" | "read 4 KiB" | "exec" => [Some("×1.2"), Some("×1.2")],
         "open and close" => [Some("×8"), Some("×8")],
-        "create and unlink" => [None, Some("100 µs")],
+        "create and unlink" | "create and unlink in /tmp" => [None, Some("100 µs")],
         _ => [None, None],
     }
 }
@@ -195,7 +202,9 @@ fn run(
     words: &[&str],
 ) -> anyhow::Result<String> {
     let mut command = if options.is_empty() {
-        bench.dvs.native("./measure")
+        let mut command = bench.dvs.native("./measure");
+        command.env("TMPDIR", folder);
+        command
     } else {
         let mut command = bench.dvs.dvs();
         command.arg("run").args(options).arg("--");

@@ -175,6 +175,14 @@ fn files() -> std::io::Result<()> {
         std::fs::File::create(&name)?;
         std::fs::remove_file(&name)
     })?;
+    let private = std::env::temp_dir().join(format!("calls{number}"));
+    std::fs::create_dir(&private)?;
+    let name = private.join("new");
+    least_of_files("create and unlink in /tmp", || {
+        std::fs::File::create(&name)?;
+        std::fs::remove_file(&name)
+    })?;
+    std::fs::remove_dir(&private)?;
     let written = std::fs::File::create(format!("calls/below/written{number}"))?;
     least_of_files("write 4 KiB", || written.write_all_at(&page, 0))?;
     let mut least = f64::INFINITY;

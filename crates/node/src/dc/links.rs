@@ -58,7 +58,8 @@ pub fn connect_files(
 ) -> Result<Arc<Client>, ClientError> {
     let poster = Poster::new(endpoint.clone(), Lane::Small);
     let transport = Arc::new(RemoteFiles { endpoint: endpoint.clone(), server, poster });
-    let client = Client::connect(transport, id, ClientOptions::default())?;
+    let client =
+        Client::connect(transport, id, ClientOptions { leases: true, ..ClientOptions::default() })?;
     let weak = Arc::downgrade(&client);
     endpoint.set_handler(move |message| {
         let Some(client) = weak.upgrade().filter(|_| message.kind == MessageKind::Post) else {
@@ -84,6 +85,7 @@ fn lane_of(operation: &Operation) -> Lane {
         Operation::Read { .. }
         | Operation::Write { .. }
         | Operation::WriteBack { .. }
+        | Operation::Commit { .. }
         | Operation::ReadDirectory { .. } => Lane::Bulk,
         _ => Lane::Small,
     }

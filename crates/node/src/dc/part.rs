@@ -514,7 +514,12 @@ impl Part {
     /// # Errors
     /// A sentence.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), Failure> {
-        self.container.freeze(frozen).map_err(|errno| {
+        let done = self.container.freeze(frozen);
+        if frozen {
+            // A snapshot may follow.
+            self.client.write_back_all();
+        }
+        done.map_err(|errno| {
             Failure::new(format!(
                 "container {} on node {} cannot be {}: {}",
                 self.description.name,

@@ -19,7 +19,7 @@ pub const MAX_CONTENTS: usize = 65_536;
 pub const MAX_LOG: usize = 1024;
 
 /// File capabilities: asked for by each exec, each `chown` and, by old kernels, each write.
-const CAPABILITY: &[u8] = b"security.capability";
+pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
 /// Extended attributes that are asked for again and again (by each exec, by `ls -l`) and that hardly
 /// any file has. Setting one makes the attributes stale, so their absence is kept with these.

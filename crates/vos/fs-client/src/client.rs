@@ -4,10 +4,11 @@ mod hidden;
 mod parking;
 
 use crate::attach::WaitingTable;
-use crate::cache::{Cache, KeptName, Mark, Until};
+use crate::cache::{CAPABILITY, Cache, KeptName, Mark, Until};
 use crate::deferred::{self, DeferredTable};
 use crate::fifo::FifoNames;
 use crate::gather::Gathering;
+use crate::leasing::Leasing;
 use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
@@ -39,6 +40,9 @@ pub struct ClientOptions {
     /// How long a file that was made here counts as new: only its maker's, as long as nobody asks for it.
     /// (The host's programs may write to it, too, which is seen after this time.)
     pub new_for: Duration,
+    /// Whether it asks for leases of directories, which pays where the server is on another node. One that is not used
+    /// for `new_for` is given back.
+    pub leases: bool,
 }
 
 impl Default for ClientOptions {
@@ -48,6 +52,7 @@ impl Default for ClientOptions {
             attempts: 8,
             first_pause: Duration::from_millis(10),
             new_for: Duration::from_secs(1),
+            leases: false,
         }
     }
 }
@@ -117,6 +122,7 @@ pub struct Client {
     fifos: Mutex<FifoNames>,
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
+    pub(crate) leasing: Leasing,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
@@ -160,6 +166,7 @@ impl Client {
             fifos: Mutex::default(),
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
+            leasing: Leasing::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),
             invalidators: RwLock::default(),
@@ -394,16 +401,31 @@ impl Client {
             }
         }
         let (mark, sent) = (self.cache.lock().unwrap().mark(), self.now());
-        let reply = self
-            .exchange(sequence, credentials, &operation)
-            .unwrap_or_else(|_| Reply::new(sequence, Err(libc::EIO)));
+        let here = self.answer_leased(credentials, &operation);
+        let asks = here.is_none();
+        let reply = match here {
+            Some(reply) => {
+                self.close_number(sequence);
+                reply
+            }
+            None => self
+                .exchange(sequence, credentials, &operation)
+                .unwrap_or_else(|_| Reply::new(sequence, Err(libc::EIO))),
+        };
         let now = self.now();
-        let answer = settle(&mut self.cache.lock().unwrap(), mark, (sent, now), &operation, reply)?;
+        let answer = settle(&mut self.cache.lock().unwrap(), mark, (sent, now), &operation, reply);
+        if asks {
+            self.note_for_leases(&operation);
+        }
+        let answer = answer?;
         if let Outcome::Created { entry, handle, delegated: true, .. } = &answer.outcome
             && let (Some(attributes), Operation::Create { parent, name, flags, .. }) =
-                (entry.attributes, operation)
+                (entry.attributes, &operation)
         {
-            self.gather(credentials, (parent, name), attributes, (*handle, flags), mark);
+            self.gather(credentials, (*parent, name.clone()), attributes, (*handle, *flags), mark);
+        }
+        if asks {
+            self.lease_after(&operation);
         }
         Ok(answer)
     }
@@ -483,7 +505,7 @@ impl Client {
         let (now, cache) = (self.now(), self.cache.lock().unwrap());
         let bits = libc::S_ISUID | libc::S_ISGID;
         cache.attributes(now, inode).is_some_and(|(it, _)| it.mode & bits == 0)
-            && cache.absent_xattr(now, inode, b"security.capability").is_some()
+            && cache.absent_xattr(now, inode, CAPABILITY).is_some()
     }
 
     /// This moment, for [`Client::has_changed_since`].
@@ -659,6 +681,9 @@ impl Client {
         if let Some(errno) = absent {
             return Err(errno);
         }
+        if name == CAPABILITY && self.delegated(inode).is_some() {
+            return Err(libc::ENODATA);
+        }
         let operation = Operation::GetXattr { inode, name: name.to_vec() };
         match self.perform(credentials, operation) {
             Ok(Answer { outcome: Outcome::Data(value), .. }) => Ok(value),
@@ -731,13 +756,20 @@ impl Client {
 
     /// Does an operation of the client's own whose answer says nothing.
     pub(crate) fn tell(&self, operation: &Operation) {
-        let sequence = self.open_number();
-        let _ = self.exchange(sequence, OWN, operation);
+        let forgets = matches!(operation, Operation::Forget { .. });
+        if !forgets || self.answer_leased(OWN, operation).is_none() {
+            let _ = self.exchange(self.open_number(), OWN, operation);
+        }
     }
 
     /// Milliseconds of this client's life.
     pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// The same in microseconds.
+    pub(crate) fn microseconds(&self) -> u64 {
+        u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     fn post(&self, operation: Operation) {
@@ -757,7 +789,7 @@ impl Client {
     }
 
     /// Sends a request until it is answered or given up; its number is closed afterwards.
-    fn exchange(
+    pub(crate) fn exchange(
         &self,
         sequence: u64,
         credentials: Credentials,

@@ -21,9 +21,9 @@
 use crate::cache::{Mark, Until};
 use crate::client::{Answer, Client};
 use crate::held::Held;
+use crate::predict::{apply, is_plain, is_predictable};
 use dvs_fs::messages::{
     AttributeChanges, Attributes, Credentials, Handle, InodeId, Lease, Operation, Outcome,
-    TimeChange,
 };
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -217,7 +217,7 @@ impl Client {
             }
             Operation::WriteBack { .. } => {}
             operation => {
-                for inode in named(operation).into_iter().flatten() {
+                for inode in operation.objects().into_iter().flatten() {
                     let Some(file) = self.gathering.get(inode) else { continue };
                     if let Way::Here(answer) = self.on_file(&file, operation)? {
                         return Ok(Some(*answer));
@@ -272,7 +272,8 @@ impl Client {
             Operation::Write { offset, append, data, .. }
                 if data.len() <= MAX_PIECE && is_plain(state.attributes.mode) =>
             {
-                if let Some(errno) = state.error.take() {
+                if let Some(errno) = state.error.take().or_else(|| self.leasing.failure(file.inode))
+                {
                     return Err(errno);
                 }
                 // Times that were set must not hide that it was written to later.
@@ -302,7 +303,9 @@ impl Client {
                 let data = state.read(*offset, *length);
                 Ok(Way::Here(Box::new(self.answer_here(Outcome::Data(data)))))
             }
-            Operation::SetAttributes { changes, .. } if state.can_hold(changes) => {
+            Operation::SetAttributes { changes, .. }
+                if is_predictable(changes, &state.attributes) =>
+            {
                 self.begin(file, &mut state);
                 self.keep_held(file.inode, &mut state.kept, || Held::Change(*changes));
                 state.change(changes);
@@ -357,7 +360,7 @@ impl Client {
         let Some(file) = self.gathering.get(inode) else { return Ok(()) };
         let mut state = file.state.lock().unwrap();
         self.write_back(&file, &mut state)?;
-        state.error.take().map_or(Ok(()), Err)
+        state.error.take().or_else(|| self.leasing.failure(inode)).map_or(Ok(()), Err)
     }
 
     /// From now on every write to a file goes to the server at once.
@@ -414,6 +417,7 @@ impl Client {
         for file in self.gathering.those(|_| true) {
             self.write_back_of(&file, true);
         }
+        self.commit();
     }
 
     fn write_back(&self, file: &File, state: &mut State) -> Result<(), i32> {
@@ -447,25 +451,20 @@ impl Client {
     }
 
     /// Whether there is a thread that obeys recalls.
-    fn start_gathering(&self) -> bool {
+    pub(crate) fn start_gathering(&self) -> bool {
         let mut work = self.gathering.work.lock().unwrap();
         work.started = work.started || start(self.itself(), Arc::clone(&self.gathering)).is_ok();
         work.started
     }
 
     /// Lets the thread look after what is held back.
-    fn watch_gathered(&self) {
+    pub(crate) fn watch_gathered(&self) {
         let mut work = self.gathering.work.lock().unwrap();
         if !work.looks {
             work.looks = true;
             self.gathering.changed.notify_all();
         }
     }
-}
-
-/// Whether a mode has neither set-id bits nor the sticky one.
-fn is_plain(mode: u32) -> bool {
-    mode & 0o7000 == 0
 }
 
 impl State {
@@ -517,60 +516,17 @@ impl State {
         known.get(from..to).unwrap_or_default().to_vec()
     }
 
-    /// Whether the server will surely do this, and leave the attributes as they are predicted here.
-    fn can_hold(&self, changes: &AttributeChanges) -> bool {
-        let AttributeChanges { mode, uid, gid, size, accessed, modified, .. } = *changes;
-        is_plain(self.attributes.mode)
-            && mode.is_none_or(is_plain)
-            && uid.is_none_or(|uid| uid == self.attributes.uid)
-            && gid.is_none_or(|gid| gid == self.attributes.gid)
-            && size.is_none()
-            && accessed != Some(TimeChange::Now)
-            && modified != Some(TimeChange::Now)
-    }
-
     fn change(&mut self, changes: &AttributeChanges) {
         let held = &mut self.changes;
         // Owners are as they were: all that is left of that is the time of the change.
         held.mode = changes.mode.or(held.mode).or(Some(self.attributes.mode & 0o777));
         held.accessed = changes.accessed.or(held.accessed);
         held.modified = changes.modified.or(held.modified);
-        if let Some(mode) = changes.mode {
-            self.attributes.mode = self.attributes.mode & libc::S_IFMT | mode & 0o777;
-        }
-        if let Some(TimeChange::To(time)) = changes.accessed {
-            self.attributes.accessed = time;
-        }
-        if let Some(TimeChange::To(time)) = changes.modified {
-            self.attributes.modified = time;
-        }
+        apply(changes, &mut self.attributes);
     }
 }
 
-/// The files that an operation names, as far as these can be held back.
-fn named(operation: &Operation) -> [Option<InodeId>; 2] {
-    match operation {
-        Operation::GetAttributes { inode }
-        | Operation::SetAttributes { inode, .. }
-        | Operation::Link { inode, .. }
-        | Operation::Open { inode, .. }
-        | Operation::Read { inode, .. }
-        | Operation::Write { inode, .. }
-        | Operation::Release { inode, .. }
-        | Operation::Flush { inode, .. }
-        | Operation::Fsync { inode, .. }
-        | Operation::GetXattr { inode, .. }
-        | Operation::ListXattr { inode }
-        | Operation::SetXattr { inode, .. }
-        | Operation::RemoveXattr { inode, .. }
-        | Operation::Allocate { inode, .. }
-        | Operation::Seek { inode, .. } => [Some(*inode), None],
-        Operation::CopyRange { from, to, .. } => [Some(from.0), Some(to.0)],
-        _ => [None, None],
-    }
-}
-
-/// Starts the thread that obeys recalls of delegations and bounds how long something is held back. It
+/// Starts the thread that obeys recalls of delegations and leased directories, and bounds how long something is held back. It
 /// waits for the server alone, never for the kernel.
 fn start(client: Weak<Client>, gathering: Arc<Gathering>) -> std::io::Result<()> {
     std::thread::Builder::new()
@@ -606,6 +562,7 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
                 if let Some(file) = gathering.get(inode) {
                     client.write_back_of(&file, true);
                 }
+                client.end_lease(inode);
             }
             client.tell(&Operation::RecallDone { notice: number });
         }
@@ -631,6 +588,8 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
             client.close_kept(&file, &mut state);
             keeps |= state.closed;
         }
+        let (steps, leases) = client.look_after_leases();
+        (found, keeps) = (found || steps, keeps || leases);
         if found {
             gathering.work.lock().unwrap().looks = true;
         }

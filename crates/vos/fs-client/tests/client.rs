@@ -16,8 +16,12 @@ const WAIT: Duration = Duration::from_secs(60);
 const ME: ClientId = ClientId { node: 3, incarnation: 9 };
 const WHO: Credentials = Credentials { uid: 1000, gid: 1000, pid: 5, umask: 0 };
 const LONG: Lease = Lease { milliseconds: 3_600_000, epoch: 1 };
-const QUICK: ClientOptions =
-    ClientOptions { attempts: 4, first_pause: Duration::ZERO, new_for: Duration::from_secs(3600) };
+const QUICK: ClientOptions = ClientOptions {
+    attempts: 4,
+    first_pause: Duration::ZERO,
+    new_for: Duration::from_secs(3600),
+    leases: false,
+};
 
 fn recall(number: u64, stale: Vec<Stale>) -> Notice {
     let locked = vec![false; stale.len()];

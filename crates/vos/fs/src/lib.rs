@@ -8,12 +8,14 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+pub mod batch;
 pub mod bytes;
 mod change;
 pub mod config;
 pub mod core;
 pub mod decode;
 pub mod messages;
+mod operation;
 pub mod server;
 pub mod state;
 pub mod tree;

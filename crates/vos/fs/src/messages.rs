@@ -585,6 +585,30 @@ pub enum Operation {
         /// File.
         inode: InodeId,
     },
+    /// Asks for the right to change names in a directory, and in those made in it, before the server hears of it; until
+    /// [`Stale::Delegation`] of it is recalled. Answer: [`Outcome::Leased`], or any errno.
+    LeaseDirectory {
+        /// Directory.
+        inode: InodeId,
+    },
+    /// Ends that right. Answer: [`Outcome::Done`].
+    ReturnDirectory {
+        /// Directory.
+        inode: InodeId,
+    },
+    /// Sets the time of modification to when that was done, unless it is earlier. Answer: [`Outcome::Attributes`].
+    Backdate {
+        /// Object.
+        inode: InodeId,
+        /// By the server's clock, as the client knows it.
+        time: Time,
+    },
+    /// What was done by that right, to be done in this order. Answer: [`Outcome::Committed`].
+    Commit {
+        /// See [`crate::batch::encode`].
+        #[serde(with = "serde_bytes")]
+        steps: Vec<u8>,
+    },
 }
 
 /// A request.
@@ -669,6 +693,15 @@ pub enum Outcome {
         /// Files free.
         files_free: u64,
     },
+    /// A directory is the client's.
+    Leased(Box<crate::batch::Leased>),
+    /// All steps were tried.
+    Committed {
+        /// Index and errno of those that failed.
+        failed: Vec<(u32, i32)>,
+        /// There is still much more room than clients hold back.
+        roomy: bool,
+    },
 }
 
 /// A reply: the outcome, or an errno.
@@ -719,7 +752,7 @@ pub enum Stale {
     Content(InodeId),
     /// A name in a directory, positive or negative.
     Name(InodeId, #[serde(with = "serde_bytes")] Vec<u8>),
-    /// What is held back of a file: write it back, and hold nothing back from then on.
+    /// What is held back of a file, or below a leased directory: send it, and hold nothing back from then on.
     Delegation(InodeId),
 }
 

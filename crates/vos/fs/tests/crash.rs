@@ -25,6 +25,7 @@ const CHILD: &str = "DVS_TEST_CRASH";
 const CALLER: Caller = Caller {
     credentials: Credentials { uid: 0, gid: 0, pid: 1, umask: 0 },
     now: Time { seconds: 1_000, nanoseconds: 0 },
+    number: None,
 };
 
 #[allow(dead_code, reason = "shared with the crate's own tests")]

@@ -83,8 +83,12 @@ impl Turns {
         reads
     }
 
+    /// A thread that has replied is to rest. It is called at once if nobody has been found to read meanwhile.
     pub(super) fn rest(&mut self) {
         self.resting += 1;
+        if self.ready == 0 {
+            self.call();
+        }
     }
 
     pub(super) fn is_called(&self) -> bool {
@@ -150,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_resting_thread_is_called_once_and_before_a_new_one() {
-        let mut turns = with(2, 2);
+        let mut turns = with(2, 3);
         for _ in 0..2 {
             turns.take();
             turns.rest();
@@ -161,6 +165,14 @@ mod tests {
         turns.end();
         assert_eq!(turns.call(), Some(Call::Start));
         turns.not_started();
-        assert_eq!((turns.threads(), turns.ready), (1, 1));
+        assert_eq!((turns.threads(), turns.ready), (2, 2));
+    }
+
+    #[test]
+    fn the_last_that_could_read_does_not_rest() {
+        let mut turns = with(2, 1);
+        turns.take();
+        turns.rest();
+        assert!(turns.is_called() && turns.get_up());
     }
 }

@@ -277,13 +277,15 @@ impl Client {
     /// Whether [`Client::settle`] has anything to do.
     #[must_use]
     pub fn is_unsettled(&self) -> bool {
-        self.watching.elsewhere.load(Ordering::Relaxed)
-            && self.watching.unsettled.load(Ordering::Relaxed)
+        !self.leasing.is_committed()
+            || self.watching.elsewhere.load(Ordering::Relaxed)
+                && self.watching.unsettled.load(Ordering::Relaxed)
     }
 
-    /// A program goes on elsewhere, or has ended here: what was written and closed here is told to those who watch
-    /// elsewhere, before anything that follows.
+    /// A program goes on elsewhere, or has ended here: what was made here is at the server, and what was written and
+    /// closed is told to those who watch elsewhere, before anything that follows.
     pub fn settle(&self) {
+        self.commit();
         let watching = &self.watching;
         if self.is_unsettled() && watching.unsettled.swap(false, Ordering::Relaxed) {
             watching.closings.settle();

@@ -193,7 +193,8 @@ pub fn mount_with<S: Server>(server: &Arc<S>, number: u16, hooks: Arc<dyn Hooks>
 fn join<S: Server>(server: &Arc<S>, number: u16) -> (Arc<Client>, Option<Arc<Link>>) {
     let (transport, link) = server.way();
     let id = ClientId { node: number, incarnation: 1 };
-    let options = ClientOptions { first_pause: Duration::ZERO, ..ClientOptions::default() };
+    let options =
+        ClientOptions { first_pause: Duration::ZERO, leases: true, ..ClientOptions::default() };
     let client = Client::connect(transport, id, options).unwrap();
     server.welcome(&client);
     (client, link)

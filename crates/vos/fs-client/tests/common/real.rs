@@ -40,6 +40,9 @@ pub struct Real {
     pub locks: AtomicU64,
     /// Requests that read or set an access control list so far.
     pub acls: AtomicU64,
+    /// Requests that look a name up so far, and those that make a file or directory.
+    pub lookups: AtomicU64,
+    pub makes: AtomicU64,
 }
 
 impl Real {
@@ -47,7 +50,8 @@ impl Real {
         let clients = Arc::<Clients>::default();
         let clock = Arc::new(SystemClock);
         let server = FileServer::with_tree(tree, clock, Arc::clone(&clients) as _);
-        Arc::new(Real { server, clients, locks: AtomicU64::new(0), acls: AtomicU64::new(0) })
+        let (locks, acls, lookups, makes) = Default::default();
+        Arc::new(Real { server, clients, locks, acls, lookups, makes })
     }
 
     /// The tree that a configuration describes.
@@ -70,6 +74,12 @@ impl FsTransport for Real {
             && dvs_fs::acl::is_acl(name)
         {
             self.acls.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Operation::Lookup { .. } = request.operation {
+            self.lookups.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Operation::Create { .. } | Operation::MakeDirectory { .. } = request.operation {
+            self.makes.fetch_add(1, Ordering::Relaxed);
         }
         let (sender, receiver) = channel();
         let sink = Box::new(move |reply| drop(sender.send(reply)));

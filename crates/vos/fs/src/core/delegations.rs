@@ -18,7 +18,7 @@ use crate::tree::{FileToken, Found, Opened};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Most files delegated to one client at a time.
+/// Most files delegated to one client at a time, but for those that it has made in leased directories.
 pub(super) const MAX_DELEGATIONS: usize = 256;
 
 /// An operation that waits for delegations before the tree does it.
@@ -39,11 +39,6 @@ pub(super) struct Delegations {
 }
 
 impl Delegations {
-    /// Whether another client than this one has the file.
-    pub(super) fn is_elsewhere(&self, client: ClientId, inode: InodeId) -> bool {
-        self.holders.get(&inode).is_some_and(|holder| *holder != client)
-    }
-
     /// The client has given it back.
     pub(super) fn end(&mut self, client: ClientId, inode: InodeId) {
         if self.holders.get(&inode) == Some(&client) {
@@ -66,6 +61,13 @@ impl Delegations {
 }
 
 impl Core {
+    /// Whether another client than this one may have changed an object without saying so yet.
+    pub(super) fn is_elsewhere(&self, client: ClientId, inode: InodeId) -> bool {
+        let is_other = |holder: ClientId| holder != client;
+        self.delegations.holders.get(&inode).copied().is_some_and(is_other)
+            || self.directories.covering(inode).is_some_and(|(_, holder)| is_other(holder))
+    }
+
     /// Whether the client may hold back its changes of the file that it has just made and opened.
     pub(super) fn delegate(
         &mut self,
@@ -86,11 +88,16 @@ impl Core {
         {
             return false;
         }
-        // It may answer reads by itself as well, from which its kernel has pages.
-        self.interests.touch_content(client, attributes.inode);
-        self.delegations.holders.insert(attributes.inode, client);
-        *self.delegations.counts.entry(client).or_default() += 1;
+        self.note_delegation(client, attributes.inode);
         true
+    }
+
+    /// The client has a file that it has open.
+    pub(super) fn note_delegation(&mut self, client: ClientId, inode: InodeId) {
+        // It may answer reads by itself as well, from which its kernel has pages.
+        self.interests.touch_content(client, inode);
+        self.delegations.holders.insert(inode, client);
+        *self.delegations.counts.entry(client).or_default() += 1;
     }
 
     /// Lets the tree do an operation, now or when the files that it names have been given back.
@@ -104,7 +111,7 @@ impl Core {
     ) {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
-        let recalls = self.recall_delegations(now, ticket, running.client, &operation, out);
+        let recalls = self.recall_delegations(now, ticket, &running, &operation, out);
         if recalls.is_empty() {
             self.begin(ticket, running, (credentials, operation), files, out);
         } else {
@@ -117,20 +124,23 @@ impl Core {
         &mut self,
         now: Instant,
         ticket: Ticket,
-        by: ClientId,
+        running: &Running,
         operation: &Operation,
         out: &mut Vec<Command>,
     ) -> BTreeSet<u64> {
-        let mut numbers = BTreeSet::new();
-        if self.delegations.holders.is_empty() {
+        let (mut numbers, by) = (BTreeSet::new(), running.client);
+        if self.delegations.holders.is_empty() && self.directories.is_empty()
+            || self.commits.contains_key(&(by, running.sequence))
+        {
             return numbers;
         }
-        for inode in named(operation).into_iter().flatten() {
-            let Some(holder) = self.delegations.holders.get(&inode).filter(|it| **it != by) else {
-                continue;
-            };
+        let holder = |inode| Some((inode, *self.delegations.holders.get(&inode)?));
+        let files = operation.objects().into_iter().flatten().filter_map(holder);
+        let mut wanted: Vec<_> = files.filter(|(_, holder)| *holder != by).collect();
+        wanted.extend(self.leases_in_the_way(by, operation));
+        for (inode, client) in wanted {
             self.next_recall += 1;
-            let (client, items) = (*holder, vec![Stale::Delegation(inode)]);
+            let items = vec![Stale::Delegation(inode)];
             let needs_lock = vec![false];
             let (number, stale, locked) = (self.next_recall, items.clone(), needs_lock.clone());
             let notice = Notice::Recall { number, stale, locked };
@@ -145,7 +155,13 @@ impl Core {
     }
 
     /// A delegation has been given back: what waited only for it goes on.
-    pub(super) fn release_held(&mut self, ticket: Ticket, number: u64, out: &mut Vec<Command>) {
+    pub(super) fn release_held(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        number: u64,
+        out: &mut Vec<Command>,
+    ) {
         let Some(held) = self.held.get_mut(&ticket) else { return };
         held.recalls.remove(&number);
         if held.recalls.is_empty()
@@ -154,7 +170,8 @@ impl Core {
             // What it will say was not true before now.
             held.running.stamp = self.changes;
             let asked = (held.credentials, held.operation);
-            self.begin(ticket, held.running, asked, held.files, out);
+            // A file that came with a leased directory is delegated only now.
+            self.execute(now, held.running, asked, held.files, out);
         }
     }
 
@@ -170,30 +187,9 @@ impl Core {
             // Not before: what is written back first would have to recall these pages, which are locked.
             self.interests.touch_content(running.client, *inode);
         }
+        let number = self.commits.get(&(running.client, running.sequence)).and_then(|it| it.number);
         self.running.insert(ticket, running);
-        out.push(Command::Execute { ticket, credentials, operation, files });
-    }
-}
-
-/// The files whose state an operation shows or changes.
-fn named(operation: &Operation) -> [Option<InodeId>; 2] {
-    match operation {
-        Operation::GetAttributes { inode }
-        | Operation::SetAttributes { inode, .. }
-        | Operation::Link { inode, .. }
-        | Operation::Open { inode, .. }
-        | Operation::Read { inode, .. }
-        | Operation::Write { inode, .. }
-        | Operation::WriteBack { inode, .. }
-        | Operation::Fsync { inode, .. }
-        | Operation::GetXattr { inode, .. }
-        | Operation::ListXattr { inode }
-        | Operation::SetXattr { inode, .. }
-        | Operation::RemoveXattr { inode, .. }
-        | Operation::Allocate { inode, .. }
-        | Operation::Seek { inode, .. } => [Some(*inode), None],
-        Operation::CopyRange { from, to, .. } => [Some(from.0), (to.0 != from.0).then_some(to.0)],
-        _ => [None, None],
+        out.push(Command::Execute { ticket, credentials, operation, files, number });
     }
 }
 
@@ -201,7 +197,7 @@ impl Delegations {
     /// For a state from elsewhere, see [`crate::state`].
     pub(super) fn is_sound(&self) -> bool {
         let mut left = self.counts.clone();
-        self.counts.values().all(|count| *count <= MAX_DELEGATIONS)
+        self.counts.values().all(|count| *count <= super::session::MAX_OPEN)
             && self.holders.values().all(|holder| {
                 left.get_mut(holder).filter(|left| **left > 0).map(|left| *left -= 1).is_some()
             })

@@ -150,6 +150,13 @@ impl Interests {
         }
     }
 
+    /// Whether clients other than `but` may cache a name of a directory.
+    #[must_use]
+    pub fn others_keep_names(&self, but: ClientId, directory: InodeId, now: Instant) -> bool {
+        let mut all = self.names.get(&directory).into_iter().flat_map(HashMap::values).flatten();
+        all.any(|held| held.client != but && now < held.until)
+    }
+
     /// The client's kernel moves what it keeps of a name to another one. What that is, is not known here
     /// for sure (an answer about the old name can be under way), so it is taken to be something until
     /// `least`, or longer if the old name is held longer.

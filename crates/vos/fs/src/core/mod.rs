@@ -28,8 +28,10 @@
 //! delegations (RFC 8881, 10.2).
 
 mod circles;
+mod commits;
 pub mod contention;
 mod delegations;
+mod directories;
 pub mod interest;
 pub mod locks;
 mod requests;
@@ -47,8 +49,10 @@ use crate::messages::{
     Reply, Request, Stale, Watched,
 };
 use crate::tree::{Capacity, FileToken, Found, Life, Looked, Opened, Outside, Renamed, Wrote};
+use commits::Commit;
 use contention::Contention;
 use delegations::{Delegations, Held};
+use directories::Directories;
 use interest::{Instant, Interests, NEVER};
 use locks::Locks;
 use serde::{Deserialize, Serialize};
@@ -129,6 +133,8 @@ pub enum Done {
     Removed(Option<InodeId>),
     /// A name moved.
     Renamed(Renamed),
+    /// A directory that can be leased; without numbers yet.
+    Listed(Box<crate::batch::Leased>),
 }
 
 /// What the core wants done.
@@ -148,6 +154,8 @@ pub enum Command {
         operation: Operation,
         /// The open files it names.
         files: [Option<FileToken>; 2],
+        /// The number of what it makes, where the client has chosen that.
+        number: Option<u64>,
     },
     /// Have the tree tell what others than this server change of these objects.
     Watch(Watched),
@@ -214,6 +222,9 @@ pub struct Core {
     running: BTreeMap<Ticket, Running>,
     waiting: BTreeMap<Ticket, Waiting>,
     delegations: Delegations,
+    directories: Directories,
+    /// By client and sequence number.
+    commits: BTreeMap<(ClientId, u64), Commit>,
     watching: Watching,
     /// Operations that wait until a delegation is given back, before the tree does them.
     held: BTreeMap<Ticket, Held>,
@@ -269,6 +280,8 @@ impl Core {
             running: BTreeMap::new(),
             waiting: BTreeMap::new(),
             delegations: Delegations::default(),
+            directories: Directories::default(),
+            commits: BTreeMap::new(),
             watching: Watching::default(),
             held: BTreeMap::new(),
             blocked: BTreeMap::new(),
@@ -317,6 +330,7 @@ impl Core {
             Event::Outside(outside) => self.changed_outside(now, outside, &mut out),
             Event::Tick => self.tick(now, &mut out),
         }
+        self.go_on_committing(now, &mut out);
         // Also when nobody watches any more: what still waits would be due for ever.
         let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
         out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
@@ -358,7 +372,7 @@ impl Core {
         out: &mut Vec<Command>,
     ) {
         let Some(mut running) = self.running.remove(&ticket) else { return };
-        let stale = match &result {
+        let mut stale = match &result {
             Ok(Done::Opened(opened)) => running.subject.stale(&opened.effects, None),
             Ok(Done::Renamed(renamed)) => running.subject.stale(&[], Some(renamed)),
             Ok(Done::Removed(Some(inode))) => {
@@ -388,10 +402,13 @@ impl Core {
             running.stamp = self.changes;
             self.prune_changes();
         }
+        // Others keep nothing of a leased directory; a rename that waits for it only seems to.
+        let is_step = self.commits.contains_key(&(running.client, running.sequence));
+        stale.retain(|it| !is_step || !matches!(it, Stale::Name(..)));
         let mut recalls = self.recall(now, ticket, running.client, &stale, out);
         if self.watching.any() {
             // What is written back is not waited for: it could be asked for by who is told. Its closing is.
-            let waits = !matches!(running.subject, Subject::Change(_, true));
+            let waits = !is_step && !matches!(running.subject, Subject::Change(_, true));
             let numbers = self.tell(now, (ticket, waits), running.client, changes, &recalls);
             recalls.extend(numbers);
         }
@@ -486,6 +503,7 @@ impl Core {
             self.interests.given_up(recall.client, item, number);
             if let Stale::Delegation(inode) = item {
                 self.delegations.end(recall.client, *inode);
+                self.directories.end(recall.client, *inode);
             }
             if let Some(count) = self.pending.get_mut(item) {
                 *count -= 1;
@@ -494,7 +512,7 @@ impl Core {
                 }
             }
         }
-        self.release_held(recall.ticket, number, out);
+        self.release_held(now, recall.ticket, number, out);
         let Some(waiting) = self.waiting.get_mut(&recall.ticket) else { return };
         waiting.recalls.remove(&number);
         if waiting.recalls.is_empty()
@@ -508,7 +526,7 @@ impl Core {
     /// was true, and nothing is being recalled.
     fn may_grant(&self, waiting: &Waiting, key: &Stale) -> bool {
         if let Stale::Attributes(inode) | Stale::Content(inode) = key
-            && self.delegations.is_elsewhere(waiting.running.client, *inode)
+            && self.is_elsewhere(waiting.running.client, *inode)
         {
             return false;
         }
@@ -666,6 +684,8 @@ impl Core {
         }
         self.interests.end_client(client);
         self.delegations.end_client(client);
+        self.directories.end_client(client);
+        self.commits.retain(|(owner, _), _| *owner != client);
         self.held.retain(|_, held| held.running.client != client);
         self.blocked.retain(|_, (owner, _)| *owner != client);
         let granted = self.locks.release_client(client);

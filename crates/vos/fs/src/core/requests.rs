@@ -7,8 +7,8 @@ use super::{
 use crate::core::interest::{Instant, NEVER};
 use crate::core::locks::Answer;
 use crate::messages::{
-    Change, ClientId, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily, LockOwner, Notice,
-    Operation, Outcome, PROTOCOL, Reply, Request, Touch,
+    Change, ClientId, Credentials, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily,
+    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
 };
 use crate::tree::{Found, Life, Looked, Opened};
 use std::collections::BTreeSet;
@@ -58,7 +58,26 @@ impl Core {
                 return;
             }
         }
+        self.dispatch(now, (client, sequence), credentials, operation, out);
+    }
+
+    /// Does what was admitted, or has the tree do it.
+    pub(super) fn dispatch(
+        &mut self,
+        now: Instant,
+        (client, sequence): (ClientId, u64),
+        credentials: Credentials,
+        operation: Operation,
+        out: &mut Vec<Command>,
+    ) {
         match operation {
+            Operation::Commit { steps } => self.commit((client, sequence), &steps, out),
+            Operation::ReturnDirectory { inode } => {
+                self.return_directory((client, sequence), inode, out);
+            }
+            Operation::LeaseDirectory { inode } if !self.may_lease(now, client, inode) => {
+                self.reply(client, sequence, Err(libc::EAGAIN), true, out);
+            }
             Operation::Goodbye => {
                 out.push(Command::Reply(client, Reply::new(sequence, Ok(Outcome::Done))));
                 self.end_client(now, client, out);
@@ -253,7 +272,9 @@ impl Core {
     }
 
     fn answer(&mut self, client: ClientId, reply: Reply, keep: bool, out: &mut Vec<Command>) {
-        if let Some(session) = self.sessions.get_mut(&client) {
+        if let Some(commit) = self.commits.get_mut(&(client, reply.sequence)) {
+            commit.answered(&reply);
+        } else if let Some(session) = self.sessions.get_mut(&client) {
             session.answer(&reply, keep);
             out.push(Command::Reply(client, reply));
         }
@@ -295,7 +316,22 @@ impl Core {
     ) -> Result<Outcome, i32> {
         let client = waiting.running.client;
         let subject = &waiting.running.subject;
+        let commit = self.commits.get_mut(&(client, waiting.running.sequence));
+        let chosen = commit.as_ref().and_then(|commit| commit.number);
+        if let (Some(commit), Done::Opened(opened)) = (commit, &done) {
+            commit.roomy &= opened.roomy;
+        }
+        if let (Some(_), Subject::Make(parent, name) | Subject::Create(parent, name, _)) =
+            (chosen, subject)
+        {
+            // Its kernel has the name already, whatever could be granted now.
+            let until = now + Instant::from(PRIVATE_LEASE);
+            self.interests.hold_name(client, *parent, name, until, true);
+        }
         Ok(match (subject, done) {
+            (Subject::Lease(_), Done::Listed(leased)) => {
+                self.lease_directory(now, waiting, leased)?
+            }
             (Subject::Root, Done::Found(found)) => {
                 let attributes_lease = self.grant_attributes(now, waiting, &found, false);
                 let attributes = Some(found.attributes);
@@ -319,7 +355,8 @@ impl Core {
                 Outcome::Attributes(found.attributes, lease)
             }
             (Subject::Open(_, flags), Done::Opened(opened)) => {
-                let (handle, content) = self.add_open(now, waiting, &opened, *flags, out)?;
+                let (handle, content) =
+                    self.add_open(now, waiting, &opened, (*flags, None), out)?;
                 Outcome::Opened { handle, content }
             }
             (
@@ -327,7 +364,7 @@ impl Core {
                 Done::Opened(opened),
             ) => {
                 let found = opened.found;
-                let opening = self.add_open(now, waiting, &opened, *flags, out);
+                let opening = self.add_open(now, waiting, &opened, (*flags, chosen), out);
                 let (handle, content) = match opening {
                     Ok(opening) => opening,
                     Err(errno) => {
@@ -336,7 +373,11 @@ impl Core {
                     }
                 };
                 let named = matches!(subject, Subject::Create(..));
-                let delegated = named && self.delegate(now, client, &opened, *flags);
+                if chosen.is_some() {
+                    self.note_delegation(client, found.attributes.inode);
+                }
+                let delegated =
+                    chosen.is_some() || named && self.delegate(now, client, &opened, *flags);
                 let entry = if let Subject::Create(parent, name, _) = subject {
                     let looked = Looked { found: Some(found), name_life: found.life };
                     self.entry(now, waiting, *parent, name, looked)
@@ -412,7 +453,7 @@ impl Core {
         now: Instant,
         waiting: &Waiting,
         opened: &Opened,
-        flags: u32,
+        (flags, number): (u32, Option<u64>),
         out: &mut Vec<Command>,
     ) -> Result<(Handle, Lease), i32> {
         let Found { attributes, life } = opened.found;
@@ -421,7 +462,7 @@ impl Core {
         let (inode, file) = (attributes.inode, opened.file);
         let open = Open { inode, file, directory, writes: writes && !directory, life };
         let session = self.sessions.get_mut(&waiting.running.client).ok_or(libc::ESTALE)?;
-        let Some(handle) = session.add_open(open) else {
+        let Some(handle) = session.add_open(open, number.map(crate::batch::handle_of)) else {
             out.push(Command::Close(opened.file));
             return Err(libc::ENFILE);
         };

@@ -101,13 +101,13 @@ impl Session {
         self.next_handle = self.next_handle.max(last);
     }
 
-    /// A new open file, if there is room.
-    pub fn add_open(&mut self, open: Open) -> Option<Handle> {
+    /// A new open file, if there is room; under the handle that the client has `chosen`, if it has.
+    pub fn add_open(&mut self, open: Open, chosen: Option<Handle>) -> Option<Handle> {
         if self.open.len() >= MAX_OPEN {
             return None;
         }
         self.next_handle += 1;
-        let handle = Handle(self.next_handle);
+        let handle = chosen.unwrap_or(Handle(self.next_handle));
         self.open.insert(handle, open);
         Some(handle)
     }
@@ -120,7 +120,9 @@ impl Session {
             && self.running.len() <= MAX_RUNNING
             && self.replies.len() <= MAX_REPLIES
             && self.next_handle < FAR
-            && self.open.keys().all(|handle| handle.0 <= self.next_handle)
+            && self.open.iter().all(|(handle, open)| {
+                handle.0 <= self.next_handle || crate::batch::is_chosen(*handle, open.inode)
+            })
             && self.references.values().all(|count| *count < FAR)
     }
 }

@@ -189,7 +189,7 @@ impl World {
                 Command::Notify(client, notice) => {
                     self.network.push(Message::Notice(client, notice));
                 }
-                Command::Execute { ticket, credentials, operation, files } => {
+                Command::Execute { ticket, credentials, operation, files, .. } => {
                     let (client, sequence) = self.tickets[&ticket];
                     let work = Work { ticket, client, sequence, credentials, operation, files };
                     self.work.push(work);
@@ -216,7 +216,8 @@ impl World {
     fn do_work(&mut self, index: usize) {
         let work = self.work.swap_remove(index);
         let now = Time { seconds: self.now as i64, nanoseconds: 0 };
-        let result = execute::run(&self.tree, work.credentials, now, &work.operation, work.files);
+        let caller = crate::tree::Caller { credentials: work.credentials, now, number: None };
+        let result = execute::run(&self.tree, caller, &work.operation, work.files);
         if !matches!(work.operation, Operation::Read { .. } | Operation::GetAttributes { .. }) {
             let first = self.executed.insert((work.client, work.sequence));
             assert!(first, "{:?} ran twice", work.operation);

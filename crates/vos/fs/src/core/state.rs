@@ -42,6 +42,8 @@ impl Core {
         require(self.tree_references.values().all(|count| *count < FAR), "references")?;
         require(self.interests.is_sound(), "leases")?;
         require(self.delegations.is_sound(), "delegations")?;
+        require(self.directories.is_sound(), "leased directories")?;
+        require(self.commits.values().all(super::Commit::is_sound), "commits")?;
         require(self.locks.is_sound(), "locks")?;
         require(self.tokens.is_sound(), "tokens")?;
         require(self.watching.is_sound(), "watchers")

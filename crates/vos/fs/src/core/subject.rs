@@ -37,6 +37,8 @@ pub enum Subject {
     ReadDirectory(InodeId, bool),
     /// Extended attributes are changed.
     ChangeXattr(InodeId),
+    /// A directory is to be leased.
+    Lease(InodeId),
     /// Nothing that anybody caches.
     Other,
 }
@@ -81,6 +83,8 @@ impl Subject {
             Operation::SetXattr { inode, .. } | Operation::RemoveXattr { inode, .. } => {
                 Subject::ChangeXattr(*inode)
             }
+            Operation::Backdate { inode, .. } => Subject::Change(*inode, false),
+            Operation::LeaseDirectory { inode } => Subject::Lease(*inode),
             _ => Subject::Other,
         }
     }
@@ -119,12 +123,31 @@ impl Subject {
         }
     }
 
+    /// Whether the operation shows or changes a directory or its names.
+    #[must_use]
+    pub fn is_about(&self, directory: InodeId) -> bool {
+        match self {
+            Subject::Lookup(inode, _)
+            | Subject::Look(inode)
+            | Subject::Change(inode, _)
+            | Subject::ReadDirectory(inode, _)
+            | Subject::ChangeXattr(inode) => *inode == directory,
+            _ => self.changed_directories().contains(&Some(directory)),
+        }
+    }
+
+    /// Whether something may lose its name by the operation.
+    #[must_use]
+    pub fn removes(&self) -> bool {
+        matches!(self, Subject::Remove(..) | Subject::Rename(..))
+    }
+
     /// What the finished operation has made stale for other clients.
     #[must_use]
     pub fn stale(&self, effects: &[Effect], renamed: Option<&Renamed>) -> Vec<Stale> {
         let mut stale = match self {
             Subject::Change(inode, true) | Subject::Write(inode) => vec![Stale::Content(*inode)],
-            Subject::Change(inode, false) | Subject::ChangeXattr(inode) => {
+            Subject::Change(inode, false) | Subject::ChangeXattr(inode) | Subject::Lease(inode) => {
                 vec![Stale::Attributes(*inode)]
             }
             Subject::Make(parent, name)

@@ -1,8 +1,9 @@
 //! Lets the tree do one operation.
 
+use crate::batch::{Leased, MAX_LISTED};
 use crate::core::Done;
 use crate::messages::{
-    AttributeChanges, Credentials, MAX_DIRECTORY_ENTRIES, MAX_IO, MAX_XATTR, Operation, Time,
+    AttributeChanges, InodeId, MAX_DIRECTORY_ENTRIES, MAX_IO, MAX_XATTR, Operation, Time,
     TimeChange,
 };
 use crate::tree::{Caller, FileToken, Found, Make, Tree, check_name};
@@ -42,15 +43,38 @@ pub(crate) fn directories(tree: &dyn Tree, operation: &Operation) -> Vec<Found> 
     changed.into_iter().flatten().filter_map(|inode| tree.attributes(inode).ok()).collect()
 }
 
+/// A directory with its names, if a client can tell by itself what comes of changing them.
+fn list(tree: &dyn Tree, caller: &Caller, directory: InodeId) -> Result<Box<Leased>, i32> {
+    let attributes = tree.attributes(directory)?.attributes;
+    let passes_on = attributes.mode & libc::S_ISGID != 0 || attributes.acls != 0;
+    if passes_on || attributes.links == 0 || !tree.can_lease(directory) {
+        return Err(libc::EOPNOTSUPP);
+    }
+    let file = tree.open(caller, directory, libc::O_DIRECTORY as u32)?.file;
+    let (mut names, mut cookie) = (Vec::new(), 0);
+    let listed = loop {
+        let page = match tree.read_directory(file, cookie, MAX_PAGE) {
+            Ok(page) => page,
+            Err(errno) => break Err(errno),
+        };
+        let Some(last) = page.last() else { break Ok(names) };
+        cookie = last.cookie;
+        names.extend(page.into_iter().map(|it| it.name).filter(|it| check_name(it).is_ok()));
+        if names.len() > MAX_LISTED {
+            break Err(libc::E2BIG);
+        }
+    };
+    tree.close(file);
+    Ok(Box::new(Leased { attributes, names: listed?, first_number: 0, now: caller.now }))
+}
+
 /// Does an operation; `files` are the open files that it names.
 pub(crate) fn run(
     tree: &dyn Tree,
-    credentials: Credentials,
-    now: Time,
+    caller: Caller,
     operation: &Operation,
     files: [Option<FileToken>; 2],
 ) -> Result<Done, i32> {
-    let caller = Caller { credentials, now };
     let file = || files[0].ok_or(libc::EBADF);
     Ok(match operation {
         Operation::Hello { .. } => Done::Found(tree.root()?),
@@ -114,7 +138,7 @@ pub(crate) fn run(
             }
             let mut changes = *changes;
             if !ranges.is_empty() && changes.modified.is_none() && *age >= TICK {
-                changes.modified = Some(TimeChange::To(before(now, *age)));
+                changes.modified = Some(TimeChange::To(before(caller.now, *age)));
             }
             Done::Found(if changes == AttributeChanges::default() {
                 tree.attributes(*inode)?
@@ -170,6 +194,16 @@ pub(crate) fn run(
             let (source, target) = (file()?, files[1].ok_or(libc::EBADF)?);
             Done::Wrote(tree.copy_range(&caller, (source, from.2), (target, to.2), *length)?)
         }
+        Operation::Backdate { inode, time } => {
+            let (found, modified) = (tree.attributes(*inode)?, Some(TimeChange::To(*time)));
+            // Never forward: the host's clock for files is coarse, and what is written next must not seem older.
+            if found.attributes.modified <= *time {
+                return Ok(Done::Found(found));
+            }
+            let changes = AttributeChanges { modified, ..AttributeChanges::default() };
+            Done::Found(tree.set_attributes(&caller, *inode, None, &changes)?)
+        }
+        Operation::LeaseDirectory { inode } => Done::Listed(list(tree, &caller, *inode)?),
         // The core answers these itself.
         Operation::Goodbye
         | Operation::Forget { .. }
@@ -183,6 +217,8 @@ pub(crate) fn run(
         | Operation::SettleLocks { .. }
         | Operation::TakeToken { .. }
         | Operation::ReturnToken { .. }
+        | Operation::ReturnDirectory { .. }
+        | Operation::Commit { .. }
         | Operation::Settle => return Err(libc::ENOSYS),
     })
 }

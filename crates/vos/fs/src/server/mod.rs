@@ -15,9 +15,9 @@ pub use moving::{Arriving, Still};
 use crate::config::{ConfigError, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
 use crate::messages::{ClientId, InodeId, Notice, Operation, Reply, Request, Time};
-use crate::tree::Tree;
 use crate::tree::host::checksums::Checksums;
 use crate::tree::host::{HostTree, Succession};
+use crate::tree::{Caller, Tree};
 use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
@@ -296,12 +296,12 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
                 shared.tree.forget(inode, references);
                 shared.tree.write_down();
             }
-            Command::Execute { ticket, credentials, operation, files } => {
-                let now = shared.clock.real();
+            Command::Execute { ticket, credentials, operation, files, number } => {
+                let caller = Caller { credentials, now: shared.clock.real(), number };
                 let slow = is_slow(&*shared.tree, &operation);
                 let work = move |shared: &Shared| {
                     let tree = &*shared.tree;
-                    let result = execute::run(tree, credentials, now, &operation, files);
+                    let result = execute::run(tree, caller, &operation, files);
                     let directories = match result {
                         Ok(_) => execute::directories(tree, &operation),
                         Err(_) => Vec::new(),

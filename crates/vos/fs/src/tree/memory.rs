@@ -192,7 +192,10 @@ impl State {
         body: Body,
     ) -> Result<u64> {
         let directory = self.living_directory(parent)?.attributes;
-        let number = self.next;
+        let number = caller.number.unwrap_or(self.next);
+        if self.objects.contains_key(&number) {
+            return Err(libc::EEXIST);
+        }
         self.next += 1;
         let ids = caller.credentials;
         let inherits = directory.mode & libc::S_ISGID != 0;
@@ -311,6 +314,10 @@ fn id(number: u64) -> InodeId {
 }
 
 impl Tree for MemoryTree {
+    fn can_lease(&self, directory: InodeId) -> bool {
+        self.attributes(directory).is_ok_and(|found| found.life == Life::Private)
+    }
+
     fn root(&self) -> Result<Found> {
         self.attributes(ROOT)
     }

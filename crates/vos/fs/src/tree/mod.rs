@@ -165,6 +165,8 @@ pub struct Caller {
     pub credentials: Credentials,
     /// The server's time.
     pub now: Time,
+    /// The number that a new object is to have, see [`Tree::can_lease`]. If it is in use, none is made: `EEXIST`.
+    pub number: Option<u64>,
 }
 
 /// The tree of a DC.
@@ -398,6 +400,10 @@ pub trait Tree: Send + Sync {
     /// Whether opening for writing or changing the object can take long (a large copy), so that it
     /// belongs on a thread that may wait.
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
+        false
+    }
+    /// Whether only the server changes a directory, and what is made in it will succeed, with [`Caller::number`].
+    fn can_lease(&self, _directory: InodeId) -> bool {
         false
     }
 }

@@ -58,6 +58,7 @@ const DIRECTORY: u32 = libc::S_IFDIR | 0o755;
 const ROOT_CALLER: Caller = Caller {
     credentials: Credentials { uid: 0, gid: 0, pid: 0, umask: 0 },
     now: Time { seconds: 0, nanoseconds: 0 },
+    number: None,
 };
 
 fn folder(what: &'static str, path: &Path) -> Result<OwnedFd, ConfigError> {

@@ -167,6 +167,16 @@ impl HostTree {
 }
 
 impl Tree for HostTree {
+    fn can_lease(&self, directory: InodeId) -> bool {
+        self.directory(directory).is_ok_and(|record| {
+            let region = &self.regions[record.region];
+            region.writable
+                && region.upper == Upper::Private
+                && self.name_life(&record) == crate::tree::Life::Private
+                && self.has_room(directory)
+        })
+    }
+
     fn root(&self) -> Result<Found> {
         self.attributes(crate::messages::ROOT)
     }

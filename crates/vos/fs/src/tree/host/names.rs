@@ -121,6 +121,9 @@ impl HostTree {
     ) -> Result<(Found, T)> {
         let known = self.directory(parent)?;
         check_name(name)?;
+        if caller.number.is_some_and(|number| self.table().get_mut(number).is_ok()) {
+            return Err(libc::EEXIST);
+        }
         if known.upper.is_none() || !self.regions[known.region].writable {
             // What exists is told before what is forbidden, and nothing is copied up for it.
             self.absent(parent, name)?;
@@ -149,7 +152,7 @@ impl HostTree {
             new.directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
             self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
             self.place_new(&mut new, fd.as_fd(), &name_c)?;
-            return self.learn_made(&directory, name, object).map(|found| (found, made));
+            return self.learn_made(caller, (&directory, name), object).map(|found| (found, made));
         }
         let made = make(fd.as_fd(), &name_c)?;
         let is_directory = |mode: u32| mode & libc::S_IFMT == libc::S_IFDIR;
@@ -163,11 +166,16 @@ impl HostTree {
             let made_directory = made.is_ok_and(|status| is_directory(status.mode));
             let _ = hostfile::unlink_at(fd.as_fd(), &name_c, made_directory);
         })?;
-        self.learn_made(&directory, name, object).map(|found| (found, made))
+        self.learn_made(caller, (&directory, name), object).map(|found| (found, made))
     }
 
     /// Enters an object that was made in a directory; answers it with a reference.
-    fn learn_made(&self, directory: &Record, name: &[u8], object: Arc<OwnedFd>) -> Result<Found> {
+    fn learn_made(
+        &self,
+        caller: &Caller,
+        (directory, name): (&Record, &[u8]),
+        object: Arc<OwnedFd>,
+    ) -> Result<Found> {
         let status = hostfile::status(object.as_fd()).map_err(errno)?;
         let new = New {
             region: directory.region,
@@ -177,6 +185,9 @@ impl HostTree {
             lower: None,
         };
         let mut table = self.table();
+        if let Some(number) = caller.number {
+            table.know_number(directory.region, Key::from(&status), number);
+        }
         let record = table.learn(new)?;
         record.references += 1;
         let record = record.clone();

@@ -233,7 +233,7 @@ impl Table {
         self.numbers.iter().map(|((region, key), number)| (*region, *key, *number)).collect()
     }
 
-    /// A backing file's number, as an earlier server gave it.
+    /// A backing file's number, as an earlier server or its maker gave it.
     pub(super) fn know_number(&mut self, region: usize, key: Key, number: u64) {
         self.numbers.insert((region, key), number & NUMBERS);
     }

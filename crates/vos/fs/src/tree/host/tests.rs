@@ -61,6 +61,7 @@ impl Drop for Folder {
 pub(crate) const CALLER: Caller = Caller {
     credentials: Credentials { uid: 0, gid: 0, pid: 1, umask: 0 },
     now: Time { seconds: 1_000, nanoseconds: 0 },
+    number: None,
 };
 
 pub(crate) fn own_ids() -> IdMap {

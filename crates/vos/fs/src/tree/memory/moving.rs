@@ -36,8 +36,7 @@ impl State {
                 Body::Directory(entries) => links > 0 || entries.is_empty(),
                 Body::Link(_) | Body::Special => true,
             };
-            fits && *number < self.next
-                && object.attributes.inode == id(*number)
+            fits && object.attributes.inode == id(*number)
                 && object.attributes.links == links
                 && object.open == open.get(number).copied().unwrap_or(0)
                 && object.references < FAR

@@ -1,0 +1,110 @@
+//! What a client has done in its [leased directories](super::directories), done here step by step.
+//!
+//! A commit is one request. Each step is an ordinary operation under that request's number, whose answer begins the
+//! next step instead of going out.
+
+use super::interest::Instant;
+use super::{Command, Core};
+use crate::batch::{self, MAX_STEPS, Step};
+use crate::messages::{ClientId, Operation, Outcome, Reply};
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+
+/// Most commits of one client under way; it needs one.
+const MAX_COMMITS: usize = 4;
+
+/// A commit under way.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Commit {
+    steps: VecDeque<Step>,
+    /// Steps that were answered.
+    done: u32,
+    /// One is under way.
+    busy: bool,
+    /// Of what that one makes.
+    pub(super) number: Option<u64>,
+    failed: Vec<(u32, i32)>,
+    pub(super) roomy: bool,
+}
+
+impl Commit {
+    pub(super) fn answered(&mut self, reply: &Reply) {
+        self.failed.extend(reply.result.as_ref().err().map(|errno| (self.done, *errno)));
+        self.done += 1;
+        self.busy = false;
+    }
+
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        self.done as usize + self.steps.len() <= MAX_STEPS
+            && self.steps.iter().all(|step| crate::decode::check(&step.operation).is_ok())
+    }
+}
+
+impl Core {
+    pub(super) fn commit(
+        &mut self,
+        (client, sequence): (ClientId, u64),
+        steps: &[u8],
+        out: &mut Vec<Command>,
+    ) {
+        if self.commits.keys().filter(|(other, _)| *other == client).count() >= MAX_COMMITS {
+            return self.reply(client, sequence, Err(libc::EBUSY), true, out);
+        }
+        let Ok(steps) = batch::decode(steps) else {
+            return self.reply(client, sequence, Err(libc::EINVAL), true, out);
+        };
+        let (steps, failed) = (steps.into(), Vec::new());
+        let commit = Commit { steps, done: 0, busy: false, number: None, failed, roomy: true };
+        self.commits.insert((client, sequence), commit);
+    }
+
+    /// Begins the next step of each commit whose last one was answered, and answers those that have no more.
+    pub(super) fn go_on_committing(&mut self, now: Instant, out: &mut Vec<Command>) {
+        while let Some((key, commit)) = self.commits.iter_mut().find(|(_, commit)| !commit.busy) {
+            let (client, sequence) = *key;
+            let Some(step) = commit.steps.pop_front() else {
+                let failed = std::mem::take(&mut commit.failed);
+                let outcome = Outcome::Committed { failed, roomy: commit.roomy };
+                self.commits.remove(&(client, sequence));
+                self.reply(client, sequence, Ok(outcome), true, out);
+                continue;
+            };
+            (commit.busy, commit.number) = (true, step.number);
+            if self.is_allowed(client, &step) {
+                self.dispatch(now, (client, sequence), step.credentials, step.operation, out);
+            } else {
+                self.reply(client, sequence, Err(libc::EPERM), true, out);
+            }
+        }
+    }
+
+    /// Whether a client could do this by itself.
+    fn is_allowed(&mut self, client: ClientId, step: &Step) -> bool {
+        let is_own = |inode| self.directories.covering(inode).is_some_and(|it| it.1 == client);
+        match (&step.operation, step.number) {
+            (Operation::Create { parent, flags, .. }, Some(number)) => {
+                flags & libc::O_EXCL as u32 != 0
+                    && self.directories.take_number(client, *parent, number)
+            }
+            (Operation::MakeDirectory { parent, .. }, Some(number)) => {
+                self.directories.take_number(client, *parent, number)
+            }
+            (
+                Operation::WriteBack { .. }
+                | Operation::SetAttributes { .. }
+                | Operation::Backdate { .. }
+                | Operation::Unlink { .. }
+                | Operation::Rename { .. },
+                None,
+            ) => step.operation.objects().into_iter().flatten().all(is_own),
+            (
+                Operation::Release { .. }
+                | Operation::Forget { .. }
+                | Operation::ReturnDirectory { .. },
+                None,
+            ) => true,
+            _ => false,
+        }
+    }
+}
