@@ -372,6 +372,12 @@ impl Server {
         if let (About::Restart(told), None) = (about, confirmation) {
             self.announce(node, told, commands);
         }
+        if let (About::Listeners(port), None) = (about, confirmation)
+            && self.members.contains(&node)
+        {
+            // It may still keep the answer, so it is told again with the next change.
+            self.keepers.insert((port, node));
+        }
         if let About::Socket(rival) = about
             && confirmation == Some(Confirmation::Gone)
         {

@@ -4,7 +4,7 @@
 //! it shares with nobody does not ask. If one of those is closed, its claim misleads nobody: clients are refused by this
 //! node, and a rival has it looked for.
 
-use super::Member;
+use super::{Claim, Member};
 use crate::messages::{Ask, Binding, Confirmation, Protocol};
 use dvs_container::network::moved::End;
 use dvs_container::network::node_of;
@@ -84,8 +84,11 @@ impl Member {
             if let Err(error) = diag::listen_for_ends(&self.ends, number_of(protocol)) {
                 log::warn!("closed sockets will keep their ports for a while: {error}");
             }
-            if !self.settled_claims(protocol).is_empty() {
-                self.run(Member::look_for_all);
+            // Before Linux 6.8 a TCP socket that is only bound is not listed, and would be taken for gone.
+            let listed =
+                self.settled_claims(protocol, |it| it.listens || protocol == Protocol::Udp);
+            if !listed.is_empty() {
+                self.run(move |member| member.look_for(protocol, listed));
             }
         });
     }
@@ -111,28 +114,31 @@ impl Member {
 
     fn look_for_all(&self) {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
-            let mut gone = self.settled_claims(protocol);
+            let mut sockets = self.settled_claims(protocol, |_| true);
             if protocol == Protocol::Tcp {
-                gone.extend(self.moved().sockets.keys());
+                sockets.extend(self.moved().sockets.keys());
             }
-            // A list can miss a socket that begins to listen while it is made.
-            for _ in 0..2 {
-                if !gone.is_empty() {
-                    let existing = self.existing(protocol);
-                    gone.retain(|socket| existing.as_ref().is_ok_and(|all| !all.contains(socket)));
-                }
-            }
-            gone.into_iter().for_each(|socket| self.socket_gone(socket));
+            self.look_for(protocol, sockets);
         }
     }
 
-    /// The sockets with a claim that the kernel lists, unless they are gone.
-    fn settled_claims(&self, protocol: Protocol) -> Vec<u64> {
+    fn look_for(&self, protocol: Protocol, mut gone: Vec<u64>) {
+        // A list can miss a socket that begins to listen while it is made.
+        for _ in 0..2 {
+            if !gone.is_empty() {
+                let existing = self.existing(protocol);
+                gone.retain(|socket| existing.as_ref().is_ok_and(|all| !all.contains(socket)));
+            }
+        }
+        gone.into_iter().for_each(|socket| self.socket_gone(socket));
+    }
+
+    /// The sockets whose claim the kernel has granted, and that are `wanted`.
+    fn settled_claims(&self, protocol: Protocol, wanted: impl Fn(&Claim) -> bool) -> Vec<u64> {
         let claims = self.claims.lock().unwrap();
-        let settled = claims
-            .by_socket
-            .iter()
-            .filter(|(_, claim)| claim.binding.protocol == protocol && claim.settling == 0);
+        let settled = claims.by_socket.iter().filter(|(_, claim)| {
+            claim.binding.protocol == protocol && claim.settling == 0 && wanted(claim)
+        });
         settled.map(|(socket, _)| *socket).collect()
     }
 

@@ -328,6 +328,10 @@ impl Member {
 
     /// The server or another member tells something; `confirm` is called when it is done, by another thread, or dropped.
     pub fn notice(&self, notice: Notice, confirm: impl FnOnce(Confirmation) + Send + 'static) {
+        if let Notice::Forget(port) = notice {
+            // Not by the worker, which may be late or full: the answer would be used for ever.
+            self.listeners.lock().unwrap().forget(port);
+        }
         self.run(move |member| {
             let confirmation = match notice {
                 Notice::Route { version, key, node } => {
@@ -339,10 +343,7 @@ impl Member {
                     // Unconfirmed, it comes again.
                     Err(Unreachable) => return,
                 },
-                Notice::Forget(port) => {
-                    member.listeners.lock().unwrap().forget(port);
-                    Confirmation::Yes
-                }
+                Notice::Forget(_) => Confirmation::Yes,
                 Notice::Verify { socket, protocol } => member.verify(socket, protocol),
                 Notice::Moved(end, at) => {
                     if let Err(error) = member.relocate(end, at) {
