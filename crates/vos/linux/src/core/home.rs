@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 
 /// Most other threads of one caller whose own exec is held while the first one's is decided.
 pub const MAX_SIBLINGS: usize = 64;
+/// The end of a program that was told to end waits for so many ticks until its output is taken. Natively it may have
+/// been waiting for room, and who has sent the signal waits for its end without reading.
+pub const DRAIN_TICKS: u8 = 4;
 
 /// A trapped call, by the number that the kernel gave its notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -63,6 +66,11 @@ pub enum Event {
     },
     /// All that the program wrote has been written at home.
     Drained(Placement),
+    /// A ghost has got a signal by which programs are told to end.
+    Signalled {
+        /// The process.
+        pid: u32,
+    },
     /// A node is lost.
     NodeLost(u16),
     /// Time to repeat what was not answered.
@@ -146,6 +154,8 @@ struct Entry {
     siblings: Vec<Call>,
     /// The node is lost while the caller is being converted: its ghost dies as soon as it is one.
     lost: bool,
+    /// Ticks that are left for draining, where that is bounded: see [`DRAIN_TICKS`].
+    patience: Option<u8>,
 }
 
 /// All placements of one node's programs.
@@ -178,7 +188,16 @@ impl Home {
     /// Whether [`Event::Tick`] has anything to do.
     #[must_use]
     pub fn waits(&self) -> bool {
-        self.open.values().any(|entry| entry.state == State::Orphan)
+        self.open.keys().any(|placement| self.waits_for(*placement))
+    }
+
+    /// The same for one placement.
+    #[must_use]
+    pub fn waits_for(&self, placement: Placement) -> bool {
+        self.open.get(&placement).is_some_and(|entry| match entry.state {
+            State::Draining { .. } => entry.patience.is_some(),
+            state => state == State::Orphan,
+        })
     }
 
     /// Where the program of a ghost runs, and by which number; `None` before the commit and after
@@ -227,6 +246,12 @@ impl Home {
             Event::Query { from, placement } => self.query(from, placement),
             Event::Ended { from, placement, status } => self.ended(from, placement, status),
             Event::Drained(placement) => self.drained(placement),
+            Event::Signalled { pid } => {
+                if let Some(entry) = self.by_pid.get(&pid).and_then(|it| self.open.get_mut(it)) {
+                    entry.patience.get_or_insert(DRAIN_TICKS);
+                }
+                Vec::new()
+            }
             Event::NodeLost(node) => self.node_lost(node),
             Event::Tick => self.tick(),
         }
@@ -253,7 +278,8 @@ impl Home {
         let placement = Placement(self.next);
         self.next += 1;
         let state = State::Preparing { call };
-        let entry = Entry { pid, thread, node, state, siblings: Vec::new(), lost: false };
+        let entry =
+            Entry { pid, thread, node, state, siblings: Vec::new(), lost: false, patience: None };
         self.open.insert(placement, entry);
         self.by_pid.insert(pid, placement);
         commands.push(Command::Prepare { placement, node, lowest_open: self.lowest_open() });
@@ -371,6 +397,9 @@ impl Home {
         match entry.state {
             State::Ghost => {
                 entry.state = State::Draining { status };
+                if libc::WIFSIGNALED(status) {
+                    entry.patience = Some(DRAIN_TICKS);
+                }
                 vec![Command::Drain(placement)]
             }
             State::Orphan => {
@@ -423,12 +452,23 @@ impl Home {
         commands
     }
 
-    fn tick(&self) -> Vec<Command> {
-        self.open
-            .iter()
-            .filter(|(_, entry)| entry.state == State::Orphan)
-            .map(|(placement, entry)| Command::Abort { node: entry.node, placement: *placement })
-            .collect()
+    fn tick(&mut self) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (placement, entry) in &mut self.open {
+            match (entry.state, &mut entry.patience) {
+                (State::Orphan, _) => {
+                    commands.push(Command::Abort { node: entry.node, placement: *placement });
+                }
+                // The rest of its output still follows.
+                (State::Draining { status }, Some(0)) => {
+                    entry.state = State::Ending;
+                    commands.push(Command::Finish { pid: entry.pid, status });
+                }
+                (State::Draining { .. }, Some(left)) => *left -= 1,
+                _ => {}
+            }
+        }
+        commands
     }
 
     fn remove(&mut self, placement: Placement) -> Option<Entry> {
@@ -470,6 +510,26 @@ mod tests {
         );
         assert_eq!(home.step(Event::CallerGone { pid: 50 }), vec![Command::Forget(placement)]);
         assert!(home.is_empty());
+    }
+
+    #[test]
+    fn only_who_was_told_to_end_does_not_wait_for_a_reader_for_ever() {
+        for (status, signalled) in [(0, false), (0, true), (libc::SIGTERM, false)] {
+            let (mut home, placement) = (Home::new(1), Placement(1));
+            exec(&mut home, 50, 50, 1);
+            home.step(Event::Prepared(placement));
+            home.step(Event::Converted { pid: 50 });
+            home.step(Event::Ended { from: 2, placement, status });
+            if signalled {
+                home.step(Event::Signalled { pid: 50 });
+            }
+            let bounded = signalled || status != 0;
+            assert_eq!(home.waits(), bounded);
+            (0..DRAIN_TICKS).for_each(|_| assert_eq!(home.step(Event::Tick), vec![]));
+            let finish = vec![Command::Finish { pid: 50, status }];
+            let (last, drained) = (home.step(Event::Tick), home.step(Event::Drained(placement)));
+            assert_eq!((last, drained), if bounded { (finish, vec![]) } else { (vec![], finish) });
+        }
     }
 
     #[test]

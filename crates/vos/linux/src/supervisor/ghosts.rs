@@ -326,6 +326,10 @@ impl Personality {
 
     /// Sends a signal after the placed program.
     pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
+        if signal == libc::SIGTERM || ENDING_SIGNALS.contains(&signal) {
+            self.home.lock().unwrap().step(Event::Signalled { pid });
+            self.want_ticks();
+        }
         let target = self.home.lock().unwrap().ghost(pid);
         if let Some((node, placement)) = target {
             let confirm = self.holds.lock().unwrap().expects(placement, signal);

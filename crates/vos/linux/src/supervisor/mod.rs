@@ -365,6 +365,9 @@ impl Personality {
                     self.key_of(placement),
                     Box::new(move || personality.home_event(Event::Drained(placement))),
                 );
+                if self.home.lock().unwrap().waits_for(placement) {
+                    self.want_ticks();
+                }
             }
             Command::Finish { pid, status } => self.finish_ghost(pid, status),
             Command::Acknowledge { node, placement } => {
