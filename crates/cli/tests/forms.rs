@@ -18,7 +18,7 @@ node drain    | n2                  | drained   | "drained":true      | nobody  
 node ls       |                     | drained   | "drained":true      | extra          | extra
 node resume   | n2                  | staying   | "drained":false     | nobody         | nobody
 volume create | data                | data      | "created":["data"]  | a/b            | a/b
-run | -d --name web -v data:/data --network shop -p 127.0.0.1:0:80 sh main | web | "container":"web" | --json true | --detach
+run | -d --name web --place home -v data:/data --network shop -p 127.0.0.1:0:80 sh main | web | "container":"web" | --json true | --detach
 exec          | web cat /etc/hostname | web     | -                   | nobody true    | nobody
 ls            |                     | web       | "container":"web"   | -f odd=1       | odd
 dc ls         |                     | web       | "state":"running"   | -f odd=1       | odd

@@ -90,7 +90,7 @@ fn two_nodes_have_one_localhost() {
     let (mut one, mut two) = (node(1), node(2));
     let (first, second) = (one.container.network.take().unwrap(), two.container.network.take());
     let second = second.unwrap();
-    diag::listen_for_ends(&second.ends, libc::IPPROTO_TCP).unwrap();
+    diag::listen_for_ends(&second.ends, libc::IPPROTO_UDP).unwrap();
     for filter in [&first.filter, &second.filter] {
         nft::attach(filter, libc::AF_INET).unwrap();
         nft::attach(filter, libc::AF_INET).expect("it is attached already");

@@ -105,12 +105,22 @@ impl Core {
         &mut self,
         now: Instant,
         running: Running,
-        (credentials, operation): (Credentials, Operation),
+        asked: (Credentials, Operation),
         files: [Option<FileToken>; 2],
         out: &mut Vec<Command>,
     ) {
         self.next_ticket += 1;
-        let ticket = self.next_ticket;
+        self.hold_or_begin(now, (self.next_ticket, running), asked, files, out);
+    }
+
+    fn hold_or_begin(
+        &mut self,
+        now: Instant,
+        (ticket, running): (Ticket, Running),
+        (credentials, operation): (Credentials, Operation),
+        files: [Option<FileToken>; 2],
+        out: &mut Vec<Command>,
+    ) {
         let recalls = self.recall_delegations(now, ticket, &running, &operation, out);
         if recalls.is_empty() {
             self.begin(ticket, running, (credentials, operation), files, out);
@@ -171,7 +181,7 @@ impl Core {
             held.running.stamp = self.changes;
             let asked = (held.credentials, held.operation);
             // A file that came with a leased directory is delegated only now.
-            self.execute(now, held.running, asked, held.files, out);
+            self.hold_or_begin(now, (ticket, held.running), asked, held.files, out);
         }
     }
 
