@@ -415,7 +415,7 @@ impl Client {
         let now = self.now();
         let answer = settle(&mut self.cache.lock().unwrap(), mark, (sent, now), &operation, reply);
         if asks {
-            self.note_for_leases(&operation);
+            self.note_for_leases(&operation, answer.is_ok());
         }
         let answer = answer?;
         if let Outcome::Created { entry, handle, delegated: true, .. } = &answer.outcome

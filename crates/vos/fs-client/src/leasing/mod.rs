@@ -135,9 +135,15 @@ impl Client {
     }
 
     /// The server has answered an operation that was on its way when a directory may have been leased.
-    pub(crate) fn note_for_leases(&self, operation: &Operation) {
-        if self.leasing.used.load(SeqCst) {
-            self.leasing.table().leave_to_server(self.microseconds(), operation);
+    pub(crate) fn note_for_leases(&self, operation: &Operation, done: bool) {
+        if !self.leasing.used.load(SeqCst) {
+            return;
+        }
+        let mut table = self.leasing.table();
+        table.leave_to_server(self.microseconds(), operation);
+        // The kernel has the directory locked, so nobody here has made that name again.
+        if let (Operation::Unlink { parent, name }, true) = (operation, done) {
+            table.removed(*parent, name);
         }
     }
 

@@ -462,6 +462,12 @@ impl Table {
         }
     }
 
+    /// The server has removed a name.
+    pub(super) fn removed(&mut self, parent: InodeId, name: &[u8]) {
+        let names = self.directories.get_mut(&parent).map(|directory| &mut directory.names);
+        self.names -= usize::from(names.is_some_and(|names| names.remove(name).is_some()));
+    }
+
     fn give_back_around(&mut self, directory: InodeId) {
         if let Some(subtree) = self.directories.get(&directory).map(|it| it.subtree) {
             self.give_back(subtree);

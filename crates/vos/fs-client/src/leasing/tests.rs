@@ -151,7 +151,9 @@ fn nothing_is_asked_in_a_leased_directory_and_others_see_all_of_it() {
     let world = World::new(Life::Private);
     let (a, b) = (world.join(1), world.join(2));
     let top = a.warm("top");
+    a.unlink(top, "w0").unwrap();
     world.questions();
+    a.put(top, "w0", "a name from before the lease").unwrap();
     let below = a.mkdir(top, "below").unwrap();
     let mut made = Vec::new();
     for number in 0..FULL_STEPS {
