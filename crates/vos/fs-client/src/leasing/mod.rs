@@ -134,7 +134,7 @@ impl Client {
         self.watch_gathered();
     }
 
-    /// The server has answered an operation that was on its way when a directory may have been leased.
+    /// The server has answered an operation, which it has `done` or refused.
     pub(crate) fn note_for_leases(&self, operation: &Operation, done: bool) {
         if !self.leasing.used.load(SeqCst) {
             return;

@@ -417,7 +417,7 @@ impl Table {
     }
 
     /// The server does an operation: what it could make untrue is no longer relied on. Called before it is sent, and
-    /// once more if a directory was leased meanwhile.
+    /// again after its answer, since a directory may have been leased meanwhile.
     pub(super) fn leave_to_server(&mut self, now: u64, operation: &Operation) {
         let objects = operation.objects().into_iter().flatten();
         match operation {
