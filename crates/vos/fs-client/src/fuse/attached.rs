@@ -287,7 +287,7 @@ impl Session {
         length: u32,
     ) -> Served {
         let (session, pid) = (Arc::clone(self), h.pid);
-        self.on_description(device, h, file, move |file, call| {
+        self.on_description(device, h, file, false, move |file, call, _| {
             let position =
                 file.position(offset, || for_pages || session.hooks.names_offset(pid, false));
             let mut moved = file.description.read(call, position, length)?;
@@ -308,7 +308,7 @@ impl Session {
         let data = data.to_vec();
         let session = Arc::clone(self);
         let (node, pid) = (h.node, h.pid);
-        self.on_description(device, h, file, move |file, call| {
+        self.on_description(device, h, file, false, move |file, call, _| {
             let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
             let position = match (file.appends(), shared) {
                 (false, _) => {
@@ -345,29 +345,33 @@ impl Session {
             LockKind::Read => libc::LOCK_SH,
             LockKind::Write => libc::LOCK_EX,
             LockKind::Unlock => libc::LOCK_UN,
-        } | if wait { 0 } else { libc::LOCK_NB };
-        self.on_description(device, h, file, move |file, call| {
+        };
+        self.on_description(device, h, file, wait, move |file, call, wait| {
+            let operation = operation | if wait { 0 } else { libc::LOCK_NB };
             file.description.flock(call, operation).map(|()| Vec::new())
         })
     }
 
-    /// A call on a description, on a thread of its own, ended by an interrupt.
+    /// A call on a description, on a thread of its own. A signal ends only one that `waits` for another program, and
+    /// only if it cannot be done at once (signal(7)): a write to a file that failed so would be lost. `work` is told
+    /// whether it may wait; if not, it says `EAGAIN`.
     pub(super) fn on_description(
         self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
         file: Arc<AttachedFile>,
-        work: impl FnOnce(&AttachedFile, CallId) -> Result<Vec<u8>, i32> + Send + 'static,
+        waits: bool,
+        work: impl FnOnce(&AttachedFile, CallId, bool) -> Result<Vec<u8>, i32> + Send + 'static,
     ) -> Served {
         let session = Arc::clone(self);
         let (unique, call) = (h.unique, self.attached.call());
         self.later(device, h, libc::EAGAIN, move || {
             let description = Arc::clone(&file.description);
             let cancel = Arc::new(move || description.interrupt(call));
-            if session.interrupts.wait(unique, cancel) {
-                work(&file, call)
-            } else {
-                Err(libc::EINTR)
+            let interrupted = waits && !session.interrupts.wait(unique, cancel);
+            match work(&file, call, waits && !interrupted) {
+                Err(libc::EAGAIN) if interrupted => Err(libc::EINTR),
+                done => done,
             }
         })
     }

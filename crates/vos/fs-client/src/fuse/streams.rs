@@ -37,7 +37,7 @@ impl Session {
         flags: u32,
     ) -> Served {
         let wait = flags & libc::O_NONBLOCK.cast_unsigned() == 0;
-        self.on_description(device, h, file, move |file, call| {
+        self.on_description(device, h, file, wait, move |file, call, wait| {
             let mut data = file.description.receive(call, length, wait)?;
             data.truncate(length as usize);
             Ok(data)
@@ -54,7 +54,7 @@ impl Session {
         flags: u32,
     ) -> Served {
         let (data, wait) = (data.to_vec(), flags & libc::O_NONBLOCK.cast_unsigned() == 0);
-        self.on_description(device, h, file, move |file, call| {
+        self.on_description(device, h, file, wait, move |file, call, wait| {
             let mut body = Body::new();
             body.size(file.description.send(call, &data, wait)?);
             Ok(body.bytes().to_vec())
@@ -82,7 +82,7 @@ impl Session {
             });
             Wake { number, wake }
         });
-        self.on_description(device, h, file, move |file, _| {
+        self.on_description(device, h, file, false, move |file, _, _| {
             let mut body = Body::new();
             body.size(file.description.poll(asked.events, wake)?);
             Ok(body.bytes().to_vec())
