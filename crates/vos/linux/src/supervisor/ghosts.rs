@@ -79,6 +79,11 @@ impl Ghost {
         self.committed
     }
 
+    /// Its pidfd.
+    pub(crate) fn handle(&self) -> Arc<OwnedFd> {
+        Arc::clone(&self.handle)
+    }
+
     /// The number of the next order to stop or go on for its program.
     fn next_order(&mut self) -> u32 {
         self.may_be_stopped = true;
@@ -324,12 +329,17 @@ impl Personality {
         self.answer_ghost(call.id, pid);
     }
 
-    /// Sends a signal after the placed program.
-    pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
-        if signal == libc::SIGTERM || ENDING_SIGNALS.contains(&signal) {
+    /// A placed program gets a signal; after one that asks it to end, its end does not wait for ever for a reader.
+    pub(super) fn note_told_to_end(&self, pid: u32, signal: i32) {
+        if matches!(signal, libc::SIGTERM | libc::SIGKILL) || ENDING_SIGNALS.contains(&signal) {
             self.home.lock().unwrap().step(Event::Signalled { pid });
             self.want_ticks();
         }
+    }
+
+    /// Sends a signal after the placed program.
+    pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
+        self.note_told_to_end(pid, signal);
         let target = self.home.lock().unwrap().ghost(pid);
         if let Some((node, placement)) = target {
             let confirm = self.holds.lock().unwrap().expects(placement, signal);

@@ -8,6 +8,7 @@
 
 pub(crate) mod bodies;
 pub(crate) mod convert;
+pub(crate) mod delivery;
 pub(crate) mod exec;
 pub(crate) mod family;
 pub(crate) mod ghosts;
@@ -128,6 +129,7 @@ pub struct Personality {
     pub(crate) home: Mutex<Home>,
     pub(crate) away: Mutex<Away>,
     pub(crate) holds: Mutex<Holds>,
+    pub(crate) awaited: delivery::Awaited,
     pub(crate) accounts: Mutex<Accounts>,
     pub(crate) line: Mutex<Option<usage::Line>>,
     pub(crate) ghosts: Mutex<ghosts::Ghosts>,
@@ -215,6 +217,7 @@ impl Personality {
             baseline: OnceLock::new(),
             away: Mutex::default(),
             holds: Mutex::default(),
+            awaited: delivery::Awaited::default(),
             accounts: Mutex::default(),
             line: Mutex::default(),
             ghosts: Mutex::default(),

@@ -145,6 +145,7 @@ impl Personality {
                 }
             }
             Note::Delivered { placement, signal } => {
+                self.awaited.delivered((from, placement, signal));
                 if self.runs_on(placement, from) {
                     self.release_streams(|holds| holds.delivered(placement, signal));
                 }

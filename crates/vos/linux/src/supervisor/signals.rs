@@ -2,6 +2,7 @@
 
 use super::Personality;
 use super::bodies::may_signal;
+use super::delivery::passes_ghost;
 use super::groups::is_terminal_stop;
 use crate::core::Placement;
 use crate::core::holds::Holds;
@@ -44,7 +45,7 @@ impl Personality {
                 let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
                 let is_body = self.bodies.lock().unwrap().by_pid(pid).is_some();
                 if is_ghost {
-                    matches!(signal, libc::SIGSTOP | libc::SIGTSTP)
+                    matches!(signal, libc::SIGSTOP | libc::SIGTSTP) || passes_ghost(signal)
                 } else if is_body {
                     is_terminal_stop(signal)
                 } else {
@@ -100,6 +101,9 @@ impl Personality {
             }
             if let Some(owner) = self.foreign_owner(pid) {
                 return Some(self.ask_signal(owner, target, signal, sender));
+            }
+            if self.surely_may_signal(status, pid) && self.deliver_now(pid, signal, sender) {
+                return Some(0);
             }
             self.stop_after(pid, signal, sender);
             return None;
@@ -179,6 +183,9 @@ impl Personality {
             let Ok(status) = TaskStatus::read(process) else { return libc::ESRCH };
             if !may_signal(sender.uid, self.users_of(&status)) {
                 return libc::EPERM;
+            }
+            if self.deliver_now(pid, signal, sender) {
+                return 0;
             }
             self.stop_after(pid, signal, sender);
         } else if target < -1 {

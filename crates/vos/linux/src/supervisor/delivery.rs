@@ -1,0 +1,118 @@
+//! A signal for one placed program: its sender goes on when the program has it.
+//!
+//! On one machine a signal is pending when `kill` returns, so nothing that the sender does afterwards is seen before
+//! it. By way of the ghost it could be overtaken by the next byte in a pipe. So it is sent after the program at once,
+//! and the sender waits for the other node's word.
+//!
+//! That goes for `SIGKILL`, too: a ghost that died of it would show the end while the program still has its pipes,
+//! locks and ports.
+
+use super::Personality;
+use crate::core::Placement;
+use crate::core::holds::LONGEST;
+use crate::messages::Note;
+use dvs_container::launch::SignalSender;
+use dvs_sys::ghost::DOORBELL;
+use dvs_sys::process::pidfd_send_signal;
+use dvs_sys::task::TaskStatus;
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+
+/// A signal on its way: the program's node, its placement, and the signal.
+type Sent = (u16, Placement, i32);
+
+/// Signals whose senders wait: no more than there are threads that serve calls.
+#[derive(Debug, Default)]
+pub(crate) struct Awaited {
+    /// In the order in which they were sent, each with a number of its own.
+    sent: Mutex<Vec<(u64, Sent)>>,
+    numbers: AtomicU64,
+    delivered: Condvar,
+}
+
+impl Awaited {
+    /// Calls `post`, and waits until that signal is delivered. False: it was not within `limit`.
+    fn send(&self, signal: Sent, limit: Duration, post: impl FnOnce()) -> bool {
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        self.sent.lock().unwrap().push((number, signal));
+        post();
+        let waits = |sent: &mut Vec<(u64, Sent)>| sent.iter().any(|it| it.0 == number);
+        let (mut sent, waited) =
+            self.delivered.wait_timeout_while(self.sent.lock().unwrap(), limit, waits).unwrap();
+        sent.retain(|it| it.0 != number);
+        !waited.timed_out()
+    }
+
+    /// A node says that a program has a signal.
+    pub(crate) fn delivered(&self, signal: Sent) {
+        let mut sent = self.sent.lock().unwrap();
+        if let Some(at) = sent.iter().position(|it| it.1 == signal) {
+            sent.remove(at);
+            self.delivered.notify_all();
+        }
+    }
+}
+
+/// Whether a ghost has no part in a signal. It stops and goes on with its program, and looks at its terminal's size.
+pub(super) fn passes_ghost(signal: i32) -> bool {
+    use libc::{SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGWINCH};
+    (1..DOORBELL).contains(&signal)
+        && !matches!(signal, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU | SIGCONT | SIGWINCH)
+}
+
+impl Personality {
+    /// Whether the kernel would surely let a caller signal the ghost of this pid. If in doubt, it decides itself.
+    pub(super) fn surely_may_signal(&self, caller: &TaskStatus, pid: u32) -> bool {
+        let process = self.ghosts.lock().unwrap().get(pid).map(|ghost| ghost.process);
+        let Some(Ok(ghost)) = process.map(TaskStatus::read) else { return false };
+        // In a nested namespace the number is another process's; Landlock can forbid signals.
+        caller.ns_process.len() == ghost.ns_process.len()
+            && [ghost.uids[0], ghost.uids[2]].contains(&caller.uids[1])
+            && !self.is_pinned(caller.process)
+    }
+
+    /// Gives a signal to the placed program of a ghost, and returns when it has it; over a cut link after
+    /// [`LONGEST`], while the signal waits there. False: this is no such signal or program, and nothing was done.
+    pub(super) fn deliver_now(&self, pid: u32, signal: i32, sender: SignalSender) -> bool {
+        let target = self.home.lock().unwrap().ghost(pid);
+        let ghost = self.ghosts.lock().unwrap().get(pid).map(super::ghosts::Ghost::handle);
+        let (Some((node, placement)), Some(ghost), true) = (target, ghost, passes_ghost(signal))
+        else {
+            return false;
+        };
+        self.note_told_to_end(pid, signal);
+        let note =
+            Note::Signal { placement, signal, sender, terminal: false, order: 0, confirm: true };
+        let limit = Duration::from_millis(LONGEST);
+        let post = || self.post(node, &note);
+        if !self.awaited.send((node, placement, signal), limit, post) && signal == libc::SIGKILL {
+            // Its end does not wait for a link.
+            let _ = pidfd_send_signal(ghost.as_fd(), signal);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn a_sender_waits_for_its_own_signal_and_leaves_nothing_behind() {
+        let (awaited, own) = (Awaited::default(), (2, Placement(7), libc::SIGUSR1));
+        let delivered = awaited.send(own, LONG, || {
+            for other in [(3, own.1, own.2), (2, Placement(8), own.2), (2, own.1, libc::SIGTERM)] {
+                awaited.delivered(other);
+            }
+            assert_eq!(awaited.sent.lock().unwrap().len(), 1);
+            awaited.delivered(own);
+        });
+        assert!(delivered);
+        assert!(!awaited.send(own, Duration::ZERO, || {}));
+        assert!(awaited.sent.lock().unwrap().is_empty());
+    }
+}
