@@ -26,6 +26,7 @@
 #![forbid(unsafe_code)]
 
 pub mod adapters;
+mod both_ends;
 pub mod core;
 pub mod files;
 pub mod ids;

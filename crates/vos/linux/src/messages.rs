@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 7;
+pub const VERSION: u16 = 8;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -154,6 +154,8 @@ pub struct Prepare {
     pub session: u32,
     /// Its descriptors as they are carried.
     pub descriptors: Vec<CarriedDescriptor>,
+    /// The numbers under which it reads and writes a jobserver that its node makes for it.
+    pub jobserver: Option<[i32; 2]>,
 }
 
 /// A setting of a program that others may change.

@@ -38,7 +38,7 @@ pub enum Reason {
     Pinned,
     /// It shares memory or sockets with programs of this node.
     Sharing,
-    /// A shell with a terminal (see `supervisor::terminals`).
+    /// A shell with a terminal, or a program that would miss its terminal elsewhere (see `supervisor::terminals`).
     Terminal,
     /// It looks at other processes (see `observers`).
     Observer,
@@ -141,7 +141,7 @@ impl fmt::Display for Reason {
                 "it or an ancestor is a subreaper, or has Landlock, another root or the like"
             }
             Reason::Sharing => "shares memory or sockets with programs here",
-            Reason::Terminal => "a shell with a terminal",
+            Reason::Terminal => "a shell with a terminal, or a program that asks at one",
             Reason::Observer => "looks at processes or terminals, which are here",
             Reason::Descriptors => "has open sockets or other descriptors that are not carried",
             Reason::TooLarge => "too many descriptors or too long arguments",

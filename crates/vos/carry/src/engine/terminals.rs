@@ -18,6 +18,12 @@ use crate::messages::{
     CarryMessage, MAX_RECORD, ProgramKey, StreamId, TerminalAttributes, TerminalSize,
 };
 
+/// A program that has asked for single keys, and is not seen to wait for one within this time, looks for them
+/// without waiting (a game, `ffmpeg`). One that only sets the mode, as `stty`, has ended by then.
+const POLLS_AFTER: Duration = Duration::from_millis(100);
+/// Bytes that such a program is given at a time: enough for the sequence of any key.
+const POLLED: u32 = 32;
+
 /// Who can see what the programs of this node wait for.
 pub trait TerminalHost: Send + Sync {
     /// How many bytes a program asks for at most that waits in a call that reads, or waits for, the
@@ -47,10 +53,13 @@ pub(super) struct Typed {
 }
 
 impl Typed {
-    /// Whether the program is in the terminal's foreground.
+    /// Whether the program may read: it is in the terminal's foreground, or that is not its controlling
+    /// terminal, and so has no job control over it.
     fn is_in_front(&self) -> bool {
-        self.ghost == 0
-            || TaskStat::read(self.ghost).is_ok_and(|stat| stat.group == stat.foreground)
+        let reads = |stat: TaskStat| {
+            u64::from(stat.terminal) != self.device || stat.group == stat.foreground
+        };
+        self.ghost == 0 || TaskStat::read(self.ghost).is_ok_and(reads)
     }
 }
 
@@ -65,13 +74,20 @@ pub(crate) struct StandIn {
     /// Programs on further nodes that have been asked whether they wait for what was typed, and whether
     /// the question was relayed to here, too.
     asked: (usize, bool),
+    /// Since when a program of this node wants single keys.
+    keys_since: Option<Instant>,
 }
 
 impl StandIn {
     pub(crate) fn new(slave: OwnedFd, output: u32) -> dvs_sys::error::Result<Self> {
         let device = fstat(&slave)?.rdev;
         let newlines = undone(output);
-        Ok(StandIn { device, held: Some(slave), newlines, asked: (0, false) })
+        Ok(StandIn { device, held: Some(slave), newlines, asked: (0, false), keys_since: None })
+    }
+
+    /// Bytes for a program that is not seen to wait.
+    fn polled(&self) -> u32 {
+        if self.keys_since.is_some_and(|since| since.elapsed() >= POLLS_AFTER) { POLLED } else { 0 }
     }
 }
 
@@ -123,17 +139,28 @@ impl Engine {
         attributes: TerminalAttributes,
         flush: bool,
     ) -> Option<Result<(), i32>> {
-        self.locked(|state, effects| state.away_set(device, attributes, flush, effects))
+        self.locked(|state, effects| {
+            let done = state.away_set(device, attributes, flush, effects)?;
+            let name = state.away_terminal(device)?;
+            if let (Ok(()), Some(stand_in)) = (done, state.away.terminals.get_mut(&name)) {
+                let keys = attributes.local & libc::ICANON == 0;
+                stand_in.keys_since =
+                    keys.then(|| stand_in.keys_since.unwrap_or_else(Instant::now));
+            }
+            Some(done)
+        })
     }
 
     /// Asks the host whether a stand-in is read, and tells home.
     fn terminal_typed(&self, home: u16, stream: StreamId, relayed: bool) {
-        let device = self.locked(|state, _| {
-            let device = state.away.terminals.get(&(home, stream)).map(|it| it.device)?;
-            (!state.away_has_typed(home, stream)).then_some(device)
+        let empty = self.locked(|state, _| {
+            let stand_in = state.away.terminals.get(&(home, stream))?;
+            (!state.away_has_typed(home, stream)).then(|| (stand_in.device, stand_in.polled()))
         });
+        let (device, polled) = (empty.map(|it| it.0), empty.map_or(0, |it| it.1));
         let host = self.terminals.0.get();
-        let wanted = device.zip(host).map_or(0, |(device, host)| host.wanted(device));
+        let waited = device.zip(host).map_or(0, |(device, host)| host.wanted(device));
+        let wanted = if waited > 0 { waited } else { polled };
         self.locked(|state, effects| {
             if wanted > 0 || !device.is_some_and(|device| state.home_ask_further(device, effects)) {
                 effects.post(home, CarryMessage::TerminalWanted { stream, wanted, relayed });
@@ -387,6 +414,7 @@ impl State {
             .map_err(|error| error.errno)?;
         if let Some(stand_in) = self.away.terminals.get_mut(&(home, stream)) {
             stand_in.newlines = undone(attributes.output);
+            stand_in.keys_since.take_if(|_| attributes.local & libc::ICANON != 0);
         }
         Ok(())
     }

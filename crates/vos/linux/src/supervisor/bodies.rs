@@ -2,6 +2,7 @@
 
 use super::Personality;
 use super::groups::stopping;
+use crate::both_ends::own_jobserver;
 use crate::core::Placement;
 use crate::core::away::{Command, Event, Key};
 use crate::core::usage::Usage;
@@ -146,7 +147,8 @@ impl Personality {
     /// A home node asks for a program to be held; `answer` is called when it is, or cannot be. Waits
     /// for nothing but the making of sockets.
     pub(crate) fn prepare(self: &Arc<Self>, from: u16, prepare: Prepare, answer: Answered) {
-        let Prepare { placement, lowest_open, spec, group, session, descriptors } = prepare;
+        let Prepare { placement, lowest_open, spec, group, session, descriptors, jobserver } =
+            prepare;
         let key = Key { home: from, placement };
         let commands = self.away.lock().unwrap().step(Event::Prepare { key, lowest_open });
         let launch = commands.contains(&Command::Launch(key));
@@ -166,7 +168,11 @@ impl Personality {
             answer(self.not_prepared(key, None));
             return;
         }
-        let local = match self.carry.import(from, program, descriptors) {
+        let Ok(jobserver) = jobserver.map(own_jobserver).transpose() else {
+            answer(self.not_prepared(key, None));
+            return;
+        };
+        let mut local = match self.carry.import(from, program, descriptors) {
             Ok(local) => local,
             Err(errno) => {
                 log::debug!("the descriptors of {key:?} cannot be made here: errno {errno}");
@@ -174,6 +180,7 @@ impl Personality {
                 return;
             }
         };
+        local.extend(jobserver.into_iter().flatten());
         let mut spec = spec;
         let (list, passed) = for_launcher(local);
         spec.descriptors = list;

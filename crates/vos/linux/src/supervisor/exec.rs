@@ -4,6 +4,8 @@ use super::Personality;
 use super::convert::{Caller, Conversion};
 use super::family::Family;
 use super::ghosts::GhostToBe;
+use super::terminals::{Controlling, has_terminal, prompts};
+use crate::both_ends::{self, BothEnds};
 use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
 use crate::image::{self, ExecArguments, Image};
@@ -11,7 +13,6 @@ use crate::messages::{Answer, Prepare, Request, decode, encode};
 use crate::observers::looks_at_processes;
 use crate::ports::PeerError;
 use crate::reason::Reason;
-use dvs_carry::Carried;
 use dvs_container::launch::SessionSpec;
 use dvs_pm::placement::Policy;
 use dvs_sys::seccomp::Notification;
@@ -155,7 +156,12 @@ impl Personality {
         let Some(exec) = ExecArguments::of(call) else { return };
         let (pid, empty_string) = (image.pid, image.empty_string);
         let caller = Caller { pid, thread: call.pid, call: call.id, exec, empty_string };
-        if self.is_shell_with_terminal(&image) {
+        // Most programs have neither, and are spared the look.
+        let cares = has_terminal(&image.descriptors) || prompts(&image);
+        let controlling = if cares { Controlling::of(&image) } else { Controlling::None };
+        if self.is_shell_with_terminal(&image)
+            || controlling == Controlling::Closed && prompts(&image)
+        {
             stays(Reason::Terminal, Event::Withdrawn(placement));
             return;
         }
@@ -164,9 +170,20 @@ impl Personality {
             stays(Reason::Observer, Event::Withdrawn(placement));
             return;
         }
-        let mut spec = image.spec;
+        let (mut spec, mut inherited) = (image.spec, image.descriptors);
+        let jobserver = match both_ends::look(&spec.path.0, &inherited, &spec.environment) {
+            BothEnds::Carried => None,
+            BothEnds::OwnJobserver(ends) => {
+                inherited.retain(|descriptor| !ends.contains(&descriptor.number));
+                Some(ends)
+            }
+            BothEnds::Stay => {
+                stays(Reason::Descriptors, Event::Withdrawn(placement));
+                return;
+            }
+        };
         let key = self.key_of(placement);
-        let exported = self.carry.export(node, key, image.process, image.descriptors);
+        let exported = self.carry.export(node, key, image.process, inherited);
         let descriptors = match exported {
             Ok(descriptors) => descriptors,
             Err(refusal) => {
@@ -175,13 +192,8 @@ impl Personality {
                 return;
             }
         };
-        let terminal = descriptors
-            .iter()
-            .find(|descriptor| matches!(descriptor.what, Carried::Terminal { .. }))
-            .map(|descriptor| descriptor.number);
-        if terminal.is_some() && TaskStat::read(image.process).is_ok_and(|stat| stat.terminal != 0)
-        {
-            spec.session = SessionSpec::New { terminal };
+        if let Controlling::Open(number) = controlling {
+            spec.session = SessionSpec::New { terminal: Some(number) };
         }
         let future = GhostToBe {
             placement,
@@ -194,7 +206,8 @@ impl Personality {
             group: image.group,
             descriptors_end: image.descriptors_end,
         };
-        let prepare = Prepare { placement, lowest_open, spec, group, session, descriptors };
+        let prepare =
+            Prepare { placement, lowest_open, spec, group, session, descriptors, jobserver };
         let Ok(bytes) = encode(&Request::Prepare(Box::new(prepare))) else {
             stays(Reason::TooLarge, Event::Withdrawn(placement));
             return;

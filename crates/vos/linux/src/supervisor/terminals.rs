@@ -9,6 +9,7 @@ use crate::files::Probe;
 use crate::image::Image;
 use dvs_carry::{InheritedDescriptor, TerminalAttributes};
 use dvs_sys::seccomp::Notification;
+use dvs_sys::stat::fstat;
 use dvs_sys::task::{TaskMemory, TaskStat, write_memory};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -32,6 +33,24 @@ const TERMIOS: usize = 36;
 const SHELLS: [&[u8]; 9] =
     [b"sh", b"bash", b"dash", b"ash", b"zsh", b"ksh", b"fish", b"tcsh", b"csh"];
 
+/// Programs that ask their user through `/dev/tty` wherever their descriptors lead, or start one that does.
+const PROMPTERS: [&[u8]; 14] = [
+    b"ssh",
+    b"scp",
+    b"sftp",
+    b"ssh-add",
+    b"ssh-keygen",
+    b"rsync",
+    b"git",
+    b"git-remote-http",
+    b"git-remote-https",
+    b"gpg",
+    b"openssl",
+    b"psql",
+    b"mysql",
+    b"fzf",
+];
+
 /// Whether a program is a shell, by its own name (a login shell has a dash before it) or that of its
 /// path.
 fn is_shell(name: &[u8]) -> bool {
@@ -39,8 +58,39 @@ fn is_shell(name: &[u8]) -> bool {
     SHELLS.contains(&name.strip_prefix(b"-").unwrap_or(name))
 }
 
-fn has_terminal(descriptors: &[InheritedDescriptor]) -> bool {
+pub(super) fn has_terminal(descriptors: &[InheritedDescriptor]) -> bool {
     descriptors.iter().any(|it| it.path.starts_with(b"/dev/pts/"))
+}
+
+/// A caller's controlling terminal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Controlling {
+    /// It has none.
+    None,
+    /// It is open as this descriptor, whose stand-in takes its place.
+    Open(i32),
+    /// No descriptor leads to it, so the program has none elsewhere.
+    Closed,
+}
+
+impl Controlling {
+    pub(super) fn of(image: &Image) -> Controlling {
+        let device = TaskStat::read(image.process).map_or(0, |stat| u64::from(stat.terminal));
+        if device == 0 {
+            return Controlling::None;
+        }
+        let is_it = |it: &&InheritedDescriptor| {
+            it.path.starts_with(b"/dev/pts/") && fstat(&it.fd).is_ok_and(|it| it.rdev == device)
+        };
+        let open = image.descriptors.iter().find(is_it);
+        open.map_or(Controlling::Closed, |it| Controlling::Open(it.number))
+    }
+}
+
+/// Whether a program is known to open `/dev/tty`.
+pub(super) fn prompts(image: &Image) -> bool {
+    let name = image.spec.path.0.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    PROMPTERS.contains(&name)
 }
 
 impl Personality {
@@ -146,8 +196,11 @@ impl Personality {
         let has = |process: &u32| {
             TaskStat::read(*process).is_ok_and(|stat| u64::from(stat.terminal) == device)
         };
-        // Only a placed program and what it has started can have a stand-in.
-        let mut left: Vec<u32> = self.bodies.lock().unwrap().processes().filter(has).collect();
+        // Only a placed program and what it has started can have a stand-in. One that is nobody's controlling
+        // terminal can be anybody's.
+        let all: Vec<u32> = self.bodies.lock().unwrap().processes().collect();
+        let controlled: Vec<u32> = all.iter().copied().filter(has).collect();
+        let mut left = if controlled.is_empty() { all } else { controlled };
         for _ in 0..MAX_PROCESSES {
             let Some(process) = left.pop() else { return 0 };
             let threads = std::fs::read_dir(format!("/proc/{process}/task"));
