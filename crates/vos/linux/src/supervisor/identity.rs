@@ -21,6 +21,12 @@ impl Personality {
     /// Answers the call if that needs no other node.
     pub(crate) fn identity_at_once(self: &Arc<Self>, call: &Notification) -> bool {
         let native = match i64::from(call.number) {
+            // It may name a group of another node.
+            libc::SYS_setpgid
+                if ![0, call.arguments[0] as u32].contains(&(call.arguments[1] as u32)) =>
+            {
+                self.bodies.lock().unwrap().is_empty()
+            }
             libc::SYS_getppid | libc::SYS_setsid | libc::SYS_setpgid => {
                 self.body_of_thread(call.pid).is_none()
             }
@@ -77,6 +83,7 @@ impl Personality {
                     0
                 })
             }
+            (libc::SYS_setpgid, _) if self.is_in_branch_of(call.pid, first, second) => Ok(0),
             (libc::SYS_getpgrp | libc::SYS_getpgid | libc::SYS_getsid, _) => {
                 let number = i64::from(call.number);
                 let own = number == libc::SYS_getpgrp || first == 0;
@@ -96,6 +103,19 @@ impl Personality {
             Ok(value) => self.listener.answer(call.id, i64::from(value)),
             Err(errno) => self.listener.fail(call.id, errno),
         };
+    }
+
+    /// Whether `pid` (0: the caller) is the caller or its child, and in a branch of `group` already. A shell with job
+    /// control puts its subshells into its own group once more, whose number this kernel does not know.
+    fn is_in_branch_of(&self, caller: u32, pid: u32, group: u32) -> bool {
+        let Ok(caller) = TaskStatus::read(caller) else { return false };
+        let process = if pid == 0 { Ok(caller.process) } else { self.process_of(pid) };
+        let Some(status) = process.ok().and_then(|it| TaskStatus::read(it).ok()) else {
+            return false;
+        };
+        let branch = status.ns_group.get(1).and_then(|local| self.standing(*local));
+        [status.process, status.parent].contains(&caller.process)
+            && branch.is_some_and(|(at_home, _)| at_home == group)
     }
 
     /// The pid of the placed program that a thread belongs to.
