@@ -14,7 +14,8 @@ use crate::messages::Note;
 use dvs_container::launch::SignalSender;
 use dvs_sys::ghost::DOORBELL;
 use dvs_sys::process::pidfd_send_signal;
-use dvs_sys::task::TaskStatus;
+use dvs_sys::seccomp::Notification;
+use dvs_sys::task::{self, TaskStatus};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
@@ -63,6 +64,36 @@ pub(super) fn passes_ghost(signal: i32) -> bool {
 }
 
 impl Personality {
+    /// Lets a `pidfd_send_signal` go on, unless it may be a plain signal for a placed program, as Go sends them.
+    pub(crate) fn pidfd_signal_at_once(&self, call: &Notification) -> bool {
+        let [_, signal, information, flags, ..] = call.arguments;
+        let plain = information == 0 && flags as u32 == 0 && passes_ghost(signal as i32);
+        let native = !plain || self.home.lock().unwrap().is_empty();
+        if native {
+            let _ = self.listener.proceed(call.id);
+        }
+        native
+    }
+
+    /// Answers such a call.
+    pub(crate) fn pidfd_signal(&self, call: &Notification) {
+        let [descriptor, signal, ..] = call.arguments;
+        let delivered = || {
+            let text = task::text(call.pid, &format!("fdinfo/{}", descriptor as u32)).ok()?;
+            let mut lines = std::str::from_utf8(&text).ok()?.lines();
+            let process = lines.find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()?;
+            let pid = self.ghosts.lock().unwrap().pid_of(process)?;
+            let caller = TaskStatus::read(call.pid).ok()?;
+            let may = self.surely_may_signal(&caller, pid);
+            Some(may && self.deliver_now(pid, signal as i32, self.sender_of(&caller)))
+        };
+        if delivered() == Some(true) {
+            let _ = self.listener.answer(call.id, 0);
+        } else {
+            let _ = self.listener.proceed(call.id);
+        }
+    }
+
     /// Whether the kernel would surely let a caller signal the ghost of this pid. If in doubt, it decides itself.
     pub(super) fn surely_may_signal(&self, caller: &TaskStatus, pid: u32) -> bool {
         let process = self.ghosts.lock().unwrap().get(pid).map(|ghost| ghost.process);

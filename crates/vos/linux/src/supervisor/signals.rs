@@ -157,7 +157,7 @@ impl Personality {
         TaskStatus::read(call.pid).ok().map(|status| self.sender_of(&status))
     }
 
-    fn sender_of(&self, status: &TaskStatus) -> SignalSender {
+    pub(super) fn sender_of(&self, status: &TaskStatus) -> SignalSender {
         let uid = self.users_of(status).0;
         SignalSender { pid: status.inner_process(), uid, code: libc::SI_USER, value: 0 }
     }
