@@ -44,8 +44,6 @@ const LONGEST: Duration = Duration::from_millis(10);
 const MAX_KEPT: usize = 16;
 /// How often it is looked for files that nobody opened again.
 const LOOK_FOR_KEPT: Duration = Duration::from_millis(250);
-/// Looks that find nothing before the thread sleeps until it is called.
-const IDLE_LOOKS: u32 = 10;
 /// The thread's stack.
 const STACK: usize = 256 << 10;
 
@@ -537,7 +535,6 @@ fn start(client: Weak<Client>, gathering: Arc<Gathering>) -> std::io::Result<()>
 }
 
 fn run(client: &Weak<Client>, gathering: &Gathering) {
-    let mut idle = 0;
     let mut keeps = false;
     loop {
         let recalls = {
@@ -567,9 +564,7 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
             client.tell(&Operation::RecallDone { notice: number });
         }
         // Said before the look: what comes after it wakes this thread again.
-        if idle > IDLE_LOOKS {
-            gathering.work.lock().unwrap().looks = false;
-        }
+        gathering.work.lock().unwrap().looks = false;
         let mut found = false;
         keeps = false;
         for file in gathering.those(|_| true) {
@@ -593,6 +588,5 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
         if found {
             gathering.work.lock().unwrap().looks = true;
         }
-        idle = if found || idle > IDLE_LOOKS { 0 } else { idle + 1 };
     }
 }
