@@ -191,7 +191,7 @@ impl Personality {
         }
         if address.port() == 0 {
             network.expect_port(true);
-            return bind_anywhere(network, socket, &bytes);
+            return choose_port(network, socket, false, || inet::bind(&socket.socket, &bytes));
         }
         let cookie = socket.info.cookie;
         if let Err(errno) = network.claim(cookie, binding(socket, address), false) {
@@ -209,23 +209,12 @@ impl Personality {
         }
         let backlog = socket.call.arguments[1] as u32 as i32;
         let listen = || inet::listen(&socket.socket, backlog);
-        let claim = |address| network.claim(socket.info.cookie, binding(socket, address), true);
         if address.port() == 0 {
             // The kernel chooses a port now; it is this node's own.
             network.expect_port(true);
-            if let Err(error) = listen() {
-                return Outcome::Done(error.errno);
-            }
-            let Ok(address) = inet::local_address(&socket.socket) else {
-                return Outcome::Done(0);
-            };
-            let claimed = claim(address);
-            if claimed.is_ok() {
-                network.settled(socket.info.cookie, true);
-            }
-            return Outcome::Done(claimed.err().unwrap_or(0));
+            return choose_port(network, socket, true, listen);
         }
-        if let Err(errno) = claim(address) {
+        if let Err(errno) = network.claim(socket.info.cookie, binding(socket, address), true) {
             return Outcome::Done(errno);
         }
         let done = listen();
@@ -305,11 +294,16 @@ fn stay_here(socket: &OwnedFd) {
     }
 }
 
-/// Binds to a port that the kernel chooses, of this node's own part. One that a program of another
-/// node has taken as its own choice is left to it.
-fn bind_anywhere(network: &dyn Sockets, socket: &SocketCall<'_>, bytes: &[u8]) -> Outcome {
+/// Has the kernel choose a port of this node's own part, by a bind, or a listen if the socket `listens`. One that a
+/// program of another node has taken as its own choice is left to it.
+fn choose_port(
+    network: &dyn Sockets,
+    socket: &SocketCall<'_>,
+    listens: bool,
+    choose: impl Fn() -> dvs_sys::error::Result<()>,
+) -> Outcome {
     for _ in 0..MAX_CHOICES {
-        if let Err(error) = inet::bind(&socket.socket, bytes) {
+        if let Err(error) = choose() {
             return Outcome::Done(error.errno);
         }
         let Ok(address) = inet::local_address(&socket.socket) else { return Outcome::Done(0) };
@@ -317,16 +311,15 @@ fn bind_anywhere(network: &dyn Sockets, socket: &SocketCall<'_>, bytes: &[u8]) -
         if address.port() == 0 {
             return Outcome::Done(0);
         }
-        match network.claim(socket.info.cookie, binding(socket, address), false) {
-            Ok(()) => {
-                network.settled(socket.info.cookie, true);
-                return Outcome::Done(0);
-            }
-            Err(_) => {
-                if let Err(error) = inet::dissolve(&socket.socket) {
-                    return Outcome::Done(error.errno);
-                }
-            }
+        if network.claim(socket.info.cookie, binding(socket, address), listens).is_ok() {
+            network.settled(socket.info.cookie, true);
+            return Outcome::Done(0);
+        }
+        // TCP gives a port back only when a socket becomes closed, which one that is merely bound still is.
+        let opened =
+            if socket.protocol == Protocol::Tcp { inet::listen(&socket.socket, 0) } else { Ok(()) };
+        if let Err(error) = opened.and_then(|()| inet::dissolve(&socket.socket)) {
+            return Outcome::Done(error.errno);
         }
     }
     Outcome::Done(libc::EADDRINUSE)
