@@ -25,7 +25,8 @@ fn overlap(one: &Binding, other: &Binding) -> bool {
     {
         return true;
     }
-    match (one.address.ip(), other.address.ip()) {
+    // A mapped address is one of IPv4 alone.
+    match (one.address.ip().to_canonical(), other.address.ip().to_canonical()) {
         (IpAddr::V6(one), IpAddr::V6(other)) => {
             one == other || one.is_unspecified() || other.is_unspecified()
         }
@@ -136,6 +137,7 @@ mod tests {
         let only = Binding { only_v6: true, ..claim("[::]:1") };
         assert!(!exclude(&only, true, &claim("0.0.0.0:1")));
         assert!(exclude(&only, true, &claim("[::1]:1")));
+        assert!(!exclude(&only, true, &claim("[::ffff:127.0.0.1]:1")));
     }
 
     #[test]
