@@ -203,20 +203,25 @@ impl HostTree {
         // Set-id bits on the host would act for the daemon's user.
         let real = kept.mode & 0o777 | own;
         // Also where the mode is the same: the change is to be seen in the file's ctime.
-        if kind == libc::S_IFLNK {
-            hostfile::set_owner(fd, None, None).map_err(errno)?;
-        } else {
-            hostfile::set_mode(fd, real).map_err(errno)?;
-        }
+        let make_true = || match kind {
+            libc::S_IFLNK => hostfile::set_owner(fd, None, None).map_err(errno),
+            _ => hostfile::set_mode(fd, real).map_err(errno),
+        };
         let real = if kind == libc::S_IFLNK { 0o777 } else { real };
+        let needed = shown != (kept.uid, kept.gid) || real != kept.mode;
+        // Links and special files cannot carry a mark: theirs lasts as long as the server.
+        let marked = self.keeps_marks(region) && matches!(kind, libc::S_IFREG | libc::S_IFDIR);
+        // Or a crash between the two would show the real mode. Only what the daemon may write to takes a mark.
+        let mark_first = marked && needed && status.mode & own == own;
+        if !mark_first {
+            make_true()?;
+        }
         let mut overrides = write(&self.overrides);
         let key = Key::from(status);
-        let needed = shown != (kept.uid, kept.gid) || real != kept.mode;
         if needed && overrides.len() >= MAX_OVERRIDES && !overrides.contains_key(&key) {
             return Err(libc::ENOSPC);
         }
-        // Links and special files cannot carry a mark: theirs lasts as long as the server.
-        if self.keeps_marks(region) && matches!(kind, libc::S_IFREG | libc::S_IFDIR) {
+        if marked {
             let owner = needed.then_some((kept.uid, kept.gid, kept.mode));
             let mark = Mark::read(fd)?;
             if mark.owner != owner {
@@ -229,7 +234,8 @@ impl HostTree {
         } else if overrides.remove(&key).is_some() {
             self.note_override(&key, None);
         }
-        Ok(())
+        drop(overrides);
+        if mark_first { make_true() } else { Ok(()) }
     }
 
     pub(super) fn change_attributes(

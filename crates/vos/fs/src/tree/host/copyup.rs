@@ -292,7 +292,7 @@ fn copy_part(from: BorrowedFd<'_>, to: BorrowedFd<'_>, offset: u64, part: usize)
 }
 
 /// Copies the extended attributes that a DC sees, as far as the upper file system keeps them.
-fn copy_xattrs(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+pub(super) fn copy_xattrs(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     let Ok(names) = hostfile::list_xattrs(from, MAX_XATTR) else { return };
     for name in names.split(|byte| *byte == 0).filter(|name| super::xattr::is_shown(name)) {
         let Ok(name) = c_name(name) else { continue };

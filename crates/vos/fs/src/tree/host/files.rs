@@ -13,7 +13,7 @@ use crate::tree::{
 };
 use dvs_sys::hostfile;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// An open file.
@@ -23,6 +23,14 @@ pub(super) struct OpenFile {
     /// `O_ACCMODE` bits.
     pub(super) access: i32,
     pub(super) content: Content,
+    /// It was synced as a whole, after it was copied up.
+    synced: AtomicBool,
+}
+
+impl OpenFile {
+    pub(super) fn new(inode: InodeId, access: i32, content: Content) -> Self {
+        OpenFile { inode, access, content, synced: AtomicBool::new(false) }
+    }
 }
 
 #[derive(Debug)]
@@ -67,7 +75,7 @@ impl HostTree {
             libc::S_IFDIR => {
                 let found = self.found(&record)?;
                 let content = Content::Directory(Mutex::default());
-                let file = self.add_file(OpenFile { inode, access, content });
+                let file = self.add_file(OpenFile::new(inode, access, content));
                 return Ok(Opened { file, found, effects: Vec::new(), new: false, roomy: false });
             }
             libc::S_IFREG if flags & libc::O_DIRECTORY != 0 => return Err(libc::ENOTDIR),
@@ -89,10 +97,14 @@ impl HostTree {
             hostfile::set_length(fd.as_fd(), 0).map_err(errno)?;
             effects.push(Effect::Content(inode));
         }
+        if flags & KEPT_FLAGS != 0 && access != libc::O_RDONLY && self.kept_file(inode).is_some() {
+            // Its writes may sync data only, see `sync_file`.
+            hostfile::sync(fd.as_fd(), false).map_err(errno)?;
+        }
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
         let found = self.found_with(&record, fd.as_fd(), &status);
         let content = Content::File(Mutex::new((Arc::new(fd), side)));
-        let file = self.add_file(OpenFile { inode, access, content });
+        let file = self.add_file(OpenFile::new(inode, access, content));
         Ok(Opened { file, found, effects, new: false, roomy: false })
     }
 
@@ -108,12 +120,12 @@ impl HostTree {
         const TRIES: usize = 16;
         let exclusive = flags as i32 & libc::O_EXCL != 0;
         for _ in 0..TRIES {
-            match self.make_file(caller, parent, name, mode) {
+            match self.make_file(caller, parent, name, mode, flags as i32 & KEPT_FLAGS) {
                 Ok((found, fd)) => {
                     let access = flags as i32 & libc::O_ACCMODE;
                     let content = Content::File(Mutex::new((Arc::new(fd), Side::Upper)));
                     let inode = found.attributes.inode;
-                    let file = self.add_file(OpenFile { inode, access, content });
+                    let file = self.add_file(OpenFile::new(inode, access, content));
                     let roomy = self.has_room(parent);
                     return Ok(Opened { file, found, effects: Vec::new(), new: true, roomy });
                 }
@@ -140,8 +152,8 @@ impl HostTree {
         let directory = self.copy_up(parent, None)?;
         let parent_attributes = self.found(&directory)?.attributes;
         let directory_fd = self.descriptor_of(directory.number, Side::Upper)?;
-        let exclusive = flags as i32 & libc::O_EXCL;
-        let fd = hostfile::create_unnamed(directory_fd.as_fd(), libc::O_RDWR | exclusive, 0o600)
+        let kept = flags as i32 & (libc::O_EXCL | KEPT_FLAGS);
+        let fd = hostfile::create_unnamed(directory_fd.as_fd(), libc::O_RDWR | kept, 0o600)
             .map_err(errno)?;
         let region = directory.region;
         self.set_new_attributes(&directory, fd.as_fd(), caller, mode, &parent_attributes)?;
@@ -166,7 +178,7 @@ impl HostTree {
         let access = flags as i32 & libc::O_ACCMODE;
         let found = self.found_with(&record, fd.as_fd(), &status);
         let content = Content::File(Mutex::new((fd, Side::Upper)));
-        let file = self.add_file(OpenFile { inode: record.id(), access, content });
+        let file = self.add_file(OpenFile::new(record.id(), access, content));
         Ok(Opened { file, found, effects: Vec::new(), new: true, roomy: false })
     }
 
@@ -332,7 +344,14 @@ impl HostTree {
         match &file.content {
             Content::File(_) => {
                 let fd = self.file_descriptor(&file)?;
-                hostfile::sync(fd.as_fd(), data_only).map_err(errno)
+                // `fdatasync` does not make the rename of a copy-up last, of which no program knows: a power cut
+                // would bring the original back. That can have been another server's, so each opening is suspect.
+                let may_be_lost =
+                    !file.synced.load(Relaxed) && self.kept_file(file.inode).is_some();
+                hostfile::sync(fd.as_fd(), data_only && !may_be_lost).map_err(errno)?;
+                // What is only read can still be copied up.
+                file.synced.store(file.access != libc::O_RDONLY, Relaxed);
+                Ok(())
             }
             Content::Directory(_) => {
                 let record = self.record(file.inode)?;

@@ -167,7 +167,7 @@ impl HostTree {
             let fd = hostfile::reopen(path.as_fd(), access | flags & KEPT_FLAGS).map_err(errno)?;
             Content::File(Mutex::new((Arc::new(fd), side)))
         };
-        write(&self.files).insert(token, Arc::new(OpenFile { inode, access, content }));
+        write(&self.files).insert(token, Arc::new(OpenFile::new(inode, access, content)));
         Ok(())
     }
 

@@ -47,7 +47,7 @@ impl HostTree {
         }
         match what {
             Make::Node(mode, _) if matches!(mode & libc::S_IFMT, 0 | libc::S_IFREG) => {
-                self.make_file(caller, parent, name, mode).map(|(found, _)| found)
+                self.make_file(caller, parent, name, mode, 0).map(|(found, _)| found)
             }
             Make::Node(mode, _) => {
                 // Checked before anything is copied up. No device of a guest acts on the host.
@@ -86,20 +86,22 @@ impl HostTree {
         }
     }
 
-    /// Makes a regular file and answers it open for reading and writing.
+    /// Makes a regular file and answers it open for reading and writing, with further `flags`.
     pub(super) fn make_file(
         &self,
         caller: &Caller,
         parent: InodeId,
         name: &[u8],
         mode: u32,
+        flags: i32,
     ) -> Result<(Found, OwnedFd)> {
+        let flags = flags | libc::O_RDWR;
         if let Some(found) = self.made_before(caller, parent, name, mode)? {
             let path = self.descriptor_of(found.attributes.inode.number, Side::Upper)?;
-            return Ok((found, hostfile::reopen(path.as_fd(), libc::O_RDWR).map_err(errno)?));
+            return Ok((found, hostfile::reopen(path.as_fd(), flags).map_err(errno)?));
         }
         self.make_with(caller, parent, name, mode, |directory, name| {
-            hostfile::create_at(directory, name, libc::O_RDWR, 0o600).map_err(errno)
+            hostfile::create_at(directory, name, flags, 0o600).map_err(errno)
         })
     }
 

@@ -4,13 +4,13 @@
 //! What a rename takes away is moved to the work folder and removed there; what a crash leaves there is
 //! removed at the next start.
 
-use super::copyup::Temporary;
+use super::copyup::{Temporary, copy_xattrs};
 use super::marks::{self, Mark};
 use super::nodes::Record;
 use super::resolve::errno;
 use super::{HostTree, Upper};
 use crate::tree::Result;
-use dvs_sys::hostfile::{self, Status};
+use dvs_sys::hostfile::{self, SetTime, Status};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -151,7 +151,8 @@ impl HostTree {
         }
     }
 
-    /// Puts a really empty directory in the place of one that has whiteouts only.
+    /// Puts a really empty directory in the place of one that has whiteouts only. It looks the same, since a crash can
+    /// leave it there.
     fn empty_really(&self, directory: BorrowedFd<'_>, name: &CStr) -> Result<()> {
         let old = hostfile::path_at(directory, name).map_err(errno)?;
         if !self.has_only_whiteouts(old.as_fd())? {
@@ -162,10 +163,14 @@ impl HostTree {
         hostfile::make_directory_at(work, &own, 0o700).map_err(errno)?;
         let temporary = Temporary { work, name: own, directory: true, moved: false };
         let new = hostfile::path_at(work, &temporary.name).map_err(errno)?;
+        copy_xattrs(old.as_fd(), new.as_fd());
         self.copy_acls(old.as_fd(), new.as_fd())?;
         copy_owner_and_mode(new.as_fd(), &status)?;
         let mark = Mark::read(old.as_fd())?;
         Mark { lower: None, ..mark }.write(new.as_fd())?;
+        let [accessed, modified] =
+            [status.accessed, status.modified].map(|it| SetTime::To(it.0, it.1));
+        hostfile::set_times(new.as_fd(), accessed, modified).map_err(errno)?;
         let flags = libc::RENAME_EXCHANGE;
         hostfile::rename_at(work, &temporary.name, directory, name, flags).map_err(errno)?;
         self.remove_whiteouts(old.as_fd());
