@@ -10,6 +10,7 @@ mod model;
 mod moving;
 mod news;
 mod places;
+mod power;
 mod snapshots;
 mod twice;
 mod unions;

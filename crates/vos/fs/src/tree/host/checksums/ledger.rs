@@ -87,6 +87,17 @@ fn decode(log: &[u8]) -> Option<(usize, (FileId, Option<Sums>))> {
     Some((log.len() - rest.len(), postcard::from_bytes(body).ok()?))
 }
 
+/// A log whose whole records are of other files, or of none.
+#[cfg(test)]
+pub(crate) fn with_other_files(mut log: &[u8], others: &HashMap<FileId, FileId>) -> Vec<u8> {
+    let mut new = Vec::new();
+    while let Some((length, (file, sums))) = decode(log) {
+        new.extend(encode(others.get(&file).copied().unwrap_or(FileId(0, (0, 0))), sums.as_ref()));
+        log = &log[length..];
+    }
+    [&new, log].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

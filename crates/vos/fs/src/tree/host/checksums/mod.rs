@@ -8,6 +8,8 @@ mod ledger;
 mod scanner;
 mod sums;
 
+#[cfg(test)]
+pub(super) use ledger::with_other_files;
 pub(super) use sums::{CHUNK, FileId, Sums};
 
 use super::files::read_range;
@@ -23,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 /// The log in a tree's folder; another format gets another name.
-const LOG: &str = "checksums-1";
+pub(super) const LOG: &str = "checksums-1";
 
 /// See the module.
 #[derive(Debug)]
