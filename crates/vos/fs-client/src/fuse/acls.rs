@@ -3,6 +3,7 @@
 
 use super::convert;
 use super::serve::{Answer, Served, Session};
+use crate::predict::is_plain;
 use dvs_fs::acl::{self, Acl};
 use dvs_fs::messages::{AttributeChanges, Attributes, Operation as Ask};
 use dvs_sys::fuse::Header;
@@ -53,10 +54,10 @@ impl Session {
         let inode = self.inode(h.node)?;
         // So `cp -p` and `sed -i` set the mode of a new file, which can be held back.
         let mode = value.filter(|_| name == acl::ACCESS).and_then(Acl::decode).filter(Acl::is_mode);
-        let is_plain = |new: Attributes| new.acls == 0 && new.mode & 0o7000 == 0;
+        let has_only_rights = |new: Attributes| new.acls == 0 && is_plain(new.mode);
         let name = name.to_vec();
         let operation = match (mode, value) {
-            (Some(list), _) if self.client.delegated(inode).is_some_and(is_plain) => {
+            (Some(list), _) if self.client.delegated(inode).is_some_and(has_only_rights) => {
                 let changes = AttributeChanges { mode: Some(list.mode()), ..Default::default() };
                 Ask::SetAttributes { inode, handle: None, changes }
             }
