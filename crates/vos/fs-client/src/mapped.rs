@@ -220,3 +220,75 @@ impl Client {
         self.mapped.set(&mut self.mapped.lock(), inode, Token::Away);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClientOptions, FsTransport, Invalidator, TransportError};
+    use dvs_fs::messages::{ClientId, Entry, Lease, Outcome, Reply, Request};
+    use std::sync::{Arc, OnceLock, Weak};
+
+    const FILE: InodeId = InodeId { number: 7, generation: 0 };
+
+    /// A server that grants all, and a kernel whose programs touch the file during every sweep.
+    #[derive(Default)]
+    struct Restless {
+        client: OnceLock<Weak<Client>>,
+        asked: Mutex<Vec<Operation>>,
+        /// What came of the fault in each sweep.
+        faults: Mutex<Vec<Result<(), i32>>>,
+    }
+
+    impl FsTransport for Restless {
+        fn call(&self, request: Request) -> Result<Reply, TransportError> {
+            if let Operation::Hello { .. } = request.operation {
+                let (name_lease, attributes_lease) = (Lease::NONE, Lease::NONE);
+                let root =
+                    Entry { attributes: None, name_lease, in_kernel: false, attributes_lease };
+                let welcome = Outcome::Welcome { root, server_incarnation: 1 };
+                return Ok(Reply::new(request.sequence, Ok(welcome)));
+            }
+            self.asked.lock().unwrap().push(request.operation);
+            Ok(Reply::new(request.sequence, Ok(Outcome::Done)))
+        }
+
+        fn post(&self, _: Request) {}
+    }
+
+    impl Invalidator for Restless {
+        fn attributes(&self, _: InodeId) {}
+
+        fn name(&self, _: InodeId, _: &[u8]) {}
+
+        fn content(&self, inode: InodeId) {
+            let client = self.client.get().and_then(Weak::upgrade).unwrap();
+            let mut faults = self.faults.lock().unwrap();
+            let sweep = faults.len() as u32 + 1;
+            if (3..MAX_SWEEPS).contains(&sweep) {
+                // What a fault does, without its pause: these would add up to 20 s.
+                let spoilt = Token::Leaving { sweep, spoilt: true };
+                client.mapped.set(&mut client.mapped.lock(), inode, spoilt);
+                faults.push(Ok(()));
+            } else {
+                faults.push(client.fill_pages(inode, None, || Ok(())));
+            }
+        }
+    }
+
+    #[test]
+    fn faults_that_spoil_every_sweep_fail_in_the_end_and_the_token_goes() {
+        let (other, id) = (Arc::<Restless>::default(), ClientId { node: 1, incarnation: 1 });
+        let client =
+            Client::connect(Arc::clone(&other) as _, id, ClientOptions::default()).unwrap();
+        other.client.set(Arc::downgrade(&client)).unwrap();
+        client.add_invalidator(Arc::clone(&other) as _);
+        client.fill_pages(FILE, Some(Handle(1)), || Ok(())).unwrap();
+        client.sweep(FILE);
+        let expected = [vec![Ok(()); MAX_SWEEPS as usize], vec![Err(libc::EIO)]].concat();
+        assert_eq!(*other.faults.lock().unwrap(), expected);
+        let [take, give] =
+            [Operation::TakeToken { inode: FILE }, Operation::ReturnToken { inode: FILE }];
+        assert_eq!(client.fill_pages(FILE, None, || Ok(())), Ok(()));
+        assert_eq!(*other.asked.lock().unwrap(), [take.clone(), give, take]);
+    }
+}
