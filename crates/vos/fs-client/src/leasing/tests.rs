@@ -186,7 +186,8 @@ fn a_directory_with_names_that_are_held_back_is_not_empty() {
         a.put(top, "f", "x").unwrap();
         a.unlink(top, "f").unwrap();
     }
-    assert!(a.leases(top) && b.find(ROOT, "top").is_some());
+    // The other one has not seen it: the name meant another directory when that looked.
+    assert!(a.leases(top));
     let held = a.leasing.committing.lock().unwrap();
     a.put(top, "f", "x").unwrap();
     let remove = Operation::RemoveDirectory { parent: ROOT, name: "top".into() };
@@ -198,6 +199,18 @@ fn a_directory_with_names_that_are_held_back_is_not_empty() {
         drop(held);
         assert_eq!(removal.join().unwrap(), Err(libc::ENOTEMPTY));
     });
+}
+
+#[test]
+fn who_renames_a_directory_loses_its_lease() {
+    let world = World::new(Life::Private);
+    let (a, b) = (world.join(1), world.join(2));
+    let top = a.warm("top");
+    let file = a.put(top, "f", "x").unwrap();
+    assert!(a.leases(top));
+    a.rename((ROOT, "top"), (ROOT, "moved")).unwrap();
+    assert!(!a.leases(top));
+    assert_eq!(b.find(top, "f").map(|it| it.inode), Some(file));
 }
 
 #[test]

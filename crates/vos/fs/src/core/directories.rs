@@ -20,12 +20,14 @@ use std::collections::BTreeMap;
 const RANGES: u64 = (1 << 52) / LEASE_NUMBERS;
 const LOWEST: u64 = 1 << 52;
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Lease {
     holder: ClientId,
     first: u64,
     /// Numbers below this were used.
     next: u64,
+    /// The directory above, and the name there; none of the root. It stays, since a rename ends the lease.
+    place: Option<(InodeId, Vec<u8>)>,
 }
 
 /// Who has which directory.
@@ -100,6 +102,7 @@ impl Core {
         now: Instant,
         waiting: &Waiting,
         mut leased: Box<Leased>,
+        place: Option<(InodeId, Vec<u8>)>,
     ) -> Result<Outcome, i32> {
         let (client, directory) = (waiting.running.client, leased.attributes.inode);
         let attributes = Stale::Attributes(directory);
@@ -118,7 +121,9 @@ impl Core {
             return Err(libc::EAGAIN);
         }
         self.directories.granted += 1;
-        self.directories.leases.insert(directory, Lease { holder: client, first, next: first });
+        self.directories
+            .leases
+            .insert(directory, Lease { holder: client, first, next: first, place });
         self.directories.ranges.insert(first, directory);
         leased.first_number = first;
         Ok(Outcome::Leased(leased))
@@ -128,7 +133,7 @@ impl Core {
         LOWEST + self.incarnation.wrapping_add(self.directories.granted) % RANGES * LEASE_NUMBERS
     }
 
-    /// The leased directories of others that must be given back before an operation, with their holders.
+    /// The leased directories that must be given back before an operation, with their holders.
     pub(super) fn leases_in_the_way(
         &self,
         by: ClientId,
@@ -136,14 +141,23 @@ impl Core {
     ) -> Vec<(InodeId, ClientId)> {
         let named = operation.objects().into_iter().flatten();
         let mut found: Vec<_> = named.filter_map(|it| self.directories.covering(it)).collect();
-        if let (Operation::RemoveDirectory { .. } | Operation::Rename { .. }, Some(session)) =
-            (operation, self.sessions.get(&by))
-        {
-            // Whether its victim is empty may not be known here. The client has looked that up before.
-            let all = self.directories.leases.iter().map(|(it, lease)| (*it, lease.holder));
-            found.extend(all.filter(|(it, _)| session.references.contains_key(it)));
-        }
         found.retain(|(_, holder)| *holder != by);
+        // Whether a victim is empty may not be known here. It is told by its name, which can have meant another
+        // directory when the client looked it up.
+        let (places, moves) = match operation {
+            Operation::RemoveDirectory { parent, name } => ([Some((parent, name)), None], false),
+            Operation::Rename { parent, name, new_parent, new_name, .. } => {
+                ([Some((parent, name)), Some((new_parent, new_name))], true)
+            }
+            _ => ([None, None], false),
+        };
+        for (parent, name) in places.into_iter().flatten() {
+            let is_there = |place: &(InodeId, Vec<u8>)| (&place.0, &place.1) == (parent, name);
+            let all = self.directories.leases.iter();
+            let there = all.filter(|(_, lease)| lease.place.as_ref().is_some_and(is_there));
+            let there = there.map(|(directory, lease)| (*directory, lease.holder));
+            found.extend(there.filter(|(_, holder)| moves || *holder != by));
+        }
         found.sort();
         found.dedup();
         found
@@ -157,5 +171,36 @@ impl Core {
     ) {
         self.directories.end(client, directory);
         self.reply(client, sequence, Ok(Outcome::Done), true, out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::ROOT;
+
+    #[test]
+    fn a_leased_directory_is_in_the_way_by_its_name() {
+        let [holder, other] = [1, 2].map(|node| ClientId { node, incarnation: 1 });
+        let (mut core, directory) = (Core::new(1, None), InodeId { number: 5, generation: 0 });
+        let lease = Lease { holder, first: LOWEST, next: LOWEST, place: Some((ROOT, b"x".into())) };
+        core.directories.leases.insert(directory, lease);
+        let remove = |name: &str| Operation::RemoveDirectory { parent: ROOT, name: name.into() };
+        let rename = |name: &str, new_name: &str| {
+            let (name, new_name) = (name.into(), new_name.into());
+            Operation::Rename { parent: ROOT, name, new_parent: ROOT, new_name, flags: 0 }
+        };
+        for (by, operation, recalls) in [
+            (other, remove("x"), true),
+            (other, rename("y", "x"), true),
+            (other, rename("x", "y"), true),
+            (holder, rename("x", "y"), true),
+            (holder, remove("x"), false),
+            (other, remove("y"), false),
+            (other, rename("y", "z"), false),
+        ] {
+            let expected = Vec::from_iter(recalls.then_some((directory, holder)));
+            assert_eq!(core.leases_in_the_way(by, &operation), expected, "{operation:?}");
+        }
     }
 }

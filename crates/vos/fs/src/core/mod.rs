@@ -133,8 +133,8 @@ pub enum Done {
     Removed(Option<InodeId>),
     /// A name moved.
     Renamed(Renamed),
-    /// A directory that can be leased; without numbers yet.
-    Listed(Box<crate::batch::Leased>),
+    /// A directory that can be leased; without numbers yet. And the directory and name by which it is found.
+    Listed(Box<crate::batch::Leased>, Option<(InodeId, Vec<u8>)>),
 }
 
 /// What the core wants done.
@@ -347,7 +347,7 @@ impl Core {
             .filter(|waiting| !waiting.checked)
             .filter_map(|waiting| Some(waiting.since + self.patience?));
         let told = self.watching.next_deadline(|number| !self.recalls.contains_key(&number));
-        recalls.chain(circles).chain(told).min()
+        recalls.chain(circles).chain(told).chain(self.tokens.next_deadline()).min()
     }
 
     /// How much the core holds.
@@ -657,6 +657,7 @@ impl Core {
                 None => {}
             }
         }
+        self.fence_holders(now, out);
         self.break_circles(now, out);
         if now >= self.swept + SWEEP_EVERY {
             self.swept = now;
@@ -688,10 +689,7 @@ impl Core {
         self.commits.retain(|(owner, _), _| *owner != client);
         self.held.retain(|_, held| held.running.client != client);
         self.blocked.retain(|_, (owner, _)| *owner != client);
-        let granted = self.locks.release_client(client);
-        self.grant_locks(granted, out);
-        let effects = self.tokens.end_client(client);
-        self.pass_tokens(effects, out);
+        self.pass_on(now, client, out);
         let mut objects: Vec<InodeId> = session.references.into_keys().collect();
         objects.sort();
         for inode in objects {
@@ -705,6 +703,24 @@ impl Core {
             .collect();
         for number in recalls {
             self.settle(now, number, out);
+        }
+    }
+
+    /// Whether an operation of a client is at the tree, or waits for recalls.
+    fn is_at_work(&self, client: ClientId) -> bool {
+        let waits = self.waiting.values().map(|it| &it.running);
+        let held = self.held.values().map(|it| &it.running);
+        self.running.values().chain(waits).chain(held).any(|it| it.client == client)
+    }
+
+    /// Locks and tokens of a client that has ended go to others, but only after its last operation: a write of its
+    /// would else land on what the next one has written.
+    fn pass_on(&mut self, now: Instant, client: ClientId, out: &mut Vec<Command>) {
+        if !self.is_at_work(client) {
+            let granted = self.locks.release_client(client);
+            self.grant_locks(granted, out);
+            let effects = self.tokens.end_client(client);
+            self.pass_tokens(now, effects, out);
         }
     }
 

@@ -127,11 +127,11 @@ impl Core {
             }
             Operation::TakeToken { inode } => {
                 let effect = self.tokens.take(inode, (client, sequence));
-                self.pass_tokens(effect, out);
+                self.pass_tokens(now, effect, out);
             }
             Operation::ReturnToken { inode } => {
                 let effects = self.tokens.give(inode, client);
-                self.pass_tokens(effects, out);
+                self.pass_tokens(now, effects, out);
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);
             }
             Operation::TestLock { inode, handle, owner, lock } => {
@@ -283,6 +283,11 @@ impl Core {
     /// Makes the answer of an operation that is done and recalled, with what may be cached of it.
     pub(super) fn finish(&mut self, now: Instant, mut waiting: Waiting, out: &mut Vec<Command>) {
         let client = waiting.running.client;
+        let has_ended = !self.sessions.contains_key(&client);
+        if has_ended {
+            self.pass_on(now, client, out);
+        }
+        self.tokens.be_patient(now, client);
         let result = std::mem::replace(&mut waiting.result, Err(libc::EIO));
         let done = match result {
             Ok(done) => done,
@@ -290,7 +295,7 @@ impl Core {
                 return self.reply(client, waiting.running.sequence, Err(errno), true, out);
             }
         };
-        if !self.sessions.contains_key(&client) {
+        if has_ended {
             return discard(&waiting.running.subject, done, out);
         }
         // What changes nothing may run again: its answers, which can be large, are not kept.
@@ -329,8 +334,8 @@ impl Core {
             self.interests.hold_name(client, *parent, name, until, true);
         }
         Ok(match (subject, done) {
-            (Subject::Lease(_), Done::Listed(leased)) => {
-                self.lease_directory(now, waiting, leased)?
+            (Subject::Lease(_), Done::Listed(leased, place)) => {
+                self.lease_directory(now, waiting, leased, place)?
             }
             (Subject::Root, Done::Found(found)) => {
                 let attributes_lease = self.grant_attributes(now, waiting, &found, false);

@@ -2,8 +2,11 @@
 //!
 //! Clients get it in the order in which they asked, and keep it until another one asks. This is the central manager
 //! of Li and Hudak's shared virtual memory, with a file for a page and without copies for readers.
+//!
+//! A holder that is asked for it and then does nothing at all for [`FENCE_AFTER`] is fenced.
 
-use super::{Command, Core};
+use super::interest::Instant;
+use super::{Command, Core, FENCE_AFTER};
 use crate::messages::{ClientId, InodeId, Notice, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -25,16 +28,21 @@ pub(super) enum Effect {
     Recall(ClientId, InodeId),
 }
 
-/// For each file the holder, and behind it those that wait.
+/// Who has which token.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Tokens(BTreeMap<InodeId, VecDeque<Asker>>);
+pub(super) struct Tokens {
+    /// For each file the holder, and behind it those that wait.
+    queues: BTreeMap<InodeId, VecDeque<Asker>>,
+    /// Holders that were asked for theirs, and until when they may be silent.
+    wanted: BTreeMap<InodeId, (ClientId, Instant)>,
+}
 
 impl Tokens {
     pub(super) fn take(&mut self, inode: InodeId, asker: Asker) -> Option<Effect> {
-        if self.0.len() >= MAX_TOKENS && !self.0.contains_key(&inode) {
+        if self.queues.len() >= MAX_TOKENS && !self.queues.contains_key(&inode) {
             return Some(Effect::Refuse(asker, libc::ENOMEM));
         }
-        let queue = self.0.entry(inode).or_default();
+        let queue = self.queues.entry(inode).or_default();
         if queue.iter().any(|other| other.0 == asker.0) {
             return Some(Effect::Refuse(asker, libc::EALREADY));
         }
@@ -48,29 +56,44 @@ impl Tokens {
 
     /// The client returns the token, or no longer waits for it.
     pub(super) fn give(&mut self, inode: InodeId, client: ClientId) -> Vec<Effect> {
-        let Some(queue) = self.0.get_mut(&inode) else { return Vec::new() };
+        let Some(queue) = self.queues.get_mut(&inode) else { return Vec::new() };
         let place = queue.iter().position(|asker| asker.0 == client);
         let Some(left) = place.and_then(|place| queue.remove(place)) else { return Vec::new() };
+        if place == Some(0) || queue.len() == 1 {
+            self.wanted.remove(&inode);
+        }
         match *queue.make_contiguous() {
             _ if place != Some(0) => vec![Effect::Refuse(left, libc::EINTR)],
             [next] => vec![Effect::Grant(next)],
             [next, ..] => vec![Effect::Grant(next), Effect::Recall(next.0, inode)],
             [] => {
-                self.0.remove(&inode);
+                self.queues.remove(&inode);
                 Vec::new()
             }
         }
     }
 
     pub(super) fn end_client(&mut self, client: ClientId) -> Vec<Effect> {
-        let files: Vec<InodeId> = self.0.keys().copied().collect();
+        let files: Vec<InodeId> = self.queues.keys().copied().collect();
         files.into_iter().flat_map(|inode| self.give(inode, client)).collect()
+    }
+
+    /// A client is at work, maybe writing pages back: its time begins anew.
+    pub(super) fn be_patient(&mut self, now: Instant, client: ClientId) {
+        for (_, due) in self.wanted.values_mut().filter(|(holder, _)| *holder == client) {
+            *due = now + FENCE_AFTER;
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.wanted.values().map(|(_, due)| *due).min()
     }
 }
 
 impl Core {
     pub(super) fn pass_tokens(
         &mut self,
+        now: Instant,
         effects: impl IntoIterator<Item = Effect>,
         out: &mut Vec<Command>,
     ) {
@@ -83,8 +106,23 @@ impl Core {
                     self.reply(client, sequence, Err(errno), true, out);
                 }
                 Effect::Recall(client, inode) => {
+                    self.tokens.wanted.insert(inode, (client, now + FENCE_AFTER));
                     out.push(Command::Notify(client, Notice::TokenWanted(inode)));
                 }
+            }
+        }
+    }
+
+    /// Fences the holders whose time is over, but for those that wait for the server themselves.
+    pub(super) fn fence_holders(&mut self, now: Instant, out: &mut Vec<Command>) {
+        while let Some((&inode, &(client, _))) = self.tokens.wanted.iter().find(|it| it.1.1 <= now)
+        {
+            if self.is_at_work(client) {
+                self.tokens.be_patient(now, client);
+            } else {
+                self.tokens.wanted.remove(&inode);
+                out.push(Command::Fenced(client));
+                self.end_client(now, client, out);
             }
         }
     }
@@ -93,13 +131,17 @@ impl Core {
 impl Tokens {
     /// For a state from elsewhere, see [`crate::state`].
     pub(super) fn is_sound(&self) -> bool {
-        self.0.len() <= MAX_TOKENS && self.0.values().all(|queue| queue.len() <= super::MAX_CLIENTS)
+        self.queues.len() <= MAX_TOKENS
+            && self.wanted.keys().all(|inode| self.queues.contains_key(inode))
+            && self.queues.values().all(|queue| queue.len() <= super::MAX_CLIENTS)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::{Event, Running, Session, Subject};
+    use crate::messages::Reply;
     use crate::test_random::Random;
     use std::collections::BTreeSet;
 
@@ -142,6 +184,26 @@ mod tests {
     }
 
     #[test]
+    fn a_holder_is_fenced_when_it_is_silent_and_not_while_it_writes_back() {
+        let (mut core, mut out) = (Core::new(1, None), Vec::new());
+        let [holder, other] = [1, 2].map(|node| ClientId { node, incarnation: 1 });
+        for client in [holder, other] {
+            core.sessions.insert(client, Session::default());
+            let effect = core.tokens.take(file(1), (client, 1));
+            core.pass_tokens(0, effect, &mut out);
+        }
+        let subject = Subject::Write(file(1));
+        core.running.insert(1, Running { client: holder, sequence: 2, subject, stamp: 0 });
+        assert_eq!(core.step(FENCE_AFTER, Event::Tick), []);
+        let (result, directories, changes) = (Err(libc::EIO), Vec::new(), Vec::new());
+        core.step(FENCE_AFTER + 7, Event::Executed { ticket: 1, result, directories, changes });
+        assert_eq!(core.next_deadline(), Some(2 * FENCE_AFTER + 7));
+        let granted = Command::Reply(other, Reply::new(1, Ok(Outcome::Done)));
+        assert_eq!(core.step(2 * FENCE_AFTER + 7, Event::Tick), [Command::Fenced(holder), granted]);
+        assert_eq!(core.next_deadline(), None);
+    }
+
+    #[test]
     fn tokens_are_bounded_and_end_with_their_client() {
         let (mut tokens, asker) = (Tokens::default(), (ClientId { node: 1, incarnation: 1 }, 1));
         for number in 1..=MAX_TOKENS as u64 {
@@ -149,6 +211,6 @@ mod tests {
         }
         assert_eq!(tokens.take(file(0), asker), Some(Effect::Refuse(asker, libc::ENOMEM)));
         tokens.end_client(asker.0);
-        assert!(tokens.0.is_empty());
+        assert!(tokens.queues.is_empty());
     }
 }

@@ -203,7 +203,9 @@ pub(crate) fn run(
             let changes = AttributeChanges { modified, ..AttributeChanges::default() };
             Done::Found(tree.set_attributes(&caller, *inode, None, &changes)?)
         }
-        Operation::LeaseDirectory { inode } => Done::Listed(list(tree, &caller, *inode)?),
+        Operation::LeaseDirectory { inode } => {
+            Done::Listed(list(tree, &caller, *inode)?, tree.place(*inode))
+        }
         // The core answers these itself.
         Operation::Goodbye
         | Operation::Forget { .. }
