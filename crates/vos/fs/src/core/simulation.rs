@@ -1,39 +1,48 @@
 //! Seeded simulation of the core with several clients that cache under leases, over a network that
-//! delays, reorders, repeats and cuts, and a tree whose work takes any time. Now and then the server moves.
+//! delays, reorders, repeats, loses and cuts, and a tree whose work takes any time. Now and then the server moves.
 //!
 //! The clients are models of a kernel with its client: they keep names and attributes for as long as
 //! their leases say, and pages of files as long as nobody recalls them. Every change writes a value of
 //! its own, so that whatever a client reads can be placed in the order in which the tree was changed.
 //! Writes to a file that is delegated to a client are held back there, and count as acknowledged at once.
+//! In some worlds clients also lease directories ([`leases`]) or map a file ([`mappings`]).
 //!
 //! Invariants, each with its test or check:
 //! - *Coherence*: what a client reads from its cache is never older than an acknowledged change.
 //! - *Once*: no request is done twice at the tree.
-//! - *Liveness*: when the network is whole, every request of a living client is answered.
+//! - *Liveness*: when the network is whole, every request of a living client is answered, also if one client hangs
+//!   for ever.
 //! - *Nothing left*: when all clients are gone, nothing is held, at the core or at the tree.
+//!
+//! `DVS_SEED=n` replays a test, `DVS_SEEDS=k` runs `k` worlds in each.
 
 mod client;
+mod leases;
+mod mappings;
 
-use super::{Command, Core, Done, Event, Load};
+use super::{Command, Core, Done, Event, Load, Running};
 use crate::messages::{
-    ClientId, Credentials, InodeId, Notice, Operation, PROTOCOL, Reply, Request, Time,
+    ClientId, Credentials, InodeId, Notice, Operation, PROTOCOL, ROOT, Reply, Request, Time,
 };
 use crate::server::execute;
 use crate::test_random::Random;
 use crate::tree::memory::MemoryTree;
-use crate::tree::{FileToken, Life, Tree};
+use crate::tree::{Caller, FileToken, Life, Make, Tree};
 use client::{Asked, Client};
 use std::collections::{BTreeSet, HashMap};
 
 const CLIENTS: u16 = 4;
 const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
 const STEPS: usize = 6000;
-const ROUNDS: usize = 10;
+const WORLDS: usize = 10;
+/// Most events until a world comes to rest.
+const MAX_ROUNDS: usize = 100_000;
+const CREDENTIALS: Credentials = Credentials { uid: 0, gid: 0, pid: 1, umask: 0 };
 
 /// What is cached and changed: the existence of a name, the mtime of a file, its first eight bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Thing {
-    Name(Vec<u8>),
+    Name(InodeId, Vec<u8>),
     Mtime(InodeId),
     Content(InodeId),
 }
@@ -45,6 +54,15 @@ enum Message {
     Notice(ClientId, Notice),
 }
 
+impl Message {
+    fn client(&self) -> ClientId {
+        match self {
+            Message::Request(request) => request.client,
+            Message::Reply(client, _) | Message::Notice(client, _) => *client,
+        }
+    }
+}
+
 struct Work {
     ticket: u64,
     client: ClientId,
@@ -52,6 +70,22 @@ struct Work {
     credentials: Credentials,
     operation: Operation,
     files: [Option<FileToken>; 2],
+    number: Option<u64>,
+    /// Of a commit.
+    is_step: bool,
+}
+
+/// How often something has happened, so that a test does not pass because nothing did.
+#[derive(Debug, Default)]
+struct Counts {
+    fenced: usize,
+    cached_reads: usize,
+    written_back: usize,
+    /// Names that were changed under leases, and leases that were recalled.
+    steps: usize,
+    recalled: usize,
+    /// Of the mapped file, written back.
+    pages: usize,
 }
 
 struct World {
@@ -64,17 +98,21 @@ struct World {
     network: Vec<Message>,
     work: Vec<Work>,
     finished: Vec<Event>,
-    /// Requests by who asked what, to find what they changed.
-    tickets: HashMap<u64, (ClientId, u64)>,
+    closing: Vec<FileToken>,
     executed: BTreeSet<(ClientId, u64)>,
     /// Order of each value that the tree has had, by thing.
     orders: HashMap<Thing, HashMap<u64, u64>>,
     last_order: u64,
     acknowledged: HashMap<Thing, u64>,
     value: u64,
-    fenced: usize,
-    cached_reads: usize,
-    written_back: usize,
+    counts: Counts,
+    /// Whether clients make and lease directories.
+    leases: bool,
+    /// Those that were made, with where.
+    directories: Vec<(InodeId, InodeId, Vec<u8>)>,
+    /// The file that all map, and what the tree has in it.
+    mapped: Option<InodeId>,
+    count: u64,
     /// Kernels that need the directory's lock to forget a name.
     locking_kernels: bool,
 }
@@ -91,15 +129,17 @@ impl World {
             network: Vec::new(),
             work: Vec::new(),
             finished: Vec::new(),
-            tickets: HashMap::new(),
+            closing: Vec::new(),
             executed: BTreeSet::new(),
             orders: HashMap::new(),
             last_order: 0,
             acknowledged: HashMap::new(),
             value: 0,
-            fenced: 0,
-            cached_reads: 0,
-            written_back: 0,
+            counts: Counts::default(),
+            leases: false,
+            directories: Vec::new(),
+            mapped: None,
+            count: 0,
             locking_kernels,
         };
         for node in 0..CLIENTS {
@@ -118,11 +158,35 @@ impl World {
                 self.acknowledged.insert(Thing::Content(inode), before);
             }
         }
+        self.acknowledged.extend(self.clients[index].leasing.undone());
         self.clients[index] = Client::new(ClientId { node, incarnation: self.next_incarnation });
         self.ask(index, Operation::Hello { protocol: PROTOCOL });
     }
 
+    fn some_name(&mut self) -> Vec<u8> {
+        NAMES[self.random.below(NAMES.len() as u64) as usize].to_vec()
+    }
+
+    /// Asks the server, when it knows all that was done under leases; or takes the operation as a step.
     fn ask(&mut self, index: usize, operation: Operation) {
+        let leasing = &mut self.clients[index].leasing;
+        if let Operation::WriteBack { inode, .. } | Operation::Release { inode, .. } = operation
+            && leasing.subtree_of(inode).is_some()
+            && leasing.behind.is_empty()
+        {
+            return leasing.take(None, operation, Vec::new());
+        }
+        if client::changes_names(&operation) {
+            operation.objects().into_iter().flatten().for_each(|it| leasing.give_back_around(it));
+        }
+        if leasing.is_committed() {
+            return self.send(index, operation);
+        }
+        leasing.behind.push(operation);
+        self.commit(index);
+    }
+
+    fn send(&mut self, index: usize, operation: Operation) {
         let client = &mut self.clients[index];
         client.sequence += 1;
         let answered = client.asked.keys().next().map_or(client.sequence - 1, |first| first - 1);
@@ -130,11 +194,12 @@ impl World {
             client: client.id,
             sequence: client.sequence,
             answered,
-            credentials: Credentials { uid: 0, gid: 0, pid: 1, umask: 0 },
+            credentials: CREDENTIALS,
             operation,
         };
         let mark = client.stale.len() as u64;
-        let asked = Asked { request: request.clone(), sent: self.now, mark, changed: Vec::new() };
+        let (sent, changed) = (self.now, Vec::new());
+        let asked = Asked { request: request.clone(), sent, mark, changed, then: None };
         client.asked.insert(client.sequence, asked);
         self.network.push(Message::Request(request));
     }
@@ -147,22 +212,41 @@ impl World {
                 Command::Notify(client, notice) => {
                     self.network.push(Message::Notice(client, notice));
                 }
-                Command::Execute { ticket, credentials, operation, files, .. } => {
-                    let (client, sequence) = self.tickets[&ticket];
-                    let work = Work { ticket, client, sequence, credentials, operation, files };
+                Command::Execute { ticket, credentials, operation, files, number } => {
+                    let Running { client, sequence, .. } = self.core.running[&ticket];
+                    let is_step = self.core.commits.contains_key(&(client, sequence));
+                    let work = Work {
+                        ticket,
+                        client,
+                        sequence,
+                        credentials,
+                        operation,
+                        files,
+                        number,
+                        is_step,
+                    };
                     self.work.push(work);
                 }
                 Command::Watch(_) => {}
-                Command::Close(file) => self.tree.close(file),
+                Command::Close(file) => self.close(file),
                 Command::Forget(inode, count) => self.tree.forget(inode, count),
                 Command::Fenced(client) => {
-                    self.fenced += 1;
+                    self.counts.fenced += 1;
                     if let Some(index) = self.index(client) {
                         // Whoever runs the client ends its programs: it reads no more.
                         self.restart(index);
                     }
                 }
             }
+        }
+    }
+
+    /// Work that is under way keeps its file, as a thread does that is in the middle of a write.
+    fn close(&mut self, file: FileToken) {
+        if self.work.iter().any(|work| work.files.contains(&Some(file))) {
+            self.closing.push(file);
+        } else {
+            self.tree.close(file);
         }
     }
 
@@ -174,26 +258,44 @@ impl World {
     fn do_work(&mut self, index: usize) {
         let work = self.work.swap_remove(index);
         let now = Time { seconds: self.now as i64, nanoseconds: 0 };
-        let caller = crate::tree::Caller { credentials: work.credentials, now, number: None };
+        let caller = Caller { credentials: work.credentials, now, number: work.number };
         let result = execute::run(&self.tree, caller, &work.operation, work.files);
-        if !matches!(work.operation, Operation::Read { .. } | Operation::GetAttributes { .. }) {
+        std::mem::take(&mut self.closing).into_iter().for_each(|file| self.close(file));
+        self.check_leases((self.index(work.client), work.is_step), &work.operation, &result);
+        self.check_mapping(&work.operation);
+        let only_looks =
+            matches!(work.operation, Operation::Read { .. } | Operation::GetAttributes { .. });
+        if !only_looks && !work.is_step {
             let first = self.executed.insert((work.client, work.sequence));
             assert!(first, "{:?} ran twice", work.operation);
         }
         let mut changed = Vec::new();
         match (&work.operation, &result) {
-            (Operation::Create { name, .. }, Ok(Done::Opened(opened))) => {
+            // These have had their order since the client did them.
+            (operation, _) if work.is_step && client::changes_names(operation) => {}
+            (Operation::MakeDirectory { parent, name, .. }, Ok(Done::Found(found))) => {
+                let inode = found.attributes.inode;
+                self.directories.push((inode, *parent, name.clone()));
+                changed.push((Thing::Name(*parent, name.clone()), inode.number));
+            }
+            (Operation::Create { parent, name, .. }, Ok(Done::Opened(opened))) => {
                 let inode = opened.found.attributes.inode;
-                changed.push((Thing::Name(name.clone()), inode.number));
+                changed.push((Thing::Name(*parent, name.clone()), inode.number));
             }
-            (Operation::Unlink { name, .. }, Ok(_)) => {
-                changed.push((Thing::Name(name.clone()), 0));
+            (
+                Operation::Unlink { parent, name } | Operation::RemoveDirectory { parent, name },
+                Ok(_),
+            ) => {
+                changed.push((Thing::Name(*parent, name.clone()), 0));
             }
-            (Operation::Rename { name, new_name, .. }, Ok(Done::Renamed(renamed))) => {
+            (
+                Operation::Rename { parent, name, new_parent, new_name, .. },
+                Ok(Done::Renamed(renamed)),
+            ) => {
                 let moved = renamed.moved.map_or(0, |inode| inode.number);
                 if name != new_name && renamed.other != renamed.moved {
-                    changed.push((Thing::Name(name.clone()), 0));
-                    changed.push((Thing::Name(new_name.clone()), moved));
+                    changed.push((Thing::Name(*parent, name.clone()), 0));
+                    changed.push((Thing::Name(*new_parent, new_name.clone()), moved));
                 }
             }
             (Operation::SetAttributes { inode, .. }, Ok(Done::Found(found))) => {
@@ -206,7 +308,7 @@ impl World {
                 changed.push((Thing::Mtime(*inode), self.now));
             }
             (Operation::WriteBack { inode, data, .. }, Ok(_)) => {
-                self.written_back += 1;
+                self.counts.written_back += 1;
                 changed.push((Thing::Content(*inode), value_of(data)));
                 changed.push((Thing::Mtime(*inode), self.now));
             }
@@ -230,7 +332,7 @@ impl World {
         if let Some(client) = self.index(work.client)
             && let Some(asked) = self.clients[client].asked.get_mut(&work.sequence)
         {
-            asked.changed = orders;
+            asked.changed.extend(orders);
         }
         self.finished.push(Event::Executed {
             ticket: work.ticket,
@@ -242,7 +344,7 @@ impl World {
 
     /// A value that comes from a cache must be at least as new as every acknowledged change.
     fn check(&mut self, client: ClientId, thing: &Thing, value: u64) {
-        self.cached_reads += 1;
+        self.counts.cached_reads += 1;
         let acknowledged = self.acknowledged.get(thing).copied().unwrap_or(0);
         let order = self.orders.get(thing).and_then(|orders| orders.get(&value)).copied();
         let order = order.unwrap_or(0);
@@ -262,10 +364,10 @@ impl World {
         }
         let mut reads = Vec::new();
         for client in &self.clients {
-            for (name, (inode, until)) in &client.names {
+            for ((parent, name), (inode, until)) in &client.names {
                 if self.now < *until {
                     let value = inode.map_or(0, |inode| inode.number);
-                    reads.push((client.id, Thing::Name(name.clone()), value));
+                    reads.push((client.id, Thing::Name(*parent, name.clone()), value));
                 }
             }
             for (inode, (mtime, until)) in &client.mtimes {
@@ -286,14 +388,10 @@ impl World {
 
     fn deliver(&mut self, index: usize) {
         let message = self.network.swap_remove(index);
-        let client = match &message {
-            Message::Request(request) => request.client,
-            Message::Reply(client, _) | Message::Notice(client, _) => *client,
-        };
-        let Some(at) = self.index(client) else {
+        let Some(at) = self.index(message.client()) else {
             // Of an earlier life: requests can still arrive.
             if let Message::Request(request) = message {
-                self.admit(request);
+                self.step_core(Event::Request(request));
             }
             return;
         };
@@ -302,11 +400,19 @@ impl World {
             return;
         }
         match message {
+            // Lost: the client asks again.
+            Message::Request(Request { sequence, .. })
+            | Message::Reply(_, Reply { sequence, .. })
+                if self.random.percent(3) =>
+            {
+                let asked = self.clients[at].asked.get(&sequence);
+                self.network.extend(asked.map(|asked| Message::Request(asked.request.clone())));
+            }
             Message::Request(request) => {
                 if self.random.percent(10) {
                     self.network.push(Message::Request(request.clone()));
                 }
-                self.admit(request);
+                self.step_core(Event::Request(request));
             }
             Message::Reply(_, reply) => self.take_reply(at, reply),
             Message::Notice(_, Notice::Recall { number, stale, .. }) => {
@@ -315,15 +421,9 @@ impl World {
                 client.recalls.push((number, stale));
                 self.do_recalls(at);
             }
+            Message::Notice(_, Notice::TokenWanted(inode)) => self.give_token_up(at, inode),
             Message::Notice(..) => {}
         }
-    }
-
-    fn admit(&mut self, request: Request) {
-        let asked = (request.client, request.sequence);
-        let before = self.core.next_ticket;
-        self.tickets.insert(before + 1, asked);
-        self.step_core(Event::Request(request));
     }
 
     fn tick(&mut self) {
@@ -341,11 +441,21 @@ impl World {
             0..=29 => self.act(at),
             30..=69 if !self.network.is_empty() => {
                 let index = self.random.below(self.network.len() as u64) as usize;
-                self.deliver(index);
+                // A removal is often overtaken by so much that its name means something else.
+                let is_slow = matches!(&self.network[index], Message::Request(it)
+                    if matches!(it.operation, Operation::RemoveDirectory { .. }));
+                if !is_slow || self.random.percent(2) {
+                    self.deliver(index);
+                }
             }
             70..=81 if !self.work.is_empty() => {
                 let index = self.random.below(self.work.len() as u64) as usize;
-                self.do_work(index);
+                // What a dead client has left is often overtaken, too.
+                let is_slow =
+                    self.mapped.is_some() && self.index(self.work[index].client).is_none();
+                if !is_slow || self.random.percent(2) {
+                    self.do_work(index);
+                }
             }
             82..=93 if !self.finished.is_empty() => {
                 let index = self.random.below(self.finished.len() as u64) as usize;
@@ -358,6 +468,8 @@ impl World {
                 1..=3 => self.clients[at].cut = false,
                 4 => {
                     // The node has died, and that is certain: its programs are gone.
+                    let maps = self.work.iter().find(|it| self.is_mapped(&it.operation));
+                    let at = maps.and_then(|it| self.index(it.client)).unwrap_or(at);
                     let id = self.clients[at].id;
                     self.restart(at);
                     self.step_core(Event::ClientGone(id));
@@ -382,15 +494,45 @@ impl World {
         }
     }
 
+    /// One client hangs for ever: all that the others have asked is answered.
+    fn outlast(&mut self, hung: usize) {
+        for (at, client) in self.clients.iter_mut().enumerate() {
+            client.cut = at == hung;
+        }
+        let hung = self.clients[hung].id;
+        for _ in 0..MAX_ROUNDS {
+            let cut = self.index(hung).map(|_| hung);
+            if let Some(index) = self.network.iter().position(|it| Some(it.client()) != cut) {
+                self.deliver(index);
+            } else if !self.work.is_empty() {
+                self.do_work(0);
+            } else if let Some(event) = self.finished.pop() {
+                self.step_core(event);
+            } else if let Some(waits) =
+                self.clients.iter().find(|it| !it.cut && !it.asked.is_empty())
+            {
+                let due = self.core.next_deadline();
+                let due = due.unwrap_or_else(|| panic!("unanswered for ever: {:?}", waits.asked));
+                self.now = self.now.max(due);
+                self.step_core(Event::Tick);
+                self.check_all();
+            } else {
+                return;
+            }
+        }
+        panic!("the others do not come to rest");
+    }
+
     /// The network is whole: everything that was asked is answered.
     fn settle(&mut self) {
-        for client in &mut self.clients {
-            client.cut = false;
+        for at in 0..self.clients.len() {
+            self.clients[at].cut = false;
+            self.commit(at);
         }
         let mut rounds = 0;
         while !self.network.is_empty() || !self.work.is_empty() || !self.finished.is_empty() {
             rounds += 1;
-            assert!(rounds < 100_000, "the network does not come to rest");
+            assert!(rounds < MAX_ROUNDS, "the network does not come to rest");
             if !self.network.is_empty() {
                 let index = self.random.below(self.network.len() as u64) as usize;
                 self.deliver(index);
@@ -404,10 +546,10 @@ impl World {
             }
             if self.network.is_empty() && self.work.is_empty() && self.finished.is_empty() {
                 // Only circles are left, and they are broken in time.
-                let fenced = self.fenced;
+                let fenced = self.counts.fenced;
                 self.now += super::CIRCLE_PATIENCE;
                 self.step_core(Event::Tick);
-                assert_eq!(self.fenced, fenced, "a client that answers is not fenced");
+                assert_eq!(self.counts.fenced, fenced, "a client that answers is not fenced");
             }
         }
         self.check_all();
@@ -420,16 +562,18 @@ impl World {
     }
 
     /// All clients go; nothing is left of them.
-    fn end(mut self) {
+    fn end(mut self) -> Counts {
         let ids: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
         for id in ids {
             self.step_core(Event::ClientGone(id));
         }
         assert_eq!(self.core.load(), Load::default());
         assert_eq!(self.core.delegations.len(), 0);
+        assert!(self.core.directories.is_empty() && self.core.commits.is_empty());
         assert!(self.core.pending.is_empty() && self.core.recalls.is_empty());
         assert!(self.core.writers.is_empty() && self.core.next_deadline().is_none());
         assert_eq!(self.tree.held(), (0, 0), "references and open files are left at the tree");
+        self.counts
     }
 }
 
@@ -437,46 +581,92 @@ fn value_of(data: &[u8]) -> u64 {
     data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-fn run(name: &str, life: Life, locking_kernels: bool, faults: bool) {
-    let mut random = Random::from_environment(name);
-    let (mut fenced, mut cached_reads, mut written_back) = (0, 0, 0);
-    for _ in 0..ROUNDS {
-        let seed = Random::new(random.next());
-        let mut world = World::new(seed, life, locking_kernels);
-        for _ in 0..STEPS {
+fn worlds() -> usize {
+    std::env::var("DVS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(WORLDS)
+}
+
+/// Runs worlds, each after `prepare`.
+fn run_with(name: &str, life: Life, faults: bool, prepare: impl Fn(&mut World)) -> Counts {
+    let (mut random, mut counts) = (Random::from_environment(name), Counts::default());
+    for _ in 0..worlds() {
+        let mut world = World { counts, ..World::new(Random::new(random.next()), life, false) };
+        prepare(&mut world);
+        // Much must come together for a lease, or for a token to move.
+        let has_more = world.leases || world.mapped.is_some();
+        for _ in 0..if has_more { 2 * STEPS } else { STEPS } {
             world.step(faults);
         }
+        if faults {
+            world.outlast(0);
+        }
         world.settle();
-        fenced += world.fenced;
-        cached_reads += world.cached_reads;
-        written_back += world.written_back;
-        world.end();
+        counts = world.end();
     }
-    assert!(written_back > 20, "hardly anything was held back: {written_back}");
-    assert!(cached_reads > 1000, "the clients did not cache: {cached_reads}");
-    if faults && life != Life::Shared {
-        assert!(fenced > 0, "no client was ever fenced");
-    }
+    println!("{counts:?}");
+    assert!(counts.written_back > 20, "hardly anything was held back");
+    assert!(counts.cached_reads > 1000, "the clients did not cache");
+    assert!(!faults || life == Life::Shared || counts.fenced > 0, "no client was ever fenced");
+    counts
+}
+
+fn run(name: &str, life: Life, faults: bool) {
+    run_with(name, life, faults, |_| {});
+}
+
+fn run_with_leases(name: &str, faults: bool) {
+    let counts = run_with(name, Life::Private, faults, |world| world.leases = true);
+    assert!(counts.steps > 50 && counts.recalled > 5, "hardly anything was leased");
+}
+
+fn run_with_mapping(name: &str, faults: bool) {
+    let counts = run_with(name, Life::Private, faults, |world| {
+        let caller = Caller { credentials: CREDENTIALS, now: Time::default(), number: None };
+        let made = world.tree.make(&caller, ROOT, b"mapped", Make::Node(libc::S_IFREG | 0o644, 0));
+        let inode = made.unwrap().attributes.inode;
+        world.tree.forget(inode, 1);
+        world.mapped = Some(inode);
+    });
+    assert!(counts.pages > 20, "the token hardly moved");
 }
 
 #[test]
 fn no_cache_is_older_than_an_acknowledged_change() {
-    run("coherence", Life::Private, false, false);
+    run("coherence", Life::Private, false);
 }
 
 #[test]
 fn no_cache_is_older_when_links_are_cut_and_nodes_die() {
-    run("coherence with faults", Life::Private, false, true);
+    run("coherence with faults", Life::Private, true);
 }
 
 #[test]
 fn no_cache_is_older_under_short_leases() {
-    run("short leases", Life::Shared, false, true);
+    run("short leases", Life::Shared, true);
 }
 
 #[test]
 fn no_cache_is_older_under_endless_leases() {
-    run("endless leases", Life::Image, false, true);
+    run("endless leases", Life::Image, true);
+}
+
+#[test]
+fn what_is_done_under_a_lease_is_committed_before_anybody_sees_it() {
+    run_with_leases("leased directories", false);
+}
+
+#[test]
+fn leased_directories_outlast_holders_that_die_or_hang() {
+    run_with_leases("leased directories with faults", true);
+}
+
+#[test]
+fn a_mapped_file_has_one_copy() {
+    run_with_mapping("mappings", false);
+}
+
+#[test]
+fn a_mapped_file_outlasts_holders_that_die_or_hang() {
+    run_with_mapping("mappings with faults", true);
 }
 
 /// Kernels that need a directory's lock to forget one of its names (an image's) come to wait for each other; nobody is
@@ -485,14 +675,14 @@ fn no_cache_is_older_under_endless_leases() {
 #[test]
 fn kernels_that_wait_for_each_other_come_free() {
     let mut random = Random::from_environment("circles");
-    for _ in 0..ROUNDS {
+    for _ in 0..worlds() {
         let seed = Random::new(random.next());
         let mut world = World::new(seed, Life::Image, true);
         for _ in 0..STEPS / 4 {
             world.step(false);
         }
         world.settle();
-        assert_eq!(world.fenced, 0);
+        assert_eq!(world.counts.fenced, 0);
         world.end();
     }
 }

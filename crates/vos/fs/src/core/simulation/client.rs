@@ -1,6 +1,8 @@
 //! The simulation's model of a kernel with its client: what it keeps, what it asks, and how it obeys recalls.
 
-use super::{NAMES, Thing, World, value_of};
+use super::leases::Leasing;
+use super::mappings::Mapping;
+use super::{Thing, World, value_of};
 use crate::messages::{
     AttributeChanges, Attributes, ClientId, Entry, Handle, InodeId, Lease, Operation, Outcome,
     ROOT, Reply, Request, Stale, Time, TimeChange,
@@ -16,7 +18,12 @@ pub(super) struct Asked {
     pub(super) mark: u64,
     /// Order of the change that it made at the tree.
     pub(super) changed: Vec<(Thing, u64)>,
+    /// What follows if this lookup finds something.
+    pub(super) then: Option<Operation>,
 }
+
+/// A directory and a name in it.
+type Place = (InodeId, Vec<u8>);
 
 /// One client and the kernel above it.
 #[derive(Debug)]
@@ -28,7 +35,7 @@ pub(super) struct Client {
     /// Cut off: nothing arrives or leaves.
     pub(super) cut: bool,
     /// Name, and until when.
-    pub(super) names: HashMap<Vec<u8>, (Option<InodeId>, u64)>,
+    pub(super) names: HashMap<Place, (Option<InodeId>, u64)>,
     pub(super) known: BTreeSet<InodeId>,
     pub(super) references: HashMap<InodeId, u64>,
     pub(super) mtimes: HashMap<InodeId, (Time, u64)>,
@@ -39,6 +46,8 @@ pub(super) struct Client {
     pub(super) stale: Vec<Stale>,
     /// Recalls that are not done yet.
     pub(super) recalls: Vec<(u64, Vec<Stale>)>,
+    pub(super) leasing: Leasing,
+    pub(super) mapping: Mapping,
 }
 
 /// A file of which a client may hold writes back.
@@ -58,7 +67,10 @@ impl World {
         for (number, stale) in recalls {
             for stale in &stale {
                 if let Stale::Delegation(inode) = stale {
+                    let was_leased = self.clients[at].leasing.end(*inode);
+                    self.counts.recalled += usize::from(was_leased);
                     self.write_back(at, *inode);
+                    self.commit(at);
                 }
             }
             let client = &mut self.clients[at];
@@ -67,20 +79,11 @@ impl World {
                     matches!(&asked.request.operation,
                         Operation::Read { inode: read, .. } if read == inode)
                 }),
-                Stale::Name(..) => {
-                    self.locking_kernels
-                        && client.asked.values().any(|asked| {
-                            matches!(
-                                asked.request.operation,
-                                Operation::Create { .. }
-                                    | Operation::Unlink { .. }
-                                    | Operation::Rename { .. }
-                            )
-                        })
-                }
+                Stale::Name(..) => self.locking_kernels && client.changes_names(),
                 Stale::Attributes(_) => false,
                 Stale::Delegation(inode) => {
                     client.delegated.get(inode).is_some_and(|file| file.before.is_some())
+                        || !client.leasing.is_committed()
                 }
             };
             if stale.iter().any(locked) {
@@ -90,7 +93,7 @@ impl World {
             for stale in &stale {
                 client.give_up(stale);
             }
-            self.ask(at, Operation::RecallDone { notice: number });
+            self.send(at, Operation::RecallDone { notice: number });
         }
     }
 
@@ -123,8 +126,11 @@ impl World {
     }
 
     pub(super) fn take_reply(&mut self, at: usize, reply: Reply) {
+        let Some(asked) = self.clients[at].asked.remove(&reply.sequence) else { return };
+        if self.mapping_answered(at, &asked.request.operation, &reply.result) {
+            return self.do_recalls(at);
+        }
         let client = &mut self.clients[at];
-        let Some(asked) = client.asked.remove(&reply.sequence) else { return };
         let fresh =
             |stale: &Stale, client: &Client| !client.stale[asked.mark as usize..].contains(stale);
         let until = |lease: Lease| match lease.milliseconds {
@@ -143,15 +149,15 @@ impl World {
                 client.mtimes.insert(inode, (attributes.modified, until(lease)));
             }
         };
-        let learn_entry = |client: &mut Client, name: &[u8], entry: &Entry| {
+        let learn_entry = |client: &mut Client, parent: InodeId, name: &[u8], entry: &Entry| {
             if let Some(attributes) = &entry.attributes {
                 *client.references.entry(attributes.inode).or_default() += 1;
                 learn(client, attributes, entry.attributes_lease);
             }
-            let stale = Stale::Name(ROOT, name.to_vec());
+            let stale = Stale::Name(parent, name.to_vec());
             if entry.name_lease.milliseconds > 0 && fresh(&stale, client) {
                 let inode = entry.attributes.map(|attributes| attributes.inode);
-                client.names.insert(name.to_vec(), (inode, until(entry.name_lease)));
+                client.names.insert((parent, name.to_vec()), (inode, until(entry.name_lease)));
             }
         };
         let request = &asked.request.operation;
@@ -159,7 +165,11 @@ impl World {
         let mut own = Vec::new();
         for (thing, _) in &asked.changed {
             let stale = match thing {
-                Thing::Name(name) => Stale::Name(ROOT, name.clone()),
+                Thing::Name(parent, name) => {
+                    // It may have been leased while this was under way.
+                    client.leasing.give_back_around(*parent);
+                    Stale::Name(*parent, name.clone())
+                }
                 Thing::Mtime(inode) => Stale::Attributes(*inode),
                 Thing::Content(inode) => {
                     // The page holds what was written, unless it is older than what is there now.
@@ -170,19 +180,26 @@ impl World {
             client.give_up(&stale);
             own.push(stale);
         }
-        match (request, reply.result) {
+        let mut then = None;
+        match (request, reply.result.clone()) {
             (Operation::Hello { .. }, Ok(Outcome::Welcome { .. })) => client.welcome = true,
-            (Operation::Lookup { name, .. }, Ok(Outcome::Entry(entry))) => {
-                learn_entry(client, name, &entry);
+            (Operation::Lookup { parent, name }, Ok(Outcome::Entry(entry))) => {
+                learn_entry(client, *parent, name, &entry);
+                then = entry.attributes.and(asked.then.clone()).filter(|_| !client.changes_names());
+            }
+            (Operation::MakeDirectory { parent, name, .. }, Ok(Outcome::Entry(entry))) => {
+                learn_entry(client, *parent, name, &entry);
+                client.leasing.newest = entry.attributes.map(|attributes| attributes.inode);
+                then = client.leasing.newest.map(|inode| Operation::LeaseDirectory { inode });
             }
             (Operation::GetAttributes { .. }, Ok(Outcome::Attributes(attributes, lease))) => {
                 learn(client, &attributes, lease);
             }
             (
-                Operation::Create { name, .. },
+                Operation::Create { parent, name, .. },
                 Ok(Outcome::Created { entry, handle, delegated, .. }),
             ) => {
-                learn_entry(client, name, &entry);
+                learn_entry(client, *parent, name, &entry);
                 if let Some(Attributes { inode, .. }) = entry.attributes {
                     client.open.push((handle, inode));
                     if delegated && fresh(&Stale::Delegation(inode), client) {
@@ -221,6 +238,11 @@ impl World {
             learn(client, attributes, *lease);
         }
         client.stale.extend(own);
+        match (request, reply.result) {
+            (Operation::Commit { .. }, result) => self.committed(at, &result),
+            (_, Ok(Outcome::Leased(leased))) => self.take_lease(at, &asked, *leased),
+            _ => then.into_iter().for_each(|operation| self.ask(at, operation)),
+        }
         self.do_recalls(at);
         self.check_all();
     }
@@ -228,10 +250,21 @@ impl World {
     /// A client does something new.
     pub(super) fn act(&mut self, at: usize) {
         let client = &self.clients[at];
-        if !client.welcome || client.asked.len() > 6 {
+        if !client.welcome || !client.leasing.behind.is_empty() {
             return;
         }
-        let name = NAMES[self.random.below(NAMES.len() as u64) as usize].to_vec();
+        if self.act_under_lease(at) || self.clients[at].asked.len() > 6 {
+            return;
+        }
+        if let Some(inode) = self.mapped.filter(|_| self.random.percent(30)) {
+            return self.touch(at, inode);
+        }
+        let name = self.some_name();
+        let parent = if self.leases { self.some_directory(at) } else { ROOT };
+        if self.leases && self.act_on_directories(at, parent, &name) {
+            return;
+        }
+        let client = &self.clients[at];
         let inode = (!client.known.is_empty()).then(|| {
             let which = self.random.below(client.known.len() as u64) as usize;
             *client.known.iter().nth(which).unwrap_or(&ROOT)
@@ -246,14 +279,7 @@ impl World {
         let inode = inode.filter(|inode| !held(inode));
         self.value += 1;
         let value = self.value;
-        let parent = ROOT;
-        // A kernel changes a directory one name at a time.
-        let changes_names = client.asked.values().any(|asked| {
-            matches!(
-                asked.request.operation,
-                Operation::Create { .. } | Operation::Unlink { .. } | Operation::Rename { .. }
-            )
-        });
+        let changes_names = client.changes_names();
         // A page is locked while it is read or written.
         let page_is_free = |inode: InodeId| {
             !client.asked.values().any(|asked| {
@@ -281,8 +307,10 @@ impl World {
             }
             4 | 16 | 17 if !changes_names => Operation::Unlink { parent, name },
             5 if !changes_names => {
-                let new_name = NAMES[self.random.below(NAMES.len() as u64) as usize].to_vec();
-                Operation::Rename { parent, name, new_parent: ROOT, new_name, flags: 0 }
+                // A directory is not replaced without a lookup.
+                let flags = if self.leases { libc::RENAME_NOREPLACE } else { 0 };
+                let new_name = self.some_name();
+                Operation::Rename { parent, name, new_parent: parent, new_name, flags }
             }
             6 => {
                 let Some(inode) = owned else { return };
@@ -341,6 +369,7 @@ impl World {
                 let Some(inode) = owned else { return };
                 let client = &mut self.clients[at];
                 if client.open.iter().any(|(_, open)| *open == inode)
+                    || client.leasing.subtree_of(inode).is_some()
                     || client.asked.values().any(|asked| !is_notice(&asked.request.operation))
                 {
                     return;
@@ -349,12 +378,18 @@ impl World {
                 client.known.remove(&inode);
                 client.mtimes.remove(&inode);
                 client.pages.remove(&inode);
-                client.names.retain(|_, (named, _)| *named != Some(inode));
+                client
+                    .names
+                    .retain(|(above, _), (named, _)| *named != Some(inode) && *above != inode);
                 Operation::Forget { inodes: vec![(inode, count)] }
             }
         };
         self.ask(at, operation);
     }
+}
+
+pub(super) fn changes_names(operation: &Operation) -> bool {
+    crate::core::Subject::of(operation).changed_directories()[0].is_some()
 }
 
 fn is_notice(operation: &Operation) -> bool {
@@ -378,13 +413,21 @@ impl Client {
             delegated: HashMap::new(),
             stale: Vec::new(),
             recalls: Vec::new(),
+            leasing: Leasing::default(),
+            mapping: Mapping::default(),
         }
     }
 
-    fn give_up(&mut self, stale: &Stale) {
+    /// A kernel changes a directory one name at a time.
+    pub(super) fn changes_names(&self) -> bool {
+        let asked = self.asked.values().map(|asked| &asked.request.operation);
+        asked.chain(&self.leasing.behind).any(changes_names)
+    }
+
+    pub(super) fn give_up(&mut self, stale: &Stale) {
         match stale {
-            Stale::Name(_, name) => {
-                self.names.remove(name);
+            Stale::Name(parent, name) => {
+                self.names.remove(&(*parent, name.clone()));
             }
             Stale::Attributes(inode) => {
                 self.mtimes.remove(inode);
