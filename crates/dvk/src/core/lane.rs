@@ -119,6 +119,10 @@ impl Lane {
         self.received
     }
 
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.acknowledged
+    }
+
     pub(crate) fn attach(&mut self, connection: u64, ours: bool, now: u64) {
         self.connection = Some(connection);
         self.ours = ours;

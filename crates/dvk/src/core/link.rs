@@ -445,9 +445,10 @@ impl Link {
             // The time between two sessions does not count against the lanes of this one.
             self.lanes.iter_mut().for_each(|lane| lane.lost_since = Some(now));
         }
-        // What a peer received in a session with another life of ours counts for nothing.
+        // What a peer received in a session with another life of ours counts for nothing. If it has
+        // acknowledged frames of this life, it has given that up since, and says so to our handshake.
         let same = hello.peer_incarnation == self.config.incarnation;
-        let received = if same { hello.received } else { 0 };
+        let received = if same { hello.received } else { self.lane(lane).acknowledged() };
         self.lane_mut(lane).resume(received, now)?;
         Ok(outputs)
     }
