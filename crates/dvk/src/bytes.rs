@@ -12,8 +12,10 @@ use std::time::Duration;
 
 /// So long waits a read or write, if nothing else was set: for ever.
 const FOR_EVER: Duration = Duration::MAX;
-/// Most reads and writes that wait at one end.
+/// Most reads, and most writes, that wait at one end.
 const MOST_WAITING: usize = 64;
+/// What who connects says: the version of what follows.
+const HELLO: &[u8] = &[1];
 /// What the ends call each other for, and themselves.
 const WATCH: &[u8] = b"watch";
 const READABLE: &[u8] = b"read";
@@ -46,19 +48,39 @@ impl StreamListener {
     /// `TimedOut`; `NotConnected` when the endpoint or the node is closed.
     pub fn accept(&self, timeout: Duration) -> Result<ByteStream> {
         loop {
-            let message = self.endpoint.receive(timeout).map_err(|error| match error {
-                ReceiveError::TimedOut => Error::new(ErrorKind::TimedOut, error),
-                error => Error::new(ErrorKind::NotConnected, error),
-            })?;
-            // The body is the version of what follows; who says something else is told nothing.
-            if message.body != [1] {
-                continue;
+            if let Some(stream) = self.take(self.endpoint.receive(timeout))? {
+                return Ok(stream);
             }
-            let stream = ByteStream::open(&self.dc, message.source)?;
-            let answer = postcard::to_stdvec(&stream.endpoint.address());
-            message.reply(answer.map_err(Error::other)?);
-            return Ok(stream);
         }
+    }
+
+    /// [`StreamListener::accept`] for async code, on any executor. Who had connected to a future that is
+    /// dropped is refused.
+    ///
+    /// # Errors
+    /// As [`StreamListener::accept`].
+    pub async fn accept_async(&self, timeout: Duration) -> Result<ByteStream> {
+        loop {
+            if let Some(stream) = self.take(self.endpoint.receive_async(timeout).await)? {
+                return Ok(stream);
+            }
+        }
+    }
+
+    fn take(&self, came: std::result::Result<Message, ReceiveError>) -> Result<Option<ByteStream>> {
+        let message = came.map_err(|error| match error {
+            ReceiveError::TimedOut => Error::new(ErrorKind::TimedOut, error),
+            ReceiveError::Cancelled => failed(CallError::Cancelled { address: self.address() }),
+            error => Error::new(ErrorKind::NotConnected, error),
+        })?;
+        // Who says something else is told nothing.
+        if message.body != HELLO {
+            return Ok(None);
+        }
+        let stream = ByteStream::open(&self.dc, message.source)?;
+        let answer = postcard::to_stdvec(&stream.endpoint.address());
+        message.reply(answer.map_err(Error::other)?);
+        Ok(Some(stream))
     }
 }
 
@@ -69,6 +91,9 @@ impl StreamListener {
 /// dropping its end. Writing fails with `BrokenPipe` when the other side reads no more. If the other
 /// side is gone without a word both give `ConnectionReset`, reading after all that came. References
 /// read and write, too, so that one thread can read while another one writes.
+///
+/// A wait that is [cancelled](crate::Cancellation) fails with the kind `Other` and [`CallError::Cancelled`]
+/// inside: after `Interrupted`, `write_all` and the like would try again for ever.
 #[derive(Debug)]
 pub struct ByteStream {
     endpoint: Endpoint,
@@ -82,6 +107,8 @@ struct State {
     end: End,
     readers: Vec<ReplyTo>,
     writers: Vec<ReplyTo>,
+    /// That writing, or reading, is over, until it was said.
+    unsaid: Vec<Signal>,
     /// The other end's watch over this one: dropped with it.
     watch: Option<ReplyTo>,
 }
@@ -112,14 +139,14 @@ fn change(state: &Mutex<State>, change: impl FnOnce(&mut State)) {
 fn take(state: &Mutex<State>, own: &Address, to: &Address, mut message: Message) {
     let reply = message.take_reply();
     if message.source == *own {
-        let body = message.body;
+        let (body, mut oldest) = (message.body, None);
         change(state, |state| {
             let waiting = if body == READABLE { &mut state.readers } else { &mut state.writers };
-            // What does not fit is dropped, and its thread looks again.
-            if let Some(reply) = reply.filter(|_| waiting.len() < MOST_WAITING) {
-                waiting.push(reply);
-            }
+            waiting.extend(reply);
+            oldest = (waiting.len() > MOST_WAITING).then(|| waiting.remove(0));
         });
+        // Most likely it was given up long ago; if not, it looks again.
+        drop(oldest);
     } else if message.source == *to {
         match (reply, Signal::decode(message.body)) {
             (Some(watch), _) => state.lock().unwrap().watch = Some(watch),
@@ -137,11 +164,27 @@ impl ByteStream {
     /// # Errors
     /// `ConnectionRefused` when there is no such endpoint, or it takes no stream in time.
     pub fn connect(dc: &Dc, to: &Address, timeout: Duration) -> Result<ByteStream> {
-        let refused = |error: CallError| Error::new(ErrorKind::ConnectionRefused, error);
         let endpoint = dc.endpoint().map_err(not_connected)?;
-        let answer = endpoint.call(to, vec![1], timeout).map_err(refused)?;
-        let other = postcard::from_bytes(&answer).map_err(|_| refused(CallError::Malformed))?;
-        ByteStream::with(endpoint, other)
+        let answer = endpoint.call(to, HELLO.to_vec(), timeout);
+        ByteStream::accepted(endpoint, answer)
+    }
+
+    /// [`ByteStream::connect`] for async code, on any executor.
+    ///
+    /// # Errors
+    /// As [`ByteStream::connect`].
+    pub async fn connect_async(dc: &Dc, to: &Address, timeout: Duration) -> Result<ByteStream> {
+        let endpoint = dc.endpoint().map_err(not_connected)?;
+        let answer = call(&endpoint, to, HELLO, timeout).await;
+        ByteStream::accepted(endpoint, answer)
+    }
+
+    fn accepted(endpoint: Endpoint, answer: Answer) -> Result<ByteStream> {
+        match answer.and_then(|it| postcard::from_bytes(&it).map_err(|_| CallError::Malformed)) {
+            Ok(other) => ByteStream::with(endpoint, other),
+            Err(error @ CallError::Cancelled { .. }) => Err(failed(error)),
+            Err(error) => Err(Error::new(ErrorKind::ConnectionRefused, error)),
+        }
     }
 
     fn open(dc: &Dc, to: Address) -> Result<ByteStream> {
@@ -176,32 +219,192 @@ impl ByteStream {
 
     /// Writes no more: the other side reads the end after all that was written.
     pub fn end(&self) {
-        let signal = self.shared.lock().unwrap().end.end();
-        self.say(signal);
+        self.shut(End::end);
+        self.say();
     }
 
     /// Reads no more: the other side's writes fail from now on.
     pub fn stop(&self) {
-        let signal = self.shared.lock().unwrap().end.stop();
-        self.say(signal);
+        self.shut(End::stop);
+        self.say();
     }
 
-    /// Says something that needs no room in the window. If it cannot be said the other end is gone,
-    /// or hears of our end.
-    fn say(&self, signal: Option<Signal>) {
+    /// Reads for async code, on any executor; 0 at the end. A future that is dropped has read nothing.
+    ///
+    /// # Errors
+    /// As [`Read::read`] here.
+    pub async fn read_async(&self, buffer: &mut [u8]) -> Result<usize> {
+        loop {
+            if let Some(length) = self.try_read(buffer)? {
+                return Ok(length);
+            }
+            self.wait_async(READABLE).await?;
+        }
+    }
+
+    /// Writes some of the bytes for async code, and says how many. A future that is dropped has written
+    /// nothing.
+    ///
+    /// # Errors
+    /// As [`Write::write`] here.
+    pub async fn write_async(&self, bytes: &[u8]) -> Result<usize> {
+        loop {
+            match self.try_write(bytes)? {
+                Some(_) if bytes.is_empty() => return Ok(0),
+                Some((room, body)) => {
+                    let sent = self.endpoint.post_async(Lane::Bulk, &self.to, body, self.timeout());
+                    return room.used(sent.await);
+                }
+                None => self.wait_async(WRITABLE).await?,
+            }
+        }
+    }
+
+    /// Writes all bytes for async code. A future that is dropped may have written a part.
+    ///
+    /// # Errors
+    /// As [`Write::write`] here.
+    pub async fn write_all_async(&self, mut bytes: &[u8]) -> Result<()> {
+        while !bytes.is_empty() {
+            bytes = &bytes[self.write_async(bytes).await?..];
+        }
+        Ok(())
+    }
+
+    /// [`ByteStream::end`] for async code. What a dropped future has not said is said at the closing.
+    pub async fn end_async(&self) {
+        self.shut(End::end);
+        self.say_async(self.timeout()).await;
+    }
+
+    /// [`ByteStream::stop`] for async code, see [`ByteStream::end_async`].
+    pub async fn stop_async(&self) {
+        self.shut(End::stop);
+        self.say_async(self.timeout()).await;
+    }
+
+    /// Closes it for async code: to drop it waits where the way to the other end is full. If the future
+    /// is dropped instead of waiting for that, the other side finds this end gone without a word.
+    pub fn close_async(self) -> impl Future<Output = ()> + Send {
+        let timeout = self.timeout();
+        self.set_timeout(Some(Duration::ZERO));
+        async move {
+            self.shut(End::stop);
+            self.shut(End::end);
+            self.say_async(timeout).await;
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        *self.timeout.lock().unwrap()
+    }
+
+    /// Ends a direction; that is yet to be said.
+    fn shut(&self, which: fn(&mut End) -> Option<Signal>) {
+        change(&self.shared, |state| state.unsaid.extend(which(&mut state.end)));
+    }
+
+    fn say(&self) {
+        for signal in self.unsaid() {
+            let body = signal.clone().encode();
+            if self.endpoint.post_within(Lane::Bulk, &self.to, body, self.timeout()).is_err() {
+                return;
+            }
+            self.said(&signal);
+        }
+    }
+
+    async fn say_async(&self, timeout: Duration) {
+        for signal in self.unsaid() {
+            let body = signal.clone().encode();
+            if self.endpoint.post_async(Lane::Bulk, &self.to, body, timeout).await.is_err() {
+                return;
+            }
+            self.said(&signal);
+        }
+    }
+
+    /// They stay until they were said: twice does no harm. If they never are, the other end is gone, or
+    /// hears of our end.
+    fn unsaid(&self) -> Vec<Signal> {
+        self.shared.lock().unwrap().unsaid.clone()
+    }
+
+    fn said(&self, signal: &Signal) {
+        self.shared.lock().unwrap().unsaid.retain(|other| other != signal);
+    }
+
+    /// `None`: it has to wait.
+    fn try_read(&self, buffer: &mut [u8]) -> Result<Option<usize>> {
+        let (turn, signal) = self.shared.lock().unwrap().end.read(buffer);
         if let Some(signal) = signal {
-            let timeout = *self.timeout.lock().unwrap();
-            let _ = self.endpoint.post_within(Lane::Bulk, &self.to, signal.encode(), timeout);
+            // The bytes are taken: from here on nothing may wait, and so be given up.
+            self.endpoint.post_soon(Lane::Bulk, self.to, signal.encode());
+        }
+        match turn {
+            Turn::Now(length) => Ok(Some(length)),
+            Turn::Over => Ok(Some(0)),
+            Turn::Lost => Err(lost()),
+            Turn::Wait => Ok(None),
+        }
+    }
+
+    /// Room for some of the bytes, and the message with them. `None`: it has to wait.
+    fn try_write(&self, bytes: &[u8]) -> Result<Option<(Room<'_>, Vec<u8>)>> {
+        let turn = self.shared.lock().unwrap().end.write(bytes.len());
+        match turn {
+            Turn::Now(length) => {
+                debug_assert!(length <= BLOCK);
+                let mut body = Vec::with_capacity(length + 1);
+                body.extend_from_slice(&bytes[..length]);
+                Ok(Some((Room { state: &self.shared, length }, Signal::Data(body).encode())))
+            }
+            Turn::Over => Err(ErrorKind::BrokenPipe.into()),
+            Turn::Lost => Err(lost()),
+            Turn::Wait => Ok(None),
         }
     }
 
     /// Waits until a read or a write need not wait.
     fn wait(&self, what: &[u8]) -> Result<()> {
-        let timeout = *self.timeout.lock().unwrap();
-        match self.endpoint.call(&self.endpoint.address(), what.to_vec(), timeout) {
-            Ok(_) | Err(CallError::Dropped { .. }) => Ok(()),
-            Err(error) => Err(failed(error)),
+        waited(self.endpoint.call(&self.endpoint.address(), what.to_vec(), self.timeout()))
+    }
+
+    async fn wait_async(&self, what: &[u8]) -> Result<()> {
+        waited(call(&self.endpoint, &self.endpoint.address(), what, self.timeout()).await)
+    }
+}
+
+/// A part of the window that a write has taken; given back if it is not used.
+struct Room<'a> {
+    state: &'a Mutex<State>,
+    length: usize,
+}
+
+impl Room<'_> {
+    fn used(mut self, sent: std::result::Result<(), CallError>) -> Result<usize> {
+        sent.map(|()| std::mem::take(&mut self.length)).map_err(failed)
+    }
+}
+
+impl Drop for Room<'_> {
+    fn drop(&mut self) {
+        if self.length > 0 {
+            change(self.state, |state| state.end.unsent(self.length));
         }
+    }
+}
+
+type Answer = std::result::Result<Vec<u8>, CallError>;
+
+async fn call(endpoint: &Endpoint, to: &Address, body: &[u8], timeout: Duration) -> Answer {
+    endpoint.begin_call(Lane::Small, to, timeout, || Ok(body.to_vec())).await?.await
+}
+
+fn waited(answer: Answer) -> Result<()> {
+    match answer {
+        Ok(_) | Err(CallError::Dropped { .. }) => Ok(()),
+        Err(error) => Err(failed(error)),
     }
 }
 
@@ -212,7 +415,7 @@ fn not_connected(error: NameError) -> Error {
 fn failed(error: CallError) -> Error {
     let kind = match error {
         CallError::TimedOut { .. } | CallError::Busy { .. } => ErrorKind::TimedOut,
-        CallError::Cancelled { .. } => ErrorKind::Interrupted,
+        CallError::Cancelled { .. } => ErrorKind::Other,
         CallError::InHandler => ErrorKind::WouldBlock,
         CallError::Closed => ErrorKind::NotConnected,
         _ => ErrorKind::ConnectionReset,
@@ -227,14 +430,10 @@ fn lost() -> Error {
 impl Read for &ByteStream {
     fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
         loop {
-            let (turn, signal) = self.shared.lock().unwrap().end.read(buffer);
-            self.say(signal);
-            match turn {
-                Turn::Now(length) => return Ok(length),
-                Turn::Over => return Ok(0),
-                Turn::Lost => return Err(lost()),
-                Turn::Wait => self.wait(READABLE)?,
+            if let Some(length) = self.try_read(buffer)? {
+                return Ok(length);
             }
+            self.wait(READABLE)?;
         }
     }
 }
@@ -242,24 +441,18 @@ impl Read for &ByteStream {
 impl Write for &ByteStream {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
         loop {
-            let turn = self.shared.lock().unwrap().end.write(bytes.len());
-            match turn {
-                Turn::Now(0) => return Ok(0),
-                Turn::Now(length) => {
-                    debug_assert!(length <= BLOCK);
-                    let mut body = Vec::with_capacity(length + 1);
-                    body.extend_from_slice(&bytes[..length]);
-                    let body = Signal::Data(body).encode();
-                    let timeout = *self.timeout.lock().unwrap();
-                    let sent = self.endpoint.post_within(Lane::Bulk, &self.to, body, timeout);
-                    return sent.map(|()| length).map_err(|error| {
-                        self.shared.lock().unwrap().end.unsent(length);
-                        failed(error)
-                    });
+            match self.try_write(bytes)? {
+                Some(_) if bytes.is_empty() => return Ok(0),
+                Some((room, body)) => {
+                    let timeout = self.timeout();
+                    return room.used(self.endpoint.post_within(
+                        Lane::Bulk,
+                        &self.to,
+                        body,
+                        timeout,
+                    ));
                 }
-                Turn::Over => return Err(ErrorKind::BrokenPipe.into()),
-                Turn::Lost => return Err(lost()),
-                Turn::Wait => self.wait(WRITABLE)?,
+                None => self.wait(WRITABLE)?,
             }
         }
     }
@@ -288,8 +481,9 @@ impl Write for ByteStream {
 impl Drop for ByteStream {
     fn drop(&mut self) {
         // In this order: whoever has read the end finds that writing is over, too.
-        self.stop();
-        self.end();
+        self.shut(End::stop);
+        self.shut(End::end);
+        self.say();
         // The handler owns what it needs, not the endpoint: so that ends, and with it the watch.
         self.endpoint.close();
     }

@@ -6,7 +6,7 @@ use crate::core::exchange::{Key, REGISTRY};
 use crate::core::inbox::MessageKind;
 use crate::core::registry::{Authority, Cache, RegistryReply, RegistryRequest, Role};
 use crate::deliver::{Slot, in_handler};
-use crate::endpoint::{Endpoint, call};
+use crate::endpoint::{Endpoint, call_noted};
 use crate::error::{CallError, ConnectError, NameError};
 use crate::here::Here;
 use crate::hosted;
@@ -14,6 +14,8 @@ use crate::ids::{Address, DcId, Lane, NodeId};
 use crate::message::{Message, ReplyTo};
 use crate::moving::Welcomes;
 use crate::node::Shared;
+use crate::pending::{look, pause};
+use crate::port::after;
 use crate::service;
 use std::collections::BTreeSet;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -65,6 +67,42 @@ impl Asker {
             Asker::Elsewhere(to) => to.reply(postcard::to_stdvec(reply).unwrap_or_default()),
         }
     }
+}
+
+/// A question that may wait at the registry. It is taken back when this is dropped, or those that were
+/// given up would fill the registry, some for ever.
+enum Asked<'a> {
+    /// It has not been sent, or was answered.
+    Not,
+    Here(&'a DcShared, &'a Arc<Slot<RegistryReply>>),
+    /// By whom, of whom, and the number of the call, which a post to the registry then names.
+    Elsewhere(&'a Endpoint, Address, u64),
+}
+
+impl Asked<'_> {
+    fn answered(self) {
+        // It owns nothing.
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        match self {
+            Asked::Not => {}
+            Asked::Here(dc, slot) => {
+                dc.withdraw(|asker| matches!(asker, Asker::Here(it) if Arc::ptr_eq(it, slot)));
+            }
+            Asked::Elsewhere(client, registry, call) => {
+                client.post_soon(Lane::Small, *registry, call.to_le_bytes().to_vec());
+            }
+        }
+    }
+}
+
+fn resolve_request(name: &str, timeout: Duration) -> RegistryRequest {
+    let wait = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
+    RegistryRequest::Resolve { name: name.into(), wait }
 }
 
 impl std::fmt::Debug for Dc {
@@ -180,15 +218,50 @@ impl Dc {
     /// # Errors
     /// Too many stand by, or the registry cannot be asked.
     pub fn bind_as(&self, name: &str, role: Role) -> Result<(Endpoint, Address), NameError> {
-        let endpoint = self.dc.make(&self.shared, self.key()?, Some(name.into()));
-        let address = endpoint.address();
-        let request = RegistryRequest::Bind { name: name.into(), address, role };
-        let holder = self.ask(request, BIND)?.unwrap_or(address);
+        let endpoint = self.make(Some(name.into()))?;
+        let request =
+            RegistryRequest::Bind { name: name.into(), address: endpoint.address(), role };
+        let holder = self.ask(request, BIND)?;
+        Ok(self.bound(endpoint, role, holder))
+    }
+
+    /// [`Dc::bind`] for async code, on any executor. It begins when it is first polled; a future that is
+    /// dropped gives the name back.
+    ///
+    /// # Errors
+    /// As [`Dc::bind`].
+    pub async fn bind_async(&self, name: &str) -> Result<Endpoint, NameError> {
+        self.bind_as_async(name, Role::Primary).await.map(|(endpoint, _)| endpoint)
+    }
+
+    /// [`Dc::bind_as`] for async code, see [`Dc::bind_async`].
+    ///
+    /// # Errors
+    /// As [`Dc::bind_as`].
+    pub async fn bind_as_async(
+        &self,
+        name: &str,
+        role: Role,
+    ) -> Result<(Endpoint, Address), NameError> {
+        let endpoint = self.make(Some(name.into()))?;
+        let request =
+            RegistryRequest::Bind { name: name.into(), address: endpoint.address(), role };
+        let holder = self.ask_async(request, BIND).await?;
+        Ok(self.bound(endpoint, role, holder))
+    }
+
+    fn bound(
+        &self,
+        endpoint: Endpoint,
+        role: Role,
+        holder: Option<Address>,
+    ) -> (Endpoint, Address) {
+        let holder = holder.unwrap_or_else(|| endpoint.address());
         if role == Role::Replica {
             // Whom this node asked for before is not whom it would find now.
             self.dc.cache.lock().unwrap().stale(&holder);
         }
-        Ok((endpoint, holder))
+        (endpoint, holder)
     }
 
     /// The address of the endpoint that has a name, waiting for it to be bound.
@@ -199,10 +272,23 @@ impl Dc {
         if let Some(address) = self.dc.cache.lock().unwrap().get(name) {
             return Ok(address);
         }
-        let wait = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
-        let request = RegistryRequest::Resolve { name: name.into(), wait };
-        let address =
-            self.ask(request, timeout)?.ok_or(NameError::Registry(CallError::Malformed))?;
+        self.found(name, self.ask(resolve_request(name, timeout), timeout)?)
+    }
+
+    /// [`Dc::resolve`] for async code, on any executor. It begins when it is first polled; a future that
+    /// is dropped takes its question back.
+    ///
+    /// # Errors
+    /// As [`Dc::resolve`].
+    pub async fn resolve_async(&self, name: &str, timeout: Duration) -> Result<Address, NameError> {
+        if let Some(address) = self.dc.cache.lock().unwrap().get(name) {
+            return Ok(address);
+        }
+        self.found(name, self.ask_async(resolve_request(name, timeout), timeout).await?)
+    }
+
+    fn found(&self, name: &str, answer: Option<Address>) -> Result<Address, NameError> {
+        let address = answer.ok_or(NameError::Registry(CallError::Malformed))?;
         // A process is not told of every end, as a node is: it asks each time.
         if address.node != self.shared.config.id && self.shared.hub.is_none() {
             self.dc.cache.lock().unwrap().insert(name.into(), address);
@@ -253,32 +339,67 @@ impl Dc {
         if in_handler() {
             return Err(NameError::Registry(CallError::InHandler));
         }
-        let until = Instant::now() + timeout;
-        if self.dc.home == self.shared.config.id && self.shared.hub.is_none() {
+        let until = after(timeout);
+        if self.keeps_names() {
             let slot = Slot::new();
             self.dc.request(&self.shared, request, Asker::Here(Arc::clone(&slot)));
-            let port = self.client().map_err(NameError::Registry)?;
-            return cancel::wait(&port, &slot, None, None, || Err(NameError::Cancelled));
+            let asked = Asked::Here(&self.dc, &slot);
+            let reply =
+                cancel::wait(&self.client()?, &slot, None, None, || Err(NameError::Cancelled));
+            if reply != Err(NameError::Cancelled) {
+                asked.answered();
+            }
+            return reply;
         }
         loop {
-            let error = match self.ask_home(&request, timeout.saturating_add(GRACE)) {
+            match self.ask_home(&request, timeout.saturating_add(GRACE)) {
                 Ok(reply) => return reply,
-                Err(error) => error,
-            };
-            // The home node may not be connected yet, or not have opened the container yet.
-            let early = matches!(
-                error,
-                CallError::NotConnected { .. }
-                    | CallError::NoDc { .. }
-                    | CallError::NoEndpoint { .. }
-            );
-            if self.shared.is_closed() {
-                return Err(NameError::Registry(CallError::Closed));
+                Err(error) => self.is_early(error, until)?,
             }
-            if !early || Instant::now() >= until {
-                return Err(NameError::Registry(error));
+            if cancel::requested() {
+                return Err(NameError::Cancelled);
             }
             std::thread::sleep(AGAIN);
+        }
+    }
+
+    async fn ask_async(&self, request: RegistryRequest, timeout: Duration) -> RegistryReply {
+        let until = after(timeout);
+        if self.keeps_names() {
+            let slot = Slot::new();
+            self.dc.request(&self.shared, request, Asker::Here(Arc::clone(&slot)));
+            let asked = Asked::Here(&self.dc, &slot);
+            let reply = std::future::poll_fn(|context| look(&slot, context)).await;
+            asked.answered();
+            return reply;
+        }
+        loop {
+            match self.ask_home_async(&request, timeout.saturating_add(GRACE)).await {
+                Ok(reply) => return reply,
+                Err(error) => self.is_early(error, until)?,
+            }
+            pause(&self.shared, AGAIN).await;
+        }
+    }
+
+    fn keeps_names(&self) -> bool {
+        self.dc.home == self.shared.config.id && self.shared.hub.is_none()
+    }
+
+    /// `Ok`: the question is to be asked again.
+    fn is_early(&self, error: CallError, until: Instant) -> Result<(), NameError> {
+        match error {
+            _ if self.shared.is_closed() => Err(NameError::Registry(CallError::Closed)),
+            CallError::Cancelled { .. } => Err(NameError::Cancelled),
+            // The home node may not be connected yet, or not have opened the container yet.
+            CallError::NotConnected { .. }
+            | CallError::NoDc { .. }
+            | CallError::NoEndpoint { .. }
+                if Instant::now() < until =>
+            {
+                Ok(())
+            }
+            error => Err(NameError::Registry(error)),
         }
     }
 
@@ -287,18 +408,46 @@ impl Dc {
         request: &RegistryRequest,
         timeout: Duration,
     ) -> Result<RegistryReply, CallError> {
-        let port = self.client()?;
-        let registry = match &self.shared.hub {
-            Some(hub) => {
-                let registry = service::registry(&port, hub.daemon(), timeout)?;
-                *self.dc.registry.lock().unwrap() = Some(registry);
-                registry
-            }
-            None => self.dc.registry(&self.shared)?,
-        };
+        if self.shared.hub.is_some() {
+            let registry = service::registry(&self.client()?, timeout)?;
+            *self.dc.registry.lock().unwrap() = Some(registry);
+        }
+        let (client, registry) = (self.dc.client(&self.shared)?, self.dc.registry(&self.shared)?);
         let body = postcard::to_stdvec(request).map_err(|_| CallError::Malformed)?;
-        let reply = call(&port, MessageKind::Call, Lane::Small, &registry, body, timeout)?;
-        postcard::from_bytes(&reply).map_err(|_| CallError::Malformed)
+        let mut asked = Asked::Not;
+        let sent = |call| asked = Asked::Elsewhere(&client, registry, call);
+        let reply = call_noted(
+            client.port(),
+            MessageKind::Call,
+            Lane::Small,
+            &registry,
+            body,
+            timeout,
+            sent,
+        );
+        if !matches!(reply, Err(CallError::Cancelled { .. })) {
+            asked.answered();
+        }
+        postcard::from_bytes(&reply?).map_err(|_| CallError::Malformed)
+    }
+
+    async fn ask_home_async(
+        &self,
+        request: &RegistryRequest,
+        timeout: Duration,
+    ) -> Result<RegistryReply, CallError> {
+        let client = self.dc.client(&self.shared)?;
+        if self.shared.hub.is_some() {
+            let registry = service::registry_async(&client, timeout).await?;
+            *self.dc.registry.lock().unwrap() = Some(registry);
+        }
+        let registry = self.dc.registry(&self.shared)?;
+        let body = || postcard::to_stdvec(request).map_err(|_| CallError::Malformed);
+        let call = client.begin_call(Lane::Small, &registry, timeout, body).await?;
+        let asked = call.id().map_or(Asked::Not, |id| Asked::Elsewhere(&client, registry, id));
+        let reply = call.await;
+        asked.answered();
+        postcard::from_bytes(&reply?).map_err(|_| CallError::Malformed)
     }
 
     pub(crate) fn client(&self) -> Result<Here, CallError> {
@@ -313,7 +462,16 @@ impl Dc {
         let dc = Arc::downgrade(&self.dc);
         endpoint.set_handler(move |mut message: Message| {
             let (Some(shared), Some(dc)) = (shared.upgrade(), dc.upgrade()) else { return };
-            let Some(reply) = message.take_reply() else { return };
+            let Some(reply) = message.take_reply() else {
+                // A question is taken back, see `Asked`.
+                let Ok(call) = message.body[..].try_into().map(u64::from_le_bytes) else { return };
+                return dc.withdraw(|asker| match asker {
+                    Asker::Elsewhere(to) => to
+                        .token()
+                        .is_some_and(|it| it.caller == message.source && it.request == call),
+                    _ => false,
+                });
+            };
             debug_assert_eq!(message.kind, MessageKind::Call);
             // Without an answer the asker hears that its request was dropped.
             let Ok(request) = postcard::from_bytes(&message.body) else { return };
@@ -404,6 +562,12 @@ impl DcShared {
         if let Some(next) = next {
             shared.timer.due(next);
         }
+    }
+
+    fn withdraw(&self, is_it: impl Fn(&Asker) -> bool) {
+        let gone = self.authority.lock().unwrap().withdraw(is_it);
+        // Outside the lock: a right to answer that is dropped says so.
+        drop(gone);
     }
 
     /// Tells endpoints that they have a name now. One that cannot be reached is gone itself.

@@ -8,7 +8,7 @@ use crate::deliver::{Slot, Waiter, in_handler};
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, Lane};
 use crate::message::Message;
-use crate::pending::{Pending, PendingMessage};
+use crate::pending::{AGAIN, Pending, PendingMessage, with_room};
 use crate::port::{Answers, Outgoing, Port, begins, deadline};
 use std::sync::Arc;
 use std::time::Duration;
@@ -200,6 +200,57 @@ impl Endpoint {
         self.pending(MessageKind::Send, Lane::Small, to, body, timeout)
     }
 
+    /// [`Endpoint::post_within`] for async code. A future that is dropped has sent nothing.
+    ///
+    /// # Errors
+    /// As [`Endpoint::post`]; `Busy` only after the time.
+    pub async fn post_async(
+        &self,
+        lane: Lane,
+        to: &Address,
+        mut body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
+        let shared = self.port().shared();
+        let post = || {
+            self.try_post_on(lane, to, std::mem::take(&mut body)).map_err(|(error, back)| {
+                body = back;
+                error
+            })
+        };
+        with_room(shared, shared.deadline(timeout), post).await
+    }
+
+    /// Posts now, or as soon as there is room, without waiting: for short words that may be overtaken,
+    /// and that matter only while both endpoints live.
+    pub(crate) fn post_soon(&self, lane: Lane, to: Address, body: Vec<u8>) {
+        if let Err((CallError::Busy { .. }, body)) = self.try_post_on(lane, &to, body) {
+            let (shared, this) = (self.port().shared(), self.clone());
+            shared.timer.set(shared.deadline(AGAIN), move || this.post_soon(lane, to, body));
+        }
+    }
+
+    /// Sends a request of async code as soon as there is room, as a thread does; `body` is asked at each
+    /// try. What comes back waits for the answer.
+    pub(crate) async fn begin_call(
+        &self,
+        lane: Lane,
+        to: &Address,
+        timeout: Duration,
+        mut body: impl FnMut() -> Result<Vec<u8>, CallError>,
+    ) -> Result<Pending<Vec<u8>>, CallError> {
+        let shared = self.port().shared();
+        let deadline = shared.deadline(timeout);
+        let begin = || {
+            let (slot, kind) = (Slot::new(), MessageKind::Call);
+            let outgoing = Outgoing { to: *to, kind, lane, body: body()?, deadline };
+            self.port().attend();
+            let begun = self.port().begin(outgoing, Some(Waiter::Caller(Arc::clone(&slot))));
+            Ok(Pending::new(self.clone(), slot, Some(begun.map_err(|refused| refused.error)?)))
+        };
+        with_room(shared, deadline, begin).await
+    }
+
     /// [`Endpoint::receive`] for async code. A message that came before the future was dropped is
     /// lost with it; a call's sender hears that it was dropped.
     pub fn receive_async(&self, timeout: Duration) -> PendingMessage {
@@ -346,11 +397,25 @@ pub(crate) fn call(
     body: Vec<u8>,
     timeout: Duration,
 ) -> Result<Vec<u8>, CallError> {
+    call_noted(port, kind, lane, to, body, timeout, drop)
+}
+
+/// [`call`] that tells its number when it was sent.
+pub(crate) fn call_noted(
+    port: &dyn Port,
+    kind: MessageKind,
+    lane: Lane,
+    to: &Address,
+    body: Vec<u8>,
+    timeout: Duration,
+    sent: impl FnOnce(u64),
+) -> Result<Vec<u8>, CallError> {
     let slot = Slot::new();
     let (deadline, later) = begins(port, timeout);
     let outgoing = Outgoing { to: *to, kind, lane, body, deadline };
     let waiter = Waiter::Caller(Arc::clone(&slot));
     let (id, later) = begin_waiting(port, outgoing, Some(waiter), later)?;
+    sent(id);
     cancel::wait(port, &slot, Some(id), later, || Err(CallError::Cancelled { address: *to }))
 }
 

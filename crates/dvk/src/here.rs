@@ -66,6 +66,10 @@ impl Port for Here {
         self.address
     }
 
+    fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
     fn now(&self) -> u64 {
         self.shared.now()
     }

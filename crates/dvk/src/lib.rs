@@ -20,8 +20,10 @@
 //! | [`ByteStream`], [`StreamListener`] | what a pipe or a socket is, between endpoints |
 //! | [`Endpoint::move_to`], [`Dc::welcome`] | an endpoint goes on at another node (for programs: [`Dc::movable`]) |
 //!
-//! Whatever waits has a deadline and can be cancelled ([`Cancellation`]). Sending, calling, receiving and
-//! copying have an async form ([`Endpoint::call_async`], [`Endpoint::receive_async`], ...).
+//! Whatever waits has a deadline and can be cancelled ([`Cancellation`]). Messages, copies, names, streams
+//! and typed clients have async forms ([`Endpoint::call_async`], [`Dc::resolve_async`],
+//! [`ByteStream::read_async`], [`typed::Caller::call_async`], ...), which run on any executor, need no thread,
+//! and are cancelled by being dropped.
 //!
 //! A process gets endpoints in one of two ways. It *attaches* to its node's daemon ([`attach`]): that is
 //! for programs, which the daemon need not trust, and costs them a line. Or it is a [`Node`] of the

@@ -19,7 +19,7 @@ use crate::hosted::{self, guest::Hosted};
 use crate::ids::{Address, Lane, NodeId, Place};
 use crate::message::{Message, ReplyTo};
 use crate::node::Shared;
-use crate::port::Port;
+use crate::port::{Port, after};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -187,7 +187,7 @@ impl Endpoint {
         timeout: Duration,
         state: impl FnOnce() -> Vec<u8>,
     ) -> Result<(), MoveError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         let moving = self.start_move(timeout)?;
         let state = state();
         moving.commit(to, kind, state, until.saturating_duration_since(Instant::now()))
@@ -217,7 +217,7 @@ impl Endpoint {
         })?;
         let mut moving = Moving { endpoint: self, at: At::Here(port, None), decided: false };
         let events = &shared.moving;
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         if !wait_for(&events.still, &events.changed, &key, until, || shared.is_closed()) {
             return Err(MoveError::NotStill);
         }
@@ -302,7 +302,7 @@ impl Moving<'_> {
         mut offer: Offer,
         timeout: Duration,
     ) -> Result<Offered, CallError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         let dc = port.dc();
         let client = dc.client()?;
         let own = exchange_place(&dc.shared);

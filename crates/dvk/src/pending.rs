@@ -1,18 +1,65 @@
 //! Futures of calls, sends and receives. They need no executor of a certain kind: whoever completes
-//! one wakes its task.
+//! one wakes its task. Where a thread would sleep and try again, a future [pauses](pause).
 
 use crate::core::inbox::Taken;
 use crate::deliver::Slot;
 use crate::endpoint::Endpoint;
 use crate::error::{CallError, ReceiveError};
 use crate::message::Message;
+use crate::node::Shared;
 use crate::port::Completion;
+use crate::timer::Alarm;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 type Result<T, E> = std::result::Result<T, E>;
+
+/// What found no room is tried again after this time.
+pub(crate) const AGAIN: Duration = Duration::from_millis(2);
+
+/// Ends after a time, or when the node is closed.
+pub(crate) async fn pause(shared: &Shared, time: Duration) {
+    struct Set<'a>(&'a Shared, Alarm);
+    impl Drop for Set<'_> {
+        fn drop(&mut self) {
+            self.0.timer.unset(self.1);
+        }
+    }
+    let slot = Slot::new();
+    let rung = Arc::clone(&slot);
+    let Some(alarm) = shared.timer.set(shared.deadline(time), move || rung.fill(())) else {
+        return;
+    };
+    let _set = Set(shared, alarm);
+    std::future::poll_fn(|context| look(&slot, context)).await;
+}
+
+/// The value of a slot; or its task is woken when there is one.
+pub(crate) fn look<T: Send>(slot: &Slot<T>, context: &Context<'_>) -> Poll<T> {
+    // The waker first: what is filled after it was looked at must wake it.
+    if !slot.is_complete() {
+        slot.tell(context.waker());
+    }
+    slot.try_take().map_or(Poll::Pending, Poll::Ready)
+}
+
+/// Tries to send until there is room, or the deadline has come.
+pub(crate) async fn with_room<T>(
+    shared: &Shared,
+    deadline: u64,
+    mut send: impl FnMut() -> Result<T, CallError>,
+) -> Result<T, CallError> {
+    loop {
+        match send() {
+            Err(CallError::Busy { .. }) if shared.now() < deadline => {}
+            result => return result,
+        }
+        pause(shared, AGAIN).await;
+    }
+}
 
 /// Something that an endpoint waits for; given up when dropped.
 struct Wait<T: Send> {
@@ -23,17 +70,9 @@ struct Wait<T: Send> {
 
 impl<T: Send> Wait<T> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<T> {
-        // The waker first: what is filled after it was looked at must wake it.
-        if !self.slot.is_complete() {
-            self.slot.tell(context.waker());
-        }
-        match self.slot.try_take() {
-            Some(value) => {
-                self.id = None;
-                Poll::Ready(value)
-            }
-            None => Poll::Pending,
-        }
+        let value = std::task::ready!(look(&self.slot, context));
+        self.id = None;
+        Poll::Ready(value)
     }
 }
 
@@ -56,6 +95,11 @@ impl<T: Send> Pending<T> {
         id: Option<u64>,
     ) -> Self {
         Pending(Wait { endpoint, slot, id })
+    }
+
+    /// The number of the call, until it has ended.
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.0.id
     }
 }
 

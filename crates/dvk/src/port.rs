@@ -9,11 +9,12 @@ use crate::error::CallError;
 use crate::here::Here;
 use crate::hosted::guest::Hosted;
 use crate::ids::{Address, Lane, NodeId};
+use crate::node::Shared;
 use crate::region::{Access, RegionAddress};
 use dvs_sys::memory::SharedMemory;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A message that is to be sent.
 #[derive(Debug, Clone)]
@@ -49,6 +50,9 @@ pub(crate) trait Completion: Sync {
 /// One endpoint on its carrier.
 pub(crate) trait Port: Send + Sync {
     fn address(&self) -> Address;
+
+    /// The node, or the part of one, that this process is.
+    fn shared(&self) -> &Arc<Shared>;
 
     /// Nanoseconds of the port's clock.
     fn now(&self) -> u64;
@@ -140,4 +144,9 @@ pub(crate) fn begins(port: &dyn Port, timeout: Duration) -> (u64, Option<Duratio
 /// A deadline on a clock.
 pub(crate) fn deadline(now: u64, timeout: Duration) -> u64 {
     now.saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// The end of a wait that begins now, also of one for ever.
+pub(crate) fn after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(Duration::from_nanos(u64::MAX))
 }

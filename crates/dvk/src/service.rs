@@ -5,11 +5,11 @@ use crate::core::exchange::{Key, Manage, SERVICE};
 use crate::core::inbox::MessageKind;
 use crate::core::rights::Rights;
 use crate::dc::DcShared;
-use crate::endpoint::call;
+use crate::endpoint::{Endpoint, call};
 use crate::error::CallError;
 use crate::here::Here;
 use crate::hosted::{self, GuestRequest, HostRequest};
-use crate::ids::{Address, Lane, NodeId};
+use crate::ids::{Address, Lane};
 use crate::message::Message;
 use crate::moving::{self, MoveRequest};
 use crate::node::Shared;
@@ -126,14 +126,20 @@ fn manage_here(
 }
 
 /// Asks the daemon of an attached process for the address of the container's registry.
-pub(crate) fn registry(
-    port: &Here,
-    (node, incarnation): (NodeId, u64),
+pub(crate) fn registry(port: &Here, timeout: Duration) -> Result<Address, CallError> {
+    let body = postcard::to_stdvec(&ServiceRequest::Registry).map_err(|_| CallError::Malformed)?;
+    let reply = call(port, MessageKind::Call, Lane::Small, &port.service(), body, timeout)?;
+    postcard::from_bytes::<Result<Address, CallError>>(&reply).map_err(|_| CallError::Malformed)?
+}
+
+/// [`registry`] for async code.
+pub(crate) async fn registry_async(
+    client: &Endpoint,
     timeout: Duration,
 ) -> Result<Address, CallError> {
-    let service = Address { dc: port.address().dc, node, incarnation, number: SERVICE };
-    let body = postcard::to_stdvec(&ServiceRequest::Registry).map_err(|_| CallError::Malformed)?;
-    let reply = call(port, MessageKind::Call, Lane::Small, &service, body, timeout)?;
+    let body = || postcard::to_stdvec(&ServiceRequest::Registry).map_err(|_| CallError::Malformed);
+    let reply =
+        client.begin_call(Lane::Small, &client.port().service(), timeout, body).await?.await?;
     postcard::from_bytes::<Result<Address, CallError>>(&reply).map_err(|_| CallError::Malformed)?
 }
 

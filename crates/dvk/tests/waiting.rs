@@ -2,15 +2,14 @@
 
 mod common;
 
+use common::futures::run;
 use common::{Cluster, LONG, eventually};
 use dvs_dvk::{
     Access, CallError, Cancellation, Endpoint, Lane, MessageKind, NameError, ReceiveError,
 };
 use std::future::Future;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::pin::Pin;
+use std::thread;
 
 fn both_ways(test: impl Fn(&Cluster, Endpoint, Endpoint)) {
     for client in [0, 1] {
@@ -18,26 +17,6 @@ fn both_ways(test: impl Fn(&Cluster, Endpoint, Endpoint)) {
         let server = cluster.dc(0).bind("server").unwrap();
         let client = cluster.dc(client).endpoint().unwrap();
         test(&cluster, server, client);
-    }
-}
-
-/// The smallest executor: runs one future on this thread.
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn run<T>(future: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(value) => return value,
-            Poll::Pending => thread::park_timeout(LONG),
-        }
     }
 }
 

@@ -299,6 +299,17 @@ impl<W> Authority<W> {
         self.waiting.retain(|_, waits| !waits.is_empty());
     }
 
+    /// Gives waiters back who want no answer any more: they would take room until their deadline.
+    pub fn withdraw(&mut self, is_it: impl Fn(&W) -> bool) -> Vec<W> {
+        let mut gone = Vec::new();
+        self.waiting.retain(|_, waits| {
+            gone.extend(waits.extract_if(.., |wait| is_it(&wait.waiter)).map(|wait| wait.waiter));
+            !waits.is_empty()
+        });
+        self.waiters -= gone.len();
+        gone
+    }
+
     /// When [`Authority::tick`] has something to do next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {

@@ -217,6 +217,10 @@ impl Port for Hosted {
         self.address
     }
 
+    fn shared(&self) -> &Arc<Shared> {
+        &self.daemon.dc.shared
+    }
+
     fn now(&self) -> u64 {
         self.daemon.client.now()
     }

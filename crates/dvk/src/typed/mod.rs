@@ -14,6 +14,8 @@ use crate::endpoint::Endpoint;
 use crate::error::{CallError, MoveError};
 use crate::ids::{Address, Lane, NodeId};
 use crate::message::Message;
+use crate::pending::pause;
+use crate::port::after;
 use cache::{Begun, Remembered, ReplyCache};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::marker::PhantomData;
@@ -208,7 +210,7 @@ impl Service {
         timeout: Duration,
         state: impl FnOnce() -> Vec<u8>,
     ) -> Result<(), MoveError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         let rest = || until.saturating_duration_since(Instant::now());
         let moving = endpoint.start_move(timeout)?;
         if !self.memory.rest(rest()) {
@@ -320,24 +322,68 @@ impl<Req: Serialize, Rep: DeserializeOwned> Caller<Req, Rep> {
         if in_handler() {
             return Err(CallError::InHandler);
         }
-        let until = Instant::now() + total;
-        let sequence = self.next.fetch_add(1, Ordering::Relaxed);
-        let envelope = Envelope { sequence, body: request };
-        let body = postcard::to_stdvec(&envelope).map_err(|_| CallError::Malformed)?;
+        let until = after(total);
+        let body = self.numbered(request)?;
         loop {
             let rest = until.saturating_duration_since(Instant::now());
             let result =
                 self.endpoint.call_on(self.lane, &self.to, body.clone(), attempt.min(rest));
             match result {
-                Ok(reply) => {
-                    return postcard::from_bytes(&reply).map_err(|_| CallError::Malformed);
-                }
-                Err(
-                    CallError::TimedOut { .. } | CallError::Busy { .. } | CallError::Dropped { .. },
-                ) if rest > attempt => std::thread::sleep(PAUSE),
-                Err(error) => return Err(error),
+                Err(error) if may_repeat(&error) && rest > attempt => std::thread::sleep(PAUSE),
+                result => return decode(result),
             }
         }
+    }
+
+    /// [`Caller::call`] for async code, on any executor. It begins when it is first polled; a future that
+    /// is dropped takes its request back, unless the server has it already.
+    ///
+    /// # Errors
+    /// No answer.
+    pub async fn call_async(&self, request: &Req, timeout: Duration) -> Result<Rep, CallError> {
+        self.call_repeating_async(request, timeout, timeout).await
+    }
+
+    /// [`Caller::call_repeating`] for async code, see [`Caller::call_async`].
+    ///
+    /// # Errors
+    /// No answer.
+    pub async fn call_repeating_async(
+        &self,
+        request: &Req,
+        attempt: Duration,
+        total: Duration,
+    ) -> Result<Rep, CallError> {
+        let until = after(total);
+        let (mut body, mut was_sent) = (Vec::new(), false);
+        loop {
+            let rest = until.saturating_duration_since(Instant::now());
+            // A request that waits for room is overtaken by others, and the server takes one for
+            // forgotten that is far behind: so it has the number of the moment at which it is first sent.
+            let next = || {
+                if !was_sent {
+                    body = self.numbered(request)?;
+                }
+                Ok(body.clone())
+            };
+            let begun =
+                self.endpoint.begin_call(self.lane, &self.to, attempt.min(rest), next).await;
+            was_sent |= begun.is_ok();
+            let result = match begun {
+                Ok(call) => call.await,
+                Err(error) => Err(error),
+            };
+            if !(result.as_ref().is_err_and(may_repeat) && rest > attempt) {
+                return decode(result);
+            }
+            pause(self.endpoint.port().shared(), PAUSE).await;
+        }
+    }
+
+    /// A request with the next number.
+    fn numbered(&self, request: &Req) -> Result<Vec<u8>, CallError> {
+        let sequence = self.next.fetch_add(1, Ordering::Relaxed);
+        postcard::to_stdvec(&Envelope { sequence, body: request }).map_err(|_| CallError::Malformed)
     }
 
     /// Asks, and calls back with the answer; see [`Endpoint::call_with`].
@@ -347,18 +393,19 @@ impl<Req: Serialize, Rep: DeserializeOwned> Caller<Req, Rep> {
         timeout: Duration,
         callback: impl FnOnce(Result<Rep, CallError>) + Send + 'static,
     ) {
-        let sequence = self.next.fetch_add(1, Ordering::Relaxed);
-        let envelope = Envelope { sequence, body: request };
-        let Ok(body) = postcard::to_stdvec(&envelope) else {
-            callback(Err(CallError::Malformed));
-            return;
+        let body = match self.numbered(request) {
+            Ok(body) => body,
+            Err(error) => return callback(Err(error)),
         };
-        self.endpoint.call_with(self.lane, &self.to, body, timeout, move |result| {
-            callback(
-                result.and_then(|reply| {
-                    postcard::from_bytes(&reply).map_err(|_| CallError::Malformed)
-                }),
-            );
-        });
+        let then = move |result| callback(decode(result));
+        self.endpoint.call_with(self.lane, &self.to, body, timeout, then);
     }
+}
+
+fn may_repeat(error: &CallError) -> bool {
+    matches!(error, CallError::TimedOut { .. } | CallError::Busy { .. } | CallError::Dropped { .. })
+}
+
+fn decode<Rep: DeserializeOwned>(result: Result<Vec<u8>, CallError>) -> Result<Rep, CallError> {
+    postcard::from_bytes(&result?).map_err(|_| CallError::Malformed)
 }

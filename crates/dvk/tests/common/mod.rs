@@ -1,6 +1,8 @@
 //! What the tests share: nodes in one process, joined by unix sockets in a temporary folder.
 #![allow(dead_code)] // every test file uses a part of it
 
+pub(crate) mod futures;
+
 use dvs_dvk::{Attached, Dc, DcId, NameError, Node, NodeConfig, attach};
 use std::io::{BufRead, BufReader, Read};
 use std::os::fd::OwnedFd;
