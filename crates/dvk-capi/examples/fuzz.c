@@ -9,9 +9,11 @@
 #include <string.h>
 
 enum { SOME = 4 }; /* handles of each kind; the last stays null */
+enum { STEPS = 28 };
 
 static dvk_endpoint *endpoints[SOME];
 static dvk_region *regions[SOME];
+static dvk_cancellation *cancellations[SOME];
 static dvk_message messages[SOME];
 static dvk_address addresses[SOME];
 static dvk_region_address places[SOME];
@@ -21,7 +23,10 @@ static void reset(void)
 {
     int i;
 
+    dvk_cover(NULL);
     for (i = 0; i < SOME; i++) {
+        dvk_cancellation_free(cancellations[i]);
+        cancellations[i] = NULL;
         dvk_free(&messages[i]);
         dvk_unshare(regions[i]);
         regions[i] = NULL;
@@ -39,15 +44,16 @@ static long long step(dvk_dc *dc, const unsigned char *s)
     int a = s[1] % SOME, b = s[2] % SOME, c = s[3] % SOME;
     dvk_endpoint *endpoint = endpoints[a];
     dvk_address *to = b == SOME - 1 ? NULL : &addresses[b];
+    dvk_address *who = c == SOME - 1 ? NULL : &addresses[c];
     size_t length = (size_t)(s[4] | s[5] << 8);
     const char *data = c == SOME - 1 ? NULL : buffer;
 
-    switch (s[0] % 20) {
+    switch (s[0] % STEPS) {
     case 0:
     case 1:
         if (endpoint != NULL || a == SOME - 1)
             return dvk_open(dc, NULL, NULL);
-        return dvk_open(dc, s[0] % 20 ? NULL : "\xc3\x28" + b % 3, &endpoints[a]);
+        return dvk_open(dc, s[0] % STEPS ? NULL : "\xc3\x28" + b % 3, &endpoints[a]);
     case 2:
         return dvk_address_of(endpoint, to);
     case 3:
@@ -91,8 +97,30 @@ static long long step(dvk_dc *dc, const unsigned char *s)
         return 0;
     case 18:
         return dvk_resolve(dc, c ? "nobody" : NULL, 0, to);
-    default:
+    case 19:
         return dvk_stream_connect(dc, to, 1, NULL);
+    case 20:
+        return dvk_permit(endpoint, to, who, s[4] % 9);
+    case 21:
+        return dvk_forget(endpoint, to, who);
+    case 22:
+        return dvk_end(endpoint, to);
+    case 23:
+        return dvk_open_as(dc, data ? &"name"[c * 2] : NULL, s[4] % 4,
+                           endpoint != NULL || a == SOME - 1 ? NULL : &endpoints[a], to);
+    case 24:
+        if (cancellations[b] != NULL || b == SOME - 1)
+            return dvk_cancellation_new(NULL);
+        return dvk_cancellation_new(&cancellations[b]);
+    case 25:
+        dvk_cover(cancellations[b]);
+        return 0;
+    case 26:
+        return dvk_cancel(cancellations[b]);
+    default:
+        dvk_cancellation_free(cancellations[b]);
+        cancellations[b] = NULL;
+        return 0;
     }
 }
 
@@ -112,7 +140,7 @@ int main(int argc, char **argv)
             return 3;
         for (at = 0; at + 6 <= length && at < 40 * 6; at += 6) {
             long long result = step(dc, script + at);
-            printf("%d:%lld ", script[at] % 20, result > 0 ? 1 : result);
+            printf("%d:%lld ", script[at] % STEPS, result > 0 ? 1 : result);
         }
         reset();
         puts("");

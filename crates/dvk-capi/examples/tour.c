@@ -67,6 +67,124 @@ static void regions(dvk_endpoint *owner, dvk_endpoint *other)
     dvk_unshare(to);
 }
 
+static void rights(dvk_dc *one, dvk_endpoint *client)
+{
+    dvk_endpoint *server;
+    dvk_region *theirs, *ours;
+    dvk_region_address source, target;
+    dvk_address to, who;
+    dvk_message message;
+
+    EXPECT(0, dvk_open(one, NULL, &server));
+    EXPECT(0, dvk_address_of(server, &to));
+    EXPECT(0, dvk_address_of(client, &who));
+    EXPECT(0, dvk_share(server, 8, &theirs));
+    EXPECT(0, dvk_share(client, 8, &ours));
+    EXPECT(0, dvk_region_address_of(theirs, &source));
+    EXPECT(0, dvk_region_address_of(ours, &target));
+    EXPECT(DVK_INVALID, dvk_permit(server, NULL, NULL, 8));
+    EXPECT(0, dvk_permit(server, NULL, NULL, DVK_MAY_NOTHING));
+    EXPECT(DVK_DENIED, dvk_send(client, &to, "x", 1, TIMEOUT));
+    EXPECT(0, dvk_permit(server, NULL, &who, DVK_MAY_CALL));
+    EXPECT(0, dvk_post(client, &to, "x", 1));
+    EXPECT(0, dvk_receive(server, NULL, &message, TIMEOUT));
+    dvk_free(&message);
+    EXPECT(DVK_DENIED, dvk_copy(client, &source, &target, 8, TIMEOUT));
+    EXPECT(DVK_DENIED, dvk_permit(client, &to, &who, DVK_MAY_ALL));
+    EXPECT(0, dvk_permit(server, NULL, &who, DVK_MAY_COPY));
+    EXPECT(0, dvk_copy(client, &source, &target, 8, TIMEOUT));
+    EXPECT(DVK_DENIED, dvk_end(client, &to));
+    EXPECT(0, dvk_forget(server, NULL, &who));
+    EXPECT(DVK_DENIED, dvk_copy(client, &source, &target, 8, TIMEOUT));
+    EXPECT(0, dvk_permit(server, NULL, &who, DVK_MAY_MANAGE));
+    EXPECT(0, dvk_permit(client, &to, &who, DVK_MAY_MANAGE | DVK_MAY_COPY));
+    EXPECT(0, dvk_copy(client, &source, &target, 8, TIMEOUT));
+    dvk_unshare(theirs);
+    dvk_unshare(ours);
+    EXPECT(0, dvk_end(client, &to));
+    EXPECT(DVK_CLOSED, dvk_receive(server, NULL, &message, TIMEOUT));
+    dvk_close(server);
+}
+
+/* The name goes from one to the next, in the order of their coming. */
+static void roles(dvk_dc *one, dvk_dc *two)
+{
+    dvk_endpoint *first, *backup, *replica;
+    dvk_address own, found;
+    dvk_message message;
+
+    EXPECT(DVK_INVALID, dvk_open_as(one, "office", 3, &first, NULL));
+    EXPECT(0, dvk_open_as(one, "office", DVK_PRIMARY, &first, NULL));
+    EXPECT(DVK_TAKEN, dvk_open_as(two, "office", DVK_PRIMARY, &backup, NULL));
+    EXPECT(0, dvk_open_as(two, "office", DVK_BACKUP, &backup, &found));
+    EXPECT(0, dvk_address_of(first, &own));
+    EXPECT(0, memcmp(&found, &own, sizeof own));
+    EXPECT(0, dvk_open_as(one, "office", DVK_REPLICA, &replica, NULL));
+    dvk_close(first);
+    EXPECT(0, dvk_receive(backup, NULL, &message, TIMEOUT));
+    EXPECT(DVK_PROMOTED, message.kind);
+    dvk_free(&message);
+    EXPECT(0, dvk_resolve(one, "office", -1, &found));
+    EXPECT(0, dvk_address_of(backup, &own));
+    EXPECT(0, memcmp(&found, &own, sizeof own));
+    dvk_close(backup);
+    EXPECT(0, dvk_receive(replica, NULL, &message, TIMEOUT));
+    EXPECT(DVK_PROMOTED, message.kind);
+    dvk_free(&message);
+    dvk_close(replica);
+}
+
+struct canceller {
+    dvk_endpoint *endpoint;
+    dvk_cancellation *cancellation;
+    dvk_message call;
+};
+
+/* Cancels when it has received a call, whose caller therefore waits. */
+static void *cancel(void *argument)
+{
+    struct canceller *own = argument;
+
+    EXPECT(0, dvk_receive(own->endpoint, NULL, &own->call, TIMEOUT));
+    EXPECT(0, dvk_cancel(own->cancellation));
+    return NULL;
+}
+
+static void cancelling(dvk_dc *one, dvk_dc *two, dvk_endpoint *client)
+{
+    struct canceller other;
+    dvk_endpoint *made;
+    dvk_arrivals *arrivals;
+    dvk_stream *stream;
+    dvk_address to;
+    dvk_message message;
+    pthread_t thread;
+
+    EXPECT(DVK_INVALID, dvk_cancel(NULL));
+    EXPECT(0, dvk_open(one, NULL, &other.endpoint));
+    EXPECT(0, dvk_address_of(other.endpoint, &to));
+    EXPECT(0, dvk_cancellation_new(&other.cancellation));
+    dvk_cover(other.cancellation);
+    EXPECT(0, pthread_create(&thread, NULL, cancel, &other));
+    EXPECT(DVK_CANCELLED, dvk_call(client, &to, "x", 1, NULL, 0, TIMEOUT));
+    EXPECT(0, pthread_join(thread, NULL));
+    dvk_free(&other.call);
+    dvk_cancellation_free(other.cancellation); /* this thread stays covered */
+    EXPECT(DVK_CANCELLED, dvk_send(client, &to, "x", 1, TIMEOUT));
+    EXPECT(DVK_CANCELLED, dvk_receive(client, NULL, &message, TIMEOUT));
+    EXPECT(DVK_CANCELLED, dvk_stream_connect(two, &to, TIMEOUT, &stream));
+    EXPECT(DVK_CANCELLED, dvk_stream_accept(two, client, TIMEOUT, &stream));
+    EXPECT(DVK_CANCELLED, dvk_resolve(two, "nobody", TIMEOUT, &to));
+    EXPECT(0, dvk_welcome(two, "nothing comes", &arrivals));
+    EXPECT(DVK_CANCELLED, dvk_arrive(arrivals, &made, NULL, 0, TIMEOUT));
+    dvk_arrivals_free(arrivals);
+    EXPECT(0, dvk_open(two, "not cancelled", &made));
+    dvk_close(made);
+    dvk_cover(NULL);
+    EXPECT(DVK_TIMED_OUT, dvk_receive(client, NULL, &message, 10));
+    dvk_close(other.endpoint);
+}
+
 struct acceptor {
     dvk_dc *dc;
     dvk_endpoint *endpoint;
@@ -91,6 +209,7 @@ static void *echo(void *argument)
 static void streams(dvk_dc *one, dvk_endpoint *server, dvk_dc *two)
 {
     struct acceptor acceptor;
+    dvk_cancellation *cancellation;
     dvk_stream *stream;
     dvk_address to;
     pthread_t thread;
@@ -101,6 +220,13 @@ static void streams(dvk_dc *one, dvk_endpoint *server, dvk_dc *two)
     EXPECT(0, pthread_create(&thread, NULL, echo, &acceptor));
     EXPECT(0, dvk_address_of(server, &to));
     EXPECT(0, dvk_stream_connect(two, &to, TIMEOUT, &stream));
+    /* A read that is cancelled does the stream no harm. */
+    EXPECT(0, dvk_cancellation_new(&cancellation));
+    EXPECT(0, dvk_cancel(cancellation));
+    dvk_cover(cancellation);
+    EXPECT(DVK_CANCELLED, dvk_stream_read(stream, bytes, sizeof bytes));
+    dvk_cover(NULL);
+    dvk_cancellation_free(cancellation);
     EXPECT(0, dvk_stream_write(stream, "stream", 6));
     EXPECT(0, dvk_stream_end(stream));
     EXPECT(DVK_BROKEN_PIPE, dvk_stream_write(stream, "x", 1));
@@ -129,7 +255,7 @@ static void moving(dvk_dc *one, dvk_dc *two, dvk_endpoint *client)
     dvk_free(&message);
     EXPECT(0, dvk_post(client, &own, "waits", 5));
     EXPECT(DVK_DENIED, dvk_move(counter, own.node, "nothing", NULL, 0, TIMEOUT));
-    EXPECT(0, dvk_move(counter, own.node, "counter", &count, sizeof count, TIMEOUT));
+    EXPECT(0, dvk_move(counter, own.node, "counter", &count, sizeof count, -1));
     EXPECT(DVK_CLOSED, dvk_receive(counter, NULL, &message, TIMEOUT));
     dvk_close(counter);
     count = 0;
@@ -169,6 +295,9 @@ int main(int argc, char **argv)
     EXPECT(DVK_UNBOUND, dvk_resolve(two, "nobody", 10, &found));
     messages(server, client);
     regions(server, client);
+    rights(one, client);
+    roles(one, two);
+    cancelling(one, two, client);
     streams(one, server, two);
     moving(one, two, client);
     dvk_close(server);

@@ -27,7 +27,8 @@ enum dvk_status {
     DVK_UNBOUND = -11,    /* nobody bound the name in time */
     DVK_BROKEN_PIPE = -12, /* the other end of the stream reads no more */
     DVK_OTHER = -13,
-    DVK_BUG = -14
+    DVK_BUG = -14,
+    DVK_CANCELLED = -15   /* see dvk_cover */
 };
 
 typedef struct dvk_dc dvk_dc;             /* the container that this process is attached to */
@@ -35,6 +36,7 @@ typedef struct dvk_endpoint dvk_endpoint;
 typedef struct dvk_region dvk_region;     /* memory that others may copy from and to */
 typedef struct dvk_arrivals dvk_arrivals; /* takes endpoints that move to this process */
 typedef struct dvk_stream dvk_stream;     /* bytes in order, both ways */
+typedef struct dvk_cancellation dvk_cancellation; /* ends the waits of threads */
 
 /* Where an endpoint is. Plain data: it may be sent, stored and compared with memcmp. */
 typedef struct dvk_address {
@@ -42,7 +44,8 @@ typedef struct dvk_address {
     uint16_t node, reserved[3];
 } dvk_address;
 
-enum dvk_kind { DVK_POST = 0, DVK_CALL = 1, DVK_SEND = 2, DVK_NOTIFY = 3 };
+/* DVK_PROMOTED: the endpoint stood by for a name, and has it now. Only the registry can say so. */
+enum dvk_kind { DVK_POST = 0, DVK_CALL = 1, DVK_SEND = 2, DVK_NOTIFY = 3, DVK_PROMOTED = 4 };
 
 /* A received message. data is valid until dvk_reply or dvk_free. */
 typedef struct dvk_message {
@@ -72,6 +75,32 @@ int dvk_open(const dvk_dc *dc, const char *name, dvk_endpoint **endpoint); /* na
 void dvk_close(dvk_endpoint *endpoint);
 int dvk_address_of(const dvk_endpoint *endpoint, dvk_address *address);
 int dvk_resolve(const dvk_dc *dc, const char *name, int64_t timeout, dvk_address *address);
+
+/* A backup has the name when all before it are gone; a replica too, and those on its own node find it at
+ * once. holder, which may be NULL: who has the name now. */
+enum dvk_role { DVK_PRIMARY = 0, DVK_BACKUP = 1, DVK_REPLICA = 2 };
+int dvk_open_as(const dvk_dc *dc, const char *name, uint32_t role, dvk_endpoint **endpoint,
+                dvk_address *holder);
+
+/* At first everybody in the container may call an endpoint, and nothing else. */
+enum dvk_rights {
+    DVK_MAY_NOTHING = 0,
+    DVK_MAY_CALL = 1,   /* post, send, call, notify */
+    DVK_MAY_COPY = 2,   /* from and to all its regions */
+    DVK_MAY_MANAGE = 4, /* the three functions below */
+    DVK_MAY_ALL = 7
+};
+/* of: an endpoint that this one may manage, or NULL for itself. who: NULL for all that are not named. */
+int dvk_permit(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who,
+               uint32_t rights);
+int dvk_forget(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who);
+int dvk_end(const dvk_endpoint *endpoint, const dvk_address *of); /* dvk_close is still needed */
+
+/* After dvk_cancel, the threads that are covered wait no more: they get DVK_CANCELLED. */
+int dvk_cancellation_new(dvk_cancellation **cancellation);
+void dvk_cover(const dvk_cancellation *cancellation); /* this thread, from now on; NULL: by none */
+int dvk_cancel(const dvk_cancellation *cancellation); /* for good; not from a signal handler */
+void dvk_cancellation_free(dvk_cancellation *cancellation);
 
 int dvk_post(const dvk_endpoint *endpoint, const dvk_address *to, const void *data, size_t length);
 int dvk_send(const dvk_endpoint *endpoint, const dvk_address *to, const void *data, size_t length,

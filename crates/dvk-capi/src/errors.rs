@@ -21,6 +21,7 @@ const BROKEN_PIPE: i32 = -12;
 const OTHER: i32 = -13;
 /// A bug of the library.
 pub(crate) const PANICKED: i32 = -14;
+pub(crate) const CANCELLED: i32 = -15;
 
 /// What goes wrong.
 #[derive(Debug)]
@@ -55,10 +56,8 @@ fn call_code(error: &CallError) -> i32 {
         CallError::TimedOut { .. } => TIMED_OUT,
         CallError::TooLarge { .. } => TOO_LARGE,
         CallError::Closed => CLOSED,
-        CallError::Cancelled { .. }
-        | CallError::InHandler
-        | CallError::NotForMovable { .. }
-        | CallError::Malformed => OTHER,
+        CallError::Cancelled { .. } => CANCELLED,
+        CallError::InHandler | CallError::NotForMovable { .. } | CallError::Malformed => OTHER,
     }
 }
 
@@ -75,7 +74,8 @@ impl From<ReceiveError> for Failure {
             ReceiveError::Closed => CLOSED,
             ReceiveError::Gone { .. } | ReceiveError::NodeGone { .. } => GONE,
             ReceiveError::TooMany => BUSY,
-            ReceiveError::Cancelled | ReceiveError::InHandler => OTHER,
+            ReceiveError::Cancelled => CANCELLED,
+            ReceiveError::InHandler => OTHER,
         };
         Failure::new(code, error.to_string())
     }
@@ -89,7 +89,8 @@ impl From<NameError> for Failure {
             NameError::BadName => INVALID,
             NameError::Full => BUSY,
             NameError::Registry(error) => call_code(error),
-            NameError::Cancelled | NameError::NotYours => OTHER,
+            NameError::Cancelled => CANCELLED,
+            NameError::NotYours => OTHER,
         };
         Failure::new(code, error.to_string())
     }
@@ -117,7 +118,7 @@ impl From<std::io::Error> for Failure {
             ErrorKind::BrokenPipe => BROKEN_PIPE,
             ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused => GONE,
             ErrorKind::NotConnected => CLOSED,
-            _ => OTHER,
+            _ => error.get_ref().and_then(|inner| inner.downcast_ref()).map_or(OTHER, call_code),
         };
         Failure::new(code, error.to_string())
     }

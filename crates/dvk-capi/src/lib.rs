@@ -8,12 +8,15 @@
 
 #![allow(unreachable_pub)] // C reaches what it declares
 
+mod cancel;
 mod errors;
 mod messages;
 mod moving;
 mod regions;
+mod rights;
 mod streams;
 
+use cancel::covered;
 use dvs_dvk::{Address, AttachPoint, Attached, DcId, Endpoint, NodeId, attach};
 use errors::{Failure, INVALID, PANICKED, remember};
 use std::ffi::{CStr, c_char, c_int};
@@ -263,7 +266,7 @@ pub unsafe extern "C" fn dvk_resolve(
     run_int(|| {
         // SAFETY: handed on.
         let (dc, name) = unsafe { (borrow(dc, "the container")?, text(name, "the name")?) };
-        let found = dc.resolve(name, time(timeout))?;
+        let found = covered(|| dc.resolve(name, time(timeout)))?;
         // SAFETY: handed on.
         unsafe { put(found.into(), address) }
     })

@@ -1,5 +1,6 @@
 //! Messages: sending, receiving and answering them.
 
+use crate::cancel::covered;
 use crate::errors::{Failure, INVALID};
 use crate::{CAddress, borrow, bytes, give, put, run, run_int, time};
 use dvs_dvk::{Endpoint, Message, MessageKind};
@@ -55,7 +56,7 @@ pub unsafe extern "C" fn dvk_send(
         let (endpoint, to, data) = unsafe {
             (borrow(endpoint, "the endpoint")?, borrow(to, "the address")?, bytes(data, length)?)
         };
-        Ok(endpoint.send(&(*to).into(), data.to_vec(), time(timeout))?)
+        covered(|| endpoint.send(&(*to).into(), data.to_vec(), time(timeout)))
     })
 }
 
@@ -78,7 +79,7 @@ pub unsafe extern "C" fn dvk_call(
         let (endpoint, to, data) = unsafe {
             (borrow(endpoint, "the endpoint")?, borrow(to, "the address")?, bytes(data, length)?)
         };
-        let got = endpoint.call(&(*to).into(), data.to_vec(), time(timeout))?;
+        let got = covered(|| endpoint.call(&(*to).into(), data.to_vec(), time(timeout)))?;
         // SAFETY: handed on.
         unsafe { give(&got, answer, capacity) }
     })
@@ -119,14 +120,15 @@ pub unsafe extern "C" fn dvk_receive(
         }
         // SAFETY: handed on; `from` may be null.
         let (endpoint, from) = unsafe { (borrow(endpoint, "the endpoint")?, from.as_ref()) };
-        let received = match from {
-            None => endpoint.receive(time(timeout))?,
-            Some(from) => endpoint.receive_from(&(*from).into(), time(timeout))?,
-        };
+        let received = covered(|| match from {
+            None => endpoint.receive(time(timeout)),
+            Some(from) => endpoint.receive_from(&(*from).into(), time(timeout)),
+        })?;
         let kind = match received.kind {
             MessageKind::Post => 0,
             MessageKind::Call => 1,
             MessageKind::Send => 2,
+            MessageKind::Notify if received.is_promotion() => 4,
             MessageKind::Notify => 3,
         };
         let received = Box::new(received);

@@ -1,20 +1,60 @@
 //! Endpoints that move from one program to another.
 
-use crate::errors::{Failure, INVALID, TIMED_OUT, TOO_LARGE};
+use crate::cancel::cover;
+use crate::errors::{CANCELLED, Failure, INVALID, TIMED_OUT, TOO_LARGE};
 use crate::{borrow, bytes, free, give, put_handle, run, run_int, text, time};
-use dvs_dvk::{Attached, Endpoint};
+use dvs_dvk::{Attached, Cancellation, Endpoint};
+use std::collections::VecDeque;
 use std::ffi::{c_char, c_int};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A thread that waits for an endpoint looks this often whether it is cancelled.
+const LOOK: Duration = Duration::from_millis(10);
 
 type Arrived = (Endpoint, Vec<u8>);
 
 /// What takes endpoints of a kind, `dvk_arrivals`.
-pub struct Arrivals {
-    /// The receiver, and one whose state did not fit into the caller's buffer.
-    come: Mutex<(Receiver<Arrived>, Option<Arrived>)>,
-    /// While this is there, endpoints are taken.
-    _open: Arc<()>,
+pub struct Arrivals(Arc<Come>);
+
+/// Endpoints are taken while this is there.
+#[derive(Default)]
+struct Come {
+    /// No more than the daemon lets a process have.
+    endpoints: Mutex<VecDeque<Arrived>>,
+    more: Condvar,
+}
+
+impl Come {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arrived>> {
+        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the next one, if its state has at most so many bytes.
+    fn next(&self, capacity: usize, timeout: Duration) -> Result<Arrived, Failure> {
+        let (start, cover) = (Instant::now(), cover());
+        let mut endpoints = self.lock();
+        loop {
+            if let Some((_, state)) = endpoints.front().filter(|(_, state)| state.len() > capacity)
+            {
+                let text = format!("the endpoint's state has {} bytes", state.len());
+                return Err(Failure::new(TOO_LARGE, text));
+            }
+            if let Some(arrived) = endpoints.pop_front() {
+                return Ok(arrived);
+            }
+            if cover.as_ref().is_some_and(Cancellation::is_cancelled) {
+                return Err(Failure::new(CANCELLED, "the wait for an endpoint was cancelled"));
+            }
+            let rest = timeout.saturating_sub(start.elapsed());
+            if rest.is_zero() {
+                return Err(Failure::new(TIMED_OUT, "no endpoint came in time"));
+            }
+            let rest = if cover.is_some() { rest.min(LOOK) } else { rest };
+            let woken = self.more.wait_timeout(endpoints, rest);
+            endpoints = woken.unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
 }
 
 /// Makes an endpoint that can move, with a name if that is not null.
@@ -72,19 +112,16 @@ pub unsafe extern "C" fn dvk_welcome(
     run_int(|| {
         // SAFETY: handed on.
         let (dc, kind) = unsafe { (borrow(dc, "the container")?, text(kind, "the kind")?) };
-        let (sender, receiver): (Sender<Arrived>, _) = channel();
-        let open = Arc::new(());
-        let is_open = Arc::downgrade(&open);
+        let come = Arc::new(Come::default());
+        let open = Arc::downgrade(&come);
         // SAFETY: handed on.
-        unsafe {
-            put_handle(Arrivals { come: Mutex::new((receiver, None)), _open: open }, arrivals)?;
-        }
+        unsafe { put_handle(Arrivals(come), arrivals) }?;
         dc.welcome(kind, move |state| {
-            if is_open.strong_count() == 0 {
-                return Err("its program does not take them any more".into());
-            }
-            let sender = sender.clone();
-            Ok(move |endpoint| drop(sender.send((endpoint, state))))
+            let come = open.upgrade().ok_or("its program does not take them any more")?;
+            Ok(move |endpoint| {
+                come.lock().push_back((endpoint, state));
+                come.more.notify_all();
+            })
         });
         Ok(())
     })
@@ -109,19 +146,7 @@ pub unsafe extern "C" fn dvk_arrive(
         if endpoint.is_null() {
             return Err(Failure::new(INVALID, "the place of the result is a null pointer"));
         }
-        let mut come = arrivals.come.lock().unwrap_or_else(|broken| broken.into_inner());
-        let arrived = match come.1.take() {
-            Some(arrived) => arrived,
-            None => come
-                .0
-                .recv_timeout(time(timeout))
-                .map_err(|_| Failure::new(TIMED_OUT, "no endpoint came in time"))?,
-        };
-        if arrived.1.len() > capacity {
-            let text = format!("the endpoint's state has {} bytes", arrived.1.len());
-            come.1 = Some(arrived);
-            return Err(Failure::new(TOO_LARGE, text));
-        }
+        let arrived = arrivals.0.next(capacity, time(timeout))?;
         // SAFETY: handed on.
         unsafe {
             let length = give(&arrived.1, state, capacity)?;

@@ -1,5 +1,6 @@
 //! Shared regions and copies between them.
 
+use crate::cancel::covered;
 use crate::errors::{Failure, INVALID};
 use crate::{CAddress, borrow, bytes, free, put, put_handle, run_int, time};
 use dvs_dvk::{Access, Endpoint, Region, RegionAddress};
@@ -167,6 +168,6 @@ pub unsafe extern "C" fn dvk_copy(
         let (endpoint, from, to) = unsafe {
             (borrow(endpoint, "the endpoint")?, borrow(from, "from")?, borrow(to, "to")?)
         };
-        Ok(endpoint.copy(&(*from).into(), &(*to).into(), length, time(timeout))?)
+        covered(|| endpoint.copy(&(*from).into(), &(*to).into(), length, time(timeout)))
     })
 }

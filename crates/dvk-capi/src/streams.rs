@@ -1,5 +1,6 @@
 //! Byte streams.
 
+use crate::cancel::covered;
 use crate::errors::{Failure, INVALID};
 use crate::{CAddress, borrow, bytes, free, put_handle, run, run_int, time};
 use dvs_dvk::{Attached, ByteStream, Endpoint, StreamListener};
@@ -20,7 +21,7 @@ pub unsafe extern "C" fn dvk_stream_connect(
     run_int(|| {
         // SAFETY: handed on.
         let (dc, to) = unsafe { (borrow(dc, "the container")?, borrow(to, "the address")?) };
-        let made = ByteStream::connect(dc, &(*to).into(), time(timeout))?;
+        let made = covered(|| ByteStream::connect(dc, &(*to).into(), time(timeout)))?;
         // SAFETY: handed on.
         unsafe { put_handle(made, stream) }
     })
@@ -41,7 +42,7 @@ pub unsafe extern "C" fn dvk_stream_accept(
         // SAFETY: handed on.
         let (dc, endpoint) =
             unsafe { (borrow(dc, "the container")?, borrow(endpoint, "the endpoint")?) };
-        let made = StreamListener::new(dc, endpoint.clone()).accept(time(timeout))?;
+        let made = covered(|| StreamListener::new(dc, endpoint.clone()).accept(time(timeout)))?;
         // SAFETY: handed on.
         unsafe { put_handle(made, stream) }
     })
@@ -72,7 +73,7 @@ pub unsafe extern "C" fn dvk_stream_read(
             std::ptr::write_bytes(data, 0, length);
             std::slice::from_raw_parts_mut(data, length)
         };
-        Ok(i64::try_from(stream.read(data)?).unwrap_or(i64::MAX))
+        Ok(i64::try_from(covered(|| stream.read(data))?).unwrap_or(i64::MAX))
     })
 }
 
@@ -89,7 +90,7 @@ pub unsafe extern "C" fn dvk_stream_write(
     run_int(|| {
         // SAFETY: handed on.
         let (mut stream, data) = unsafe { (borrow(stream, "the stream")?, bytes(data, length)?) };
-        Ok(stream.write_all(data)?)
+        covered(|| stream.write_all(data))
     })
 }
 

@@ -109,12 +109,19 @@ fn no_call_from_c_breaks_the_library() {
     let [open, address, post, receive, reply] = [1, 2, 4, 8, 9].map(|what| [what, 0, 0, 0, 5, 0]);
     let call = [7, 0, 0, 0, 5, 0];
     let [share, place, grant, copy] = [10, 11, 12, 15].map(|what| [what, 0, 0, 0, 3, 9]);
+    let [permit, forget, end] = [20, 21, 22].map(|what| [what, 0, 0, 0, 1, 0]);
+    let [primary, backup] = [0, 1].map(|role| [23, role, 0, 0, role, 0]);
+    let (close, promoted) = ([17, 0, 0, 0, 0, 0], [8, 1, 0, 0, 0, 1]);
+    let [new, cover, cancel, free] = [24, 25, 26, 27].map(|what| [what, 0, 0, 0, 0, 0]);
     let good = [
         [open, address, post, receive, reply, call, receive].concat(),
         [open, address, share, place, grant, copy].concat(),
+        [open, address, permit, post, forget, end, post].concat(),
+        [primary, backup, close, promoted].concat(),
+        [open, address, new, cover, cancel, free, call, receive].concat(),
     ];
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus/calls");
-    fuzz::search(&corpus, &good, 400, |script, seen| {
+    fuzz::search(&corpus, &good, 600, |script, seen| {
         let length = u16::try_from(script.len()).unwrap().to_le_bytes();
         input.write_all(&[&length, script].concat()).expect("it reads its input");
         let mut line = String::new();
