@@ -2,6 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+/// Seeds of each scenario in every test run.
+pub const USUAL: u64 = 1000;
+
 /// Runs `scenario` with the seed in `DVS_SEED`, or with as many as `DVS_SEEDS` says (`default`
 /// without it), from 0 on.
 ///
@@ -18,7 +21,8 @@ pub fn run(name: &str, default: u64, scenario: impl Fn(u64)) {
     };
     for seed in seeds {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| scenario(seed))) {
-            eprintln!("{name} failed; repeat with DVS_SEED={seed} cargo test -p dvs-sim {name}");
+            let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "dvs-sim".into());
+            eprintln!("{name} failed; repeat with DVS_SEED={seed} cargo test -p {package} {name}");
             resume_unwind(panic);
         }
     }

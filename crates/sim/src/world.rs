@@ -2,8 +2,9 @@
 //!
 //! Two kinds of traffic: datagrams (any of these faults) and streams, which like TCP keep their
 //! order but may be cut at any byte. Actors crash with all their state and streams and are replaced
-//! by a new one.
+//! by a new one, which finds what the [`Disk`] has kept.
 
+use crate::disk::Disk;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +75,8 @@ pub struct Context<'a, M> {
     pub now: Time,
     /// Random numbers of the run.
     pub random: &'a mut StdRng,
+    /// Its disk. Once it has died there, nothing that it does has an effect.
+    pub disk: &'a mut Disk,
     commands: Vec<Command<M>>,
     next_stream: &'a mut StreamId,
 }
@@ -81,30 +84,36 @@ pub struct Context<'a, M> {
 impl<M> Context<'_, M> {
     /// Sends a datagram.
     pub fn send(&mut self, to: ActorId, message: M) {
-        self.commands.push(Command::Send { to, message });
+        self.command(Command::Send { to, message });
     }
 
     /// Sets a timer; it dies with the actor.
     pub fn timer(&mut self, after: Time, id: u64) {
-        self.commands.push(Command::Timer { after, id });
+        self.command(Command::Timer { after, id });
     }
 
     /// Opens a stream. Its number is good for writing at once.
     pub fn open(&mut self, to: ActorId) -> StreamId {
         let stream = *self.next_stream;
         *self.next_stream += 1;
-        self.commands.push(Command::Open { to, stream });
+        self.command(Command::Open { to, stream });
         stream
     }
 
     /// Writes to a stream; nothing happens if it is closed.
     pub fn write(&mut self, stream: StreamId, bytes: Vec<u8>) {
-        self.commands.push(Command::Write { stream, bytes });
+        self.command(Command::Write { stream, bytes });
     }
 
     /// Closes a stream for both ends. What is on its way is lost.
     pub fn close(&mut self, stream: StreamId) {
-        self.commands.push(Command::Close { stream });
+        self.command(Command::Close { stream });
+    }
+
+    fn command(&mut self, command: Command<M>) {
+        if !self.disk.has_died() {
+            self.commands.push(command);
+        }
     }
 }
 
@@ -156,6 +165,7 @@ pub struct World<A: Actor> {
     /// The faults of the network; may be changed between events.
     pub faults: Faults,
     actors: Vec<(u64, Option<A>)>,
+    disks: Vec<Disk>,
     queue: BTreeMap<(Time, u64), Entry<A::Message>>,
     next_entry: u64,
     next_stream: StreamId,
@@ -174,6 +184,7 @@ impl<A: Actor> World<A> {
             random: StdRng::seed_from_u64(seed),
             faults,
             actors: Vec::new(),
+            disks: Vec::new(),
             queue: BTreeMap::new(),
             next_entry: 0,
             next_stream: 1,
@@ -205,6 +216,7 @@ impl<A: Actor> World<A> {
     pub fn add(&mut self, actor: A) -> ActorId {
         let id = self.actors.len();
         self.actors.push((0, Some(actor)));
+        self.disks.push(Disk::default());
         self.enqueue(self.now, id, Event::Start);
         id
     }
@@ -227,6 +239,7 @@ impl<A: Actor> World<A> {
         let mut context = Context {
             now: self.now,
             random: &mut self.random,
+            disk: &mut self.disks[id],
             commands: Vec::new(),
             next_stream: &mut self.next_stream,
         };
@@ -236,10 +249,21 @@ impl<A: Actor> World<A> {
         for command in commands {
             self.carry_out(id, command);
         }
+        if self.disks[id].has_died() {
+            self.kill(id);
+        }
+    }
+
+    /// The power of an actor fails, whether it lives or not: it is killed, and its disk loses what was
+    /// not synced.
+    pub fn crash(&mut self, id: ActorId) -> Option<A> {
+        self.disks.get_mut(id)?.lose_power(&mut self.random);
+        self.kill(id)
     }
 
     /// Kills an actor: its state, timers and streams are gone.
-    pub fn crash(&mut self, id: ActorId) -> Option<A> {
+    pub fn kill(&mut self, id: ActorId) -> Option<A> {
+        self.disks.get_mut(id)?.leave();
         let (life, slot) = self.actors.get_mut(id)?;
         let actor = slot.take()?;
         *life += 1;
@@ -473,6 +497,25 @@ mod tests {
             doubled |= distinct.len() < one.messages.len();
         }
         assert!(lost && doubled && cut);
+    }
+
+    #[test]
+    fn who_dies_at_its_disk_says_nothing_more_and_leaves_what_it_wrote() {
+        let mut world: World<Talker> = World::new(1, Faults::NONE);
+        let (listener, writer) = (world.add(Talker::default()), world.add(Talker::default()));
+        world.with(writer, |_, context| {
+            context.disk.die_after(2);
+            let file = context.disk.write("a", b"unsynced").unwrap();
+            context.send(listener, 1);
+            context.disk.sync(file).unwrap_err();
+            context.send(listener, 2);
+        });
+        while world.step() {}
+        assert_eq!(world.actor(listener).unwrap().messages, [1]);
+        assert!(world.actor(writer).is_none());
+        world.restart(writer, Talker::default());
+        world.with(writer, |talker, context| talker.bytes.extend(context.disk.read("a").unwrap()));
+        assert_eq!(world.actor(writer).unwrap().bytes, b"unsynced");
     }
 
     #[test]

@@ -129,7 +129,7 @@ fn node(id: u16, incarnation: u64, shared: &Rc<RefCell<Shared>>) -> DvkNode<Peer
 
 #[test]
 fn calls_are_executed_once_at_most_and_end() {
-    seeds::run("calls_are_executed_once_at_most_and_end", 30, |seed| {
+    seeds::run("calls_are_executed_once_at_most_and_end", seeds::USUAL, |seed| {
         let shared = Rc::new(RefCell::new(Shared::default()));
         let mut world = World::new(seed, Faults { cut: 0.01, ..Faults::NONE });
         let mut lives = [1u64; NODES as usize];

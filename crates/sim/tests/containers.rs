@@ -79,7 +79,7 @@ impl Application for Prober {
 
 #[test]
 fn nothing_crosses_from_one_container_to_another() {
-    seeds::run("nothing_crosses_from_one_container_to_another", 100, |seed| {
+    seeds::run("nothing_crosses_from_one_container_to_another", seeds::USUAL, |seed| {
         let shared = Rc::new(RefCell::new(Shared::default()));
         let mut world = World::new(seed, Faults { cut: 0.01, ..Faults::NONE });
         for id in 1..=NODES {

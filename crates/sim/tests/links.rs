@@ -93,7 +93,7 @@ fn world(seed: u64, faults: Faults) -> (World<DvkNode<Poster>>, Rc<RefCell<Share
 #[test]
 fn cut_links_lose_double_and_reorder_nothing() {
     let cuts = Cell::new(0);
-    seeds::run("cut_links_lose_double_and_reorder_nothing", 60, |seed| {
+    seeds::run("cut_links_lose_double_and_reorder_nothing", seeds::USUAL, |seed| {
         let faults = Faults { cut: 0.03, ..Faults::NONE };
         let (mut world, shared) = world(seed, faults);
         for _ in 0..60 {

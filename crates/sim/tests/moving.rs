@@ -251,7 +251,7 @@ fn host(id: u16, incarnation: u64, reconnect: Time, shared: &Rc<RefCell<Shared>>
 #[test]
 fn endpoints_that_move_lose_double_and_reorder_nothing() {
     let moves = Cell::new(0);
-    seeds::run("endpoints_that_move_lose_double_and_reorder_nothing", 60, |seed| {
+    seeds::run("endpoints_that_move_lose_double_and_reorder_nothing", seeds::USUAL, |seed| {
         let shared = Rc::new(RefCell::new(Shared::default()));
         let mut world = World::new(seed, Faults { cut: 0.01, ..Faults::NONE });
         for id in 1..=NODES {
@@ -293,7 +293,7 @@ fn endpoints_that_move_lose_double_and_reorder_nothing() {
 #[test]
 fn an_endpoint_whose_nodes_die_is_at_one_place_or_gone() {
     let moves = Cell::new(0);
-    seeds::run("an_endpoint_whose_nodes_die_is_at_one_place_or_gone", 60, |seed| {
+    seeds::run("an_endpoint_whose_nodes_die_is_at_one_place_or_gone", seeds::USUAL, |seed| {
         let shared = Rc::new(RefCell::new(Shared { deaths: true, ..Shared::default() }));
         let mut world = World::new(seed, Faults::NONE);
         let mut lives = [1u64; NODES as usize];

@@ -134,7 +134,7 @@ fn node(number: u16, incarnation: u64, blocks: &Rc<RefCell<DisjointBlocks>>) -> 
 
 #[test]
 fn no_pid_belongs_to_two_nodes() {
-    seeds::run("no_pid_belongs_to_two_nodes", 200, |seed| {
+    seeds::run("no_pid_belongs_to_two_nodes", seeds::USUAL, |seed| {
         let blocks = Rc::new(RefCell::new(DisjointBlocks::default()));
         let faults =
             Faults { delay: 1000..20 * MILLISECOND, loss: 0.2, duplication: 0.3, ..Faults::NONE };

@@ -2,6 +2,7 @@
 
 pub mod calls_end;
 pub mod disjoint_blocks;
+pub mod kept;
 pub mod once;
 pub mod one_container;
 pub mod one_place;
