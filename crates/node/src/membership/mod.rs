@@ -5,6 +5,8 @@
 
 pub(crate) mod core;
 mod join;
+#[cfg(test)]
+mod simulation;
 pub mod store;
 pub mod token;
 
@@ -86,6 +88,7 @@ impl Membership {
         let mut identity = store
             .identity()?
             .ok_or_else(|| Failure::new("this host belongs to no cluster; dvs node join"))?;
+        store.settle()?;
         let office = match store.office()? {
             Some(Office { registrar, certificate, key }) => {
                 let authority = Authority::load(identity.cluster, certificate, key)

@@ -10,6 +10,7 @@
 //! the old one or the new one.
 
 use super::core::{Registrar, Roster};
+use crate::durable::Folder;
 use crate::folders::{private_folder, reason};
 use crate::protocol::Failure;
 use dvs_dvk::NodeId;
@@ -140,6 +141,15 @@ impl Store {
         self.write("registrar", office)
     }
 
+    /// Makes what is found here stay. A daemon that was killed may have renamed a file and not synced
+    /// that: its successor would tell others of a roster that a power cut takes back.
+    pub(crate) fn settle(&self) -> Result<(), Failure> {
+        self.folder
+            .as_path()
+            .sync_names()
+            .map_err(|error| self.failed("sync", &self.folder, &error))
+    }
+
     /// Forgets the cluster.
     ///
     /// # Errors
@@ -174,13 +184,7 @@ impl Store {
         file.take(MAX_FILE)
             .read_to_end(&mut bytes)
             .map_err(|error| self.failed("read", &path, &error))?;
-        let parsed = match bytes.split_first_chunk::<2>() {
-            Some((version, body)) if u16::from_le_bytes(*version) == VERSION => {
-                postcard::from_bytes(body).ok()
-            }
-            _ => None,
-        };
-        parsed.map(Some).ok_or_else(|| {
+        decode(&bytes).map(Some).ok_or_else(|| {
             Failure::new(format!(
                 "{} is damaged or of another version of dvs; forget the cluster (dvs node leave --force) and join it anew",
                 path.display()
@@ -191,11 +195,20 @@ impl Store {
     fn write<T: Serialize>(&self, name: &str, what: &T) -> Result<(), Failure> {
         private_folder(&self.folder)?;
         let path = self.folder.join(name);
-        // Plain data into memory: it cannot fail.
-        let bytes = postcard::to_extend(what, VERSION.to_le_bytes().to_vec()).unwrap_or_default();
-        crate::durable::replace(&self.folder, name, &bytes)
+        crate::durable::replace(&self.folder, name, &encode(what))
             .map_err(|error| self.failed("write", &path, &error))
     }
+}
+
+/// The content of a file.
+pub(super) fn encode<T: Serialize>(what: &T) -> Vec<u8> {
+    // Plain data into memory: it cannot fail.
+    postcard::to_extend(what, VERSION.to_le_bytes().to_vec()).unwrap_or_default()
+}
+
+/// `None`: it is damaged, or of another version.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes.strip_prefix(&VERSION.to_le_bytes())?).ok()
 }
 
 #[cfg(test)]
