@@ -207,6 +207,7 @@ fn a_stream_whose_way_is_full_blocks_nobody_and_says_all_later() {
     };
     let (stream, near) = run_both(ByteStream::connect_async(&dc, &to, LONG), accept);
     let (stream, _watch) = (stream.unwrap(), far.receive(LONG).unwrap());
+    stream.set_timeout(Some(LONG));
     while filler.post(&to, Vec::new()).is_ok() {}
     let busy = Err(CallError::Busy { address: to });
     assert_eq!(run(filler.post_async(Lane::Small, &to, Vec::new(), SHORT)), busy);
