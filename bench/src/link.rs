@@ -1,8 +1,10 @@
 //! Links between hosts: endpoints of two processes over TLS, beside bare rustls, plain TCP and the
-//! unix socket of one machine, all in the same two processes and over the loopback.
+//! unix socket of one machine, all in the same two processes and over the loopback; and gRPC between
+//! two of its own.
 
 use crate::Bench;
 use crate::figures::{Compare, Report, Series};
+use crate::peers::{self, Grpc};
 use anyhow::{Context, Result, ensure};
 use dvs_dvk::tls::{Authority, CERTIFICATE_LIFE, Credentials, NodeKey, node_name};
 use dvs_dvk::{Address, Attached, Dc, DcId, Endpoint, Lane, Node, NodeConfig, NodeId};
@@ -30,6 +32,8 @@ const BLOCK: usize = 64 << 10;
 const TRIPS: usize = 3000;
 const CALLS: usize = 60_000;
 const BLOCKS: usize = 3000;
+/// Calls of one round of gRPC, which takes longer for each.
+const GRPC_CALLS: usize = 6400;
 /// Calls under way at a time.
 const OUTSTANDING: usize = 64;
 /// Blocks under way at a time.
@@ -42,8 +46,11 @@ trait Duplex: Read + Write {}
 impl<T: Read + Write> Duplex for T {}
 
 pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result<()> {
-    with_peer(bench, |folder, [link, bare_tls, plain]| {
-        compare(rounds, folder, link, bare_tls, plain, report)
+    let program = peers::program("gRPC", report);
+    with_peer(bench, |folder, ports| {
+        let start = |it| Grpc::start(bench, it, folder, &node_name(&CLUSTER, NodeId(2)));
+        let grpc = program.as_deref().map(start).transpose()?;
+        compare(rounds, folder, ports, grpc, report)
     })?;
     if bench.pin.is_some() {
         report.note("Only the other process is pinned; start this with taskset to pin both.");
@@ -90,9 +97,8 @@ fn with_peer<T>(
 fn compare(
     rounds: u32,
     folder: &Path,
-    link: SocketAddr,
-    bare_tls: SocketAddr,
-    plain: SocketAddr,
+    [link, bare_tls, plain]: [SocketAddr; 3],
+    mut grpc: Option<Grpc>,
     report: &mut Report,
 ) -> Result<()> {
     let hosts = Node::new(NodeConfig::new(1, CLUSTER, 1));
@@ -110,6 +116,7 @@ fn compare(
     let mut blocks: [Series; 4] = Default::default();
     let (small, noise, zeros) = (vec![7; SMALL], noise(), vec![0; BLOCK]);
     let mut rate = [Series::default(), Series::default()];
+    let (mut grpc_trips, mut grpc_rate) = (Series::default(), Series::default());
     for _ in 0..rounds {
         trips[0].0.push(bare_trips(&mut *tls)?);
         trips[1].0.push(over_tls.trips()?);
@@ -122,7 +129,15 @@ fn compare(
         blocks[2].0.push(bare_blocks(&mut *tcp)?);
         rate[0].0.push(over_tls.many(Lane::Small, &small, CALLS, OUTSTANDING)?);
         rate[1].0.push(over_unix.many(Lane::Small, &small, CALLS, OUTSTANDING)?);
+        if let Some(grpc) = &mut grpc {
+            grpc_trips.0.push(grpc.calls(TRIPS, 1)?);
+            grpc_rate.0.push(grpc.calls(GRPC_CALLS, OUTSTANDING)?);
+        }
     }
+    let with_grpc = |series: Series, mut lines: Vec<_>| {
+        lines.extend(grpc.is_some().then(|| ("gRPC (tonic) over TLS".to_owned(), series, None)));
+        lines
+    };
     let line = |what: &str, series: &mut Series, goal: Option<&'static str>| {
         (what.to_owned(), std::mem::take(series), goal)
     };
@@ -131,13 +146,20 @@ fn compare(
         "round trip of 64 bytes between two processes",
         "us",
         Compare::Ratio,
-        vec![
-            line("bare rustls", tls_trips, None),
-            line("endpoints over TLS", our_trips, Some("×1.2 of bare rustls")),
-            line("attached at both ends, over TLS", attached_trips, Some("×2.2 of bare rustls")),
-            line("plain TCP", tcp_trips, None),
-            line("endpoints over a unix socket", unix_trips, None),
-        ],
+        with_grpc(
+            grpc_trips,
+            vec![
+                line("bare rustls", tls_trips, None),
+                line("endpoints over TLS", our_trips, Some("×1.2 of bare rustls")),
+                line(
+                    "attached at both ends, over TLS",
+                    attached_trips,
+                    Some("×2.2 of bare rustls"),
+                ),
+                line("plain TCP", tcp_trips, None),
+                line("endpoints over a unix socket", unix_trips, None),
+            ],
+        ),
     );
     let [tls_blocks, our_blocks, tcp_blocks, zero_blocks] = &mut blocks;
     report.group(
@@ -156,10 +178,13 @@ fn compare(
         "a call of 64 bytes, 64 under way, each",
         "us",
         Compare::Ratio,
-        vec![
-            line("endpoints over TLS", tls_rate, Some("2 us: 500 k/s")),
-            line("endpoints over a unix socket", unix_rate, None),
-        ],
+        with_grpc(
+            grpc_rate,
+            vec![
+                line("endpoints over TLS", tls_rate, Some("2 us: 500 k/s")),
+                line("endpoints over a unix socket", unix_rate, None),
+            ],
+        ),
     );
     Ok(())
 }

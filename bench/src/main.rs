@@ -15,6 +15,7 @@ mod ipc;
 mod link;
 mod network;
 mod pause;
+mod peers;
 mod programs;
 mod ssh;
 mod start;
@@ -32,7 +33,9 @@ use std::process::ExitCode;
   dvs-bench all
   dvs-bench start --rounds 50
   dvs-bench placed --pin 0
-  dvs-bench build --files 240"
+  dvs-bench build --files 240
+
+iceoryx2 and gRPC are measured once bench/run --peers has built them, or if $DVS_PEERS names that program."
 )]
 struct Options {
     /// The dvs to measure [default: $DVS_BIN, or the one beside this program].
@@ -98,9 +101,9 @@ enum What {
         #[arg(long, default_value_t = 100)]
         containers: u32,
     },
-    /// Messages between processes of one node; a bare ring, a pipe and a unix socket beside it.
+    /// Messages between processes of one node; a bare ring, a pipe, a unix socket and iceoryx2 beside it.
     Ipc,
-    /// Messages between processes over TLS; bare rustls and plain TCP beside it.
+    /// Messages between processes over TLS; bare rustls, plain TCP and gRPC beside it.
     Link,
     /// Finding endpoints and calling them, when there are few and when there are many.
     Endpoints,

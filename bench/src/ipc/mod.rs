@@ -1,5 +1,6 @@
 //! Messages between ordinary processes of one node, which are attached to its daemon: beside a bare
-//! ring in shared memory, a pipe and a unix socket, each between the same two processes.
+//! ring in shared memory, a pipe and a unix socket, each between the same two processes, and iceoryx2
+//! between two of its own.
 
 mod pair;
 mod ring;
@@ -25,10 +26,20 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
     let node = Node::new(NodeConfig::new(1, [1; 16], 1));
     let socket = folder.path().join("attach");
     node.dc(DcId(7), 1).listen(&socket, 0o600)?;
+    let peers = crate::peers::program("iceoryx2", report);
+    let beside = |figures: &mut Figures, way: &str, cpus: [&str; 2]| match &peers {
+        Some(program) => figures.take(iceoryx2(program, folder.path(), way, cpus)?),
+        None => Ok(()),
+    };
     for (place, client, server) in PLACES {
         let mut figures = Figures::default();
         for _ in 0..rounds {
             figures.take(run(&socket, "all", client, server)?)?;
+            beside(&mut figures, "events", [client, server])?;
+            // Two that poll on one core would measure the scheduler's time slice.
+            if client != server {
+                beside(&mut figures, "polling", [client, server])?;
+            }
         }
         trips(
             report,
@@ -64,24 +75,26 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
     for _ in 0..rounds {
         let _burners = [Burner::start("0")?, Burner::start("1")?];
         figures.take(run(&socket, "trips", "any", "any")?)?;
+        beside(&mut figures, "events", ["any", "any"])?;
     }
     trips(report, "round trip, a program burning each core", &mut figures, "×1.15 of the pipe");
     crowd(&socket, rounds, report)?;
     if bench.pin.is_some() {
         report.note("--pin is not used here: the processes are pinned as the titles say.");
     }
-    report.note("iceoryx2 is not measured: it would be a dependency for this alone.");
     Ok(())
 }
 
 fn trips(report: &mut Report, title: &str, figures: &mut Figures, goal: &'static str) {
     let line = |name: &str, goal| (name.to_owned(), figures.series(name), goal);
-    let lines = vec![
+    let mut lines = vec![
         line("bare ring", None),
         line("endpoints", Some(goal)),
         line("pipe", None),
         line("unix socket", None),
     ];
+    let peers = [line("iceoryx2, polling", None), line("iceoryx2, events", None)];
+    lines.extend(peers.into_iter().filter(|(_, series, _)| !series.0.is_empty()));
     report.group(title, "us", Compare::Ratio, lines);
 }
 
@@ -157,6 +170,22 @@ fn finish(child: Child) -> Result<BTreeMap<String, f64>> {
 
 fn run(socket: &Path, what: &str, client: &str, server: &str) -> Result<BTreeMap<String, f64>> {
     finish(start(socket, what, client, server)?)
+}
+
+/// The round trip by iceoryx2, whose receivers poll or wait for events.
+fn iceoryx2(
+    program: &Path,
+    folder: &Path,
+    way: &str,
+    [client, server]: [&str; 2],
+) -> Result<BTreeMap<String, f64>> {
+    let mut command = Command::new(program);
+    if client != "any" {
+        command = Command::new("taskset");
+        command.args(["-c", client]).arg(program);
+    }
+    command.arg("iceoryx2-client").arg(folder).args([way, server]);
+    finish(command.stdout(Stdio::piped()).spawn().context("dvs-peers")?)
 }
 
 /// A program that burns a core until it is dropped.
