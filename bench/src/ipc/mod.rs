@@ -37,7 +37,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
             figures.take(run(&socket, "all", client, server)?)?;
             beside(&mut figures, "events", [client, server])?;
             // Two that poll on one core would measure the scheduler's time slice.
-            if client != server {
+            if client != server || client == "any" {
                 beside(&mut figures, "polling", [client, server])?;
             }
         }
