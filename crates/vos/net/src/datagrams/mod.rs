@@ -23,7 +23,7 @@ use dvs_sys::error::SysError;
 use dvs_sys::inotify::Inotify;
 use dvs_sys::poll::{Epoll, EventFd};
 use std::cell::Cell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -39,7 +39,7 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(5);
 /// How long a bind keeps its folder locked for the other nodes. They may be waiting for that very lock, here and there
 /// at once: to tell a watcher, or to connect to a socket in the folder.
 const LOCK_LIMIT: Duration = Duration::from_millis(250);
-/// Most names that are being told of; a further bind waits for its own to the end.
+/// Most names that are being told of at once, each by a thread; [`MAX_SOCKETS`] more wait for one.
 const MAX_MAKING: usize = 16;
 /// Epoll keys of the thread's own descriptors; sockets have rising numbers.
 const WAKE: u64 = u64::MAX;
@@ -147,6 +147,9 @@ struct State {
     makers: HashMap<u32, u64>,
     /// These numbers, until the file leads to its socket everywhere.
     making: BTreeSet<u64>,
+    /// Tell the others of such a file, and how many threads do that.
+    offers: VecDeque<Box<dyn FnOnce() + Send>>,
+    offering: usize,
     stand_ins: HashMap<SocketId, Arc<StandIn>>,
     slots: HashMap<u64, Slot>,
     /// Stand-ins that may have something.
@@ -347,13 +350,13 @@ impl Datagrams {
         self: &Arc<Self>,
         thread: u32,
         file: Result<File, i32>,
-        failed: impl Fn(i32) + Clone + Send + 'static,
+        failed: impl Fn(i32) + Send + 'static,
     ) {
-        let (number, making, has_room) = {
-            let mut state = self.state();
-            let number = state.binding.remove(&thread).ok_or(libc::ESRCH);
-            (number, state.makers.remove(&thread), state.making.len() <= MAX_MAKING)
-        };
+        let mut state = self.state();
+        let number = state.binding.remove(&thread).ok_or(libc::ESRCH);
+        let making = state.makers.remove(&thread);
+        let has_room = state.offers.len() < MAX_SOCKETS;
+        let number = number.and_then(|it| if has_room { Ok(it) } else { Err(libc::ENOBUFS) });
         let datagrams = Arc::clone(self);
         let offer = move || {
             let offer = |number| match datagrams.offer(number, Place::Tree(file?), || Ok(())) {
@@ -365,12 +368,32 @@ impl Datagrams {
             datagrams.state().making.retain(|other| Some(*other) != making);
             datagrams.made.notify_all();
         };
-        let apart = std::thread::Builder::new().name("net-offer".into());
-        if !has_room || apart.spawn(offer.clone()).is_err() {
+        if !has_room {
+            drop(state);
             return offer();
+        }
+        state.offers.push_back(Box::new(offer));
+        let one_more = state.offering < MAX_MAKING;
+        state.offering += usize::from(one_more);
+        drop(state);
+        let (apart, datagrams) = (std::thread::Builder::new(), Arc::clone(self));
+        if one_more && apart.name("net-offer".into()).spawn(move || datagrams.offer_all()).is_err()
+        {
+            self.offer_all();
         }
         let goes_on = |state: &mut State| making.is_some_and(|it| state.making.contains(&it));
         drop(self.made.wait_timeout_while(self.state(), LOCK_LIMIT, goes_on));
+    }
+
+    /// Is one of the threads that tell of names, until none waits.
+    fn offer_all(&self) {
+        let mut state = self.state();
+        while let Some(offer) = state.offers.pop_front() {
+            drop(state);
+            offer();
+            state = self.state();
+        }
+        state.offering = state.offering.saturating_sub(1);
     }
 
     /// A program has found the file of a socket: returns when that leads to the socket, if it is one of datagrams of
