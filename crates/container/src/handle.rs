@@ -293,6 +293,23 @@ impl Launcher {
         self.ask_with(|request| LauncherRequest::Socket { request, socket }, &passed)?.file()
     }
 
+    /// Makes sockets of a family (`AF_*`) for [`SocketRequest::Apart`].
+    ///
+    /// # Errors
+    /// errno; also as [`Launcher::signal`].
+    pub fn sockets_apart(
+        &self,
+        family: i32,
+        beside: Option<BorrowedFd<'_>>,
+    ) -> Result<Vec<OwnedFd>, i32> {
+        let socket = SocketRequest::Apart(family);
+        let build = |request| LauncherRequest::Socket { request, socket };
+        match self.ask_with(build, beside.as_slice())? {
+            Answered::Files(files) => Ok(files),
+            Answered::Number(_) => Err(libc::EPROTO),
+        }
+    }
+
     /// Sends a datagram inside the container, see [`LauncherRequest::Say`]; `from`: by which socket, or under which
     /// name.
     ///

@@ -324,6 +324,9 @@ pub enum Repetition {
 pub enum SocketRequest {
     /// Of TCP in this family (`AF_*`), in no connection.
     Tcp(i32),
+    /// Several of these, in a network namespace where every address is local and no program is: that of the socket
+    /// that is passed, or a new one.
+    Apart(i32),
     /// Connected to a program's unix socket, whose program sees `client`. `EAGAIN`: too many wait there.
     Connected {
         /// `SOCK_*`.

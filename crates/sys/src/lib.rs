@@ -23,6 +23,7 @@ pub mod hostfile;
 pub mod inet;
 pub mod inotify;
 pub mod limits;
+pub mod listener;
 pub mod memory;
 pub mod mount;
 pub mod namespace;

@@ -9,9 +9,10 @@ use crate::launch::{SocketOwner, SocketRequest};
 use dvs_sys::descriptor::{self, SocketKind};
 use dvs_sys::error::SysError;
 use dvs_sys::inet::{self, SocketInfo};
-use dvs_sys::mount;
+use dvs_sys::netlink::{Netlink, route};
 use dvs_sys::process::{self, SingleThreaded};
 use dvs_sys::untrapped::Untrapped;
+use dvs_sys::{listener, mount, namespace};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -19,6 +20,10 @@ use std::path::Path;
 
 /// Longest name of a unix socket.
 const MAX_NAME: usize = 108;
+/// How many sockets are made apart at once: each time takes a process.
+const APART: usize = 8;
+/// The kernel's table of addresses that are the host's own.
+const LOCAL_TABLE: u32 = 255;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -48,6 +53,7 @@ impl Sockets {
                 let socket = inet::new_socket(*family, libc::SOCK_STREAM).map_err(errno)?;
                 Ok(vec![socket])
             }
+            SocketRequest::Apart(family) => apart(alone, calls, *family, passed.first()),
             SocketRequest::Connected { kind, name, directory, client } => {
                 if name.0.is_empty() || name.0.len() > MAX_NAME {
                     return Err(libc::EINVAL);
@@ -206,6 +212,37 @@ fn pair(
         made.err().unwrap_or(0)
     })?;
     let made = descriptor::receive(here.as_fd(), &mut [0], 2, descriptor::DONT_WAIT);
+    Ok(made.map_err(errno)?.descriptors)
+}
+
+/// See [`SocketRequest::Apart`]. By a child, so that the launcher never leaves the container's network.
+fn apart(
+    alone: SingleThreaded,
+    calls: Untrapped,
+    family: i32,
+    beside: Option<&OwnedFd>,
+) -> Result<Vec<OwnedFd>, i32> {
+    let (here, there) = descriptor::socket_pair(SocketKind::Datagram).map_err(errno)?;
+    let make = || -> Result<usize, SysError> {
+        if let Some(beside) = beside {
+            namespace::enter(listener::namespace_of(beside)?.as_fd(), libc::CLONE_NEWNET)?;
+        } else {
+            namespace::unshare(libc::CLONE_NEWNET)?;
+            namespace::loopback_up()?;
+            // Not bound, which would be trapped: the kernel does it with the first request.
+            let routes = inet::new_socket_of(libc::AF_NETLINK, libc::SOCK_RAW, libc::NETLINK_ROUTE);
+            let routes = Netlink::from(routes?);
+            route::add_all_local(&routes, LOCAL_TABLE, false)?;
+            // A kernel without IPv6 is asked for no such socket.
+            let _ = route::add_all_local(&routes, LOCAL_TABLE, true);
+        }
+        let made = (0..APART).map(|_| inet::new_socket(family, libc::SOCK_STREAM));
+        let made = made.collect::<Result<Vec<_>, _>>()?;
+        let all: Vec<_> = made.iter().map(AsFd::as_fd).collect();
+        descriptor::send(there.as_fd(), b"n", &all, descriptor::DONT_WAIT)
+    };
+    inside::run_as(alone, calls, 0, |_| make().err().map_or(0, errno))?;
+    let made = descriptor::receive(here.as_fd(), &mut [0], APART, descriptor::DONT_WAIT);
     Ok(made.map_err(errno)?.descriptors)
 }
 

@@ -169,7 +169,7 @@ pub(crate) struct Part {
     meter: Option<Arc<LoadMeter>>,
     client: Arc<Client>,
     carrier: Arc<Carrier>,
-    network: Option<NetPart>,
+    pub(super) network: Option<NetPart>,
     streams: Option<StreamPart>,
     /// Who has the clients whose datagrams programs answer.
     answered: Arc<OnceLock<Weak<Publisher>>>,
@@ -286,7 +286,7 @@ impl Part {
             .map_err(|error| failed("its carrier", &error))?;
         let carrier = Arc::new(carrier);
         if let (Some(part), Some(doors)) = (&streams, doors) {
-            passing.begin(&carrier, &part.streams);
+            passing.begin(&carrier, &part.streams, container.launcher_pid);
             carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
         }
         let listener = container

@@ -1,27 +1,28 @@
 //! Descriptors that a program passes to one of another node (`SCM_RIGHTS`).
 //!
 //! They become what those of a placed program become there: the carrier sees to pipes, terminals and files.
-//! The connection of a socket is carried as bytes, like the one by which it is passed. What cannot go
-//! there is refused with a reason.
+//! The connection of a socket is carried as bytes, like the one by which it is passed; a TCP socket that listens gets
+//! a stand-in (`dvs_net::lending`). What cannot go there is refused with a reason.
 
 use super::messages;
 use super::streams::seen;
 use crate::folders::reason;
 use dvs_carry::{
-    Carried, CarriedDescriptor, Carrier, Counts, InheritedDescriptor, Local, LocalDescriptor,
-    ProgramKey, Refusal, inode_number, needs_no_path,
+    Carried, CarriedDescriptor, Carrier, Counts, Holders, InheritedDescriptor, Local,
+    LocalDescriptor, ProgramKey, Refusal, inode_number, needs_no_path,
 };
 use dvs_container::Launcher;
 use dvs_net::Member;
+use dvs_net::lending::{Finder, Ground, Lending, Passed};
 use dvs_net::streams::Streams;
 use dvs_net::streams::messages::{Other, StreamId};
 use dvs_sys::descriptor::{set_nonblocking, set_status_flags, status_flags};
 use dvs_sys::error::SysError;
 use dvs_sys::inet::{self, SocketInfo};
-use dvs_sys::{pipe, stat, task};
+use dvs_sys::{listener, pipe, stat, task};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -54,6 +55,7 @@ enum Socket {
         nonblocking: bool,
         looks: Looks,
     },
+    Listening(Passed),
     /// The same as another one of the message, which stands before it.
     DuplicateOf(i32),
 }
@@ -81,18 +83,42 @@ pub(crate) struct Passing {
     member: Option<Weak<Member>>,
     /// Both come later than the first connection could.
     parts: OnceLock<(Weak<Carrier>, Weak<Streams>)>,
+    /// With them, where the container has a network over its nodes.
+    lending: OnceLock<Arc<Lending>>,
     next: AtomicU64,
+}
+
+/// The launcher, of which all processes of the container descend, with its pid.
+struct StandIns(Launcher, u32);
+
+impl Ground for StandIns {
+    fn apart(&self, family: i32, beside: Option<BorrowedFd<'_>>) -> Result<Vec<OwnedFd>, i32> {
+        self.0.sockets_apart(family, beside)
+    }
+
+    fn finder(&self, inode: u64) -> Finder {
+        let mut holders = Holders::new(inode, self.1);
+        Box::new(move || holders.copy())
+    }
 }
 
 impl Passing {
     pub(crate) fn new(node: u16, launcher: Launcher, member: Option<Weak<Member>>) -> Passing {
         let next = AtomicU64::new(MESSAGE | crate::folders::fresh_number(11) >> 1);
-        Passing { node, launcher, member, parts: OnceLock::new(), next }
+        Passing { node, launcher, member, parts: OnceLock::new(), lending: OnceLock::new(), next }
     }
 
-    /// From now on there is something to pass them with.
-    pub(crate) fn begin(&self, carrier: &Arc<Carrier>, streams: &Arc<Streams>) {
+    /// From now on there is something to pass them with; `launcher` is its pid.
+    pub(crate) fn begin(&self, carrier: &Arc<Carrier>, streams: &Arc<Streams>, launcher: u32) {
+        if let Some(member) = self.member.as_ref().and_then(Weak::upgrade) {
+            let ground = Box::new(StandIns(self.launcher.clone(), launcher));
+            let _ = self.lending.set(Lending::new(&member, streams, ground));
+        }
         let _ = self.parts.set((Arc::downgrade(carrier), Arc::downgrade(streams)));
+    }
+
+    pub(crate) fn lending(&self) -> Result<&Arc<Lending>, i32> {
+        self.lending.get().ok_or(libc::EOPNOTSUPP)
     }
 
     fn parts(&self) -> Option<(Arc<Carrier>, Arc<Streams>)> {
@@ -116,7 +142,10 @@ impl Passing {
         let (mut inherited, mut sockets, mut places) = (Vec::new(), Vec::new(), Vec::new());
         for (place, fd) in (0..).zip(descriptors) {
             match SocketInfo::of(&fd) {
-                Ok(info) => sockets.push((place, described(&info, &fd, &other)?, fd)),
+                Ok(info) if self.lending().is_ok() && Lending::takes(&info, &fd) => {
+                    sockets.push((place, None, fd));
+                }
+                Ok(info) => sockets.push((place, Some(described(&info, &fd, &other)?), fd)),
                 Err(_) => {
                     let one = inherit(place, fd)?;
                     if !needs_no_path(&one.fd, one.flags) {
@@ -139,23 +168,20 @@ impl Passing {
             }
         }
         let mut lent: Vec<(i32, OwnedFd)> = Vec::new();
-        for (place, mut socket, fd) in sockets {
+        for (place, connection, fd) in sockets {
             let same = |it: &&(i32, OwnedFd)| pipe::same_description(&it.1, &fd).unwrap_or(false);
-            if let Some((first, _)) = lent.iter().find(same) {
-                socket = Socket::DuplicateOf(*first);
-            } else if let Socket::Lent { stream, .. } = &mut socket {
-                let copy =
-                    fd.try_clone().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO));
-                match copy.and_then(|copy| streams.lend(to, copy, 0)) {
-                    Ok(id) => *stream = id,
-                    Err(errno) => {
-                        self.undo(to, &packed);
-                        return Err(format!("it is a socket: {}", text(errno)));
-                    }
+            let socket = match lent.iter().find(same) {
+                Some((first, _)) => Ok(Socket::DuplicateOf(*first)),
+                None => self.lend(&streams, to, connection, &fd),
+            };
+            match socket {
+                Ok(socket) => packed.sockets.push((place, socket)),
+                Err(errno) => {
+                    self.undo(to, &packed);
+                    return Err(format!("it is a socket: {}", text(errno)));
                 }
-                lent.push((place, fd));
             }
-            packed.sockets.push((place, socket));
+            lent.push((place, fd));
         }
         let content = messages::encode(&packed);
         if content.len() > MAX_CONTENT {
@@ -163,6 +189,23 @@ impl Passing {
             return Err("the names of such files are too long".into());
         }
         Ok(content)
+    }
+
+    /// Lends a socket with this connection, or one that listens.
+    fn lend(
+        &self,
+        streams: &Arc<Streams>,
+        to: u16,
+        connection: Option<Socket>,
+        fd: &OwnedFd,
+    ) -> Result<Socket, i32> {
+        let copy = fd.try_clone().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))?;
+        match connection {
+            Some(Socket::Lent { nonblocking, looks, .. }) => {
+                Ok(Socket::Lent { stream: streams.lend(to, copy, 0)?, nonblocking, looks })
+            }
+            _ => self.lending()?.pass(to, copy).map(Socket::Listening),
+        }
     }
 
     /// See `Doors::returned`.
@@ -177,7 +220,7 @@ impl Passing {
         let Some((carrier, streams)) = self.parts() else { return };
         carrier.exporter().abort(ProgramKey { home: self.node, number: packed.number });
         for (_, socket) in &packed.sockets {
-            if let Socket::Lent { stream, .. } = socket {
+            if let Socket::Lent { stream, .. } | Socket::Listening(Passed { stream, .. }) = socket {
                 streams.returned(by, *stream);
             }
         }
@@ -275,6 +318,7 @@ impl Passing {
     ) -> Result<(), i32> {
         let fd = match socket {
             Socket::DuplicateOf(first) => made.duplicate(first)?,
+            Socket::Listening(passed) => self.lending()?.take(from, &passed)?,
             Socket::Lent { stream, nonblocking, looks } => {
                 let borrowed = streams.borrowed(from, stream);
                 let (program, end) = match looks {
@@ -368,10 +412,14 @@ fn described(
             Looks::Unix { kind, own: inet::unix_own(fd).map_err(failed)?, other }
         }
         (libc::AF_INET | libc::AF_INET6, _, libc::IPPROTO_TCP) => {
-            // A server for both kinds of addresses shows its IPv4 clients by mapped ones.
-            let plain = |it: SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
-            let other = plain(inet::peer_address(fd).map_err(|_| alone)?);
-            let own = plain(inet::local_address(fd).map_err(failed)?);
+            // A client may have reset its connection by now, and whoever gets it is to hear of that.
+            let peer = if inet::is_unconnected(fd) {
+                listener::last_peer(fd)
+            } else {
+                inet::peer_address(fd)
+            };
+            let other = peer.map_err(|_| alone)?;
+            let own = inet::local_address(fd).map_err(failed)?;
             Looks::Tcp { own, other }
         }
         _ => return Err("it is a socket of datagrams, or of another kind".into()),
@@ -445,8 +493,9 @@ mod tests {
         let Ok(Socket::Lent { looks, .. }) = look(listener.accept().unwrap().0) else {
             panic!("a connection");
         };
-        let [own, other] = [client.peer_addr().unwrap(), client.local_addr().unwrap()];
-        assert_eq!(looks, Looks::Tcp { own, other }, "as its client sees it");
+        let mapped = |port| (std::net::Ipv4Addr::LOCALHOST.to_ipv6_mapped(), port).into();
+        let [own, other] = [port, client.local_addr().unwrap().port()].map(mapped);
+        assert_eq!(looks, Looks::Tcp { own, other }, "as its server sees it");
         let client = std::net::TcpStream::connect(("::1", port)).unwrap();
         let [own, other] = [client.local_addr().unwrap(), client.peer_addr().unwrap()];
         let Ok(Socket::Lent { looks, .. }) = look(client) else { panic!("a connection") };

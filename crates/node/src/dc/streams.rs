@@ -90,7 +90,7 @@ impl Doors for PartDoors {
         }
     }
 
-    fn connect(&self, target: &Target) -> Result<Connected, i32> {
+    fn connect(&self, from: u16, target: &Target) -> Result<Connected, i32> {
         match target {
             Target::Port { port, client } => {
                 let member = self.member.as_ref().and_then(Weak::upgrade);
@@ -98,6 +98,10 @@ impl Doors for PartDoors {
                 Ok(Connected { socket, other: Other::default(), program: 0 })
             }
             Target::Resident { .. } => Err(libc::EPROTO),
+            Target::Listener(cookie) => {
+                let socket = self.passing.lending()?.join(from, *cookie)?;
+                Ok(Connected { socket, other: Other::default(), program: 0 })
+            }
             Target::Neighbour(dial) => {
                 let member = self.member.as_ref().and_then(Weak::upgrade);
                 let socket = member.ok_or(libc::EHOSTUNREACH)?.connect_neighbour(*dial)?;

@@ -66,7 +66,7 @@ pub use messages::{
 };
 pub use reading::Wake;
 pub use sockets::{
-    MAX_SOCKET_DATA, MAX_SOCKETS, Maker, Parcel, SocketHost, SocketLooks, SocketNote,
+    Holders, MAX_SOCKET_DATA, MAX_SOCKETS, Maker, Parcel, SocketHost, SocketLooks, SocketNote,
 };
 pub use transport::{AttachRequest, Attacher, CarryTransport, NoAttacher, NodeGone};
 

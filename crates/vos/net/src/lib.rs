@@ -15,6 +15,7 @@
 //! | [`publish`] | the way in: ports of the host |
 //! | [`datagrams`] | unix sockets without connections |
 //! | [`streams`] | connections that are carried between nodes as bytes |
+//! | [`lending`] | listening sockets that are passed to other nodes |
 //! | [`member`] | one node's part: device, sockets that go, requests for the personality |
 //!
 //! `docs/network.md` is the reference, and lists the known limits.
@@ -23,6 +24,7 @@
 
 pub mod core;
 pub mod datagrams;
+pub mod lending;
 pub mod member;
 pub mod messages;
 pub mod outside;

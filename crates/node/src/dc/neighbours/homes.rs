@@ -110,7 +110,7 @@ impl StreamTransport for Ways {
 }
 
 impl Doors for Ways {
-    fn connect(&self, target: &Target) -> Result<Connected, i32> {
+    fn connect(&self, _: u16, target: &Target) -> Result<Connected, i32> {
         let Target::Resident { dial, client, networks } = target else { return Err(libc::EPROTO) };
         let wanted = Wanted::At(number_of(*dial.to.ip()).ok_or(libc::EPROTO)?, networks.clone());
         let found = self.host.upgrade().and_then(|host| host.neighbourhood().look_up(&wanted));

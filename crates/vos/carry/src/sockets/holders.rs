@@ -1,5 +1,6 @@
 //! Who has a socket open, as `/proc` shows it.
 
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use dvs_sys::task;
@@ -19,8 +20,40 @@ impl Holder {
     /// Whether it is the socket with this inode number.
     pub(super) fn has(self, inode: u64) -> bool {
         task::link(self.process, &format!("fd/{}", self.number))
-            .is_ok_and(|link| link == format!("socket:[{inode}]").as_bytes())
+            .is_ok_and(|link| link == name_of(inode).as_bytes())
     }
+}
+
+/// Takes copies of one socket from whoever has it.
+#[derive(Debug)]
+pub struct Holders {
+    inode: u64,
+    ancestor: u32,
+    last: Option<Holder>,
+}
+
+impl Holders {
+    /// For the socket with this inode number, among the descendants of a process.
+    #[must_use]
+    pub fn new(inode: u64, ancestor: u32) -> Holders {
+        Holders { inode, ancestor, last: None }
+    }
+
+    /// `None`: nobody is seen to have it now.
+    pub fn copy(&mut self) -> Option<OwnedFd> {
+        self.last = self.last.filter(|last| last.has(self.inode));
+        self.last = self.last.or_else(|| find(self.inode, None, self.ancestor));
+        let Holder { process, number } = self.last?;
+        let process = dvs_sys::process::pidfd_open(process).ok()?;
+        let copy = task::duplicate_descriptor(&process, number.cast_signed()).ok()?;
+        // The number may have become another descriptor's meanwhile.
+        (task::target(&copy).ok()? == name_of(self.inode).as_bytes()).then_some(copy)
+    }
+}
+
+/// What `/proc` calls a socket.
+fn name_of(inode: u64) -> String {
+    format!("socket:[{inode}]")
 }
 
 /// Looks among a program and its descendants, then among the orphans that `reaper` has: in this order a socket is

@@ -25,6 +25,7 @@ use dvs_sys::task::{self, TaskStatus};
 use dvs_sys::{descriptor, socket, stat};
 
 pub(crate) use self::away::StandIn;
+pub use self::holders::Holders;
 pub(crate) use self::home::Real;
 pub use self::notes::{MAX_SOCKET_DATA, Maker, Parcel, SocketLooks, SocketNote};
 pub(crate) use self::relay::Relay;

@@ -209,6 +209,10 @@ impl Personality {
         }
         let backlog = socket.call.arguments[1] as u32 as i32;
         let listen = || inet::listen(&socket.socket, backlog);
+        if let Some(real) = network.listen_elsewhere(socket.info.cookie, backlog) {
+            let both = real.and_then(|()| listen().map_err(|error| error.errno));
+            return Outcome::Done(both.err().unwrap_or(0));
+        }
         let claim = |address| network.claim(socket.info.cookie, binding(socket, address), true);
         if address.port() == 0 {
             // The kernel chooses a port now; it is this node's own.

@@ -13,6 +13,11 @@ use std::sync::mpsc::{Sender as Posts, channel};
 
 type Nodes = Arc<Mutex<Vec<Arc<Datagrams>>>>;
 
+/// `None`: the test is over.
+fn find(nodes: &Nodes, node: u16) -> Option<Arc<Datagrams>> {
+    nodes.lock().unwrap().get(usize::from(node) - 1).cloned()
+}
+
 struct Channel {
     from: u16,
     nodes: Nodes,
@@ -21,7 +26,7 @@ struct Channel {
 
 impl StreamTransport for Channel {
     fn ask(&self, node: u16, request: Vec<u8>) -> Result<Vec<u8>, Unreachable> {
-        let peer = Arc::clone(&self.nodes.lock().unwrap()[usize::from(node) - 1]);
+        let peer = find(&self.nodes, node).ok_or(Unreachable)?;
         let (sender, receiver) = channel();
         peer.asked(self.from, &request, move |answer| sender.send(answer).unwrap());
         receiver.recv().map_err(|_| Unreachable)
@@ -37,7 +42,7 @@ impl StreamTransport for Channel {
 struct Packed(Mutex<Vec<Vec<OwnedFd>>>);
 
 impl Doors for Packed {
-    fn connect(&self, _: &Target) -> Result<Connected, i32> {
+    fn connect(&self, _: u16, _: &Target) -> Result<Connected, i32> {
         Err(libc::ECONNREFUSED)
     }
 
@@ -64,6 +69,8 @@ struct Folder {
     said: Mutex<Vec<Who>>,
     /// Names of senders that lead nowhere here.
     gone: Mutex<Vec<u8>>,
+    /// Who has this holds up all that tell of a name in the tree.
+    gate: Mutex<()>,
 }
 
 impl Folder {
@@ -88,7 +95,8 @@ impl Ground for Folder {
     fn left(&self, _: &[u8]) {}
 
     fn door(&self, _: File) -> Result<Vec<u8>, i32> {
-        unreachable!("all names are of their own node")
+        drop(self.gate.lock());
+        Ok(b"door".to_vec())
     }
 
     fn who(&self, sender: Sender, _: BorrowedFd<'_>) -> Who {
@@ -148,6 +156,7 @@ impl World {
                 folder: folder.path().into(),
                 said: Mutex::default(),
                 gone: Mutex::default(),
+                gate: Mutex::default(),
             };
             let ground = Arc::new(ground);
             grounds.push(Arc::clone(&ground));
@@ -156,8 +165,7 @@ impl World {
             let all = Arc::clone(&nodes);
             std::thread::spawn(move || {
                 for (to, message) in receiver {
-                    let peer = Arc::clone(&all.lock().unwrap()[usize::from(to) - 1]);
-                    peer.deliver(node, &message);
+                    find(&all, to).inspect(|peer| peer.deliver(node, &message));
                 }
             });
         }
@@ -385,6 +393,38 @@ fn who_finds_the_file_of_a_socket_waits_until_that_leads_to_it() {
         assert_eq!(errno.recv(), Ok(libc::EEXIST));
     });
     assert!(!one.makes(7));
+}
+
+/// A bind has the lock of its folder, for which the other nodes may be waiting.
+#[test]
+fn no_bind_waits_for_the_other_nodes_however_many_there_are() {
+    const COUNT: u32 = MAX_MAKING as u32 + 4;
+    let world = World::new();
+    let (one, (done, heard)) = (world.node(1), channel());
+    let file = File { object: (1, 1), mode: 0o777, owner: (0, 0) };
+    let sockets: Vec<_> = (0..=COUNT).map(|_| UnixDatagram::unbound().unwrap()).collect();
+    for (thread, socket) in (0..).zip(&sockets) {
+        one.binds(thread, socket.as_fd(), format!("name{thread}").as_bytes()).unwrap();
+        assert!(one.makes(thread));
+    }
+    let gate = world.grounds[0].gate.lock().unwrap();
+    for thread in 0..COUNT {
+        let (one, done) = (Arc::clone(&one), done.clone());
+        std::thread::spawn(move || {
+            one.made(thread, Ok(file), |errno| panic!("errno {errno}"));
+            done.send(0).unwrap();
+        });
+    }
+    let next = || heard.recv_timeout(Duration::from_secs(60)).expect("a bind goes on");
+    assert!((0..COUNT).all(|_| next() == 0));
+    assert_eq!(one.state().offering, MAX_MAKING);
+    one.state().offers.extend((0..2 * MAX_SOCKETS).map(|_| Box::new(|| ()) as Box<_>));
+    one.made(COUNT, Ok(file), move |errno| done.send(errno).unwrap());
+    assert_eq!(next(), libc::ENOBUFS);
+    drop(gate);
+    let waits = |state: &mut State| !state.making.is_empty();
+    drop(one.made.wait_timeout_while(one.state(), Duration::from_secs(60), waits));
+    assert_eq!(world.node(2).count(), (0, COUNT as usize));
 }
 
 #[test]

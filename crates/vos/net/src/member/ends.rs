@@ -18,11 +18,12 @@ pub const MAX_UNWATCHED: usize = 32;
 impl Member {
     /// Whether a socket with a claim exists.
     pub(super) fn verify(&self, socket: u64, protocol: Protocol) -> Confirmation {
-        match self.claims.lock().unwrap().by_socket.get(&socket) {
+        let binding = match self.claims.lock().unwrap().by_socket.get(&socket) {
             None => return Confirmation::Gone,
             Some(claim) if claim.settling > 0 => return Confirmation::Yes,
-            Some(_) => {}
-        }
+            Some(claim) => claim.binding,
+        };
+        self.settle_lent(&binding);
         match self.existing(protocol) {
             Ok(cookies) if !cookies.contains(&socket) => {
                 self.forget(socket);

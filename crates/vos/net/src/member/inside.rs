@@ -80,14 +80,32 @@ impl Member {
     /// # Errors
     /// errno.
     pub fn connect_inside(&self, port: u16, client: (IpAddr, u16)) -> Result<OwnedFd, i32> {
-        let socket = (self.inside.make)(inet::family_of(client.0))?;
         let to = SocketAddr::new(address_for(client.0), port);
         // The rules of a connection that has moved outlast it; the kernel chooses another port then.
         let known = self.moved().flows.concerns(End::new(to, client.into()));
         let client = (client.0, if known { 0 } else { client.1 });
+        self.connect_from(client.into(), to, ACCEPT_LIMIT)
+    }
+
+    /// An unused TCP socket of the container, of a family (`AF_*`).
+    ///
+    /// # Errors
+    /// errno.
+    pub fn socket(&self, family: i32) -> Result<OwnedFd, i32> {
+        (self.inside.make)(family)
+    }
+
+    /// Connects to a socket that listens on this node, from any address.
+    pub(crate) fn connect_from(
+        &self,
+        client: SocketAddr,
+        to: SocketAddr,
+        limit: Duration,
+    ) -> Result<OwnedFd, i32> {
+        let socket = self.socket(inet::family_of(client.ip()))?;
         // What answers it stays on this node, whatever the client's address.
         inet::set_mark(&socket, CLIENTS_MARK)
-            .and_then(|()| inet::connect_as(&socket, client.into(), to, ACCEPT_LIMIT))
+            .and_then(|()| inet::connect_as(&socket, client, to, limit))
             .map_err(|error| error.errno)?;
         Ok(socket)
     }

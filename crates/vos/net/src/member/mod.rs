@@ -14,6 +14,7 @@ mod wire;
 
 use crate::core::claims::fits;
 use crate::core::{Holdings, Listeners, Routes};
+use crate::lending::Lending;
 use crate::messages::{Answer, Ask, Binding, Confirmation, Notice, Protocol};
 use crate::outside::neighbours::Neighbours;
 use crate::outside::tcp::Connections;
@@ -108,6 +109,9 @@ pub trait Sockets: Send + Sync {
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32>;
     /// The kernel has done what was claimed, or not: then the claim is given back.
     fn settled(&self, socket: u64, done: bool);
+    /// A socket is about to listen. If it stands in for one of another node, that one listens now, or says an errno,
+    /// and nothing has to be claimed. `None`: it does not. May wait.
+    fn listen_elsewhere(&self, socket: u64, backlog: i32) -> Option<Result<(), i32>>;
     /// Whether a socket of this node takes the connections to this address.
     fn listens_here(&self, target: SocketAddr) -> bool;
     /// Who takes what is sent to this address, if that is known without asking another node.
@@ -235,6 +239,7 @@ pub struct Member {
     pub(crate) neighbours: OnceLock<Arc<dyn Neighbours>>,
     /// How many questions about them are open.
     pub(crate) questions: AtomicUsize,
+    pub(crate) lending: OnceLock<Weak<Lending>>,
     jobs: Mutex<Jobs>,
     own: Weak<Member>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -288,6 +293,7 @@ impl Member {
             host_name: config.host_name,
             neighbours: OnceLock::new(),
             questions: AtomicUsize::new(0),
+            lending: OnceLock::new(),
             jobs: Mutex::default(),
             threads: Mutex::default(),
             stopped: AtomicBool::new(false),
@@ -470,6 +476,29 @@ impl Member {
         }
     }
 
+    /// Sees to it that no socket has this port for stand-ins alone that are closed.
+    fn settle_lent(&self, binding: &Binding) {
+        if binding.protocol == Protocol::Tcp
+            && let Some(lending) = self.lending.get().and_then(Weak::upgrade)
+        {
+            lending.settle(binding.address.port());
+        }
+    }
+
+    /// Lets a bound socket of this node listen, for a program that has a stand-in of it.
+    pub(crate) fn listen_for_other(
+        &self,
+        socket: &OwnedFd,
+        cookie: u64,
+        backlog: i32,
+    ) -> Result<(), i32> {
+        let binding = self.claims.lock().unwrap().by_socket.get(&cookie).map(|it| it.binding);
+        self.claim(cookie, binding.ok_or(libc::EINVAL)?, true)?;
+        let done = dvs_sys::inet::listen(socket, backlog);
+        self.settled(cookie, done.is_ok());
+        done.map_err(|error| error.errno)
+    }
+
     fn way_to(&self, place: Option<u16>) -> Way {
         match place {
             Some(node) if node != self.network.node => Way::There { node, mark: mark_of(node) },
@@ -480,6 +509,9 @@ impl Member {
 
 impl Sockets for Member {
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32> {
+        if !listens {
+            self.settle_lent(&binding);
+        }
         self.watch(&binding);
         self.claims.lock().unwrap().set(socket, binding).settling += 1;
         let ask =
@@ -507,6 +539,10 @@ impl Sockets for Member {
             drop(claims);
             self.transport.tell(&Ask::Release { socket });
         }
+    }
+
+    fn listen_elsewhere(&self, socket: u64, backlog: i32) -> Option<Result<(), i32>> {
+        self.lending.get()?.upgrade()?.listen(socket, backlog)
     }
 
     fn listens_here(&self, target: SocketAddr) -> bool {

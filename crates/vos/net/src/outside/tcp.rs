@@ -39,6 +39,11 @@ impl Connections {
         self.relays.end();
     }
 
+    /// Makes one connection of two.
+    pub(crate) fn join(&self, ends: [TcpStream; 2]) -> std::io::Result<()> {
+        self.relays.start(ends)
+    }
+
     /// Whether a new flow may begin; it is counted then.
     fn begin(&self, flow: Flow) -> bool {
         let mut flows = self.flows.lock().unwrap();
@@ -133,7 +138,7 @@ impl Member {
 
     /// Joins a program's connection with one outside.
     pub(crate) fn join(&self, inside: TcpStream, outside: TcpStream) -> std::io::Result<()> {
-        self.connections.relays.start([inside, outside])
+        self.connections.join([inside, outside])
     }
 
     /// Takes the programs' ends of connections that were made outside, as many as there are.

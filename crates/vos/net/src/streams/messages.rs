@@ -62,6 +62,8 @@ pub enum Target {
         /// Whom the program sees as its client.
         client: Owner,
     },
+    /// A line for one more stand-in of a listening socket, by its `SO_COOKIE` (see [`crate::lending`]).
+    Listener(u64),
 }
 
 /// Who has a socket, as `SO_PEERCRED` tells it, in the container's numbers.

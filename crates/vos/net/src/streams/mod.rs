@@ -60,11 +60,11 @@ pub trait StreamTransport: Send + Sync {
 
 /// Connects to what programs of this node offer.
 pub trait Doors: Send + Sync {
-    /// A connection to a program; may wait.
+    /// A connection to a program, for the node `from`; may wait.
     ///
     /// # Errors
     /// errno.
-    fn connect(&self, target: &Target) -> Result<Connected, i32>;
+    fn connect(&self, from: u16, target: &Target) -> Result<Connected, i32>;
     /// The calling thread is the one that will pack, unpack and close descriptors.
     fn begin_passing(&self) {}
     /// Writes down what descriptors that a program here passes become on the node `to`; may wait.
@@ -253,7 +253,7 @@ impl Streams {
 
     fn connect(self: &Arc<Self>, from: u16, id: StreamId, target: &Target) -> Opened {
         self.forget_unwanted(TAKE_LIMIT);
-        let connected = self.doors.connect(target);
+        let connected = self.doors.connect(from, target);
         let Connected { socket, other, program } = match connected {
             Ok(connected) => connected,
             Err(errno) => return Opened::No(errno),

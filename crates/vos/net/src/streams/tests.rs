@@ -45,7 +45,7 @@ struct Pairs {
 }
 
 impl Doors for Pairs {
-    fn connect(&self, _: &Target) -> Result<Connected, i32> {
+    fn connect(&self, _: u16, _: &Target) -> Result<Connected, i32> {
         let socket = self.ends.lock().unwrap().pop().ok_or(libc::ECONNREFUSED)?;
         let other = Other { name: b"/there".to_vec(), ..Other::default() };
         Ok(Connected { socket, other, program: 7 })

@@ -1,0 +1,248 @@
+//! The real socket's side: a thread for each stand-in takes connections out of the queue and offers them.
+//!
+//! Programs here may have the socket, too. They come first, unless a stand-in has accepted its last offer; and what no
+//! stand-in accepts is put back into the queue for a while. That is by a connection of ours in the client's name, which
+//! cannot have the client's port: the true one has that.
+
+use super::line::{Answers, Ended, Line, Note, Question};
+use super::turns::{Turn, Turns, Waiting};
+use super::{
+    CONNECT_LIMIT, Lending, MAX_STAND_INS, errno, has, is_emptied, plain, reset, spawn,
+    without_delay,
+};
+use dvs_sys::poll::{Epoll, EventFd};
+use dvs_sys::{descriptor, inet, listener};
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long a connection is left to the programs here before it is taken out.
+const GRACE: Duration = Duration::from_millis(10);
+/// How long one that was put back stays.
+const AT_HOME: Duration = Duration::from_millis(20);
+/// After an `accept` that has failed, as for want of descriptors.
+const AFTER_FAILURE: Duration = Duration::from_millis(100);
+
+/// A real socket that has stand-ins.
+pub(super) struct Lent {
+    pub(super) socket: OwnedFd,
+    cookie: u64,
+    /// Who takes something out of the queue has this lock.
+    turns: Mutex<Turns<OwnedFd>>,
+    /// Signalled with each change of the turns, and never cleared.
+    changed: EventFd,
+}
+
+impl Lent {
+    fn turns(&self) -> MutexGuard<'_, Turns<OwnedFd>> {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Lending {
+    pub(super) fn lend(&self, cookie: u64, socket: OwnedFd) -> Result<Arc<Lent>, i32> {
+        let mut tables = self.tables();
+        tables.lent.retain(|_, lent| lent.strong_count() > 0);
+        if let Some(lent) = tables.lent.get(&cookie).and_then(std::sync::Weak::upgrade) {
+            return Ok(lent);
+        }
+        let changed = EventFd::new().map_err(errno)?;
+        let lent = Arc::new(Lent { socket, cookie, turns: Mutex::default(), changed });
+        tables.lent.insert(cookie, Arc::downgrade(&lent));
+        Ok(lent)
+    }
+
+    /// Serves one more stand-in, on the node `peer`; the socket by which its line is carried.
+    pub(super) fn line_for(self: &Arc<Self>, peer: u16, lent: Arc<Lent>) -> Result<OwnedFd, i32> {
+        let port = inet::local_address(&lent.socket).map_err(errno)?.port();
+        let (line, answers, carried) = Line::new()?;
+        let epoll = Epoll::new().map_err(errno)?;
+        // A socket that does not listen is always hung up.
+        let edges = (libc::EPOLLIN | libc::EPOLLET).cast_unsigned();
+        for fd in [lent.socket.as_fd(), lent.changed.as_fd(), line.socket.as_fd()] {
+            epoll.add(fd, edges, 0).map_err(errno)?;
+        }
+        let mut tables = self.tables();
+        if tables.lines.len() >= MAX_STAND_INS {
+            return Err(libc::ETOOMANYREFS);
+        }
+        tables.next += 1;
+        let number = tables.next;
+        tables.lines.insert(number, (port, Arc::clone(&line)));
+        drop(tables);
+        let (lending, listed) = (Arc::clone(self), Listed(Arc::clone(self), number));
+        let mut lender =
+            Lender { lending, lent, number, peer, line, eager: false, answers, _listed: listed };
+        spawn("net-lender", move || while lender.step(&epoll).is_ok() {})?;
+        Ok(carried)
+    }
+}
+
+/// What the thread of one stand-in has.
+struct Lender {
+    lending: Arc<Lending>,
+    lent: Arc<Lent>,
+    number: u64,
+    peer: u16,
+    line: Arc<Line>,
+    /// It has accepted its last offer.
+    eager: bool,
+    /// These two are last: who waits for the line's end goes on when the socket is closed.
+    answers: Answers,
+    _listed: Listed,
+}
+
+/// Has a line in the table until it is dropped.
+struct Listed(Arc<Lending>, u64);
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.0.tables().lines.remove(&self.1);
+    }
+}
+
+impl Lender {
+    fn step(&mut self, epoll: &Epoll) -> Result<(), Ended> {
+        if self.hear()?.is_some() {
+            return Err(Ended);
+        }
+        let lent = Arc::clone(&self.lent);
+        let mut turns = lent.turns();
+        match turns.next(self.number) {
+            Turn::Offer(waiting) => {
+                drop(turns);
+                let _ = lent.changed.signal();
+                return self.offer(waiting);
+            }
+            Turn::Home(waiting) => {
+                self.offer_at_home(waiting, &mut turns);
+                let _ = lent.changed.signal();
+            }
+            Turn::Fetch if has(&lent.socket, libc::POLLIN) => {
+                drop(turns);
+                self.fetch();
+            }
+            Turn::Fetch | Turn::Wait => {
+                drop(turns);
+                epoll.wait(&mut Vec::new(), None).map_err(|_| Ended)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The answer to an offer, if one has come; all else is dealt with.
+    fn hear(&self) -> Result<Option<Note>, Ended> {
+        loop {
+            match self.line.hear()? {
+                Some(Note::Ask(number, Question::Listen(backlog))) => {
+                    let (socket, cookie) = (&self.lent.socket, self.lent.cookie);
+                    let member = self.lending.member();
+                    let done = member.and_then(|it| it.listen_for_other(socket, cookie, backlog));
+                    self.line.say(Note::Answer(number, done.err().unwrap_or(0)))?;
+                }
+                Some(Note::Answer(number, errno)) => _ = self.answers.try_send((number, errno)),
+                Some(Note::Ready) => self.lent.turns().join(self.number),
+                other => return Ok(other),
+            }
+        }
+    }
+
+    fn fetch(&self) {
+        if !self.eager && is_emptied(&self.lent.socket, GRACE) {
+            return;
+        }
+        let mut turns = self.lent.turns();
+        if !turns.may_fetch() {
+            return;
+        }
+        match listener::accept_now(&self.lent.socket) {
+            Ok(connection) => turns.fetched(connection),
+            Err(error) if error.errno == libc::EAGAIN => {}
+            Err(error) => {
+                drop(turns);
+                log::debug!("a listener that another node has, too: {error}");
+                std::thread::sleep(AFTER_FAILURE);
+            }
+        }
+    }
+
+    fn offer(&mut self, waiting: Waiting<OwnedFd>) -> Result<(), Ended> {
+        let Ok((own, client)) = addresses(&waiting.connection) else { return Ok(()) };
+        let answer = self.line.say(Note::Offer { own, client }).and_then(|()| {
+            loop {
+                if let Some(note) = self.hear()? {
+                    return Ok(note);
+                }
+                descriptor::wait_readable(self.line.socket.as_fd(), None).map_err(|_| Ended)?;
+            }
+        });
+        self.eager = matches!(answer, Ok(Note::Accepted(_)));
+        match answer {
+            Ok(Note::Accepted(stream)) => {
+                let streams = self.lending.streams().map_err(|_| Ended)?;
+                let connection = without_delay(waiting.connection).into();
+                if let Err(errno) = streams.borrowed(self.peer, stream).attach(connection, 0) {
+                    log::debug!("a connection that another node has accepted: errno {errno}");
+                }
+            }
+            Ok(Note::Failed) => reset(waiting.connection),
+            _ => {
+                self.lent.turns().declined(waiting, Some(self.number));
+                let _ = self.lent.changed.signal();
+                return matches!(answer, Ok(Note::Declined)).then_some(()).ok_or(Ended);
+            }
+        }
+        Ok(())
+    }
+
+    fn offer_at_home(&self, waiting: Waiting<OwnedFd>, turns: &mut Turns<OwnedFd>) {
+        let socket = &self.lent.socket;
+        // Behind others it could not be taken out again; and who accepts here has those to serve.
+        let ours = (!has(socket, libc::POLLIN)).then(|| self.put_back(&waiting.connection));
+        let Some(Ok(ours)) = ours else { return turns.declined(waiting, None) };
+        if !is_emptied(socket, AT_HOME)
+            && let Ok(first) = listener::accept_now(socket)
+        {
+            if listener::last_peer(&first).map(plain) == inet::local_address(&ours) {
+                [ours, first].into_iter().for_each(reset);
+                return turns.declined(waiting, None);
+            }
+            turns.fetched(first);
+        }
+        self.join(waiting.connection, ours);
+    }
+
+    /// Our end of a new connection in the queue, from the same host as this one.
+    fn put_back(&self, connection: &OwnedFd) -> Result<OwnedFd, i32> {
+        let (own, client) = addresses(connection)?;
+        self.lending.member()?.connect_from(SocketAddr::new(client.ip(), 0), own, CONNECT_LIMIT)
+    }
+
+    fn join(&self, connection: OwnedFd, ours: OwnedFd) {
+        if let Ok(member) = self.lending.member()
+            && let Err(error) = member.connections.join([connection.into(), ours.into()])
+        {
+            log::debug!("a connection that was put back into its queue: {error}");
+        }
+    }
+}
+
+impl Drop for Lender {
+    fn drop(&mut self) {
+        let left = self.lent.turns().leave(self.number);
+        let _ = self.lent.changed.signal();
+        for connection in left {
+            match self.put_back(&connection) {
+                Ok(ours) => self.join(connection, ours),
+                Err(_) => reset(connection),
+            }
+        }
+    }
+}
+
+/// Of a connection that was accepted: its own, and the client's.
+fn addresses(connection: &OwnedFd) -> Result<(SocketAddr, SocketAddr), i32> {
+    let own = inet::local_address(connection).map_err(errno)?;
+    Ok((plain(own), plain(listener::last_peer(connection).map_err(errno)?)))
+}
