@@ -2,6 +2,7 @@
 
 use crate::client::check_hello;
 use crate::dc::home::{Follower, Notify};
+use crate::dc::moving;
 use crate::host::{Host, Program, Served};
 use crate::hosts;
 use crate::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response, Ticket};
@@ -166,6 +167,14 @@ fn converse(
             Request::TakeIn(nodes, credentials) => {
                 let taken = uplink::take_in_all(host, &nodes, &credentials, descriptors);
                 answers.send(&taken.map_or_else(Response::Failed, |()| Response::Done), &[])?;
+            }
+            Request::Move(container, step) => {
+                let done =
+                    host.with_part(&container, |part| moving::step(part, step, &descriptors));
+                // Before the helper goes on: it closes the old socket.
+                drop(descriptors);
+                let (answer, socket) = done.unwrap_or_else(|why| (Response::Failed(why), None));
+                answers.send(&answer, socket.as_ref().map(AsFd::as_fd).as_slice())?;
             }
             plain => {
                 let answer = answer(host, plain).unwrap_or_else(Response::Failed);

@@ -9,6 +9,7 @@
 use crate::managing::{ManageRequest, ManageResponse};
 use crate::uplink::FarNode;
 pub use dvs_container::network::vxlan::Subnet;
+pub use dvs_net::Move;
 pub use dvs_net::messages::Protocol;
 pub use dvs_net::publish::{Publish, Published};
 use dvs_pm::placement::Policy;
@@ -111,6 +112,23 @@ pub enum Request {
     Visit(String, Box<ProgramOptions>),
     /// The program of this connection goes on without it. Answer: `Heard`.
     Detach,
+    /// One step of moving an end of a TCP connection of this container, which this daemon serves itself.
+    Move(String, MoveStep),
+}
+
+/// The steps of a move, in their order. Answer: `Done`, unless another one is said.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveStep {
+    /// To the old node, with the socket beside it: it is to go to this one. Answer: `Moving`.
+    Begin(u16),
+    /// To the new node: it holds the frames. An unused socket of this family (`AF_*`) comes beside the answer.
+    Hold(Move, i32),
+    /// To the old node: it forwards them. Then the connection is taken out of the one socket and put into the other.
+    Redirect(Move),
+    /// To the new node, with the new socket.
+    Release(Move),
+    /// Instead, to the old node with the old socket: the connection stays.
+    Cancel(Move),
 }
 
 /// Daemon to command line.
@@ -148,6 +166,8 @@ pub enum Response {
     Nodes(Vec<NodeInfo>),
     /// To `Token`.
     Token(String),
+    /// To the first step of `Move`.
+    Moving(Move),
 }
 
 /// Why a request failed.

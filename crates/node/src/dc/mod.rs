@@ -17,6 +17,7 @@ pub(crate) mod manager;
 pub(crate) mod member;
 pub(crate) mod messages;
 pub(crate) mod movable_files;
+pub(crate) mod moving;
 pub(crate) mod neighbours;
 pub(crate) mod network;
 pub(crate) mod one_time;

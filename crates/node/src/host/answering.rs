@@ -5,6 +5,7 @@ use crate::dc::member;
 use crate::dc::messages::{Answer, Call, Description, decode, encode, encode_stable};
 use crate::dc::one_time;
 use crate::dc::part::Part;
+use crate::protocol::Failure;
 use crate::{hosts, uplink};
 use dvs_dvk::Message;
 use dvs_sys::clock;
@@ -129,6 +130,23 @@ impl Host {
             Call::Missing(containers) => Answer::Missing(self.shims.missing(self, containers)),
             Call::Join(_) => Answer::Failed("only a container's home may ask to join it".into()),
         }
+    }
+
+    /// Does something with this node's part of a container, wherever its home is.
+    pub(crate) fn with_part<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Part) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if let Ok(Served::Here(home)) = self.home(name) {
+            return work(home.part());
+        }
+        let part = lock(&self.parts).values().find_map(|slot| match slot {
+            PartSlot::Ready(part) if part.description.name == name => Some(Arc::clone(part)),
+            _ => None,
+        });
+        let none = || Failure::new(format!("this daemon itself serves no container called {name}"));
+        work(&*part.ok_or_else(none)?)
     }
 
     fn part_of(&self, dc: u64, home: u16) -> Option<Arc<Part>> {
