@@ -5,6 +5,7 @@
 mod world;
 
 mod hosts;
+mod moving;
 
 use std::io::{ErrorKind, Read};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -57,6 +58,40 @@ fn one_node_holds_ten_thousand_connections_to_another() {
         return println!("SKIPPED: needs 10,100 descriptors for a process (ulimit -Hn)");
     }
     wait(script(&world, &["many.py"])).good();
+    world.nothing_left();
+}
+
+#[test]
+fn ephemeral_ports_run_out_as_in_linux_and_come_back() {
+    let Some(world) = with_scripts() else { return };
+    if !Command::new("sh").args(["-c", "ulimit -n 19000"]).status().unwrap().success() {
+        return println!("SKIPPED: needs 19,000 descriptors for a process (ulimit -Hn)");
+    }
+    wait(script(&world, &["exhausted.py"])).good();
+    world.nothing_left();
+}
+
+#[test]
+fn nobody_waits_for_a_lost_node_at_a_listener_that_was_passed() {
+    let Some(world) = with_scripts() else { return };
+    for (role, said) in [("owner-dies", "EINVAL ok\n"), ("receiver-dies", "[b'x', b'x', b'x']\n")] {
+        let words =
+            ["run", "--nodes=2", "--place=spread", "/usr/bin/python3", "listeners.py", role];
+        let child = spawn(world.dvs(&words));
+        eventually("both have it", || std::fs::remove_file(world.work().join("ready")).is_ok());
+        world.kill_node("n2");
+        let ran = wait(child);
+        assert_eq!((ran.code, ran.out.as_str()), (0, said), "{ran:?}");
+    }
+    world.nothing_left();
+}
+
+#[test]
+fn a_listener_is_passed_a_bounded_number_of_times() {
+    let Some(world) = with_scripts() else { return };
+    let ran =
+        world.run(&["--nodes=2", "--place=spread", "/usr/bin/python3", "listeners.py", "many"]);
+    assert!(ran.out == "256\n" && ran.err.contains("run with --place home"), "{ran:?}");
     world.nothing_left();
 }
 

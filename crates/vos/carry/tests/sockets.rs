@@ -147,6 +147,25 @@ fn a_writer_runs_ahead_of_its_reader_by_a_bounded_amount() {
 }
 
 #[test]
+fn home_keeps_the_rest_of_an_ended_program_and_ends_the_connection_beyond_that() {
+    // The window, a piece that began within it, and `MAX_REST`.
+    const MOST: usize = (64 << 10) + MAX_SOCKET_DATA + (16 << 20);
+    for (more, kept) in [(0, MOST), (1, 0)] {
+        let (pair, (mut parent, child), program) = (nodes(), ends(), Pair::program());
+        let carried = pair.home.exporter().export(AWAY, program, vec![inherited(0, child)]);
+        let Carried::Socket { stream, .. } = carried.unwrap()[0].what else { panic!("a socket") };
+        pair.home.exporter().hold(program);
+        let all = vec![7; MOST + more];
+        let data = |bytes: &[u8]| SocketNote::Data { bytes: bytes.to_vec(), parcel: None };
+        for note in all.chunks(MAX_SOCKET_DATA).map(data).chain([SocketNote::Closed]) {
+            pair.home.deliver(AWAY, CarryMessage::Socket { stream, note });
+        }
+        pair.home.exporter().release(program);
+        assert_eq!(parent.read_to_end(&mut Vec::new()).unwrap(), kept);
+    }
+}
+
+#[test]
 fn the_sockets_of_a_node_are_bounded() {
     let limits = dvs_sys::task::limits(std::process::id()).unwrap();
     let files = limits.iter().find(|limit| limit.0 == libc::RLIMIT_NOFILE);

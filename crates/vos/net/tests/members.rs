@@ -1,4 +1,4 @@
-//! Members in real namespaces: bad frames, lost nodes, and ports that run short.
+//! Members in real namespaces: bad frames, floods, lost nodes, and ports that run short.
 
 mod rig;
 
@@ -26,6 +26,28 @@ fn malformed_and_forged_frames_are_dropped_and_counted() {
     rig.member(1).deliver(2, &mut batch.take());
     let traffic = rig.member(1).traffic();
     assert_eq!((traffic.received, traffic.refused), (1, right.len() as u64 + 2));
+}
+
+#[test]
+fn a_flood_that_no_link_takes_is_limited_dropped_and_counted() {
+    const SIZE: usize = 30_000;
+    let Some(rig) = Rig::new() else { return };
+    let receiver = rig.on(2, || UdpSocket::bind("127.0.0.1:0").unwrap());
+    let sender = rig.on(1, || UdpSocket::bind("127.0.0.1:0").unwrap());
+    sender.connect(receiver.local_addr().unwrap()).unwrap();
+    [&sender, &receiver].into_iter().for_each(|it| it.set_nonblocking(true).unwrap());
+    rig.clog(true);
+    eventually("frames are dropped", || {
+        (0..20).for_each(|_| _ = sender.send(&[0; SIZE]));
+        rig.member(1).traffic().dropped > 0
+    });
+    let kept = rig.member(1).traffic().sent as usize * SIZE;
+    assert!((1..5 << 20).contains(&kept), "{kept} bytes wait");
+    rig.clog(false);
+    eventually("datagrams arrive again", || {
+        let _ = sender.send(b"x");
+        std::iter::from_fn(|| receiver.recv(&mut [0; 2]).ok()).any(|length| length == 1)
+    });
 }
 
 #[test]

@@ -60,7 +60,8 @@ pub enum SocketNote {
         /// It was closed with something unread.
         reset: bool,
     },
-    /// Away to home: a signal has ended the program.
+    /// Away to home: a signal has ended the program. Its end is shown at once, and not when the personality has
+    /// lost patience with the reader.
     Killed,
     /// The sender has forgotten it; away, nobody has the socket any more.
     Closed,

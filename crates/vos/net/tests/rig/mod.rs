@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -67,6 +67,11 @@ impl Rig {
     /// Asks the server for a block of ports in the name of a node.
     pub fn grants_block(&self, node: u16, block: u8) -> bool {
         Link { node, hub: Arc::clone(&self.hub) }.ask(&Ask::Lease(block)) == Ok(Answer::Done)
+    }
+
+    /// Has all links take no frames, or take them again.
+    pub fn clog(&self, clogged: bool) {
+        self.hub.clogged.store(clogged, Ordering::SeqCst);
     }
 
     /// How many sockets the server knows.
@@ -150,6 +155,7 @@ struct Hub {
     plugs: OnceLock<Vec<Plug>>,
     askers: Mutex<HashMap<u64, Sender<Answer>>>,
     next: AtomicU64,
+    clogged: AtomicBool,
 }
 
 impl Hub {
@@ -200,10 +206,14 @@ impl Transport for Link {
     }
 
     fn send(&self, node: u16, frames: Vec<u8>) -> Result<(), SendError> {
+        if self.hub.clogged.load(Ordering::SeqCst) {
+            return Err(SendError::Full(frames));
+        }
         self.hub.plug(node).cable.send((self.node, frames)).map_err(|_| SendError::Gone)
     }
 
     fn send_within(&self, node: u16, frames: Vec<u8>, _: Duration) -> Result<(), SendError> {
+        eventually("the link takes frames", || !self.hub.clogged.load(Ordering::SeqCst));
         self.send(node, frames)
     }
 }
