@@ -466,6 +466,12 @@ pub fn set_length(fd: BorrowedFd<'_>, length: u64) -> Result<()> {
 /// # Errors
 /// As `chmod(2)`; `EOPNOTSUPP` for symbolic links.
 pub fn set_mode(fd: BorrowedFd<'_>, mode: u32) -> Result<()> {
+    // The way through `/proc` takes several times as long, and only `O_PATH` needs it.
+    // SAFETY: integers only.
+    match check("fchmod", i64::from(unsafe { libc::fchmod(fd.as_raw_fd(), mode & 0o7777) })) {
+        Err(error) if error.errno == libc::EBADF => {}
+        done => return done.map(drop),
+    }
     // SAFETY: the link's path is NUL-terminated and lives through the call.
     check("chmod", i64::from(unsafe { libc::chmod(Link::of(fd).as_ptr(), mode & 0o7777) }))
         .map(drop)
@@ -640,10 +646,19 @@ pub fn get_xattr(fd: BorrowedFd<'_>, name: &CStr, limit: usize) -> Result<Vec<u8
 /// As `listxattr(2)`.
 pub fn list_xattrs(fd: BorrowedFd<'_>, limit: usize) -> Result<Vec<u8>> {
     let mut names = vec![0_u8; limit];
-    // SAFETY: the path is NUL-terminated, the buffer is writable for its length.
-    let length =
-        unsafe { libc::listxattr(Link::of(fd).as_ptr(), names.as_mut_ptr().cast(), names.len()) };
-    names.truncate(check("listxattr", length as i64)? as usize);
+    let (room, size) = (names.as_mut_ptr().cast(), names.len());
+    // SAFETY: the buffer is writable for its length.
+    let length = match check("flistxattr", unsafe { libc::flistxattr(fd.as_raw_fd(), room, size) }
+        as i64)
+    {
+        // As in `set_mode`.
+        Err(error) if error.errno == libc::EBADF => {
+            // SAFETY: the same, and the path is NUL-terminated.
+            check("listxattr", unsafe { libc::listxattr(Link::of(fd).as_ptr(), room, size) } as i64)
+        }
+        length => length,
+    };
+    names.truncate(length? as usize);
     Ok(names)
 }
 

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 /// A call that is missing here shows with the next one; a sync that is missing does not count.
-const TRAPPED: [libc::c_long; 19] = [
+const TRAPPED: [libc::c_long; 20] = [
     libc::SYS_openat,
     libc::SYS_mkdirat,
     libc::SYS_mknodat,
@@ -40,6 +40,7 @@ const TRAPPED: [libc::c_long; 19] = [
     libc::SYS_renameat,
     libc::SYS_renameat2,
     libc::SYS_chmod,
+    libc::SYS_fchmod,
     libc::SYS_fchownat,
     libc::SYS_utimensat,
     libc::SYS_setxattr,
