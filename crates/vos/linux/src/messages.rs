@@ -238,6 +238,8 @@ pub enum Note {
         order: u32,
         /// Answer with [`Note::Delivered`] when the program has it.
         confirm: bool,
+        /// It has passed the ghost by, and its sender waits.
+        direct: bool,
     },
     /// A stop signal of terminals is pending at the ghost: would the program stop by default?
     /// Answered by [`Note::StopAnswer`].
@@ -301,6 +303,8 @@ pub enum Note {
         placement: Placement,
         /// The signal.
         signal: i32,
+        /// As in [`Note::Signal`].
+        direct: bool,
     },
     /// A program of the sending node shares something.
     Shares(Thing),

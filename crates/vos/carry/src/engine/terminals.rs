@@ -74,7 +74,7 @@ pub(crate) struct StandIn {
     /// Programs on further nodes that have been asked whether they wait for what was typed, and whether
     /// the question was relayed to here, too.
     asked: (usize, bool),
-    /// Since when a program of this node wants single keys.
+    /// Since when a program of this node wants single keys, and was not seen to wait for one.
     keys_since: Option<Instant>,
 }
 
@@ -162,6 +162,12 @@ impl Engine {
         let waited = device.zip(host).map_or(0, |(device, host)| host.wanted(device));
         let wanted = if waited > 0 { waited } else { polled };
         self.locked(|state, effects| {
+            // It may be about to end because of this key, and what follows is the shell's.
+            if let Some(stand_in) =
+                state.away.terminals.get_mut(&(home, stream)).filter(|_| waited > 0)
+            {
+                stand_in.keys_since = stand_in.keys_since.map(|_| Instant::now());
+            }
             if wanted > 0 || !device.is_some_and(|device| state.home_ask_further(device, effects)) {
                 effects.post(home, CarryMessage::TerminalWanted { stream, wanted, relayed });
             } else if let Some(stand_in) = state.away.terminals.get_mut(&(home, stream)) {

@@ -9,6 +9,8 @@ pub const MAX_SIBLINGS: usize = 64;
 /// The end of a program that was told to end waits for so many ticks until its output is taken. Natively it may have
 /// been waiting for room, and who has sent the signal waits for its end without reading.
 pub const DRAIN_TICKS: u8 = 4;
+/// The same after `SIGKILL`, whose sender expects no delay: one whole tick, for output that nothing holds up.
+pub const KILLED_TICKS: u8 = 1;
 
 /// A trapped call, by the number that the kernel gave its notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -398,7 +400,8 @@ impl Home {
             State::Ghost => {
                 entry.state = State::Draining { status };
                 if libc::WIFSIGNALED(status) {
-                    entry.patience = Some(DRAIN_TICKS);
+                    entry.patience =
+                        Some(if status == KILLED { KILLED_TICKS } else { DRAIN_TICKS });
                 }
                 vec![Command::Drain(placement)]
             }
@@ -514,7 +517,7 @@ mod tests {
 
     #[test]
     fn only_who_was_told_to_end_does_not_wait_for_a_reader_for_ever() {
-        for (status, signalled) in [(0, false), (0, true), (libc::SIGTERM, false)] {
+        for (status, signalled) in [(0, false), (0, true), (libc::SIGTERM, false), (KILLED, true)] {
             let (mut home, placement) = (Home::new(1), Placement(1));
             exec(&mut home, 50, 50, 1);
             home.step(Event::Prepared(placement));
@@ -525,7 +528,8 @@ mod tests {
             }
             let bounded = signalled || status != 0;
             assert_eq!(home.waits(), bounded);
-            (0..DRAIN_TICKS).for_each(|_| assert_eq!(home.step(Event::Tick), vec![]));
+            let ticks = if status == KILLED { KILLED_TICKS } else { DRAIN_TICKS };
+            (0..ticks).for_each(|_| assert_eq!(home.step(Event::Tick), vec![]));
             let finish = vec![Command::Finish { pid: 50, status }];
             let (last, drained) = (home.step(Event::Tick), home.step(Event::Drained(placement)));
             assert_eq!((last, drained), if bounded { (finish, vec![]) } else { (vec![], finish) });

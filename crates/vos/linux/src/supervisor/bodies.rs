@@ -32,6 +32,7 @@ pub(crate) struct TakenSignal {
     pub(crate) terminal: bool,
     pub(crate) order: u32,
     pub(crate) confirm: bool,
+    pub(crate) direct: bool,
 }
 
 /// One placed program.
@@ -365,19 +366,19 @@ impl Personality {
 
     /// A ghost took a signal: the program gets it.
     pub(crate) fn deliver(self: &Arc<Self>, key: Key, taken: TakenSignal) {
-        let TakenSignal { signal, sender, terminal, order, confirm } = taken;
+        let TakenSignal { signal, sender, terminal, order, confirm, direct } = taken;
         let personality = Arc::clone(self);
         let done = move || {
             if confirm {
                 let placement = key.placement;
-                personality.post(key.home, &Note::Delivered { placement, signal });
+                personality.post(key.home, &Note::Delivered { placement, signal, direct });
             }
         };
         let body = {
             let mut bodies = self.bodies.lock().unwrap();
             bodies.by_key.get_mut(&key).map(|body| {
                 let bit = 1_u64 << ((signal - 1) & 63);
-                let got = !terminal && body.got_with_group & bit != 0;
+                let got = !terminal && !direct && body.got_with_group & bit != 0;
                 if got {
                     body.got_with_group &= !bit;
                 }

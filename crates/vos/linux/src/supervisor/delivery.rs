@@ -8,11 +8,11 @@
 //! locks and ports.
 
 use super::Personality;
+use super::reception::MAX_RECEIVERS;
 use crate::core::Placement;
 use crate::core::holds::LONGEST;
 use crate::messages::Note;
 use dvs_container::launch::SignalSender;
-use dvs_sys::ghost::DOORBELL;
 use dvs_sys::process::pidfd_send_signal;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskStatus};
@@ -21,10 +21,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+/// Most senders that wait. Further ones go on at once, so that a cut link leaves threads for other calls.
+const MAX_AWAITED: usize = MAX_RECEIVERS / 2;
+/// The kernel's `SIGRTMIN`.
+const FIRST_REAL_TIME: i32 = 32;
+
 /// A signal on its way: the program's node, its placement, and the signal.
 type Sent = (u16, Placement, i32);
 
-/// Signals whose senders wait: no more than there are threads that serve calls.
+/// Signals whose senders wait.
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
     /// In the order in which they were sent, each with a number of its own.
@@ -34,16 +39,25 @@ pub(crate) struct Awaited {
 }
 
 impl Awaited {
-    /// Calls `post`, and waits until that signal is delivered. False: it was not within `limit`.
+    /// Calls `post`, and waits until that signal is delivered. False: it was not within `limit`, or too many wait.
     fn send(&self, signal: Sent, limit: Duration, post: impl FnOnce()) -> bool {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        self.sent.lock().unwrap().push((number, signal));
+        let mut sent = self.sent.lock().unwrap();
+        let has_room = sent.len() < MAX_AWAITED;
+        sent.extend(has_room.then_some((number, signal)));
+        drop(sent);
         post();
         let waits = |sent: &mut Vec<(u64, Sent)>| sent.iter().any(|it| it.0 == number);
         let (mut sent, waited) =
             self.delivered.wait_timeout_while(self.sent.lock().unwrap(), limit, waits).unwrap();
         sent.retain(|it| it.0 != number);
-        !waited.timed_out()
+        has_room && !waited.timed_out()
+    }
+
+    /// A node's programs are gone, and their ghosts end.
+    pub(crate) fn node_lost(&self, node: u16) {
+        self.sent.lock().unwrap().retain(|(_, signal)| signal.0 != node);
+        self.delivered.notify_all();
     }
 
     /// A node says that a program has a signal.
@@ -56,10 +70,11 @@ impl Awaited {
     }
 }
 
-/// Whether a ghost has no part in a signal. It stops and goes on with its program, and looks at its terminal's size.
+/// Whether a ghost has no part in a signal. It stops and goes on with its program, and looks at its terminal's size;
+/// and real-time signals keep their order with those of `sigqueue`, which it passes on.
 pub(super) fn passes_ghost(signal: i32) -> bool {
     use libc::{SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGWINCH};
-    (1..DOORBELL).contains(&signal)
+    (1..FIRST_REAL_TIME).contains(&signal)
         && !matches!(signal, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU | SIGCONT | SIGWINCH)
 }
 
@@ -114,8 +129,15 @@ impl Personality {
             return false;
         };
         self.note_told_to_end(pid, signal);
-        let note =
-            Note::Signal { placement, signal, sender, terminal: false, order: 0, confirm: true };
+        let note = Note::Signal {
+            placement,
+            signal,
+            sender,
+            terminal: false,
+            order: 0,
+            confirm: true,
+            direct: true,
+        };
         let limit = Duration::from_millis(LONGEST);
         let post = || self.post(node, &note);
         if !self.awaited.send((node, placement, signal), limit, post) && signal == libc::SIGKILL {
@@ -144,6 +166,16 @@ mod tests {
         });
         assert!(delivered);
         assert!(!awaited.send(own, Duration::ZERO, || {}));
+        assert!(awaited.send(own, LONG, || awaited.node_lost(2)));
         assert!(awaited.sent.lock().unwrap().is_empty());
+    }
+
+    #[test]
+    fn beyond_the_bound_a_signal_is_sent_without_waiting() {
+        let (awaited, own) = (Awaited::default(), (2, Placement(7), libc::SIGUSR1));
+        awaited.sent.lock().unwrap().resize(MAX_AWAITED, (u64::MAX, own));
+        let mut posted = false;
+        assert!(!awaited.send(own, LONG, || posted = true));
+        assert!(posted);
     }
 }

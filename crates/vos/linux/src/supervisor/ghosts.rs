@@ -343,7 +343,15 @@ impl Personality {
         let target = self.home.lock().unwrap().ghost(pid);
         if let Some((node, placement)) = target {
             let confirm = self.holds.lock().unwrap().expects(placement, signal);
-            let note = |order| Note::Signal { placement, signal, sender, terminal, order, confirm };
+            let note = |order| Note::Signal {
+                placement,
+                signal,
+                sender,
+                terminal,
+                order,
+                confirm,
+                direct: false,
+            };
             if matches!(signal, libc::SIGSTOP | libc::SIGCONT) {
                 // Posted under the lock, so that orders arrive in the order of their numbers.
                 let mut ghosts = self.ghosts.lock().unwrap();

@@ -334,6 +334,7 @@ impl Personality {
         self.sharing.lock().unwrap().node_lost(node);
         self.offers.lock().unwrap().node_lost(node);
         self.branches.lock().unwrap().node_lost(node);
+        self.awaited.node_lost(node);
         self.carry.node_gone(node);
         self.home_event(Event::NodeLost(node));
         self.away_event(crate::core::away::Event::HomeLost(node));

@@ -105,9 +105,9 @@ impl Personality {
             Note::Acknowledge(placement) => {
                 self.away_event(away::Event::Acknowledged(key(placement)));
             }
-            Note::Signal { placement, signal, sender, terminal, order, confirm } => {
+            Note::Signal { placement, signal, sender, terminal, order, confirm, direct } => {
                 if (1..=64).contains(&signal) {
-                    let taken = TakenSignal { signal, sender, terminal, order, confirm };
+                    let taken = TakenSignal { signal, sender, terminal, order, confirm, direct };
                     self.deliver(key(placement), taken);
                 }
             }
@@ -144,8 +144,10 @@ impl Personality {
                     self.mirror(placement, libc::SIGCONT, order);
                 }
             }
-            Note::Delivered { placement, signal } => {
+            Note::Delivered { placement, signal, direct: true } => {
                 self.awaited.delivered((from, placement, signal));
+            }
+            Note::Delivered { placement, signal, direct: false } => {
                 if self.runs_on(placement, from) {
                     self.release_streams(|holds| holds.delivered(placement, signal));
                 }

@@ -184,7 +184,9 @@ impl Personality {
             if !may_signal(sender.uid, self.users_of(&status)) {
                 return libc::EPERM;
             }
-            if self.deliver_now(pid, signal, sender) {
+            // Whether root may signal others the kernel decides, by its capabilities.
+            let is_own = <[u32; 2]>::from(self.users_of(&status)).contains(&sender.uid);
+            if is_own && self.deliver_now(pid, signal, sender) {
                 return 0;
             }
             self.stop_after(pid, signal, sender);
