@@ -114,7 +114,7 @@ impl StandIn {
             match note {
                 Some(Note::Offer { own, client }) => self.offer(own, client),
                 Some(Note::Ask(number, Question::IsOpen)) => {
-                    _ = self.line.say(Note::Answer(number, 0))
+                    _ = self.line.say(Note::Answer(number, 0));
                 }
                 Some(Note::Answer(number, errno)) => _ = self.answers.try_send((number, errno)),
                 Some(_) => return Err(Ended),
