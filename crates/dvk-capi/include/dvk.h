@@ -94,9 +94,11 @@ enum dvk_rights {
 int dvk_permit(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who,
                uint32_t rights);
 int dvk_forget(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who);
-int dvk_end(const dvk_endpoint *endpoint, const dvk_address *of); /* dvk_close is still needed */
+/* Its owner's dvk_close is still needed, and until then it keeps its name. */
+int dvk_end(const dvk_endpoint *endpoint, const dvk_address *of);
 
-/* After dvk_cancel, the threads that are covered wait no more: they get DVK_CANCELLED. */
+/* After dvk_cancel, the threads that are covered wait no more: they get DVK_CANCELLED. Ending and
+ * closing a stream are not cancelled. */
 int dvk_cancellation_new(dvk_cancellation **cancellation);
 void dvk_cover(const dvk_cancellation *cancellation); /* this thread, from now on; NULL: by none */
 int dvk_cancel(const dvk_cancellation *cancellation); /* for good; not from a signal handler */

@@ -198,7 +198,7 @@ impl ByteStream {
         endpoint.set_handler(move |message| take(&state, &own, &to, message));
         // Never answered while the other end lives; whatever ends the call ends the stream.
         let state: Weak<Mutex<State>> = Arc::downgrade(&shared);
-        endpoint.call_with(Lane::Bulk, &to, WATCH.to_vec(), FOR_EVER, move |_| {
+        endpoint.call_soon(Lane::Bulk, to, WATCH.to_vec(), FOR_EVER, move || {
             if let Some(state) = state.upgrade() {
                 change(&state, |state| state.end.lose());
             }

@@ -617,8 +617,8 @@ impl DcShared {
         }
         let (Some(client), Ok(registry)) = (self.client, self.registry(shared)) else { return };
         let Ok(body) = postcard::to_stdvec(&request) else { return };
-        // If it cannot be sent the node is gone, or will be: the registry forgets the name then.
-        self.borrow(shared, client).call_with(Lane::Small, &registry, body, BIND, drop);
+        // If it cannot be sent at all the node is gone, or will be: the registry forgets the name then.
+        self.borrow(shared, client).call_soon(Lane::Small, registry, body, BIND, || {});
     }
 
     pub(crate) fn stale(&self, address: &Address) {

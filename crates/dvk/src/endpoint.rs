@@ -230,6 +230,31 @@ impl Endpoint {
         }
     }
 
+    /// Calls now, or as soon as there is room, without waiting; `then` hears that the call is over, however.
+    pub(crate) fn call_soon(
+        &self,
+        lane: Lane,
+        to: Address,
+        body: Vec<u8>,
+        timeout: Duration,
+        then: impl FnOnce() + Send + 'static,
+    ) {
+        // A call that is never answered must not keep an endpoint from ending; a borrowed one has no other holder.
+        let (this, borrowed) =
+            (Arc::downgrade(&self.inner), (!self.inner.owned).then(|| self.clone()));
+        self.call_with(lane, &to, body.clone(), timeout, move |answer| {
+            let (Err(CallError::Busy { .. }), Some(inner)) = (answer, this.upgrade()) else {
+                drop(borrowed);
+                return then();
+            };
+            let this = Endpoint { inner };
+            let shared = Arc::clone(this.port().shared());
+            shared
+                .timer
+                .set(shared.deadline(AGAIN), move || this.call_soon(lane, to, body, timeout, then));
+        });
+    }
+
     /// Sends a request of async code as soon as there is room, as a thread does; `body` is asked at each
     /// try. What comes back waits for the answer.
     pub(crate) async fn begin_call(
@@ -447,5 +472,28 @@ fn begin_waiting(
         }
         (outgoing, waiter) = (refused.outgoing, refused.waiter);
         port.wait_for_room(deadline);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::DcId;
+    use crate::{Node, NodeConfig};
+
+    #[test]
+    fn a_call_that_finds_no_room_is_made_when_there_is_some() {
+        const LONG: Duration = Duration::from_secs(30);
+        let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+        let dc = node.dc(DcId(4), 1);
+        let (server, client) = (dc.endpoint().unwrap(), dc.endpoint().unwrap());
+        let to = server.address();
+        let posted = (0..).take_while(|_| client.post(&to, Vec::new()).is_ok()).count();
+        let (over, heard) = std::sync::mpsc::channel();
+        client.call_soon(Lane::Small, to, vec![7], LONG, move || over.send(()).unwrap());
+        assert!(heard.try_recv().is_err());
+        (0..posted).for_each(|_| drop(server.receive(LONG).unwrap()));
+        assert_eq!(server.receive(LONG).unwrap().body, [7]);
+        heard.recv_timeout(LONG).unwrap();
     }
 }
