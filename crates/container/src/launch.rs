@@ -324,9 +324,6 @@ pub enum Repetition {
 pub enum SocketRequest {
     /// Of TCP in this family (`AF_*`), in no connection.
     Tcp(i32),
-    /// Several of these, in a network namespace where every address is local and no program is: that of the socket
-    /// that is passed, or a new one.
-    Apart(i32),
     /// Connected to a program's unix socket, whose program sees `client`. `EAGAIN`: too many wait there.
     Connected {
         /// `SOCK_*`.
@@ -373,6 +370,9 @@ pub enum SocketRequest {
         /// Whom the program sees.
         owner: SocketOwner,
     },
+    /// Several as `Tcp` makes one, in a network namespace where every address is local and no program is: that of the socket
+    /// that is passed, or a new one.
+    Apart(i32),
 }
 
 /// Whom `SO_PEERCRED` shows, in the container's numbers.

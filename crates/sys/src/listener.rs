@@ -69,6 +69,31 @@ pub fn listens(socket: &impl AsFd) -> bool {
     get(socket, libc::SOL_SOCKET, libc::SO_ACCEPTCONN) == Ok(1_i32)
 }
 
+/// Calls `connect` while connections get into a listener's queue without a first byte, whatever `TCP_DEFER_ACCEPT` says.
+pub fn without_deferring<T>(listener: &impl AsFd, connect: impl FnOnce() -> T) -> T {
+    let option = (libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT);
+    let deferred = get(listener, option.0, option.1).ok().filter(|seconds: &i32| *seconds != 0);
+    let Some(seconds) = deferred else { return connect() };
+    // Neither fails where the option could be read.
+    let _ = set(listener, option, 0_i32, "setsockopt");
+    let done = connect();
+    let _ = set(listener, option, seconds, "setsockopt");
+    done
+}
+
+/// Takes from an accepted connection what it has inherited for a program's way of reading and writing, and would hold
+/// up who passes its bytes on.
+///
+/// # Errors
+/// As setsockopt(2).
+pub fn make_plain(connection: &impl AsFd) -> Result<()> {
+    for option in [libc::SO_RCVTIMEO, libc::SO_SNDTIMEO] {
+        set(connection, (libc::SOL_SOCKET, option), Value::default(), "setsockopt")?;
+    }
+    set(connection, (libc::SOL_SOCKET, libc::SO_RCVLOWAT), 1_i32, "setsockopt")?;
+    set(connection, (libc::IPPROTO_TCP, libc::TCP_CORK), 0_i32, "setsockopt")
+}
+
 /// Whom a TCP socket is connected to, or was until its connection ended (`SO_PEERNAME`).
 ///
 /// # Errors
@@ -181,5 +206,23 @@ mod tests {
         assert_ne!(options(&other), options(&listener));
         set_options(&other, &options(&listener)).unwrap();
         assert_eq!(options(&other), options(&listener));
+    }
+
+    #[test]
+    fn a_silent_client_gets_past_deferring_and_loses_what_it_inherits() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let deferring = (libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT);
+        set(&server, deferring, 600_i32, "").unwrap();
+        set(&server, (libc::IPPROTO_TCP, libc::TCP_CORK), 1_i32, "").unwrap();
+        let seconds = || get::<i32>(&server, deferring.0, deferring.1).unwrap();
+        let (before, address) = (seconds(), server.local_addr().unwrap());
+        let _client = without_deferring(&server, || std::net::TcpStream::connect(address)).unwrap();
+        assert_eq!(seconds(), before);
+        assert!(crate::descriptor::wait_readable(server.as_fd(), Some(30_000)).unwrap());
+        let connection = server.accept().unwrap().0;
+        connection.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        make_plain(&connection).unwrap();
+        assert_eq!(connection.read_timeout().unwrap(), None);
+        assert_eq!(get(&connection, libc::IPPROTO_TCP, libc::TCP_CORK), Ok(0_i32));
     }
 }

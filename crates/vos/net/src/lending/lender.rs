@@ -156,7 +156,7 @@ impl Lender {
         if !turns.may_fetch() {
             return;
         }
-        match listener::accept_now(&self.lent.socket) {
+        match take_out(&self.lent.socket) {
             Ok(connection) => turns.fetched(connection),
             Err(error) if error.errno == libc::EAGAIN => {}
             Err(error) => {
@@ -202,7 +202,7 @@ impl Lender {
         let ours = (!has(socket, libc::POLLIN)).then(|| self.put_back(&waiting.connection));
         let Some(Ok(ours)) = ours else { return turns.declined(waiting, None) };
         if !is_emptied(socket, AT_HOME)
-            && let Ok(first) = listener::accept_now(socket)
+            && let Ok(first) = take_out(socket)
         {
             if listener::last_peer(&first).map(plain) == inet::local_address(&ours) {
                 [ours, first].into_iter().for_each(reset);
@@ -216,7 +216,10 @@ impl Lender {
     /// Our end of a new connection in the queue, from the same host as this one.
     fn put_back(&self, connection: &OwnedFd) -> Result<OwnedFd, i32> {
         let (own, client) = addresses(connection)?;
-        self.lending.member()?.connect_from(SocketAddr::new(client.ip(), 0), own, CONNECT_LIMIT)
+        let (member, from) = (self.lending.member()?, SocketAddr::new(client.ip(), 0));
+        listener::without_deferring(&self.lent.socket, || {
+            member.connect_from(from, own, CONNECT_LIMIT)
+        })
     }
 
     fn join(&self, connection: OwnedFd, ours: OwnedFd) {
@@ -239,6 +242,15 @@ impl Drop for Lender {
             }
         }
     }
+}
+
+/// The first connection of a queue, for us to pass its bytes on.
+fn take_out(socket: &OwnedFd) -> dvs_sys::error::Result<OwnedFd> {
+    let connection = listener::accept_now(socket)?;
+    if let Err(error) = listener::make_plain(&connection) {
+        log::debug!("a connection keeps the options of its listener: {error}");
+    }
+    Ok(connection)
 }
 
 /// Of a connection that was accepted: its own, and the client's.

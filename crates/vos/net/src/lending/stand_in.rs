@@ -50,9 +50,18 @@ impl Lending {
         let (origin, lending) = (passed.origin, Arc::clone(self));
         tables.borrowed.insert(cookie, Borrowed { origin, line: Arc::clone(&line), watch });
         drop(tables);
-        let unused = Default::default();
-        let mut it =
-            StandIn { lending, cookie, node: origin.0, line, answers, finder, beside, unused };
+        let (unused, has_listened) = (Default::default(), passed.listens);
+        let mut it = StandIn {
+            lending,
+            cookie,
+            node: origin.0,
+            line,
+            answers,
+            finder,
+            beside,
+            unused,
+            has_listened,
+        };
         opening.attach(carried, 0)?;
         spawn("net-stand-in", move || _ = it.serve())?;
         Ok(socket)
@@ -100,6 +109,7 @@ struct StandIn {
     beside: OwnedFd,
     /// More of them, for connections by IPv4 and by IPv6.
     unused: [Vec<OwnedFd>; 2],
+    has_listened: bool,
 }
 
 impl StandIn {
@@ -144,27 +154,31 @@ impl StandIn {
 
     /// Our end of a new connection in its queue.
     fn put(&mut self, copy: &OwnedFd, own: SocketAddr, client: SocketAddr) -> Result<OwnedFd, i32> {
-        if !listener::listens(copy) {
-            // Somebody else who has the socket has let it listen.
+        // Somebody else who has the socket has let it listen. One that was shut down here stays so.
+        if !self.has_listened && !listener::listens(copy) {
             inet::listen(copy, BACKLOG).map_err(errno)?;
         }
+        self.has_listened = true;
         let unused = &mut self.unused[usize::from(own.is_ipv6())];
         if unused.is_empty() {
             let family = inet::family_of(own.ip());
             *unused = self.lending.ground.apart(family, Some(self.beside.as_fd()))?;
         }
         let ours = unused.pop().ok_or(libc::EPROTO)?;
-        inet::connect_as(&ours, client, own, CONNECT_LIMIT).map_err(errno)?;
+        listener::without_deferring(copy, || inet::connect_as(&ours, client, own, CONNECT_LIMIT))
+            .map_err(errno)?;
         Ok(ours)
     }
 
     /// What becomes of it.
     fn watch(&self, copy: &OwnedFd, ours: OwnedFd) -> Note {
-        if !is_emptied(copy, OFFERED)
-            && let Ok(taken_back) = listener::accept_now(copy)
-        {
-            [ours, taken_back].into_iter().for_each(reset);
-            return Note::Declined;
+        if !is_emptied(copy, OFFERED) {
+            let taken_back = listener::accept_now(copy);
+            // After another error it is still in the queue, dead: a program may meet it there, but no client is lost.
+            if !taken_back.as_ref().is_err_and(|error| error.errno == libc::EAGAIN) {
+                [ours].into_iter().chain(taken_back).for_each(reset);
+                return Note::Declined;
+            }
         }
         let ours = without_delay(ours).into();
         let lent = self.lending.streams().and_then(|streams| streams.lend(self.node, ours, 0));

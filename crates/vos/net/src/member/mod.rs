@@ -144,6 +144,8 @@ struct Claim {
     listens: bool,
     /// Claims whose outcome the kernel has not told yet; until then the socket may look unbound.
     settling: u32,
+    /// The kernel has bound it to this port.
+    bound: bool,
 }
 
 #[derive(Default)]
@@ -167,8 +169,9 @@ impl Claims {
             }
         }
         self.by_port.entry(Claims::port_of(&binding)).or_default().insert(socket);
-        let claim = Claim { binding, listens: false, settling: 0 };
+        let claim = Claim { binding, listens: false, settling: 0, bound: false };
         let claim = self.by_socket.entry(socket).or_insert(claim);
+        claim.bound &= Claims::port_of(&claim.binding) == Claims::port_of(&binding);
         claim.binding = binding;
         claim
     }
@@ -533,8 +536,9 @@ impl Sockets for Member {
         let mut claims = self.claims.lock().unwrap();
         let Some(claim) = claims.by_socket.get_mut(&socket) else { return };
         claim.settling = claim.settling.saturating_sub(1);
-        // A socket that listens already keeps what it has.
-        if !done && claim.settling == 0 && !claim.listens {
+        claim.bound |= done;
+        // A socket that is bound or listens already keeps what it has.
+        if !claim.bound && claim.settling == 0 && !claim.listens {
             claims.remove(socket);
             drop(claims);
             self.transport.tell(&Ask::Release { socket });
