@@ -56,13 +56,13 @@ fn position(position: Position) -> dvs_carry::Position {
 }
 
 impl RemoteDescription for Description {
-    fn read(&self, _call: CallId, at: Position, length: u32) -> Result<Moved<Vec<u8>>, i32> {
+    fn read(&self, at: Position, length: u32) -> Result<Moved<Vec<u8>>, i32> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let (what, position) = self.shared.read(position(at), length)?;
         Ok(Moved { what, position })
     }
 
-    fn write(&self, _call: CallId, at: Position, data: &[u8]) -> Result<Moved<u32>, i32> {
+    fn write(&self, at: Position, data: &[u8]) -> Result<Moved<u32>, i32> {
         let (written, position) = self.shared.write(position(at), data)?;
         Ok(Moved { what: u32::try_from(written).unwrap_or(u32::MAX), position })
     }

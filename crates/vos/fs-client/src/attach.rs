@@ -56,17 +56,17 @@ pub struct Wake {
 
 /// An open file description on another node. Errors are errno values, positive.
 pub trait RemoteDescription: Send + Sync {
-    /// Reads at most `length` bytes. May block until [`Self::interrupt`] names `call`; then `EINTR`.
+    /// Reads at most `length` bytes of a file. No signal interrupts that.
     ///
     /// # Errors
     /// errno.
-    fn read(&self, call: CallId, position: Position, length: u32) -> Result<Moved<Vec<u8>>, i32>;
+    fn read(&self, position: Position, length: u32) -> Result<Moved<Vec<u8>>, i32>;
 
-    /// Writes. May block until [`Self::interrupt`] names `call`; then `EINTR`.
+    /// Writes to a file, likewise.
     ///
     /// # Errors
     /// errno.
-    fn write(&self, call: CallId, position: Position, data: &[u8]) -> Result<Moved<u32>, i32>;
+    fn write(&self, position: Position, data: &[u8]) -> Result<Moved<u32>, i32>;
 
     /// The local file's own offset after a read or write that the kernel will be told of next; unless
     /// the program seeks, it stays there until the next one.
@@ -278,10 +278,10 @@ mod tests {
     struct Nothing;
 
     impl RemoteDescription for Nothing {
-        fn read(&self, _: CallId, _: Position, _: u32) -> Result<Moved<Vec<u8>>, i32> {
+        fn read(&self, _: Position, _: u32) -> Result<Moved<Vec<u8>>, i32> {
             Err(libc::EIO)
         }
-        fn write(&self, _: CallId, _: Position, _: &[u8]) -> Result<Moved<u32>, i32> {
+        fn write(&self, _: Position, _: &[u8]) -> Result<Moved<u32>, i32> {
             Err(libc::EIO)
         }
         fn attributes(&self) -> Result<Attributes, i32> {

@@ -49,7 +49,7 @@ fn seek(file: &mut File, position: Position) -> Result<(), i32> {
 struct View(Arc<Home>);
 
 impl RemoteDescription for View {
-    fn read(&self, _: CallId, position: Position, length: u32) -> Result<Moved<Vec<u8>>, i32> {
+    fn read(&self, position: Position, length: u32) -> Result<Moved<Vec<u8>>, i32> {
         let mut file = self.0.file.lock().unwrap();
         seek(&mut file, position)?;
         let mut what = vec![0; length as usize];
@@ -59,7 +59,7 @@ impl RemoteDescription for View {
         Ok(Moved { what, position })
     }
 
-    fn write(&self, _: CallId, position: Position, data: &[u8]) -> Result<Moved<u32>, i32> {
+    fn write(&self, position: Position, data: &[u8]) -> Result<Moved<u32>, i32> {
         let mut file = self.0.file.lock().unwrap();
         seek(&mut file, position)?;
         let count = file.write(data).map_err(|error| errno(&error))?;
@@ -309,7 +309,15 @@ struct Blocking {
 }
 
 impl RemoteDescription for Blocking {
-    fn read(&self, call: CallId, _: Position, _: u32) -> Result<Moved<Vec<u8>>, i32> {
+    fn is_stream(&self) -> bool {
+        true
+    }
+
+    fn read(&self, _: Position, _: u32) -> Result<Moved<Vec<u8>>, i32> {
+        Err(libc::ESPIPE)
+    }
+
+    fn receive(&self, call: CallId, _: u32, _: bool) -> Result<Vec<u8>, i32> {
         self.reading.fetch_add(1, Ordering::Relaxed);
         let set = self.interrupted.lock().unwrap();
         let (set, _) = self
@@ -319,10 +327,10 @@ impl RemoteDescription for Blocking {
         if set.contains(&call) {
             return Err(libc::EINTR);
         }
-        Ok(Moved { what: Vec::new(), position: 0 })
+        Ok(Vec::new())
     }
 
-    fn write(&self, _: CallId, _: Position, _: &[u8]) -> Result<Moved<u32>, i32> {
+    fn write(&self, _: Position, _: &[u8]) -> Result<Moved<u32>, i32> {
         Err(libc::EBADF)
     }
 

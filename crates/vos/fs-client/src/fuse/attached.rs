@@ -287,10 +287,10 @@ impl Session {
         length: u32,
     ) -> Served {
         let (session, pid) = (Arc::clone(self), h.pid);
-        self.on_description(device, h, file, false, move |file, call, _| {
+        self.on_description(device, h, file, false, move |file, _, _| {
             let position =
                 file.position(offset, || for_pages || session.hooks.names_offset(pid, false));
-            let mut moved = file.description.read(call, position, length)?;
+            let mut moved = file.description.read(position, length)?;
             moved.what.truncate(length as usize);
             file.advance(position, offset, moved.what.len() as u64);
             Ok(moved.what)
@@ -308,7 +308,7 @@ impl Session {
         let data = data.to_vec();
         let session = Arc::clone(self);
         let (node, pid) = (h.node, h.pid);
-        self.on_description(device, h, file, false, move |file, call, _| {
+        self.on_description(device, h, file, false, move |file, _, _| {
             let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
             let position = match (file.appends(), shared) {
                 (false, _) => {
@@ -317,7 +317,7 @@ impl Session {
                 (true, true) => Position::Sequential,
                 (true, false) => Position::At(file.description.attributes()?.size),
             };
-            let result = file.description.write(call, position, &data);
+            let result = file.description.write(position, &data);
             if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
                 session.client.note_stale(Stale::Attributes(inode));
             }
