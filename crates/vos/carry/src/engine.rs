@@ -79,6 +79,13 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
+    /// An output stream begins here with `credit`. More that came before it has found nobody.
+    pub(crate) fn ask_for_credit(&mut self, home: u16, stream: StreamId, credit: u64) {
+        if crate::core::OutputSender::may_have_missed(credit) {
+            self.post(home, CarryMessage::StreamReady { stream });
+        }
+    }
+
     fn post(&mut self, to: u16, message: CarryMessage) {
         self.posts.push(Post { to, message, patient: false });
     }

@@ -266,6 +266,7 @@ impl Importer {
                     Made::Ready(what) | Made::File { local: what, .. } => Ok(what),
                     Made::Output { stream, ours, theirs, credit, terminal } => state
                         .away_output(from, program, stream, ours, credit, terminal)
+                        .inspect(|()| effects.ask_for_credit(from, stream, credit))
                         .map(|()| Local::Fd(theirs)),
                     Made::Input { stream, ours, theirs } => state
                         .away_input(from, program, stream, ours, effects)

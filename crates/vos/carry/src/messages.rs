@@ -215,7 +215,7 @@ pub enum DescriptionOutcome {
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CarryMessage {
-    /// Away to home: the stand-in exists, the stream may begin.
+    /// Away to home: the stand-in exists. An input stream may begin; of an output stream the credit is said again.
     StreamReady {
         /// Which.
         stream: StreamId,

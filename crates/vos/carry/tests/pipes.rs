@@ -474,3 +474,22 @@ fn ends_are_seen_through_two_nodes() {
     assert_eq!(wait(&mut body), 128 + libc::SIGPIPE);
     assert_eq!(soon(&produce(input_write, vec![1; 300_000])), Some(libc::EPIPE));
 }
+
+#[test]
+fn room_that_appears_before_the_stand_in_exists_is_not_lost() {
+    let pair = Pair::new(Delivery::Threaded);
+    let (reader, writer) = pipe();
+    let mut all = vec![0; pipes::capacity(&writer).unwrap()];
+    assert_eq!(pipes::write(&writer, &all), Ok(all.len()));
+    let output = || vec![inherited(1, writer.try_clone().unwrap())];
+    let late = Pair::program();
+    let carried = pair.home.exporter().export(AWAY, late, output()).unwrap();
+    // When this one has heard of the room, the other one has been told, too.
+    let mut witness = spawn("echo first", pair.carry(Pair::program(), output()).unwrap());
+    drop(writer);
+    assert_eq!(pipes::read(&reader, &mut all), Ok(all.len()));
+    assert_eq!(pipes::read(&reader, &mut all), Ok(6));
+    let mut body = spawn("echo second", pair.away.importer().import(HOME, late, carried).unwrap());
+    assert_eq!(soon(&collect(reader)), b"second\n");
+    assert_eq!([wait(&mut witness), wait(&mut body)], [0, 0]);
+}

@@ -49,6 +49,12 @@ impl OutputSender {
         OutputSender { credit: credit.min(MAX_WINDOW), taken: 0, recent: (0, 0), ended: false }
     }
 
+    /// Whether the receiver may have given more credit unasked, to a sender that did not exist yet.
+    #[must_use]
+    pub fn may_have_missed(credit: u64) -> bool {
+        credit < LOW_CREDIT
+    }
+
     /// Whether a record may be taken out of the pipe now.
     #[must_use]
     pub fn may_take(&self) -> bool {

@@ -107,7 +107,9 @@ impl Engine {
         if set_nonblocking(end.as_fd(), true).is_err() {
             return false;
         }
-        self.locked(|state, _| {
+        self.locked(|state, effects| {
+            // It is sent when the stream exists.
+            effects.ask_for_credit(reader, stream, credit);
             state.away_has_room(1)
                 && state.away_fifo(reader, nobody(reader), stream, end, credit, over).is_ok()
         })

@@ -230,9 +230,15 @@ impl State {
     }
 
     pub(super) fn home_ready(&mut self, from: u16, stream: StreamId, effects: &mut Effects) {
-        if let Some(Stream { kind: Kind::Input { core, .. }, .. }) = self.own(from, stream) {
-            core.ready();
-            self.home_pump(stream, effects);
+        match self.own(from, stream).map(|found| &mut found.kind) {
+            Some(Kind::Input { core, .. }) => {
+                core.ready();
+                self.home_pump(stream, effects);
+            }
+            Some(Kind::Output { core, .. }) => {
+                effects.post(from, CarryMessage::StreamCredit { stream, total: core.granted() });
+            }
+            None => {}
         }
     }
 
