@@ -123,7 +123,7 @@ pub enum MoveStep {
     Begin(u16),
     /// To the new node: it holds the frames. An unused socket of this family (`AF_*`) comes beside the answer.
     Hold(Move, i32),
-    /// To the old node: it forwards them. Then the connection is taken out of the one socket and put into the other.
+    /// To the old node, with the socket: it forwards them. Then the connection is taken out of that and put into the other.
     Redirect(Move),
     /// To the new node, with the new socket.
     Release(Move),

@@ -108,6 +108,14 @@ pub fn is_unconnected(socket: &impl AsFd) -> bool {
     get::<[u8; 8]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO).is_ok_and(|info| info[0] == CLOSED)
 }
 
+/// Has a TCP socket send the acknowledgement that it has put off, if there is one.
+///
+/// # Errors
+/// `EOPNOTSUPP` for other sockets.
+pub fn acknowledge_now(socket: &impl AsFd) -> Result<()> {
+    set(socket, (libc::IPPROTO_TCP, libc::TCP_QUICKACK), 1_i32, "setsockopt(TCP_QUICKACK)")
+}
+
 /// Sets a socket's mark.
 ///
 /// # Errors

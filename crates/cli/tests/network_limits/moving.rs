@@ -54,7 +54,7 @@ impl Helper {
         let begun = self.ask(from, MoveStep::Begin(to), Some(&old));
         let Ok((Response::Moving(step), _)) = begun else { panic!("{begun:?}") };
         let new = self.ask(to, MoveStep::Hold(step, libc::AF_INET), None).unwrap().1.remove(0);
-        self.ask(from, MoveStep::Redirect(step), None).unwrap();
+        self.ask(from, MoveStep::Redirect(step), Some(&old)).unwrap();
         let image = repair::dump(&old).unwrap();
         if cancel {
             repair::resume(&old).unwrap();

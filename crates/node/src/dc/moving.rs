@@ -32,7 +32,7 @@ pub(crate) fn step(
                 member.hold(&it, &made)?;
                 return Ok((Response::Done, Some(made)));
             }
-            MoveStep::Redirect(it) => member.redirect(&it)?,
+            MoveStep::Redirect(it) => member.redirect(&it, socket()?)?,
             MoveStep::Release(it) => member.release(&it, socket()?)?,
             MoveStep::Cancel(it) => member.cancel_move(&it, socket()?)?,
         }

@@ -54,7 +54,7 @@ impl<'a> Speaker<'a> {
         let next = self.rig.on(to, || tcp_socket(ipv6));
         let step = old.begin_move(&self.socket, to).unwrap();
         new.hold(&step, &next).unwrap();
-        old.redirect(&step).unwrap();
+        old.redirect(&step, &self.socket).unwrap();
         let image = repair::dump(&self.socket).unwrap();
         (self.socket, self.node) = (next.into(), to);
         repair::restore(&self.socket, &image).unwrap();
@@ -167,6 +167,37 @@ fn a_ping_pong_moves_a_thousand_times() {
     converse("ping-pong", local(&rig, "127.0.0.1"), PING_PONG, (1000, false));
 }
 
+/// Segments that the kernel of a node has sent again, and probes for lost ones.
+fn repeated(rig: &Rig, node: u16) -> u64 {
+    let read = |name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap();
+    let text = rig.on(node, || read("snmp") + &read("netstat"));
+    let lines: Vec<_> = text.lines().collect();
+    let counts = lines.chunks(2).flat_map(|pair| pair[0].split(' ').zip(pair[1].split(' ')));
+    let wanted = counts.filter(|(name, _)| ["RetransSegs", "TCPLossProbes"].contains(name));
+    wanted.map(|(_, count)| count.parse::<u64>().unwrap()).sum()
+}
+
+#[test]
+fn a_peer_that_waits_for_an_acknowledgement_need_not_ask_for_it() {
+    let Some(rig) = Rig::new() else { return };
+    let [mut one, mut other] = local(&rig, "127.0.0.1");
+    // An end that answers at once puts its acknowledgements off from then on.
+    for _ in 0..20 {
+        other.socket.write_all(b"?").unwrap();
+        assert_eq!(one.next_byte().unwrap(), Some(b'?'));
+        one.socket.write_all(b"!").unwrap();
+        assert_eq!(other.next_byte().unwrap(), Some(b'!'));
+    }
+    other.socket.write_all(b"a").unwrap();
+    assert_eq!(one.next_byte().unwrap(), Some(b'a'));
+    one.move_to(2);
+    let before = repeated(&rig, 1);
+    // Held back until the first one is acknowledged.
+    other.socket.write_all(b"b").unwrap();
+    assert_eq!(one.next_byte().unwrap(), Some(b'b'));
+    assert_eq!(repeated(&rig, 1), before);
+}
+
 #[test]
 fn both_ends_move_at_once_with_every_address() {
     let Some(rig) = Rig::new() else { return };
@@ -228,13 +259,13 @@ fn a_move_that_is_cancelled_loses_nothing_and_cannot_go_on() {
     assert_eq!(old.begin_move(&one.socket, 9), Err(MoveError::NoNode(9)));
     let step = old.begin_move(&one.socket, 2).unwrap();
     new.hold(&step, &next).unwrap();
-    old.redirect(&step).unwrap();
+    old.redirect(&step, &one.socket).unwrap();
     repair::dump(&one.socket).unwrap();
     other.socket.write_all(b"x").unwrap();
     repair::resume(&one.socket).unwrap();
     old.cancel_move(&step, &one.socket).unwrap();
     assert_eq!(one.next_byte().unwrap(), Some(b'x'));
-    assert_eq!(old.redirect(&step), Err(FlowError::Outdated.into()));
+    assert_eq!(old.redirect(&step, &one.socket), Err(FlowError::Outdated.into()));
     converse("after a cancelled move", [one, other], PING_PONG, (6, false));
 }
 

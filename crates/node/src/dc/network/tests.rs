@@ -189,7 +189,7 @@ fn a_connection_moves_over_links_also_while_the_server_is_restarted() {
         let (old, new, next) = (net.member(at), net.member(to), net.socket(to, libc::SOCK_STREAM));
         let step = old.begin_move(&client, to).unwrap();
         new.hold(&step, &next).unwrap();
-        old.redirect(&step).unwrap();
+        old.redirect(&step, &client).unwrap();
         // On its way while the end is nowhere.
         (&server).write_all(b"x").unwrap();
         if round % 10 == 0 {

@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | 1 | old | [`Member::begin_move`] | nothing has changed |
 //! | 2 | new | [`Member::hold`] | frames for the end wait there |
-//! | 3 | old | [`Member::redirect`] | its frames are forwarded, and its socket is mute |
+//! | 3 | old | [`Member::redirect`] | its frames are forwarded; its socket acknowledges what it has, and is mute |
 //! | 4 | both | [`dvs_sys::repair`] | the connection is in the new socket |
 //! | 5 | new | [`Member::release`] | it gets what has waited; all nodes send to it directly |
 //!
@@ -100,7 +100,14 @@ impl Member {
     ///
     /// # Errors
     /// See [`MoveError`].
-    pub fn redirect(&self, step: &Move) -> Result<(), MoveError> {
+    pub fn redirect(&self, step: &Move, socket: &impl AsFd) -> Result<(), MoveError> {
+        let mut moved = self.moved();
+        moved.flows.set(step.end, step.arrival())?;
+        self.set_rules(&mut moved, step.end, &[step.end.way(self.here(), step.to)])?;
+        // Between the last segment that it gets and its silence: the new socket does not know that one is owed, and
+        // a peer that holds small writes back until then (RFC 896) would wait for its timer.
+        inet::acknowledge_now(socket)?;
+        drop(moved);
         self.relocate(step.end, step.arrival())
     }
 
@@ -192,7 +199,7 @@ impl Member {
         self.reserve_ports();
     }
 
-    /// Makes the kernel's rules for an end agree with the table; new ones come before old ones go.
+    /// Makes the kernel's rules for an end agree with the table.
     fn update_rules(&self, moved: &mut Moved, end: End) -> Result<(), SysError> {
         let mut wanted = Vec::new();
         if let Some(at) = moved.flows.location(end) {
@@ -201,9 +208,14 @@ impl Member {
                 (at.node != self.here() && !moved.flows.is_held(end)).then(|| end.silence()),
             );
         }
+        self.set_rules(moved, end, &wanted)
+    }
+
+    /// New ones come before old ones go.
+    fn set_rules(&self, moved: &mut Moved, end: End, wanted: &[Rule]) -> Result<(), SysError> {
         let netlink = self.routing.lock().unwrap();
         let rules = moved.rules.entry(end).or_default();
-        for rule in &wanted {
+        for rule in wanted {
             if !rules.contains(rule) {
                 route::add_rule(&netlink, rule)?;
                 rules.push(rule.clone());
