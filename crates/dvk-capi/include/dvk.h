@@ -94,7 +94,7 @@ enum dvk_rights {
 int dvk_permit(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who,
                uint32_t rights);
 int dvk_forget(const dvk_endpoint *endpoint, const dvk_address *of, const dvk_address *who);
-/* Its owner's dvk_close is still needed, and until then it keeps its name. */
+/* Its owner's dvk_close is still needed. */
 int dvk_end(const dvk_endpoint *endpoint, const dvk_address *of);
 
 /* After dvk_cancel, the threads that are covered wait no more: they get DVK_CANCELLED. Ending and

@@ -7,8 +7,9 @@ use crate::error::{CallError, NameError, ReceiveError};
 use crate::ids::{Address, Lane};
 use crate::message::{Message, ReplyTo};
 use std::io::{Error, ErrorKind, Read, Result, Write};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// So long waits a read or write, if nothing else was set: for ever.
 const FOR_EVER: Duration = Duration::MAX;
@@ -90,7 +91,8 @@ impl StreamListener {
 /// Reading gives 0 at the end, which the other side has said ([`ByteStream::end`]) or said by
 /// dropping its end. Writing fails with `BrokenPipe` when the other side reads no more. If the other
 /// side is gone without a word both give `ConnectionReset`, reading after all that came. References
-/// read and write, too, so that one thread can read while another one writes.
+/// read and write, too, so that one thread can read while another one writes. Up to 64 reads and as many writes
+/// wait; one more fails with `ResourceBusy`.
 ///
 /// A wait that is [cancelled](crate::Cancellation) fails with the kind `Other` and [`CallError::Cancelled`]
 /// inside: after `Interrupted`, `write_all` and the like would try again for ever.
@@ -100,6 +102,28 @@ pub struct ByteStream {
     to: Address,
     shared: Arc<Mutex<State>>,
     timeout: Mutex<Duration>,
+    /// Reads that wait, and writes.
+    waiting: [AtomicUsize; 2],
+}
+
+/// A read or a write that has to wait.
+struct Waiter<'a> {
+    what: &'static [u8],
+    count: &'a AtomicUsize,
+    /// It may be woken in vain.
+    until: Option<Instant>,
+}
+
+impl Waiter<'_> {
+    fn left(&self) -> Duration {
+        self.until.map_or(FOR_EVER, |until| until.saturating_duration_since(Instant::now()))
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 #[derive(Default)]
@@ -145,7 +169,7 @@ fn take(state: &Mutex<State>, own: &Address, to: &Address, mut message: Message)
             waiting.extend(reply);
             oldest = (waiting.len() > MOST_WAITING).then(|| waiting.remove(0));
         });
-        // Most likely it was given up long ago; if not, it looks again.
+        // So many do not wait, so some were given up. If this one was not, it looks again and takes another's place.
         drop(oldest);
     } else if message.source == *to {
         match (reply, Signal::decode(message.body)) {
@@ -203,7 +227,8 @@ impl ByteStream {
                 change(&state, |state| state.end.lose());
             }
         });
-        Ok(ByteStream { endpoint, to, shared, timeout: Mutex::new(FOR_EVER) })
+        let (timeout, waiting) = (Mutex::new(FOR_EVER), Default::default());
+        Ok(ByteStream { endpoint, to, shared, timeout, waiting })
     }
 
     /// The endpoint at the other end.
@@ -234,11 +259,12 @@ impl ByteStream {
     /// # Errors
     /// As [`Read::read`] here.
     pub async fn read_async(&self, buffer: &mut [u8]) -> Result<usize> {
+        let mut waiter = None;
         loop {
             if let Some(length) = self.try_read(buffer)? {
                 return Ok(length);
             }
-            self.wait_async(READABLE).await?;
+            self.wait_async(self.waiter(&mut waiter, READABLE)?).await?;
         }
     }
 
@@ -248,6 +274,7 @@ impl ByteStream {
     /// # Errors
     /// As [`Write::write`] here.
     pub async fn write_async(&self, bytes: &[u8]) -> Result<usize> {
+        let mut waiter = None;
         loop {
             match self.try_write(bytes)? {
                 Some(_) if bytes.is_empty() => return Ok(0),
@@ -255,7 +282,7 @@ impl ByteStream {
                     let sent = self.endpoint.post_async(Lane::Bulk, &self.to, body, self.timeout());
                     return room.used(sent.await);
                 }
-                None => self.wait_async(WRITABLE).await?,
+                None => self.wait_async(self.waiter(&mut waiter, WRITABLE)?).await?,
             }
         }
     }
@@ -365,13 +392,31 @@ impl ByteStream {
         }
     }
 
-    /// Waits until a read or a write need not wait.
-    fn wait(&self, what: &[u8]) -> Result<()> {
-        waited(self.endpoint.call(&self.endpoint.address(), what.to_vec(), self.timeout()))
+    /// Counts a read or a write among those that wait, the first time that it does.
+    fn waiter<'a, 'b>(
+        &'a self,
+        waiter: &'b mut Option<Waiter<'a>>,
+        what: &'static [u8],
+    ) -> Result<&'b Waiter<'a>> {
+        if let Some(waiter) = waiter {
+            return Ok(waiter);
+        }
+        let count = &self.waiting[usize::from(what == WRITABLE)];
+        let one_more = |others| (others < MOST_WAITING).then_some(others + 1);
+        count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).map_err(|others| {
+            Error::new(ErrorKind::ResourceBusy, format!("{others} others wait at this stream"))
+        })?;
+        let until = Instant::now().checked_add(self.timeout());
+        Ok(waiter.insert(Waiter { what, count, until }))
     }
 
-    async fn wait_async(&self, what: &[u8]) -> Result<()> {
-        waited(call(&self.endpoint, &self.endpoint.address(), what, self.timeout()).await)
+    /// Waits until a read or a write need not wait.
+    fn wait(&self, waiter: &Waiter<'_>) -> Result<()> {
+        waited(self.endpoint.call(&self.endpoint.address(), waiter.what.to_vec(), waiter.left()))
+    }
+
+    async fn wait_async(&self, waiter: &Waiter<'_>) -> Result<()> {
+        waited(call(&self.endpoint, &self.endpoint.address(), waiter.what, waiter.left()).await)
     }
 }
 
@@ -429,17 +474,19 @@ fn lost() -> Error {
 
 impl Read for &ByteStream {
     fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
+        let mut waiter = None;
         loop {
             if let Some(length) = self.try_read(buffer)? {
                 return Ok(length);
             }
-            self.wait(READABLE)?;
+            self.wait(self.waiter(&mut waiter, READABLE)?)?;
         }
     }
 }
 
 impl Write for &ByteStream {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
+        let mut waiter = None;
         loop {
             match self.try_write(bytes)? {
                 Some(_) if bytes.is_empty() => return Ok(0),
@@ -452,7 +499,7 @@ impl Write for &ByteStream {
                         timeout,
                     ));
                 }
-                None => self.wait(WRITABLE)?,
+                None => self.wait(self.waiter(&mut waiter, WRITABLE)?)?,
             }
         }
     }

@@ -15,9 +15,9 @@ use crate::message::{Message, ReplyTo};
 use crate::moving::Welcomes;
 use crate::node::Shared;
 use crate::pending::{look, pause};
-use crate::port::after;
+use crate::port::{Port, after};
 use crate::service;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
@@ -46,6 +46,8 @@ pub(crate) struct DcShared {
     client: Option<Key>,
     /// Where an attached process found the registry last.
     registry: Mutex<Option<Address>>,
+    /// The names that endpoints here have or stand by for, by their numbers: for whoever ends one of them.
+    names: Mutex<HashMap<u64, (Arc<str>, Address)>>,
     pub(crate) welcomes: Welcomes,
 }
 
@@ -140,6 +142,7 @@ impl Dc {
             cache: Mutex::default(),
             client,
             registry: Mutex::default(),
+            names: Mutex::default(),
             welcomes: Welcomes::default(),
         });
         dcs.insert(id, Arc::clone(&dc));
@@ -194,6 +197,18 @@ impl Dc {
         match name {
             _ if self.shared.hub.is_some() => hosted::guest::open(self, name),
             Some(name) => self.bind(name),
+            None => self.endpoint(),
+        }
+    }
+
+    /// [`Dc::movable`] for async code, see [`Dc::bind_async`].
+    ///
+    /// # Errors
+    /// As [`Dc::movable`].
+    pub async fn movable_async(&self, name: Option<&str>) -> Result<Endpoint, NameError> {
+        match name {
+            _ if self.shared.hub.is_some() => hosted::guest::open_async(self, name).await,
+            Some(name) => self.bind_async(name).await,
             None => self.endpoint(),
         }
     }
@@ -492,8 +507,30 @@ impl DcShared {
     }
 
     fn make(self: &Arc<Self>, shared: &Arc<Shared>, key: Key, name: Option<String>) -> Endpoint {
-        let port = Here::new(shared, self, key, name.clone());
+        self.own(shared, Here::new(shared, self, key, name.as_deref()), name)
+    }
+
+    fn own(&self, shared: &Arc<Shared>, port: Here, name: Option<String>) -> Endpoint {
+        if let Some(name) = &port.name {
+            self.names.lock().unwrap().insert(port.key.number, (Arc::clone(name), port.address()));
+        }
         Endpoint::new(Box::new(port), Arc::clone(shared) as _, name, true)
+    }
+
+    /// A handle with this name is closed. Its endpoint may have moved away and back, and have another one by now.
+    pub(crate) fn disown(&self, key: Key, name: &Arc<str>) {
+        let mut names = self.names.lock().unwrap();
+        if names.get(&key.number).is_some_and(|(known, _)| Arc::ptr_eq(known, name)) {
+            names.remove(&key.number);
+        }
+    }
+
+    /// An endpoint was ended by another one: its name goes to who stands by, whatever its owner does.
+    pub(crate) fn give_name_back(self: &Arc<Self>, shared: &Arc<Shared>, key: Key) {
+        let named = self.names.lock().unwrap().remove(&key.number);
+        if let Some((name, address)) = named {
+            self.unbind_later(shared, &name, address);
+        }
     }
 
     /// A handle of an endpoint that has moved here.
@@ -504,8 +541,7 @@ impl DcShared {
         name: Option<String>,
     ) -> Endpoint {
         let key = Key { dc: address.dc, number: address.number };
-        let port = Here::new(shared, self, key, name.clone()).adopted(address);
-        Endpoint::new(Box::new(port), Arc::clone(shared) as _, name, true)
+        self.own(shared, Here::new(shared, self, key, name.as_deref()).adopted(address), name)
     }
 
     /// A handle whose end does not end the endpoint, for the container's own ones.

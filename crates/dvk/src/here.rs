@@ -25,10 +25,10 @@ const GRANT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Here {
     pub(crate) shared: Arc<Shared>,
-    dc: Arc<DcShared>,
+    pub(crate) dc: Arc<DcShared>,
     pub(crate) key: Key,
     address: Address,
-    name: Option<String>,
+    pub(crate) name: Option<Arc<str>>,
     /// It has moved to another node.
     elsewhere: AtomicBool,
 }
@@ -38,12 +38,19 @@ impl Here {
         shared: &Arc<Shared>,
         dc: &Arc<DcShared>,
         key: Key,
-        name: Option<String>,
+        name: Option<&str>,
     ) -> Self {
         let (dc, shared) = (Arc::clone(dc), Arc::clone(shared));
         let NodeConfig { id: node, incarnation, .. } = shared.config;
         let address = Address { dc: key.dc, node, incarnation, number: key.number };
-        Here { shared, dc, key, address, name, elsewhere: AtomicBool::new(false) }
+        Here {
+            shared,
+            dc,
+            key,
+            address,
+            name: name.map(Into::into),
+            elsewhere: AtomicBool::new(false),
+        }
     }
 
     /// One that was made on another node, and has moved here.
@@ -289,6 +296,9 @@ impl Port for Here {
     }
 
     fn end(&self) {
+        if let Some(name) = &self.name {
+            self.dc.disown(self.key, name);
+        }
         if self.elsewhere.load(Ordering::Acquire) {
             return;
         }

@@ -74,7 +74,7 @@ pub(crate) fn answer(shared: &Weak<Shared>, dc: &Weak<DcShared>, mut message: Me
         ServiceRequest::Unshare { region } => owned(&message.source, &region)
             .map(|()| shared.processes.region_ended(shared.regions.remove(&region))),
         ServiceRequest::Manage { number, what } => {
-            manage_here(&shared, &message.source, Key { dc: dc.id(), number }, what)
+            manage_here(&shared, &dc, &message.source, number, what)
         }
         ServiceRequest::Move(request) => {
             moving::answer(&shared, &dc, &message, reply, request);
@@ -111,15 +111,17 @@ pub(crate) fn ask(
 
 fn manage_here(
     shared: &Arc<Shared>,
+    dc: &Arc<DcShared>,
     source: &Address,
-    key: Key,
+    number: u64,
     what: Manage,
 ) -> Result<(), CallError> {
-    let mut commands = Vec::new();
+    let (key, mut commands) = (Key { dc: dc.id(), number }, Vec::new());
     let result = shared.exchange.lock().unwrap().manage(source, key, what, &mut commands);
     if result.is_ok() && what == Manage::Close {
         let handler = shared.handlers.write().unwrap().remove(&key);
         drop(handler);
+        dc.give_name_back(shared, key);
     }
     shared.run(commands);
     result
@@ -156,7 +158,7 @@ pub(crate) fn manage(
     }
     let place = port.shared.exchange.lock().unwrap().place_of(of);
     if (place.node, place.incarnation) == port.shared.life() {
-        return manage_here(&port.shared, &own, Key { dc: of.dc, number: of.number }, what);
+        return manage_here(&port.shared, &port.dc, &own, of.number, what);
     }
     let (node, incarnation) = (place.node, place.incarnation);
     let service = Address { dc: of.dc, node, incarnation, number: SERVICE };

@@ -293,3 +293,40 @@ fn a_typed_future_repeats_its_request_and_takes_it_back() {
         assert_eq!(run(client.call_async(&100, LONG)), Ok(110));
     });
 }
+
+#[test]
+fn movable_endpoints_are_made_and_a_dropped_future_leaves_none() {
+    all_views(|_, dc| {
+        let made = run(dc.movable_async(Some("a"))).unwrap();
+        assert_eq!(dc.resolve("a", LONG), Ok(made.address()));
+        assert!(matches!(run(dc.movable_async(Some("a"))), Err(NameError::Taken { .. })));
+        drop(at_once(dc.movable_async(Some("b"))));
+        // Its answer comes behind the other one's.
+        run(dc.movable_async(Some("c"))).unwrap();
+        eventually("the name is free", || dc.bind("b").is_ok());
+    });
+}
+
+#[test]
+fn readers_that_wait_at_a_stream_are_bounded_and_keep_their_time() {
+    let cluster = Cluster::new(1);
+    let dc = cluster.dc(0);
+    let listener = StreamListener::new(&dc, dc.endpoint().unwrap());
+    let to = listener.address();
+    let (one, two) =
+        run_both(listener.accept_async(LONG), ByteStream::connect_async(&dc, &to, LONG));
+    let (one, mut two) = (one.unwrap(), two.unwrap());
+    let read = || async { one.read_async(&mut [0]).await.map_err(|error| error.kind()) };
+    let mut waiting: Vec<_> = (0..63).map(|_| begun(read())).collect();
+    // Those that were given up take nobody's place.
+    for _ in 0..200 {
+        assert_eq!(at_once(read()), None);
+    }
+    one.set_timeout(Some(SHORT));
+    assert_eq!(run(read()), Err(ErrorKind::TimedOut));
+    one.set_timeout(None);
+    waiting.push(begun(read()));
+    assert_eq!(at_once(read()), Some(Err(ErrorKind::ResourceBusy)));
+    two.write_all(&[7; 64]).unwrap();
+    assert_eq!(run_all(waiting), [Ok(1); 64]);
+}

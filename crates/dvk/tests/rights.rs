@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::{Cluster, LONG, eventually};
+use common::{Cluster, LONG, eventually, process};
 use dvs_dvk::{CallError, Endpoint, Manage, Permit, ReceiveError, Rights, Role};
 use std::time::Duration;
 
@@ -89,4 +89,22 @@ fn a_backup_has_the_name_when_the_primary_is_gone_and_is_told() {
     let message = replica.receive(LONG).unwrap();
     assert!(message.is_promotion());
     eventually("it is found", || dc.resolve("service", LONG) == Ok(replica.address()));
+}
+
+#[test]
+fn an_endpoint_that_another_one_ends_leaves_its_name_to_its_backup() {
+    let cluster = Cluster::new(2);
+    let attached = process(&cluster, 1);
+    for (index, dc) in [&cluster.dc(0), &cluster.dc(1), &*attached].iter().enumerate() {
+        for movable in [false, true] {
+            let name = format!("service-{index}-{movable}");
+            let hung = if movable { dc.movable(Some(&name)) } else { dc.bind(&name) }.unwrap();
+            let (backup, _) = cluster.dc(0).bind_as(&name, Role::Backup).unwrap();
+            hung.grant(&backup.address(), Rights::MANAGE).unwrap();
+            backup.manage(&hung.address(), Manage::Close).unwrap();
+            assert!(backup.receive(LONG).unwrap().is_promotion(), "{name}");
+            drop(hung);
+            eventually("it is found", || dc.resolve(&name, LONG) == Ok(backup.address()));
+        }
+    }
 }

@@ -6,13 +6,14 @@ use crate::core::exchange::{EndpointStatistics, Manage, SERVICE};
 use crate::core::frame::{MAX_MESSAGE, Status};
 use crate::core::inbox::{From, MessageKind, ReplyToken, Taken};
 use crate::dc::{Dc, DcShared};
-use crate::deliver::{Callback, Handler, Task, Waiter};
+use crate::deliver::{Callback, Handler, Slot, Task, Waiter};
 use crate::endpoint::{Endpoint, call};
 use crate::error::{CallError, MoveError, NameError, ReceiveError};
 use crate::here::Here;
 use crate::ids::{Address, Lane, NodeId};
 use crate::message::{Message, ReplyTo};
 use crate::node::Shared;
+use crate::pending::look;
 use crate::port::{Answers, Completion, Outgoing, Port, Refused};
 use crate::region::{Access, RegionAddress};
 use crate::service::ServiceRequest;
@@ -107,6 +108,22 @@ pub(crate) fn open(dc: &Dc, name: Option<&str>) -> Result<Endpoint, NameError> {
     let address: Result<Address, NameError> =
         daemon.ask(HostRequest::Open { name: name.clone() }, ASK)?;
     Ok(daemon.endpoint(address?, name))
+}
+
+/// [`open`] for async code. An endpoint that nobody waits for any more ends with its slot.
+pub(crate) async fn open_async(dc: &Dc, name: Option<&str>) -> Result<Endpoint, NameError> {
+    let (daemon, slot) = (Daemon::of(dc)?, Slot::new());
+    let name: Option<String> = name.map(Into::into);
+    let request = HostRequest::Open { name: name.clone() };
+    let (of, made) = (Arc::clone(&daemon), Arc::clone(&slot));
+    let endpoint = move |answer: Result<Vec<u8>, CallError>| {
+        let address: Result<Address, NameError> =
+            postcard::from_bytes(&answer?).map_err(|_| CallError::Malformed)?;
+        Ok(of.endpoint(address?, name))
+    };
+    let then = Box::new(move |answer| made.fill(endpoint(answer)));
+    daemon.tell(request, dc.shared.deadline(ASK), then);
+    std::future::poll_fn(|context| look(&slot, context)).await
 }
 
 /// Tells the daemon that this process takes endpoints of a kind. Without it none comes, and whoever
