@@ -67,6 +67,22 @@ fn programs_run_on_other_hosts_and_files_are_at_home() {
 }
 
 #[test]
+fn a_change_of_members_that_cannot_be_written_has_not_happened() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.cluster();
+    all_linked(&net, &[1, 2], &["n1", "n2"]);
+    let in_the_way = net.state_folder(1).join("cluster/registrar.new");
+    std::fs::create_dir(&in_the_way).unwrap();
+    net.output(1, &["node", "rm", "n2"]).complains(125, &["write", "registrar"]);
+    std::fs::remove_dir(in_the_way).unwrap();
+    assert_eq!(reached(&net, 1), ["n1", "n2"]);
+    net.output(1, &["node", "rm", "n2"]).good();
+    net.end();
+}
+
+#[test]
 fn cut_cables_lose_nothing() {
     needs_hosts!();
     let world = World::new();

@@ -136,9 +136,7 @@ impl Membership {
         state.address = identity.advertise.unwrap_or(bound);
         state.identity = identity;
         let (node, address) = (state.identity.node, state.address);
-        if state.moved(node, address) {
-            membership.store_roster(&state)?;
-        }
+        membership.moved(&mut state, node, address)?;
         drop(state);
         Ok(membership)
     }
@@ -157,14 +155,39 @@ impl Membership {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn store_roster(&self, state: &State) -> Result<(), Failure> {
-        match &state.office {
-            Some((registrar, authority)) => self.store.set_office(&Office {
-                registrar: registrar.clone(),
-                certificate: authority.certificate().to_vec(),
-                key: authority.key().to_vec(),
-            }),
-            None => self.store.set_roster(&state.roster),
+    /// Has the registrar decide something. What cannot be written has not happened: nobody hears of a roster that a
+    /// restart would take back, and whose version would then be given to another one.
+    fn decide<T, E: From<Failure>>(
+        &self,
+        state: &mut State,
+        change: impl FnOnce(&mut Registrar, &Authority) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let (registrar, authority) = state.office()?;
+        let mut changed = registrar.clone();
+        let answer = change(&mut changed, authority)?;
+        if changed != *registrar {
+            let (certificate, key) = (authority.certificate().to_vec(), authority.key().to_vec());
+            let office = Office { registrar: changed, certificate, key };
+            self.store.set_office(&office)?;
+            *registrar = office.registrar;
+            state.roster = registrar.roster.clone();
+        }
+        Ok(answer)
+    }
+
+    /// A member, or this node, listens at an address.
+    fn moved(&self, state: &mut State, node: u16, address: SocketAddr) -> Result<(), Failure> {
+        if state.office.is_some() {
+            return self.decide(state, |registrar, _| {
+                // The others are to know it as well.
+                registrar.roster.version += u64::from(registrar.roster.moved(node, address));
+                Ok(())
+            });
+        }
+        if state.roster.moved(node, address) {
+            self.store.set_roster(&state.roster)
+        } else {
+            Ok(())
         }
     }
 
@@ -263,8 +286,7 @@ impl Membership {
     pub(crate) fn heard(&self, node: u16, address: Option<SocketAddr>) {
         let mut state = self.lock();
         if let Some(address) = address
-            && state.moved(node, address)
-            && let Err(failure) = self.store_roster(&state)
+            && let Err(failure) = self.moved(&mut state, node, address)
         {
             log::warn!("{failure}");
         }
@@ -281,7 +303,7 @@ impl Membership {
             return;
         }
         log::info!("roster {}: {} members", state.roster.version, state.roster.members.len());
-        if let Err(failure) = self.store_roster(&state) {
+        if let Err(failure) = self.store.set_roster(&state.roster) {
             log::warn!("{failure}");
         }
         let revoked = revoked(&state.roster);
@@ -301,18 +323,19 @@ impl Membership {
             authority: fingerprint(&identity.authority),
             secret: secret(),
         };
-        let registrar = state.registrar_mut()?;
-        registrar.add_token(fingerprint(&token.secret), now(), life, uses).map_err(refused)?;
-        self.store_roster(&state)?;
+        self.decide(&mut state, |registrar, _| {
+            registrar.add_token(fingerprint(&token.secret), now(), life, uses).map_err(refused)
+        })?;
         Ok(token.word())
     }
 
     /// Removes a member for good; its number.
     pub(crate) fn remove(&self, name: &str, dvk: &Node) -> Result<u16, Failure> {
         let mut state = self.lock();
-        let node = state.registrar_mut()?.remove(name, now()).map_err(refused)?;
-        state.roster_changed();
-        self.store_roster(&state)?;
+        let remove = |registrar: &mut Registrar, _: &Authority| {
+            registrar.remove(name, now()).map_err(refused)
+        };
+        let node = self.decide(&mut state, remove)?;
         let revoked = revoked(&state.roster);
         drop(state);
         log::info!("node {name} ({node}) was removed from the cluster");
@@ -325,21 +348,16 @@ impl Membership {
     /// A new certificate for a member, or for the registrar itself. The old one is valid until
     /// [`Membership::retire`].
     pub(crate) fn certify(&self, node: u16, public: &[u8]) -> Result<Issued, Failure> {
-        let mut state = self.lock();
-        state.registrar_mut()?;
-        if state.roster.member(node).is_none() {
-            return Err(Failure::new(format!("node {node} is no member of the cluster")));
-        }
-        let Some((registrar, authority)) = state.office.as_mut() else {
-            return Err(Failure::new("this node is not the registrar"));
-        };
-        let issued = authority
-            .issue(NodeId(node), public, CERTIFICATE_LIFE)
-            .map_err(|error| Failure::new(error.to_string()))?;
-        registrar.renewed(node, issued.fingerprint, issued.ends, now());
-        state.roster_changed();
-        self.store_roster(&state)?;
-        Ok(issued)
+        self.decide(&mut self.lock(), |registrar, authority| {
+            if registrar.roster.member(node).is_none() {
+                return Err(Failure::new(format!("node {node} is no member of the cluster")));
+            }
+            let issued = authority
+                .issue(NodeId(node), public, CERTIFICATE_LIFE)
+                .map_err(|error| Failure::new(error.to_string()))?;
+            registrar.renewed(node, issued.fingerprint, issued.ends, now());
+            Ok(issued)
+        })
     }
 
     /// From now on this certificate and key are shown. The lives of links go on.
@@ -361,9 +379,10 @@ impl Membership {
     /// A member shows its new certificate everywhere.
     pub(crate) fn retire(&self, node: u16, dvk: &Node) -> Result<(), Failure> {
         let mut state = self.lock();
-        state.registrar_mut()?.retire(node, now());
-        state.roster_changed();
-        self.store_roster(&state)?;
+        self.decide(&mut state, |registrar, _| {
+            registrar.retire(node, now());
+            Ok::<_, Failure>(())
+        })?;
         let revoked = revoked(&state.roster);
         drop(state);
         dvk.set_revoked(revoked);
@@ -385,68 +404,35 @@ impl Membership {
 
     fn admit(&self, question: &Question) -> Result<Admission, Refusal> {
         let mut state = self.lock();
-        let identity = state.identity.clone();
-        let Some((registrar, authority)) = state.office.as_mut() else {
+        if state.office.is_none() {
             return Err(Refusal::Token);
-        };
-        let digest = fingerprint(&question.secret);
-        let (node, name) = registrar.admit(&digest, question.name.as_deref(), now())?;
-        let wrong = |error: &dyn std::fmt::Display| Refusal::Certificate(error.to_string());
-        let issued = authority
-            .issue(NodeId(node), &question.public, CERTIFICATE_LIFE)
-            .map_err(|error| wrong(&error))?;
-        registrar.enter(Member {
-            node,
-            name: name.clone(),
-            address: None,
-            fingerprint: issued.fingerprint,
-            ends: issued.ends,
-        });
-        state.roster_changed();
-        self.store_roster(&state).map_err(|failure| wrong(&failure))?;
-        Ok(Admission {
-            node,
-            name,
-            registrar: identity.node,
-            certificate: issued.certificate,
-            ends: issued.ends,
-            roster: state.roster.clone(),
+        }
+        let (own, digest) = (state.identity.node, fingerprint(&question.secret));
+        self.decide(&mut state, |registrar, authority| {
+            let (node, name) = registrar.admit(&digest, question.name.as_deref(), now())?;
+            let Issued { certificate, fingerprint, ends } = authority
+                .issue(NodeId(node), &question.public, CERTIFICATE_LIFE)
+                .map_err(|error| Refusal::Certificate(error.to_string()))?;
+            registrar.enter(Member { node, name: name.clone(), address: None, fingerprint, ends });
+            let roster = registrar.roster.clone();
+            Ok(Admission { node, name, registrar: own, certificate, ends, roster })
         })
     }
 }
 
 impl State {
-    fn registrar_mut(&mut self) -> Result<&mut Registrar, Failure> {
+    fn office(&mut self) -> Result<(&mut Registrar, &Authority), Failure> {
         let registrar = self.identity.registrar;
         let keeper = self.roster.member(registrar);
         let name = keeper.map_or_else(|| format!("n{registrar}"), |member| member.name.clone());
         let at = keeper.and_then(|member| member.address);
         match self.office.as_mut() {
-            Some((registrar, _)) => Ok(registrar),
+            Some((registrar, authority)) => Ok((registrar, authority)),
             None => Err(Failure::new(format!(
                 "the cluster's members are decided on node {name}{}; run this there",
                 at.map_or_else(String::new, |at| format!(" ({at})"))
             ))),
         }
-    }
-
-    fn roster_changed(&mut self) {
-        if let Some((registrar, _)) = &self.office {
-            self.roster.clone_from(&registrar.roster);
-        }
-    }
-
-    fn moved(&mut self, node: u16, address: SocketAddr) -> bool {
-        let mut moved = self.roster.moved(node, address);
-        if let Some((registrar, _)) = self.office.as_mut()
-            && registrar.roster.moved(node, address)
-        {
-            // The others are to know it as well.
-            registrar.roster.version += 1;
-            self.roster.clone_from(&registrar.roster);
-            moved = true;
-        }
-        moved
     }
 
     fn due(&self, linked: &[(NodeId, u64)], now: u64) -> Due {
@@ -477,4 +463,10 @@ fn revoked(roster: &Roster) -> BTreeSet<dvs_dvk::tls::Fingerprint> {
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 fn refused(refusal: Refusal) -> Failure {
     Failure::new(refusal.to_string())
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Self {
+        Refusal::Certificate(failure.to_string())
+    }
 }
