@@ -4,6 +4,9 @@
 //! The connection of a socket is carried as bytes, like the one by which it is passed; a TCP socket that listens gets
 //! a stand-in (`dvs_net::lending`). What cannot go there is refused with a reason.
 
+mod again;
+
+use self::again::{Earlier, Received};
 use super::messages;
 use super::streams::seen;
 use crate::folders::reason;
@@ -52,6 +55,8 @@ type Object = u64;
 enum Socket {
     Lent {
         stream: StreamId,
+        /// Tells that it was passed before.
+        cookie: u64,
         nonblocking: bool,
         looks: Looks,
     },
@@ -85,6 +90,9 @@ pub(crate) struct Passing {
     parts: OnceLock<(Weak<Carrier>, Weak<Streams>)>,
     /// With them, where the container has a network over its nodes.
     lending: OnceLock<Arc<Lending>>,
+    /// And the launcher's pid.
+    ancestor: OnceLock<u32>,
+    received: Received,
     next: AtomicU64,
 }
 
@@ -105,7 +113,8 @@ impl Ground for StandIns {
 impl Passing {
     pub(crate) fn new(node: u16, launcher: Launcher, member: Option<Weak<Member>>) -> Passing {
         let next = AtomicU64::new(MESSAGE | crate::folders::fresh_number(11) >> 1);
-        Passing { node, launcher, member, parts: OnceLock::new(), lending: OnceLock::new(), next }
+        let (parts, lending, ancestor, received) = Default::default();
+        Passing { node, launcher, member, parts, lending, ancestor, received, next }
     }
 
     /// From now on there is something to pass them with; `launcher` is its pid.
@@ -114,6 +123,7 @@ impl Passing {
             let ground = Box::new(StandIns(self.launcher.clone(), launcher));
             let _ = self.lending.set(Lending::new(&member, streams, ground));
         }
+        let _ = self.ancestor.set(launcher);
         let _ = self.parts.set((Arc::downgrade(carrier), Arc::downgrade(streams)));
     }
 
@@ -201,8 +211,8 @@ impl Passing {
     ) -> Result<Socket, i32> {
         let copy = fd.try_clone().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))?;
         match connection {
-            Some(Socket::Lent { nonblocking, looks, .. }) => {
-                Ok(Socket::Lent { stream: streams.lend(to, copy, 0)?, nonblocking, looks })
+            Some(Socket::Lent { cookie, nonblocking, looks, .. }) => {
+                Ok(Socket::Lent { stream: streams.lend(to, copy, 0)?, cookie, nonblocking, looks })
             }
             _ => self.lending()?.pass(to, copy).map(Socket::Listening),
         }
@@ -224,6 +234,23 @@ impl Passing {
                 streams.returned(by, *stream);
             }
         }
+    }
+
+    /// See `Doors::is_ready`.
+    pub(crate) fn is_ready(&self, from: u16, content: &[u8]) -> bool {
+        let (Some((_, streams)), Ok(Packed { sockets, .. })) =
+            (self.parts(), messages::decode(content))
+        else {
+            return true;
+        };
+        !sockets.iter().any(|(_, socket)| {
+            matches!(socket, Socket::Lent { cookie, .. } if matches!(self.earlier(&streams, from, *cookie), Earlier::OnItsWay))
+        })
+    }
+
+    fn earlier(&self, streams: &Streams, from: u16, cookie: u64) -> Earlier {
+        let find = |launcher: &u32| self.received.find(streams, (from, cookie), *launcher);
+        self.ancestor.get().map_or(Earlier::None, find)
     }
 
     /// See `Doors::unpack`.
@@ -319,8 +346,13 @@ impl Passing {
         let fd = match socket {
             Socket::DuplicateOf(first) => made.duplicate(first)?,
             Socket::Listening(passed) => self.lending()?.take(from, &passed)?,
-            Socket::Lent { stream, nonblocking, looks } => {
+            Socket::Lent { stream, cookie, nonblocking, looks } => {
                 let borrowed = streams.borrowed(from, stream);
+                if let Earlier::Held(same) = self.earlier(streams, from, cookie) {
+                    borrowed.decline();
+                    made.0.push((place, same));
+                    return Ok(());
+                }
                 let (program, end) = match looks {
                     Looks::Unix { kind, own, other: Other { name, owner } } => {
                         self.launcher.socket_pair(kind, (own, name), seen(&owner))?
@@ -331,7 +363,9 @@ impl Passing {
                     }
                 };
                 set_nonblocking(program.as_fd(), nonblocking).map_err(|error| error.errno)?;
+                let inode = stat::fstat(&program).map_err(|error| error.errno)?.inode;
                 borrowed.attach(end, 0)?;
+                self.received.note(streams, (from, cookie), stream, inode);
                 program
             }
         };
@@ -425,7 +459,12 @@ fn described(
         _ => return Err("it is a socket of datagrams, or of another kind".into()),
     };
     let nonblocking = status_flags(fd.as_fd()).map_err(failed)? & libc::O_NONBLOCK != 0;
-    Ok(Socket::Lent { stream: StreamId { opener: 0, number: 0 }, nonblocking, looks })
+    Ok(Socket::Lent {
+        stream: StreamId { opener: 0, number: 0 },
+        cookie: info.cookie,
+        nonblocking,
+        looks,
+    })
 }
 
 /// What the carrier wants to know of a descriptor.

@@ -76,6 +76,10 @@ impl Doors for PartDoors {
         self.passing.pack(to, descriptors, |socket| Ok(self.other(socket)?.0))
     }
 
+    fn is_ready(&self, from: u16, content: &[u8]) -> bool {
+        self.passing.is_ready(from, content)
+    }
+
     fn unpack(&self, from: u16, content: &[u8]) -> Result<Vec<OwnedFd>, i32> {
         self.passing.unpack(from, content)
     }

@@ -72,6 +72,11 @@ pub trait Doors: Send + Sync {
     /// # Errors
     /// Why one of them cannot go there, for the program that passed it.
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String>;
+    /// Whether what the node `from` has packed is best unpacked now, or when a program here has received what came
+    /// before; may wait.
+    fn is_ready(&self, _from: u16, _content: &[u8]) -> bool {
+        true
+    }
     /// Makes the descriptors that the node `from` has packed, in their order; may wait.
     ///
     /// # Errors

@@ -38,6 +38,12 @@ impl Opening {
 }
 
 impl Opening {
+    /// Gives back what was lent, as a closing does: the socket is not reset.
+    pub fn decline(mut self) {
+        self.taken = true;
+        self.streams.post(self.peer, encode(self.id, Note::Over(false)));
+    }
+
     /// The connection as a socket of this process; for UDP one of records.
     ///
     /// # Errors

@@ -13,15 +13,21 @@ use dvs_sys::socket;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long descriptors wait for [`super::Doors::is_ready`]; then they are made as well as can be.
+const READY_LIMIT: Duration = Duration::from_secs(30);
+/// It is asked again after a quarter of the time that they have waited, within these bounds.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
 /// What the thread is to do.
 enum Job {
     /// Read a message that brings descriptors, and send it.
     Take(Arc<End>),
-    /// Make those of a note that came.
-    Make(Arc<End>, Vec<u8>),
+    /// Make those of the notes that came.
+    Make(Arc<End>),
     /// Say why a program's connection ends.
     Explain(u32, &'static str),
     /// A closed file may wait for its file system.
@@ -48,6 +54,8 @@ pub(super) struct Passing {
     taking: bool,
     /// Those of the messages that wait here, in order; `None`: they are being made.
     waiting: VecDeque<Option<Made>>,
+    /// The notes of the latter, and when they came.
+    notes: VecDeque<(Vec<u8>, Instant)>,
 }
 
 impl Passing {
@@ -79,22 +87,35 @@ impl Streams {
         let streams = Arc::clone(self);
         std::thread::Builder::new()
             .name("net-passing".into())
-            .spawn(move || {
-                streams.doors.begin_passing();
-                for job in list {
-                    match job {
-                        Job::Take(end) => streams.take(&end),
-                        Job::Make(end, note) => streams.make(&end, &note),
-                        Job::Explain(program, why) => {
-                            streams.doors.descriptors_refused(program, why);
-                        }
-                        Job::Close(descriptors) => drop(descriptors),
-                    }
-                }
-            })
+            .spawn(move || streams.work(&list))
             .map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))?;
         *worker = Some(jobs.clone());
         Ok(jobs)
+    }
+
+    fn work(self: &Arc<Self>, jobs: &Receiver<Job>) {
+        self.doors.begin_passing();
+        // Ends whose next descriptors are not ready, and when each is tried again.
+        let mut later: Vec<(Instant, Arc<End>)> = Vec::new();
+        loop {
+            let due = later.iter().enumerate().min_by_key(|(_, (time, _))| *time);
+            let left =
+                due.map(|(at, (time, _))| (at, time.saturating_duration_since(Instant::now())));
+            let job = match left {
+                Some((at, Duration::ZERO)) => Ok(Job::Make(later.swap_remove(at).1)),
+                Some((_, left)) => jobs.recv_timeout(left),
+                None => jobs.recv().map_err(RecvTimeoutError::from),
+            };
+            match job {
+                Ok(Job::Take(end)) => self.take(&end),
+                Ok(Job::Make(end)) if later.iter().any(|(_, it)| Arc::ptr_eq(it, &end)) => {}
+                Ok(Job::Make(end)) => later.extend(self.make_all(&end).map(|time| (time, end))),
+                Ok(Job::Explain(program, why)) => self.doors.descriptors_refused(program, why),
+                Ok(Job::Close(descriptors)) => drop(descriptors),
+                Err(RecvTimeoutError::Timeout) if !self.stopped.load(Ordering::SeqCst) => {}
+                Err(_) => return,
+            }
+        }
     }
 
     /// The next message of a socket brings descriptors.
@@ -164,12 +185,25 @@ impl Streams {
         let count = usize::from(parcel.count);
         state.flow.heard_with(data.to_vec(), count).map_err(|_| libc::EPROTO)?;
         state.passing.waiting.push_back(None);
-        let job = Job::Make(Arc::clone(end), note.to_vec());
-        self.passing()?.send(job).map_err(|_| libc::ESHUTDOWN)
+        state.passing.notes.push_back((note.to_vec(), Instant::now()));
+        self.passing()?.send(Job::Make(Arc::clone(end))).map_err(|_| libc::ESHUTDOWN)
     }
 
-    fn make(self: &Arc<Self>, end: &Arc<End>, note: &[u8]) {
-        let Some((_, Note::Passing(parcel, _))) = decode(note) else { return };
+    /// Makes the descriptors that have come, in their order; when to go on, if some are not ready.
+    fn make_all(self: &Arc<Self>, end: &Arc<End>) -> Option<Instant> {
+        loop {
+            let (note, since) = end.state().passing.notes.pop_front()?;
+            let Some((_, Note::Passing(parcel, _))) = decode(&note) else { continue };
+            let waited = since.elapsed();
+            if waited < READY_LIMIT && !self.doors.is_ready(end.peer, parcel.content) {
+                end.state().passing.notes.push_front((note, since));
+                return Some(Instant::now() + (waited / 4).clamp(PAUSES.0, PAUSES.1));
+            }
+            self.make(end, parcel);
+        }
+    }
+
+    fn make(self: &Arc<Self>, end: &Arc<End>, parcel: Parcel<'_>) {
         let made = self.doors.unpack(end.peer, parcel.content).and_then(|descriptors| {
             let right = descriptors.len() == usize::from(parcel.count);
             Ok((if right { Ok(descriptors) } else { Err(libc::EPROTO) }?, self.passing()?))
@@ -237,6 +271,15 @@ impl Streams {
     pub fn borrowed(self: &Arc<Self>, from: u16, id: StreamId) -> Opening {
         let streams = Arc::clone(self);
         Opening { streams, id, peer: from, other: Other::default(), taken: false }
+    }
+
+    /// Of a connection that is carried here: whether its program may still write. If so, somebody has its socket,
+    /// or that is on its way to somebody.
+    #[must_use]
+    pub fn may_be_written(&self, id: StreamId) -> Option<bool> {
+        let end = self.table().by_id.get(&id).cloned()?;
+        let events = dvs_sys::poll::one(&end.socket, libc::POLLRDHUP, Some(Duration::ZERO));
+        Some(events.is_ok_and(|events| events == 0))
     }
 
     /// The other node could not take what was lent to it.
