@@ -149,19 +149,11 @@ fn a_connection_to_a_node_that_dies_ends() {
     world.nothing_left();
 }
 
-/// An address of this machine that is not its loopback's.
-fn host_address() -> Option<std::net::IpAddr> {
-    let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
-    // Nothing is sent: the kernel only says from where it would be.
-    socket.connect("192.0.2.200:9").ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
-}
-
 #[test]
 fn the_outside_is_reached_by_connections_and_datagrams() {
     use std::io::{Read, Write};
     needs_python!();
-    let Some(ip) = host_address() else {
+    let Some(ip) = world::host_address() else {
         println!("SKIPPED: this machine has no address but its loopback's");
         return;
     };
@@ -250,7 +242,7 @@ fn asked(address: std::net::SocketAddr, question: &str) -> (String, u16) {
 #[test]
 fn published_ports_lead_to_servers_on_every_node_and_show_their_clients() {
     needs_python!();
-    let Some(ip) = host_address() else {
+    let Some(ip) = world::host_address() else {
         println!("SKIPPED: this machine has no address but its loopback's");
         return;
     };
@@ -467,7 +459,7 @@ fn names_are_resolved_by_a_server_on_the_hosts_loopback() {
 #[test]
 fn an_echo_request_reaches_the_outside() {
     needs_python!();
-    let (Some(ip), root) = (host_address(), dvs_sys::process::effective_ids().0 == 0) else {
+    let (Some(ip), root) = (world::host_address(), dvs_sys::process::effective_ids().0 == 0) else {
         println!("SKIPPED: this machine has no address but its loopback's");
         return;
     };
@@ -536,7 +528,7 @@ fn programs_run_where_there_can_be_no_network() {
 #[test]
 fn each_container_has_the_network_that_it_asks_for() {
     needs_python!();
-    let Some(ip) = host_address() else {
+    let Some(ip) = world::host_address() else {
         println!("SKIPPED: this machine has no address but its loopback's");
         return;
     };

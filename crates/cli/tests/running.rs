@@ -150,9 +150,9 @@ fn private_places_are_hidden() {
     needs_containers!();
     let world = World::new();
     let ran =
-        world.run(&["--", "sh", "-c", "ls -A /home /root /mnt /run | grep -v :; cat /etc/shadow"]);
+        world.run(&["--", "sh", "-c", "cut -d: -f2- /etc/shadow | sort -u; cat /etc/gshadow"]);
     assert!(ran.code != 0, "{ran:?}");
-    assert!(!ran.out.contains("root:"), "{ran:?}");
+    assert_eq!(ran.out, "*:::::::\n", "{ran:?}");
     world.run(&["--", "sh", "-c", "echo x > /usr/x && echo x > /tmp/x && test -f /usr/x"]).good();
     assert!(!std::path::Path::new("/usr/x").exists() && !std::path::Path::new("/tmp/x").exists());
     world.nothing_left();

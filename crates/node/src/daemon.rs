@@ -215,7 +215,11 @@ impl Ready {
             if is(0) {
                 match listener.accept() {
                     Ok((stream, _)) => control::start(&host, stream),
-                    Err(error) => log::warn!("accepting a connection: {error}"),
+                    Err(error) => {
+                        // No descriptors left, most likely: who waits stays in the queue meanwhile.
+                        log::warn!("accepting a connection: {error}");
+                        std::thread::sleep(std::time::Duration::from_millis(100));
+                    }
                 }
             }
         }

@@ -27,8 +27,8 @@ pub struct Snapshot {
     pub image: Option<PathBuf>,
     /// When, seconds since 1970.
     pub created: u64,
-    /// What its files take if they share no content.
-    pub bytes: u64,
+    /// What its files take if they share no content; not known where they were not copied one by one.
+    pub bytes: Option<u64>,
 }
 
 fn folder(state: &Path, name: &str) -> Result<PathBuf, Failure> {
@@ -39,7 +39,7 @@ fn folder(state: &Path, name: &str) -> Result<PathBuf, Failure> {
 /// The tree of the snapshot that an image is, if it is one.
 pub(crate) fn folder_of(state: &Path, image: &ImageOption) -> Option<PathBuf> {
     let ImageOption::Snapshot { name, .. } = image else { return None };
-    folder(state, name).ok()
+    folder(state, name).ok().map(|folder| snapshot::tree_in(&folder))
 }
 
 /// The names of all, incomplete ones too.
@@ -132,7 +132,12 @@ impl Host {
     }
 }
 
-fn complete(folder: &Path, container: &str, image: &ImageOption, bytes: u64) -> io::Result<()> {
+fn complete(
+    folder: &Path,
+    container: &str,
+    image: &ImageOption,
+    bytes: Option<u64>,
+) -> io::Result<()> {
     snapshot::finish(folder)?;
     let description = Snapshot {
         container: container.to_owned(),

@@ -42,6 +42,7 @@ pub mod shared;
 pub mod signals;
 pub mod socket;
 pub mod stat;
+pub mod subvolume;
 pub mod task;
 pub mod terminal;
 pub mod untrapped;

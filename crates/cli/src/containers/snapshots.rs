@@ -86,7 +86,7 @@ fn list(state: &Path, json: bool) -> Result<(), Failure> {
             name,
             it.container,
             times::shown_seconds(it.created),
-            output::bytes(it.bytes),
+            it.bytes.map_or_else(|| "-".into(), output::bytes),
         ]);
     }
     table.print()

@@ -72,6 +72,33 @@ fn ephemeral_ports_run_out_as_in_linux_and_come_back() {
 }
 
 #[test]
+fn nodes_with_few_descriptors_serve_files_and_let_no_connection_wait() {
+    let Some(world) = with_scripts() else { return };
+    let mut words = vec!["short.py".to_owned()];
+    match world::host_address() {
+        Some(ip) => {
+            let listener = TcpListener::bind((ip, 0)).unwrap();
+            words.extend([ip.to_string(), listener.local_addr().unwrap().port().to_string()]);
+            std::thread::spawn(move || {
+                for client in listener.incoming().flatten() {
+                    std::thread::spawn(move || std::io::copy(&mut &client, &mut &client));
+                }
+            });
+        }
+        None => {
+            println!("SKIPPED: the outside, since this machine has no address but its loopback's")
+        }
+    }
+    let dvs = world.dvs(&["run", "--nodes=2", "--place=spread", "/usr/bin/python3"]);
+    let mut limited = Command::new("prlimit");
+    limited.arg("--nofile=300").arg(dvs.get_program()).args(dvs.get_args()).args(words);
+    limited.envs(dvs.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    limited.current_dir(world.work()).stdin(Stdio::null());
+    wait(spawn(limited)).good();
+    world.nothing_left();
+}
+
+#[test]
 fn nobody_waits_for_a_lost_node_at_a_listener_that_was_passed() {
     let Some(world) = with_scripts() else { return };
     for (role, said) in [("owner-dies", "EINVAL ok\n"), ("receiver-dies", "[b'x', b'x', b'x']\n")] {

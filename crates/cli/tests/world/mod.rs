@@ -375,3 +375,11 @@ pub fn read_until(from: &mut (impl Read + AsFd), text: &str) -> String {
     }
     seen
 }
+
+/// An address of this machine that is not its loopback's.
+pub fn host_address() -> Option<std::net::IpAddr> {
+    let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
+    // Nothing is sent: the kernel only says from where it would be.
+    socket.connect("192.0.2.200:9").ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
+}

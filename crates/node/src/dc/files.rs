@@ -79,6 +79,7 @@ impl FileService {
             crate::snapshots::clone(&state, name, &tree, durable).map(|()| true)
         };
         if let Some(kept) = kept {
+            dvs_fs::tree::host::snapshot::prefer_subvolume(&kept);
             prepare(&kept, true)?;
             match open(&kept, true) {
                 Err(ConfigError::CannotKeep(_)) => {}

@@ -284,7 +284,11 @@ fn a_killed_server_loses_nothing_and_does_nothing_by_halves() {
         }
         done += count;
         let tree = HostTree::open(&config(&folder.0)).expect("the tree again");
-        assert_eq!(tree.recovered().findings, [], "kill {kill}");
+        assert_eq!(
+            HostTree::check(&config(&folder.0)).expect("looked at").findings,
+            [],
+            "kill {kill}"
+        );
         let (found, before) = (dump(&tree), dump(&model));
         drop(tree);
         if found != before {

@@ -5,7 +5,9 @@ use super::packet::{Unreachable, refusal, turn_around, unreachable};
 use super::relay::Relays;
 use crate::member::Member;
 use crate::messages::Protocol;
+use dvs_sys::socket::reset_at_close;
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,6 +18,8 @@ pub const MAX_CONNECTING: usize = 128;
 const CONNECT_LIMIT: Duration = Duration::from_secs(60);
 /// How long a connection outside waits to be taken by the program that asked.
 const TAKE_LIMIT: Duration = Duration::from_secs(30);
+/// The pause after a connection could not be taken.
+const ACCEPT_AGAIN: Duration = Duration::from_millis(20);
 
 /// A program's port and where it wants to.
 type Flow = (u16, SocketAddr);
@@ -55,6 +59,15 @@ impl Connections {
             return false;
         }
         flows.insert(flow, State::Connecting);
+        true
+    }
+
+    /// Resets a connection that waits to be taken, for the sake of its descriptor; false if there is none.
+    fn give_one_up(&self) -> bool {
+        let mut flows = self.flows.lock().unwrap();
+        let ready = flows.extract_if(|_, state| matches!(state, State::Ready(..))).next();
+        let Some((_, State::Ready(stream, _))) = ready else { return false };
+        reset_at_close(stream);
         true
     }
 
@@ -143,9 +156,20 @@ impl Member {
 
     /// Takes the programs' ends of connections that were made outside, as many as there are.
     pub(crate) fn accept_for_outside(self: &Arc<Self>, listener: &TcpListener) {
-        while let Ok((inside, peer)) = listener.accept() {
+        loop {
+            let (inside, peer) = match listener.accept() {
+                Ok(accepted) => accepted,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                // Out of descriptors, mostly. The program believes that it is connected, and would wait for ever.
+                Err(_) if self.connections.give_one_up() => continue,
+                Err(error) => {
+                    log::debug!("a connection outside: {error}");
+                    return std::thread::sleep(ACCEPT_AGAIN);
+                }
+            };
+            reset_at_close(&inside);
             let Ok(to) = inside.local_addr() else { continue };
-            // Without a connection of its own this is a program that found our port.
+            // Without a connection of its own this is a program that found our port, or that was given up.
             let Some(outside) = self.connections.take((peer.port(), to)) else { continue };
             if let Err(error) = self.join(inside, outside) {
                 log::warn!("a connection outside: {error}");

@@ -7,7 +7,6 @@
 use super::layout::{Way, components};
 use super::nodes::{Key, Lower};
 use super::places::REGION;
-use super::recover::Recovered;
 use super::{HostTree, read};
 use crate::config::{ConfigError, TreeConfig};
 use crate::messages::{InodeId, ROOT};
@@ -27,7 +26,7 @@ impl HostTree {
         for share in &config.shares {
             changed.extend(self.covered_by(&components(&share.path)?));
         }
-        self.add_shares(config, Way::Begins, &mut Recovered::default())?;
+        self.add_shares(config, Way::Begins)?;
         Ok(changed)
     }
 

@@ -4,6 +4,7 @@ use super::checksums::{Change, Checksums, FileId};
 use super::listing::{Listed, page};
 use super::nodes::{Key, New, Side};
 use super::resolve::errno;
+use super::shortage::Shortage;
 use super::succession::Begun;
 use super::watch::USES;
 use super::{HostTree, read, write};
@@ -35,10 +36,16 @@ impl OpenFile {
 
 #[derive(Debug)]
 pub(super) enum Content {
-    /// The descriptor, and which file it is of.
-    File(Mutex<(Arc<OwnedFd>, Side)>),
+    /// The descriptor, and which file it is of; none of one for reading after a [`Shortage`].
+    File(Mutex<Option<(Arc<OwnedFd>, Side)>>),
     /// The names when it was last read from its start.
     Directory(Mutex<Arc<Vec<Listed>>>),
+}
+
+impl Content {
+    pub(super) fn file(fd: impl Into<Arc<OwnedFd>>, side: Side) -> Content {
+        Content::File(Mutex::new(Some((fd.into(), side))))
+    }
 }
 
 /// Flags that the host's file is opened with besides the access mode.
@@ -90,7 +97,7 @@ impl HostTree {
         }
         let side = record.side();
         let path = self.descriptor_of(record.number, side)?;
-        let fd = hostfile::reopen(path.as_fd(), access | flags & KEPT_FLAGS).map_err(errno)?;
+        let fd = self.open_content(&path, access | flags & KEPT_FLAGS)?;
         let mut effects = Vec::new();
         if truncates {
             let _change = self.change_content(inode)?;
@@ -103,7 +110,7 @@ impl HostTree {
         }
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
         let found = self.found_with(&record, fd.as_fd(), &status);
-        let content = Content::File(Mutex::new((Arc::new(fd), side)));
+        let content = Content::file(fd, side);
         let file = self.add_file(OpenFile::new(inode, access, content));
         Ok(Opened { file, found, effects, new: false, roomy: false })
     }
@@ -123,7 +130,7 @@ impl HostTree {
             match self.make_file(caller, parent, name, mode, flags as i32 & KEPT_FLAGS) {
                 Ok((found, fd)) => {
                     let access = flags as i32 & libc::O_ACCMODE;
-                    let content = Content::File(Mutex::new((Arc::new(fd), Side::Upper)));
+                    let content = Content::file(fd, Side::Upper);
                     let inode = found.attributes.inode;
                     let file = self.add_file(OpenFile::new(inode, access, content));
                     let roomy = self.has_room(parent);
@@ -177,7 +184,7 @@ impl HostTree {
         self.keep_nameless(record.number, fd.as_fd());
         let access = flags as i32 & libc::O_ACCMODE;
         let found = self.found_with(&record, fd.as_fd(), &status);
-        let content = Content::File(Mutex::new((fd, Side::Upper)));
+        let content = Content::file(fd, Side::Upper);
         let file = self.add_file(OpenFile::new(record.id(), access, content));
         Ok(Opened { file, found, effects: Vec::new(), new: true, roomy: false })
     }
@@ -205,18 +212,30 @@ impl HostTree {
     /// The descriptor to read from or write to.
     fn file_descriptor(&self, file: &OpenFile) -> Result<Arc<OwnedFd>> {
         let Content::File(content) = &file.content else { return Err(libc::EISDIR) };
-        let (fd, side) = lock(content).clone();
-        if side == Side::Upper {
+        let open = lock(content).clone();
+        if let Some((fd, Side::Upper)) = open {
             return Ok(fd);
         }
-        // Copied up since it was opened: what is read must be what is written now.
+        // If it was copied up since it was opened, what is read must be what is written now.
         let record = self.record(file.inode)?;
-        if record.upper.is_none() {
+        if let (Some((fd, _)), Side::Lower) = (open, record.side()) {
             return Ok(fd);
         }
-        let path = self.descriptor_of(record.number, Side::Upper)?;
-        let fd = Arc::new(hostfile::reopen(path.as_fd(), libc::O_RDONLY).map_err(errno)?);
-        *lock(content) = (Arc::clone(&fd), Side::Upper);
+        let fd = Arc::new(self.open_content(&*self.descriptor(&record)?, libc::O_RDONLY)?);
+        *lock(content) = Some((Arc::clone(&fd), record.side()));
+        Ok(fd)
+    }
+
+    /// Opens a regular file. Nodes keep many open for their caches' sake, so there may be room to be made.
+    fn open_content(&self, path: &OwnedFd, flags: i32) -> Result<OwnedFd> {
+        let fd = hostfile::reopen(path.as_fd(), flags).map_err(errno)?;
+        if Shortage::after(&fd) == Shortage::Readers {
+            for file in read(&self.files).values().filter(|file| file.access == libc::O_RDONLY) {
+                if let Content::File(content) = &file.content {
+                    *lock(content) = None;
+                }
+            }
+        }
         Ok(fd)
     }
 

@@ -167,7 +167,15 @@ impl HostTree {
     /// # Errors
     /// A folder that cannot be used, or that no server has left.
     pub fn check(config: &TreeConfig) -> Result<Recovered, ConfigError> {
-        Ok(Self::build(&TreeConfig { kept: true, ..config.clone() }, true, None, None)?.recovered)
+        let tree = Self::build(&TreeConfig { kept: true, ..config.clone() }, true, None, None)?;
+        let mut found = Recovered::default();
+        for region in (0..tree.regions.len()).filter(|region| tree.keeps_marks(*region)) {
+            let checked = tree.check_region(region, &mut found);
+            checked.map_err(|errno| {
+                kept::failed(&config.upper, std::io::Error::from_raw_os_error(errno))
+            })?;
+        }
+        Ok(found)
     }
 
     /// `way`: where that is not to be seen from the rest.
@@ -224,7 +232,7 @@ impl HostTree {
             damaged: RwLock::default(),
             checksums: checksums.transpose().map_err(&state)?,
             damage_met: AtomicU64::new(0),
-            recovered: super::recover::Recovered::default(),
+            reading_mark: Mutex::default(),
             table: Mutex::new(Table::default()),
             masks: RwLock::default(),
             partners: RwLock::default(),
@@ -267,17 +275,7 @@ impl HostTree {
         } else if way != Way::Moves {
             tree.furnish(config, again).map_err(failed)?;
         }
-        if way == Way::Reads {
-            let mut found = Recovered { verifies: only_look, ..Recovered::default() };
-            tree.recover(0, &mut found).map_err(failed)?;
-            tree.recovered = found;
-        }
-        let mut found = std::mem::take(&mut tree.recovered);
-        tree.add_shares(config, way, &mut found)?;
-        tree.recovered = found;
-        if way == Way::Reads {
-            tree.note_union();
-        }
+        tree.add_shares(config, way)?;
         if let Some(files) = nameless {
             tree.recall_objects(files);
         }
@@ -289,24 +287,14 @@ impl HostTree {
         Ok(tree)
     }
 
-    /// Adds the shared folders of a configuration; `found`: what an earlier server has kept of those that are
-    /// copied on write.
-    pub(super) fn add_shares(
-        &self,
-        config: &TreeConfig,
-        way: Way,
-        found: &mut Recovered,
-    ) -> Result<(), ConfigError> {
+    /// Adds the shared folders of a configuration.
+    pub(super) fn add_shares(&self, config: &TreeConfig, way: Way) -> Result<(), ConfigError> {
         let upper_folder = folder("state folder", &config.upper)?;
         let mut shares: Vec<&Share> = config.shares.iter().collect();
         // Outer ones first: an inner one's place is made in the outer one.
         shares.sort_by_key(|share| share.path.components().count());
         for (number, share) in shares.into_iter().enumerate() {
             self.add_share(share, number, &upper_folder, way)?;
-            if way == Way::Reads && share.mode == ShareMode::CopyOnWrite {
-                self.recover(self.regions.len() - 1, found)
-                    .map_err(|errno| no_place(share, errno))?;
-            }
         }
         Ok(())
     }
@@ -351,16 +339,23 @@ impl HostTree {
 
     /// Private places, and the files that tell a DC its name. `again`: what is hidden is so already.
     fn furnish(&self, config: &TreeConfig, again: bool) -> Result<(), i32> {
+        // What covers the image comes before any name is looked up: the mark of a directory that was renamed can say
+        // that it is merged with any of them.
+        self.places.put_directory(b"dev", 0o755);
         if config.image == Image::Host {
             for (path, mode) in PRIVATE_PLACES {
-                self.walk(&split(path).1)?;
                 self.places.put_directory(trimmed(path), mode);
+            }
+            for (path, _) in PRIVATE_PLACES {
+                self.walk(&split(path).1)?;
+            }
+            if let Ok(users) = std::fs::read("/etc/passwd") {
+                self.places.put_file(b"etc/shadow", 0o600, &without_passwords(&users));
             }
             for path in ABSENT.iter().filter(|_| !again) {
                 self.hide(path)?;
             }
         }
-        self.places.put_directory(b"dev", 0o755);
         for (path, mode) in NEEDED_PLACES {
             let (name, above) = split(path);
             let directory = self.walk(&above)?;
@@ -539,6 +534,14 @@ fn no_place(share: &Share, errno: i32) -> ConfigError {
         path: share.path.clone(),
         error: std::io::Error::from_raw_os_error(errno),
     }
+}
+
+/// A `shadow(5)` in which no user of a `passwd(5)` has a password, for the host's is a secret. Without any, `su`, `cron`
+/// and `sshd` take all accounts for locked.
+fn without_passwords(users: &[u8]) -> Vec<u8> {
+    let lines = users.split(|byte| *byte == b'\n').filter(|line| line.contains(&b':'));
+    let names = lines.filter_map(|line| line.split(|byte| *byte == b':').next());
+    names.flat_map(|name| [name, b":*:::::::\n"].concat()).collect()
 }
 
 /// A `resolv.conf` with another name server in place of its own ones.

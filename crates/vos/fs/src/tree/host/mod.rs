@@ -38,6 +38,7 @@ mod places;
 pub mod recover;
 mod regions;
 mod resolve;
+mod shortage;
 pub mod snapshot;
 mod succession;
 #[cfg(test)]
@@ -116,8 +117,8 @@ pub struct HostTree {
     checksums: Option<Arc<Checksums>>,
     /// How often a program has met a damaged mark or chunk.
     damage_met: AtomicU64,
-    /// What was found when the tree was opened.
-    recovered: recover::Recovered,
+    /// Held while a mark is read for the first time. Taken after a directory's lock.
+    reading_mark: Mutex<()>,
     /// Where temporary files of copying are made; on the file system of all private upper layers.
     work: Arc<OwnedFd>,
     next_work: AtomicU64,
@@ -149,12 +150,6 @@ pub struct HostTree {
 }
 
 impl HostTree {
-    /// What was found in a kept upper layer when the tree was opened.
-    #[must_use]
-    pub fn recovered(&self) -> &recover::Recovered {
-        &self.recovered
-    }
-
     pub(crate) fn checksums(&self) -> Option<&Arc<Checksums>> {
         self.checksums.as_ref()
     }

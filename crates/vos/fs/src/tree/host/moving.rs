@@ -165,7 +165,7 @@ impl HostTree {
                 return Err(libc::EBADF);
             }
             let fd = hostfile::reopen(path.as_fd(), access | flags & KEPT_FLAGS).map_err(errno)?;
-            Content::File(Mutex::new((Arc::new(fd), side)))
+            Content::file(fd, side)
         };
         write(&self.files).insert(token, Arc::new(OpenFile::new(inode, access, content)));
         Ok(())
@@ -184,7 +184,8 @@ impl HostTree {
 fn pack(token: u64, file: &OpenFile) -> PackedFile {
     let (flags, listing) = match &file.content {
         Content::File(content) => {
-            (descriptor::status_flags(lock(content).0.as_fd()).unwrap_or(0), Vec::new())
+            let flags = lock(content).as_ref().map(|(fd, _)| descriptor::status_flags(fd.as_fd()));
+            (flags.and_then(Result::ok).unwrap_or(0), Vec::new())
         }
         Content::Directory(listing) => (0, lock(listing).to_vec()),
     };

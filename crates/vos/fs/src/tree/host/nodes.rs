@@ -7,6 +7,7 @@
 //!
 //! All of this is one short lock; no system call is made under it.
 
+use super::shortage::Shortage;
 use super::succession::SavedLower;
 use crate::messages::{InodeId, ROOT, Stale};
 use crate::state::{FAR, MANY};
@@ -16,7 +17,7 @@ use std::ffi::CString;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Most cached descriptors; the least recently used are closed.
+/// Most cached descriptors, while there is no [`Shortage`]; the least recently used are closed.
 pub(super) const MAX_CACHED: usize = 2048;
 /// Most numbers that are remembered for objects that nobody refers to.
 const MAX_NUMBERS: usize = 1 << 21;
@@ -228,9 +229,9 @@ impl Table {
         all
     }
 
-    /// The numbers of backing files that are remembered.
-    pub(super) fn known_numbers(&self) -> Vec<(usize, Key, u64)> {
-        self.numbers.iter().map(|((region, key), number)| (*region, *key, *number)).collect()
+    /// Whether a backing file's number is remembered.
+    pub(super) fn has_number(&self, region: usize, key: Key) -> bool {
+        self.numbers.contains_key(&(region, key))
     }
 
     /// A backing file's number, as an earlier server or its maker gave it.
@@ -532,7 +533,7 @@ impl Table {
     /// Keeps a descriptor, and closes those that were not used for long.
     pub(super) fn cache(&mut self, number: u64, side: Side, fd: Arc<OwnedFd>) {
         let Some(record) = self.records.get_mut(&number) else { return };
-        let before = record.descriptors();
+        let (before, is_short) = (record.descriptors(), Shortage::after(&fd) >= Shortage::Paths);
         match side {
             Side::Upper => record.upper_fd = Some(fd),
             Side::Lower => record.lower_fd = Some(fd),
@@ -542,12 +543,14 @@ impl Table {
             self.cached.push_back(number);
         }
         // The clock algorithm: what was used since the last round gets another one.
-        let mut looked_at = 0;
-        while self.cached.len() > MAX_CACHED && looked_at < 2 * MAX_CACHED {
-            looked_at += 1;
+        let most = if is_short { self.cached.len().min(MAX_CACHED) / 2 } else { MAX_CACHED };
+        let mut looks = 2 * self.cached.len().min(MAX_CACHED);
+        while self.cached.len() > most && looks > 0 {
+            looks -= 1;
             let Some(oldest) = self.cached.pop_front() else { break };
             let Some(record) = self.records.get_mut(&oldest) else { continue };
-            if record.pinned > 0 || record.used {
+            // The new one may be about to be pinned.
+            if record.pinned > 0 || record.used || oldest == number {
                 record.used = false;
                 self.cached.push_back(oldest);
             } else {

@@ -111,7 +111,7 @@ impl Places {
     }
 
     /// What an earlier server knew as the directory at a path, if that is a place or below one, and so
-    /// never the image's. (The ways to shared folders are made after the upper layer was read.)
+    /// never the image's. (The ways to shared folders may be made later than this is asked.)
     pub(super) fn covered(&self, path: &[u8]) -> Option<Lower> {
         let all = read(&self.all);
         let ends = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);

@@ -1,6 +1,10 @@
 //! Finding a kept upper layer as the last server left it, and what is wrong with it.
+//!
+//! A server reads an object's mark when it first meets the object, so it starts in the same time however many files
+//! there are. Only a check goes through all of them.
 
 use super::checksums::{CHUNK, Checksums};
+use super::files::lock;
 use super::marks::{self, Mark};
 use super::nodes::{Key, Lower, Side};
 use super::resolve::{c_name, errno};
@@ -68,7 +72,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What a recovery found.
+/// What a check found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Objects looked at.
@@ -79,8 +83,6 @@ pub struct Recovered {
     pub findings: Vec<Finding>,
     /// How much is wrong.
     pub wrong: u64,
-    /// Contents were compared with their checksums, too.
-    pub verifies: bool,
 }
 
 impl Recovered {
@@ -100,13 +102,33 @@ struct Pending {
 }
 
 impl HostTree {
-    /// Reads the marks of a region's upper layer.
-    pub(super) fn recover(&self, region: usize, found: &mut Recovered) -> Result<()> {
+    /// Whether an object of an upper layer may have a mark that this server has not read: what it has read, made or
+    /// taken over has a number.
+    pub(super) fn is_unread(&self, region: usize, status: &Status) -> bool {
+        self.keeps_marks(region)
+            && matches!(status.mode & libc::S_IFMT, libc::S_IFDIR | libc::S_IFREG)
+            && !self.table().has_number(region, Key::from(status))
+    }
+
+    /// Reads an object's mark if that is still to be done. The caller holds the lock of the directory where it was
+    /// found, so nobody is making it.
+    pub(super) fn meet(&self, region: usize, fd: BorrowedFd<'_>, status: &Status) -> Result<()> {
+        if self.is_unread(region, status) {
+            // It may be met by two names at once, and be changed by the first before the second has applied its mark.
+            let _alone = lock(&self.reading_mark);
+            if self.is_unread(region, status) {
+                self.read_mark(region, fd, status)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks at all of a region's upper layer.
+    pub(super) fn check_region(&self, region: usize, found: &mut Recovered) -> Result<()> {
         let root = self.regions.get(region).ok_or(libc::EINVAL)?.root;
-        let record = self.record(root)?;
         let fd = self.descriptor_of(root.number, Side::Upper)?;
         let mut pending = Vec::new();
-        self.recover_directory(region, &fd, record.lower.as_ref(), &[], &mut pending, found)?;
+        self.check_directory(region, &fd, &[], &mut pending, found)?;
         while let Some(Pending { parent, name, path }) = pending.pop() {
             let fd = match hostfile::path_at(parent.as_fd(), &name) {
                 Ok(fd) => Arc::new(fd),
@@ -118,22 +140,17 @@ impl HostTree {
                 }
             };
             drop(parent);
-            let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-            let lower = super::read(&self.partners).get(&Key::from(&status)).cloned();
-            let done =
-                self.recover_directory(region, &fd, lower.as_ref(), &path, &mut pending, found);
-            if let Err(errno) = done {
+            if let Err(errno) = self.check_directory(region, &fd, &path, &mut pending, found) {
                 found.add(&path, Wrong::Unreadable(errno));
             }
         }
         Ok(())
     }
 
-    fn recover_directory(
+    fn check_directory(
         &self,
         region: usize,
         directory: &Arc<OwnedFd>,
-        lower: Option<&Lower>,
         path: &[u8],
         pending: &mut Vec<Pending>,
         found: &mut Recovered,
@@ -145,9 +162,6 @@ impl HostTree {
             found.objects += 1;
             if marks::is_whiteout(&status) {
                 found.whiteouts += 1;
-                if let Some(lower) = lower {
-                    write(&self.masks).entry(lower.key).or_default().insert(name.into_bytes());
-                }
                 continue;
             }
             match status.mode & libc::S_IFMT {
@@ -158,7 +172,17 @@ impl HostTree {
                 }
                 _ => continue,
             }
-            self.recover_object(region, fd.as_fd(), &status, &path, found);
+            let verified = self.checksums().map(|checksums| {
+                let wrong = verify(checksums, fd.as_fd(), &status);
+                // The server may have revoked them since they were read.
+                let is_stale = !matches!(wrong, Ok(None)) && !checksums.are_still_logged(&status);
+                if is_stale { Ok(None) } else { wrong }
+            });
+            for wrong in verified.into_iter().chain([self.read_mark(region, fd.as_fd(), &status)]) {
+                if let Some(wrong) = wrong.unwrap_or_else(|errno| Some(Wrong::Unreadable(errno))) {
+                    found.add(&path, wrong);
+                }
+            }
             if status.mode & libc::S_IFMT == libc::S_IFDIR {
                 pending.push(Pending { parent: Arc::clone(directory), name, path });
             }
@@ -166,66 +190,65 @@ impl HostTree {
         Ok(())
     }
 
-    fn recover_object(
+    /// Takes over what an object's mark says; what is wrong with it.
+    fn read_mark(
         &self,
         region: usize,
         fd: BorrowedFd<'_>,
         status: &Status,
-        path: &[u8],
-        found: &mut Recovered,
-    ) {
+    ) -> Result<Option<Wrong>> {
         let key = Key::from(status);
-        if let Some(checksums) = self.checksums().filter(|_| found.verifies) {
-            // The server may have revoked them since they were read.
-            let wrong = verify(checksums, fd, status)
-                .unwrap_or_else(|errno| Some(Wrong::Unreadable(errno)));
-            if let Some(wrong) = wrong.filter(|_| checksums.are_still_logged(status)) {
-                found.add(path, wrong);
-            }
-        }
         let mark = match Mark::read(fd) {
-            Ok(mark) => mark,
             Err(libc::EIO) => {
                 write(&self.damaged).insert(key);
-                return found.add(path, Wrong::Mark);
+                return Ok(Some(Wrong::Mark));
             }
-            Err(errno) => return found.add(path, Wrong::Unreadable(errno)),
+            mark => mark?,
         };
-        if let Some(number) = mark.number {
-            self.table().know_number(region, key, number);
+        let partner = mark.lower.map(|path| self.lower_at(region, &path)).transpose()?;
+        if let Some(Some(lower)) = &partner {
+            self.note_partner(&key, Some(lower));
+            write(&self.partners).insert(key, lower.clone());
         }
         if let Some((uid, gid, mode)) = mark.owner {
-            write(&self.overrides).insert(key, Override { uid, gid, mode });
+            let kept = Override { uid, gid, mode };
+            self.note_override(&key, Some(&kept));
+            write(&self.overrides).insert(key, kept);
         }
-        if let Some(lower) = mark.lower {
-            match self.lower_at(region, &lower) {
-                Some(lower) => {
-                    write(&self.partners).insert(key, lower);
-                }
-                None => found.add(path, Wrong::LowerGone),
-            }
-        }
+        // Last: from here on others take it for read.
+        let mut table = self.table();
+        let number = mark.number.unwrap_or_else(|| table.number(region, key));
+        table.know_number(region, key, number);
+        Ok((partner == Some(None)).then_some(Wrong::LowerGone))
     }
 
     /// The directory of a region's lower layer at a path.
-    fn lower_at(&self, region: usize, path: &[u8]) -> Option<Lower> {
+    fn lower_at(&self, region: usize, path: &[u8]) -> Result<Option<Lower>> {
         if region == places::REGION
             && let Some(place) = self.places.covered(path)
         {
-            return Some(place);
+            return Ok(Some(place));
         }
-        let layer = self.regions.get(region)?.lower.as_ref()?;
-        let path = c_name(path).ok()?;
-        let fd = hostfile::path_beneath(layer.fd.as_fd(), &path).ok()?;
-        let status = hostfile::status(fd.as_fd()).ok()?;
+        let (Some(layer), Ok(path)) = (&self.regions[region].lower, c_name(path)) else {
+            return Ok(None);
+        };
+        let fd = match hostfile::path_beneath(layer.fd.as_fd(), &path).map_err(errno) {
+            Ok(fd) => fd,
+            // What passes must not be taken for a directory that is gone.
+            Err(errno @ (libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EIO)) => {
+                return Err(errno);
+            }
+            Err(_) => return Ok(None),
+        };
+        let status = hostfile::status(fd.as_fd()).map_err(errno)?;
         if status.mode & libc::S_IFMT != libc::S_IFDIR {
-            return None;
+            return Ok(None);
         }
         // Whatever the parent's device is: the check of the file system's kind is to be made.
         let empty = self.shown(region, !status.device, &status, || {
             hostfile::file_system(fd.as_fd()).map_or(0, |file_system| file_system.magic)
-        })?;
-        Some(Lower { path: Arc::new(path), key: Key::from(&status), empty })
+        });
+        Ok(empty.map(|empty| Lower { path: Arc::new(path), key: Key::from(&status), empty }))
     }
 }
 
@@ -246,20 +269,25 @@ fn verify(checksums: &Checksums, fd: BorrowedFd<'_>, status: &Status) -> Result<
 
 /// Removes everything in a folder.
 pub(super) fn empty(folder: BorrowedFd<'_>) -> Result<()> {
-    empty_below(folder, MAX_DEPTH)
+    empty_but(folder, |_| false)
 }
 
-fn empty_below(folder: BorrowedFd<'_>, depth: usize) -> Result<()> {
+/// Removes everything in a folder but some of its names.
+pub(super) fn empty_but(folder: BorrowedFd<'_>, keeps: fn(&[u8]) -> bool) -> Result<()> {
+    empty_below(folder, keeps, MAX_DEPTH)
+}
+
+fn empty_below(folder: BorrowedFd<'_>, keeps: fn(&[u8]) -> bool, depth: usize) -> Result<()> {
     let open = hostfile::reopen(folder, libc::O_RDONLY | libc::O_DIRECTORY).map_err(errno)?;
     let entries = hostfile::entries(open.as_fd(), super::listing::MAX_LISTING).map_err(errno)?;
-    for entry in entries {
+    for entry in entries.into_iter().filter(|entry| !keeps(&entry.name)) {
         let name = c_name(&entry.name)?;
         let status = hostfile::status_at(folder, &name).map_err(errno)?;
         let directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
         if directory {
             let depth = depth.checked_sub(1).ok_or(libc::ELOOP)?;
             let below = hostfile::path_at(folder, &name).map_err(errno)?;
-            empty_below(below.as_fd(), depth)?;
+            empty_below(below.as_fd(), |_| false, depth)?;
         }
         hostfile::unlink_at(folder, &name, directory).map_err(errno)?;
     }

@@ -1,9 +1,10 @@
 //! Snapshots and clones of a kept tree: copies of the root's upper layer, with its marks and checksums.
 //!
-//! A copy depends on nothing but the image, so either side can be changed or removed. Content is shared where the host's
-//! file system can do that (`copy_file_range(2)` on XFS and btrfs); the time still grows with the number of files.
+//! A copy depends on nothing but the image, so either side can be changed or removed. On btrfs a kept tree is a
+//! subvolume, and is copied in constant time. Elsewhere it is copied file by file, with shared content where the host's
+//! file system can do that (`copy_file_range(2)` on XFS).
 
-use super::checksums::{Checksums, FileId, os_error};
+use super::checksums::{Checksums, FileId, LOG, os_error};
 use super::copyup::copy_content;
 use super::resolve::{c_name, errno};
 use super::walk::{Child, MAX_DEPTH, children, open_quietly, walk};
@@ -14,11 +15,15 @@ use crate::config::{ConfigError, TreeConfig};
 use crate::messages::MAX_XATTR;
 use crate::tree::Result;
 use dvs_sys::hostfile::{self, SetTime, Status};
-use std::fs::File;
+use dvs_sys::subvolume;
+use std::ffi::CString;
+use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often a tree is copied that turns out to have changed meanwhile.
@@ -26,12 +31,35 @@ const TRIES: usize = 3;
 /// Longer than a tick of the clock of file times, and than clients hold writes back.
 const SETTLING: Duration = Duration::from_millis(30);
 
-/// Copies the kept tree in `from`, whose programs are stopped, into the empty folder `to`; the bytes that its files take.
-/// [`finish`] must follow, and the programs need not wait for that.
+/// In the folder of a snapshot that is a subvolume, that one.
+const SUBVOLUME: &str = "subvolume";
+
+/// Makes the folder for a kept tree as a subvolume, if it is not there and its file system has them.
+pub fn prefer_subvolume(folder: &Path) {
+    let made =
+        place(folder).and_then(|(parent, name)| Ok(subvolume::create(parent.as_fd(), &name)?));
+    if made.is_ok() {
+        // Else it is refused when it is used.
+        let _ = fs::set_permissions(folder, fs::Permissions::from_mode(0o700));
+    }
+}
+
+/// Where the tree is in a snapshot's folder.
+#[must_use]
+pub fn tree_in(snapshot: &Path) -> PathBuf {
+    Some(snapshot.join(SUBVOLUME)).filter(|it| it.exists()).unwrap_or_else(|| snapshot.to_owned())
+}
+
+/// Copies the kept tree in `from`, whose programs are stopped, into the empty folder `to`; the bytes that its files take,
+/// unless it has not looked at them. [`finish`] must follow, and the programs need not wait for that.
 ///
 /// # Errors
 /// `EBUSY` if the tree keeps changing, `ELOOP` if it is too deep, `ENOSPC` and the like.
-pub fn take(from: &Path, to: &Path) -> io::Result<u64> {
+pub fn take(from: &Path, to: &Path) -> io::Result<Option<u64>> {
+    std::thread::sleep(SETTLING);
+    if share(from, &to.join(SUBVOLUME)).is_ok() {
+        return Ok(None);
+    }
     let attempt = || {
         let before = fingerprint(from)?;
         std::thread::sleep(SETTLING);
@@ -39,16 +67,26 @@ pub fn take(from: &Path, to: &Path) -> io::Result<u64> {
         Ok((fingerprint(from)? == before).then_some(bytes))
     };
     let taken = (0..TRIES).find_map(|_| attempt().transpose());
-    taken.unwrap_or(Err(libc::EBUSY)).map_err(io::Error::from_raw_os_error)
+    taken.unwrap_or(Err(libc::EBUSY)).map(Some).map_err(io::Error::from_raw_os_error)
 }
 
-/// Makes a snapshot durable, and gives all its files checksums.
+/// Makes a snapshot durable, and gives checksums to all files that were copied (btrfs has its own).
 ///
 /// # Errors
 /// Those of the disk.
 pub fn finish(snapshot: &Path) -> io::Result<()> {
-    hostfile::sync_file_system(File::open(snapshot)?.as_fd())?;
-    Checksums::open(snapshot)?.scan(Duration::ZERO).map_err(io::Error::from_raw_os_error)
+    let tree = tree_in(snapshot);
+    if tree == snapshot {
+        hostfile::sync_file_system(File::open(snapshot)?.as_fd())?;
+        return Checksums::open(snapshot)?
+            .scan(Duration::ZERO)
+            .map_err(io::Error::from_raw_os_error);
+    }
+    // What a copy would have left out: the changes of shared folders, and the word that it is some container's.
+    let folder = File::open(&tree)?;
+    let keeps = |name: &[u8]| name == b"root" || name == LOG.as_bytes();
+    recover::empty_but(folder.as_fd(), keeps).map_err(io::Error::from_raw_os_error)?;
+    folder.sync_all()
 }
 
 /// Whether a kept tree is still to be begun.
@@ -70,7 +108,15 @@ pub fn clone(
     durable: bool,
 ) -> std::result::Result<(), ConfigError> {
     let cloned = || {
-        copy(snapshot, &config.upper).map_err(io::Error::from_raw_os_error)?;
+        let tree = tree_in(snapshot);
+        if tree != snapshot {
+            fs::remove_dir(&config.upper)?;
+            if share(&tree, &config.upper).is_ok() {
+                return Ok(());
+            }
+            fs::DirBuilder::new().mode(0o700).create(&config.upper)?;
+        }
+        copy(&tree, &config.upper).map_err(io::Error::from_raw_os_error)?;
         if durable {
             hostfile::sync_file_system(File::open(&config.upper)?.as_fd())?;
         }
@@ -82,6 +128,18 @@ pub fn clone(
         error,
     })?;
     kept::finish(config)
+}
+
+/// The folder above a path, open, and the name in it.
+fn place(path: &Path) -> io::Result<(File, CString)> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok((File::open(parent)?, CString::new(name.as_bytes())?))
+}
+
+/// Copies a subvolume to a path that does not exist.
+fn share(from: &Path, to: &Path) -> io::Result<()> {
+    let (parent, name) = place(to)?;
+    Ok(subvolume::snapshot(File::open(from)?.as_fd(), parent.as_fd(), &name)?)
 }
 
 fn root(folder: &Path) -> Result<Child> {

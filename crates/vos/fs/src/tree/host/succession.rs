@@ -13,7 +13,7 @@ use super::listing::Listed;
 use super::nodes::{Key, Lower, Place, Record, Side, Table};
 use super::places::SavedPlaces;
 use super::union::Held;
-use super::{HostTree, Override, read, write};
+use super::{HostTree, Override, write};
 use crate::messages::InodeId;
 use crate::tree::{Caller, Found, Renamed, Result};
 use dvs_journal::Journal;
@@ -34,7 +34,6 @@ const OVERRIDE: u32 = 4;
 const COPY: u32 = 5;
 const LISTING: u32 = 6;
 const PLACES: u32 = 7;
-const DAMAGED: u32 = 8;
 const OTHER_NAMES: u32 = 9;
 
 /// Keeps open files that have no name beyond the life of this process.
@@ -318,29 +317,6 @@ impl HostTree {
         Ok(Some(Renamed { moved: new.as_ref().map(|held| held.id()), other }))
     }
 
-    /// How the layers meet was read from the files of a kept tree: a successor finds it here.
-    pub(super) fn note_union(&self) {
-        if self.heritage.is_none() {
-            return;
-        }
-        for (lower, names) in &*read(&self.masks) {
-            names.iter().for_each(|name| self.note_mask(lower, name));
-        }
-        for (upper, lower) in &*read(&self.partners) {
-            self.note_partner(upper, Some(lower));
-        }
-        for (key, kept) in &*read(&self.overrides) {
-            self.note_override(key, Some(kept));
-        }
-        for (region, key, number) in self.table().known_numbers() {
-            self.note_copy(region, &key, number);
-        }
-        if let Some(journal) = self.journal() {
-            let damaged: Vec<Key> = read(&self.damaged).iter().copied().collect();
-            journal.put(store::Key::new(DAMAGED, 0), &damaged);
-        }
-    }
-
     /// How the layers meet, as the predecessor knew it, and what its layout had put there.
     pub(super) fn recall_union(&mut self) {
         let Some(heritage) = &self.heritage else { return };
@@ -356,9 +332,6 @@ impl HostTree {
         }
         for (_, (key, kept)) in journal.take::<(Key, Override)>(OVERRIDE) {
             write(&self.overrides).insert(key, kept);
-        }
-        for (_, damaged) in journal.take::<Vec<Key>>(DAMAGED) {
-            write(&self.damaged).extend(damaged);
         }
         let mut table = self.table();
         for (_, (region, key, number)) in journal.take::<(usize, Key, u64)>(COPY) {

@@ -149,7 +149,7 @@ impl HostTree {
         let place = Some((directory.number, name.to_vec()));
         if directory.upper.is_some() {
             let fd = self.descriptor_of(directory.number, Side::Upper)?;
-            if let Some((fd, status)) = self.upper_at(directory.region, fd.as_fd(), &name_c)? {
+            if let Some((fd, status)) = self.upper_at(directory, fd.as_fd(), &name_c)? {
                 let key = Key::from(&status);
                 let kind = status.mode & libc::S_IFMT;
                 let partner = if kind == libc::S_IFDIR {
@@ -177,20 +177,26 @@ impl HostTree {
     /// A name of an upper directory. The daemon's own state is never seen.
     fn upper_at(
         &self,
-        region: usize,
-        directory: BorrowedFd<'_>,
+        directory: &Record,
+        upper: BorrowedFd<'_>,
         name: &CStr,
     ) -> Result<Option<(Arc<OwnedFd>, Status)>> {
-        let fd = match hostfile::path_at(directory, name) {
+        let fd = match hostfile::path_at(upper, name) {
             Ok(fd) => fd,
             Err(error) if error.errno == libc::ENOENT => return Ok(None),
             Err(error) => return Err(error.errno),
         };
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let host = self.regions[region].upper == Upper::Host;
-        if !host && self.kept && self.is_not_shown(&status)? {
-            return Ok(None);
+        if self.keeps_marks(directory.region) {
+            self.meet(directory.region, fd.as_fd(), &status)?;
+            if marks::is_whiteout(&status) {
+                self.mask(directory, name.to_bytes());
+            }
+            if self.is_not_shown(&status)? {
+                return Ok(None);
+            }
         }
+        let host = self.regions[directory.region].upper == Upper::Host;
         if host && self.hidden.contains(&(status.device, status.inode)) {
             return Ok(None);
         }
@@ -277,7 +283,7 @@ impl HostTree {
         }
     }
 
-    /// All names that a directory shows, without `.` and `..`.
+    /// All names that a directory shows, without `.` and `..`. Of one with an upper part the lock must not be held.
     pub(super) fn names(&self, directory: &Record) -> Result<Vec<Listed>> {
         let mut listed = Vec::new();
         let mut seen = HashSet::new();
@@ -286,16 +292,19 @@ impl HostTree {
             let fd = self.descriptor_of(directory.number, Side::Upper)?;
             let host = self.regions[region].upper == Upper::Host;
             for entry in self.raw_entries(fd.as_fd())? {
-                let Ok(status) = hostfile::status_at(fd.as_fd(), &c_name(&entry.name)?) else {
+                let Some(status) =
+                    self.listed_upper(directory, fd.as_fd(), &c_name(&entry.name)?)?
+                else {
                     continue;
                 };
-                if host && self.hidden.contains(&(status.device, status.inode))
-                    || !host && self.kept && marks::is_whiteout(&status)
-                {
+                if host && self.hidden.contains(&(status.device, status.inode)) {
+                    continue;
+                }
+                seen.insert(entry.name.clone());
+                if self.keeps_marks(region) && marks::is_whiteout(&status) {
                     continue;
                 }
                 let number = self.table().number(region, Key::from(&status));
-                seen.insert(entry.name.clone());
                 listed.push((entry.name, number, status.mode & libc::S_IFMT));
             }
         }
@@ -338,6 +347,26 @@ impl HostTree {
         Ok(listed)
     }
 
+    /// What a name that was listed in an upper directory means, if it is still there; its number is known afterwards.
+    fn listed_upper(
+        &self,
+        directory: &Record,
+        upper: BorrowedFd<'_>,
+        name: &CStr,
+    ) -> Result<Option<Status>> {
+        let status = hostfile::status_at(upper, name).ok();
+        if !status.is_some_and(|status| self.is_unread(directory.region, &status)) {
+            return Ok(status);
+        }
+        let _names = self.directory_locks.lock(directory.number);
+        let fd = match hostfile::path_at(upper, name) {
+            Err(error) if error.errno == libc::ENOENT => return Ok(None),
+            fd => fd.map_err(errno)?,
+        };
+        let status = hostfile::status(fd.as_fd()).map_err(errno)?;
+        self.meet(directory.region, fd.as_fd(), &status).map(|()| Some(status))
+    }
+
     pub(super) fn raw_entries(&self, fd: BorrowedFd<'_>) -> Result<Vec<hostfile::RawEntry>> {
         let open = hostfile::reopen(fd, libc::O_RDONLY | libc::O_DIRECTORY).map_err(errno)?;
         hostfile::entries(open.as_fd(), MAX_LISTING).map_err(errno)
@@ -357,7 +386,7 @@ impl HostTree {
         let fd = self.descriptor_of(directory.number, Side::Upper)?;
         for (name, ..) in names {
             if hostfile::status_at(fd.as_fd(), &c_name(&name)?).is_err() {
-                // (Whiteouts' names are masked, and not among these.)
+                // Nor is there a whiteout.
                 return Ok(true);
             }
         }

@@ -37,7 +37,7 @@ fn the_next_server_goes_on() {
         numbers(&tree, &paths)
     };
     let tree = HostTree::open(&config).expect("the tree again");
-    assert_eq!(tree.recovered().wrong, 0);
+    assert_eq!(HostTree::check(&config).expect("looked at").wrong, 0);
     assert_eq!(numbers(&tree, &paths), before);
     assert_eq!(read(&tree, "a"), Ok("a!".into()));
     assert_eq!(list(&tree, "dir"), Ok(vec![]));
@@ -124,7 +124,6 @@ fn damage_is_named_counted_and_not_spread() {
         looked.findings.iter().any(|it| it.to_string().contains("/dir/b: its mark is damaged"))
     );
     let tree = HostTree::open(&config).expect("the tree again");
-    assert_eq!(tree.recovered().wrong, 2);
     assert_eq!(at(&tree, "dir/b"), Err(libc::EIO));
     assert_eq!(tree.damage_met(), 1);
     assert_eq!(read(&tree, "fine"), Ok("fine".into()));
@@ -142,4 +141,38 @@ fn marks_are_not_for_guests() {
     assert_eq!(tree.list_xattrs(inode), Ok(Vec::new()));
     // The image's whiteouts are the image's business.
     assert_eq!(std::fs::metadata(folder.at("upper/root/a")).expect("there").nlink(), 1);
+}
+
+#[test]
+fn marks_are_read_when_they_are_met_also_by_a_successor() {
+    let (_folder, config) = furnished("met");
+    let paths = ["other/moved", "other/moved/sub", "other/moved/sub/c"];
+    let before = {
+        let tree = HostTree::open(&config).expect("a tree");
+        rename(&tree, "dir", "other/moved", 0).expect("renamed");
+        append(&tree, "other/moved/sub/c", "!").expect("written");
+        unlink(&tree, "other/moved/b").expect("removed");
+        numbers(&tree, &paths)
+    };
+    let line = super::lasting::Line::new();
+    let tree = line.next(&config);
+    assert!(super::super::read(&tree.partners).is_empty(), "nothing is read at the start");
+    assert_eq!(list(&tree, "other"), Ok(vec!["d".into(), "moved".into()]));
+    tree.write_down();
+    drop(tree);
+    let tree = line.next(&config);
+    assert_eq!(list(&tree, "other/moved"), Ok(vec!["sub".into()]));
+    assert_eq!(at(&tree, "other/moved/b").err(), Some(libc::ENOENT));
+    assert_eq!(numbers(&tree, &paths), before);
+}
+
+#[test]
+fn a_private_place_shows_nothing_of_the_host_under_a_name_that_the_layout_looks_up() {
+    let (_folder, config) = furnished("swapped");
+    let config = TreeConfig { image: Image::Host, ..config };
+    let tree = HostTree::open(&config).expect("a tree");
+    rename(&tree, "dev", "var", libc::RENAME_EXCHANGE).expect("exchanged");
+    drop(tree);
+    let tree = HostTree::open(&config).expect("the tree again");
+    assert_eq!(at(&tree, "var/null").err(), Some(libc::ENOENT));
 }

@@ -335,7 +335,7 @@ fn a_kept_union_is_the_same_when_it_is_opened_again() {
         let config = TreeConfig { kept: true, ..config };
         let again = || {
             let tree = HostTree::open(&config).expect("a tree that was kept");
-            assert_eq!(tree.recovered().findings, []);
+            assert_eq!(HostTree::check(&config).expect("looked at").findings, []);
             assert_eq!(std::fs::read_dir(folder.at("upper/work")).expect("read").count(), 0);
             tree
         };

@@ -24,7 +24,7 @@ fn the_host_shows_its_programs_and_not_its_secrets() {
         let entry = entry.expect("an entry");
         let name = entry.file_name().into_string().expect("text");
         let Ok(meta) = entry.path().symlink_metadata() else { continue };
-        if meta.is_file() && meta.permissions().mode() & 0o004 == 0 {
+        if meta.is_file() && meta.permissions().mode() & 0o004 == 0 && name != "shadow" {
             checked += 1;
             assert_eq!(at(&tree, &format!("etc/{name}")).unwrap_err(), libc::ENOENT, "{name}");
             assert!(!list(&tree, "etc").expect("listed").contains(&name));
@@ -36,7 +36,10 @@ fn the_host_shows_its_programs_and_not_its_secrets() {
     if checked == 0 {
         println!("SKIPPED: this host's /etc holds nothing that others may not read");
     }
-    assert_eq!(at(&tree, "etc/shadow").unwrap_err(), libc::ENOENT);
+    let users = std::fs::read_to_string("/etc/passwd").expect("read");
+    let entries =
+        users.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned() + ":*:::::::\n"));
+    assert_eq!(read(&tree, "etc/shadow"), Ok(entries.collect()), "one of the tree's own");
 }
 
 #[test]
@@ -238,7 +241,7 @@ fn private_places_take_no_file_until_they_are_changed() {
     };
     // The next server shows the same, and nothing of the host's below a place that has a copy now.
     let tree = HostTree::open(&config).expect("the tree again");
-    assert_eq!(tree.recovered().wrong, 0);
+    assert_eq!(HostTree::check(&config).expect("looked at").wrong, 0);
     assert_eq!(numbers(&tree), before);
     assert_eq!(list(&tree, &way), Ok(vec!["file".into(), "project".into()]));
     assert_eq!(list(&tree, "home"), Ok(vec!["file".into()]));

@@ -68,7 +68,7 @@ fn judge(load: &Load, done: usize, (top, found): &(u64, State)) -> Result<(), St
 fn recover(config: &TreeConfig) -> Result<(u64, State), String> {
     let tree = HostTree::open(config).map_err(|error| error.to_string())?;
     let checked = HostTree::check(config).map_err(|error| error.to_string())?;
-    match tree.recovered().findings.iter().chain(&checked.findings).next() {
+    match checked.findings.first() {
         Some(finding) => Err(finding.to_string()),
         None => Ok(view(&tree)),
     }
