@@ -101,7 +101,14 @@ impl Exporter {
         let Examined { class, flags, attributes, tree_inode } = examined;
         let InheritedDescriptor { number, fd, position, path, .. } = descriptor;
         let kept_flags = (flags & CARRIED_FLAGS).cast_unsigned();
-        let attributes = self.engine.config.inside(attributes);
+        let config = &self.engine.config;
+        let attributes = config.inside(match (class, config.uids.any(), config.gids.any()) {
+            // We may not look at a FIFO of the tree, and its stand-in cannot be opened without an owner that exists.
+            (Class::FifoReader | Class::FifoBoth, Some(uid), Some(gid)) => {
+                FileAttributes { uid, gid, mode: libc::S_IFIFO | 0o666, ..attributes }
+            }
+            _ => attributes,
+        });
         let owner = (attributes.uid, attributes.gid);
         let pipe = (attributes.device, attributes.inode);
         let input = |own: OwnedFd| Prepared::Input {

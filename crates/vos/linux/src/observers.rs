@@ -6,11 +6,30 @@
 
 use dvs_sys::words::Words;
 
-/// Programs that do nothing else.
-const OBSERVERS: [&[u8]; 12] = [
-    b"ps", b"pgrep", b"pkill", b"pidof", b"pidwait", b"killall", b"pstree", b"top", b"htop",
-    b"pmap", b"lsof", b"fuser",
+/// Programs that do nothing else, or depend on it.
+const OBSERVERS: [&[u8]; 18] = [
+    b"ps",
+    b"pgrep",
+    b"pkill",
+    b"pidof",
+    b"pidwait",
+    b"killall",
+    b"pstree",
+    b"top",
+    b"htop",
+    b"pmap",
+    b"lsof",
+    b"fuser",
+    b"gdb",
+    b"strace",
+    b"screen",
+    b"start-stop-daemon",
+    b"service",
+    b"invoke-rc.d",
 ];
+
+/// Where the scripts are that start daemons and find them again.
+const INIT_SCRIPTS: &[u8] = b"/etc/init.d/";
 
 /// Folders whose numbered entries are a node's own.
 const NUMBERED: [&[u8]; 2] = [b"/proc/", b"/dev/pts/"];
@@ -27,7 +46,15 @@ pub fn looks_at_processes(path: &[u8], arguments: &Words) -> bool {
     let of_process = |argument: &[u8]| {
         (0..argument.len()).any(|at| argument[at] == b'/' && is_numbered(&argument[at..]))
     };
-    OBSERVERS.contains(&name) || arguments.iter().any(of_process)
+    let is_script = |word: &[u8]| word.starts_with(INIT_SCRIPTS);
+    OBSERVERS.contains(&name) || arguments.iter().any(|word| of_process(word) || is_script(word))
+}
+
+/// Whether the program that a process of this name (`comm`) executes will be looked for by its binary, which a ghost
+/// does not have.
+#[must_use]
+pub fn starts_daemons(caller: &[u8]) -> bool {
+    caller == b"start-stop-daem"
 }
 
 #[cfg(test)]
@@ -44,6 +71,7 @@ mod tests {
         assert!(looks(b"/bin/cat", &["cat", "/proc/12/status"]));
         assert!(!looks(b"/bin/cat", &["cat", "/proc/cpuinfo", "/proc/self/status", "/proc/"]));
         assert!(looks(b"/bin/sh", &["sh", "-c", "echo >/dev/pts/3"]));
+        assert!(looks(b"/usr/bin/env", &["env", "-i", "/etc/init.d/cron", "stop"]));
         assert!(!looks(b"/usr/bin/psql", &["ps"]));
     }
 }

@@ -10,7 +10,7 @@ use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
 use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
-use crate::observers::looks_at_processes;
+use crate::observers::{looks_at_processes, starts_daemons};
 use crate::ports::PeerError;
 use crate::reason::Reason;
 use dvs_container::launch::SessionSpec;
@@ -135,6 +135,9 @@ impl Personality {
         }
         if self.is_pinned(status.process) {
             return Err(Reason::Pinned);
+        }
+        if starts_daemons(&status.name) {
+            return Err(Reason::Observer);
         }
         let image = image::read(call, &status, baseline, &*self.files)?;
         Ok((image, self.standing_of(&status)))

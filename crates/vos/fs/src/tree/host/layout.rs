@@ -352,6 +352,10 @@ impl HostTree {
             if let Ok(users) = std::fs::read("/etc/passwd") {
                 self.places.put_file(b"etc/shadow", 0o600, &without_passwords(&users));
             }
+            // The host's is a secret, too; without any, sudo refuses even root.
+            if Path::new("/etc/sudoers").exists() {
+                self.places.put_file(b"etc/sudoers", 0o440, b"root ALL=(ALL:ALL) ALL\n");
+            }
             for path in ABSENT.iter().filter(|_| !again) {
                 self.hide(path)?;
             }

@@ -24,7 +24,9 @@ fn the_host_shows_its_programs_and_not_its_secrets() {
         let entry = entry.expect("an entry");
         let name = entry.file_name().into_string().expect("text");
         let Ok(meta) = entry.path().symlink_metadata() else { continue };
-        if meta.is_file() && meta.permissions().mode() & 0o004 == 0 && name != "shadow" {
+        if name == "sudoers" {
+            assert_eq!(read(&tree, "etc/sudoers"), Ok("root ALL=(ALL:ALL) ALL\n".into()));
+        } else if meta.is_file() && meta.permissions().mode() & 0o004 == 0 && name != "shadow" {
             checked += 1;
             assert_eq!(at(&tree, &format!("etc/{name}")).unwrap_err(), libc::ENOENT, "{name}");
             assert!(!list(&tree, "etc").expect("listed").contains(&name));
