@@ -264,8 +264,12 @@ impl Hooks for TreeHooks {
         }
     }
 
-    fn follows_moves(&self) -> bool {
+    fn is_spread(&self) -> bool {
         self.personality().is_some_and(|personality| personality.is_spread())
+    }
+
+    fn runs_elsewhere(&self, inode: InodeId) -> bool {
+        self.personality().is_some_and(|personality| personality.runs_elsewhere(inode.number))
     }
 
     fn directory_moved(&self, parent: InodeId, name: &[u8]) {

@@ -79,8 +79,14 @@ pub trait Hooks: Send + Sync {
         let _ = opening;
     }
 
-    /// Whether [`Hooks::directory_moved`] wants to be called.
-    fn follows_moves(&self) -> bool {
+    /// Whether there are programs on other nodes; only then are the next two called.
+    fn is_spread(&self) -> bool {
+        false
+    }
+
+    /// Whether a program of another node runs from this file; may wait for a bounded time.
+    fn runs_elsewhere(&self, inode: InodeId) -> bool {
+        let _ = inode;
         false
     }
 

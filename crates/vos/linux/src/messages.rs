@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -123,6 +123,11 @@ pub enum Request {
     Moved {
         /// Its path.
         path: Bytes,
+    },
+    /// Whether a program there runs from a file. Answer: `Done`, `ETXTBSY` if so.
+    Runs {
+        /// Its number in the tree.
+        file: u64,
     },
     /// Whether anybody is left in the process group of a program that has ended there. Answer: `Done`, `ESRCH`
     /// if not.
@@ -334,8 +339,8 @@ mod tests {
         longer.push(0);
         assert_eq!(decode::<Note>(&longer), Err(FrameError::Malformed));
         let mut other = bytes;
-        other[0] = 9;
-        assert_eq!(decode::<Note>(&other), Err(FrameError::Version(9)));
+        other[0] = 99;
+        assert_eq!(decode::<Note>(&other), Err(FrameError::Version(99)));
         assert_eq!(decode::<Note>(&[]), Err(FrameError::Malformed));
         let long = vec![0; MAX_FRAME + 1];
         assert_eq!(decode::<Note>(&long), Err(FrameError::TooLong(MAX_FRAME + 1)));

@@ -88,6 +88,9 @@ impl Session {
             (Some(handle), None) => Some(Handle(handle)),
             (None, _) => None,
         };
+        if handle.is_none() && convert::changes(given).size.is_some() {
+            self.refuse_running(h, inode)?;
+        }
         self.before_attributes_change(h);
         let operation = Ask::SetAttributes { inode, handle, changes: convert::changes(given) };
         let answer = self.client.perform(convert::credentials(h), operation)?;
@@ -116,6 +119,9 @@ impl Session {
             }
             return self.opened_attached(self.attached.open_again(h.node, flags)?, body);
         };
+        if writes(flags) {
+            self.refuse_running(h, inode)?;
+        }
         let credentials = convert::credentials(h);
         let plain = self.client.has_no_privileges(inode);
         let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
@@ -140,6 +146,14 @@ impl Session {
         let quiet = self.flush_mode(flags, is_deferred(handle) && !locked);
         body.open(check(handle)?, self.cache_mode((inode, handle), flags, content) | quiet);
         Ok(Answer::Body)
+    }
+
+    /// A file is about to be written. The kernel knows only of its own programs that run from it; one elsewhere would crash.
+    fn refuse_running(&self, h: &Header, inode: InodeId) -> Result<(), i32> {
+        let runs = self.hooks.is_spread()
+            && self.client.attributes(convert::credentials(h), inode)?.0.mode & 0o111 != 0
+            && self.hooks.runs_elsewhere(inode);
+        if runs { Err(libc::ETXTBSY) } else { Ok(()) }
     }
 
     /// Opens a file of an image whose content is granted for ever, or a parked one. It waits for nothing, so nobody else

@@ -208,7 +208,7 @@ impl Session {
         self.note_kept_names(new_parent, longest);
         let (from, to) = (self.inode(h.node)?, self.inode(new_parent)?);
         let mut moved = Vec::new();
-        if self.hooks.follows_moves() {
+        if self.hooks.is_spread() {
             if self.is_directory(h, from, name) {
                 moved.push((to, new_name));
             }

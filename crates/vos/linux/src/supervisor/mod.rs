@@ -6,6 +6,7 @@
 //! thread and carries that call through itself, because ptrace wants one thread from seizing to
 //! detaching. The number of threads is bounded; when all are busy, calls wait in the kernel.
 
+pub(crate) mod binaries;
 pub(crate) mod bodies;
 pub(crate) mod convert;
 pub(crate) mod delivery;

@@ -81,6 +81,9 @@ impl Personality {
                     libc::ESRCH
                 })
             }
+            Request::Runs { file } => {
+                Answer::Done(if self.runs_here(file) { libc::ETXTBSY } else { 0 })
+            }
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),
             Request::Signal { target, signal, sender } => {

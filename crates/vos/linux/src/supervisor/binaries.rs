@@ -1,0 +1,35 @@
+//! Files from which programs run, which nobody may write (`ETXTBSY`).
+//!
+//! Nothing is noted when a program starts: such files are rarely opened for writing, and then all nodes are asked.
+
+use super::Personality;
+use crate::messages::{Answer, Request, encode};
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
+
+/// A node that does not answer in this time is taken to run nothing.
+const DEADLINE: Duration = Duration::from_secs(2);
+
+impl Personality {
+    /// Whether a program of another node runs from the file of the tree with this number.
+    #[must_use]
+    pub fn runs_elsewhere(&self, file: u64) -> bool {
+        let Ok(bytes) = encode(&Request::Runs { file }) else { return false };
+        let nodes: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
+        let mut others = nodes.into_iter().filter(|node| *node != self.config.node);
+        others
+            .any(|node| self.ask(node, bytes.clone(), DEADLINE) == Ok(Answer::Done(libc::ETXTBSY)))
+    }
+
+    /// Whether one of this node does. The file tree is not asked: who wants to know may hold its locks.
+    pub(crate) fn runs_here(&self, file: u64) -> bool {
+        self.launcher.processes().into_iter().any(|(process, _)| {
+            let binary = File::options()
+                .read(true)
+                .custom_flags(libc::O_PATH)
+                .open(format!("/proc/{process}/exe"));
+            binary.is_ok_and(|binary| dvs_carry::inode_number(&binary.into()) == Ok(file))
+        })
+    }
+}
