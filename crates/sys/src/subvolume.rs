@@ -6,6 +6,9 @@ use crate::error::{Result, SysError, check};
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+const CALL: &str = "ioctl(btrfs)";
+/// Of the root of every subvolume.
+const ROOT_INODE: u64 = 256;
 const SNAPSHOT: libc::c_ulong = 0x5000_9401;
 const CREATE: libc::c_ulong = 0x5000_940e;
 
@@ -29,11 +32,14 @@ pub fn create(directory: BorrowedFd<'_>, name: &CStr) -> Result<()> {
 /// # Errors
 /// `EINVAL` if the source is a plain folder, `EXDEV` if it is elsewhere; as [`create`].
 pub fn snapshot(source: BorrowedFd<'_>, directory: BorrowedFd<'_>, name: &CStr) -> Result<()> {
+    // Before Linux 6.7 the kernel takes the whole subvolume around a plain folder.
+    if crate::hostfile::status(source)?.inode != ROOT_INODE {
+        return Err(SysError::new(CALL, libc::EINVAL));
+    }
     ask(SNAPSHOT, source.as_raw_fd(), directory, name)
 }
 
 fn ask(request: libc::c_ulong, source: i32, directory: BorrowedFd<'_>, name: &CStr) -> Result<()> {
-    const CALL: &str = "ioctl(btrfs)";
     let mut arguments = Arguments { source: source.into(), name: [0; 4088] };
     let name = name.to_bytes_with_nul();
     let room =

@@ -29,10 +29,10 @@ def client(step):
     os.mkdir('many')
     for number in range(500):
         with open(f'many/{number}', 'w') as file: file.write('content')
-    with open('many/0') as kept, open('many/1') as removed:
-        os.unlink('many/1')
-        assert step() >= 499 and read_many() >= 499
-        assert kept.read() == removed.read() == 'content'
+    with open('many/0') as kept, open('many/1') as removed, open('many/3') as closed:
+        os.unlink('many/1'); os.chmod('many/3', 0); os.rename('many/3', 'closed')
+        assert step() >= 498 and read_many() >= 498
+        assert kept.read() == removed.read() == closed.read() == 'content'
     targets = [(socket.AF_UNIX, 'socket')] + [(socket.AF_INET, (host, int(sys.argv[2]))) for host in sys.argv[1:2]]
     for target in targets:
         # With the second one the last descriptor goes at another step.

@@ -230,13 +230,23 @@ impl HostTree {
     fn open_content(&self, path: &OwnedFd, flags: i32) -> Result<OwnedFd> {
         let fd = hostfile::reopen(path.as_fd(), flags).map_err(errno)?;
         if Shortage::after(&fd) == Shortage::Readers {
-            for file in read(&self.files).values().filter(|file| file.access == libc::O_RDONLY) {
-                if let Content::File(content) = &file.content {
+            let files: Vec<_> = read(&self.files).values().cloned().collect();
+            for file in files.iter().filter(|file| file.access == libc::O_RDONLY) {
+                let Content::File(content) = &file.content else { continue };
+                let is_open = lock(content).is_some();
+                if is_open && self.can_be_opened(file.inode) {
                     *lock(content) = None;
                 }
             }
         }
         Ok(fd)
+    }
+
+    /// Whether a file is still found by its name, and may be read.
+    fn can_be_opened(&self, inode: InodeId) -> bool {
+        self.table().uncache(inode.number);
+        let path = self.record(inode).and_then(|record| self.descriptor(&record));
+        path.is_ok_and(|path| hostfile::reopen(path.as_fd(), libc::O_RDONLY).is_ok())
     }
 
     fn for_writing(&self, token: FileToken) -> Result<(Arc<OpenFile>, Arc<OwnedFd>)> {

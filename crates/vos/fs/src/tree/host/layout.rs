@@ -339,15 +339,24 @@ impl HostTree {
 
     /// Private places, and the files that tell a DC its name. `again`: what is hidden is so already.
     fn furnish(&self, config: &TreeConfig, again: bool) -> Result<(), i32> {
-        // What covers the image comes before any name is looked up: the mark of a directory that was renamed can say
-        // that it is merged with any of them.
+        // By the image alone, before any name is looked up: the mark of a directory that was renamed can say that it is
+        // merged with any of them.
+        let image = self.regions[0].lower.as_ref().ok_or(libc::EINVAL)?;
+        let needs = |path: &[u8], mode| {
+            let name = CString::new(path).unwrap_or_default();
+            let is_there = match self.places.covered(path) {
+                Some(_) => self.places.at(path).is_some(),
+                None => hostfile::status_at(image.fd.as_fd(), &name).is_ok(),
+            };
+            if !is_there {
+                self.places.put_directory(path, mode);
+            }
+        };
         self.places.put_directory(b"dev", 0o755);
         if config.image == Image::Host {
             for (path, mode) in PRIVATE_PLACES {
+                split(path).1.into_iter().for_each(|above| needs(above, 0o755));
                 self.places.put_directory(trimmed(path), mode);
-            }
-            for (path, _) in PRIVATE_PLACES {
-                self.walk(&split(path).1)?;
             }
             if let Ok(users) = std::fs::read("/etc/passwd") {
                 self.places.put_file(b"etc/shadow", 0o600, &without_passwords(&users));
@@ -361,11 +370,7 @@ impl HostTree {
             }
         }
         for (path, mode) in NEEDED_PLACES {
-            let (name, above) = split(path);
-            let directory = self.walk(&above)?;
-            if self.lookup(directory, name)?.found.is_none() {
-                self.places.put_directory(trimmed(path), mode);
-            }
+            needs(trimmed(path), mode);
         }
         self.put_names(config);
         if !config.kept {

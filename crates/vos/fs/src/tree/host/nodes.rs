@@ -560,6 +560,16 @@ impl Table {
         }
     }
 
+    /// Closes the descriptors of an object, unless it needs them.
+    pub(super) fn uncache(&mut self, number: u64) {
+        if let Some(record) = self.records.get_mut(&number).filter(|record| record.pinned == 0)
+            && record.descriptors() > 0
+        {
+            (record.upper_fd, record.lower_fd) = (None, None);
+            self.cached.retain(|other| *other != number);
+        }
+    }
+
     /// Gives references back.
     pub(super) fn forget(&mut self, number: u64, references: u64) {
         if let Some(record) = self.records.get_mut(&number) {

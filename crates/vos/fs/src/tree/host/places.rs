@@ -111,7 +111,7 @@ impl Places {
     }
 
     /// What an earlier server knew as the directory at a path, if that is a place or below one, and so
-    /// never the image's. (The ways to shared folders may be made later than this is asked.)
+    /// never the image's.
     pub(super) fn covered(&self, path: &[u8]) -> Option<Lower> {
         let all = read(&self.all);
         let ends = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
@@ -194,7 +194,8 @@ impl Places {
     }
 }
 
-fn lower(path: &[u8], directory: bool) -> Option<Lower> {
+/// A place, to the union.
+pub(super) fn lower(path: &[u8], directory: bool) -> Option<Lower> {
     Some(Lower { path: Arc::new(CString::new(path).ok()?), key: key(path), empty: directory })
 }
 
@@ -225,9 +226,11 @@ impl HostTree {
         record.is_directory() && record.lower.as_ref().is_some_and(own)
     }
 
-    /// Makes a name a place, if the directory is the image's or a place itself. `mode`: type and permissions.
+    /// Makes a name a place, if the directory is the image's or a place itself. `mode`: type and permissions. What the
+    /// image has is not covered: it was removed or renamed, and may be merged with something elsewhere.
     pub(super) fn make_place(&self, directory: &Record, name: &[u8], mode: u32) -> bool {
-        let lower = directory.lower.as_ref().filter(|_| directory.region == REGION);
+        let is_free = directory.region == REGION && !self.lower_has(directory, name);
+        let lower = directory.lower.as_ref().filter(|_| is_free);
         if let Some(lower) = lower {
             self.places.insert(join(lower.path.as_bytes(), name), mode, Vec::new());
         }

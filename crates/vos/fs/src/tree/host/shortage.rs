@@ -17,7 +17,7 @@ pub(super) enum Shortage {
     None,
     /// Half of all are in use: the descriptors of objects, which only save a search.
     Paths,
-    /// Three quarters: those of files that are open for reading. One that the host removes then is lost.
+    /// Three quarters: those of files that are open for reading. One that the host removes or renames afterwards is lost.
     Readers,
 }
 

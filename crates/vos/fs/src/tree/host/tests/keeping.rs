@@ -176,3 +176,29 @@ fn a_private_place_shows_nothing_of_the_host_under_a_name_that_the_layout_looks_
     let tree = HostTree::open(&config).expect("the tree again");
     assert_eq!(at(&tree, "var/null").err(), Some(libc::ENOENT));
 }
+
+#[test]
+fn what_was_renamed_keeps_its_content_though_the_layout_wants_its_old_name() {
+    let (folder, config) = furnished("wanted");
+    folder.file("image/etc/old", "old");
+    let shares = vec![share(&folder.folder("project"), "/dir/sub/project", ShareMode::ReadWrite)];
+    let config = TreeConfig { shares, ..config };
+    let tree = HostTree::open(&config).expect("a tree");
+    rename(&tree, "etc", "etc.old", 0).expect("renamed");
+    rename(&tree, "dir", "moved", 0).expect("renamed");
+    drop(tree);
+    let tree = HostTree::open(&config).expect("the tree again");
+    assert_eq!(read(&tree, "etc.old/old"), Ok("old".into()));
+    assert_eq!(read(&tree, "moved/sub/c"), Ok("dir/sub/c".into()));
+    assert_eq!(list(&tree, "dir/sub"), Ok(vec!["project".into()]));
+}
+
+#[test]
+fn the_way_to_a_shared_folder_opens_no_hidden_one_for_the_next_server() {
+    let (folder, config) = furnished("way");
+    let shares = vec![share(&folder.folder("project"), "/dir/sub/project", ShareMode::ReadWrite)];
+    let config = TreeConfig { shares, hidden: vec![folder.at("image/dir")], ..config };
+    write(&HostTree::open(&config).expect("a tree"), "dir/sub/own", "own").expect("written");
+    let tree = HostTree::open(&config).expect("the tree again");
+    assert_eq!(list(&tree, "dir/sub"), Ok(vec!["own".into(), "project".into()]));
+}
