@@ -5,8 +5,8 @@
 //! is kept, which would hide its closing: it is taken from a program that has it.
 
 use dvs_carry::Holders;
-use dvs_net::streams::Streams;
 use dvs_net::streams::messages::StreamId;
+use dvs_net::streams::{MAX_STREAMS, Streams};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ pub(super) struct Received(Mutex<HashMap<Origin, (StreamId, u64)>>);
 impl Received {
     pub(super) fn note(&self, streams: &Streams, origin: Origin, stream: StreamId, inode: u64) {
         let mut all = self.all();
-        if all.len() > 2 * streams.count() {
+        if all.len() >= 2 * MAX_STREAMS {
             all.retain(|_, (stream, _)| streams.may_be_written(*stream).is_some());
         }
         all.insert(origin, (stream, inode));
@@ -38,9 +38,6 @@ impl Received {
     /// `launcher`: of whom all programs descend.
     pub(super) fn find(&self, streams: &Streams, origin: Origin, launcher: u32) -> Earlier {
         let Some((stream, inode)) = self.all().get(&origin).copied() else { return Earlier::None };
-        if streams.may_be_written(stream).is_none() {
-            return Earlier::None;
-        }
         match Holders::new(inode, launcher).copy() {
             Some(copy) => Earlier::Held(copy),
             None if streams.may_be_written(stream) == Some(true) => Earlier::OnItsWay,

@@ -97,13 +97,20 @@ impl Streams {
         self.doors.begin_passing();
         // Ends whose next descriptors are not ready, and when each is tried again.
         let mut later: Vec<(Instant, Arc<End>)> = Vec::new();
+        let mut has_retried = false;
         loop {
             let due = later.iter().enumerate().min_by_key(|(_, (time, _))| *time);
             let left =
                 due.map(|(at, (time, _))| (at, time.saturating_duration_since(Instant::now())));
             let job = match left {
-                Some((at, Duration::ZERO)) => Ok(Job::Make(later.swap_remove(at).1)),
-                Some((_, left)) => jobs.recv_timeout(left),
+                // In turns with other jobs, of which one may be what it waits for.
+                Some((at, Duration::ZERO)) if !std::mem::replace(&mut has_retried, true) => {
+                    Ok(Job::Make(later.swap_remove(at).1))
+                }
+                Some((_, left)) => {
+                    has_retried = false;
+                    jobs.recv_timeout(left)
+                }
                 None => jobs.recv().map_err(RecvTimeoutError::from),
             };
             match job {
