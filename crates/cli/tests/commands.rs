@@ -162,3 +162,29 @@ fn a_daemon_logs_json_on_request() {
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();
 }
+
+#[test]
+fn a_daemon_of_root_does_not_speak_with_another_user_who_reaches_its_socket() {
+    needs_python!();
+    if dvs_sys::process::effective_ids().0 != 0 {
+        return println!("SKIPPED: needs root");
+    }
+    let world = World::new();
+    world.output(&["node", "start"]).good();
+    // The folder lets nobody through, so root finds the socket for the other one. Root itself is waited for.
+    let program = "import glob, os, socket, sys\n\
+        path = min(glob.glob(sys.argv[1] + '/**/control', recursive=True), key=len)\n\
+        os.chmod(path, 0o777); place = os.open(path, os.O_PATH)\n\
+        def connect(user):\n\
+        \x20   os.seteuid(user); s = socket.socket(socket.AF_UNIX); s.connect(f'/proc/self/fd/{place}'); return s\n\
+        own, other = connect(0), connect(1234)\n\
+        other.settimeout(60); print(other.recv(1))\n\
+        own.setblocking(False)\n\
+        try: own.recv(1)\n\
+        except BlockingIOError: print('open')";
+    let mut command = std::process::Command::new("/usr/bin/python3");
+    command.args(["-c", program]).arg(world.run_folder());
+    assert_eq!(finish(command).good(), "b''\nopen\n");
+    world.output(&["node", "stop", "--all"]).good();
+    world.nothing_left();
+}

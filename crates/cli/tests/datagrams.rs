@@ -6,16 +6,6 @@ use std::fs;
 use std::process::Stdio;
 use world::{World, eventually, wait};
 
-macro_rules! needs_python {
-    () => {
-        needs_containers!();
-        if !std::path::Path::new("/usr/bin/python3").exists() {
-            println!("SKIPPED: needs python3");
-            return;
-        }
-    };
-}
-
 const TWO: [&str; 5] = ["run", "--nodes", "2", "--place", "spread"];
 
 /// Takes messages at a path until one says "end".

@@ -340,3 +340,38 @@ fn a_node_keeps_nothing_of_containers_that_ended() {
     world.output(&["node", "stop", "--all"]).good();
     world.nothing_left();
 }
+
+#[test]
+fn a_node_that_hangs_holds_nobody_up_for_ever_and_does_not_come_back() {
+    needs_containers!();
+    let world = World::new();
+    // The reader has the file in its node's cache, and waits without a file or a pipe of the container.
+    let script = "echo old >/tmp/f\n\
+        sh -c 'trap \"read now </tmp/f; echo now \\$now >seen; exit\" USR1; read x </tmp/f; : >has; while :; do :; done' 2>/dev/null &\n\
+        until [ -e has ]; do :; done; echo up; read x\n\
+        echo new >/tmp/f; : >written; read x\n\
+        kill -USR1 $!; wait $!; exit 0";
+    let mut command = world.dvs(&["run", "--nodes=2", "--place=spread", "sh", "-c", script]);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    world::read_until(child.stdout.as_mut().unwrap(), "up\n");
+    let go_on = || std::io::Write::write_all(&mut child.stdin.as_ref().unwrap(), b"\n").unwrap();
+    let hung = daemon(&world, "n2");
+    process::kill(hung, libc::SIGSTOP).unwrap();
+    go_on();
+    let until = Instant::now() + 2 * world::LIMIT;
+    while !world.work().join("written").exists() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let written = world.work().join("written").exists();
+    process::kill(hung, libc::SIGCONT).unwrap();
+    go_on();
+    let ran = wait(child);
+    assert!(written && ran.code == 0 && ran.err.contains("node n2 was lost"), "{ran:?}");
+    assert!(!world.work().join("seen").exists(), "its programs have ended with it: {ran:?}");
+    world.nothing_left();
+}

@@ -24,16 +24,6 @@ try: print(socket.create_connection(('127.0.0.1', int(sys.argv[1])), 20).recv(10
 except OSError as e: print(e.strerror)
 ";
 
-macro_rules! needs_python {
-    () => {
-        needs_containers!();
-        if !std::path::Path::new("/usr/bin/python3").exists() {
-            println!("SKIPPED: needs python3");
-            return;
-        }
-    };
-}
-
 fn scripts(world: &World) {
     fs::write(world.work().join("server.py"), SERVER).unwrap();
     fs::write(world.work().join("client.py"), CLIENT).unwrap();

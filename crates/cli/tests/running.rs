@@ -149,10 +149,8 @@ fn programs_that_watch_files_hear_of_the_host() {
 fn private_places_are_hidden() {
     needs_containers!();
     let world = World::new();
-    let ran =
-        world.run(&["--", "sh", "-c", "cut -d: -f2- /etc/shadow | sort -u; cat /etc/gshadow"]);
-    assert!(ran.code != 0, "{ran:?}");
-    assert_eq!(ran.out, "*:::::::\n", "{ran:?}");
+    let script = "find /home /root /mnt /run -mindepth 1; cut -d: -f2- /etc/shadow | sort -u; cat /etc/gshadow";
+    assert_eq!(world.run(&["--", "sh", "-c", script]).out, "/run/lock\n*:::::::\n");
     world.run(&["--", "sh", "-c", "echo x > /usr/x && echo x > /tmp/x && test -f /usr/x"]).good();
     assert!(!std::path::Path::new("/usr/x").exists() && !std::path::Path::new("/tmp/x").exists());
     world.nothing_left();
@@ -172,6 +170,23 @@ fn another_image() {
     world.run(&["--image", image, "--", "sh"]).complains(127, &["sh: command not found"]);
     let ran = world.run(&["--image", image, "-u", "strange", "--", "x"]);
     ran.complains(125, &["strange", "/etc/passwd"]);
+    let fill = "cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') image";
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", fill])
+            .current_dir(world.work())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let script = "sh -c 'echo $HOME >/made; test ! -e /bin/ls' && read said </made && echo $said";
+    for nodes in ["--nodes=1", "--nodes=3"] {
+        assert_eq!(
+            world.run(&["--image", image, nodes, "--place=spread", "sh", "-c", script]).good(),
+            "/nowhere\n"
+        );
+    }
+    assert!(!std::path::Path::new(image).join("made").exists());
     world.nothing_left();
 }
 

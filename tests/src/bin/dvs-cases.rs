@@ -296,6 +296,10 @@ impl<'a> Runner<'a> {
                 sums.remote += count.remote();
                 sums.programs += count.programs();
                 sums.counted += 1;
+                let is_spread = self.cluster.place.as_deref() == Some("spread");
+                if is_spread && count.remote() == 0 && count.programs() > 0 {
+                    differences.push("none of its programs ran on another node".to_owned());
+                }
             }
             differences.extend(told.complaint);
             if !differences.is_empty() {

@@ -383,3 +383,15 @@ pub fn host_address() -> Option<std::net::IpAddr> {
     socket.connect("192.0.2.200:9").ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
 }
+
+/// Ends a test that cannot run without containers and Python.
+#[macro_export]
+macro_rules! needs_python {
+    () => {
+        needs_containers!();
+        if !std::path::Path::new("/usr/bin/python3").exists() {
+            println!("SKIPPED: needs python3");
+            return;
+        }
+    };
+}

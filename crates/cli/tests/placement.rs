@@ -1,0 +1,68 @@
+//! Where programs go, what keeps them together, and what a guest gains by attacking its ghosts.
+
+mod world;
+
+use world::World;
+
+/// Programs that ran on another node than their caller.
+fn placed(world: &World, script: &str) -> u64 {
+    let ran = world.run(&["--nodes=3", "--stats=json", "sh", "-c", script]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let statistics: serde_json::Value =
+        serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
+    statistics["placed"].as_u64().unwrap()
+}
+
+#[test]
+fn by_default_work_that_keeps_the_home_busy_is_spread() {
+    needs_containers!();
+    let world = World::new();
+    // All are busy until the last one has begun.
+    let busy = "for i in $(seq $((2 * $(nproc) + 4))); do sh -c ': >$0; until [ -e go ]; do :; done' $i & \
+                until [ -e $i ]; do :; done; done; : >go; wait";
+    assert!(placed(&world, busy) > 0);
+    world.nothing_left();
+}
+
+#[test]
+fn a_program_that_reaches_for_what_another_node_shares_ends_with_a_line() {
+    needs_python!();
+    let world = World::new();
+    // Both have their nodes before anything is shared.
+    let program = "import ctypes, os, socket, sys, time\n\
+        c, what = ctypes.CDLL(None), sys.argv[1]\n\
+        def wait(name):\n\
+        \x20   while not os.path.exists(what + name): time.sleep(0.01)\n\
+        def say(name): open(what + name, 'w').close()\n\
+        make = {'shm': lambda: c.shmget(77, 4096, 0o1600), 'mq': lambda: c.mq_open(b'/q', os.O_CREAT, 0o600, None)}\n\
+        if sys.argv[2:]:\n\
+        \x20   say('away'); wait('made')\n\
+        \x20   make.get(what, lambda: socket.create_connection(('127.0.0.1', 80)))(); sys.exit()\n\
+        other = os.spawnv(os.P_NOWAIT, sys.executable, sys.orig_argv + ['other']); wait('away')\n\
+        held = make.get(what, lambda: socket.create_server(('127.0.0.1', 80)))(); say('made')\n\
+        print(os.waitpid(other, 0)[1])";
+    for (what, named) in [("shm", "key 0x4d"), ("mq", "queue"), ("tcp", "TCP port 80")] {
+        let ran = world.run(&[
+            "--nodes=2",
+            "--place=spread",
+            "--network=none",
+            "/usr/bin/python3",
+            "-c",
+            program,
+            what,
+        ]);
+        assert_eq!((ran.out.as_str(), ran.err.lines().count()), ("9\n", 1), "{ran:?}");
+        assert!(ran.err.contains(named) && ran.err.contains("--place home"), "{ran:?}");
+    }
+    world.nothing_left();
+}
+
+#[test]
+fn a_ghost_has_nothing_that_its_guest_had_not() {
+    needs_python!();
+    let world = World::new();
+    std::fs::write(world.work().join("attack.py"), include_str!("ghost_attack.py")).unwrap();
+    let ran = world.run(&["--nodes=2", "--place=spread", "/usr/bin/python3", "attack.py"]);
+    assert_eq!(ran.good(), "held\n");
+    world.nothing_left();
+}
