@@ -112,6 +112,7 @@ fn goals_of_call(name: &str) -> [Option<&'static str>; 2] {
     match name {
         "stat" | "read 4 KiB" | "exec" => [Some("×1.2"), Some("×1.2")],
         "open and close" => [Some("×8"), Some("×8")],
+        "open and close in an image" => [Some("×2"), Some("×2")],
         "create and unlink" | "create and unlink in /tmp" => [None, Some("100 µs")],
         _ => [None, None],
     }

@@ -86,7 +86,7 @@ fn nodes_with_few_descriptors_serve_files_and_let_no_connection_wait() {
             });
         }
         None => {
-            println!("SKIPPED: the outside, since this machine has no address but its loopback's")
+            println!("SKIPPED: the outside, since this machine has no address but its loopback's");
         }
     }
     let dvs = world.dvs(&["run", "--nodes=2", "--place=spread", "/usr/bin/python3"]);
