@@ -58,13 +58,13 @@ const LOADS: [Load; 7] = [
     },
     Load {
         title: "git status of 20,000 files, warm",
-        prepare: "git -C repository status >/dev/null",
+        prepare: "for i in $(seq 8); do git -C repository status >/dev/null; done",
         command: "exec git --no-optional-locks -C repository status --porcelain",
         goals: [Some("×2"), Some("×2")],
     },
     Load {
         title: "find of 20,000 files, warm",
-        prepare: "find repository >/dev/null",
+        prepare: "for i in $(seq 8); do find repository -newer tree.tar -name nothing; done",
         command: "exec find repository -newer tree.tar -name nothing",
         goals: [None, None],
     },
@@ -76,7 +76,7 @@ const LOADS: [Load; 7] = [
     },
     Load {
         title: "cached read of 1 GB",
-        prepare: "cat large >/dev/null",
+        prepare: "for i in 1 2 3 4; do cat large >/dev/null; done",
         command: "exec dd if=large of=/dev/null bs=1M status=none",
         goals: [Some("×1.11"), None],
     },

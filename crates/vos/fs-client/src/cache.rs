@@ -6,6 +6,7 @@
 //! into a bounded log, and a reply is kept only if nothing it speaks of is in the log since its
 //! request began (or if the log no longer reaches back so far).
 
+use crate::listings::Listings;
 use dvs_fs::messages::{Attributes, InodeId, Lease, Stale};
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -98,6 +99,7 @@ pub struct Cache {
     name_count: usize,
     attributes: HashMap<InodeId, KeptAttributes>,
     contents: HashSet<InodeId>,
+    pub(crate) listings: Listings,
     log: VecDeque<Logged>,
     logged: u64,
 }
@@ -283,6 +285,7 @@ impl Cache {
     pub fn forget(&mut self, inode: InodeId) {
         self.attributes.remove(&inode);
         self.contents.remove(&inode);
+        self.listings.end(inode);
         if let Some(names) = self.names.remove(&inode) {
             self.name_count -= names.len();
         }
@@ -297,6 +300,17 @@ impl Cache {
     }
 
     fn push(&mut self, what: Logged) {
+        match &what {
+            Logged::One(
+                Stale::Attributes(it)
+                | Stale::Content(it)
+                | Stale::Name(it, _)
+                | Stale::Delegation(it),
+            ) => {
+                self.listings.end(*it);
+            }
+            Logged::AllAttributes => self.listings = Listings::default(),
+        }
         if self.log.len() == MAX_LOG {
             self.log.pop_front();
         }

@@ -27,6 +27,7 @@ mod gather;
 mod held;
 pub mod hooks;
 mod leasing;
+mod listings;
 mod mapped;
 pub mod notices;
 pub mod numbering;

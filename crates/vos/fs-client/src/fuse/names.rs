@@ -6,6 +6,7 @@ use super::nodes::Place;
 use super::serve::{Answer, Served, Session, is_special};
 use crate::cache::{Mark, Until};
 use crate::client::{Answer as ClientAnswer, Found};
+use crate::listings::LONGEST;
 use dvs_fs::messages::{
     DirectoryEntry, Entry as TreeEntry, Handle, InodeId, MAX_NAME, Operation as Ask, Outcome,
 };
@@ -13,6 +14,7 @@ use dvs_sys::fuse::Header;
 use dvs_sys::fuse::abi::ROOT_ID;
 use dvs_sys::fuse::reply::{Body, Entry};
 use dvs_sys::fuse::request::ReadArguments;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes of a READDIRPLUS record beside the name; used to ask the server for about what fits.
@@ -245,6 +247,34 @@ impl Session {
         Ok(Answer::Body)
     }
 
+    /// Answers from a listing that is kept here; `None`: there is none. Who has begun with one reads it to its end.
+    pub(super) fn read_kept_dir(
+        &self,
+        h: &Header,
+        arguments: ReadArguments,
+        plus: bool,
+        body: &mut Body,
+    ) -> Option<Answer> {
+        let listing = if arguments.offset == 0 {
+            self.listed.lock().unwrap().remove(&arguments.handle);
+            let inode = self.inode(h.node).ok().filter(|_| !self.client.is_gone())?;
+            let listing = self.client.cache().listings.get(self.client.now(), inode)?;
+            self.listed.lock().unwrap().insert(arguments.handle, Arc::clone(&listing));
+            listing
+        } else {
+            Arc::clone(self.listed.lock().unwrap().get(&arguments.handle)?)
+        };
+        let nothing = plus.then(Entry::default);
+        let read = listing.partition_point(|entry| entry.cookie <= arguments.offset);
+        for entry in listing.iter().skip(read) {
+            let numbers = (entry.inode, entry.cookie, entry.kind);
+            if !body.dirent(arguments.size as usize, nothing.as_ref(), numbers, &entry.name) {
+                break;
+            }
+        }
+        Some(Answer::Body)
+    }
+
     pub(super) fn read_dir(
         &self,
         h: &Header,
@@ -260,6 +290,20 @@ impl Session {
             let listed = self.node(h.node, |node| node.listed)?;
             !self.client.remaining(listed).is_zero()
         };
+        // Not the first listing, so that a second one can still bring all attributes at once (`ls`, then `ls -l`); and
+        // not where a successor of this process would have to go on in the middle of it.
+        let is_kept = known && self.lasting.is_none();
+        if arguments.offset == 0 {
+            let (now, mut cache) = (self.client.now(), self.client.cache());
+            match cache.attributes(now, inode).filter(|_| is_kept) {
+                Some((_, until)) => cache.listings.begin(
+                    inode,
+                    arguments.handle,
+                    until.min(Until::At(now + LONGEST)),
+                ),
+                None => cache.listings.end(inode),
+            }
+        }
         let record = if plus { PLUS_RECORD } else { PLAIN_RECORD };
         let operation = Ask::ReadDirectory {
             inode,
@@ -274,6 +318,7 @@ impl Session {
         else {
             return Err(libc::EIO);
         };
+        self.client.cache().listings.add(inode, arguments.handle, arguments.offset, &entries);
         let mut full = false;
         let mut unused = Vec::new();
         let kept = entries.iter().filter_map(|it| it.entry).filter(|it| it.in_kernel);

@@ -14,6 +14,7 @@ use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
 use crate::hooks::Hooks;
+use crate::listings::Listing;
 use crate::notices::Invalidator;
 use dvs_fs::acl::is_acl;
 use dvs_fs::messages::{Attributes, Handle, InodeId, Operation as Ask, Outcome};
@@ -21,6 +22,7 @@ use dvs_pool::Pool;
 use dvs_sys::fuse::abi::init;
 use dvs_sys::fuse::reply::{Body, StatFs};
 use dvs_sys::fuse::{Device, Header, Operation, Request};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -55,6 +57,8 @@ pub(super) struct Session {
     pub(super) releases: Releases,
     pub(super) priming: Priming,
     pub(super) owners: Owners,
+    /// The open directories that are read from a kept listing.
+    pub(super) listed: Mutex<HashMap<u64, Listing>>,
     /// See [`super::MountOptions`].
     pub(super) alone: bool,
     /// It outlives this process.
@@ -87,6 +91,7 @@ impl Session {
             releases: Releases::default(),
             priming: Priming::default(),
             owners: Owners::default(),
+            listed: Mutex::default(),
             alone,
             lasting,
             unopened: None,
@@ -210,7 +215,14 @@ impl Session {
     /// and closing the files of an image, names and attributes that are kept. `None`: it is something else.
     fn serve_at_once(&self, request: &Request<'_>, body: &mut Body) -> Option<Served> {
         let h = &request.header;
+        if let Some(Operation::ReleaseDir { handle }) = request.operation {
+            self.listed.lock().unwrap().remove(&handle);
+        }
         match request.operation.as_ref()? {
+            Operation::ReadDir(arguments) => self.read_kept_dir(h, *arguments, false, body).map(Ok),
+            Operation::ReadDirPlus(arguments) => {
+                self.read_kept_dir(h, *arguments, true, body).map(Ok)
+            }
             Operation::Open { flags, .. } => self.open_at_once(h, *flags, body).map(Ok),
             Operation::Release { handle, .. } | Operation::ReleaseDir { handle }
                 if self.client.close_here(Handle(*handle)) =>
