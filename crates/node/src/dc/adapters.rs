@@ -268,6 +268,10 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.is_spread())
     }
 
+    fn runs_here(&self, inode: InodeId) -> bool {
+        self.personality().is_some_and(|personality| personality.runs_here(inode.number))
+    }
+
     fn runs_elsewhere(&self, inode: InodeId) -> bool {
         self.personality().is_some_and(|personality| personality.runs_elsewhere(inode.number))
     }

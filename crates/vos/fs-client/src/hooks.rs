@@ -79,6 +79,12 @@ pub trait Hooks: Send + Sync {
         let _ = opening;
     }
 
+    /// Whether a program of this node runs from this file.
+    fn runs_here(&self, inode: InodeId) -> bool {
+        let _ = inode;
+        false
+    }
+
     /// Whether there are programs on other nodes; only then are the next two called.
     fn is_spread(&self) -> bool {
         false

@@ -119,10 +119,19 @@ impl Session {
             }
             return self.opened_attached(self.attached.open_again(h.node, flags)?, body);
         };
-        if writes(flags) {
+        if writes(flags) || has(flags, libc::O_TRUNC) {
             self.refuse_running(h, inode)?;
         }
         let credentials = convert::credentials(h);
+        if !writes(flags) && has(flags, libc::O_TRUNC) {
+            // Linux empties such a file, too; and looks whether its own programs run from it only afterwards.
+            if self.hooks.runs_here(inode) {
+                return Err(libc::ETXTBSY);
+            }
+            let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
+            self.client
+                .perform(credentials, Ask::SetAttributes { inode, handle: None, changes })?;
+        }
         let plain = self.client.has_no_privileges(inode);
         let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
             self.client.open_to_park(credentials, inode, flags)?

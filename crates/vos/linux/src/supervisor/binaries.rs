@@ -23,7 +23,8 @@ impl Personality {
     }
 
     /// Whether one of this node does. The file tree is not asked: who wants to know may hold its locks.
-    pub(crate) fn runs_here(&self, file: u64) -> bool {
+    #[must_use]
+    pub fn runs_here(&self, file: u64) -> bool {
         self.launcher.processes().into_iter().any(|(process, _)| {
             let binary = File::options()
                 .read(true)
