@@ -84,3 +84,24 @@ fn a_share_within_one_that_cannot_be_entered_is_shown_with_a_warning() {
     assert!(ran.out == "there\n" && ran.err.contains("/a/inner: Permission denied"), "{ran:?}");
     world.nothing_left();
 }
+
+#[test]
+fn what_the_host_adds_is_soon_listed_however_often_the_folder_was_before() {
+    needs_containers!();
+    let world = World::new();
+    std::fs::write(world.work().join("old"), "").unwrap();
+    for (round, sharing) in ["--isolated", "--place=home"].into_iter().enumerate() {
+        // Leases of names are over after a second, unless they are recalled.
+        let script = format!(
+            "for i in 1 2 3 4 5; do : *; done; echo up; read x; sleep 2; for name in *; do [ $name = new-{round} ] && echo listed; done; :"
+        );
+        let mut command = world.dvs(&["run", sharing, "sh", "-c", &script]);
+        let piped = std::process::Stdio::piped;
+        let mut child = command.stdin(piped()).stdout(piped()).stderr(piped()).spawn().unwrap();
+        world::read_until(child.stdout.as_mut().unwrap(), "up\n");
+        std::fs::write(world.work().join(format!("new-{round}")), "").unwrap();
+        drop(child.stdin.take());
+        assert_eq!(world::wait(child).good(), "listed\n", "{sharing}");
+    }
+    world.nothing_left();
+}

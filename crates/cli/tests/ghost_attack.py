@@ -19,10 +19,9 @@ victim, bystander = ghost(), ghost()
 
 # Its descriptors are the guest's, and one for its signals.
 handle = os.pidfd_open(victim.pid)
-for number in range(64):
-    if (taken := call(PIDFD_GETFD, handle, number, 0)) >= 0:
-        name = os.readlink(f'/proc/self/fd/{taken}')
-        assert name in ('/dev/null', 'anon_inode:[signalfd]') or name.startswith('pipe:'), name
+taken = [call(PIDFD_GETFD, handle, number, 0) for number in range(64)]
+names = {os.readlink(f'/proc/self/fd/{one}') for one in taken if one >= 0}
+assert '/dev/null' in names and all(name in ('/dev/null', 'anon_inode:[signalfd]') or name.startswith('pipe:') for name in names), names
 
 # Its binary, which all ghosts share, cannot be changed.
 binary = os.open(f'/proc/{victim.pid}/exe', os.O_RDONLY)

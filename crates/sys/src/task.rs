@@ -694,6 +694,29 @@ fn gone(call: &'static str, error: &std::io::Error) -> SysError {
     SysError::new(call, errno)
 }
 
+/// Some processes and all below them, the last one's first; each is told before its children are read. One that gets
+/// another parent meanwhile is found if that comes later.
+pub fn descendants(mut waiting: Vec<u32>) -> impl Iterator<Item = u32> {
+    let mut told = None;
+    std::iter::from_fn(move || {
+        if let Some(process) = told {
+            let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+            for thread in threads.map_while(std::io::Result::ok) {
+                let children =
+                    std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+                waiting
+                    .extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
+            }
+        }
+        told = waiting.pop();
+        told
+    })
+    .take(MAX_DESCENDANTS)
+}
+
+/// Most that [`descendants`] tells: programs can fork as fast as it reads.
+const MAX_DESCENDANTS: usize = 1 << 16;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use dvs_sys::task;
 
-/// Most descriptors and threads that one search looks at.
+/// Most descriptors that one search looks at.
 const MAX_LOOKED_AT: usize = 1 << 16;
 
 /// A descriptor of a process.
@@ -62,30 +62,14 @@ pub(super) fn find(inode: u64, program: Option<u32>, reaper: u32) -> Option<Hold
     search(inode, [reaper].into_iter().chain(program).collect(), MAX_LOOKED_AT)
 }
 
-fn search(inode: u64, mut waiting: Vec<u32>, mut left: usize) -> Option<Holder> {
-    while let Some(process) = waiting.pop() {
-        for number in numbers(process, "fd") {
-            left = left.checked_sub(1)?;
-            let holder = Holder { process, number };
-            if holder.has(inode) {
-                return Some(holder);
-            }
-        }
-        for thread in numbers(process, "task") {
-            left = left.checked_sub(1)?;
-            let children = task::text(process, &format!("task/{thread}/children"));
-            let children = String::from_utf8(children.unwrap_or_default()).unwrap_or_default();
-            waiting.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
-        }
-    }
-    None
-}
-
-/// The names in a folder of a process.
-fn numbers(process: u32, folder: &str) -> impl Iterator<Item = u32> {
-    let entries = PathBuf::from(format!("/proc/{process}/{folder}")).read_dir();
-    let entries = entries.into_iter().flatten().map_while(Result::ok);
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+fn search(inode: u64, ancestors: Vec<u32>, most: usize) -> Option<Holder> {
+    let descriptors = task::descendants(ancestors).flat_map(|process| {
+        let entries = PathBuf::from(format!("/proc/{process}/fd")).read_dir();
+        let entries = entries.into_iter().flatten().map_while(Result::ok);
+        let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        numbers.map(move |number| Holder { process, number })
+    });
+    descriptors.take(most).find(|holder| holder.has(inode))
 }
 
 #[cfg(test)]

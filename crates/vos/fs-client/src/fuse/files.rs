@@ -125,7 +125,7 @@ impl Session {
         let credentials = convert::credentials(h);
         if !writes(flags) && has(flags, libc::O_TRUNC) {
             // Linux empties such a file, too; and looks whether its own programs run from it only afterwards.
-            if self.hooks.runs_here(inode) {
+            if self.is_executable(h, inode)? && self.hooks.runs_here(inode) {
                 return Err(libc::ETXTBSY);
             }
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
@@ -160,9 +160,13 @@ impl Session {
     /// A file is about to be written. The kernel knows only of its own programs that run from it; one elsewhere would crash.
     fn refuse_running(&self, h: &Header, inode: InodeId) -> Result<(), i32> {
         let runs = self.hooks.is_spread()
-            && self.client.attributes(convert::credentials(h), inode)?.0.mode & 0o111 != 0
+            && self.is_executable(h, inode)?
             && self.hooks.runs_elsewhere(inode);
         if runs { Err(libc::ETXTBSY) } else { Ok(()) }
+    }
+
+    fn is_executable(&self, h: &Header, inode: InodeId) -> Result<bool, i32> {
+        Ok(self.client.attributes(convert::credentials(h), inode)?.0.mode & 0o111 != 0)
     }
 
     /// Opens a file of an image whose content is granted for ever, or a parked one. It waits for nothing, so nobody else

@@ -286,21 +286,19 @@ impl Session {
         let limit = arguments.size as usize;
         // The kernel asks for attributes at the beginning of each listing, whether it has them or not.
         let begins = plus && arguments.offset == 0;
-        let known = begins && {
-            let listed = self.node(h.node, |node| node.listed)?;
-            !self.client.remaining(listed).is_zero()
-        };
+        let listed = if begins { self.node(h.node, |node| node.listed)? } else { Until::Never };
+        let known = !self.client.remaining(listed).is_zero();
         // Not the first listing, so that a second one can still bring all attributes at once (`ls`, then `ls -l`); and
         // not where a successor of this process would have to go on in the middle of it.
         let is_kept = known && self.lasting.is_none();
         if arguments.offset == 0 {
             let (now, mut cache) = (self.client.now(), self.client.cache());
+            // Names can have a shorter lease: where a folder of the host is copied on write, the attributes are the copy's.
+            let longest = listed.min(Until::At(now + LONGEST));
             match cache.attributes(now, inode).filter(|_| is_kept) {
-                Some((_, until)) => cache.listings.begin(
-                    inode,
-                    arguments.handle,
-                    until.min(Until::At(now + LONGEST)),
-                ),
+                Some((_, until)) => {
+                    cache.listings.begin(inode, arguments.handle, until.min(longest));
+                }
                 None => cache.listings.end(inode),
             }
         }

@@ -4,6 +4,7 @@
 
 use super::Personality;
 use crate::messages::{Answer, Request, encode};
+use dvs_sys::task::descendants;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
@@ -25,7 +26,7 @@ impl Personality {
     /// Whether one of this node does. The file tree is not asked: who wants to know may hold its locks.
     #[must_use]
     pub fn runs_here(&self, file: u64) -> bool {
-        self.launcher.processes().into_iter().any(|(process, _)| {
+        descendants(vec![self.init, self.launcher.process()]).any(|process| {
             let binary = File::options()
                 .read(true)
                 .custom_flags(libc::O_PATH)

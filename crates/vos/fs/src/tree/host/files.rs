@@ -244,8 +244,13 @@ impl HostTree {
 
     /// Whether a file is still found by its name, and may be read.
     fn can_be_opened(&self, inode: InodeId) -> bool {
-        self.table().uncache(inode.number);
-        let path = self.record(inode).and_then(|record| self.descriptor(&record));
+        let Ok(record) = self.record(inode) else { return false };
+        let cached = self.table().cached(record.number, record.side());
+        self.table().uncache(record.number);
+        let path = self.descriptor(&record);
+        if let (Err(_), Some(only_way)) = (&path, cached) {
+            self.table().cache(record.number, record.side(), only_way);
+        }
         path.is_ok_and(|path| hostfile::reopen(path.as_fd(), libc::O_RDONLY).is_ok())
     }
 

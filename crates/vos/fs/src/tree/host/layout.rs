@@ -375,6 +375,8 @@ impl HostTree {
         self.put_names(config);
         if !config.kept {
             self.put_loader_cache();
+            // Known from now on, so that a tree that is made ahead notices when the host changes what was taken from there.
+            self.lookup(ROOT, b"etc")?;
         }
         Ok(())
     }

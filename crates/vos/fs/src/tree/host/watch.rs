@@ -312,6 +312,8 @@ impl HostTree {
         }
         if renamed {
             outside.stale.push(Stale::Name(folder, change.name.clone()));
+            // Also if they look the same, within one tick of the clock: listings are kept with them.
+            outside.stale.push(Stale::Attributes(folder));
             // Another name than the known one: the number of names has changed.
             touched.extend(known.map(|(inode, _)| inode));
         }
