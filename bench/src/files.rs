@@ -34,6 +34,8 @@ struct Load {
     prepare: &'static str,
     /// What is timed, for the shell.
     command: &'static str,
+    /// How often both run before, so that the caches are filled of whichever node gets the run that counts.
+    warming: u32,
     goals: [Option<&'static str>; 2],
 }
 
@@ -42,42 +44,49 @@ const LOADS: [Load; 7] = [
         title: "tar xf of 2,000 small files",
         prepare: "rm -rf unpacked; mkdir unpacked",
         command: "exec tar -xf tree.tar -C unpacked",
+        warming: 0,
         goals: [Some("×3"), Some("×5")],
     },
     Load {
         title: "tar xf of the same into /tmp, where directories are leased",
         prepare: "cd ${TMPDIR:-/tmp}; rm -rf unpacked; mkdir unpacked",
         command: "exec tar -xf tree.tar -C ${TMPDIR:-/tmp}/unpacked",
+        warming: 0,
         goals: [Some("×3"), Some("×5")],
     },
     Load {
         title: "make -j2 of 24 C files, warm",
         prepare: "make -s clean",
         command: "exec make -s -j2",
+        warming: 4,
         goals: [Some("×1.15"), None],
     },
     Load {
         title: "git status of 20,000 files, warm",
-        prepare: "for i in $(seq 8); do git -C repository status >/dev/null; done",
+        prepare: "git -C repository status >/dev/null",
         command: "exec git --no-optional-locks -C repository status --porcelain",
+        warming: 8,
         goals: [Some("×2"), Some("×2")],
     },
     Load {
         title: "find of 20,000 files, warm",
-        prepare: "for i in $(seq 8); do find repository -newer tree.tar -name nothing; done",
+        prepare: ":",
         command: "exec find repository -newer tree.tar -name nothing",
+        warming: 8,
         goals: [None, None],
     },
     Load {
         title: "sequential write of 1 GB",
         prepare: "rm -f large",
         command: "exec dd if=/dev/zero of=large bs=1M count=1024 status=none",
+        warming: 0,
         goals: [Some("×1.67"), None],
     },
     Load {
         title: "cached read of 1 GB",
-        prepare: "for i in 1 2 3 4; do cat large >/dev/null; done",
+        prepare: "test -f large || dd if=/dev/zero of=large bs=1M count=1024 status=none",
         command: "exec dd if=large of=/dev/null bs=1M status=none",
+        warming: 4,
         goals: [Some("×1.11"), None],
     },
 ];
@@ -92,6 +101,7 @@ const PROJECTS: [(&str, Load); 2] = [
             title: "cargo build with three libraries",
             prepare: "rm -rf project/target",
             command: "cd project && CARGO_HOME=$PWD/home RUSTC=$PWD/bin/rustc exec bin/cargo build -q --offline",
+            warming: 0,
             goals: [Some("×1.5"), Some("×2.5")],
         },
     ),
@@ -102,6 +112,7 @@ const PROJECTS: [(&str, Load); 2] = [
             title: "npm install of express",
             prepare: "rm -rf package/node_modules",
             command: "cd package && exec npm ci --silent --offline --no-audit --no-update-notifier --cache cache",
+            warming: 0,
             goals: [Some("×1.5"), Some("×2.5")],
         },
     ),
@@ -146,7 +157,8 @@ pub(crate) fn measure(
         let mut series: [Series; 3] = Default::default();
         for _ in 0..rounds {
             for ((_, options), series) in SIDES.iter().zip(&mut series) {
-                let words = ["inner", "timed", load.prepare, load.command];
+                let runs = (load.warming + 1).to_string();
+                let words = ["inner", "timed", load.prepare, load.command, &runs];
                 let text = run(bench, &folder, options, false, &words)?;
                 let value = text.lines().last().and_then(|line| line.parse().ok());
                 series.0.push(value.with_context(|| format!("{}: {text}", load.title))?);

@@ -75,6 +75,8 @@ pub(crate) enum Inner {
         prepare: String,
         /// Timed.
         command: String,
+        /// How often; a line for each time.
+        runs: u32,
     },
 }
 
@@ -112,7 +114,9 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::Answers { at } => ended(crate::network::server(*at)),
         Inner::Files => ended(files()),
         Inner::Crun { bundle, exec } => ended(crun(bundle, *exec)),
-        Inner::Timed { prepare, command } => ended(timed(prepare, command)),
+        Inner::Timed { prepare, command, runs } => {
+            ended((0..*runs).try_for_each(|_| timed(prepare, command)))
+        }
     }
 }
 
