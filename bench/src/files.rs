@@ -34,7 +34,7 @@ struct Load {
     prepare: &'static str,
     /// What is timed, for the shell.
     command: &'static str,
-    /// How often both run before, so that the caches are filled of whichever node gets the run that counts.
+    /// Runs before the one that counts: they fill the caches of whichever node gets that one.
     warming: u32,
     goals: [Option<&'static str>; 2],
 }
