@@ -60,7 +60,7 @@ enum What {
     Start,
     /// The first program on a host that is reached by ssh, cold and warm; plain ssh and `ControlMaster` beside it.
     Ssh,
-    /// `dvs exec` beside crun's, and a sample of `dvs stats` with 1,000 processes beside ps.
+    /// `dvs exec` beside crun's, a sample of `dvs stats` with 1,000 processes beside ps, and `/proc` over nodes.
     Commands,
     /// How long a program waits when its daemon crashes or is replaced.
     Pause,

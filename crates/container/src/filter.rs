@@ -126,6 +126,7 @@ enum Rule {
     /// An entry of [`TRAPPED_FOR_OTHERS`].
     TrapOthers(usize),
     TrapChildrenUsage,
+    TrapOwnCpus,
     Ioctl,
 }
 
@@ -142,6 +143,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_execveat if cookies.exec != 0 => Rule::TrapExecveat,
                 libc::SYS_prctl => Rule::TrapPrctl,
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
+                libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
                 number => TRAPPED_FOR_OTHERS
                     .iter()
                     .position(|(other, _)| *other == number)
@@ -169,6 +171,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         prctl: program.label(),
         others: [program.label(), program.label(), program.label()],
         usage: program.label(),
+        cpus: program.label(),
         ioctl: program.label(),
         native: program.label(),
     };
@@ -203,10 +206,13 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         program.if_equal(0, labels.allow);
         program.jump(labels.trap);
     }
-    program.place(labels.usage);
-    program.load(seccomp::argument_low(0));
-    program.if_equal(libc::RUSAGE_CHILDREN as u32, labels.trap);
-    program.answer(Action::Allow);
+    // By their first argument. The C library names a thread by its id when it only wants its attributes.
+    for (label, trapped) in [(labels.usage, libc::RUSAGE_CHILDREN as u32), (labels.cpus, 0)] {
+        program.place(label);
+        program.load(seccomp::argument_low(0));
+        program.if_equal(trapped, labels.trap);
+        program.answer(Action::Allow);
+    }
     program.place(labels.execveat);
     program.load(seccomp::argument_high(4));
     program.if_equal(cookies.exec, labels.allow);
@@ -239,6 +245,7 @@ struct Labels {
     prctl: Label,
     others: [Label; TRAPPED_FOR_OTHERS.len()],
     usage: Label,
+    cpus: Label,
     ioctl: Label,
     native: Label,
 }
@@ -254,6 +261,7 @@ impl Labels {
             Rule::TrapPrctl => self.prctl,
             Rule::TrapOthers(index) => self.others.get(index).copied().unwrap_or(self.trap),
             Rule::TrapChildrenUsage => self.usage,
+            Rule::TrapOwnCpus => self.cpus,
             Rule::Ioctl => self.ioctl,
         }
     }
@@ -405,6 +413,14 @@ mod tests {
             assert_eq!(run(77, 0), Some(NOTIFY));
             assert_eq!(run(77, COOKIES.ours), Some(ALLOW));
         }
+    }
+
+    #[test]
+    fn cpus_are_trapped_only_where_no_thread_is_named() {
+        let number = libc::SYS_sched_getaffinity as u32;
+        let filter = build(&[number], COOKIES).unwrap();
+        let run = |thread| filter.simulate(seccomp::X86_64, number, [thread, 0, 0, 0, 0, 0]);
+        assert_eq!((run(0), run(8200)), (Some(NOTIFY), Some(ALLOW)));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::launch::{
     Bytes, LaunchId, LaunchSpec, LaunchStep, LauncherEvent, LauncherRequest, OPEN_FLAGS,
     Repetition, SignalSender, SocketOwner, SocketRequest,
 };
+use crate::view::{Seen, ViewRequest};
 use dvs_sys::descriptor;
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -85,13 +86,14 @@ struct Shared {
 enum Answered {
     Number(u32),
     Files(Vec<OwnedFd>),
+    Seen(Seen, Option<OwnedFd>),
 }
 
 impl Answered {
     fn file(self) -> Result<OwnedFd, i32> {
         match self {
             Answered::Files(files) => files.into_iter().next().ok_or(libc::EPROTO),
-            Answered::Number(_) => Err(libc::EPROTO),
+            _ => Err(libc::EPROTO),
         }
     }
 }
@@ -279,6 +281,17 @@ impl Launcher {
         self.ask(|request| LauncherRequest::Repeat { request, repetition }).map(|_| ())
     }
 
+    /// Asks something about processes of other nodes in `/proc`; the answer, and the descriptor that came with it.
+    ///
+    /// # Errors
+    /// errno; also as [`Launcher::signal`].
+    pub fn view(&self, view: ViewRequest) -> Result<(Seen, Option<OwnedFd>), i32> {
+        match self.ask(|request| LauncherRequest::View { request, view })? {
+            Answered::Seen(seen, device) => Ok((seen, device)),
+            _ => Err(libc::EPROTO),
+        }
+    }
+
     /// Makes a socket in the container; `passed` is the program's own one for
     /// [`SocketRequest::Joined`].
     ///
@@ -306,7 +319,7 @@ impl Launcher {
         let build = |request| LauncherRequest::Socket { request, socket };
         match self.ask_with(build, beside.as_slice())? {
             Answered::Files(files) => Ok(files),
-            Answered::Number(_) => Err(libc::EPROTO),
+            _ => Err(libc::EPROTO),
         }
     }
 
@@ -336,7 +349,7 @@ impl Launcher {
     pub fn sender_of(&self, socket: BorrowedFd<'_>) -> Result<u32, i32> {
         match self.ask_with(|request| LauncherRequest::SenderOf { request }, &[socket])? {
             Answered::Number(number) => Ok(number),
-            Answered::Files(_) => Err(libc::EPROTO),
+            _ => Err(libc::EPROTO),
         }
     }
 
@@ -358,14 +371,14 @@ impl Launcher {
                 Ok([program, end]) => Ok((program, end)),
                 Err(_) => Err(libc::EPROTO),
             },
-            Answered::Number(_) => Err(libc::EPROTO),
+            _ => Err(libc::EPROTO),
         }
     }
 
     fn ask_number(&self, build: impl FnOnce(u64) -> LauncherRequest) -> Result<u32, i32> {
         match self.ask(build)? {
             Answered::Number(number) => Ok(number),
-            Answered::Files(_) => Err(libc::EPROTO),
+            _ => Err(libc::EPROTO),
         }
     }
 
@@ -504,6 +517,10 @@ impl Shared {
             }
             LauncherEvent::Pids { request, last } => {
                 request_done(request, last.map(Answered::Number));
+            }
+            LauncherEvent::Viewed { request, seen } => {
+                let device = passed.into_iter().next();
+                request_done(request, seen.map(|seen| Answered::Seen(seen, device)));
             }
             LauncherEvent::Rejected => {}
             event => events(ContainerEvent::Program(event)),

@@ -6,6 +6,7 @@
 //! reports how they end. These are the messages between it and the daemon; descriptors travel beside
 //! them by `SCM_RIGHTS`, in the order in which [`DescriptorSource::Passed`] counts them.
 
+use crate::view::{Seen, ViewRequest};
 use dvs_sys::words::Words;
 use serde::{Deserialize, Serialize};
 use std::ffi::CStr;
@@ -291,6 +292,35 @@ pub enum LauncherRequest {
         /// The daemon's number for this request.
         request: u64,
     },
+    /// Something about processes of other nodes in `/proc`. Answer: `Viewed`.
+    View {
+        /// The daemon's number for this request.
+        request: u64,
+        /// What.
+        view: ViewRequest,
+    },
+}
+
+impl LauncherRequest {
+    /// The pid of a process of another node with which a process is made here for this request.
+    #[must_use]
+    pub fn borrowed_pid(&self) -> Option<u32> {
+        match self {
+            Self::Launch { spec, .. } => spec.pid,
+            Self::Signal { sender: Some(sender), .. } | Self::Order { sender, .. } => {
+                Some(sender.pid)
+            }
+            Self::Say { sender: owner, .. }
+            | Self::Socket {
+                socket:
+                    SocketRequest::Connected { client: owner, .. }
+                    | SocketRequest::Joined { server: owner, .. }
+                    | SocketRequest::Pair { owner, .. },
+                ..
+            } => Some(owner.pid),
+            _ => None,
+        }
+    }
 }
 
 /// A folder of the guest's tree.
@@ -488,6 +518,13 @@ pub enum LauncherEvent {
         request: u64,
         /// 0 or errno.
         errno: i32,
+    },
+    /// Answer to `View`.
+    Viewed {
+        /// The daemon's number.
+        request: u64,
+        /// Or errno.
+        seen: Result<Seen, i32>,
     },
 }
 

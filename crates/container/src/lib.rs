@@ -22,6 +22,7 @@ pub mod pids;
 mod prepared;
 pub mod spec;
 pub mod succession;
+pub mod view;
 mod zygote;
 
 pub use container::{Container, EndError, KeeperProgram, StartError};

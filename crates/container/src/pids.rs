@@ -17,10 +17,13 @@ struct Entry {
     parent: u32,
     /// Its pid in every namespace that contains it, the outermost first.
     pids: Vec<u32>,
+    /// The same of its process group.
+    groups: Vec<u32>,
 }
 
 /// The processes of the container of this pid 1 and launcher: (pid outside, pid inside), sorted.
-/// Processes of nested namespaces are included with their pid in this one.
+/// Processes of nested namespaces are included with their pid in this one; the launcher's helpers and placeholders,
+/// which stay in its process group, are not.
 ///
 /// # Errors
 /// What reading `/proc` says.
@@ -58,11 +61,19 @@ fn select(table: &HashMap<u32, Entry>, init: u32, launcher: u32) -> Vec<(u32, u3
     };
     let mut found: Vec<(u32, u32)> = table
         .iter()
+        .filter(|(pid, entry)| **pid == init || entry.groups.get(depth - 1) != Some(&0))
         .filter_map(|(pid, entry)| Some((*pid, *entry.pids.get(depth - 1)?)))
         .filter(|(pid, _)| belongs(*pid))
         .collect();
     found.sort_unstable();
     found
+}
+
+/// Whether a process of a container (its pid outside) is still in the launcher's process group, which no program can
+/// join: pid 1, a helper or a placeholder.
+#[must_use]
+pub fn is_helper(process: u32) -> bool {
+    dvs_sys::task::TaskStatus::read(process).is_ok_and(|status| status.ns_group.get(1) == Some(&0))
 }
 
 /// A process's pid in every namespace that contains it, the outermost (seen from here) first.
@@ -77,10 +88,12 @@ pub fn pids_of(pid: u32) -> io::Result<Vec<u32>> {
 
 fn parse(status: &str) -> Option<Entry> {
     let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
-    let pids: Vec<u32> =
-        field("NSpid:")?.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
+    let numbers = |name: &str| -> Option<Vec<u32>> {
+        field(name)?.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()
+    };
+    let (pids, groups) = (numbers("NSpid:")?, numbers("NSpgid:").unwrap_or_default());
     let parent = field("PPid:")?.trim().parse().ok()?;
-    (!pids.is_empty()).then_some(Entry { parent, pids })
+    (!pids.is_empty()).then_some(Entry { parent, pids, groups })
 }
 
 #[cfg(test)]
@@ -89,8 +102,8 @@ mod tests {
 
     #[test]
     fn statuses_are_read() {
-        let entry = parse("Name:\tx\nPPid:\t7\nNSpid:\t4000\t12\n").unwrap();
-        assert_eq!(entry, Entry { parent: 7, pids: vec![4000, 12] });
+        let entry = parse("Name:\tx\nPPid:\t7\nNSpid:\t4000\t12\nNSpgid:\t7\t0\n").unwrap();
+        assert_eq!(entry, Entry { parent: 7, pids: vec![4000, 12], groups: vec![7, 0] });
         assert_eq!(parse("Name:\tx\nPPid:\t7\n"), None);
         assert_eq!(parse("PPid:\t7\nNSpid:\t\n"), None);
         assert_eq!(parse("PPid:\t7\nNSpid:\t4 x\n"), None);
@@ -99,15 +112,17 @@ mod tests {
 
     #[test]
     fn two_containers_are_told_apart() {
-        let entry = |parent, pids: &[u32]| Entry { parent, pids: pids.to_vec() };
+        let entry =
+            |parent, pids: &[u32]| Entry { parent, pids: pids.to_vec(), groups: pids.to_vec() };
         let table = HashMap::from([
-            (10, entry(1, &[10])),         // launcher
-            (11, entry(10, &[11, 1])),     // pid 1
-            (12, entry(10, &[12, 50])),    // launched
-            (13, entry(12, &[13, 51])),    // its child
-            (14, entry(13, &[14, 52, 1])), // nested namespace
-            (15, entry(11, &[15, 53])),    // orphan
-            (20, entry(1, &[20])),         // another launcher
+            (10, entry(1, &[10])),                                      // launcher
+            (11, entry(10, &[11, 1])),                                  // pid 1
+            (12, entry(10, &[12, 50])),                                 // launched
+            (13, entry(12, &[13, 51])),                                 // its child
+            (14, entry(13, &[14, 52, 1])),                              // nested namespace
+            (15, entry(11, &[15, 53])),                                 // orphan
+            (16, Entry { groups: vec![9, 0], ..entry(10, &[16, 54]) }), // placeholder
+            (20, entry(1, &[20])),                                      // another launcher
             (21, entry(20, &[21, 1])),
             (22, entry(20, &[22, 50])),
         ]);

@@ -197,6 +197,15 @@ pub fn direct_mmap() -> bool {
     *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("direct-mmap"))
 }
 
+/// Whether a mount on a FUSE directory stays when a program is killed while that name is looked up again (surely since
+/// Linux 6.6). Only then may every use of `/proc` be such a lookup. `DVS_WITHOUT=whole-view` has a newer kernel do
+/// without, for tests.
+#[must_use]
+pub fn whole_view() -> bool {
+    static PRESENT: OnceLock<bool> = OnceLock::new();
+    *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("whole-view"))
+}
+
 /// Whether `DVS_WITHOUT` names this: tests have a machine do without what it has.
 #[must_use]
 pub fn is_left_out(feature: &str) -> bool {

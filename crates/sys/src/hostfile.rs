@@ -137,10 +137,18 @@ pub fn path_at(directory: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
 /// # Errors
 /// As `openat2(2)`: `ELOOP` for a link in the middle, `EXDEV` for a way out.
 pub fn path_beneath(directory: BorrowedFd<'_>, path: &CStr) -> Result<OwnedFd> {
+    // O_PATH | O_NOFOLLOW names a link at the end in spite of RESOLVE_NO_SYMLINKS (openat2(2)).
+    open_beneath(directory, path, libc::O_PATH)
+}
+
+/// Opens such an object with these `O_*` flags.
+///
+/// # Errors
+/// As [`path_beneath`].
+pub fn open_beneath(directory: BorrowedFd<'_>, path: &CStr, flags: i32) -> Result<OwnedFd> {
     // SAFETY: an all-zero open_how is valid.
     let mut how: libc::open_how = unsafe { std::mem::zeroed() };
-    how.flags = (libc::O_PATH | libc::O_NOFOLLOW | libc::O_CLOEXEC) as u64;
-    // O_PATH | O_NOFOLLOW names a link at the end in spite of RESOLVE_NO_SYMLINKS (openat2(2)).
+    how.flags = (flags | libc::O_NOFOLLOW | libc::O_CLOEXEC) as u64;
     how.resolve = libc::RESOLVE_BENEATH | libc::RESOLVE_NO_SYMLINKS | libc::RESOLVE_NO_MAGICLINKS;
     openat2(directory, path, &mut how)
 }
@@ -388,6 +396,14 @@ pub fn status(fd: BorrowedFd<'_>) -> Result<Status> {
 /// As `statx(2)`.
 pub fn status_at(directory: BorrowedFd<'_>, name: &CStr) -> Result<Status> {
     statx(directory, name, 0)
+}
+
+/// The device of the same, or with an empty name of the directory; its file system is asked for no attributes.
+///
+/// # Errors
+/// As `statx(2)`.
+pub fn device_of(directory: BorrowedFd<'_>, name: &CStr) -> Result<u64> {
+    Ok(statx(directory, name, libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC)?.device)
 }
 
 /// Reads at an offset; fewer bytes at the end of the file.

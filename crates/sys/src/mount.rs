@@ -89,24 +89,45 @@ pub fn drop_old_root() -> Result<()> {
 /// # Errors
 /// `ENOENT`, `EPERM`, `ENOSYS` before Linux 5.2.
 pub fn detached_copy(path: &CStr, recursive: bool) -> Result<OwnedFd> {
-    let recursion = if recursive { libc::AT_RECURSIVE } else { 0 };
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | recursion as libc::c_uint;
+    open_tree(libc::AT_FDCWD, path, if recursive { libc::AT_RECURSIVE } else { 0 })
+}
+
+/// The same of one name in a directory.
+///
+/// # Errors
+/// As [`detached_copy`].
+pub fn detached_copy_at(directory: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
+    open_tree(directory.as_raw_fd(), name, libc::AT_SYMLINK_NOFOLLOW)
+}
+
+fn open_tree(directory: i32, path: &CStr, flags: i32) -> Result<OwnedFd> {
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | flags as libc::c_uint;
     // SAFETY: the path is NUL-terminated and lives through the call.
-    let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
+    let fd = unsafe { libc::syscall(libc::SYS_open_tree, directory, path.as_ptr(), flags) };
     Ok(own(check("open_tree", fd)?))
 }
 
-/// A new file system that is mounted nowhere; it lives as long as somebody uses it.
+/// A new file system that is mounted nowhere; it lives as long as somebody uses it. An option without a value is a
+/// flag.
 ///
 /// # Errors
 /// `EPERM` without `CAP_SYS_ADMIN` in the mount namespace, `ENODEV` for an unknown kind.
-pub fn detached_new(kind: &CStr) -> Result<OwnedFd> {
+pub fn detached_new(kind: &CStr, options: &[(&CStr, Option<&CStr>)]) -> Result<OwnedFd> {
+    const FLAG: u32 = 0;
+    const STRING: u32 = 1;
     const CREATE: u32 = 6;
     const CLOSE_ON_EXEC: u32 = 1;
     // SAFETY: the name is NUL-terminated.
     let made = unsafe { libc::syscall(libc::SYS_fsopen, kind.as_ptr(), CLOSE_ON_EXEC) };
     let context = own(check("fsopen", made)?);
     let (none, number) = (std::ptr::null::<libc::c_void>(), context.as_raw_fd());
+    for (key, value) in options {
+        let (command, value) = value.map_or((FLAG, none), |value| (STRING, value.as_ptr().cast()));
+        // SAFETY: the key is NUL-terminated; so is the value, or the command takes none.
+        check("fsconfig", unsafe {
+            libc::syscall(libc::SYS_fsconfig, number, command, key.as_ptr(), value, 0)
+        })?;
+    }
     // SAFETY: this command takes no key and no value.
     let done = unsafe { libc::syscall(libc::SYS_fsconfig, number, CREATE, none, none, 0) };
     check("fsconfig", done)?;

@@ -694,6 +694,14 @@ fn gone(call: &'static str, error: &std::io::Error) -> SysError {
     SysError::new(call, errno)
 }
 
+/// The process that a descriptor of a thread names, if it is a pidfd and that process has not been waited for.
+#[must_use]
+pub fn named_by(task: u32, descriptor: u32) -> Option<u32> {
+    let text = text(task, &format!("fdinfo/{descriptor}")).ok()?;
+    let mut lines = std::str::from_utf8(&text).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()
+}
+
 /// Some processes and all below them, the last one's first; each is told before its children are read. One that gets
 /// another parent meanwhile is found if that comes later.
 pub fn descendants(mut waiting: Vec<u32>) -> impl Iterator<Item = u32> {

@@ -30,6 +30,19 @@ pub struct Untrapped {
 }
 
 impl Untrapped {
+    /// As [`crate::process::set_parent_death_signal`].
+    ///
+    /// # Errors
+    /// `EINVAL`.
+    pub fn set_parent_death_signal(self, signal: i32) -> Result<()> {
+        let (operation, signal) = (i64::from(libc::PR_SET_PDEATHSIG), i64::from(signal));
+        // SAFETY: integers only.
+        check("prctl", unsafe {
+            libc::syscall(libc::SYS_prctl, operation, signal, 0_i64, 0_i64, 0_i64, self.cookie)
+        })?;
+        Ok(())
+    }
+
     /// `kill`.
     ///
     /// # Errors

@@ -241,6 +241,9 @@ impl Context<'_> {
             RootSpec::Fuse { .. } => vec![fuse()?, fuse()?],
             RootSpec::Bind { .. } => Vec::new(),
         };
+        // Only where programs are placed are there any on other nodes.
+        let places = spec.traps.contains(&(libc::SYS_execve as u32));
+        let view = (places && !devices.is_empty()).then(fuse).transpose()?;
         // Of the namespace in which it is opened. Not every user may; there is another way.
         let tun = matches!(spec.network, Network::Dc(_))
             .then(|| File::options().read(true).write(true).open("/dev/net/tun").ok())
@@ -320,7 +323,7 @@ impl Context<'_> {
         descriptors.extend(devices.iter().map(AsFd::as_fd));
         frame::send(self.socket, &done, &descriptors).step("report")?;
         let from_tree = matches!(spec.root, RootSpec::Fuse { .. });
-        Ok(Unfinished { base, last_pid, clocks, aimed: spec.first_pid, from_tree, attach })
+        Ok(Unfinished { base, last_pid, clocks, aimed: spec.first_pid, from_tree, attach, view })
     }
 
     /// Makes pid 1 and waits until it has furnished the root: its pid outside, `ns_last_pid`,

@@ -6,6 +6,7 @@
 use super::root;
 use super::{BuildError, Step};
 use crate::launcher::script::Base;
+use crate::launcher::view::View;
 use crate::launcher::{Launcher, inside};
 use crate::messages::Finish;
 use dvs_sys::error::SysError;
@@ -28,6 +29,8 @@ pub(super) struct Unfinished {
     pub(super) from_tree: bool,
     /// Listens at `/dev/dvk`, for the daemon.
     pub(super) attach: UnixListener,
+    /// `/dev/fuse`, for processes of other nodes in `/proc`.
+    pub(super) view: Option<File>,
 }
 
 impl Unfinished {
@@ -59,7 +62,8 @@ impl Unfinished {
         alone: SingleThreaded,
         socket: OwnedFd,
     ) -> Result<Launcher, BuildError> {
-        Launcher::new(alone, self.base, socket, self.last_pid).step("watch children")
+        Launcher::new(alone, self.base, socket, self.last_pid, View::new(self.view))
+            .step("watch children")
     }
 
     /// A time namespace for all programs of the container and for this process. Pid 1 was there

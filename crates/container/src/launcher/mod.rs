@@ -8,14 +8,17 @@
 pub mod core;
 mod datagrams;
 pub mod inside;
+mod looking;
 pub mod plan;
 pub mod repeat;
 pub mod script;
 mod sockets;
+pub mod view;
 
 use self::core::{Command, Core, Made, Told, Usage};
 use self::plan::Plan;
 use self::script::{Base, Outside};
+use self::view::View;
 use crate::frame::{self, FrameError};
 use crate::launch::{
     Bytes, LaunchId, LaunchSpec, LaunchStep, LauncherEvent, LauncherRequest, OPEN_FLAGS,
@@ -48,6 +51,7 @@ pub struct Launcher {
     /// Children that may not have got to their exec, by pid outside.
     births: HashMap<u32, Birth>,
     sockets: sockets::Sockets,
+    view: View,
     /// Pipes that are closed by the exec of programs that are not traced.
     pipes: HashMap<u32, OwnedFd>,
     /// The last ends that were reported.
@@ -73,6 +77,7 @@ impl Launcher {
         base: Base,
         socket: OwnedFd,
         last_pid: File,
+        view: View,
     ) -> dvs_sys::error::Result<Launcher> {
         let children = SignalFd::new(&[libc::SIGCHLD])?;
         let core = Core::default();
@@ -85,6 +90,7 @@ impl Launcher {
             core,
             births: HashMap::new(),
             sockets: sockets::Sockets::default(),
+            view,
             pipes: HashMap::new(),
             ended: VecDeque::new(),
             last: LaunchId(0),
@@ -172,6 +178,7 @@ impl Launcher {
                 let told = self.told(waited.pid);
                 self.births.remove(&waited.pid);
                 self.pipes.remove(&waited.pid);
+                self.view.ended(waited.pid);
                 self.core.ended(waited.pid, usage(waited), told)
             }
             WaitState::Stopped(_, ptrace::EVENT_EXEC) if self.core.is_starting(waited.pid) => {
@@ -190,6 +197,9 @@ impl Launcher {
             Err(error) if error.recoverable() => return self.report(&LauncherEvent::Rejected),
             Err(_) => return Err(Gone),
         };
+        if let Some(pid) = request.borrowed_pid() {
+            self.view.vacate(&self.base, pid);
+        }
         match request {
             LauncherRequest::Launch { id, spec } => self.launch(id, *spec, &passed),
             LauncherRequest::Release { id } => {
@@ -238,6 +248,14 @@ impl Launcher {
             LauncherRequest::Repeat { request, repetition } => {
                 let errno = repeat::repeat(&repetition).err().unwrap_or(0);
                 self.report(&LauncherEvent::Repeated { request, errno })
+            }
+            LauncherRequest::View { request, view } => {
+                let (seen, device) = match self.view.answer(&self.base, view) {
+                    Ok((seen, device)) => (Ok(seen), device),
+                    Err(errno) => (Err(errno), None),
+                };
+                let device = device.as_ref().map(AsFd::as_fd);
+                self.report_with(&LauncherEvent::Viewed { request, seen }, device.as_slice())
             }
             LauncherRequest::Barrier { request } => {
                 self.report(&LauncherEvent::Signalled { request, errno: 0 })
@@ -405,7 +423,7 @@ impl Launcher {
         match frame::send(self.socket.as_fd(), event, fds) {
             Ok(()) => Ok(()),
             Err(FrameError::Closed | FrameError::Socket(_)) => Err(Gone),
-            // Events are small and carry two descriptors at most.
+            // Events fit into a frame and carry two descriptors at most.
             Err(_) => Ok(()),
         }
     }

@@ -129,7 +129,7 @@ impl Sockets {
 
     fn names(&mut self) -> Result<&OwnedFd, i32> {
         if self.names.is_none() {
-            self.names = Some(mount::detached_new(c"tmpfs").map_err(errno)?);
+            self.names = Some(mount::detached_new(c"tmpfs", &[]).map_err(errno)?);
         }
         self.names.as_ref().ok_or(libc::EIO)
     }

@@ -268,6 +268,10 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.is_spread())
     }
 
+    fn proc_entered(&self, pid: u32) -> Option<Box<dyn FnOnce() + Send>> {
+        self.personality()?.proc_entered(pid)
+    }
+
     fn runs_here(&self, inode: InodeId) -> bool {
         self.personality().is_some_and(|personality| personality.runs_here(inode.number))
     }

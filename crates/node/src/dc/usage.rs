@@ -47,7 +47,8 @@ fn processes(container: &Container) -> Vec<u32> {
         if let Ok(text) = std::fs::read_to_string(Path::new(folder).join("cgroup.procs")) {
             let ours = [container.init, container.launcher_pid];
             let pids = text.lines().filter_map(|line| line.trim().parse().ok());
-            return pids.filter(|pid| !ours.contains(pid)).collect();
+            let is_placeholder = |pid: &u32| dvs_container::pids::is_helper(*pid);
+            return pids.filter(|pid| !ours.contains(pid) && !is_placeholder(pid)).collect();
         }
     }
     let all = container.processes().unwrap_or_default();

@@ -203,6 +203,12 @@ impl Script {
         self.call(libc::SYS_close_range, arguments);
     }
 
+    /// Closes all descriptors, and sleeps until the process is killed: its signals are blocked.
+    pub fn sleep_for_good(&mut self) {
+        self.call(libc::SYS_close_range, [0, u64::from(u32::MAX), 0, 0, 0]);
+        self.call(libc::SYS_pause, [0; 5]);
+    }
+
     /// Makes a terminal the controlling one (`TIOCSCTTY`).
     pub fn control_terminal(&mut self, number: RawFd) {
         self.call(libc::SYS_ioctl, [number as u64, libc::TIOCSCTTY, 0, 0, 0]);

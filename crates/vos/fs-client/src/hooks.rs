@@ -102,6 +102,13 @@ pub trait Hooks: Send + Sync {
         let _ = (parent, name);
     }
 
+    /// The caller is on its way into `/proc`, in a container of several nodes. What is returned is done first, on a thread
+    /// that may wait.
+    fn proc_entered(&self, pid: u32) -> Option<Box<dyn FnOnce() + Send>> {
+        let _ = pid;
+        None
+    }
+
     /// A socket's name was looked up.
     fn socket_seen(&self, pid: u32) {
         let _ = pid;

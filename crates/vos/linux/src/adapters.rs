@@ -7,6 +7,7 @@ use dvs_carry::{
 };
 use dvs_container::Launcher;
 use dvs_container::launch::{LaunchId, LaunchSpec, SignalSender};
+use dvs_container::view::{Seen, ViewRequest};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The launcher of a container, and where its processes are.
@@ -50,6 +51,10 @@ impl Launch for ContainerLauncher {
 
     fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32> {
         self.launcher.open(path, flags)
+    }
+
+    fn view(&self, request: ViewRequest) -> Result<(Seen, Option<OwnedFd>), i32> {
+        self.launcher.view(request)
     }
 
     fn release(&self, id: LaunchId) {

@@ -44,6 +44,11 @@ pub struct Baseline {
 }
 
 impl Baseline {
+    /// Whether a thread may use all CPUs that a program of the container gets.
+    pub(crate) fn has_all_cpus(&self, status: &TaskStatus) -> bool {
+        status.cpus == self.cpus
+    }
+
     /// Reads it from pid 1 of the container and a program that has changed nothing yet (the launcher
     /// or one that it holds), both by their pids outside.
     ///

@@ -11,6 +11,7 @@
 //! | [`core`] | prepare and commit between home and the node that runs a program |
 //! | [`image`] | what a program is, read from its caller; what makes it stay ([`Reason`]) |
 //! | `supervisor` | trapped calls, conversion, ghosts, placed programs, signals, identities |
+//! | `view` | the processes of other nodes in `/proc` |
 //! | [`messages`] | what the personalities of a DC say to each other |
 //! | [`ports`], [`adapters`] | launcher, carrier, other nodes |
 //!
@@ -20,8 +21,7 @@
 //! interval timer set before exec still fires, but the program reads it as unset; `kill(-1)` reaches
 //! the programs of the node where it is called and the placed ones of these; what the programs of a
 //! group do to each other through files, while its signal is on its way to all of them, is not held
-//! back; `/proc` shows the processes of its own node, so programs that look at them stay with their caller
-//! ([`observers`]).
+//! back.
 
 #![forbid(unsafe_code)]
 
@@ -39,6 +39,7 @@ pub mod statistics;
 mod supervisor;
 pub mod traps;
 pub mod tree_files;
+mod view;
 
 pub use reason::Reason;
 pub use statistics::Statistics;

@@ -8,11 +8,12 @@ use crate::core::sharing::Thing;
 use crate::core::usage::Usage;
 use dvs_carry::CarriedDescriptor;
 use dvs_container::launch::{Bytes, LaunchSpec, MAX_STRINGS, SignalSender};
+use dvs_container::view::{Look, Seen};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 9;
+pub const VERSION: u16 = 10;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -141,6 +142,19 @@ pub enum Request {
         /// Who sends it.
         sender: SignalSender,
     },
+    /// The processes whose pids are that node's, wherever they run. Answer: `Seen`, with their numbers.
+    Processes,
+    /// Something in `/proc` of a process there. Answer: `Seen`, or `Elsewhere`.
+    Look(Look, Manner),
+}
+
+/// How a node answers a [`Request::Look`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manner {
+    /// Of a ghost it says where the program is; else it shows the ghost.
+    pub past_ghost: bool,
+    /// Parent, group, session and terminal are those of the DC; else those that its kernel knows.
+    pub mended: bool,
 }
 
 /// A program to be held ready.
@@ -205,6 +219,10 @@ pub enum Answer {
     Identity(Result<Identity, i32>),
     /// 0 or errno.
     Done(i32),
+    /// What `/proc` has, or errno.
+    Seen(Result<Seen, i32>),
+    /// The process is a ghost; its program runs on this node.
+    Elsewhere(u16),
 }
 
 /// Where a process stands, in the DC's pids.

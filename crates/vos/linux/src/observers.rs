@@ -1,8 +1,8 @@
 //! Programs that look at other processes.
 //!
-//! `/proc` shows the processes of its own node. Where a script asks for its children, by `ps` or `pkill -P $$`,
-//! they are on the node of the script: as themselves, or as their ghosts. So whoever looks stays there, too.
-//! The same holds for `/dev/pts`, where one number means another terminal on each node.
+//! From afar a process can be read in `/proc`, but not traced, and its pipes not be opened; before Linux 6.6 not even
+//! that. Where a script asks for its children, they are on the node of the script: as themselves, or as their ghosts. So
+//! whoever looks stays there, too. The same holds for `/dev/pts`, where one number means another terminal on each node.
 
 use dvs_sys::words::Words;
 
@@ -28,6 +28,9 @@ const OBSERVERS: [&[u8]; 18] = [
     b"invoke-rc.d",
 ];
 
+/// See [`tuned`].
+const TUNERS: [&[u8]; 3] = [b"taskset", b"chrt", b"ionice"];
+
 /// Where the scripts are that start daemons and find them again.
 const INIT_SCRIPTS: &[u8] = b"/etc/init.d/";
 
@@ -48,6 +51,15 @@ pub fn looks_at_processes(path: &[u8], arguments: &Words) -> bool {
     };
     let is_script = |word: &[u8]| word.starts_with(INIT_SCRIPTS);
     OBSERVERS.contains(&name) || arguments.iter().any(|word| of_process(word) || is_script(word))
+}
+
+/// The pids that a program may be meant for, if it is one that sets what only a process's own node can (`taskset -p $$`).
+pub fn tuned<'a>(path: &[u8], arguments: &'a Words) -> impl Iterator<Item = u32> + 'a {
+    let is_tuner = TUNERS.contains(&path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+    let numbers =
+        arguments.iter().take_while(move |_| is_tuner).filter_map(dvs_container::view::number);
+    // Smaller ones are classes, priorities and masks.
+    numbers.filter(|pid| *pid >= dvs_pm::blocks::BLOCK)
 }
 
 /// Whether the program that a process of this name (`comm`) executes will be looked for by its binary, which a ghost

@@ -6,6 +6,7 @@ use dvs_carry::{
     TerminalAttributes,
 };
 use dvs_container::launch::{LaunchId, LaunchSpec, LaunchStep, SignalSender};
+use dvs_container::view::{Seen, ViewRequest};
 use dvs_pm::blocks::Block;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::OwnedFd;
@@ -100,6 +101,12 @@ pub trait Launch: Send + Sync {
     /// # Errors
     /// errno.
     fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32>;
+
+    /// Asks something about processes of other nodes in `/proc`; the answer, and a descriptor that came with it.
+    ///
+    /// # Errors
+    /// errno.
+    fn view(&self, request: ViewRequest) -> Result<(Seen, Option<OwnedFd>), i32>;
 
     /// Lets a held program go on.
     fn release(&self, id: LaunchId);

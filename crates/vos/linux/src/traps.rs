@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 32] = [
+pub const TRAPS: [(i64, &str); 33] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -32,6 +32,8 @@ pub const TRAPS: [(i64, &str); 32] = [
     // The container's filter traps the usage of children only.
     (libc::SYS_getrusage, "what placed children used"),
     (libc::SYS_times, "what placed children used"),
+    // The container's filter traps the caller's own only.
+    (libc::SYS_sched_getaffinity, "the CPUs of all nodes, for build tools"),
     (libc::SYS_chroot, "another root directory"),
     (libc::SYS_personality, "leaves no trace that is cheap to look for"),
     (libc::SYS_shmget, "shared memory"),

@@ -141,6 +141,12 @@ impl Placement {
         self.nodes.keys().copied()
     }
 
+    /// The CPUs of all nodes that take programs; a part of one counts as one.
+    #[must_use]
+    pub fn cpus(&self) -> usize {
+        self.nodes.values().map(|view| view.load.millicpus.div_ceil(1000) as usize).sum()
+    }
+
     /// Chooses the node for a program that could run on any, and counts it there.
     pub fn choose(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
         let (node, follows) = match self.policy {

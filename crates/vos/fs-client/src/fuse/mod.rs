@@ -17,6 +17,7 @@ mod names;
 mod nodes;
 mod owners;
 mod priming;
+mod processes;
 mod readers;
 mod releases;
 mod repeating;

@@ -72,7 +72,7 @@ impl Session {
             self.note_kept_names(h.node, found.name);
         }
         // The node is entered and the name noted: later recalls reach the kernel.
-        if self.client.name_changed(found.mark, parent, name) {
+        if self.client.name_changed(found.mark, parent, name) || self.is_proc(h.node, name) {
             entry.name_valid = Duration::ZERO;
         }
         if entry.node == 0 && entry.name_valid.is_zero() {
@@ -334,7 +334,10 @@ impl Session {
                 unused.extend(entry.entry.and_then(|it| it.attributes).map(|it| (it.inode, 1)));
                 continue;
             }
-            let what = plus.then(|| self.plus_entry((inode, place), entry, sent, mark));
+            let mut what = plus.then(|| self.plus_entry((inode, place), entry, sent, mark));
+            if let Some(what) = what.as_mut().filter(|_| self.is_proc(h.node, &entry.name)) {
+                what.name_valid = Duration::ZERO;
+            }
             let numbers = (entry.inode, entry.cookie, entry.kind);
             if !body.dirent(limit, what.as_ref(), numbers, &entry.name) {
                 full = true;

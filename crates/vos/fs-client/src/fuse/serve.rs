@@ -255,6 +255,12 @@ impl Session {
             return self.lookup_second_root(&request.header, body);
         }
         second_root::translate(&mut request);
+        if let Some(Operation::Lookup { name }) = request.operation
+            && self.is_proc(request.header.node, name)
+        {
+            before(&request);
+            return self.lookup_proc(device, &request.header, body);
+        }
         let served = self.repeated(&request, body).or_else(|| self.leave_to_kernel(&request));
         if let Some(served) = served.or_else(|| self.serve_at_once(&request, body)) {
             return served;

@@ -3,7 +3,7 @@
 //! Nothing is noted when a program starts: such files are rarely opened for writing, and then all nodes are asked.
 
 use super::Personality;
-use crate::messages::{Answer, Request, encode};
+use crate::messages::{Answer, Request};
 use dvs_sys::task::descendants;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,11 +16,8 @@ impl Personality {
     /// Whether a program of another node runs from the file of the tree with this number.
     #[must_use]
     pub fn runs_elsewhere(&self, file: u64) -> bool {
-        let Ok(bytes) = encode(&Request::Runs { file }) else { return false };
-        let nodes: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
-        let mut others = nodes.into_iter().filter(|node| *node != self.config.node);
-        others
-            .any(|node| self.ask(node, bytes.clone(), DEADLINE) == Ok(Answer::Done(libc::ETXTBSY)))
+        let answers = self.ask_each(&self.other_nodes(), &Request::Runs { file }, DEADLINE);
+        answers.iter().any(|(_, answer)| *answer == Ok(Answer::Done(libc::ETXTBSY)))
     }
 
     /// Whether one of this node does. The file tree is not asked: who wants to know may hold its locks.

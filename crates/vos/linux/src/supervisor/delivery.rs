@@ -9,6 +9,7 @@
 
 use super::Personality;
 use super::reception::MAX_RECEIVERS;
+use super::signals::{SI_TKILL, queued_by};
 use crate::core::Placement;
 use crate::core::holds::LONGEST;
 use crate::messages::Note;
@@ -78,12 +79,18 @@ pub(super) fn passes_ghost(signal: i32) -> bool {
         && !matches!(signal, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU | SIGCONT | SIGWINCH)
 }
 
+/// Whether a `pidfd_send_signal` is one that passes a ghost.
+fn is_plain(call: &Notification) -> bool {
+    let [_, signal, information, flags, ..] = call.arguments;
+    information == 0 && flags as u32 == 0 && passes_ghost(signal as i32)
+}
+
 impl Personality {
-    /// Lets a `pidfd_send_signal` go on, unless it may be a plain signal for a placed program, as Go sends them.
+    /// Lets a `pidfd_send_signal` go on, unless it may be a plain signal for a placed program, as Go sends them,
+    /// or its descriptor may be one of the view.
     pub(crate) fn pidfd_signal_at_once(&self, call: &Notification) -> bool {
-        let [_, signal, information, flags, ..] = call.arguments;
-        let plain = information == 0 && flags as u32 == 0 && passes_ghost(signal as i32);
-        let native = !plain || self.home.lock().unwrap().is_empty();
+        let may_pass = is_plain(call) && !self.home.lock().unwrap().is_empty();
+        let native = !may_pass && self.view.is_empty();
         if native {
             let _ = self.listener.proceed(call.id);
         }
@@ -93,20 +100,46 @@ impl Personality {
     /// Answers such a call.
     pub(crate) fn pidfd_signal(&self, call: &Notification) {
         let [descriptor, signal, ..] = call.arguments;
+        if let Some(pid) = self.shown_by(call.pid, descriptor as u32) {
+            let _ = match self.signal_shown(call, pid) {
+                Ok(()) => self.listener.answer(call.id, 0),
+                Err(errno) => self.listener.fail(call.id, errno),
+            };
+            return;
+        }
         let delivered = || {
-            let text = task::text(call.pid, &format!("fdinfo/{}", descriptor as u32)).ok()?;
-            let mut lines = std::str::from_utf8(&text).ok()?.lines();
-            let process = lines.find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()?;
+            let process = task::named_by(call.pid, descriptor as u32)?;
             let pid = self.ghosts.lock().unwrap().pid_of(process)?;
             let caller = TaskStatus::read(call.pid).ok()?;
             let may = self.surely_may_signal(&caller, pid);
             Some(may && self.deliver_now(pid, signal as i32, self.sender_of(&caller)))
         };
-        if delivered() == Some(true) {
+        if is_plain(call) && delivered() == Some(true) {
             let _ = self.listener.answer(call.id, 0);
         } else {
             let _ = self.listener.proceed(call.id);
         }
+    }
+
+    /// Does such a call for a process of the view, as `kill` or `sigqueue` would.
+    fn signal_shown(&self, call: &Notification, pid: u32) -> Result<(), i32> {
+        let [_, signal, information, flags, ..] = call.arguments;
+        let mut sender = self.sender_of(&TaskStatus::read(call.pid).map_err(|_| libc::ESRCH)?);
+        if flags as u32 != 0 {
+            return Err(libc::EINVAL);
+        }
+        if information != 0 {
+            (sender.code, sender.value) = queued_by(call.pid, information)?;
+            if sender.code >= 0 || sender.code == SI_TKILL {
+                return Err(libc::EPERM);
+            }
+        }
+        let (target, signal) = (pid.cast_signed(), signal as i32);
+        let errno = match self.foreign_owner(pid) {
+            Some(owner) => self.ask_signal(owner, target, signal, sender),
+            None => self.signal_request(target, signal, sender),
+        };
+        if errno == 0 { Ok(()) } else { Err(errno) }
     }
 
     /// Whether the kernel would surely let a caller signal the ghost of this pid. If in doubt, it decides itself.

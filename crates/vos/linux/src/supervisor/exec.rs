@@ -10,7 +10,7 @@ use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
 use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
-use crate::observers::{looks_at_processes, starts_daemons};
+use crate::observers::{looks_at_processes, starts_daemons, tuned};
 use crate::ports::PeerError;
 use crate::reason::Reason;
 use dvs_container::launch::SessionSpec;
@@ -168,7 +168,10 @@ impl Personality {
             stays(Reason::Terminal, Event::Withdrawn(placement));
             return;
         }
-        if looks_at_processes(&image.spec.path.0, &image.spec.arguments) {
+        let (path, arguments) = (&image.spec.path.0, &image.spec.arguments);
+        let runs_here =
+            |pid| self.process_of(pid).is_ok() && self.ghosts.lock().unwrap().get(pid).is_none();
+        if looks_at_processes(path, arguments) || tuned(path, arguments).any(runs_here) {
             self.let_settle(placement);
             stays(Reason::Observer, Event::Withdrawn(placement));
             return;

@@ -110,6 +110,11 @@ impl Ghosts {
         self.by_process.get(&process).copied()
     }
 
+    /// The pids of those that stand for a program already.
+    pub(crate) fn committed(&self) -> impl Iterator<Item = u32> {
+        self.by_pid.iter().filter(|(_, ghost)| ghost.committed).map(|(pid, _)| *pid)
+    }
+
     /// The pid of the ghost of a placement.
     pub(crate) fn pid(&self, placement: Placement) -> Option<u32> {
         self.pids.get(&placement).copied()

@@ -9,6 +9,7 @@
 pub(crate) mod binaries;
 pub(crate) mod bodies;
 pub(crate) mod convert;
+pub(crate) mod cpus;
 pub(crate) mod delivery;
 pub(crate) mod exec;
 pub(crate) mod family;
@@ -144,6 +145,7 @@ pub struct Personality {
     pub(crate) objects: Mutex<objects::Objects>,
     pub(crate) pinned: Mutex<shared::Pinned>,
     pub(crate) watchers: watchers::Watchers,
+    pub(crate) view: crate::view::View,
     pub(crate) counters: Counters,
     pub(crate) watcher: Epoll,
     wake: dvs_sys::poll::EventFd,
@@ -230,6 +232,7 @@ impl Personality {
             objects: Mutex::default(),
             pinned: Mutex::default(),
             watchers: watchers::Watchers::default(),
+            view: crate::view::View::default(),
             counters: Counters::default(),
             watcher,
             wake,
@@ -263,6 +266,7 @@ impl Personality {
         self.pool.stop();
         self.deliveries.stop();
         self.endings.stop();
+        self.view.wake();
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;
         self.tick_wanted.notify_all();
@@ -318,8 +322,9 @@ impl Personality {
 
     /// The pid outside of a process of the container; `ESRCH` before the first program was started.
     pub(crate) fn process_of(&self, pid: u32) -> Result<u32, SysError> {
-        let namespace = self.namespace.get().ok_or(SysError::new("ioctl", libc::ESRCH))?;
-        namespace.process(pid)
+        let none = SysError::new("ioctl", libc::ESRCH);
+        let process = self.namespace.get().ok_or(none)?.process(pid)?;
+        if self.is_placeholder(pid, process) { Err(none) } else { Ok(process) }
     }
 
     /// A node takes part, or reports its load.

@@ -4,7 +4,7 @@
 
 use super::Personality;
 use super::shared::tell;
-use crate::messages::{Answer, Request, encode};
+use crate::messages::Request;
 use dvs_container::launch::Bytes;
 use dvs_pm::placement::Policy;
 use dvs_sys::task::{TaskMemory, TaskStatus};
@@ -45,15 +45,21 @@ enum Place {
     Elsewhere,
 }
 
-fn place(line: &str) -> Place {
+/// Number and arguments of the call in a line; `None`: the thread runs.
+fn call(line: &str) -> Option<(i64, Vec<u64>)> {
     let mut words = line.split_ascii_whitespace();
-    let number = match words.next() {
-        Some("running") | None => return Place::Running,
-        Some(number) => number.parse().unwrap_or(-1_i64),
-    };
-    let arguments: Vec<u64> = words
-        .map_while(|word| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok())
-        .collect();
+    let number = words.next().filter(|word| *word != "running")?.parse().unwrap_or(-1);
+    let argument = |word: &str| u64::from_str_radix(word.trim_start_matches("0x"), 16).ok();
+    Some((number, words.map_while(argument).collect()))
+}
+
+/// The same of a thread (its pid outside) that is about to wait for the file system.
+pub(crate) fn call_of_waiting(thread: u32) -> Option<(i64, Vec<u64>)> {
+    call(&line_of_waiting(thread)?)
+}
+
+fn place(line: &str) -> Place {
+    let Some((number, arguments)) = call(line) else { return Place::Running };
     let argument = |index: usize| arguments.get(index).copied().unwrap_or(0);
     // Flags are an `int`: the upper half means nothing.
     let flags = |index: usize| Place::Opens(argument(index) as u32 as i32);
@@ -138,12 +144,9 @@ impl Personality {
         let Some(mut path) = self.files.path_of(parent) else { return };
         path.push(b'/');
         path.extend_from_slice(name);
-        let Ok(bytes) = encode(&Request::Moved { path: Bytes::from(path) }) else { return };
-        let nodes: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
-        for node in nodes.into_iter().filter(|node| *node != self.config.node) {
-            // Without an answer it shows the old path, which is no reason to fail the rename.
-            let _: Result<Answer, _> = self.ask(node, bytes.clone(), MOVE_DEADLINE);
-        }
+        // One that does not answer shows the old path, which is no reason to fail the rename.
+        let moved = Request::Moved { path: Bytes::from(path) };
+        self.ask_each(&self.other_nodes(), &moved, MOVE_DEADLINE);
     }
 
     /// What a thread (its pid outside) is opening; it must be about to wait for the file system.

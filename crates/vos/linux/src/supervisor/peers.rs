@@ -5,12 +5,18 @@ use super::bodies::{Answered, TakenSignal};
 use crate::core::away::{self, Key};
 use crate::core::home;
 use crate::messages::{Answer, Note, Prepare, Request, decode, encode};
+use crate::ports::PeerError;
 use dvs_carry::Carried;
+use dvs_container::view::Seen;
 use dvs_sys::ghost::Order;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// Longest request that is served by the thread that brings it.
 const MAX_AT_ONCE: usize = 64 << 10;
+
+/// Most nodes that are asked one question at the same time.
+const MAX_ASKED: usize = 32;
 
 /// Gives the answer to a request, once; an empty one if it could not be understood.
 pub type Reply = Box<dyn FnOnce(Vec<u8>) + Send>;
@@ -84,12 +90,45 @@ impl Personality {
             Request::Runs { file } => {
                 Answer::Done(if self.runs_here(file) { libc::ETXTBSY } else { 0 })
             }
+            Request::Processes => Answer::Seen(self.own_processes().map(Seen::Numbers)),
+            Request::Look(look, manner) => self.answer_look(&look, manner),
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),
             Request::Signal { target, signal, sender } => {
                 Answer::Done(self.signal_request(target, signal, sender))
             }
         }
+    }
+
+    /// The other nodes of the DC.
+    pub(crate) fn other_nodes(&self) -> Vec<u16> {
+        self.placement.lock().unwrap().nodes().filter(|node| *node != self.config.node).collect()
+    }
+
+    /// Asks several nodes side by side, so that the slowest is waited for, and not the sum.
+    pub(crate) fn ask_each(
+        &self,
+        nodes: &[u16],
+        request: &Request,
+        deadline: Duration,
+    ) -> Vec<(u16, Result<Answer, PeerError>)> {
+        let (bytes, waiting) = (encode(request).unwrap_or_default(), Mutex::new(nodes.iter()));
+        let answers = Mutex::new(Vec::new());
+        let next = || waiting.lock().unwrap().next().copied();
+        let ask = || {
+            while let Some(node) = next() {
+                let answer = self.ask(node, bytes.clone(), deadline);
+                answers.lock().unwrap().push((node, answer));
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..nodes.len().min(MAX_ASKED) {
+                // Without another thread this one does more.
+                let _ = std::thread::Builder::new().spawn_scoped(scope, ask);
+            }
+            ask();
+        });
+        answers.into_inner().unwrap()
     }
 
     /// Only the node on which its program runs may order a ghost about.

@@ -161,6 +161,7 @@ impl Personality {
                 return self.setting_at_once(call);
             }
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
+            libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
             libc::SYS_ioctl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
         }
@@ -184,6 +185,7 @@ impl Personality {
                 self.setting(call);
             }
             libc::SYS_getrusage | libc::SYS_times => self.usage(call),
+            libc::SYS_sched_getaffinity => self.cpus(call),
             libc::SYS_ioctl => self.terminal(call),
             _ => self.shared(call),
         }

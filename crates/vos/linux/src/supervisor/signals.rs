@@ -18,11 +18,11 @@ use std::time::Duration;
 /// How long another node may take to send a signal.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// `si_code` of `tgkill`.
-const SI_TKILL: i32 = -6;
+pub(super) const SI_TKILL: i32 = -6;
 
 /// Code and value of the `siginfo_t` of `rt_sigqueueinfo`. Who sends it is not taken from there: it
 /// decides about permission.
-fn queued_by(task: u32, address: u64) -> Result<(i32, u64), i32> {
+pub(super) fn queued_by(task: u32, address: u64) -> Result<(i32, u64), i32> {
     // si_code at 8, si_value at 24.
     let bytes = TaskMemory::new(task).bytes(address, 32).map_err(|error| error.errno)?;
     let four = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk::<4>().copied());
@@ -162,7 +162,13 @@ impl Personality {
         SignalSender { pid: status.inner_process(), uid, code: libc::SI_USER, value: 0 }
     }
 
-    fn ask_signal(&self, node: u16, target: i32, signal: i32, sender: SignalSender) -> i32 {
+    pub(super) fn ask_signal(
+        &self,
+        node: u16,
+        target: i32,
+        signal: i32,
+        sender: SignalSender,
+    ) -> i32 {
         let Ok(bytes) = encode(&Request::Signal { target, signal, sender }) else {
             return libc::EINVAL;
         };

@@ -1,0 +1,348 @@
+//! The view as a FUSE file system.
+//!
+//! One thread reads requests and answers what needs nobody else, so the launcher, which binds parts of this file system,
+//! never waits for a thread that waits for it. The kernel may keep nothing but the names that every process has.
+
+use super::tree;
+use crate::supervisor::Personality;
+use dvs_container::view::{Asker, Kind, Look, Object, Question, Seen};
+use dvs_pool::{Limits, Pool};
+use dvs_sys::fuse::abi::{self, init, open};
+use dvs_sys::fuse::reply::{Attr, Body, Entry, Init, StatFs};
+use dvs_sys::fuse::request::ReadArguments;
+use dvs_sys::fuse::{Device, Header, Operation, Request, device};
+use dvs_sys::task::TaskStatus;
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+/// Threads that ask, and requests that wait for them; more fail with `EAGAIN`.
+const ASKERS: Limits = Limits { idle: 1, ..Limits::new("linux-view", 8, 4096) };
+/// Most bytes that open files and folders hold together; beyond it, opening fails with `ENOMEM`.
+const MAX_HELD: usize = 64 << 20;
+/// What each counts for beside its content.
+const OVERHEAD: usize = 256;
+/// Most bytes of a write: a setting is a number.
+const MAX_WRITE: u32 = 4096;
+/// How long the kernel may keep a name that every process has.
+const NAME_LIFE: Duration = Duration::from_secs(3600);
+
+/// What open files and folders have read.
+#[derive(Default)]
+struct Handles {
+    /// The content (of a folder its names, each ending with NUL), and whether nothing of it was read yet.
+    open: HashMap<u64, (Arc<Vec<u8>>, bool)>,
+    last: u64,
+    held: usize,
+}
+
+impl Handles {
+    fn put(&mut self, handle: u64, content: Arc<Vec<u8>>, is_new: bool) -> Result<(), i32> {
+        self.remove(handle);
+        if self.held + content.len() + OVERHEAD > MAX_HELD {
+            return Err(libc::ENOMEM);
+        }
+        self.held += content.len() + OVERHEAD;
+        self.open.insert(handle, (content, is_new));
+        Ok(())
+    }
+
+    fn remove(&mut self, handle: u64) {
+        self.held -= self.open.remove(&handle).map_or(0, |(old, _)| old.len() + OVERHEAD);
+    }
+
+    /// What a read at an offset is answered from. `None`: it begins anew, and procfs makes a file anew then.
+    fn content(&mut self, handle: u64, offset: u64) -> Option<Arc<Vec<u8>>> {
+        let (content, is_new) = self.open.get_mut(&handle)?;
+        (std::mem::take(is_new) || offset > 0).then(|| Arc::clone(content))
+    }
+}
+
+/// What needs the node of a process.
+enum Work {
+    Lookup(Object),
+    Attributes,
+    Access,
+    ReadLink,
+    Open { reads: bool },
+    Read(ReadArguments),
+    Write(Vec<u8>),
+}
+
+enum Step {
+    Nothing,
+    Answer(Vec<u8>),
+    Ask(Work),
+}
+
+struct Server {
+    personality: Weak<Personality>,
+    launcher: u32,
+    device: Device,
+    handles: Mutex<Handles>,
+}
+
+/// Serves the view until it is unmounted.
+pub(super) fn serve(personality: &Arc<Personality>, device: OwnedFd) -> Result<(), i32> {
+    let server = Arc::new(Server {
+        personality: Arc::downgrade(personality),
+        launcher: personality.launcher.process(),
+        device: device.into(),
+        handles: Mutex::default(),
+    });
+    let thread = std::thread::Builder::new().name("linux-view".to_owned());
+    thread.spawn(move || server.run()).map(drop).map_err(|_| libc::EAGAIN)
+}
+
+fn bytes(write: impl FnOnce(&mut Body) -> &mut Body) -> Vec<u8> {
+    write(&mut Body::new()).bytes().to_vec()
+}
+
+/// The attributes that are known without asking; `None`: of the root.
+fn plain_attributes(object: Option<Object>) -> Attr {
+    let ino = object.map_or(abi::ROOT_ID, tree::id);
+    let mode = object.map_or(libc::S_IFDIR | 0o555, tree::mode);
+    Attr { ino, mode, links: 1, block_size: 1024, ..Attr::default() }
+}
+
+fn entry(object: Object, name_valid: Duration) -> Vec<u8> {
+    let attr = plain_attributes(Some(object));
+    bytes(|body| body.entry(&Entry { node: attr.ino, name_valid, attr, ..Entry::default() }))
+}
+
+/// The answer to a read of a file or folder.
+fn piece(object: Object, content: &[u8], read: ReadArguments) -> Vec<u8> {
+    let (offset, size) = (usize::try_from(read.offset).unwrap_or(usize::MAX), read.size as usize);
+    if object.kind() != Some(Kind::Folder) {
+        return content.iter().skip(offset).take(size).copied().collect();
+    }
+    let mut body = Body::new();
+    for (name, next) in content.split(|byte| *byte == 0).zip(1..).skip(offset) {
+        let Attr { ino, mode, .. } = plain_attributes(tree::child(object, name).or(Some(object)));
+        if name.is_empty() || !body.dirent(size, None, (ino, next, mode), name) {
+            break;
+        }
+    }
+    body.bytes().to_vec()
+}
+
+impl Server {
+    fn run(self: Arc<Self>) {
+        let askers = Pool::new(ASKERS);
+        let mut buffer = vec![0; abi::MIN_READ_BUFFER];
+        loop {
+            let request = match self.device.read(&mut buffer) {
+                Ok(length) => buffer.get(..length).and_then(|bytes| Request::decode(bytes, false)),
+                Err(error) if device::is_over(&error) => return askers.stop(),
+                Err(_) => None,
+            };
+            let Some(Request { header, operation }) = request else { continue };
+            match operation.ok_or(libc::EIO).and_then(|it| self.step(&header, &it)) {
+                Ok(Step::Nothing) => {}
+                Ok(Step::Answer(answer)) => self.reply(&header, Ok(answer)),
+                Err(errno) => self.reply(&header, Err(errno)),
+                Ok(Step::Ask(work)) => {
+                    let server = Arc::clone(&self);
+                    let job = move || server.reply(&header, server.work(&header, work));
+                    if askers.run(job).is_err() {
+                        self.reply(&header, Err(libc::EAGAIN));
+                    }
+                }
+            }
+        }
+    }
+
+    fn reply(&self, header: &Header, answer: Result<Vec<u8>, i32>) {
+        // Fails only when nobody waits for the answer any more.
+        let _ = match answer {
+            Ok(answer) => self.device.reply(header.unique, 0, &answer),
+            // A peer's number: the kernel would refuse an answer that is no errno, and its caller wait for ever.
+            Err(errno) if (1..512).contains(&errno) && errno != libc::EINTR => {
+                self.device.reply(header.unique, errno, &[])
+            }
+            Err(_) => self.device.reply(header.unique, libc::EIO, &[]),
+        };
+    }
+
+    fn step(&self, header: &Header, operation: &Operation<'_>) -> Result<Step, i32> {
+        let object = tree::object(header.node);
+        let own_link = object.and_then(tree::own_link);
+        let answer = match (operation, object) {
+            (Operation::Init { minor, flags, .. }, _) => bytes(|body| {
+                body.init(&Init {
+                    minor: abi::MAX_MINOR.min(*minor),
+                    flags: flags & (init::PARALLEL_DIROPS | init::ATOMIC_O_TRUNC),
+                    max_write: MAX_WRITE,
+                    ..Init::default()
+                })
+            }),
+            (
+                Operation::Forget { .. }
+                | Operation::BatchForget { .. }
+                | Operation::Interrupt { .. },
+                _,
+            ) => return Ok(Step::Nothing),
+            (Operation::Lookup { name }, None) => {
+                let found = tree::in_root(name).filter(|_| header.pid == self.launcher);
+                entry(found.ok_or(libc::ENOENT)?, Duration::ZERO)
+            }
+            (Operation::Lookup { name }, Some(folder)) => {
+                let found = tree::child(folder, name).ok_or(libc::ENOENT)?;
+                if found.name().is_none() {
+                    return Ok(Step::Ask(Work::Lookup(found)));
+                }
+                entry(found, NAME_LIFE)
+            }
+            (Operation::GetAttr { .. }, _)
+                if object.is_none() || own_link.is_some() || header.pid == self.launcher =>
+            {
+                bytes(|body| body.attr_out(Duration::ZERO, &plain_attributes(object)))
+            }
+            (Operation::StatFs, _) => bytes(|body| {
+                body.statfs(&StatFs { block_size: 4096, name_length: 255, ..StatFs::default() })
+            }),
+            (Operation::Release { handle, .. } | Operation::ReleaseDir { handle }, _) => {
+                self.handles.lock().unwrap().remove(*handle);
+                Vec::new()
+            }
+            (Operation::OpenDir { .. }, None) => bytes(|body| body.open(0, 0)),
+            (Operation::Destroy, _) | (Operation::ReadDir(_) | Operation::Access, None) => {
+                Vec::new()
+            }
+            (Operation::Read(read) | Operation::ReadDir(read), Some(object)) => {
+                match self.handles.lock().unwrap().content(read.handle, read.offset) {
+                    Some(content) => piece(object, &content, *read),
+                    None => return Ok(Step::Ask(Work::Read(*read))),
+                }
+            }
+            (Operation::ReadLink, _) if own_link.is_some() => own_link.unwrap_or_default().into(),
+            (Operation::ReadLink, _) => return Ok(Step::Ask(Work::ReadLink)),
+            (Operation::GetAttr { .. }, _) => return Ok(Step::Ask(Work::Attributes)),
+            (Operation::Access, _) => return Ok(Step::Ask(Work::Access)),
+            (Operation::Open { flags, .. } | Operation::OpenDir { flags }, Some(object)) => {
+                let access = flags.cast_signed() & libc::O_ACCMODE;
+                if access != libc::O_RDONLY && object.kind() != Some(Kind::Setting) {
+                    return Err(libc::EACCES);
+                }
+                return Ok(Step::Ask(Work::Open { reads: access != libc::O_WRONLY }));
+            }
+            (Operation::Write { data, .. }, _) => return Ok(Step::Ask(Work::Write(data.to_vec()))),
+            (
+                Operation::SetAttr(_)
+                | Operation::Create { .. }
+                | Operation::MkNod { .. }
+                | Operation::MkDir { .. }
+                | Operation::Symlink { .. }
+                | Operation::Link { .. }
+                | Operation::Unlink { .. }
+                | Operation::RmDir { .. }
+                | Operation::Rename { .. },
+                _,
+            ) => return Err(libc::EPERM),
+            (Operation::Ioctl, _) => return Err(libc::ENOTTY),
+            // So the kernel tells of no closing that it would wait for, which a dying daemon could not answer.
+            _ => return Err(libc::ENOSYS),
+        };
+        Ok(Step::Answer(answer))
+    }
+
+    fn work(&self, header: &Header, work: Work) -> Result<Vec<u8>, i32> {
+        let personality = self.personality.upgrade().ok_or(libc::ENOENT)?;
+        let object = tree::object(header.node).ok_or(libc::EINVAL)?;
+        personality.note_use();
+        // The kernel's words for a process that is gone: before a file is open, and afterwards.
+        let gone =
+            if matches!(work, Work::Read(_) | Work::Write(_)) { libc::ESRCH } else { libc::ENOENT };
+        let asker = asker(header);
+        let look = |object, question| {
+            let seen = personality.look(&Look { object, question, asker });
+            seen.map_err(|errno| if errno == libc::ESRCH { gone } else { errno })
+        };
+        let content = || match (tree::names(object), object.kind()) {
+            (Some(names), _) => look(object, Question::Status).map(|_| listing(names)),
+            (None, kind) => match look(object, Question::Read)? {
+                Seen::Numbers(numbers) if kind == Some(Kind::Folder) => {
+                    Ok(listing(numbers.iter().map(|number| number.to_string().into()).collect()))
+                }
+                Seen::Bytes(content) if kind != Some(Kind::Folder) => Ok(content.0),
+                _ => Err(libc::EIO),
+            },
+        };
+        match work {
+            Work::Lookup(found) => {
+                look(found, Question::Status).map(|_| entry(found, Duration::ZERO))
+            }
+            Work::Attributes => {
+                let attributes = attributes(object, &look(object, Question::Status)?)?;
+                Ok(bytes(|body| body.attr_out(Duration::ZERO, &attributes)))
+            }
+            Work::Access => look(object, Question::Status).map(|_| Vec::new()),
+            Work::ReadLink => content(),
+            Work::Open { reads } => {
+                let content = if reads { content()? } else { Vec::new() };
+                let mut handles = self.handles.lock().unwrap();
+                handles.last += 1;
+                let handle = handles.last;
+                handles.put(handle, Arc::new(content), true)?;
+                Ok(bytes(|body| body.open(handle, open::DIRECT_IO | open::NOFLUSH)))
+            }
+            Work::Read(read) => {
+                let content = Arc::new(content()?);
+                self.handles.lock().unwrap().put(read.handle, Arc::clone(&content), false)?;
+                Ok(piece(object, &content, read))
+            }
+            Work::Write(value) => {
+                let length = value.len() as u32;
+                look(object, Question::Write(value.into()))?;
+                Ok(bytes(|body| body.size(length)))
+            }
+        }
+    }
+}
+
+fn asker(header: &Header) -> Asker {
+    // Only root's capabilities count.
+    let status = (header.uid == 0).then(|| TaskStatus::read(header.pid).ok()).flatten();
+    let capabilities = status.map_or(0, |status| status.capabilities[EFFECTIVE]);
+    Asker { uid: header.uid, gid: header.gid, capabilities }
+}
+
+/// Place of the effective set among the capabilities of a status.
+const EFFECTIVE: usize = 2;
+
+fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
+    let all = [b".".to_vec(), b"..".to_vec()].into_iter().chain(names);
+    all.flat_map(|name| name.into_iter().chain([0])).collect()
+}
+
+fn attributes(object: Object, seen: &Seen) -> Result<Attr, i32> {
+    let &Seen::Status { mode, uid, gid, links, size, time } = seen else { return Err(libc::EIO) };
+    let (plain, time) = (plain_attributes(Some(object)), (time, 0));
+    let mode = plain.mode & libc::S_IFMT | mode & 0o777;
+    let times = Attr { accessed: time, modified: time, changed: time, ..plain };
+    Ok(Attr { mode, uid, gid, links, size, ..times })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_made_anew_when_it_is_read_from_its_beginning_again() {
+        let mut handles = Handles::default();
+        handles.put(1, Arc::new(b"abc".to_vec()), true).unwrap();
+        assert!(handles.content(1, 0).is_some() && handles.content(1, 2).is_some());
+        assert!(handles.content(1, 0).is_none());
+    }
+
+    #[test]
+    fn what_open_files_hold_is_bounded_and_given_back() {
+        let (mut handles, half) = (Handles::default(), Arc::new(vec![0; MAX_HELD / 2]));
+        assert_eq!(handles.put(1, Arc::clone(&half), true), Ok(()));
+        assert_eq!(handles.put(1, Arc::clone(&half), false), Ok(()));
+        assert_eq!(handles.put(2, Arc::clone(&half), true), Err(libc::ENOMEM));
+        handles.remove(1);
+        assert_eq!(handles.held, 0);
+    }
+}

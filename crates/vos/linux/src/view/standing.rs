@@ -1,0 +1,70 @@
+//! Parent, group, session and terminal in `stat` and `status` (proc_pid_stat(5), proc_pid_status(5)). Pure.
+
+use crate::messages::Identity;
+
+/// Places of the fields behind the name.
+const PARENT: usize = 1;
+const TERMINAL: usize = 4;
+
+/// The line of a `stat` up to the end of the name, which may have any bytes, and the fields behind it.
+fn split(stat: &[u8]) -> Option<(&[u8], Vec<&[u8]>)> {
+    let (name, rest) = stat.split_at_checked(stat.iter().rposition(|byte| *byte == b')')? + 2)?;
+    Some((name, rest.split(|byte| *byte == b' ').collect()))
+}
+
+/// A `stat` with the numbers of the DC, and with the terminal and its foreground group from that of the session's
+/// `leader`.
+pub(super) fn mend_stat(stat: &[u8], who: &Identity, leader: Option<&[u8]>) -> Option<Vec<u8>> {
+    let numbers = [who.parent, who.group, who.session].map(|number| number.to_string());
+    let (name, mut fields) = split(stat)?;
+    fields.get_mut(PARENT..TERMINAL)?.copy_from_slice(&numbers.each_ref().map(String::as_bytes));
+    if let Some((_, leader)) = leader.and_then(split) {
+        let terminal = TERMINAL..TERMINAL + 2;
+        fields.get_mut(terminal.clone())?.copy_from_slice(leader.get(terminal)?);
+    }
+    Some([name, &fields.join(&b' ')].concat())
+}
+
+/// A `status` with the numbers of the DC. Those of nested namespaces, which follow them, stay.
+pub(super) fn mend_status(status: &[u8], who: &Identity) -> Vec<u8> {
+    let numbers = [("PPid:\t", who.parent), ("NSpgid:\t", who.group), ("NSsid:\t", who.session)];
+    let mend = |line: &[u8]| {
+        numbers.iter().find_map(|(label, number)| {
+            let old = line.strip_prefix(label.as_bytes())?;
+            let rest = old.get(old.iter().position(|byte| !byte.is_ascii_digit())?..)?;
+            Some([format!("{label}{number}").as_bytes(), rest].concat())
+        })
+    };
+    let lines = status.split_inclusive(|byte| *byte == b'\n');
+    lines.flat_map(|line| mend(line).unwrap_or_else(|| line.to_vec())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WHO: Identity = Identity { parent: 8200, group: 8201, session: 8192, users: (0, 0) };
+
+    #[test]
+    fn a_stat_is_mended_whatever_its_name() {
+        let stat = b"8210 (a) S 1 (b) R 0 8210 0 34817 8210 4194304 77\n";
+        let mended = |leader| String::from_utf8(mend_stat(stat, &WHO, leader).unwrap()).unwrap();
+        assert_eq!(mended(None), "8210 (a) S 1 (b) R 8200 8201 8192 34817 8210 4194304 77\n");
+        let leader = b"8192 (sh) S 0 8192 8192 34816 8201 0\n";
+        assert_eq!(
+            mended(Some(leader)),
+            "8210 (a) S 1 (b) R 8200 8201 8192 34816 8201 4194304 77\n"
+        );
+        for bad in ["", "1 (a)", "1 (a) S 0"] {
+            assert_eq!(mend_stat(bad.as_bytes(), &WHO, None), None);
+        }
+        assert_eq!(mend_stat(stat, &WHO, Some(b"1 (a) S")), None);
+    }
+
+    #[test]
+    fn a_status_keeps_the_numbers_of_nested_namespaces() {
+        let status = b"Name:\tPPid:\t0\nPPid:\t0\nNSpgid:\t8210\t1\nNSsid:\t0\n";
+        let expected = b"Name:\tPPid:\t0\nPPid:\t8200\nNSpgid:\t8201\t1\nNSsid:\t8192\n";
+        assert_eq!(mend_status(status, &WHO), expected);
+    }
+}
