@@ -127,6 +127,7 @@ enum Rule {
     TrapOthers(usize),
     TrapChildrenUsage,
     TrapOwnCpus,
+    TrapSocketLists,
     Ioctl,
 }
 
@@ -144,6 +145,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_prctl => Rule::TrapPrctl,
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
+                libc::SYS_socket => Rule::TrapSocketLists,
                 number => TRAPPED_FOR_OTHERS
                     .iter()
                     .position(|(other, _)| *other == number)
@@ -172,6 +174,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         others: [program.label(), program.label(), program.label()],
         usage: program.label(),
         cpus: program.label(),
+        socket: program.label(),
         ioctl: program.label(),
         native: program.label(),
     };
@@ -206,6 +209,12 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         program.if_equal(0, labels.allow);
         program.jump(labels.trap);
     }
+    program.place(labels.socket);
+    program.load(seccomp::argument_low(0));
+    program.unless_equal(libc::AF_NETLINK as u32, labels.allow);
+    program.load(seccomp::argument_low(2));
+    program.if_equal(libc::NETLINK_SOCK_DIAG as u32, labels.trap);
+    program.answer(Action::Allow);
     // By their first argument. The C library names a thread by its id when it only wants its attributes.
     for (label, trapped) in [(labels.usage, libc::RUSAGE_CHILDREN as u32), (labels.cpus, 0)] {
         program.place(label);
@@ -246,6 +255,7 @@ struct Labels {
     others: [Label; TRAPPED_FOR_OTHERS.len()],
     usage: Label,
     cpus: Label,
+    socket: Label,
     ioctl: Label,
     native: Label,
 }
@@ -262,6 +272,7 @@ impl Labels {
             Rule::TrapOthers(index) => self.others.get(index).copied().unwrap_or(self.trap),
             Rule::TrapChildrenUsage => self.usage,
             Rule::TrapOwnCpus => self.cpus,
+            Rule::TrapSocketLists => self.socket,
             Rule::Ioctl => self.ioctl,
         }
     }
@@ -413,6 +424,19 @@ mod tests {
             assert_eq!(run(77, 0), Some(NOTIFY));
             assert_eq!(run(77, COOKIES.ours), Some(ALLOW));
         }
+    }
+
+    #[test]
+    fn of_sockets_only_those_that_list_others_are_trapped() {
+        let number = libc::SYS_socket as u32;
+        let filter = build(&[number], COOKIES).unwrap();
+        let run = |family: i32, protocol: i32| {
+            let [family, protocol] = [family, protocol].map(|it| u64::from(it.cast_unsigned()));
+            filter.simulate(seccomp::X86_64, number, [family, 0, protocol, 0, 0, 0])
+        };
+        assert_eq!(run(libc::AF_NETLINK, libc::NETLINK_SOCK_DIAG), Some(NOTIFY));
+        assert_eq!(run(libc::AF_NETLINK, libc::NETLINK_ROUTE), Some(ALLOW));
+        assert_eq!(run(libc::AF_INET, libc::NETLINK_SOCK_DIAG), Some(ALLOW));
     }
 
     #[test]

@@ -403,6 +403,8 @@ pub enum SocketRequest {
     /// Several as `Tcp` makes one, in a network namespace where every address is local and no program is: that of the socket
     /// that is passed, or a new one.
     Apart(i32),
+    /// Of netlink, in a protocol in which the kernel does not answer.
+    Unanswered,
 }
 
 /// Whom `SO_PEERCRED` shows, in the container's numbers.

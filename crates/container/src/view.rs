@@ -16,6 +16,9 @@ pub const MAX_NUMBERS: usize = 1 << 18;
 /// The files that say where a process stands, and are all that [`Cover::Standing`] covers.
 pub const STANDING: [&str; 2] = ["stat", "status"];
 
+/// The tables of sockets in `net`, which [`Cover::Network`] has from all nodes.
+pub const TABLES: [&str; 5] = ["tcp", "tcp6", "udp", "udp6", "unix"];
+
 /// What a name in the folder of a process is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -201,13 +204,15 @@ pub enum Cover {
     Ghost,
     /// [`STANDING`] of one that runs here, and whose parent, group or session is another node's.
     Standing,
+    /// `net` of one that runs here and looks at sockets.
+    Network,
 }
 
 /// Daemon to launcher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ViewRequest {
     /// Mounts the view; once. Answer: `Done`, with its `/dev/fuse`. Its root has, for this process alone, `PID` for the
-    /// folder of each process and `PID.NAME` for each of [`STANDING`], and must answer without asking this process.
+    /// folder of each process, `PID.NAME` for each of [`STANDING`], and `net`; it must answer without asking this process.
     Begin,
     /// Covers these, where that is not done yet; one that is gone is left out. Answer: `Done`.
     Show(Vec<(u32, Cover)>),
@@ -217,6 +222,8 @@ pub enum ViewRequest {
     List,
     /// See there. `ESRCH`: the process is not here.
     Look(Look),
+    /// Opens one of [`TABLES`]. Answer: `Done`, with it: its ids are the container's whoever reads it, and that takes long.
+    Table(u8),
 }
 
 /// Launcher to daemon.

@@ -53,6 +53,11 @@ impl Sockets {
                 let socket = inet::new_socket(*family, libc::SOCK_STREAM).map_err(errno)?;
                 Ok(vec![socket])
             }
+            SocketRequest::Unanswered => {
+                let made =
+                    inet::new_socket_of(libc::AF_NETLINK, libc::SOCK_RAW, libc::NETLINK_USERSOCK);
+                Ok(vec![made.map_err(errno)?])
+            }
             SocketRequest::Apart(family) => apart(alone, calls, *family, passed.first()),
             SocketRequest::Connected { kind, name, directory, client } => {
                 if name.0.is_empty() || name.0.len() > MAX_NAME {

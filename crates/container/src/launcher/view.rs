@@ -2,7 +2,7 @@
 
 use super::looking;
 use super::script::Base;
-use crate::view::{Cover, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, ViewRequest};
+use crate::view::{Cover, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, TABLES, ViewRequest};
 use dvs_sys::birth::{Birth, Script};
 use dvs_sys::error::SysError;
 use dvs_sys::{hostfile, mount, process};
@@ -52,6 +52,12 @@ impl View {
     ) -> Result<(Seen, Option<File>), i32> {
         let seen = match request {
             ViewRequest::Begin => return Ok((Seen::Done, Some(self.begin()?))),
+            ViewRequest::Table(index) => {
+                let name = TABLES.get(usize::from(index)).ok_or(libc::EINVAL)?;
+                let path = text(format!("1/net/{name}"));
+                let table = hostfile::open_beneath(self.bare()?.as_fd(), &path, libc::O_RDONLY);
+                return Ok((Seen::Done, Some(table.map_err(errno)?.into())));
+            }
             ViewRequest::Show(processes) => {
                 // What fails has ended meanwhile, or finds no room; others may.
                 for (pid, cover) in processes {
@@ -138,7 +144,9 @@ impl View {
                 self.cover(pid.to_string(), &folder).inspect_err(|_| self.vacate(base, pid))
             }
             Cover::Ghost => self.cover(pid.to_string(), &folder),
-            Cover::Standing if self.covers(&folder) => Ok(()),
+            Cover::Standing | Cover::Network if self.covers(&folder) => Ok(()),
+            // The kernel forgets the names in it at once, and with them what is mounted there.
+            Cover::Network => self.cover("net".to_owned(), &text(format!("/proc/{pid}/net"))),
             Cover::Standing => STANDING.iter().try_for_each(|name| {
                 self.cover(format!("{pid}.{name}"), &text(format!("/proc/{pid}/{name}")))
             }),
@@ -150,7 +158,7 @@ impl View {
             // The kernel takes away what is mounted on the folder of a process that is gone.
             return self.vacate(base, pid);
         }
-        let files = STANDING.iter().map(|name| format!("/proc/{pid}/{name}"));
+        let files = STANDING.iter().chain(&["net"]).map(|name| format!("/proc/{pid}/{name}"));
         for path in [format!("/proc/{pid}")].into_iter().chain(files).map(text) {
             if self.covers(&path) {
                 let _ = mount::unmount(&path, libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW);

@@ -6,7 +6,7 @@ use dvs_carry::{
     TerminalAttributes,
 };
 use dvs_container::Launcher;
-use dvs_container::launch::{LaunchId, LaunchSpec, SignalSender};
+use dvs_container::launch::{LaunchId, LaunchSpec, SignalSender, SocketRequest};
 use dvs_container::view::{Seen, ViewRequest};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -55,6 +55,10 @@ impl Launch for ContainerLauncher {
 
     fn view(&self, request: ViewRequest) -> Result<(Seen, Option<OwnedFd>), i32> {
         self.launcher.view(request)
+    }
+
+    fn socket(&self, request: SocketRequest) -> Result<OwnedFd, i32> {
+        self.launcher.socket(request, None)
     }
 
     fn release(&self, id: LaunchId) {

@@ -44,6 +44,11 @@ pub struct Baseline {
 }
 
 impl Baseline {
+    /// Whether a thread is in the container's namespaces, and not in nested ones.
+    pub(crate) fn has_namespaces(&self, thread: u32) -> bool {
+        namespaces(thread, self.bounding).is_ok_and(|own| own == self.namespaces)
+    }
+
     /// Whether a thread may use all CPUs that a program of the container gets.
     pub(crate) fn has_all_cpus(&self, status: &TaskStatus) -> bool {
         status.cpus == self.cpus

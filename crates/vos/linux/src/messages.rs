@@ -146,6 +146,8 @@ pub enum Request {
     Processes,
     /// Something in `/proc` of a process there. Answer: `Seen`, or `Elsewhere`.
     Look(Look, Manner),
+    /// One of its tables of sockets, by its place in [`dvs_container::view::TABLES`]. Answer: `Seen`.
+    Sockets(u8),
 }
 
 /// How a node answers a [`Request::Look`].

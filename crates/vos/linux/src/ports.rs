@@ -5,7 +5,7 @@ use dvs_carry::{
     CarriedDescriptor, InheritedDescriptor, LocalDescriptor, ProgramKey, Refusal,
     TerminalAttributes,
 };
-use dvs_container::launch::{LaunchId, LaunchSpec, LaunchStep, SignalSender};
+use dvs_container::launch::{LaunchId, LaunchSpec, LaunchStep, SignalSender, SocketRequest};
 use dvs_container::view::{Seen, ViewRequest};
 use dvs_pm::blocks::Block;
 use dvs_sys::task::TaskStatus;
@@ -107,6 +107,12 @@ pub trait Launch: Send + Sync {
     /// # Errors
     /// errno.
     fn view(&self, request: ViewRequest) -> Result<(Seen, Option<OwnedFd>), i32>;
+
+    /// Makes a socket in the container.
+    ///
+    /// # Errors
+    /// errno.
+    fn socket(&self, request: SocketRequest) -> Result<OwnedFd, i32>;
 
     /// Lets a held program go on.
     fn release(&self, id: LaunchId);

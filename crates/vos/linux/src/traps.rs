@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 33] = [
+pub const TRAPS: [(i64, &str); 34] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -41,6 +41,8 @@ pub const TRAPS: [(i64, &str); 33] = [
     (libc::SYS_msgget, "shared message queues"),
     (libc::SYS_mq_open, "shared message queues"),
     (libc::SYS_inotify_add_watch, "changes of files by other nodes and by the host"),
+    // The container's filter traps those of sock_diag(7) only.
+    (libc::SYS_socket, "the sockets of all nodes, for ss"),
     (libc::SYS_bind, "ports of the DC; sockets that others connect to"),
     (libc::SYS_listen, "sockets that others connect to"),
     (libc::SYS_connect, "sockets of other programs"),

@@ -91,6 +91,7 @@ impl Personality {
                 Answer::Done(if self.runs_here(file) { libc::ETXTBSY } else { 0 })
             }
             Request::Processes => Answer::Seen(self.own_processes().map(Seen::Numbers)),
+            Request::Sockets(table) => Answer::Seen(self.sockets_for_others(table)),
             Request::Look(look, manner) => self.answer_look(&look, manner),
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),

@@ -3,11 +3,13 @@
 //! Nothing is shown until somebody looks. The file tree tells of each path that leads into `/proc` before the kernel
 //! follows it ([`wanted`]); then what the path needs is covered ([`showing`]), and uncovered when nobody has looked for a
 //! while. Nothing that is read is kept: the view's file system ([`mount`], [`tree`]) passes each question on to the node
-//! of the process ([`looking`]), which puts parent, group, session and terminal right ([`standing`]).
+//! of the process ([`looking`]), which puts parent, group, session and terminal right ([`standing`]). The tables
+//! of `/proc/net` are joined in the same way ([`sockets`]).
 
 mod looking;
 mod mount;
 mod showing;
+mod sockets;
 mod standing;
 mod tree;
 mod wanted;

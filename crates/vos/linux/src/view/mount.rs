@@ -3,9 +3,10 @@
 //! One thread reads requests and answers what needs nobody else, so the launcher, which binds parts of this file system,
 //! never waits for a thread that waits for it. The kernel may keep nothing but the names that every process has.
 
-use super::tree;
+use super::standing::mark_running;
+use super::tree::Node;
 use crate::supervisor::Personality;
-use dvs_container::view::{Asker, Kind, Look, Object, Question, Seen};
+use dvs_container::view::{Asker, Kind, Look, Object, Part, Question, STANDING, Seen};
 use dvs_pool::{Limits, Pool};
 use dvs_sys::fuse::abi::{self, init, open};
 use dvs_sys::fuse::reply::{Attr, Body, Entry, Init, StatFs};
@@ -59,15 +60,15 @@ impl Handles {
     }
 }
 
-/// What needs the node of a process.
+/// What needs other nodes, or the launcher.
 enum Work {
     Lookup(Object),
-    Attributes,
-    Access,
+    Attributes(Object),
+    Access(Object),
     ReadLink,
     Open { reads: bool },
     Read(ReadArguments),
-    Write(Vec<u8>),
+    Write(Object, Vec<u8>),
 }
 
 enum Step {
@@ -99,27 +100,30 @@ fn bytes(write: impl FnOnce(&mut Body) -> &mut Body) -> Vec<u8> {
     write(&mut Body::new()).bytes().to_vec()
 }
 
-/// The attributes that are known without asking; `None`: of the root.
-fn plain_attributes(object: Option<Object>) -> Attr {
-    let ino = object.map_or(abi::ROOT_ID, tree::id);
-    let mode = object.map_or(libc::S_IFDIR | 0o555, tree::mode);
-    Attr { ino, mode, links: 1, block_size: 1024, ..Attr::default() }
+/// The attributes that are known without asking.
+fn plain_attributes(node: Node) -> Attr {
+    let ino = if let Node::Socket(inode) = node { inode.into() } else { node.id() };
+    Attr { ino, mode: node.mode(), links: 1, block_size: 1024, ..Attr::default() }
 }
 
-fn entry(object: Object, name_valid: Duration) -> Vec<u8> {
-    let attr = plain_attributes(Some(object));
-    bytes(|body| body.entry(&Entry { node: attr.ino, name_valid, attr, ..Entry::default() }))
+fn entry(node: Node, name_valid: Duration) -> Vec<u8> {
+    let attr = plain_attributes(node);
+    bytes(|body| body.entry(&Entry { node: node.id(), name_valid, attr, ..Entry::default() }))
+}
+
+fn is_folder(node: Node) -> bool {
+    node.mode() & libc::S_IFMT == libc::S_IFDIR
 }
 
 /// The answer to a read of a file or folder.
-fn piece(object: Object, content: &[u8], read: ReadArguments) -> Vec<u8> {
+fn piece(node: Node, content: &[u8], read: ReadArguments) -> Vec<u8> {
     let (offset, size) = (usize::try_from(read.offset).unwrap_or(usize::MAX), read.size as usize);
-    if object.kind() != Some(Kind::Folder) {
+    if !is_folder(node) {
         return content.iter().skip(offset).take(size).copied().collect();
     }
     let mut body = Body::new();
     for (name, next) in content.split(|byte| *byte == 0).zip(1..).skip(offset) {
-        let Attr { ino, mode, .. } = plain_attributes(tree::child(object, name).or(Some(object)));
+        let Attr { ino, mode, .. } = plain_attributes(node.child(name).unwrap_or(node));
         if name.is_empty() || !body.dirent(size, None, (ino, next, mode), name) {
             break;
         }
@@ -166,8 +170,9 @@ impl Server {
     }
 
     fn step(&self, header: &Header, operation: &Operation<'_>) -> Result<Step, i32> {
-        let object = tree::object(header.node);
-        let own_link = object.and_then(tree::own_link);
+        let node = Node::of(header.node);
+        // The launcher could not answer a question that it waits for.
+        let object = node.object().filter(|_| header.pid != self.launcher);
         let answer = match (operation, object) {
             (Operation::Init { minor, flags, .. }, _) => bytes(|body| {
                 body.init(&Init {
@@ -183,21 +188,18 @@ impl Server {
                 | Operation::Interrupt { .. },
                 _,
             ) => return Ok(Step::Nothing),
-            (Operation::Lookup { name }, None) => {
-                let found = tree::in_root(name).filter(|_| header.pid == self.launcher);
+            (Operation::Lookup { name }, _) if node == Node::Root => {
+                let found = node.child(name).filter(|_| header.pid == self.launcher);
                 entry(found.ok_or(libc::ENOENT)?, Duration::ZERO)
             }
-            (Operation::Lookup { name }, Some(folder)) => {
-                let found = tree::child(folder, name).ok_or(libc::ENOENT)?;
-                if found.name().is_none() {
+            (Operation::Lookup { name }, _) => match node.child(name).ok_or(libc::ENOENT)? {
+                Node::Of(found) if found.name().is_none() => {
                     return Ok(Step::Ask(Work::Lookup(found)));
                 }
-                entry(found, NAME_LIFE)
-            }
-            (Operation::GetAttr { .. }, _)
-                if object.is_none() || own_link.is_some() || header.pid == self.launcher =>
-            {
-                bytes(|body| body.attr_out(Duration::ZERO, &plain_attributes(object)))
+                found => entry(found, NAME_LIFE),
+            },
+            (Operation::GetAttr { .. }, None) => {
+                bytes(|body| body.attr_out(Duration::ZERO, &plain_attributes(node)))
             }
             (Operation::StatFs, _) => bytes(|body| {
                 body.statfs(&StatFs { block_size: 4096, name_length: 255, ..StatFs::default() })
@@ -206,28 +208,28 @@ impl Server {
                 self.handles.lock().unwrap().remove(*handle);
                 Vec::new()
             }
-            (Operation::OpenDir { .. }, None) => bytes(|body| body.open(0, 0)),
-            (Operation::Destroy, _) | (Operation::ReadDir(_) | Operation::Access, None) => {
-                Vec::new()
-            }
-            (Operation::Read(read) | Operation::ReadDir(read), Some(object)) => {
+            (Operation::Destroy, _) | (Operation::Access, None) => Vec::new(),
+            (Operation::Read(read) | Operation::ReadDir(read), _) => {
                 match self.handles.lock().unwrap().content(read.handle, read.offset) {
-                    Some(content) => piece(object, &content, *read),
+                    Some(content) => piece(node, &content, *read),
                     None => return Ok(Step::Ask(Work::Read(*read))),
                 }
             }
-            (Operation::ReadLink, _) if own_link.is_some() => own_link.unwrap_or_default().into(),
-            (Operation::ReadLink, _) => return Ok(Step::Ask(Work::ReadLink)),
-            (Operation::GetAttr { .. }, _) => return Ok(Step::Ask(Work::Attributes)),
-            (Operation::Access, _) => return Ok(Step::Ask(Work::Access)),
-            (Operation::Open { flags, .. } | Operation::OpenDir { flags }, Some(object)) => {
+            (Operation::ReadLink, None) => node.own_link().ok_or(libc::EINVAL)?.into(),
+            (Operation::ReadLink, Some(_)) => return Ok(Step::Ask(Work::ReadLink)),
+            (Operation::GetAttr { .. }, Some(it)) => return Ok(Step::Ask(Work::Attributes(it))),
+            (Operation::Access, Some(it)) => return Ok(Step::Ask(Work::Access(it))),
+            (Operation::Open { flags, .. } | Operation::OpenDir { flags }, _) => {
                 let access = flags.cast_signed() & libc::O_ACCMODE;
-                if access != libc::O_RDONLY && object.kind() != Some(Kind::Setting) {
+                if access != libc::O_RDONLY && object.and_then(Object::kind) != Some(Kind::Setting)
+                {
                     return Err(libc::EACCES);
                 }
                 return Ok(Step::Ask(Work::Open { reads: access != libc::O_WRONLY }));
             }
-            (Operation::Write { data, .. }, _) => return Ok(Step::Ask(Work::Write(data.to_vec()))),
+            (Operation::Write { data, .. }, Some(object)) => {
+                return Ok(Step::Ask(Work::Write(object, data.to_vec())));
+            }
             (
                 Operation::SetAttr(_)
                 | Operation::Create { .. }
@@ -249,35 +251,43 @@ impl Server {
 
     fn work(&self, header: &Header, work: Work) -> Result<Vec<u8>, i32> {
         let personality = self.personality.upgrade().ok_or(libc::ENOENT)?;
-        let object = tree::object(header.node).ok_or(libc::EINVAL)?;
         personality.note_use();
+        let node = Node::of(header.node);
         // The kernel's words for a process that is gone: before a file is open, and afterwards.
-        let gone =
-            if matches!(work, Work::Read(_) | Work::Write(_)) { libc::ESRCH } else { libc::ENOENT };
-        let asker = asker(header);
+        let is_open = matches!(work, Work::Read(_) | Work::Write(..));
+        let gone = if is_open { libc::ESRCH } else { libc::ENOENT };
+        let caller = TaskStatus::read(header.pid).ok();
+        let asker = asker(&personality, header, caller.as_ref());
         let look = |object, question| {
             let seen = personality.look(&Look { object, question, asker });
             seen.map_err(|errno| if errno == libc::ESRCH { gone } else { errno })
         };
-        let content = || match (tree::names(object), object.kind()) {
-            (Some(names), _) => look(object, Question::Status).map(|_| listing(names)),
-            (None, kind) => match look(object, Question::Read)? {
-                Seen::Numbers(numbers) if kind == Some(Kind::Folder) => {
+        let content = || match (node, node.names()) {
+            (Node::Of(object), Some(names)) => {
+                look(object, Question::Status).map(|_| listing(names))
+            }
+            (_, Some(names)) => Ok(listing(names)),
+            (Node::InNetwork(table), _) => personality.sockets(table),
+            (Node::Of(object), None) => match look(object, Question::Read)? {
+                Seen::Numbers(numbers) if is_folder(node) => {
                     Ok(listing(numbers.iter().map(|number| number.to_string().into()).collect()))
                 }
-                Seen::Bytes(content) if kind != Some(Kind::Folder) => Ok(content.0),
+                Seen::Bytes(content) if !is_folder(node) => {
+                    Ok(seen_by(caller.as_ref(), object, content.0))
+                }
                 _ => Err(libc::EIO),
             },
+            _ => Err(libc::EINVAL),
         };
         match work {
             Work::Lookup(found) => {
-                look(found, Question::Status).map(|_| entry(found, Duration::ZERO))
+                look(found, Question::Status).map(|_| entry(Node::Of(found), Duration::ZERO))
             }
-            Work::Attributes => {
+            Work::Attributes(object) => {
                 let attributes = attributes(object, &look(object, Question::Status)?)?;
                 Ok(bytes(|body| body.attr_out(Duration::ZERO, &attributes)))
             }
-            Work::Access => look(object, Question::Status).map(|_| Vec::new()),
+            Work::Access(object) => look(object, Question::Status).map(|_| Vec::new()),
             Work::ReadLink => content(),
             Work::Open { reads } => {
                 let content = if reads { content()? } else { Vec::new() };
@@ -290,9 +300,9 @@ impl Server {
             Work::Read(read) => {
                 let content = Arc::new(content()?);
                 self.handles.lock().unwrap().put(read.handle, Arc::clone(&content), false)?;
-                Ok(piece(object, &content, read))
+                Ok(piece(node, &content, read))
             }
-            Work::Write(value) => {
+            Work::Write(object, value) => {
                 let length = value.len() as u32;
                 look(object, Question::Write(value.into()))?;
                 Ok(bytes(|body| body.size(length)))
@@ -301,15 +311,24 @@ impl Server {
     }
 }
 
-fn asker(header: &Header) -> Asker {
-    // Only root's capabilities count.
-    let status = (header.uid == 0).then(|| TaskStatus::read(header.pid).ok()).flatten();
-    let capabilities = status.map_or(0, |status| status.capabilities[EFFECTIVE]);
-    Asker { uid: header.uid, gid: header.gid, capabilities }
+fn asker(personality: &Personality, header: &Header, caller: Option<&TaskStatus>) -> Asker {
+    // Only root's capabilities count, and not those in a nested user namespace.
+    let counts = header.uid == 0
+        && personality.baseline().is_some_and(|baseline| baseline.has_namespaces(header.pid));
+    let [_, _, effective, ..] = caller.filter(|_| counts).map_or([0; 5], |it| it.capabilities);
+    Asker { uid: header.uid, gid: header.gid, capabilities: effective }
 }
 
-/// Place of the effective set among the capabilities of a status.
-const EFFECTIVE: usize = 2;
+/// The content of a file, for the thread that reads it.
+fn seen_by(caller: Option<&TaskStatus>, object: Object, mut content: Vec<u8>) -> Vec<u8> {
+    let thread = if let Part::Thread(thread, _) = object.part { thread } else { object.pid };
+    if let Some(name) = object.name().filter(|name| STANDING.contains(name))
+        && caller.is_some_and(|caller| caller.ns_thread.get(1) == Some(&thread))
+    {
+        mark_running(&mut content, name == "stat");
+    }
+    content
+}
 
 fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
     let all = [b".".to_vec(), b"..".to_vec()].into_iter().chain(names);
@@ -318,7 +337,7 @@ fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
 
 fn attributes(object: Object, seen: &Seen) -> Result<Attr, i32> {
     let &Seen::Status { mode, uid, gid, links, size, time } = seen else { return Err(libc::EIO) };
-    let (plain, time) = (plain_attributes(Some(object)), (time, 0));
+    let (plain, time) = (plain_attributes(Node::Of(object)), (time, 0));
     let mode = plain.mode & libc::S_IFMT | mode & 0o777;
     let times = Attr { accessed: time, modified: time, changed: time, ..plain };
     Ok(Attr { mode, uid, gid, links, size, ..times })

@@ -35,12 +35,17 @@ impl Personality {
             // The launcher waits for its helpers.
             (!is_helper(thread)).then_some(work)
         };
+        let own = || TaskStatus::read(thread).ok()?.ns_process.get(1).copied();
         let personality = Arc::clone(self);
         let (pid, standing) = match wanted(&path, opens)? {
             Wanted::All => return later(Box::new(move || personality.show_all())),
             Wanted::One { pid, standing } => (pid, standing),
             Wanted::Own if !self.has_guests() => return None,
-            Wanted::Own => (*TaskStatus::read(thread).ok()?.ns_process.get(1)?, true),
+            Wanted::Own => (own()?, true),
+            Wanted::Sockets => {
+                let cover = (own().filter(|_| self.shares_network(thread))?, Cover::Network);
+                return later(Box::new(move || personality.show(&[cover])));
+            }
         };
         let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some_and(|it| it.is_committed());
         let cover = if is_ghost {
@@ -81,7 +86,7 @@ impl Personality {
         }
         self.show(&all);
         // Those have ended.
-        self.hide(round, |_, _| true);
+        self.hide(round, |_, cover| cover != Cover::Network);
     }
 
     /// The pids of the other nodes that answer.

@@ -39,6 +39,23 @@ pub(super) fn mend_status(status: &[u8], who: &Identity) -> Vec<u8> {
     lines.flat_map(|line| mend(line).unwrap_or_else(|| line.to_vec())).collect()
 }
 
+/// Has a `stat` or `status` say that its process runs: it waits for nothing but this very text.
+pub(super) fn mark_running(text: &mut Vec<u8>, is_stat: bool) {
+    let (old, new): (&[u8], &[u8]) = if is_stat {
+        (b") S", b") R")
+    } else {
+        (b"\nState:\tS (sleeping)", b"\nState:\tR (running)")
+    };
+    let at = if is_stat {
+        text.iter().rposition(|byte| *byte == b')')
+    } else {
+        text.windows(old.len()).position(|window| window == old)
+    };
+    if let Some(at) = at.filter(|at| text[*at..].starts_with(old)) {
+        text.splice(at..at + old.len(), new.iter().copied());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,6 +76,18 @@ mod tests {
             assert_eq!(mend_stat(bad.as_bytes(), &WHO, None), None);
         }
         assert_eq!(mend_stat(stat, &WHO, Some(b"1 (a) S")), None);
+    }
+
+    #[test]
+    fn who_reads_of_itself_runs() {
+        let marked = |text: &str, is_stat| {
+            let mut text = text.as_bytes().to_vec();
+            mark_running(&mut text, is_stat);
+            String::from_utf8(text).unwrap()
+        };
+        assert_eq!(marked("1 (a) S) S 0", true), "1 (a) S) R 0");
+        assert_eq!(marked("1 (a) S) T 0", true), "1 (a) S) T 0");
+        assert_eq!(marked("Name:\nState:\tS (sleeping)\n", false), "Name:\nState:\tR (running)\n");
     }
 
     #[test]

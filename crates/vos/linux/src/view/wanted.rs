@@ -1,6 +1,6 @@
 //! What a system call wants of `/proc`, by its path. Pure.
 
-use dvs_container::view::{STANDING, number};
+use dvs_container::view::{STANDING, TABLES, number};
 
 /// See the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub(super) enum Wanted {
     One { pid: u32, standing: bool },
     /// Where the caller itself stands.
     Own,
+    /// A table of sockets.
+    Sockets,
 }
 
 /// Which argument of a call is its path, and whether it opens or enters what that names. `None`: none that is used on
@@ -40,10 +42,14 @@ pub(super) fn wanted(path: &[u8], opens: bool) -> Option<Wanted> {
     let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
     let mut names = names.skip_while(|name| *name != b"proc");
     names.next()?;
-    let Some(first) = names.next() else { return opens.then_some(Wanted::All) };
+    let names: Vec<&[u8]> = names.collect();
+    let is_of = |list: &[&str], name: &[u8]| list.iter().any(|it| it.as_bytes() == name);
+    let Some(&first) = names.first() else { return opens.then_some(Wanted::All) };
+    if let [b"net", table] | [b"self", b"net", table] = names[..] {
+        return (opens && is_of(&TABLES, table)).then_some(Wanted::Sockets);
+    }
     // Who opens the folder may go on from it.
-    let standing = opens
-        && names.next().is_none_or(|name| STANDING.iter().any(|file| file.as_bytes() == name));
+    let standing = opens && names.get(1).is_none_or(|name| is_of(&STANDING, name));
     if first == b"self" {
         return standing.then_some(Wanted::Own);
     }
@@ -67,6 +73,9 @@ mod tests {
             ("/proc/8200/cmdline", true, one(false)),
             ("/proc/self/status", true, Some(Wanted::Own)),
             ("/proc/self/maps", true, None),
+            ("/proc/net/tcp6", true, Some(Wanted::Sockets)),
+            ("/proc/self/net/unix", true, Some(Wanted::Sockets)),
+            ("/proc/net/dev", true, None),
             ("/proc/cpuinfo", true, None),
             ("/proc/08200", true, None),
             ("/dev/fd/3", true, None),
