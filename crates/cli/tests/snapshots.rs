@@ -93,3 +93,25 @@ fn a_user_that_was_added_inside_is_known_there_and_in_a_clone() {
     cluster.good(&["snapshot", "rm", "then"]);
     cluster.end();
 }
+
+#[test]
+fn a_service_that_exists_does_without_its_snapshot() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.good(&["run", "-d", "--name", "db", "sh", "-c", "echo kept >/srv/data"]);
+    cluster.good(&["wait", "db"]);
+    cluster.good(&["snapshot", "create", "db", "then"]);
+    let file = "services:\n  copy:\n    container_name: copy\n    image: snapshot:then\n    command: cat /srv/data\n";
+    std::fs::write(cluster.0.work().join("compose.yaml"), file).unwrap();
+    let up = || {
+        cluster.good(&["up"]);
+        cluster.good(&["wait", "copy"]);
+    };
+    up();
+    cluster.good(&["snapshot", "rm", "then"]);
+    up();
+    cluster.0.output(&["up", "--force-recreate"]).complains(125, &["snapshot ls"]);
+    assert_eq!(cluster.good(&["logs", "copy"]), "kept\nkept\n");
+    cluster.good(&["rm", "db", "copy"]);
+    cluster.end();
+}

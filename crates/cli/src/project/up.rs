@@ -184,6 +184,28 @@ fn request(service: &Service) -> Result<detached::Parts, Failure> {
     Ok((options, program, detached))
 }
 
+fn is_forced(service: &Service, arguments: &UpArguments) -> bool {
+    arguments.force_recreate
+        && (arguments.services.is_empty() || arguments.services.contains(&service.name))
+}
+
+/// The [`request`] of each service. `None`: it cannot be made any more, as when its snapshot is gone, and need not be,
+/// since its container is there.
+fn requests(
+    project: &Project,
+    arguments: &UpArguments,
+) -> Result<Vec<Option<detached::Parts>>, Failure> {
+    let todo = std::cell::LazyCell::new(|| plan(project, &containers::of_all(true)));
+    let stays = |index: usize| {
+        todo.get(index).is_some_and(|it| matches!(it.step, Step::Keep | Step::Start))
+    };
+    let of = |(index, service)| match request(service) {
+        Err(_) if !is_forced(service, arguments) && stays(index) => Ok(None),
+        made => made.map(Some),
+    };
+    project.services.iter().enumerate().map(of).collect()
+}
+
 /// Leaves the services that are named and those that they depend on; all if none is.
 fn choose(project: &mut Project, names: &[String]) -> Result<(), Failure> {
     let is_known = |name: &String| project.services.iter().any(|service| service.name == *name);
@@ -219,7 +241,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let mut project = whole.clone();
     choose(&mut project, names)?;
     // All mistakes are found before anything is done.
-    let all = || project.services.iter().map(request).collect::<Result<Vec<_>, Failure>>();
+    let all = || requests(&project, arguments);
     let mut requests = all()?;
     let folders: Vec<&String> = project.services.iter().flat_map(missing).collect();
     for folder in &folders {
@@ -229,7 +251,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     if !folders.is_empty() {
         requests = all()?;
     }
-    let wanted = requests.iter().filter_map(|(options, ..)| options.nodes).max();
+    let wanted = requests.iter().flatten().filter_map(|(options, ..)| options.nodes).max();
     let wanted = project.nodes.into_iter().chain(wanted).max().unwrap_or(1);
     let client = detached::staying_node(wanted)?;
     let words = project.services.iter().flat_map(|service| &service.words);
@@ -240,12 +262,10 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let orphans = plan(&whole, &there);
     todo.retain(|step| step.step != Step::Remove || orphans.contains(step));
     for (step, service) in todo.iter_mut().zip(&project.services) {
-        let named = names.is_empty() || names.contains(&service.name);
-        if arguments.force_recreate && named && step.step != Step::Create {
+        if is_forced(service, arguments) && step.step != Step::Create {
             step.step = Step::Replace;
         }
     }
-    let mut requests: Vec<Option<detached::Parts>> = requests.into_iter().map(Some).collect();
     let mut done = Vec::new();
     for step in &todo {
         let name = step.container.clone();
