@@ -200,6 +200,9 @@ pub struct Look {
 pub enum Cover {
     /// All of one that has no process here. Nothing is done if it has by now.
     Absent,
+    /// The same for one of which a program makes a pidfd, and so would take the placeholder's end for that of the process:
+    /// it gives its pid up to the process itself only, not to a helper that signals or connects in its name.
+    Named,
     /// All of one that has its ghost here.
     Ghost,
     /// [`STANDING`] of one that runs here, and whose parent, group or session is another node's.

@@ -325,6 +325,8 @@ fn decimal(digits: &[u8]) -> Option<u32> {
 /// What `/proc/PID/stat` says that `status` does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskStat {
+    /// Its `comm`, filled up with NUL.
+    pub name: [u8; 16],
     /// State letter.
     pub state: u8,
     /// Parent.
@@ -382,7 +384,11 @@ impl TaskStat {
         let fields: Vec<&str> = text.split_whitespace().collect();
         // Field n of proc(5) is index n - 3.
         let field = |number: usize| fields.get(number - 3).copied();
+        let mut name = [0; 16];
+        let named = line.iter().take(after).skip_while(|byte| **byte != b'(').skip(1);
+        name.iter_mut().zip(named).for_each(|(to, from)| *to = *from);
         Some(TaskStat {
+            name,
             state: *field(3)?.as_bytes().first()?,
             parent: field(4)?.parse().ok()?,
             group: field(5)?.parse().ok()?,

@@ -197,9 +197,7 @@ impl Launcher {
             Err(error) if error.recoverable() => return self.report(&LauncherEvent::Rejected),
             Err(_) => return Err(Gone),
         };
-        if let Some(pid) = request.borrowed_pid() {
-            self.view.vacate(&self.base, pid);
-        }
+        self.view.make_room(&self.base, &request);
         match request {
             LauncherRequest::Launch { id, spec } => self.launch(id, *spec, &passed),
             LauncherRequest::Release { id } => {

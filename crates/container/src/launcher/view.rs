@@ -2,11 +2,12 @@
 
 use super::looking;
 use super::script::Base;
+use crate::launch::LauncherRequest;
 use crate::view::{Cover, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, TABLES, ViewRequest};
 use dvs_sys::birth::{Birth, Script};
 use dvs_sys::error::SysError;
 use dvs_sys::{hostfile, mount, process};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -35,13 +36,22 @@ pub struct View {
     placeholders: HashMap<u32, Birth>,
     /// Their pids inside by those outside.
     pids: HashMap<u32, u32>,
+    /// Those of [`Cover::Named`].
+    named: HashSet<u32>,
 }
 
 impl View {
     /// `device` must have been opened in the container's user namespace; without one nothing is shown.
     #[must_use]
     pub fn new(device: Option<File>) -> View {
-        View { device, root: None, bare: None, placeholders: HashMap::new(), pids: HashMap::new() }
+        View {
+            device,
+            root: None,
+            bare: None,
+            placeholders: HashMap::new(),
+            pids: HashMap::new(),
+            named: HashSet::new(),
+        }
     }
 
     /// Does what is asked.
@@ -143,6 +153,11 @@ impl View {
                 self.placeholders.insert(pid, birth);
                 self.cover(pid.to_string(), &folder).inspect_err(|_| self.vacate(base, pid))
             }
+            Cover::Named => {
+                self.show(base, pid, Cover::Absent)?;
+                self.named.insert(pid);
+                Ok(())
+            }
             Cover::Ghost => self.cover(pid.to_string(), &folder),
             Cover::Standing | Cover::Network if self.covers(&folder) => Ok(()),
             // The kernel forgets the names in it at once, and with them what is mounted there.
@@ -166,19 +181,28 @@ impl View {
         }
     }
 
-    /// A process is to be made with this pid: a placeholder gives it up.
-    pub(super) fn vacate(&mut self, base: &Base, pid: u32) {
-        let Some(birth) = self.placeholders.remove(&pid) else { return };
-        self.pids.remove(&birth.child());
-        let child = birth.child().cast_signed();
-        let _ = base.calls.kill(child, libc::SIGKILL);
-        let _ = process::wait(child, libc::__WALL, base.calls.cookie);
+    /// A request is about to be done: a placeholder gives up the pid that it needs.
+    pub(super) fn make_room(&mut self, base: &Base, request: &LauncherRequest) {
+        let is_program = matches!(request, LauncherRequest::Launch { .. });
+        if let Some(pid) =
+            request.borrowed_pid().filter(|it| is_program || !self.named.contains(it))
+        {
+            self.vacate(base, pid);
+        }
+    }
+
+    fn vacate(&mut self, base: &Base, pid: u32) {
+        let Some(child) = self.placeholders.get(&pid).map(Birth::child) else { return };
+        let _ = base.calls.kill(child.cast_signed(), libc::SIGKILL);
+        let _ = process::wait(child.cast_signed(), libc::__WALL, base.calls.cookie);
+        self.ended(child);
     }
 
     /// A child has been waited for; a guest may have killed a placeholder.
     pub(super) fn ended(&mut self, host_pid: u32) {
         if let Some(pid) = self.pids.remove(&host_pid) {
             self.placeholders.remove(&pid);
+            self.named.remove(&pid);
         }
     }
 }

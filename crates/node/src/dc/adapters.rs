@@ -272,6 +272,14 @@ impl Hooks for TreeHooks {
         self.personality()?.proc_entered(pid)
     }
 
+    fn pid_for_others(&self, process: u32) -> u32 {
+        self.personality().and_then(|personality| personality.pid_inside(process)).unwrap_or(0)
+    }
+
+    fn pid_here(&self, pid: u32) -> u32 {
+        self.personality().and_then(|personality| personality.pid_outside(pid)).unwrap_or(0)
+    }
+
     fn runs_here(&self, inode: InodeId) -> bool {
         self.personality().is_some_and(|personality| personality.runs_here(inode.number))
     }

@@ -109,6 +109,18 @@ pub trait Hooks: Send + Sync {
         None
     }
 
+    /// The number by which all nodes know a process that takes a lock; 0: none.
+    fn pid_for_others(&self, process: u32) -> u32 {
+        let _ = process;
+        0
+    }
+
+    /// The way back, for who asks after the holder of a lock. May wait for a bounded time.
+    fn pid_here(&self, pid: u32) -> u32 {
+        let _ = pid;
+        0
+    }
+
     /// A socket's name was looked up.
     fn socket_seen(&self, pid: u32) {
         let _ = pid;

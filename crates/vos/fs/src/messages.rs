@@ -216,7 +216,7 @@ pub struct LockRange {
     pub end: u64,
     /// Kind.
     pub kind: LockKind,
-    /// Process to report to `F_GETLK`.
+    /// Process to report to `F_GETLK`, by its pid in the DC.
     pub pid: u32,
 }
 

@@ -29,7 +29,9 @@ impl Session {
         }
         match outcome {
             Outcome::Lock(conflict) => {
-                body.lock(&convert::file_lock(conflict));
+                let here =
+                    |lock: LockRange| LockRange { pid: self.hooks.pid_here(lock.pid), ..lock };
+                body.lock(&convert::file_lock(conflict.map(here)));
                 Ok(Answer::Body)
             }
             _ => Err(libc::EIO),
@@ -55,7 +57,11 @@ impl Session {
             self.owners.locks(given.handle, inode.number, LockOwner(given.owner))?;
         }
         let family = if flock { LockFamily::Flock } else { LockFamily::Record };
-        let lock = if flock { LockRange { start: 0, end: u64::MAX, ..lock } } else { lock };
+        let lock = match lock.kind {
+            _ if flock => LockRange { start: 0, end: u64::MAX, pid: 0, ..lock },
+            LockKind::Unlock => lock,
+            _ => LockRange { pid: self.hooks.pid_for_others(lock.pid), ..lock },
+        };
         let wait = wait && lock.kind != LockKind::Unlock;
         let owner = LockOwner(given.owner);
         let operation = Ask::SetLock { inode, handle, owner, family, lock, wait };

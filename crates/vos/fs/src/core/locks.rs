@@ -68,10 +68,7 @@ impl Locks {
             return None;
         }
         let held = self.held.get(&(inode, LockFamily::Record))?;
-        let lock = held.iter().find(|lock| conflict(lock, owner, wish))?;
-        // A pid is its host's: on another one it would name some other process.
-        let pid = if lock.owner.0 == owner.0 { lock.range.pid } else { 0 };
-        Some(LockRange { pid, ..lock.range })
+        Some(held.iter().find(|lock| conflict(lock, owner, wish))?.range)
     }
 
     /// The clients that hold locks of an object.

@@ -27,6 +27,7 @@ pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod sockets;
+pub(crate) mod stopwatch;
 pub(crate) mod terminals;
 pub(crate) mod unix;
 pub(crate) mod usage;
@@ -52,6 +53,7 @@ use dvs_sys::pid_namespace::PidNamespace;
 use dvs_sys::poll::Epoll;
 use dvs_sys::seccomp::Listener;
 use lasting::LastingCalls;
+use std::collections::HashSet;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -134,6 +136,8 @@ pub struct Personality {
     pub(crate) awaited: delivery::Awaited,
     pub(crate) accounts: Mutex<Accounts>,
     pub(crate) line: Mutex<Option<usage::Line>>,
+    /// The `time` programs that are traced, by their pids outside.
+    pub(crate) stopwatches: Mutex<HashSet<u32>>,
     pub(crate) ghosts: Mutex<ghosts::Ghosts>,
     pub(crate) bodies: Mutex<bodies::Bodies>,
     /// Locked after `ghosts` and `bodies`.
@@ -223,6 +227,7 @@ impl Personality {
             awaited: delivery::Awaited::default(),
             accounts: Mutex::default(),
             line: Mutex::default(),
+            stopwatches: Mutex::default(),
             ghosts: Mutex::default(),
             bodies: Mutex::default(),
             branches: Mutex::default(),
@@ -322,9 +327,16 @@ impl Personality {
 
     /// The pid outside of a process of the container; `ESRCH` before the first program was started.
     pub(crate) fn process_of(&self, pid: u32) -> Result<u32, SysError> {
-        let none = SysError::new("ioctl", libc::ESRCH);
-        let process = self.namespace.get().ok_or(none)?.process(pid)?;
-        if self.is_placeholder(pid, process) { Err(none) } else { Ok(process) }
+        let process = self.holder_of(pid)?;
+        if self.is_placeholder(pid, process) {
+            return Err(SysError::new("ioctl", libc::ESRCH));
+        }
+        Ok(process)
+    }
+
+    /// The same, also of a placeholder.
+    pub(crate) fn holder_of(&self, pid: u32) -> Result<u32, SysError> {
+        self.namespace.get().ok_or(SysError::new("ioctl", libc::ESRCH))?.process(pid)
     }
 
     /// A node takes part, or reports its load.

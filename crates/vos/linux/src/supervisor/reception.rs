@@ -149,6 +149,7 @@ impl Personality {
             libc::SYS_execve | libc::SYS_execveat => return self.exec_at_once(call),
             libc::SYS_kill => return self.kill_at_once(call),
             libc::SYS_pidfd_send_signal => return self.pidfd_signal_at_once(call),
+            libc::SYS_pidfd_open => return self.pidfd_open_at_once(call),
             libc::SYS_rt_sigqueueinfo => return self.queue_at_once(call),
             libc::SYS_getppid
             | libc::SYS_getpgid
@@ -174,6 +175,7 @@ impl Personality {
             libc::SYS_execve | libc::SYS_execveat => self.exec(call),
             libc::SYS_kill => self.kill(call),
             libc::SYS_pidfd_send_signal => self.pidfd_signal(call),
+            libc::SYS_pidfd_open => self.pidfd_open(call),
             libc::SYS_rt_sigqueueinfo => self.queue(call),
             libc::SYS_getppid
             | libc::SYS_getpgid

@@ -5,6 +5,7 @@ use crate::core::Placement;
 use crate::core::usage::{Ancestor, MAX_GENERATIONS, Usage};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TICKS_PER_SECOND, TaskStat, TaskStatus};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const MICROSECONDS_PER_TICK: u64 = 1_000_000 / TICKS_PER_SECOND;
@@ -30,14 +31,15 @@ fn lives(ancestor: Ancestor) -> bool {
 impl Personality {
     /// A caller with this parent has become a ghost: who is above it, for the time when its program has
     /// ended.
-    pub(crate) fn note_ancestors(&self, pid: u32, placement: Placement, parent: u32) {
+    pub(crate) fn note_ancestors(self: &Arc<Self>, pid: u32, placement: Placement, parent: u32) {
         let mut line = self.line.lock().unwrap();
         let known =
             line.take().filter(|line| line.process == parent && line.since.elapsed() < KNOWN);
+        let mut stopwatches = Vec::new();
         let known = known.unwrap_or_else(|| Line {
             process: parent,
             since: Instant::now(),
-            ancestors: self.from(parent),
+            ancestors: self.from(parent, &mut stopwatches),
         });
         let ancestors = known.ancestors.clone();
         *line = Some(known);
@@ -45,14 +47,16 @@ impl Personality {
         if let Some(ghost) = self.ghosts.lock().unwrap().by_placement(placement, pid) {
             ghost.ancestors = Some(ancestors);
         }
+        stopwatches.into_iter().for_each(|process| self.follow_stopwatch(process));
     }
 
     fn ancestors(&self, process: u32) -> Vec<Ancestor> {
-        TaskStat::read(process).map_or_else(|_| Vec::new(), |stat| self.from(stat.parent))
+        TaskStat::read(process)
+            .map_or_else(|_| Vec::new(), |stat| self.from(stat.parent, &mut Vec::new()))
     }
 
-    /// A process and all above it, in the container.
-    fn from(&self, process: u32) -> Vec<Ancestor> {
+    /// A process and all above it, in the container. Those that are a `time` are added to `stopwatches`.
+    fn from(&self, process: u32, stopwatches: &mut Vec<u32>) -> Vec<Ancestor> {
         let mut ancestors = Vec::new();
         let mut process = process;
         while ancestors.len() < MAX_GENERATIONS
@@ -61,6 +65,7 @@ impl Personality {
             && let Ok(stat) = TaskStat::read(process)
         {
             ancestors.push(Ancestor { process, started: stat.started });
+            stopwatches.extend(stat.name.starts_with(b"time\0").then_some(process));
             process = stat.parent;
         }
         ancestors

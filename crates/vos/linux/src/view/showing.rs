@@ -7,6 +7,7 @@ use crate::supervisor::Personality;
 use crate::supervisor::openings::call_of_waiting;
 use dvs_container::pids::is_helper;
 use dvs_container::view::{Asker, Cover, Look, Object, Question, Seen, ViewRequest, number};
+use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskMemory, TaskStatus};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ impl Personality {
             // The launcher waits for its helpers.
             (!is_helper(thread)).then_some(work)
         };
-        let own = || TaskStatus::read(thread).ok()?.ns_process.get(1).copied();
+        let own = || self.pid_inside(thread);
         let personality = Arc::clone(self);
         let (pid, standing) = match wanted(&path, opens)? {
             Wanted::All => return later(Box::new(move || personality.show_all())),
@@ -63,12 +64,44 @@ impl Personality {
         later(Box::new(move || personality.show_one(pid, cover)))
     }
 
+    /// Lets a `pidfd_open` go on, unless it names a process of another node.
+    pub(crate) fn pidfd_open_at_once(&self, call: &Notification) -> bool {
+        let native = !self.is_foreign(call.arguments[0] as u32);
+        if native {
+            let _ = self.listener.proceed(call.id);
+        }
+        native
+    }
+
+    /// Gives such a call a placeholder to name, which ends after the process.
+    pub(crate) fn pidfd_open(self: &Arc<Self>, call: &Notification) {
+        self.show_one(call.arguments[0] as u32, Cover::Named);
+        let _ = self.listener.proceed(call.id);
+    }
+
+    /// The pid in the DC of a process of this node, by its pid outside.
+    #[must_use]
+    pub fn pid_inside(&self, process: u32) -> Option<u32> {
+        TaskStatus::read(process).ok()?.ns_process.get(1).copied()
+    }
+
+    /// The pid outside of what has a pid of the DC on this node, for the next seconds: the process, its ghost, or a
+    /// placeholder. May wait.
+    #[must_use]
+    pub fn pid_outside(self: &Arc<Self>, pid: u32) -> Option<u32> {
+        if self.is_foreign(pid) {
+            self.show_one(pid, Cover::Absent);
+        }
+        self.holder_of(pid).ok()
+    }
+
     fn show_one(self: &Arc<Self>, pid: u32, cover: Cover) {
         // A placeholder that has outlived its process has nothing in its folder, not even attributes.
-        if cover == Cover::Absent && self.view.cover(pid) != Some(cover) {
+        if cover == Cover::Named || cover == Cover::Absent && self.view.cover(pid) != Some(cover) {
             let (object, asker) = (Object::folder(pid), Asker::default());
+            let round = self.next_round();
             if self.look(&Look { object, question: Question::Status, asker }).is_err() {
-                return;
+                return self.hide(round, |other, _| other == pid);
             }
         }
         self.show(&[(pid, cover)]);
@@ -120,7 +153,11 @@ impl Personality {
                 }
                 let round = state.round;
                 state.used = self.now();
-                state.shown.extend(batch.iter().map(|&(pid, cover)| (pid, Shown { cover, round })));
+                for &(pid, cover) in batch {
+                    // The difference is the launcher's to remember.
+                    let cover = if cover == Cover::Named { Cover::Absent } else { cover };
+                    state.shown.insert(pid, Shown { cover, round });
+                }
             }
             let _ = self.launcher.view(ViewRequest::Show(batch.to_vec()));
         }
@@ -205,7 +242,7 @@ impl Personality {
             };
             named.extend(all.flatten().filter(is_pidfd).filter_map(|entry| {
                 let other = task::named_by(process, number(entry.file_name().as_encoded_bytes())?)?;
-                TaskStatus::read(other).ok()?.ns_process.get(1).copied()
+                self.pid_inside(other)
             }));
         }
         named
@@ -222,7 +259,7 @@ impl Personality {
             return None;
         }
         if let Some(process) = task::named_by(thread, descriptor) {
-            let pid = *TaskStatus::read(process).ok()?.ns_process.get(1)?;
+            let pid = self.pid_inside(process)?;
             return self.is_placeholder(pid, process).then_some(pid);
         }
         // In a nested namespace the number is another process's.
