@@ -1,11 +1,11 @@
 //! A question about a process, on its way to the node that has it, and there.
 
-use super::standing::{mend_stat, mend_status};
+use super::standing::{mark_running, mend_stat, mend_status, with_terminal};
 use crate::messages::{Answer, Identity, Manner, Request};
 use crate::ports::PeerError;
 use crate::supervisor::Personality;
 use dvs_container::view::{Asker, Look, Object, Part, Question, STANDING, Seen, ViewRequest};
-use dvs_sys::task::TaskStatus;
+use dvs_sys::task::{TaskStat, TaskStatus};
 use std::time::Duration;
 
 /// How long another node may take to answer.
@@ -68,6 +68,27 @@ impl Personality {
             }
             answer => answer,
         }
+    }
+
+    /// The content of a file, for the thread of this node that reads it.
+    pub(super) fn seen_by(
+        &self,
+        reader: Option<&TaskStatus>,
+        object: Object,
+        mut content: Vec<u8>,
+    ) -> Vec<u8> {
+        let name = object.name().filter(|name| STANDING.contains(name));
+        let (Some(reader), Some(is_stat)) = (reader, name.map(|name| name == "stat")) else {
+            return content;
+        };
+        let thread = if let Part::Thread(thread, _) = object.part { thread } else { object.pid };
+        if reader.ns_thread.get(1) == Some(&thread) {
+            mark_running(&mut content, is_stat);
+        }
+        // Its own terminal has the number that it has here: `sudo` looks for that in `/dev/pts`.
+        let terminal = || TaskStat::read(reader.process).ok().map(|stat| stat.terminal);
+        let renumbered = || with_terminal(&content, self.standing_of(reader).1, terminal);
+        is_stat.then(renumbered).flatten().unwrap_or(content)
     }
 
     /// Answers a question about a process of this node.

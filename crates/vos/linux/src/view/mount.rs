@@ -3,10 +3,9 @@
 //! One thread reads requests and answers what needs nobody else, so the launcher, which binds parts of this file system,
 //! never waits for a thread that waits for it. The kernel may keep nothing but the names that every process has.
 
-use super::standing::mark_running;
 use super::tree::Node;
 use crate::supervisor::Personality;
-use dvs_container::view::{Asker, Kind, Look, Object, Part, Question, STANDING, Seen};
+use dvs_container::view::{Asker, Kind, Look, Object, Question, Seen};
 use dvs_pool::{Limits, Pool};
 use dvs_sys::fuse::abi::{self, init, open};
 use dvs_sys::fuse::reply::{Attr, Body, Entry, Init, StatFs};
@@ -273,7 +272,7 @@ impl Server {
                     Ok(listing(numbers.iter().map(|number| number.to_string().into()).collect()))
                 }
                 Seen::Bytes(content) if !is_folder(node) => {
-                    Ok(seen_by(caller.as_ref(), object, content.0))
+                    Ok(personality.seen_by(caller.as_ref(), object, content.0))
                 }
                 _ => Err(libc::EIO),
             },
@@ -317,17 +316,6 @@ fn asker(personality: &Personality, header: &Header, caller: Option<&TaskStatus>
         && personality.baseline().is_some_and(|baseline| baseline.has_namespaces(header.pid));
     let [_, _, effective, ..] = caller.filter(|_| counts).map_or([0; 5], |it| it.capabilities);
     Asker { uid: header.uid, gid: header.gid, capabilities: effective }
-}
-
-/// The content of a file, for the thread that reads it.
-fn seen_by(caller: Option<&TaskStatus>, object: Object, mut content: Vec<u8>) -> Vec<u8> {
-    let thread = if let Part::Thread(thread, _) = object.part { thread } else { object.pid };
-    if let Some(name) = object.name().filter(|name| STANDING.contains(name))
-        && caller.is_some_and(|caller| caller.ns_thread.get(1) == Some(&thread))
-    {
-        mark_running(&mut content, name == "stat");
-    }
-    content
 }
 
 fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {

@@ -4,6 +4,7 @@ use crate::messages::Identity;
 
 /// Places of the fields behind the name.
 const PARENT: usize = 1;
+const SESSION: usize = 3;
 const TERMINAL: usize = 4;
 
 /// The line of a `stat` up to the end of the name, which may have any bytes, and the fields behind it.
@@ -22,6 +23,19 @@ pub(super) fn mend_stat(stat: &[u8], who: &Identity, leader: Option<&[u8]>) -> O
         let terminal = TERMINAL..TERMINAL + 2;
         fields.get_mut(terminal.clone())?.copy_from_slice(leader.get(terminal)?);
     }
+    Some([name, &fields.join(&b' ')].concat())
+}
+
+/// A `stat` of this session with another number for its terminal; `None`: it is of another session.
+pub(super) fn with_terminal(
+    stat: &[u8],
+    session: u32,
+    terminal: impl FnOnce() -> Option<u32>,
+) -> Option<Vec<u8>> {
+    let (name, mut fields) = split(stat)?;
+    fields.get(SESSION).filter(|field| **field == session.to_string().as_bytes())?;
+    let terminal = terminal()?.cast_signed().to_string();
+    *fields.get_mut(TERMINAL)? = terminal.as_bytes();
     Some([name, &fields.join(&b' ')].concat())
 }
 
@@ -76,6 +90,14 @@ mod tests {
             assert_eq!(mend_stat(bad.as_bytes(), &WHO, None), None);
         }
         assert_eq!(mend_stat(stat, &WHO, Some(b"1 (a) S")), None);
+    }
+
+    #[test]
+    fn the_terminal_is_renumbered_within_one_session() {
+        let stat = b"9 (a) S 1 9 8192 34816 9";
+        let renumbered = with_terminal(stat, 8192, || Some(34819));
+        assert_eq!(renumbered.unwrap(), b"9 (a) S 1 9 8192 34819 9");
+        assert_eq!(with_terminal(stat, 819, || Some(34819)), None);
     }
 
     #[test]
