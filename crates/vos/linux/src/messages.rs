@@ -148,6 +148,14 @@ pub enum Request {
     Look(Look, Manner),
     /// One of its tables of sockets, by its place in [`dvs_container::view::TABLES`]. Answer: `Seen`.
     Sockets(u8),
+    /// Whether a socket for connections there has an abstract name. Answer: `Done`; `EADDRINUSE` if so, `EAGAIN` if one is
+    /// about to get it.
+    HasName {
+        /// `SOCK_*`.
+        kind: i32,
+        /// With its NUL.
+        name: Bytes,
+    },
 }
 
 /// How a node answers a [`Request::Look`].

@@ -6,6 +6,7 @@
 //! thread and carries that call through itself, because ptrace wants one thread from seizing to
 //! detaching. The number of threads is bounded; when all are busy, calls wait in the kernel.
 
+pub(crate) mod abstract_names;
 pub(crate) mod binaries;
 pub(crate) mod bodies;
 pub(crate) mod convert;
@@ -121,6 +122,7 @@ pub struct Personality {
     pub(crate) offers: Mutex<unix::Offers>,
     /// Whether all other nodes know that names of sockets are on this one.
     sockets_told: Mutex<bool>,
+    claims: abstract_names::Claims,
     last_caller: sockets::LastCaller,
     marks: sockets::Marks,
     /// The container's pid namespace. An ordinary user's daemon may not look at pid 1, so it is learnt
@@ -218,6 +220,7 @@ impl Personality {
             connections: parts.connections,
             offers: Mutex::default(),
             sockets_told: Mutex::default(),
+            claims: abstract_names::Claims::default(),
             last_caller: sockets::LastCaller::default(),
             marks: sockets::Marks::default(),
             init: parts.init,

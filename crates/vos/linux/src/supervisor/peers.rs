@@ -92,6 +92,7 @@ impl Personality {
             }
             Request::Processes => Answer::Seen(self.own_processes().map(Seen::Numbers)),
             Request::Sockets(table) => Answer::Seen(self.sockets_for_others(table)),
+            Request::HasName { kind, name } => Answer::Done(self.has_name(kind, name.0)),
             Request::Look(look, manner) => self.answer_look(&look, manner),
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
             Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),

@@ -10,7 +10,7 @@
 
 use super::Personality;
 use super::shared::tell;
-use crate::messages::{Answer, Request, decode, encode};
+use crate::messages::Request;
 use crate::ports::{Connecting, Connections};
 use dvs_sys::descriptor::status_flags;
 use dvs_sys::inet::{self, SocketInfo};
@@ -36,6 +36,10 @@ pub(crate) struct Offers {
 impl Offers {
     pub(crate) fn begins(&mut self, node: u16) {
         self.elsewhere.insert(node);
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<u16> {
+        self.elsewhere.iter().copied().collect()
     }
 
     pub(crate) fn is_elsewhere(&self) -> bool {
@@ -65,7 +69,10 @@ impl Personality {
             _ if info.kind == libc::SOCK_DGRAM => return false,
             libc::SYS_bind => {
                 self.offer(&connections.others());
-                Outcome::Proceed
+                match self.abstract_name(call, &socket) {
+                    Some(name) => Outcome::Done(self.bind_abstract(&socket, info.kind, &name)),
+                    None => Outcome::Proceed,
+                }
             }
             libc::SYS_connect => {
                 match self.connect_elsewhere(connections, call, &socket, &info, &status) {
@@ -83,6 +90,13 @@ impl Personality {
             Outcome::Done(errno) => self.listener.fail(call.id, errno),
         };
         true
+    }
+
+    /// The abstract name that a call binds a socket to, in a network that spans nodes.
+    fn abstract_name(&self, call: &Notification, socket: &OwnedFd) -> Option<Vec<u8>> {
+        let name = inet::unix_name(&super::sockets::address_bytes(call)?)?;
+        let is_one = name.first() == Some(&0) && !is_named(socket) && self.shares_network(call.pid);
+        (is_one && self.listener.is_valid(call.id)).then_some(name)
     }
 
     /// What becomes of the bind of a socket of datagrams; `None`: programs of other nodes will not find it.
@@ -154,10 +168,8 @@ impl Personality {
         if *told {
             return;
         }
-        let Ok(request) = encode(&Request::OffersSockets) else { return };
-        for node in others {
-            let answer = self.peers.call(*node, request.clone(), PATIENCE);
-            if !answer.is_ok_and(|bytes| decode::<Answer>(&bytes).is_ok()) {
+        for (node, answer) in self.ask_each(others, &Request::OffersSockets, PATIENCE) {
+            if answer.is_err() {
                 log::warn!("node {node} has not heard of the unix sockets here");
             }
         }
@@ -186,7 +198,7 @@ impl Personality {
         info: &SocketInfo,
         status: &TaskStatus,
     ) -> Option<Result<(), i32>> {
-        let nodes: Vec<u16> = self.offers.lock().unwrap().elsewhere.iter().copied().collect();
+        let nodes = self.offers.lock().unwrap().nodes();
         if nodes.is_empty() {
             return None;
         }

@@ -33,7 +33,7 @@ fn rows(table: &[u8]) -> &[u8] {
 
 impl Personality {
     /// Whether a thread is in a network that spans nodes.
-    pub(super) fn shares_network(&self, thread: u32) -> bool {
+    pub(crate) fn shares_network(&self, thread: u32) -> bool {
         self.network.is_some()
             && !self.other_nodes().is_empty()
             && self.baseline().is_some_and(|baseline| baseline.has_namespaces(thread))
