@@ -5,6 +5,8 @@ c = ctypes.CDLL(None, use_errno=True)
 c.syscall.restype = ctypes.c_long
 REPORT, PTRACE, PIDFD_GETFD = 8000, 101, 438
 SINGLESTEP, GETREGS, SETREGS, SEIZE, INTERRUPT = 9, 12, 13, 0x4206, 0x4207
+# A path that does not name /proc leads to the ghost itself, and not to the view of its program.
+BARE = '/dev/fd/../..'
 
 def call(*words):
     return c.syscall(*[ctypes.c_long(word) if isinstance(word, int) else word for word in words])
@@ -12,7 +14,7 @@ def call(*words):
 def ghost():
     child = subprocess.Popen(['sh', '-c', 'echo; read x'], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     child.stdout.readline()
-    assert 'memfd:' in os.readlink(f'/proc/{child.pid}/exe'), 'it was not placed'
+    assert 'memfd:' in os.readlink(f'{BARE}/{child.pid}/exe'), 'it was not placed'
     return child
 
 victim, bystander = ghost(), ghost()
@@ -24,7 +26,7 @@ names = {os.readlink(f'/proc/self/fd/{one}') for one in taken if one >= 0}
 assert '/dev/null' in names and all(name in ('/dev/null', 'anon_inode:[signalfd]') or name.startswith('pipe:') for name in names), names
 
 # Its binary, which all ghosts share, cannot be changed.
-binary = os.open(f'/proc/{victim.pid}/exe', os.O_RDONLY)
+binary = os.open(f'{BARE}/{victim.pid}/exe', os.O_RDONLY)
 before = os.pread(binary, 1 << 20, 0)
 def refused(change):
     try: change()
@@ -42,7 +44,7 @@ registers = ctypes.create_string_buffer(27 * 8)
 assert call(PTRACE, GETREGS, victim.pid, 0, registers) == 0
 words = list(struct.unpack('27q', registers))
 R10, R9, R8, RAX, RDX, RSI, RDI, ORIG_RAX, RIP = 7, 8, 9, 10, 12, 13, 14, 15, 16
-with open(f'/proc/{victim.pid}/mem', 'r+b', 0) as memory: os.pwrite(memory.fileno(), b'\x0f\x05', words[RIP])
+with open(f'{BARE}/{victim.pid}/mem', 'r+b', 0) as memory: os.pwrite(memory.fileno(), b'\x0f\x05', words[RIP])
 random.seed(1)
 for _ in range(300):
     for register in R10, R8, RDX, RSI, RDI: words[register] = random.choice([0, 1, -1, 17, 28, 65, 1 << 31, 1 << 40, bystander.pid])

@@ -97,3 +97,20 @@ fn build_tools_count_the_cpus_of_all_nodes_and_others_their_own() {
     }
     world.nothing_left();
 }
+
+#[test]
+fn a_placeholder_gives_nothing_of_the_launcher_whose_memory_it_shares() {
+    needs_python!();
+    if !has_view() {
+        return;
+    }
+    let world = World::new();
+    std::fs::write(world.work().join("attack.py"), include_str!("placeholder_attack.py")).unwrap();
+    let script = format!(
+        "mkfifo wait; {DAEMON}; ps -p $daemon >/dev/null; exec 9<>/dev/udp/127.0.0.1/9
+        /usr/bin/python3 attack.py $daemon"
+    );
+    let ran = world.run(&["--nodes=2", "--place=spread", "bash", "-c", &script]);
+    assert_eq!(ran.good(), "held\n");
+    world.nothing_left();
+}
