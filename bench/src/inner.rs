@@ -20,7 +20,11 @@ pub(crate) enum Inner {
         program: String,
     },
     /// Nanoseconds of system calls: the name and the least of some batches.
-    Calls,
+    Calls {
+        /// Under a seccomp filter that allows everything.
+        #[arg(long)]
+        filtered: bool,
+    },
     /// Connections to a server that it starts, or that listens there.
     Connections {
         /// Where.
@@ -109,7 +113,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::IpcServer { socket, path, name, cpu } => {
             said(crate::ipc::server(socket, path, name, cpu))
         }
-        Inner::Calls => ended(calls()),
+        Inner::Calls { filtered } => ended(calls(*filtered)),
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),
         Inner::Files => ended(files()),
@@ -133,11 +137,16 @@ fn failed(reason: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn calls() -> std::io::Result<()> {
+fn calls(filtered: bool) -> std::io::Result<()> {
+    if filtered {
+        let mut program = dvs_sys::seccomp::Program::new();
+        program.answer(dvs_sys::seccomp::Action::Allow);
+        program.assemble()?.install()?;
+    }
     let mut zero = std::fs::File::open("/dev/zero")?;
     let null = std::fs::File::open("/dev/null")?;
     let mut byte = [0u8; 1];
-    least("effective ids", || {
+    least("effective ids, two calls", || {
         black_box(dvs_sys::process::effective_ids());
         Ok(())
     })?;

@@ -83,10 +83,21 @@ pub(crate) fn local(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::
 
 pub(crate) fn calls(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
     let folder = measurer(bench)?;
-    let mut all: BTreeMap<String, [Series; 2]> = BTreeMap::new();
+    let mut all: BTreeMap<String, [Series; 3]> = BTreeMap::new();
     for _ in 0..rounds {
-        for (index, side) in [None, Some(&["--nodes", "1"][..])].into_iter().enumerate() {
-            for line in output(bench, &folder, side, &["calls"])?.lines() {
+        let mut filtered = bench.dvs.native("setpriv");
+        filtered
+            .args(["--no-new-privs", "./measure", "inner", "calls", "--filtered"])
+            .current_dir(&folder);
+        let filtered = bench.pinned(filtered).output().context("setpriv (util-linux)")?;
+        ensure!(filtered.status.success(), "{}", String::from_utf8_lossy(&filtered.stderr));
+        let outputs = [
+            output(bench, &folder, None, &["calls"])?,
+            String::from_utf8(filtered.stdout)?,
+            output(bench, &folder, Some(&["--nodes", "1"]), &["calls"])?,
+        ];
+        for (index, text) in outputs.iter().enumerate() {
+            for line in text.lines() {
                 let Some((name, value)) = line.split_once('\t') else { continue };
                 if let Some(series) = all.entry(name.to_owned()).or_default().get_mut(index) {
                     series.0.push(value.parse()?);
@@ -94,9 +105,10 @@ pub(crate) fn calls(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::
             }
         }
     }
-    for (name, [native, ours]) in all {
+    for (name, [native, filtered, ours]) in all {
         let lines = vec![
             ("native".to_owned(), native, None),
+            ("under a filter that allows all".to_owned(), filtered, None),
             ("in a container".to_owned(), ours, Some("+70 ns")),
         ];
         report.group(&format!("{name} (least of batches)"), "ns", Compare::Difference, lines);
