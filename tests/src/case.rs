@@ -36,6 +36,8 @@ pub struct Case {
     pub shell: String,
     /// It makes sense for root only (it changes owners, makes devices, ...).
     pub root: bool,
+    /// It reads in `/proc` of other nodes, which needs Linux 6.6.
+    pub view: bool,
     /// The shell prints pids on standard error ("Killed" and the like): they are made equal.
     pub mask_pids: bool,
     /// The network that it asks its container for.
@@ -65,6 +67,7 @@ impl Case {
             timeout: DEFAULT_TIMEOUT,
             shell: "bash".to_owned(),
             root: false,
+            view: false,
             mask_pids: false,
             network: None,
             known: None,
@@ -90,6 +93,7 @@ impl Case {
                 }
                 "shell" => value.clone_into(&mut case.shell),
                 "root" => case.root = value == "yes",
+                "view" => case.view = value == "yes",
                 "mask-pids" => case.mask_pids = value == "yes",
                 "network" => case.network = Some(value.to_owned()),
                 "known" => case.known = Some(value.to_owned()),

@@ -28,6 +28,8 @@ pub struct Features {
     pub sync_wake_up: bool,
     /// See [`direct_mmap`].
     pub direct_mmap: bool,
+    /// See [`whole_view`].
+    pub whole_view: bool,
     /// Dirty pages are found fast (Linux 6.7).
     pub pagemap_scan: bool,
     /// Reads and writes can bypass the file server (Linux 6.9).
@@ -77,6 +79,7 @@ impl Features {
             // Only a live listener could tell; the flag came with 6.6.
             sync_wake_up: version >= (6, 6),
             direct_mmap: direct_mmap(),
+            whole_view: whole_view(),
             pagemap_scan: knows_pagemap_scan(),
             // Needs privilege in the initial user namespace besides the version.
             fuse_passthrough: version >= (6, 9) && process::effective_ids().0 == 0,
@@ -170,6 +173,13 @@ impl Features {
                 false,
                 "Files that bypass the page cache can be mapped.",
                 "Files open for reading and writing are slower here, and programs that inherit a readable file are not placed here; Linux 6.6 mends both.",
+            ),
+            line(
+                "one /proc",
+                self.whole_view,
+                false,
+                "ps, ss and the like see all nodes of a container from here.",
+                "ps, ss and the like see this node's part of a container only; with Linux 6.6 they see all.",
             ),
             line(
                 "dirty page scan",

@@ -268,6 +268,9 @@ impl<'a> Runner<'a> {
             return Ok(Verdict::Skipped("needs a network of its own".to_owned()));
         }
         let spread = self.cluster.nodes > 1;
+        if case.view && spread && !dvs_sys::features::whole_view() {
+            return Ok(Verdict::Skipped("/proc shows other nodes since Linux 6.6".to_owned()));
+        }
         let known = match self.options.against {
             Against::Native => None,
             Against::Dvs => {

@@ -2,38 +2,26 @@
 
 use super::standing::{mark_running, mend_stat, mend_status, with_terminal};
 use crate::messages::{Answer, Identity, Manner, Request};
-use crate::ports::PeerError;
 use crate::supervisor::Personality;
 use dvs_container::view::{Asker, Look, Object, Part, Question, STANDING, Seen, ViewRequest};
 use dvs_sys::task::{TaskStat, TaskStatus};
 use std::time::Duration;
 
-/// How long another node may take to answer.
-const DEADLINE: Duration = Duration::from_secs(5);
-/// For how many milliseconds one that has not is left alone: `ps` would else wait for each of its processes.
-const SILENCE: u64 = 5000;
+/// How long another node may take to answer: longer than a link may be cut before that node is lost, or its processes
+/// would seem to have ended.
+const DEADLINE: Duration = Duration::from_secs(30);
 
 /// What programs are shown.
 const WHOLE: Manner = Manner { past_ghost: true, mended: true };
 
 impl Personality {
-    /// Asks those of these nodes that are not known to be silent; their answers.
+    /// The answers of those nodes that give one.
     pub(super) fn ask_for_view(&self, nodes: &[u16], request: &Request) -> Vec<(u16, Answer)> {
-        let asked: Vec<u16> = {
-            let (now, mut silent) = (self.now(), self.view.silent.lock().unwrap());
-            silent.retain(|_, since| now < *since + SILENCE);
-            nodes.iter().copied().filter(|node| !silent.contains_key(node)).collect()
-        };
-        let answered = |(node, answer): (u16, Result<Answer, PeerError>)| {
-            if matches!(answer, Err(PeerError::TimedOut(_))) {
-                self.view.silent.lock().unwrap().insert(node, self.now());
-            }
-            Some((node, answer.ok()?))
-        };
-        self.ask_each(&asked, request, DEADLINE).into_iter().filter_map(answered).collect()
+        let answers = self.ask_each(nodes, request, DEADLINE).into_iter();
+        answers.filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
     }
 
-    /// Answers a question about any process of the DC; `ESRCH` if there is none, or its node is silent.
+    /// Answers a question about any process of the DC; `ESRCH` if there is none, or its node is lost.
     pub(super) fn look(&self, look: &Look) -> Result<Seen, i32> {
         self.look_so(look, WHOLE)
     }

@@ -28,8 +28,6 @@ pub(crate) struct View {
     changed: Condvar,
     /// Held while the launcher changes covers, so that they change in the order of `state`.
     changing: Mutex<()>,
-    /// Nodes that have not answered, and when (milliseconds).
-    silent: Mutex<HashMap<u16, u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +41,10 @@ struct State {
 
 #[derive(Debug, Clone, Copy)]
 struct Shown {
+    /// Never [`Cover::Named`].
     cover: Cover,
+    /// It was wanted so, and a program may have a pidfd of its placeholder.
+    is_named: bool,
     /// In which it was last wanted: what was found out in an earlier one does not count against it.
     round: u64,
 }

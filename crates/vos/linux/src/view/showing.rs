@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Milliseconds for which everything stays after the last look: longer than `top` pauses.
 const LINGER: u64 = 4000;
-/// How often placeholders are compared with their processes: somebody may wait for one's end by a pidfd.
+/// How often placeholders are compared with their processes while somebody may wait for one's end by a pidfd. Those of
+/// a lost node go as soon.
 const SWEEP: Duration = Duration::from_millis(250);
 /// Most changes in one request to the launcher, which starts no program meanwhile.
 const BATCH: usize = 32;
@@ -154,9 +155,10 @@ impl Personality {
                 let round = state.round;
                 state.used = self.now();
                 for &(pid, cover) in batch {
-                    // The difference is the launcher's to remember.
+                    let was_named = state.shown.get(&pid).is_some_and(|shown| shown.is_named);
+                    let is_named = was_named || cover == Cover::Named;
                     let cover = if cover == Cover::Named { Cover::Absent } else { cover };
-                    state.shown.insert(pid, Shown { cover, round });
+                    state.shown.insert(pid, Shown { cover, is_named, round });
                 }
             }
             let _ = self.launcher.view(ViewRequest::Show(batch.to_vec()));
@@ -203,14 +205,14 @@ impl Personality {
 
     fn sweep(self: &Arc<Self>) {
         loop {
-            let (is_idle, has_placeholders) = {
+            let (is_idle, any_named) = {
                 let (changed, state) = (&self.view.changed, self.view.state.lock().unwrap());
                 let state =
                     changed.wait_while(state, |it| it.shown.is_empty() && !self.is_stopped());
                 let state =
                     changed.wait_timeout_while(state.unwrap(), SWEEP, |_| !self.is_stopped());
                 let (state, _) = state.unwrap();
-                let any = state.shown.values().any(|shown| shown.cover == Cover::Absent);
+                let any = state.shown.values().any(|shown| shown.is_named);
                 (self.now() >= state.used + LINGER, any)
             };
             if self.is_stopped() {
@@ -219,10 +221,10 @@ impl Personality {
             let round = self.next_round();
             if is_idle {
                 self.note_use();
-                let named = if has_placeholders { self.named_by_pidfds() } else { HashSet::new() };
+                let named = if any_named { self.named_by_pidfds() } else { HashSet::new() };
                 self.hide(round, |pid, cover| cover != Cover::Absent || !named.contains(&pid));
-            } else if has_placeholders {
-                let lists = self.processes_elsewhere();
+            } else {
+                let lists = if any_named { self.processes_elsewhere() } else { HashMap::new() };
                 let lacks = |pid, owner| lists.get(&owner).is_some_and(|all| !all.contains(&pid));
                 self.hide(round, |pid, cover| {
                     cover == Cover::Absent
