@@ -1,0 +1,183 @@
+//! Files of services, good and bad.
+
+use super::*;
+
+fn read(text: &str) -> Result<Project, Failure> {
+    read_beside(text, &[])
+}
+
+fn read_beside(text: &str, files: &[(&str, &str)]) -> Result<Project, Failure> {
+    let variable = |name: &str| match name {
+        "TAG" => Some("7".to_owned()),
+        "HOME" => Some("/home/u".to_owned()),
+        _ => None,
+    };
+    let file = |path: &str| {
+        Ok(files.iter().find(|(name, _)| *name == path).map(|(_, text)| (*text).to_owned()))
+    };
+    parse(text, Surroundings { folder: "My Shop!", name: None, variable: &variable, file: &file })
+}
+
+const FILE: &str = r#"
+nodes: 2
+x-common: &common
+  restart: unless-stopped
+services:
+  web:
+    <<: *common
+    command: python3 -m http.server "80 80"
+    image: ./root
+    volumes: ["./data:/data:ro"]
+    environment:
+      TAG: ${TAG}
+      PLAIN:
+    cpus: 0.5
+    mem_limit: 512m
+    nodes: 2
+    place: spread
+    tty: true
+    depends_on: {db: {condition: service_healthy}}
+    healthcheck: {test: [CMD, test, -e, it's], interval: 5s}
+    ports: ["80:80", 81, {target: 53, published: 5353, protocol: udp, host_ip: 127.0.0.1}]
+    expose: [80]
+    dns: 192.0.2.1
+  db:
+    entrypoint: [sh, -c]
+    command: ["sleep 9"]
+    labels: [a=b]
+    ulimits: {nofile: {soft: 9, hard: 10}}
+    deploy: {resources: {limits: {memory: 1g}}}
+"#;
+
+#[test]
+fn services_become_words() {
+    let project = read(FILE).unwrap();
+    assert_eq!((project.name.as_str(), project.nodes), ("myshop", Some(2)));
+    let names: Vec<&str> = project.services.iter().map(|service| service.name.as_str()).collect();
+    assert_eq!(names, ["db", "web"], "what is depended on comes first");
+    let [db, web] = project.services.as_slice() else { panic!("two") };
+    for word in [
+        "--name=myshop-web",
+        "--label=dvs.project=myshop",
+        "--restart=unless-stopped",
+        "--image=./root",
+        "--volume=./data:/data:ro",
+        "--env=TAG=7",
+        "--env=PLAIN",
+        "--cpus=0.5",
+        "--memory=512m",
+        "--nodes=2",
+        "--place=spread",
+        "--tty",
+        "--health-interval=5s",
+        "--publish=80:80",
+        "--publish=81",
+        "--publish=127.0.0.1:5353:53/udp",
+        "--health-cmd='test' '-e' 'it'\\''s'",
+    ] {
+        assert!(web.words.iter().any(|have| have == word), "{word} in {:?}", web.words);
+    }
+    assert!(
+        web.words.ends_with(&["--", "python3", "-m", "http.server", "80 80"].map(String::from))
+    );
+    assert_eq!(web.variables, ["TAG", "PLAIN"]);
+    assert_eq!(web.awaits, [("db".to_owned(), Condition::Healthy)]);
+    for word in ["--entrypoint=sh", "--label=a=b", "--ulimit=nofile=9:10", "--memory=1g"] {
+        assert!(db.words.iter().any(|have| have == word), "{word} in {:?}", db.words);
+    }
+    assert!(db.words.ends_with(&["--", "-c", "sleep 9"].map(String::from)));
+    assert_eq!(project.warnings, ["services.web.dns: not built yet; it has no effect"]);
+    let changed = read(&FILE.replace("sleep 9", "sleep 8")).unwrap();
+    assert_ne!(changed.services[0].mark, db.mark);
+    assert_eq!(changed.services[1].mark, web.mark);
+}
+
+#[test]
+fn services_are_in_the_networks_that_they_name() {
+    let networks = |text: &str| {
+        let project = read(text).unwrap();
+        assert_eq!(project.warnings, Vec::<String>::new());
+        let words = project.services[0].words.clone().into_iter();
+        words.filter(|word| word.starts_with("--network")).collect::<Vec<_>>()
+    };
+    let own = ["--network=myshop", "--network-alias=web"];
+    assert_eq!(networks("services: {web: {command: x}}"), own);
+    assert_eq!(networks("services: {web: {command: x, networks: [default]}}"), own);
+    let renamed = "networks: {default: {name: other}}\nservices: {web: {command: x}}";
+    assert_eq!(networks(renamed)[0], "--network=other");
+    assert_eq!(networks("services: {web: {command: x, network_mode: host}}"), ["--network=host"]);
+    let several = "networks: {front: , back: {name: shared}, old: {external: true}}\n\
+                       services: {web: {command: x, networks: [front, back, old]}}";
+    let all = ["--network=myshop_front", "--network=shared", "--network=old"];
+    assert_eq!(networks(several), [&all[..], &own[1..]].concat());
+    let aliases = "services: {web: {command: x, networks: {front: {aliases: [www]}}}}";
+    let expected = ["--network=myshop_front", "--network-alias=www", "--network-alias=web"];
+    assert_eq!(networks(aliases), expected);
+}
+
+#[test]
+fn volumes_are_folders_or_have_names() {
+    let text = "volumes: {data: , old: {external: true}}\n\
+                    services: {web: {command: x, volumes: [\"data:/a:ro\", \"old:/b\", \"./c:/c\", /d, \"~/f:/f\", \
+                    {type: volume, source: data, target: /e, read_only: true}]}}";
+    let project = read(text).unwrap();
+    assert_eq!(project.warnings, Vec::<String>::new());
+    let words = project.services[0].words.iter();
+    let volumes: Vec<_> = words.filter_map(|word| word.strip_prefix("--volume=")).collect();
+    let short = ["myshop_data:/a:ro", "old:/b", "./c:/c", "/d", "/home/u/f:/f"];
+    assert_eq!(volumes, [&short[..], &["myshop_data:/e:ro"]].concat());
+    assert_eq!(project.services[0].folders, ["./c", "/home/u/f"]);
+}
+
+#[test]
+fn variables_come_from_files_too() {
+    let text = "services: {web: {command: x $TAG $B $NO, environment: [A=own, B], \
+                    env_file: [vars, {path: none, required: false}], tmpfs: /t, read_only: false}}";
+    let with = |vars| read_beside(text, &[(".env", "TAG=8\nB=b"), ("vars", vars)]).unwrap();
+    let project = with("export A='1'\nC=$B");
+    let web = &project.services[0];
+    let set: Vec<_> = web.words.iter().filter_map(|word| word.strip_prefix("--env=")).collect();
+    assert_eq!(set, ["A=1", "C=b", "A=own", "B=b"]);
+    assert!(web.variables.contains(&"C".to_owned()));
+    assert!(web.words.ends_with(&["x", "7", "b"].map(String::from)), "the caller's go first");
+    let [unset, tmpfs] = project.warnings.as_slice() else { panic!("{project:?}") };
+    assert!(unset.contains("NO is not set") && tmpfs.contains("tmpfs: not built"));
+    assert_ne!(with("A=1\nC=other").services[0].mark, web.mark);
+    assert_eq!(with("A=1\nC=b # the same").services[0].mark, web.mark);
+}
+
+#[test]
+fn mistakes_are_named_with_their_place() {
+    let wrong = |text: &str, told: &str| {
+        let message = read(text).unwrap_err().message;
+        assert!(message.contains(told) && !message.contains('\n'), "{message}");
+    };
+    wrong("a: [", "line");
+    wrong("[]", "the file: a mapping");
+    wrong("name: x", "services: missing");
+    wrong("frob: 1", "'frob' is not known");
+    wrong("services: {web: {}}", "services.web: no command");
+    wrong("services: {web: {command: x, frob: 1}}", "'frob'");
+    wrong("services: {web: {command: \"'x\"}}", "services.web.command: a quotation mark");
+    wrong("services: {web: {command: x, image: nginx}}", "registries");
+    wrong("services: {web: {command: x, build: .}}", "services.web.build");
+    wrong("services: {web: {command: x, privileged: true}}", "privilege");
+    wrong("services: {web: {command: x, cap_drop: [ALL]}}", "less confinement");
+    wrong("services: {web: {command: x, read_only: true}}", "less confinement");
+    wrong("networks: {back: {internal: true}}", "less confinement");
+    wrong("services: {web: {command: x, env_file: none}}", "env_file: there is no none");
+    wrong("services: {web: {command: x, volumes: [{source: x}]}}", "source and target");
+    wrong("services: {web: {command: x, depends_on: [db]}}", "db");
+    wrong("services: {web: {command: x, depends_on: {db: {condition: up}}}}", "service_healthy");
+    wrong("services: {a: {command: x, depends_on: [b]}, b: {command: x, depends_on: [a]}}", "a, b");
+    wrong("services: {a: {command: x, tty: 3}}", "services.a.tty");
+    wrong("services: {a: {command: '${X:?must be set}'}}", "X: must be set");
+    wrong("services: {a: {command: '${X'}}", "brace");
+    wrong("nodes: 0\nservices: {}", "nodes");
+}
+
+#[test]
+fn words_are_split_as_a_shell_does() {
+    assert_eq!(split(r#"a  'b c' "d \"e" f\ g ''"#).unwrap(), ["a", "b c", "d \"e", "f g", ""]);
+    assert_eq!(split("'a"), None);
+}
