@@ -33,7 +33,8 @@ fn placeholders_are_no_processes_and_go_when_nobody_looks() {
          [ -d /proc/$daemon ] && covered && echo covered
          while covered; do sleep 0.2; done; [ -d /proc/$daemon ] && echo again"
     );
-    let mut command = world.dvs(&["run", "-i", "--name=box", "--nodes=2", "--place=spread"]);
+    let mut command =
+        world.dvs(&["run", "-i", "--name=box", "--pids=99", "--nodes=2", "--place=spread"]);
     command.args(["sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     let line = read_until(child.stdout.as_mut().unwrap(), "sh shown\n");
@@ -41,8 +42,11 @@ fn placeholders_are_no_processes_and_go_when_nobody_looks() {
     let listed = world.output(&["ps", "box", "--json"]).json();
     let same: Vec<_> = listed.as_array().unwrap().iter().filter(|it| it["pid"] == daemon).collect();
     assert!(same.len() == 1 && same[0]["node"] == "n2", "{listed}");
+    // The shell and the daemon.
+    let statistics = world.output(&["stats", "--no-stream", "--json"]).out;
+    assert_eq!(statistics.matches(r#""processes":1,"#).count(), 2, "{statistics}");
     child.stdin.take().unwrap().write_all(b"\n").unwrap();
-    assert_eq!(wait(child).good(), "covered\nagain\n");
+    assert_eq!(wait(child).out, "covered\nagain\n");
     world.nothing_left();
 }
 

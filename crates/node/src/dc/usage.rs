@@ -3,6 +3,7 @@
 
 use crate::managing::Usage;
 use dvs_container::Container;
+use dvs_sys::task::TaskStat;
 use std::path::Path;
 
 /// Most processes looked at.
@@ -20,6 +21,8 @@ struct Share {
     resident: u64,
     read: u64,
     written: u64,
+    /// Its process group; `None`: it is gone.
+    group: Option<u32>,
 }
 
 /// Sums up a container.
@@ -28,9 +31,15 @@ pub(crate) fn of(container: &Container) -> Usage {
     let mut usage = Usage { memory_limit, ..Usage::default() };
     let processes = processes(container);
     usage.processes = u32::try_from(processes.len()).unwrap_or(u32::MAX);
+    let our_group = share(container.launcher_pid).group;
     // The launcher has waited for the programs that were started from outside.
     for process in processes.into_iter().chain([container.launcher_pid]).take(MAX_PROCESSES) {
         let share = share(process);
+        if process != container.launcher_pid && share.group.is_some() && share.group == our_group {
+            // A helper, or a placeholder of a process that its own node counts.
+            usage.processes -= 1;
+            continue;
+        }
         usage.cpu_microseconds += share.cpu_ticks * TICK;
         if process != container.launcher_pid {
             usage.memory += share.resident;
@@ -47,8 +56,7 @@ fn processes(container: &Container) -> Vec<u32> {
         if let Ok(text) = std::fs::read_to_string(Path::new(folder).join("cgroup.procs")) {
             let ours = [container.init, container.launcher_pid];
             let pids = text.lines().filter_map(|line| line.trim().parse().ok());
-            let is_placeholder = |pid: &u32| dvs_container::pids::is_helper(*pid);
-            return pids.filter(|pid| !ours.contains(pid) && !is_placeholder(pid)).collect();
+            return pids.filter(|pid| !ours.contains(pid)).collect();
         }
     }
     let all = container.processes().unwrap_or_default();
@@ -67,6 +75,7 @@ fn share(process: u32) -> Share {
         resident: resident.unwrap_or(0_u64) * PAGE,
         read: field(&io, "read_bytes:"),
         written: field(&io, "write_bytes:"),
+        group: TaskStat::parse(&stat).map(|stat| stat.group),
     }
 }
 
