@@ -118,3 +118,23 @@ fn a_placeholder_gives_nothing_of_the_launcher_whose_memory_it_shares() {
     assert_eq!(ran.good(), "held\n");
     world.nothing_left();
 }
+
+#[test]
+fn nothing_is_left_of_a_home_that_dies_while_its_view_is_read_and_held_open() {
+    needs_containers!();
+    if !has_view() {
+        return;
+    }
+    let world = World::new();
+    let script = format!(
+        "mkfifo wait; {DAEMON}; head -c 1 </proc/$daemon/comm
+         sh -c 'echo >held; exec sleep 600' </proc/$daemon/stat &
+         until [ -s held ]; do :; done; echo ' held'; while :; do ps -ef >/dev/null; done"
+    );
+    let mut command = world.dvs(&["run", "--nodes=2", "--place=spread", "sh", "-c", &script]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    read_until(child.stdout.as_mut().unwrap(), "s held\n");
+    world.kill_node("n1");
+    assert!([125, 137].contains(&wait(child).code));
+    world.nothing_left();
+}

@@ -161,7 +161,7 @@ fn in_root(name: &[u8]) -> Option<Object> {
 fn in_process(folder: Object, name: &[u8]) -> Option<Object> {
     let part = match (folder.part, folder.name()) {
         (Part::Process(None), _) if name != b"children" => Part::Process(Some(entry(name)?)),
-        (Part::Thread(thread, None), _) if name != b"task" => {
+        (Part::Thread(thread, None), _) if !matches!(name, b"task" | b"coredump_filter") => {
             Part::Thread(thread, Some(entry(name)?))
         }
         (Part::Process(_), Some("task")) => Part::Thread(number(name)?, None),
