@@ -631,3 +631,18 @@ fn suspending_the_command_stops_programs_on_all_nodes() {
     assert_eq!(wait(child).code, 143);
     world.nothing_left();
 }
+
+#[test]
+fn a_file_is_made_although_the_host_removes_it_at_once() {
+    needs_containers!();
+    let world = World::new();
+    let script = "i=0; while [ $((i += 1)) -le 1000 ]; do true >$i; done";
+    let mut command = world.dvs(&["run", "--", "sh", "-c", script]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let (mut next, end) = (1, std::time::Instant::now() + world::LIMIT);
+    while next <= 1000 && child.try_wait().unwrap().is_none() && std::time::Instant::now() < end {
+        next += u32::from(fs::remove_file(world.work().join(next.to_string())).is_ok());
+    }
+    wait(child).good();
+    world.nothing_left();
+}

@@ -194,7 +194,10 @@ fn a_slow_client_of_a_published_port_gets_all_of_its_answer() {
             ));
         eventually("it listens", || std::fs::remove_file(world.work().join("ready")).is_ok());
         let address = world.output(&["port", "web", "80"]).good().trim().to_owned();
-        let mut client = TcpStream::connect(&address).unwrap();
+        let mut client = match TcpStream::connect(&address) {
+            Ok(client) => client,
+            Err(error) => panic!("{place}, {address}: {error}: {:?}", wait(child)),
+        };
         client.set_read_timeout(Some(world::LIMIT)).unwrap();
         client.shutdown(Shutdown::Write).unwrap();
         let mut total = 0;

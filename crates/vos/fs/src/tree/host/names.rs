@@ -19,6 +19,25 @@ use std::sync::Arc;
 /// How often a rename starts anew because the names moved under it.
 const MAX_TRIES: usize = 64;
 
+/// What the making of an object answers.
+trait Made {
+    /// Names the object (`O_PATH`).
+    fn object(&self, directory: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd>;
+}
+
+impl Made for () {
+    fn object(&self, directory: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
+        hostfile::path_at(directory, name).map_err(errno)
+    }
+}
+
+impl Made for OwnedFd {
+    /// Not by its name: in a shared folder the host may have removed or replaced that already.
+    fn object(&self, _: BorrowedFd<'_>, _: &CStr) -> Result<OwnedFd> {
+        hostfile::reopen(self.as_fd(), libc::O_PATH).map_err(errno)
+    }
+}
+
 impl HostTree {
     /// Whether a name is a shared folder's, which can be neither moved nor removed.
     pub(super) fn is_covered(&self, directory: InodeId, name: &[u8]) -> bool {
@@ -113,7 +132,7 @@ impl HostTree {
     }
 
     /// Makes an object by `make`, which is given the upper directory.
-    fn make_with<T>(
+    fn make_with<T: Made>(
         &self,
         caller: &Caller,
         parent: InodeId,
@@ -159,7 +178,7 @@ impl HostTree {
         let made = make(fd.as_fd(), &name_c)?;
         let is_directory = |mode: u32| mode & libc::S_IFMT == libc::S_IFDIR;
         let finish = || -> Result<Arc<OwnedFd>> {
-            let object = Arc::new(hostfile::path_at(fd.as_fd(), &name_c).map_err(errno)?);
+            let object = Arc::new(made.object(fd.as_fd(), &name_c)?);
             self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
             Ok(object)
         };
