@@ -277,6 +277,12 @@ impl<'a> Request<'a> {
         let operation = decode(&mut header, &mut arguments, setxattr_extended);
         Some(Request { header, operation })
     }
+
+    /// [`Header::pid`] of the bytes of one read, without decoding the rest.
+    #[must_use]
+    pub fn caller(bytes: &[u8]) -> Option<u32> {
+        Cursor(bytes.get(32..)?).u32()
+    }
 }
 
 fn decode<'a>(

@@ -190,7 +190,7 @@ impl Desk {
     }
 
     /// Bytes and number of the request that is here.
-    fn request(&self) -> (&[u8], u64) {
+    pub(super) fn request(&self) -> (&[u8], u64) {
         let bytes = self.seat.request();
         let length = bytes.first_chunk().map_or(0, |length| u32::from_ne_bytes(*length));
         let unique = bytes.get(8..16).and_then(|unique| unique.try_into().ok());

@@ -6,6 +6,7 @@
 
 mod acls;
 mod attached;
+mod burst;
 mod convert;
 mod fifos;
 mod files;

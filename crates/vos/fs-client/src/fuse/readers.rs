@@ -5,15 +5,19 @@
 //! part, up to a bound, so that an operation that waits for another node's recall does not stop the
 //! write that this recall needs (see [`super::turns`]).
 
+use super::burst::GAP;
 use super::kernel::Kernel;
 use super::lasting::{Desk, Lasting, MAX_SEATS, MAX_WRITE};
 use super::releases::{Phase, Reader};
 use super::serve::{Answer, Served, Session};
-use super::turns::{Call, LEAST_READY, Turns};
+use super::turns::{Call, LEAST_READY, Next, Turns};
 use dvs_fs::messages::MAX_IO;
+use dvs_sys::descriptor::wait_readable;
+use dvs_sys::error::SysError;
 use dvs_sys::fuse::abi::{self, init};
 use dvs_sys::fuse::reply::{Body, Init};
 use dvs_sys::fuse::{Device, Operation, Request, device};
+use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -25,6 +29,8 @@ pub const MOUNT_WAIT: Duration = Duration::from_secs(30);
 const MOUNT_PAUSE: Duration = Duration::from_millis(1);
 /// A thread that nobody has called for so long ends.
 const REST: Duration = Duration::from_secs(2);
+/// Between two looks of the thread that stands by: a request that waits holds others up for twice as long at most.
+const LOOK: Duration = Duration::from_millis(1);
 /// Bytes of a reader's buffer: the largest write and its headers.
 const BUFFER: usize = MAX_IO + 4096;
 /// A reader's stack.
@@ -259,22 +265,48 @@ impl Readers {
 
     /// Waits until this thread is called. False: the mount is over, or nobody needs it.
     fn rest(&self) -> bool {
+        let is_over = || self.over.load(Ordering::Relaxed);
+        let calm = |turns: &mut Turns| !turns.is_called() && !is_over();
         let mut turns = self.turns();
-        turns.rest();
-        let calm = |turns: &mut Turns| !turns.is_called() && !self.over.load(Ordering::Relaxed);
+        let mut stands_by = turns.rest();
+        while stands_by {
+            turns = self.turn.wait_timeout_while(turns, LOOK, calm).unwrap().0;
+            stands_by = turns.look();
+        }
         self.turn.wait_timeout_while(turns, REST, calm).unwrap().0.get_up()
     }
 
-    /// The device has answered. `None`: the mount is over; else whether nobody reads it now.
-    fn taken(&self, read: &dvs_sys::error::Result<usize>) -> Option<bool> {
+    /// The device has answered, with the bytes of a request. `None`: the mount is over; else whether nobody reads it now.
+    fn taken(&self, read: Result<&[u8], &SysError>) -> Option<bool> {
+        let now = self.session.client.microseconds();
         let mut turns = self.turns();
         turns.take();
-        if read.as_ref().is_err_and(device::is_over) {
+        if read.is_err_and(device::is_over) {
             self.over.store(true, Ordering::Relaxed);
             self.turn.notify_all();
             return None;
         }
+        turns.burst.asked(read.ok().and_then(Request::caller).unwrap_or(0), now);
         Some(turns.lacks_one(true))
+    }
+
+    /// The thread is about to reply.
+    fn come_back(&self) -> Next {
+        let now = self.session.client.microseconds();
+        let mut turns = self.turns();
+        turns.burst.answered(now);
+        turns.come_back()
+    }
+
+    /// What the thread does after its reply. Whether it reads again.
+    fn go_on(&self, next: Next, device: &Device) -> bool {
+        if next == Next::Poll {
+            let end = Instant::now() + Duration::from_micros(GAP);
+            while wait_readable(device.as_fd(), Some(0)) == Ok(false) && Instant::now() < end {
+                std::thread::yield_now();
+            }
+        }
+        next != Next::Rest || self.rest()
     }
 
     /// Reads, does and answers until the mount is over or this thread is not needed.
@@ -291,11 +323,11 @@ impl Readers {
             reader.enter(Phase::Reading);
             let length = device.read(room);
             reader.enter(Phase::Holding);
-            let Some(last) = self.taken(&length) else { return };
+            let Some(last) = self.taken(length.as_ref().map(|_| buffer.as_slice())) else { return };
             let request = (&buffer, length.unwrap_or(0));
             let served = self.serve(device, &reader, request, last, &mut body);
             reader.enter(Phase::Other);
-            let reads = self.turns().come_back();
+            let next = self.come_back();
             // A reply fails when its caller was killed meanwhile, or with the mount: nobody waits then.
             let _ = match served {
                 None | Some((_, Ok(Answer::Nothing | Answer::Later))) => Ok(()),
@@ -303,7 +335,7 @@ impl Readers {
                 Some((unique, Ok(Answer::Data(data)))) => device.reply(unique, 0, &data),
                 Some((unique, Err(errno))) => device.reply(unique, errno, &[]),
             };
-            if !reads && !self.rest() {
+            if !self.go_on(next, device) {
                 return;
             }
         }
@@ -314,14 +346,14 @@ impl Readers {
         let mut body = Body::new();
         loop {
             let read = desk.read();
-            let Some(last) = self.taken(&read) else { break };
+            let Some(last) = self.taken(read.as_ref().map(|_| desk.request().0)) else { break };
             let before = |request: &Request<'_>| self.before(request, last);
             let served = read.ok().map(|_| desk.serve(&self.session, &mut body, before));
-            let reads = self.turns().come_back();
+            let next = self.come_back();
             if let Some(served) = served {
                 desk.finish(&self.session, served, &body);
             }
-            if !reads && !self.rest() {
+            if !self.go_on(next, desk.device()) {
                 break;
             }
         }

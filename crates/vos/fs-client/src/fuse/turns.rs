@@ -6,6 +6,11 @@
 //!
 //! The kernel gives each request to the thread that has waited longest. So only a few wait there, and the others
 //! rest: what few threads do in a row finds its memory in the caches.
+//!
+//! During a [burst](super::burst) none waits there, since the kernel would wake it: one polls, and one that rests
+//! *stands by*. That one looks at short intervals, and takes over if the other is held up by a request.
+
+use super::burst::Burst;
 
 /// Most threads that read the device.
 pub const MAX_READERS: usize = 64;
@@ -21,6 +26,17 @@ pub(super) enum Call {
     Start,
 }
 
+/// What a thread does after its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    /// It sleeps in `read`.
+    Read,
+    /// It polls for a moment before that.
+    Poll,
+    /// It [rests](Turns::rest).
+    Rest,
+}
+
 /// The readers of one mount, counted.
 #[derive(Debug)]
 pub(super) struct Turns {
@@ -33,11 +49,22 @@ pub(super) struct Turns {
     resting: usize,
     /// Calls that no resting thread has followed yet.
     calls: usize,
+    pub(super) burst: Burst,
+    /// One of those that rest stands by.
+    standing_by: bool,
 }
 
 impl Turns {
     pub(super) fn new(cores: usize) -> Turns {
-        Turns { cores: cores.max(LEAST_READY), threads: 0, ready: 0, resting: 0, calls: 0 }
+        Turns {
+            cores: cores.max(LEAST_READY),
+            threads: 0,
+            ready: 0,
+            resting: 0,
+            calls: 0,
+            burst: Burst::default(),
+            standing_by: false,
+        }
     }
 
     pub(super) fn threads(&self) -> usize {
@@ -62,7 +89,11 @@ impl Turns {
 
     /// Whether one more should read before a request is done that may wait, or that only takes its time.
     pub(super) fn lacks_one(&self, may_wait: bool) -> bool {
-        self.ready == 0 && (may_wait || self.threads - self.resting < self.cores)
+        self.ready == 0 && !self.polls() && (may_wait || self.threads - self.resting < self.cores)
+    }
+
+    fn polls(&self) -> bool {
+        self.burst.is_on() && self.standing_by
     }
 
     pub(super) fn not_started(&mut self) {
@@ -75,18 +106,37 @@ impl Turns {
         self.ready -= 1;
     }
 
-    /// A thread is about to reply. Whether it reads again; if not, it [rests](Turns::rest).
-    pub(super) fn come_back(&mut self) -> bool {
+    /// A thread is about to reply.
+    pub(super) fn come_back(&mut self) -> Next {
         // One beyond the cores, for the closings that nobody waits for: they come together with the next request.
-        let reads = self.ready <= self.cores;
-        self.ready += usize::from(reads);
-        reads
+        let others = if self.burst.is_on() { 0 } else { self.cores };
+        if self.ready > others {
+            return Next::Rest;
+        }
+        self.ready += 1;
+        if self.polls() { Next::Poll } else { Next::Read }
     }
 
-    /// A thread that has replied is to rest. It is called at once if nobody has been found to read meanwhile.
-    pub(super) fn rest(&mut self) {
+    /// A thread that has replied is to rest. It is called at once if nobody has been found to read meanwhile. True:
+    /// it stands by, and [looks](Turns::look) at intervals.
+    pub(super) fn rest(&mut self) -> bool {
         self.resting += 1;
-        if self.ready == 0 {
+        let stands_by = self.burst.is_on() && !self.standing_by;
+        self.standing_by |= stands_by;
+        self.call_if_none_reads();
+        stands_by
+    }
+
+    /// The thread that stands by looks. Whether it goes on; if not, it rests like the others.
+    pub(super) fn look(&mut self) -> bool {
+        self.burst.look();
+        self.standing_by = self.burst.is_on() && !self.is_called();
+        self.call_if_none_reads();
+        self.standing_by
+    }
+
+    fn call_if_none_reads(&mut self) {
+        if self.lacks_one(true) {
             self.call();
         }
     }
@@ -124,7 +174,7 @@ mod tests {
         for _ in 0..10 {
             turns.take();
             assert!(!turns.lacks_one(true));
-            assert!(turns.come_back());
+            assert_eq!(turns.come_back(), Next::Read);
         }
     }
 
@@ -139,7 +189,7 @@ mod tests {
         }
         turns.take();
         assert_eq!(turns.call(), None);
-        assert_eq!((0..MAX_READERS).filter(|_| turns.come_back()).count(), 3);
+        assert_eq!((0..MAX_READERS).filter(|_| turns.come_back() == Next::Read).count(), 3);
     }
 
     #[test]
@@ -166,6 +216,46 @@ mod tests {
         assert_eq!(turns.call(), Some(Call::Start));
         turns.not_started();
         assert_eq!((turns.threads(), turns.ready), (2, 2));
+    }
+
+    /// Of three threads one polls, and has taken a request.
+    fn in_a_burst() -> Turns {
+        let mut turns = with(2, 3);
+        turns.burst.convince();
+        for stands_by in [true, false] {
+            turns.take();
+            assert_eq!(turns.come_back(), Next::Rest);
+            assert_eq!(turns.rest(), stands_by);
+        }
+        turns.take();
+        assert_eq!(turns.come_back(), Next::Poll);
+        turns.take();
+        assert!(!turns.lacks_one(true));
+        turns
+    }
+
+    #[test]
+    fn who_stands_by_takes_over_from_a_reader_that_is_held_up() {
+        let mut turns = in_a_burst();
+        assert!(turns.look() && !turns.is_called());
+        assert!(!turns.look() && turns.get_up());
+        assert_eq!(turns.come_back(), Next::Read);
+    }
+
+    #[test]
+    fn a_second_caller_gets_a_second_reader_at_once() {
+        let mut turns = in_a_burst();
+        turns.burst.asked(8, 0);
+        assert!(turns.lacks_one(true));
+    }
+
+    #[test]
+    fn nobody_polls_without_one_who_stands_by() {
+        let mut turns = with(2, 1);
+        turns.burst.convince();
+        turns.take();
+        assert!(turns.lacks_one(true));
+        assert_eq!(turns.come_back(), Next::Read);
     }
 
     #[test]
