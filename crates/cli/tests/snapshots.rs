@@ -115,3 +115,34 @@ fn a_service_that_exists_does_without_its_snapshot() {
     cluster.good(&["rm", "db", "copy"]);
     cluster.end();
 }
+
+#[test]
+fn layers_are_seen_on_all_nodes_and_stay_below_a_snapshot() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    for (name, content) in [
+        ("low/usr/share/layered", "low "),
+        ("low/opt/only-low", "only "),
+        ("low/etc/passwd", "root:x:0:0::/of-the-layer:/bin/sh\n"),
+        ("high/usr/share/layered", "high "),
+        ("high/usr/bin/.wh.tac", ""),
+    ] {
+        let path = cluster.0.work().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
+    }
+    let layers = ["run", "--place=spread", "--layer=low", "--layer=high"];
+    let look = "cat /usr/share/layered /opt/only-low; ls /usr/bin | grep -c 'tac$'; echo $HOME";
+    let seen = cluster.good(&[&layers[..], &["sh", "-c", look]].concat());
+    assert_eq!(seen, "high only 0\n/of-the-layer\n");
+    let change = "printf 'changed ' >>/usr/share/layered";
+    cluster.good(&[&layers[..], &["-d", "--name=db", "sh", "-c", change]].concat());
+    cluster.good(&["wait", "db"]);
+    cluster.good(&["fs", "check", "db"]);
+    cluster.good(&["snapshot", "create", "db", "then"]);
+    let seen = cluster.good(&["run", "--image=snapshot:then", "sh", "-c", look]);
+    assert_eq!(seen, "high changed only 0\n/of-the-layer\n");
+    cluster.good(&["rm", "db"]);
+    cluster.good(&["snapshot", "rm", "then"]);
+    cluster.end();
+}

@@ -288,11 +288,30 @@ pub enum ImageOption {
         /// That image's directory; none: the host's root.
         over: Option<PathBuf>,
     },
+    /// One of these, with layers.
+    Layered {
+        /// The lowest directory; none: the host's root.
+        folder: Option<PathBuf>,
+        /// Those that are laid over it, upwards.
+        layers: Vec<PathBuf>,
+        /// The snapshot that is cloned over all of them.
+        snapshot: Option<String>,
+    },
 }
 
 impl ImageOption {
     /// What the name of a snapshot follows where an image is named.
     pub const SNAPSHOT: &str = "snapshot:";
+
+    /// The image of these parts, see [`ImageOption::Layered`].
+    #[must_use]
+    pub fn new(folder: Option<PathBuf>, layers: Vec<PathBuf>, snapshot: Option<String>) -> Self {
+        match snapshot {
+            _ if !layers.is_empty() => ImageOption::Layered { folder, layers, snapshot },
+            Some(name) => ImageOption::Snapshot { name, over: folder },
+            None => folder.map_or(ImageOption::Host, ImageOption::Directory),
+        }
+    }
 
     /// The directory that is shown read-only; none: the host's root.
     #[must_use]
@@ -300,18 +319,36 @@ impl ImageOption {
         match self {
             ImageOption::Host => None,
             ImageOption::Directory(path) => Some(path),
-            ImageOption::Snapshot { over, .. } => over.as_deref(),
+            ImageOption::Snapshot { over: folder, .. } | ImageOption::Layered { folder, .. } => {
+                folder.as_deref()
+            }
+        }
+    }
+
+    /// The directories that are laid over that, upwards.
+    #[must_use]
+    pub fn layers(&self) -> &[PathBuf] {
+        if let ImageOption::Layered { layers, .. } = self { layers } else { &[] }
+    }
+
+    /// The name of the snapshot that is cloned.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<&str> {
+        match self {
+            ImageOption::Snapshot { name, .. } => Some(name),
+            ImageOption::Layered { snapshot, .. } => snapshot.as_deref(),
+            ImageOption::Host | ImageOption::Directory(_) => None,
         }
     }
 }
 
 impl std::fmt::Display for ImageOption {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ImageOption::Host => out.write_str("host"),
-            ImageOption::Directory(path) => path.display().fmt(out),
-            ImageOption::Snapshot { name, .. } => write!(out, "{}{name}", Self::SNAPSHOT),
+        if let Some(name) = self.snapshot() {
+            return write!(out, "{}{name}", Self::SNAPSHOT);
         }
+        self.folder().unwrap_or(Path::new("host")).display().fmt(out)?;
+        self.layers().iter().try_for_each(|layer| write!(out, " + {}", layer.display()))
     }
 }
 

@@ -25,6 +25,9 @@ pub struct Snapshot {
     pub container: String,
     /// The folder of the image below it; none: the host's root.
     pub image: Option<PathBuf>,
+    /// The layers over that, upwards.
+    #[serde(default)]
+    pub layers: Vec<PathBuf>,
     /// When, seconds since 1970.
     pub created: u64,
     /// What its files take if they share no content; not known where they were not copied one by one.
@@ -38,8 +41,7 @@ fn folder(state: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 /// The tree of the snapshot that an image is, if it is one.
 pub(crate) fn folder_of(state: &Path, image: &ImageOption) -> Option<PathBuf> {
-    let ImageOption::Snapshot { name, .. } = image else { return None };
-    folder(state, name).ok().map(|folder| snapshot::tree_in(&folder))
+    folder(state, image.snapshot()?).ok().map(|folder| snapshot::tree_in(&folder))
 }
 
 /// The names of all, incomplete ones too.
@@ -142,6 +144,7 @@ fn complete(
     let description = Snapshot {
         container: container.to_owned(),
         image: image.folder().map(Path::to_owned),
+        layers: image.layers().to_vec(),
         created: u64::try_from(dvs_sys::clock::real() / 1_000_000_000).unwrap_or(0),
         bytes,
     };

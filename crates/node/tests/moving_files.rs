@@ -337,6 +337,7 @@ fn a_server_moves_over_folders_that_both_nodes_reach() {
     let (uid, gid) = dvs_sys::process::effective_ids();
     move_under_load(Some(TreeConfig {
         image: Image::Directory(image.path().into()),
+        layers: Vec::new(),
         upper: upper.path().into(),
         kept: false,
         shares: Vec::new(),

@@ -280,6 +280,7 @@ pub(crate) struct ProgramArguments {
   dvs run --isolated -- make install     all writes stay in the container and vanish with it
   dvs run -v /srv/data:/data:ro -- ls /data
   dvs run --image ./rootfs -it -- sh     another root than this machine's
+  dvs run --layer ./staged -- tool       this machine's root, with ./staged/usr/… in /usr/…
   seq 5 | dvs run -- wc -l               pipes and files are connected as they are
   dvs run -d --name web --restart always -- python3 -m http.server
 
@@ -312,6 +313,10 @@ pub(crate) struct RunArguments {
     /// Files to start from: `host`, a folder with a root file system, or `snapshot:NAME`.
     #[arg(long, value_name = "IMAGE", default_value = "host")]
     pub(crate) image: PathBuf,
+    /// Lay a folder over the image, read-only; a later one over an earlier one. It may have the whiteouts of an
+    /// unpacked OCI layer or of overlayfs.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) layer: Vec<PathBuf>,
     /// Where programs run [default: load].
     #[arg(long, value_enum)]
     pub(crate) place: Option<PlaceArgument>,
@@ -376,6 +381,7 @@ impl Default for RunArguments {
             program: ProgramArguments::default(),
             life: LifeArguments::default(),
             image: "host".into(),
+            layer: Vec::new(),
             place: None,
             network: Vec::new(),
             network_alias: Vec::new(),

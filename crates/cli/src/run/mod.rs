@@ -2,6 +2,7 @@
 
 pub(crate) mod detached;
 pub(crate) mod environment;
+mod image;
 pub(crate) mod ports;
 pub(crate) mod shares;
 
@@ -22,8 +23,8 @@ use dvs_node::cluster::Ephemeral;
 use dvs_node::folders::{Folders, reason};
 use dvs_node::names;
 use dvs_node::protocol::{
-    ContainerOptions, EXIT_DVS, Ended, EndedHow, ImageOption, NetworkOption, ProgramOptions,
-    Publish, Request, ShareOption, Statistics, Text,
+    ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, ProgramOptions, Publish, Request,
+    ShareOption, Statistics, Text,
 };
 use dvs_sys::process;
 use environment::Sources;
@@ -210,7 +211,7 @@ pub(crate) fn options(
     let options = ContainerOptions {
         name: arguments.name.clone(),
         nodes: arguments.nodes,
-        image: image(&arguments.image, &current)?,
+        image: image::image(&arguments.image, &arguments.layer, &current)?,
         hostname: arguments.hostname.clone(),
         network,
         network_needed: !arguments.network.is_empty() || !ports.is_empty(),
@@ -288,31 +289,6 @@ fn inside(path: &Path, current: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::new(format!("-w {}: write the path without '..'", path.display())));
     }
     Ok(current.join(path))
-}
-
-fn image(word: &Path, current: &Path) -> Result<ImageOption, Failure> {
-    if word == Path::new("host") {
-        return Ok(ImageOption::Host);
-    }
-    if let Some(name) = word.to_str().and_then(|word| word.strip_prefix(ImageOption::SNAPSHOT)) {
-        let over = dvs_node::snapshots::describe(&Folders::of_process().state, name)?.image;
-        return Ok(ImageOption::Snapshot { name: name.to_owned(), over });
-    }
-    let wrong = |what: &str| {
-        Failure::new(format!(
-            "--image {}: {what}; give 'host', snapshot:NAME or a folder with a root file system",
-            word.display()
-        ))
-    };
-    let real = current.join(word).canonicalize().map_err(|error| wrong(&reason(&error)))?;
-    if !real.is_dir() {
-        return Err(wrong("not a folder"));
-    }
-    std::fs::read_dir(&real).map_err(|error| wrong(&reason(&error)))?;
-    if real == Path::new("/") {
-        return Ok(ImageOption::Host);
-    }
-    Ok(ImageOption::Directory(real))
 }
 
 fn program(
@@ -456,18 +432,5 @@ mod tests {
         let text = readable(&statistics);
         assert!(text.starts_with("dvs: 1.500 s\n") && text.contains("n2: 7 programs"), "{text}");
         assert!(text.contains("3 stayed where they were: has children"));
-    }
-
-    #[test]
-    fn images_are_looked_at() {
-        let current = Path::new("/");
-        assert_eq!(image(Path::new("host"), current).unwrap(), ImageOption::Host);
-        assert_eq!(image(Path::new("/"), current).unwrap(), ImageOption::Host);
-        let folder = image(Path::new("usr"), current).unwrap();
-        assert_eq!(folder, ImageOption::Directory("/usr".into()));
-        for wrong in ["/no/such", "/etc/passwd"] {
-            let message = image(Path::new(wrong), current).unwrap_err().message;
-            assert!(message.starts_with(&format!("--image {wrong}: ")), "{message}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use super::lasting::Lasting;
 use super::links::Clients;
 use crate::folders::{Folders, private_folder, reason};
 use crate::protocol::{
-    ContainerOptions, Failure, ImageOption, NetworkOption, ShareMode, ShareOption, WindowSize,
+    ContainerOptions, Failure, NetworkOption, ShareMode, ShareOption, WindowSize,
 };
 use dvs_container::Prepared;
 use dvs_container::messages::Bind;
@@ -74,7 +74,7 @@ impl FileService {
         // Whether the tree is a clone. That has marks, as a kept one has, also if it ends with its container.
         let prepare = |upper: &Path, durable: bool| {
             private_folder(upper)?;
-            let ImageOption::Snapshot { name, .. } = &files.options.image else { return Ok(false) };
+            let Some(name) = files.options.image.snapshot() else { return Ok(false) };
             let (state, tree) = (Folders::of_process().state, files.config(upper.to_owned(), true));
             crate::snapshots::clone(&state, name, &tree, durable).map(|()| true)
         };
@@ -300,6 +300,7 @@ impl Files<'_> {
         let folders = Folders::of_process();
         TreeConfig {
             image: options.image.folder().map_or(Image::Host, |path| Image::Directory(path.into())),
+            layers: options.image.layers().to_vec(),
             upper,
             kept,
             shares: self.shares(),

@@ -25,8 +25,8 @@ use crate::host::{Host, lock};
 use crate::managing::{NewLimits, Usage};
 use crate::networks::NetworkChange;
 use crate::protocol::{
-    ContainerInfo, ContainerOptions, EndedHow, Failure, NetworkOption, NodeStatistics, ProcessInfo,
-    ProgramOptions, Statistics,
+    ContainerInfo, ContainerOptions, EndedHow, Failure, ImageOption, NetworkOption, NodeStatistics,
+    ProcessInfo, ProgramOptions, Statistics,
 };
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
@@ -98,7 +98,7 @@ pub(crate) struct Home {
     /// Other nodes whose part is there.
     others: Mutex<BTreeSet<u16>>,
     folder: Mutex<Option<OwnedFolder>>,
-    image_root: PathBuf,
+    image: ImageOption,
     info: Mutex<ContainerInfo>,
     options: Mutex<ContainerOptions>,
     /// The program whose end is the container's.
@@ -178,10 +178,10 @@ impl Home {
         let NewLimits { millicpus, memory, pids, .. } =
             super::limits::at_start(&options, kept.is_some());
         let node = host.node();
-        let image_root = options.image.folder().map_or_else(|| "/".into(), PathBuf::from);
+        let image = options.image.clone();
         let cloned = crate::snapshots::folder_of(&host.config().state, &options.image);
         let written: Vec<PathBuf> = kept.iter().cloned().chain(cloned).collect();
-        let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image_root);
+        let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image);
         // One that has removed its user while it ran must still be taken over.
         let identity = resolve(&written).or_else(|_| resolve(&[]))?;
         check_user(&identity)?;
@@ -322,7 +322,7 @@ impl Home {
             net_server,
             others: Mutex::new(others.iter().copied().collect()),
             folder: Mutex::new(Some(folder)),
-            image_root,
+            image,
             info: Mutex::new(info),
             options: Mutex::new(options),
             first: OnceLock::new(),
@@ -600,7 +600,7 @@ impl Home {
     ) -> Result<(Arc<Running>, Option<OwnedFd>), Failure> {
         let first = matches!(follower, Follower::First);
         let written = std::slice::from_ref(self.files.upper());
-        let identity = users::resolve(options.user.as_deref(), written, &self.image_root)?;
+        let identity = users::resolve(options.user.as_deref(), written, &self.image)?;
         let single = check_user(&identity)?;
         let base = if first { &[][..] } else { &self.defaults.environment };
         let mut spec = program::launch_spec(options, base, &identity, !single)?;

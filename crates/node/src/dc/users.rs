@@ -3,7 +3,7 @@
 //! The files may be hostile: they are read up to a bound, as regular files
 //! only, and nothing but numbers and a home's path is taken from them.
 
-use crate::protocol::Failure;
+use crate::protocol::{Failure, ImageOption};
 use dvs_sys::hostfile;
 use std::fs::File;
 use std::io::Read;
@@ -28,21 +28,24 @@ pub(crate) struct Identity {
     pub(crate) home: PathBuf,
 }
 
-/// Resolves `USER[:GROUP]`; nothing: root. The first of the `written` trees that has a file goes before the image.
+/// Resolves `USER[:GROUP]`; nothing: root. The first of the `written` trees that has a file goes before the
+/// image, whose highest layer goes before the others.
 ///
 /// # Errors
 /// When a name is not known.
 pub(crate) fn resolve(
     word: Option<&str>,
     written: &[PathBuf],
-    image: &Path,
+    image: &ImageOption,
 ) -> Result<Identity, Failure> {
     let [passwd, group] = [c"etc/passwd", c"etc/group"].map(|path| {
         // The links that a guest has made would lead into the host.
-        let changed = written.iter().find_map(|tree| {
-            hostfile::path_beneath(File::open(tree.join("root")).ok()?.as_fd(), path).ok()
-        });
+        let roots = written.iter().map(|tree| tree.join("root"));
+        let mut roots = roots.chain(image.layers().iter().rev().cloned());
+        let changed = roots
+            .find_map(|root| hostfile::path_beneath(File::open(root).ok()?.as_fd(), path).ok());
         let original = || {
+            let image = image.folder().unwrap_or(Path::new("/"));
             let whole = [image.as_os_str().as_encoded_bytes(), b"/", path.to_bytes()].concat();
             hostfile::open_path(&std::ffi::CString::new(whole).ok()?).ok()
         };
@@ -158,7 +161,7 @@ mod tests {
     fn a_guests_own_file_counts_and_its_links_do_not() {
         let tree = tempfile::tempdir().unwrap();
         let (etc, elsewhere) = (tree.path().join("root/etc"), tree.path().join("host"));
-        let found = || super::resolve(Some("added-one"), &[tree.path().into()], Path::new("/"));
+        let found = || super::resolve(Some("added-one"), &[tree.path().into()], &ImageOption::Host);
         std::fs::create_dir_all(&etc).unwrap();
         std::fs::write(etc.join("passwd"), "added-one:x:77:77::/:\n").unwrap();
         assert_eq!(found().unwrap().uid, 77);

@@ -27,6 +27,7 @@ fn nodes() -> (Arc<Real>, Node, Node) {
     let real = Real::host(&TreeConfig {
         kept: false,
         image: Image::Directory("/mnt/image".into()),
+        layers: Vec::new(),
         upper: "/mnt/upper".into(),
         shares: vec![Share { host: "/mnt/share".into(), path: "/share".into(), mode }],
         ids: IdMap::Identity,

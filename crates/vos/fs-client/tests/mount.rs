@@ -388,6 +388,27 @@ fn aborting_ends_every_thread_and_every_waiter() {
 }
 
 #[test]
+fn a_request_that_waits_in_a_burst_holds_nobody_up() {
+    /// Looks at a file of the mount, so that one request needs the answer to another.
+    struct Nested(std::sync::OnceLock<std::path::PathBuf>);
+    impl Hooks for Nested {
+        fn fifo_seen(&self, _: u32) {
+            assert!(self.0.get().is_none_or(|path| fs::write(path, "x").is_ok()));
+        }
+    }
+    in_child("a_request_that_waits_in_a_burst_holds_nobody_up", || {
+        let (stub, hooks) = (Stub::new(), Arc::new(Nested(std::sync::OnceLock::new())));
+        let node = mount_with(&stub, 1, Arc::clone(&hooks) as _);
+        node.shell("mkfifo f; mkdir d; touch d/other");
+        hooks.0.set(node.at("d/other")).unwrap();
+        for _ in 0..20 {
+            (0..500).for_each(|_| drop(fs::File::open(node.at("d")).unwrap()));
+            fs::metadata(node.at("f")).unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_bug_in_one_operation_takes_nothing_else_away() {
     struct Buggy;
     impl Hooks for Buggy {
@@ -422,6 +443,7 @@ fn foreign() {
         let config = dvs_fs::TreeConfig {
             kept: false,
             image: dvs_fs::Image::Directory("/mnt/image".into()),
+            layers: Vec::new(),
             upper: "/mnt/upper".into(),
             shares: vec![dvs_fs::Share {
                 host: "/mnt/share".into(),

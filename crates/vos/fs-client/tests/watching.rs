@@ -153,6 +153,7 @@ fn nodes() -> (Arc<Real>, Node, Node) {
     let real = Real::host(&dvs_fs::TreeConfig {
         kept: false,
         image: dvs_fs::Image::Directory("/mnt/image".into()),
+        layers: Vec::new(),
         upper: "/mnt/upper".into(),
         shares: Vec::new(),
         ids: dvs_fs::IdMap::Identity,

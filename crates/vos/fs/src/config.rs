@@ -2,11 +2,16 @@
 
 use std::path::PathBuf;
 
+/// Most layers over an image: with it, as many as Docker allows.
+pub const MAX_LAYERS: usize = 127;
+
 /// The tree of a DC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeConfig {
     /// The read-only part below everything.
     pub image: Image,
+    /// Read-only folders that are laid over it, the lowest first; [`MAX_LAYERS`] at most.
+    pub layers: Vec<PathBuf>,
     /// An existing, empty folder for the writable part, private to the daemon. Removing it is the
     /// caller's task.
     pub upper: PathBuf,
@@ -145,13 +150,16 @@ pub enum ConfigError {
     /// A folder of the configuration cannot be used.
     #[error("{what} {path}: {error}", path = path.display())]
     Folder {
-        /// What it was to be: "image", "shared folder", "state folder".
+        /// What it was to be: "image", "layer", "shared folder", "state folder".
         what: &'static str,
         /// Its path on the host.
         path: PathBuf,
         /// Why not.
         error: std::io::Error,
     },
+    /// There are too many layers.
+    #[error("{0} layers are more than {MAX_LAYERS}; join some of them")]
+    Layers(usize),
     /// A share's place in the DC cannot be made.
     #[error("cannot show {host} at {path} in the container: {error}", host = host.display(), path = path.display())]
     Place {

@@ -189,6 +189,7 @@ fn config(folder: &Path) -> TreeConfig {
     let (uid, gid) = dvs_sys::process::effective_ids();
     TreeConfig {
         image: Image::Directory(folder.join("image")),
+        layers: Vec::new(),
         upper: folder.join("upper"),
         kept: true,
         shares: Vec::new(),

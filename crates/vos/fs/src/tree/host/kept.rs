@@ -31,6 +31,9 @@ fn description(config: &TreeConfig) -> String {
         Image::Host => writeln!(text, "image of the host"),
         Image::Directory(path) => writeln!(text, "image {path:?}"),
     };
+    for layer in &config.layers {
+        let _ = writeln!(text, "layer {layer:?}");
+    }
     for share in config.shares.iter().filter(|share| share.mode == ShareMode::CopyOnWrite) {
         let _ = writeln!(text, "share {:?} {:?}", share.host, share.path);
     }

@@ -7,8 +7,8 @@ use super::places::Places;
 use super::recover::Recovered;
 use super::regions::Regions;
 use super::succession::Succession;
-use super::{HostTree, Layer, Region, Upper, write};
-use crate::config::{ConfigError, Image, Share, ShareMode, TreeConfig};
+use super::{HostTree, Layers, Region, Upper, write};
+use crate::config::{ConfigError, Image, MAX_LAYERS, Share, ShareMode, TreeConfig};
 use crate::messages::{Credentials, InodeId, ROOT, Time};
 use crate::tree::{Caller, Life, Make, Tree};
 use dvs_sys::error::SysError;
@@ -217,6 +217,11 @@ impl HostTree {
             hidden.insert(identity("hidden folder", path)?);
         }
         let image = Arc::new(folder("image", &image_path)?);
+        if config.layers.len() > MAX_LAYERS {
+            return Err(ConfigError::Layers(config.layers.len()));
+        }
+        let over: Result<_, _> = config.layers.iter().map(|path| folder("layer", path)).collect();
+        let lower = Some(Layers::new(image, config.image == Image::Host, over?));
         let work = hostfile::path_at(upper_folder.as_fd(), c"work")
             .map_err(|error| state(error.into()))?;
         let work = Arc::new(work);
@@ -250,8 +255,6 @@ impl HostTree {
         let nameless = succession.and_then(|succession| tree.set_succession(succession));
         let root = hostfile::path_at(upper_folder.as_fd(), c"root")
             .map_err(|error| state(error.into()))?;
-        let host_root = config.image == Image::Host;
-        let lower = Some(Layer { fd: image, host_root });
         let region = Region {
             lower,
             writable: true,
@@ -346,6 +349,7 @@ impl HostTree {
             let name = CString::new(path).unwrap_or_default();
             let is_there = match self.places.covered(path) {
                 Some(_) => self.places.at(path).is_some(),
+                None if image.is_stack() => matches!(self.below_at(0, path), Ok(Some(_))),
                 None => hostfile::status_at(image.fd.as_fd(), &name).is_ok(),
             };
             if !is_there {
@@ -387,7 +391,9 @@ impl HostTree {
         const LIMIT: u64 = 1 << 20;
         // `ldconfig` takes all in this folder for a library whose name begins with "ld" or "lib".
         const PLACE: &[u8] = b"usr/lib/.loader-cache";
-        let Some(image) = self.regions[0].lower.as_ref() else { return };
+        let Some(image) = self.regions[0].lower.as_ref().filter(|it| !it.is_stack()) else {
+            return;
+        };
         let content = hostfile::path_beneath(image.fd.as_fd(), c"etc/ld.so.cache")
             .and_then(|path| {
                 let status = hostfile::status(path.as_fd())?;
@@ -524,7 +530,7 @@ impl HostTree {
             }
         };
         let region = Region {
-            lower: lower.map(|fd| Layer { fd, host_root: false }),
+            lower: lower.map(|fd| Layers::new(fd, false, Vec::new())),
             writable,
             upper: whose,
             root: at,

@@ -2,7 +2,8 @@
 //!
 //! A tree is made of *regions*: the root, and one for each shared folder. A region has a read-only
 //! *lower* layer (the image, or a folder that is copied on write), or an *upper* one that takes changes
-//! (the DC's state folder, or a folder that is shared for writing), or both.
+//! (the DC's state folder, or a folder that is shared for writing), or both. An image can itself be a stack
+//! of folders, which `layers` makes look like one.
 //!
 //! How the two layers of a region meet (in memory while the server lives; in a kept upper layer also on
 //! the files themselves, see `marks`):
@@ -27,6 +28,7 @@ pub(crate) mod checksums;
 mod copyup;
 mod files;
 mod kept;
+mod layers;
 mod layout;
 pub mod listing;
 mod marks;
@@ -60,6 +62,7 @@ use crate::state::{PackedTree, StateError};
 use attributes::Override;
 use checksums::Checksums;
 use files::OpenFile;
+use layers::Layers;
 use nodes::{Key, Lower, Table};
 use regions::Regions;
 use resolve::Stripes;
@@ -69,14 +72,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 pub use succession::{KeepFiles, Succession};
 pub use twice::Bind;
-
-/// A read-only layer.
-#[derive(Debug)]
-struct Layer {
-    fd: Arc<OwnedFd>,
-    /// The host's own root: secrets are not shown.
-    host_root: bool,
-}
 
 /// What the upper layer of a region is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +85,7 @@ enum Upper {
 /// A part of the tree with its own layers.
 #[derive(Debug)]
 struct Region {
-    lower: Option<Layer>,
+    lower: Option<Layers>,
     /// Changes can be made.
     writable: bool,
     upper: Upper,

@@ -10,7 +10,7 @@ use super::nodes::{Key, Lower, Side};
 use super::resolve::{c_name, errno};
 use super::walk::{Child, MAX_DEPTH, children, open_quietly};
 use super::{HostTree, Override, places, write};
-use crate::tree::{Result, check_name};
+use crate::tree::Result;
 use dvs_sys::hostfile::{self, Status};
 use std::ffi::CString;
 use std::fmt;
@@ -229,36 +229,21 @@ impl HostTree {
         {
             return Ok(Some(place));
         }
-        let Some(layer) = &self.regions[region].lower else { return Ok(None) };
-        let device = hostfile::status(layer.fd.as_fd()).map_err(errno)?.device;
-        // Name by name, as a lookup would have gone.
-        let (mut directory, mut found) = (Arc::clone(&layer.fd), None::<(Key, bool)>);
-        for name in path.split(|byte| *byte == b'/') {
-            if found.is_some_and(|(_, empty)| empty) {
-                // The way to a shared folder led through a directory that shows nothing of the host.
-                return Ok(places::lower(path, true).filter(|_| region == places::REGION));
+        let found = match self.below_at(region, path) {
+            // What passes must not be taken for a directory that is gone.
+            Err(errno @ (libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EIO)) => {
+                return Err(errno);
             }
-            let opened = check_name(name)
-                .and_then(|()| hostfile::path_at(directory.as_fd(), &c_name(name)?).map_err(errno));
-            directory = match opened {
-                Ok(fd) => Arc::new(fd),
-                // What passes must not be taken for a directory that is gone.
-                Err(errno @ (libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EIO)) => {
-                    return Err(errno);
-                }
-                Err(_) => return Ok(None),
-            };
-            let status = hostfile::status(directory.as_fd()).map_err(errno)?;
-            if status.mode & libc::S_IFMT != libc::S_IFDIR {
-                return Ok(None);
-            }
-            let magic = || hostfile::file_system(directory.as_fd()).map_or(0, |it| it.magic);
-            let above = found.map_or(device, |(key, _)| key.device);
-            found =
-                self.shown(region, above, &status, magic).map(|empty| (Key::from(&status), empty));
+            found => found.ok().flatten(),
+        };
+        let Some(found) = found.filter(|it| it.status.mode & libc::S_IFMT == libc::S_IFDIR) else {
+            return Ok(None);
+        };
+        if found.lower.path.as_bytes() != path {
+            // The way to a shared folder led through a directory that shows nothing of the host.
+            return Ok(places::lower(path, true).filter(|_| region == places::REGION));
         }
-        let path = Arc::new(c_name(path)?);
-        Ok(found.map(|(key, empty)| Lower { path, key, empty }))
+        Ok(Some(found.lower))
     }
 }
 

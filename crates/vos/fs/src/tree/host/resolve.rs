@@ -98,12 +98,7 @@ impl HostTree {
                 if let Some(fd) = self.places.descriptor(&lower)? {
                     return Ok(fd);
                 }
-                let layer = self.regions[region].lower.as_ref().ok_or(libc::ESTALE)?;
-                let fd = if lower.path.as_bytes() == b"." {
-                    Arc::clone(&layer.fd)
-                } else {
-                    Arc::new(hostfile::path_beneath(layer.fd.as_fd(), &lower.path).map_err(errno)?)
-                };
+                let fd = self.regions[region].lower.as_ref().ok_or(libc::ESTALE)?.open(&lower)?;
                 (region, fd, lower.key)
             }
             Side::Upper => {

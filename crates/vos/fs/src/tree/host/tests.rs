@@ -6,6 +6,7 @@ mod ahead;
 mod checksums;
 mod keeping;
 mod lasting;
+mod layers;
 mod model;
 mod moving;
 mod news;
@@ -89,6 +90,7 @@ pub(crate) fn configuration(
     let hostname = "box".into();
     TreeConfig {
         image,
+        layers: Vec::new(),
         upper,
         kept: false,
         shares,

@@ -1,5 +1,6 @@
 //! Which names a directory shows, and what they mean.
 
+use super::layers::Visible;
 use super::listing::{Listed, MAX_LISTING};
 use super::nodes::{Key, Lower, New, Record, Side};
 use super::resolve::{c_name, errno};
@@ -8,32 +9,10 @@ use crate::messages::InodeId;
 use crate::tree::{Life, Looked, Result, check_name};
 use dvs_sys::hostfile::{self, Status};
 use std::collections::HashSet;
-use std::ffi::{CStr, CString};
+use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// File systems whose content is the host's business alone, or which could hang the server; shown as
-/// empty directories. Numbers of `linux/magic.h`.
-const NOT_SHOWN: [u64; 17] = [
-    0x9fa0,      // proc
-    0x6265_6572, // sysfs
-    0x1cd1,      // devpts
-    0x0027_e0eb, // cgroup
-    0x6367_7270, // cgroup2
-    0x6462_6720, // debugfs
-    0x7472_6163, // tracefs
-    0x7363_6673, // securityfs
-    0xcafe_4a11, // bpf
-    0x1980_0202, // mqueue
-    0x6165_676c, // pstore
-    0x6265_6570, // configfs
-    0xde5e_81e4, // efivarfs
-    0x4249_4e4d, // binfmt_misc
-    0x6e73_6673, // nsfs
-    0x0187,      // autofs
-    0x6573_5546, // fuse
-];
 
 /// A known object that stays known while this is held.
 pub(super) struct Held<'a> {
@@ -63,13 +42,6 @@ impl Drop for Held<'_> {
             self.tree.give_back(self.record.number, 1);
         }
     }
-}
-
-/// A file that a name means in a lower layer.
-pub(super) struct Visible {
-    pub(super) lower: Lower,
-    pub(super) fd: Arc<OwnedFd>,
-    pub(super) status: Status,
 }
 
 impl HostTree {
@@ -219,42 +191,7 @@ impl HostTree {
             return Ok(None);
         }
         let parent = self.descriptor_of(directory.number, Side::Lower)?;
-        let fd = match hostfile::path_at(parent.as_fd(), &c_name(name)?) {
-            Ok(fd) => fd,
-            // A folder that the daemon may not search shows nothing.
-            Err(error) if matches!(error.errno, libc::ENOENT | libc::EACCES) => return Ok(None),
-            Err(error) => return Err(error.errno),
-        };
-        let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let Some(empty) = self.shown(directory.region, lower.key.device, &status, || {
-            hostfile::file_system(fd.as_fd()).map_or(0, |file_system| file_system.magic)
-        }) else {
-            return Ok(None);
-        };
-        let path = join(&lower.path, name)?;
-        let lower = Lower { path: Arc::new(path), key: Key::from(&status), empty };
-        Ok(Some(Visible { lower, fd: Arc::new(fd), status }))
-    }
-
-    /// Whether a file of a lower layer is shown (`None`: not at all; `Some(true)`: as an empty directory).
-    /// Of the host's root only what everybody on the host may read is shown.
-    pub(super) fn shown(
-        &self,
-        region: usize,
-        parent_device: u64,
-        status: &Status,
-        magic: impl FnOnce() -> u64,
-    ) -> Option<bool> {
-        let is_directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
-        let host_root = self.regions[region].lower.as_ref().is_some_and(|layer| layer.host_root);
-        if is_directory {
-            let closed = host_root && status.mode & 0o005 != 0o005;
-            let foreign = status.device != parent_device && NOT_SHOWN.contains(&magic());
-            return Some(closed || foreign || self.hidden.contains(&(status.device, status.inode)));
-        }
-        let secret =
-            status.mode & libc::S_IFMT == libc::S_IFREG && status.mode & libc::S_IROTH == 0;
-        (!(host_root && secret)).then_some(false)
+        self.below(directory.region, (lower, parent.as_fd()), name)
     }
 
     /// Whether a file of a kept upper layer is none to be seen.
@@ -320,19 +257,11 @@ impl HostTree {
         if let Some(lower) = directory.lower.as_ref().filter(|lower| !lower.empty) {
             let fd = self.descriptor_of(directory.number, Side::Lower)?;
             let masked = masked_by(lower).unwrap_or_default();
-            for entry in self.raw_entries(fd.as_fd())? {
-                if seen.contains(&entry.name) || masked.contains(&entry.name) {
-                    continue;
+            for (name, status) in self.all_below(region, (lower, fd.as_fd()))? {
+                if !seen.contains(&name) && !masked.contains(&name) {
+                    let number = self.table().number(region, Key::from(&status));
+                    listed.push((name, number, status.mode & libc::S_IFMT));
                 }
-                let Ok(status) = hostfile::status_at(fd.as_fd(), &c_name(&entry.name)?) else {
-                    continue;
-                };
-                // An empty directory is listed like another one.
-                if self.shown(region, status.device, &status, || 0).is_none() {
-                    continue;
-                }
-                let number = self.table().number(region, Key::from(&status));
-                listed.push((entry.name, number, status.mode & libc::S_IFMT));
             }
         }
         // A covered name shows the root of what covers it.
@@ -392,13 +321,4 @@ impl HostTree {
         }
         Ok(false)
     }
-}
-
-fn join(directory: &CStr, name: &[u8]) -> Result<CString> {
-    let directory = directory.to_bytes();
-    let path = if directory == b"." { name.to_vec() } else { [directory, b"/", name].concat() };
-    if path.len() >= libc::PATH_MAX as usize {
-        return Err(libc::ENAMETOOLONG);
-    }
-    c_name(&path)
 }
