@@ -635,13 +635,24 @@ fn suspending_the_command_stops_programs_on_all_nodes() {
 #[test]
 fn a_file_is_made_although_the_host_removes_it_at_once() {
     needs_containers!();
+    make_while_the_host_removes("i=0; while [ $((i += 1)) -le 1000 ]; do true >$i; done");
+}
+
+#[test]
+fn a_folder_is_made_although_the_host_removes_it_at_once() {
+    needs_containers!();
+    make_while_the_host_removes("mkdir $(seq 1000)");
+}
+
+/// The script makes the names 1 to 1000.
+fn make_while_the_host_removes(script: &str) {
     let world = World::new();
-    let script = "i=0; while [ $((i += 1)) -le 1000 ]; do true >$i; done";
     let mut command = world.dvs(&["run", "--", "sh", "-c", script]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let (mut next, end) = (1, std::time::Instant::now() + world::LIMIT);
     while next <= 1000 && child.try_wait().unwrap().is_none() && std::time::Instant::now() < end {
-        next += u32::from(fs::remove_file(world.work().join(next.to_string())).is_ok());
+        let path = world.work().join(next.to_string());
+        next += u32::from(fs::remove_dir(&path).or_else(|_| fs::remove_file(&path)).is_ok());
     }
     wait(child).good();
     world.nothing_left();

@@ -192,6 +192,19 @@ pub fn reopen(fd: BorrowedFd<'_>, flags: i32) -> Result<OwnedFd> {
     Ok(own(check("open", i64::from(fd))?))
 }
 
+/// Names the object of an open file (`O_PATH`), whatever has become of its name.
+///
+/// # Errors
+/// As `open(2)`.
+pub fn path_of(fd: BorrowedFd<'_>) -> Result<OwnedFd> {
+    // Without OPEN_TREE_CLONE this needs no privilege, and is quicker than the way through `/proc`.
+    let flags = libc::AT_EMPTY_PATH | libc::O_CLOEXEC;
+    // SAFETY: the empty name is NUL-terminated.
+    let named = unsafe { libc::syscall(libc::SYS_open_tree, fd.as_raw_fd(), c"".as_ptr(), flags) };
+    // The filter of a container around us may refuse it.
+    check("open_tree", named).map(own).or_else(|_| reopen(fd, libc::O_PATH))
+}
+
 /// Makes and opens a regular file that must not exist.
 ///
 /// # Errors

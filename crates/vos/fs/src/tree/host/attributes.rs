@@ -54,7 +54,7 @@ impl HostTree {
 
     /// The object as the DC sees it.
     pub(super) fn found(&self, record: &Record) -> Result<Found> {
-        let fd = self.descriptor(record)?;
+        let fd = self.quickest(record)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
         Ok(self.found_with(record, fd.as_fd(), &status))
     }
@@ -257,7 +257,7 @@ impl HostTree {
             return Err(libc::EOPNOTSUPP);
         }
         let record = self.copy_up(inode, limit)?;
-        let fd = self.descriptor_of(record.number, Side::Upper)?;
+        let fd = self.quickest(&record)?;
         let fd = fd.as_fd();
         if let Some(size) = changes.size {
             let _change = self.change_content(inode)?;

@@ -191,7 +191,15 @@ impl HostTree {
 
     fn add_file(&self, file: OpenFile) -> FileToken {
         let token = self.next_file.fetch_add(1, Relaxed) + 1;
-        self.table().count_open(file.inode.number, true);
+        let mut table = self.table();
+        table.count_open(file.inode.number, true);
+        if let Content::File(content) = &file.content
+            && let Some((fd, Side::Upper)) = &*lock(content)
+            && let Ok(record) = table.get_mut(file.inode.number)
+        {
+            record.opened = Arc::downgrade(fd);
+        }
+        drop(table);
         write(&self.files).insert(token, Arc::new(file));
         FileToken(token)
     }

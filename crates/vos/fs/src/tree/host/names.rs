@@ -23,6 +23,11 @@ const MAX_TRIES: usize = 64;
 trait Made {
     /// Names the object (`O_PATH`).
     fn object(&self, directory: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd>;
+
+    /// The object, if it is open.
+    fn open(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
 }
 
 impl Made for () {
@@ -34,7 +39,11 @@ impl Made for () {
 impl Made for OwnedFd {
     /// Not by its name: in a shared folder the host may have removed or replaced that already.
     fn object(&self, _: BorrowedFd<'_>, _: &CStr) -> Result<OwnedFd> {
-        hostfile::reopen(self.as_fd(), libc::O_PATH).map_err(errno)
+        hostfile::path_of(self.as_fd()).map_err(errno)
+    }
+
+    fn open(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.as_fd())
     }
 }
 
@@ -138,7 +147,7 @@ impl HostTree {
         parent: InodeId,
         name: &[u8],
         mode: u32,
-        make: impl FnOnce(BorrowedFd<'_>, &CStr) -> Result<T>,
+        make: impl Fn(BorrowedFd<'_>, &CStr) -> Result<T>,
     ) -> Result<(Found, T)> {
         let known = self.directory(parent)?;
         check_name(name)?;
@@ -150,6 +159,7 @@ impl HostTree {
             self.absent(parent, name)?;
         }
         let directory = self.copy_up(parent, None)?;
+        self.expect_changes(&directory);
         let _names = self.directory_locks.lock(directory.number);
         // Where the upper directory is all there is, making says by itself that a name exists. But then
         // nobody could tell afterwards whether what is there was made just now.
@@ -164,22 +174,22 @@ impl HostTree {
         let name_c = c_name(name)?;
         self.begin(Begun::Make);
         if self.keeps_marks(directory.region) {
-            let own = self.temporary_name();
-            let made = make(self.work.as_fd(), &own)?;
-            let work = self.work.as_fd();
-            let mut new = Temporary { work, name: own, directory: false, moved: false };
-            let object = Arc::new(hostfile::path_at(work, &new.name).map_err(errno)?);
-            let status = hostfile::status(object.as_fd()).map_err(errno)?;
-            new.directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
-            self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
+            let (mut new, made, object) = self.make_aside(&make)?;
+            let fd_of_new = made.open().unwrap_or(object.as_fd());
+            self.set_new_attributes(&directory, fd_of_new, caller, mode, &parent_attributes)?;
             self.place_new(&mut new, fd.as_fd(), &name_c)?;
-            return self.learn_made(caller, (&directory, name), object).map(|found| (found, made));
+            return self.learn_made(caller, (&directory, name), object, made);
         }
         let made = make(fd.as_fd(), &name_c)?;
         let is_directory = |mode: u32| mode & libc::S_IFMT == libc::S_IFDIR;
-        let finish = || -> Result<Arc<OwnedFd>> {
-            let object = Arc::new(made.object(fd.as_fd(), &name_c)?);
-            self.set_new_attributes(&directory, object.as_fd(), caller, mode, &parent_attributes)?;
+        let finish = || -> Result<OwnedFd> {
+            let object = match made.object(fd.as_fd(), &name_c) {
+                // The host has removed it at once. It was made all the same, so the answer is one like it without a name.
+                Err(libc::ENOENT) => self.make_aside(&make)?.2,
+                object => object?,
+            };
+            let fd_of_new = made.open().unwrap_or(object.as_fd());
+            self.set_new_attributes(&directory, fd_of_new, caller, mode, &parent_attributes)?;
             Ok(object)
         };
         let object = finish().inspect_err(|_| {
@@ -187,16 +197,32 @@ impl HostTree {
             let made_directory = made.is_ok_and(|status| is_directory(status.mode));
             let _ = hostfile::unlink_at(fd.as_fd(), &name_c, made_directory);
         })?;
-        self.learn_made(caller, (&directory, name), object).map(|found| (found, made))
+        self.learn_made(caller, (&directory, name), object, made)
+    }
+
+    /// Makes an object in the work folder: its name there, what `make` answers, and the object as `O_PATH`.
+    fn make_aside<T: Made>(
+        &self,
+        make: impl Fn(BorrowedFd<'_>, &CStr) -> Result<T>,
+    ) -> Result<(Temporary<'_>, T, OwnedFd)> {
+        let (work, name) = (self.work.as_fd(), self.temporary_name());
+        let made = make(work, &name)?;
+        let mut new = Temporary { work, name, directory: false, moved: false };
+        let object = made.object(work, &new.name)?;
+        let status = hostfile::status(object.as_fd()).map_err(errno)?;
+        new.directory = status.mode & libc::S_IFMT == libc::S_IFDIR;
+        Ok((new, made, object))
     }
 
     /// Enters an object that was made in a directory; answers it with a reference.
-    fn learn_made(
+    fn learn_made<T: Made>(
         &self,
         caller: &Caller,
         (directory, name): (&Record, &[u8]),
-        object: Arc<OwnedFd>,
-    ) -> Result<Found> {
+        object: OwnedFd,
+        made: T,
+    ) -> Result<(Found, T)> {
+        let object = Arc::new(object);
         let status = hostfile::status(object.as_fd()).map_err(errno)?;
         let new = New {
             region: directory.region,
@@ -213,7 +239,8 @@ impl HostTree {
         record.references += 1;
         let record = record.clone();
         drop(table);
-        Ok(self.found_with(&record, object.as_fd(), &status))
+        let found = self.found_with(&record, made.open().unwrap_or(object.as_fd()), &status);
+        Ok((found, made))
     }
 
     pub(super) fn link_object(
@@ -304,6 +331,7 @@ impl HostTree {
         self.link_other_names(&peeked)?;
         let victim_number = peeked.number;
         let directory = self.copy_up(parent, None)?;
+        self.expect_changes(&directory);
         // The victim's too, so that nothing is made in a directory while it goes.
         let _names =
             self.directory_locks.lock_all([directory.number, victim_number, victim_number]);

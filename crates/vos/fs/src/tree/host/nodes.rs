@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Most cached descriptors, while there is no [`Shortage`]; the least recently used are closed.
 pub(super) const MAX_CACHED: usize = 2048;
@@ -98,6 +98,9 @@ pub(super) struct Record {
     pub(super) upper_fd: Option<Arc<OwnedFd>>,
     #[serde(skip)]
     pub(super) lower_fd: Option<Arc<OwnedFd>>,
+    /// The upper file as somebody has it open, see [`super::HostTree::quickest`].
+    #[serde(skip)]
+    pub(super) opened: Weak<OwnedFd>,
     /// The descriptors stay: the root of a region, or something without a name or about to be renamed.
     pub(super) pinned: u32,
     /// Root of a region, or covered by one: never forgotten.
@@ -315,6 +318,7 @@ impl Table {
             lower: None,
             upper_fd: None,
             lower_fd: None,
+            opened: Weak::new(),
             pinned: 0,
             permanent: false,
             gone: false,
@@ -515,6 +519,7 @@ impl Table {
         let changed = record.upper != Some(key);
         record.upper = Some(key);
         if changed {
+            record.opened = Weak::new();
             self.note(number);
         }
         self.by_key.insert((region, key), number);

@@ -3,7 +3,7 @@
 use super::HostTree;
 use super::nodes::{Key, Record, Side};
 use crate::messages::InodeId;
-use crate::tree::Result;
+use crate::tree::{Life, Result};
 use dvs_sys::hostfile;
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -66,6 +66,31 @@ impl HostTree {
     /// An `O_PATH` descriptor of the file that counts.
     pub(super) fn descriptor(&self, record: &Record) -> Result<Arc<OwnedFd>> {
         self.descriptor_of(record.number, record.side())
+    }
+
+    /// A descriptor of the file that counts, for a moment: an open one if there is any, since with `O_PATH` its lists
+    /// and its mode are reached only through `/proc`, which takes ten times as long. It must not be kept: it may be
+    /// open for writing.
+    pub(super) fn quickest(&self, record: &Record) -> Result<Arc<OwnedFd>> {
+        record.opened.upgrade().map_or_else(|| self.descriptor(record), Ok)
+    }
+
+    /// Names of a directory are about to change. In a folder of the host its lists are looked at with every change,
+    /// so it is kept open instead of named, if it may be read.
+    pub(super) fn expect_changes(&self, directory: &Record) {
+        if self.regions[directory.region].upper_life != Life::Shared
+            || directory.opened.strong_count() > 0
+        {
+            return;
+        }
+        let Ok(named) = self.descriptor_of(directory.number, Side::Upper) else { return };
+        let flags = libc::O_RDONLY | libc::O_DIRECTORY;
+        let Ok(open) = hostfile::reopen(named.as_fd(), flags).map(Arc::new) else { return };
+        let mut table = self.table();
+        if let Ok(known) = table.get_mut(directory.number) {
+            known.opened = Arc::downgrade(&open);
+            table.cache(directory.number, Side::Upper, open);
+        }
     }
 
     /// An `O_PATH` descriptor of one of an object's files.

@@ -52,6 +52,17 @@ pub(super) fn version(status: &Status) -> Version {
     Version { size: status.size, modified: time(status.modified), changed: time(status.changed) }
 }
 
+/// Makes one of two changes of a file in a row, so that it is looked at once. Not of removals, which are counted.
+fn join(next: &mut Change, first: &mut Change) -> bool {
+    const JOINED: u32 = libc::IN_CREATE | CHANGED_CONTENT | libc::IN_ATTRIB;
+    let joins = (first.mask | next.mask) & !JOINED == 0
+        && (first.watch, &first.name) == (next.watch, &next.name);
+    if joins {
+        first.mask |= next.mask;
+    }
+    joins
+}
+
 #[derive(Debug, Default)]
 struct State {
     /// Directories by their numbers.
@@ -234,7 +245,7 @@ impl HostTree {
         let mut outside = Outside::default();
         let mut touched = BTreeSet::new();
         loop {
-            let changes = kernel.inotify.read().ok()?;
+            let mut changes = kernel.inotify.read().ok()?;
             if changes.is_empty() {
                 self.take_news(&mut outside, &mut touched);
                 // After all events, so that this is at least as new as the last of them.
@@ -248,6 +259,7 @@ impl HostTree {
                 outside.stale.dedup();
                 return Some(outside);
             }
+            changes.dedup_by(join);
             for change in changes {
                 if change.mask & libc::IN_Q_OVERFLOW != 0 {
                     let all = self.table().shown_of(|region| self.can_be_watched(region));
@@ -302,7 +314,8 @@ impl HostTree {
             if change.mask & CHANGED_CONTENT != 0 {
                 outside.written.retain(|(other, _)| other != inode);
                 outside.written.push((*inode, version(&status)));
-            } else if !renamed {
+            }
+            if change.mask & libc::IN_ATTRIB != 0 {
                 touched.insert(*inode);
             }
             // A name that means what it is known to mean was made here.
