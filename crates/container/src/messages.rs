@@ -139,6 +139,8 @@ pub struct Finish {
     pub first_pid: Option<u32>,
     /// `/usr` is the second FUSE file system, which is served, too.
     pub own_usr: bool,
+    /// `/dev/shm` is that of a FUSE root, which other nodes see; else it is in memory.
+    pub shares_memory: bool,
     /// Made in this order.
     pub binds: Vec<Bind>,
 }

@@ -40,6 +40,7 @@ pub struct Prepared {
     /// That of what may become its `/usr`.
     usr: Option<OwnedFd>,
     own_usr: bool,
+    shares_memory: bool,
     binds: Vec<Bind>,
     init: u32,
     launcher_pid: u32,
@@ -85,6 +86,7 @@ impl Prepared {
             fuse: descriptors.next(),
             usr: descriptors.next(),
             own_usr: false,
+            shares_memory: true,
             binds: Vec::new(),
             init,
             launcher_pid,
@@ -156,6 +158,11 @@ impl Prepared {
         self.own_usr = false;
     }
 
+    /// No other node is to see its `/dev/shm`: that is in memory then, and not the root's.
+    pub fn keep_memory(&mut self) {
+        self.shares_memory = false;
+    }
+
     /// Has these mounts made in its root when it is finished.
     pub fn bind(&mut self, binds: Vec<Bind>) {
         self.binds = binds;
@@ -198,6 +205,7 @@ impl Prepared {
             clocks: wanted.clocks,
             first_pid: wanted.first_pid,
             own_usr: self.own_usr,
+            shares_memory: self.shares_memory,
             binds: std::mem::take(&mut self.binds),
         };
         let finished =

@@ -48,7 +48,11 @@ impl Unfinished {
         }
         namespace::set_host_name(wanted.hostname.as_bytes()).step("set the host name")?;
         let own_usr = (wanted.own_usr, has_own_usr);
-        warnings.extend(root::assemble(self.from_tree, own_usr, &wanted.binds)?);
+        warnings.extend(root::assemble(
+            self.from_tree && wanted.shares_memory,
+            own_usr,
+            &wanted.binds,
+        )?);
         if let Some(first) = wanted.first_pid.filter(|_| wanted.first_pid != self.aimed) {
             inside::aim_pids(alone, self.base.calls, &self.last_pid, Some(first))
                 .map_err(|errno| BuildError::new("choose the first pid", errno))?;

@@ -659,6 +659,9 @@ fn sandbox(
         let store = prepared.store().map_err(|error| failed("its keeper", &error))?;
         lasting.begin(store, lock.as_fd());
     }
+    if alone {
+        prepared.keep_memory();
+    }
     prepared.bind(description.binds.clone());
     let events = Arc::clone(events);
     let finished = prepared.finish(
