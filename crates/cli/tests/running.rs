@@ -557,6 +557,29 @@ fn programs_are_kept_together_as_long_as_they_share_something() {
 }
 
 #[test]
+fn the_memory_of_postgresql_gathers_only_its_like() {
+    needs_containers!();
+    let world = World::new();
+    let script = r#"
+        cp $(command -v perl) postgres
+        ./postgres -e 'shmget 77, 56, 01600; open F, ">/dev/shm/PostgreSQL.1"'
+        for i in 1 2 3 4 5 6; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l
+        for i in 1 2 3 4 5 6; do ./postgres -e 'print defined(shmget 77, 56, 0)'; done"#;
+    let ran = world.run(&["--nodes", "3", "--place", "spread", "--", "bash", "-c", script]);
+    assert_eq!(ran.good(), "2\n111111");
+    world.nothing_left();
+}
+
+#[test]
+fn shared_memory_of_one_node_is_memory() {
+    needs_containers!();
+    let world = World::new();
+    let script = "stat -f -c %T /dev/shm; stat -c %a /dev/shm";
+    assert_eq!(world.run(&["--nodes=1", "sh", "-c", script]).good(), "tmpfs\n1777\n");
+    world.nothing_left();
+}
+
+#[test]
 fn a_file_of_the_caller_is_handed_on_from_node_to_node() {
     needs_containers!();
     let world = World::new();

@@ -331,9 +331,9 @@ impl Hooks for TreeHooks {
         });
     }
 
-    fn shared_memory_seen(&self, _pid: u32, _writable: bool) {
+    fn shared_memory_seen(&self, pid: u32, _writable: bool) {
         if let Some(personality) = self.personality() {
-            personality.shares_memory();
+            personality.shares_memory(pid);
         }
     }
 }

@@ -7,14 +7,23 @@
 //!
 //! Shared memory, semaphores and queues can be listed, so their node sees when the last one is gone, and programs
 //! spread again. What was begun by a socket lasts as long as its node.
+//!
+//! PostgreSQL's memory is for its own forks, and for a second server to see that a first one has not gone. So it gathers
+//! only programs of its name, and its clients run everywhere.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most things that are remembered; beyond that programs are kept together, but not ended.
 pub const MAX_THINGS: usize = 65_536;
 /// Longest name of a thing.
 pub const MAX_NAME: usize = 256;
+
+/// Whether a program of this name shares its memory with those of its name alone.
+#[must_use]
+pub fn keeps_to_itself(name: &[u8]) -> bool {
+    matches!(name, b"postgres" | b"postmaster")
+}
 
 /// Something that programs share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,6 +46,8 @@ pub enum Thing {
     Messages(i32),
     /// A POSIX message queue.
     Queue(Vec<u8>),
+    /// [`Thing::Memory`] of a program that [keeps to itself](keeps_to_itself).
+    OwnMemory(i32),
 }
 
 impl Thing {
@@ -59,7 +70,9 @@ impl std::fmt::Display for Thing {
             Thing::Tcp(port) => write!(formatter, "TCP port {port} of localhost"),
             Thing::Udp(port) => write!(formatter, "UDP port {port} of localhost"),
             Thing::Unix(name) => write!(formatter, "the unix socket {}", text(name)),
-            Thing::Memory(key) => write!(formatter, "the shared memory with key {key:#x}"),
+            Thing::Memory(key) | Thing::OwnMemory(key) => {
+                write!(formatter, "the shared memory with key {key:#x}")
+            }
             Thing::Semaphores(key) => write!(formatter, "the semaphores with key {key:#x}"),
             Thing::Messages(key) => write!(formatter, "the message queue with key {key:#x}"),
             Thing::Queue(name) => write!(formatter, "the message queue {}", text(name)),
@@ -83,19 +96,25 @@ pub struct Sharing {
     /// The nodes on which something is shared, and whether all of it can end.
     nodes: BTreeMap<u16, bool>,
     things: BTreeMap<Thing, u16>,
+    /// The nodes that have a [`Thing::OwnMemory`].
+    own: BTreeSet<u16>,
 }
 
 impl Sharing {
     /// Nothing is shared.
     #[must_use]
     pub fn new(here: u16) -> Self {
-        Sharing { here, nodes: BTreeMap::new(), things: BTreeMap::new() }
+        Sharing { here, nodes: BTreeMap::new(), things: BTreeMap::new(), own: BTreeSet::new() }
     }
 
     /// A program of a node begins to share something; true if that is new.
     pub fn begins(&mut self, node: u16, thing: Thing) -> bool {
-        let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
-        let changed = self.nodes.insert(node, can_end) != Some(can_end);
+        let (changed, thing) = if let Thing::OwnMemory(key) = thing {
+            (self.own.insert(node), Thing::Memory(key))
+        } else {
+            let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
+            (self.nodes.insert(node, can_end) != Some(can_end), thing)
+        };
         if matches!(thing, Thing::Unnamed | Thing::Socket) || self.things.contains_key(&thing) {
             return changed;
         }
@@ -126,16 +145,24 @@ impl Sharing {
         self.nodes.keys().next().copied()
     }
 
+    /// The node for programs that [keep to themselves](keeps_to_itself), if one of them has memory.
+    #[must_use]
+    pub fn among_themselves(&self) -> Option<u16> {
+        self.own.first().copied()
+    }
+
     /// A node has nothing any more of all that can end.
     pub fn ends(&mut self, node: u16) {
         self.things.retain(|thing, owner| *owner != node || !thing.can_end());
         self.nodes.retain(|other, can_end| *other != node || !*can_end);
+        self.own.remove(&node);
     }
 
     /// A node is lost, with all that was shared there.
     pub fn node_lost(&mut self, node: u16) {
         self.things.retain(|_, owner| *owner != node);
         self.nodes.remove(&node);
+        self.own.remove(&node);
     }
 }
 
@@ -181,6 +208,21 @@ mod tests {
         assert!(!sharing.begins(3, Thing::Unnamed));
         sharing.ends(3);
         assert_eq!(sharing.together(), Some(3), "nobody sees the socket go");
+    }
+
+    #[test]
+    fn memory_of_a_program_that_keeps_to_itself_gathers_no_others() {
+        let mut sharing = Sharing::new(1);
+        assert!(sharing.begins(2, Thing::OwnMemory(7)) && !sharing.begins(2, Thing::OwnMemory(7)));
+        assert_eq!((sharing.together(), sharing.among_themselves()), (None, Some(2)));
+        assert_eq!(sharing.find(&Thing::Memory(7)), Found::Elsewhere(2));
+        assert!(sharing.begins(2, Thing::Memory(7)), "another program uses it after all");
+        assert_eq!(sharing.together(), Some(2));
+        sharing.ends(2);
+        assert_eq!(sharing, Sharing::new(1));
+        sharing.begins(3, Thing::OwnMemory(7));
+        sharing.node_lost(3);
+        assert_eq!(sharing, Sharing::new(1));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Calls by which programs begin to share something or leave the baseline without a trace.
 
 use super::Personality;
-use crate::core::sharing::{Found, MAX_NAME, Thing};
+use crate::core::sharing::{Found, MAX_NAME, Thing, keeps_to_itself};
 use crate::messages::Note;
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::fsids::set_thread_file_ids;
@@ -45,6 +45,11 @@ enum Side {
     Serve,
     /// A name of others is looked for.
     Seek,
+}
+
+/// Whether a thread is of a program that [keeps to itself](keeps_to_itself).
+fn is_among_its_own(thread: u32) -> bool {
+    dvs_sys::task::text(thread, "comm").is_ok_and(|name| keeps_to_itself(name.trim_ascii_end()))
 }
 
 impl Personality {
@@ -92,6 +97,11 @@ impl Personality {
             // This value asks and changes nothing.
             libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
             libc::SYS_inotify_add_watch => self.begin_watch(call),
+            libc::SYS_shmget if key != libc::IPC_PRIVATE && is_among_its_own(call.pid) => {
+                if !self.end_if_elsewhere(call, &Thing::Memory(key)) {
+                    self.begin(&Thing::OwnMemory(key), Some(call));
+                }
+            }
             libc::SYS_shmget => self.keyed(call, key, Thing::Memory),
             libc::SYS_semget => self.keyed(call, key, Thing::Semaphores),
             libc::SYS_msgget => self.keyed(call, key, Thing::Messages),
@@ -120,9 +130,11 @@ impl Personality {
         let _ = self.listener.proceed(call.id);
     }
 
-    /// A file-system hook: a program here has opened a file below `/dev/shm`.
-    pub fn shares_memory(&self) {
-        self.begin(&Thing::Unnamed, None);
+    /// A file-system hook: a thread here has opened a file below `/dev/shm`.
+    pub fn shares_memory(&self, thread: u32) {
+        if !is_among_its_own(thread) {
+            self.begin(&Thing::Unnamed, None);
+        }
     }
 
     /// A program here has a socket that does not reach over nodes.
