@@ -563,10 +563,11 @@ fn the_memory_of_postgresql_gathers_only_its_like() {
     let script = r#"
         cp $(command -v perl) postgres
         ./postgres -e 'shmget 77, 56, 01600; open F, ">/dev/shm/PostgreSQL.1"'
-        for i in 1 2 3 4 5 6; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l
+        nodes() { for i in 1 2 3 4; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l; }
+        nodes; : >/dev/shm/other; nodes; rm /dev/shm/other; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
         for i in 1 2 3 4 5 6; do ./postgres -e 'print defined(shmget 77, 56, 0)'; done"#;
     let ran = world.run(&["--nodes", "3", "--place", "spread", "--", "bash", "-c", script]);
-    assert_eq!(ran.good(), "2\n111111");
+    assert_eq!(ran.good(), "2\n1\n111111");
     world.nothing_left();
 }
 

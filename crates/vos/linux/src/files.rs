@@ -42,7 +42,7 @@ pub trait Files: Send + Sync {
         None
     }
 
-    /// Whether there may be anything below `/dev/shm`.
+    /// Whether there may be anything below `/dev/shm` that [gathers programs](crate::core::sharing::is_own_file).
     fn has_shared_memory(&self) -> bool {
         true
     }

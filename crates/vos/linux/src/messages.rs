@@ -343,6 +343,8 @@ pub enum Note {
     Shares(Thing),
     /// All of that is gone, as far as it [can end](Thing::can_end).
     SharesNoMore,
+    /// The same, except for each [`Thing::OwnMemory`].
+    SharesOnlyOwn,
     /// Answer to [`Note::StopAsked`]: the program was stopped (true), or has got the signal.
     StopAnswer {
         /// Which.

@@ -3,6 +3,7 @@
 //! Answers are kept for a moment, because the same few programs are asked for again and again. An
 //! outdated answer is harmless: whoever executes the program finds out what is true.
 
+use crate::core::sharing::is_own_file;
 use crate::files::{Files, Probe, Verdict};
 use dvs_fs::messages::{Attributes, Credentials, DirectoryEntry, InodeId, Operation, Outcome};
 use dvs_fs_client::Client;
@@ -209,7 +210,8 @@ impl Files for TreeFiles {
     fn has_shared_memory(&self) -> bool {
         let below = |parent: Attributes, name: &[u8]| self.child(US, parent.inode, name).ok()?;
         let folder = self.client.root().and_then(|root| below(below(root, b"dev")?, b"shm"));
-        folder.is_none_or(|folder| self.entry(folder.inode, is_name) != Ok(None))
+        let gathers = |entry: &DirectoryEntry| is_name(entry) && !is_own_file(&entry.name);
+        folder.is_none_or(|folder| self.entry(folder.inode, gathers) != Ok(None))
     }
 
     fn watch(&self) -> Result<(), i32> {

@@ -25,6 +25,12 @@ pub fn keeps_to_itself(name: &[u8]) -> bool {
     matches!(name, b"postgres" | b"postmaster")
 }
 
+/// Whether a name below `/dev/shm` is of such a program.
+#[must_use]
+pub fn is_own_file(name: &[u8]) -> bool {
+    name.starts_with(b"PostgreSQL.")
+}
+
 /// Something that programs share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Thing {
@@ -96,8 +102,8 @@ pub struct Sharing {
     /// The nodes on which something is shared, and whether all of it can end.
     nodes: BTreeMap<u16, bool>,
     things: BTreeMap<Thing, u16>,
-    /// The nodes that have a [`Thing::OwnMemory`].
-    own: BTreeSet<u16>,
+    /// Node and key of each [`Thing::OwnMemory`] that no other program has used.
+    own: BTreeSet<(u16, i32)>,
 }
 
 impl Sharing {
@@ -110,10 +116,11 @@ impl Sharing {
     /// A program of a node begins to share something; true if that is new.
     pub fn begins(&mut self, node: u16, thing: Thing) -> bool {
         let (changed, thing) = if let Thing::OwnMemory(key) = thing {
-            (self.own.insert(node), Thing::Memory(key))
+            (self.own.len() < MAX_THINGS && self.own.insert((node, key)), Thing::Memory(key))
         } else {
+            let was_own = matches!(thing, Thing::Memory(key) if self.own.remove(&(node, key)));
             let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
-            (self.nodes.insert(node, can_end) != Some(can_end), thing)
+            (self.nodes.insert(node, can_end) != Some(can_end) || was_own, thing)
         };
         if matches!(thing, Thing::Unnamed | Thing::Socket) || self.things.contains_key(&thing) {
             return changed;
@@ -127,6 +134,7 @@ impl Sharing {
     /// A program of this node reaches for a thing.
     #[must_use]
     pub fn find(&self, thing: &Thing) -> Found {
+        let thing = if let Thing::OwnMemory(key) = thing { &Thing::Memory(*key) } else { thing };
         match self.things.get(thing) {
             Some(node) if *node != self.here => Found::Elsewhere(*node),
             _ => Found::Here,
@@ -148,21 +156,34 @@ impl Sharing {
     /// The node for programs that [keep to themselves](keeps_to_itself), if one of them has memory.
     #[must_use]
     pub fn among_themselves(&self) -> Option<u16> {
-        self.own.first().copied()
+        self.own.first().map(|(node, _)| *node)
+    }
+
+    /// Whether the memory with this key is here, and a [`Thing::OwnMemory`].
+    #[must_use]
+    pub fn is_own(&self, key: i32) -> bool {
+        self.own.contains(&(self.here, key))
     }
 
     /// A node has nothing any more of all that can end.
     pub fn ends(&mut self, node: u16) {
-        self.things.retain(|thing, owner| *owner != node || !thing.can_end());
-        self.nodes.retain(|other, can_end| *other != node || !*can_end);
-        self.own.remove(&node);
+        self.own.retain(|(owner, _)| *owner != node);
+        self.ends_but_own(node);
+    }
+
+    /// The same, except for each [`Thing::OwnMemory`]. True if that is new.
+    pub fn ends_but_own(&mut self, node: u16) -> bool {
+        let is_own =
+            |thing: &Thing| matches!(thing, Thing::Memory(key) if self.own.contains(&(node, *key)));
+        self.things.retain(|thing, owner| *owner != node || !thing.can_end() || is_own(thing));
+        self.nodes.get(&node) == Some(&true) && self.nodes.remove(&node).is_some()
     }
 
     /// A node is lost, with all that was shared there.
     pub fn node_lost(&mut self, node: u16) {
         self.things.retain(|_, owner| *owner != node);
         self.nodes.remove(&node);
-        self.own.remove(&node);
+        self.own.retain(|(owner, _)| *owner != node);
     }
 }
 
@@ -216,6 +237,11 @@ mod tests {
         assert!(sharing.begins(2, Thing::OwnMemory(7)) && !sharing.begins(2, Thing::OwnMemory(7)));
         assert_eq!((sharing.together(), sharing.among_themselves()), (None, Some(2)));
         assert_eq!(sharing.find(&Thing::Memory(7)), Found::Elsewhere(2));
+        assert_eq!(sharing.find(&Thing::OwnMemory(7)), Found::Elsewhere(2));
+        let alone = sharing.clone();
+        sharing.begins(2, Thing::Memory(8));
+        assert!(sharing.ends_but_own(2) && !sharing.ends_but_own(2));
+        assert_eq!(sharing, alone);
         assert!(sharing.begins(2, Thing::Memory(7)), "another program uses it after all");
         assert_eq!(sharing.together(), Some(2));
         sharing.ends(2);

@@ -71,6 +71,15 @@ impl Objects {
     }
 }
 
+/// What a look has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Left {
+    Nothing,
+    /// Only what gathers no other programs: see [`crate::core::sharing`].
+    Own,
+    Others,
+}
+
 impl Personality {
     /// Has a look taken if it is time for one. Does not wait.
     pub(crate) fn look_for_objects(self: &Arc<Self>) {
@@ -79,11 +88,14 @@ impl Personality {
         let Some(uses) = look else { return };
         let this = Arc::clone(self);
         let job = move || {
-            let found = this.has_objects().unwrap_or(true);
-            let mut sharing = this.sharing.lock().unwrap();
-            if this.objects.lock().unwrap().end_look(uses, found, this.now()) {
-                sharing.ends(this.config.node);
+            let left = this.objects_left().unwrap_or(Left::Others);
+            let (mut sharing, node) = (this.sharing.lock().unwrap(), this.config.node);
+            let mut objects = this.objects.lock().unwrap();
+            if objects.end_look(uses, left != Left::Nothing, this.now()) {
+                sharing.ends(node);
                 this.post_to_all(&Note::SharesNoMore);
+            } else if left == Left::Own && objects.uses == uses && sharing.ends_but_own(node) {
+                this.post_to_all(&Note::SharesOnlyOwn);
             }
         };
         if self.pool.run(job).is_err() {
@@ -92,16 +104,22 @@ impl Personality {
     }
 
     /// `None`: it cannot be told.
-    fn has_objects(&self) -> Option<bool> {
+    fn objects_left(&self) -> Option<Left> {
+        let mut left = Left::Nothing;
         for list in LISTS {
-            let list = std::fs::File::from(self.launcher.open(list, libc::O_RDONLY).ok()?);
-            if BufReader::new(list).lines().nth(1).is_some() {
-                return Some(true);
+            let file = std::fs::File::from(self.launcher.open(list, libc::O_RDONLY).ok()?);
+            for line in BufReader::new(file).lines().skip(1) {
+                let key = line.ok()?.split_whitespace().next()?.parse().ok()?;
+                if list != LISTS[0] || !self.sharing.lock().unwrap().is_own(key) {
+                    return Some(Left::Others);
+                }
+                left = Left::Own;
             }
         }
         let queues = self.launcher.open(b"/dev/mqueue", libc::O_PATH | libc::O_DIRECTORY).ok()?;
         let mut queues = std::fs::read_dir(format!("/proc/self/fd/{}", queues.as_raw_fd())).ok()?;
-        Some(queues.next().is_some() || self.files.has_shared_memory())
+        let gathers = queues.next().is_some() || self.files.has_shared_memory();
+        Some(if gathers { Left::Others } else { left })
     }
 }
 

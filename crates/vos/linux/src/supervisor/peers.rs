@@ -198,6 +198,7 @@ impl Personality {
             }
             Note::Shares(thing) => self.shared_elsewhere(from, thing),
             Note::SharesNoMore => self.sharing.lock().unwrap().ends(from),
+            Note::SharesOnlyOwn => _ = self.sharing.lock().unwrap().ends_but_own(from),
             Note::StopAnswer { placement, stop } => {
                 if self.runs_on(placement, from) {
                     self.stop_answer(placement, stop);

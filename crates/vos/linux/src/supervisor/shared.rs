@@ -98,9 +98,7 @@ impl Personality {
             libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
             libc::SYS_inotify_add_watch => self.begin_watch(call),
             libc::SYS_shmget if key != libc::IPC_PRIVATE && is_among_its_own(call.pid) => {
-                if !self.end_if_elsewhere(call, &Thing::Memory(key)) {
-                    self.begin(&Thing::OwnMemory(key), Some(call));
-                }
+                self.keyed(call, key, Thing::OwnMemory);
             }
             libc::SYS_shmget => self.keyed(call, key, Thing::Memory),
             libc::SYS_semget => self.keyed(call, key, Thing::Semaphores),
@@ -161,8 +159,7 @@ impl Personality {
 
     /// Tells all other nodes. Called under the lock of `sharing`, so that they hear of changes in their order.
     pub(super) fn post_to_all(&self, note: &Note) {
-        let nodes: Vec<u16> = self.placement.lock().unwrap().nodes().collect();
-        for node in nodes.into_iter().filter(|node| *node != self.config.node) {
+        for node in self.other_nodes() {
             self.post(node, note);
         }
     }
