@@ -306,18 +306,17 @@ impl Launcher {
         self.ask_with(|request| LauncherRequest::Socket { request, socket }, &passed)?.file()
     }
 
-    /// Makes sockets of a family (`AF_*`) for [`SocketRequest::Apart`].
+    /// As [`Launcher::socket`], where several are made.
     ///
     /// # Errors
     /// errno; also as [`Launcher::signal`].
-    pub fn sockets_apart(
+    pub fn sockets(
         &self,
-        family: i32,
-        beside: Option<BorrowedFd<'_>>,
+        socket: SocketRequest,
+        passed: Option<BorrowedFd<'_>>,
     ) -> Result<Vec<OwnedFd>, i32> {
-        let socket = SocketRequest::Apart(family);
         let build = |request| LauncherRequest::Socket { request, socket };
-        match self.ask_with(build, beside.as_slice())? {
+        match self.ask_with(build, passed.as_slice())? {
             Answered::Files(files) => Ok(files),
             _ => Err(libc::EPROTO),
         }

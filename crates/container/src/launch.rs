@@ -405,6 +405,16 @@ pub enum SocketRequest {
     Apart(i32),
     /// Of netlink, in a protocol in which the kernel does not answer.
     Unanswered,
+    /// A unix socket that listens, and shows a name by which no program finds it.
+    Listening {
+        /// `SOCK_*`.
+        kind: i32,
+        /// A path, or after a NUL an abstract name.
+        name: Bytes,
+    },
+    /// Connected to the unix listener that is passed, whatever has become of its name; who accepts sees this client. And
+    /// a second socket whose `SO_PEERCRED` is the same as his.
+    Enqueued(SocketOwner),
 }
 
 /// Whom `SO_PEERCRED` shows, in the container's numbers.

@@ -122,6 +122,17 @@ pub fn namespace_of(socket: &impl AsFd) -> Result<OwnedFd> {
     Ok(crate::descriptor::own(check("ioctl(SIOCGSKNS)", i64::from(made))?))
 }
 
+/// The file that a unix socket is bound to (`O_PATH`), also if that has no name any more.
+///
+/// # Errors
+/// `ENOENT` for an abstract name; `EPERM` as [`namespace_of`].
+pub fn file_of(socket: &impl AsFd) -> Result<OwnedFd> {
+    const SIOCUNIXFILE: libc::Ioctl = 0x89e0;
+    // SAFETY: the request takes no argument.
+    let made = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), SIOCUNIXFILE) };
+    Ok(crate::descriptor::own(check("ioctl(SIOCUNIXFILE)", i64::from(made))?))
+}
+
 /// Takes a connection that waits, also from a socket whose `accept` would wait for one: that is the flag of all who
 /// have it, and the call has none of its own. So a timer interrupts it, by `SIGURG`.
 ///

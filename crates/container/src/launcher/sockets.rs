@@ -13,7 +13,7 @@ use dvs_sys::netlink::{Netlink, route};
 use dvs_sys::process::{self, SingleThreaded};
 use dvs_sys::untrapped::Untrapped;
 use dvs_sys::{listener, mount, namespace};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -59,6 +59,10 @@ impl Sockets {
                 Ok(vec![made.map_err(errno)?])
             }
             SocketRequest::Apart(family) => apart(alone, calls, *family, passed.first()),
+            SocketRequest::Listening { kind, name } => self.listening(alone, calls, *kind, &name.0),
+            SocketRequest::Enqueued(client) => {
+                enqueued(alone, calls, passed.first().ok_or(libc::EBADF)?, client)
+            }
             SocketRequest::Connected { kind, name, directory, client } => {
                 if name.0.is_empty() || name.0.len() > MAX_NAME {
                     return Err(libc::EINVAL);
@@ -161,6 +165,33 @@ impl Sockets {
         inside::run_as(alone, calls, 0, |_| bind().err().unwrap_or(0))
     }
 
+    /// See [`SocketRequest::Listening`]: it is in a network namespace of its own, and its file is removed.
+    fn listening(
+        &mut self,
+        alone: SingleThreaded,
+        calls: Untrapped,
+        kind: i32,
+        name: &[u8],
+    ) -> Result<Vec<OwnedFd>, i32> {
+        if name.is_empty() || name.len() > MAX_NAME {
+            return Err(libc::EINVAL);
+        }
+        let names = self.names()?;
+        let path = name.first().filter(|first| **first != 0).map(|_| as_path(name));
+        made_by_child(alone, calls, 0, || {
+            namespace::unshare(libc::CLONE_NEWNET).map_err(errno)?;
+            let socket = inet::new_socket(libc::AF_UNIX, kind & 0xf).map_err(errno)?;
+            if let Some(path) = path {
+                calls.change_root(names).map_err(errno)?;
+                make_room(path)?;
+            }
+            calls.bind(&socket, &inet::unix_address(name)).map_err(errno)?;
+            let _ = path.map(std::fs::remove_file);
+            calls.listen(&socket, 1).map_err(errno)?;
+            Ok(vec![socket])
+        })
+    }
+
     fn join(
         &mut self,
         alone: SingleThreaded,
@@ -207,17 +238,53 @@ fn pair(
         libc::SOCK_SEQPACKET => SocketKind::Sequenced,
         _ => return Err(libc::EINVAL),
     };
+    made_by_child(alone, calls, owner.pid, || {
+        become_user(owner)?;
+        descriptor::socket_pair(kind).map(|(one, two)| vec![one, two]).map_err(errno)
+    })
+}
+
+/// The sockets, [`APART`] at most, that a child with this pid makes.
+fn made_by_child(
+    alone: SingleThreaded,
+    calls: Untrapped,
+    pid: u32,
+    make: impl Fn() -> Result<Vec<OwnedFd>, i32>,
+) -> Result<Vec<OwnedFd>, i32> {
     let (here, there) = descriptor::socket_pair(SocketKind::Datagram).map_err(errno)?;
-    inside::run_as(alone, calls, owner.pid, |_| {
-        let made = become_user(owner).and_then(|()| {
-            let (one, two) = descriptor::socket_pair(kind).map_err(errno)?;
-            let both = [one.as_fd(), two.as_fd()];
-            descriptor::send(there.as_fd(), b"2", &both, descriptor::DONT_WAIT).map_err(errno)
-        });
-        made.err().unwrap_or(0)
-    })?;
-    let made = descriptor::receive(here.as_fd(), &mut [0], 2, descriptor::DONT_WAIT);
+    let send = |made: Vec<OwnedFd>| {
+        let all: Vec<_> = made.iter().map(AsFd::as_fd).collect();
+        descriptor::send(there.as_fd(), b"n", &all, descriptor::DONT_WAIT).map_err(errno)
+    };
+    inside::run_as(alone, calls, pid, |_| make().and_then(send).err().unwrap_or(0))?;
+    let made = descriptor::receive(here.as_fd(), &mut [0], APART, descriptor::DONT_WAIT);
     Ok(made.map_err(errno)?.descriptors)
+}
+
+/// See [`SocketRequest::Enqueued`].
+fn enqueued(
+    alone: SingleThreaded,
+    calls: Untrapped,
+    queue: &OwnedFd,
+    client: &SocketOwner,
+) -> Result<Vec<OwnedFd>, i32> {
+    let connect = || -> Result<Vec<OwnedFd>, SysError> {
+        namespace::enter(listener::namespace_of(queue)?.as_fd(), libc::CLONE_NEWNET)?;
+        let name = inet::unix_own(queue)?;
+        let file = (name.first() != Some(&0)).then(|| listener::file_of(queue)).transpose()?;
+        let path = file.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
+        // The true client was let in by the file, so its mode does not count again.
+        let (own, group) = process::effective_ids();
+        process::set_group_ids(client.gid, client.gid, group)?;
+        process::set_user_ids(client.uid, client.uid, own)?;
+        dvs_sys::fsids::set_thread_file_ids(own, group)?;
+        // A full queue must not hold up the launcher.
+        let kind = SocketInfo::of(queue)?.kind | libc::SOCK_NONBLOCK;
+        let socket = inet::new_socket(libc::AF_UNIX, kind)?;
+        calls.connect(&socket, &inet::unix_address(&path.map_or(name, String::into_bytes)))?;
+        Ok(vec![socket, descriptor::socket_pair(SocketKind::Stream)?.0])
+    };
+    made_by_child(alone, calls, client.pid, || connect().map_err(errno))
 }
 
 /// See [`SocketRequest::Apart`]. By a child, so that the launcher never leaves the container's network.
@@ -227,8 +294,7 @@ fn apart(
     family: i32,
     beside: Option<&OwnedFd>,
 ) -> Result<Vec<OwnedFd>, i32> {
-    let (here, there) = descriptor::socket_pair(SocketKind::Datagram).map_err(errno)?;
-    let make = || -> Result<usize, SysError> {
+    let make = || -> Result<Vec<OwnedFd>, SysError> {
         if let Some(beside) = beside {
             namespace::enter(listener::namespace_of(beside)?.as_fd(), libc::CLONE_NEWNET)?;
         } else {
@@ -241,14 +307,9 @@ fn apart(
             // A kernel without IPv6 is asked for no such socket.
             let _ = route::add_all_local(&routes, LOCAL_TABLE, true);
         }
-        let made = (0..APART).map(|_| inet::new_socket(family, libc::SOCK_STREAM));
-        let made = made.collect::<Result<Vec<_>, _>>()?;
-        let all: Vec<_> = made.iter().map(AsFd::as_fd).collect();
-        descriptor::send(there.as_fd(), b"n", &all, descriptor::DONT_WAIT)
+        (0..APART).map(|_| inet::new_socket(family, libc::SOCK_STREAM)).collect()
     };
-    inside::run_as(alone, calls, 0, |_| make().err().map_or(0, errno))?;
-    let made = descriptor::receive(here.as_fd(), &mut [0], APART, descriptor::DONT_WAIT);
-    Ok(made.map_err(errno)?.descriptors)
+    made_by_child(alone, calls, 0, || make().map_err(errno))
 }
 
 fn as_path(name: &[u8]) -> &Path {

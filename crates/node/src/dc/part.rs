@@ -235,7 +235,9 @@ impl Part {
         let ids = id_map(&spec.users);
         let later: Arc<OnceLock<Weak<Personality>>> = Arc::default();
         let sockets = network.as_ref().map(|network| Arc::downgrade(&network.member));
-        let passing = Passing::new(*node, container.launcher.clone(), sockets.clone());
+        let users = (ids.clone(), id_map(&spec.groups));
+        let passing =
+            Passing::new(*node, container.launcher.clone(), sockets.clone(), users.clone());
         let passing = Arc::new(passing);
         let (streams, doors) = if description.members.len() > 1 {
             let doors = PartDoors {
@@ -247,7 +249,6 @@ impl Part {
                 passing: Arc::clone(&passing),
             };
             let launcher = container.launcher.clone();
-            let users = (ids.clone(), id_map(&spec.groups));
             let ground = PartGround::new(launcher, Arc::clone(client), users);
             let ground = ground.map_err(|errno| failed("its sockets", &errno))?;
             let doors = Arc::new(doors);

@@ -1,22 +1,24 @@
 //! Descriptors that a program passes to one of another node (`SCM_RIGHTS`).
 //!
 //! They become what those of a placed program become there: the carrier sees to pipes, terminals and files.
-//! The connection of a socket is carried as bytes, like the one by which it is passed; a TCP socket that listens gets
+//! The connection of a socket is carried as bytes, like the one by which it is passed; a socket that listens gets
 //! a stand-in (`dvs_net::lending`). What cannot go there is refused with a reason.
 
 mod again;
+mod stand_ins;
 
 use self::again::{Earlier, Received};
+use self::stand_ins::StandIns;
 use super::messages;
-use super::streams::seen;
+use super::streams::{other, seen};
 use crate::folders::reason;
 use dvs_carry::{
-    Carried, CarriedDescriptor, Carrier, Counts, Holders, InheritedDescriptor, Local,
+    Carried, CarriedDescriptor, Carrier, Counts, IdMap, InheritedDescriptor, Local,
     LocalDescriptor, ProgramKey, Refusal, inode_number, needs_no_path,
 };
 use dvs_container::Launcher;
 use dvs_net::Member;
-use dvs_net::lending::{Finder, Ground, Lending, Passed};
+use dvs_net::lending::{Lending, Passed};
 use dvs_net::streams::Streams;
 use dvs_net::streams::messages::{Other, StreamId};
 use dvs_sys::descriptor::{set_nonblocking, set_status_flags, status_flags};
@@ -25,7 +27,7 @@ use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::{listener, pipe, stat, task};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -86,6 +88,8 @@ pub(crate) struct Passing {
     node: u16,
     launcher: Launcher,
     member: Option<Weak<Member>>,
+    /// Of users, and of groups.
+    ids: (IdMap, IdMap),
     /// Both come later than the first connection could.
     parts: OnceLock<(Weak<Carrier>, Weak<Streams>)>,
     /// With them, where the container has a network over its nodes.
@@ -96,31 +100,26 @@ pub(crate) struct Passing {
     next: AtomicU64,
 }
 
-/// The launcher, of which all processes of the container descend, with its pid.
-struct StandIns(Launcher, u32);
-
-impl Ground for StandIns {
-    fn apart(&self, family: i32, beside: Option<BorrowedFd<'_>>) -> Result<Vec<OwnedFd>, i32> {
-        self.0.sockets_apart(family, beside)
-    }
-
-    fn finder(&self, inode: u64) -> Finder {
-        let mut holders = Holders::new(inode, self.1);
-        Box::new(move || holders.copy())
-    }
-}
-
 impl Passing {
-    pub(crate) fn new(node: u16, launcher: Launcher, member: Option<Weak<Member>>) -> Passing {
+    pub(crate) fn new(
+        node: u16,
+        launcher: Launcher,
+        member: Option<Weak<Member>>,
+        ids: (IdMap, IdMap),
+    ) -> Passing {
         let next = AtomicU64::new(MESSAGE | crate::folders::fresh_number(11) >> 1);
         let (parts, lending, ancestor, received) = Default::default();
-        Passing { node, launcher, member, parts, lending, ancestor, received, next }
+        Passing { node, launcher, member, ids, parts, lending, ancestor, received, next }
     }
 
     /// From now on there is something to pass them with; `launcher` is its pid.
     pub(crate) fn begin(&self, carrier: &Arc<Carrier>, streams: &Arc<Streams>, launcher: u32) {
         if let Some(member) = self.member.as_ref().and_then(Weak::upgrade) {
-            let ground = Box::new(StandIns(self.launcher.clone(), launcher));
+            let ground = Box::new(StandIns {
+                launcher: self.launcher.clone(),
+                ancestor: launcher,
+                ids: self.ids.clone(),
+            });
             let _ = self.lending.set(Lending::new(&member, streams, ground));
         }
         let _ = self.ancestor.set(launcher);
@@ -136,13 +135,9 @@ impl Passing {
         Some((carrier.upgrade()?, streams.upgrade()?))
     }
 
-    /// See `Doors::pack`; `other` says who is at a socket's other end.
-    pub(crate) fn pack(
-        &self,
-        to: u16,
-        descriptors: Vec<OwnedFd>,
-        other: impl Fn(&OwnedFd) -> Result<Other, i32>,
-    ) -> Result<Vec<u8>, String> {
+    /// See `Doors::pack`.
+    pub(crate) fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
+        let other = |socket: &OwnedFd| Ok(other(socket, (&self.ids.0, &self.ids.1))?.0);
         let (carrier, streams) = self.parts().ok_or("the container ends")?;
         if !has_room(carrier.counts(), descriptors.len()) {
             return Err("too many are open for programs of other nodes".into());
@@ -155,7 +150,7 @@ impl Passing {
                 Ok(info) if self.lending().is_ok() && Lending::takes(&info, &fd) => {
                     sockets.push((place, None, fd));
                 }
-                Ok(info) => sockets.push((place, Some(described(&info, &fd, &other)?), fd)),
+                Ok(info) => sockets.push((place, Some(described(&info, &fd, other)?), fd)),
                 Err(_) => {
                     let one = inherit(place, fd)?;
                     if !needs_no_path(&one.fd, one.flags) {

@@ -73,7 +73,7 @@ impl Doors for PartDoors {
     }
 
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {
-        self.passing.pack(to, descriptors, |socket| Ok(self.other(socket)?.0))
+        self.passing.pack(to, descriptors)
     }
 
     fn is_ready(&self, from: u16, content: &[u8]) -> bool {
@@ -119,23 +119,21 @@ impl Doors for PartDoors {
                     client: seen(client),
                 };
                 let socket = self.launcher.socket(request, None)?;
-                let (other, program) = self.other(&socket)?;
+                let (other, program) = other(&socket, (&self.uids, &self.gids))?;
                 Ok(Connected { socket, other, program })
             }
         }
     }
 }
 
-impl PartDoors {
-    /// The program that a unix socket is connected to, in the container's numbers; its pid outside.
-    fn other(&self, socket: &OwnedFd) -> Result<(Other, u32), i32> {
-        let name = inet::unix_peer(socket).map_err(|error| error.errno)?;
-        let owner = peer_credentials(socket.as_fd()).map_err(|error| error.errno)?;
-        let program = u32::try_from(owner.pid).unwrap_or(0);
-        let pid = TaskStatus::read(program).map_or(0, |status| status.inner_process());
-        let (uid, gid) = (self.uids.inside(owner.uid), self.gids.inside(owner.gid));
-        Ok((Other { name, owner: Owner { pid, uid, gid, groups: Vec::new() } }, program))
-    }
+/// The program that a unix socket is connected to, in the container's numbers; its pid outside.
+pub(super) fn other(socket: &OwnedFd, (uids, gids): (&IdMap, &IdMap)) -> Result<(Other, u32), i32> {
+    let name = inet::unix_peer(socket).map_err(|error| error.errno)?;
+    let owner = peer_credentials(socket.as_fd()).map_err(|error| error.errno)?;
+    let program = u32::try_from(owner.pid).unwrap_or(0);
+    let pid = TaskStatus::read(program).map_or(0, |status| status.inner_process());
+    let (uid, gid) = (uids.inside(owner.uid), gids.inside(owner.gid));
+    Ok((Other { name, owner: Owner { pid, uid, gid, groups: Vec::new() } }, program))
 }
 
 /// Whom a socket shows, as the launcher wants it.

@@ -2,12 +2,12 @@
 //!
 //! Programs here may have the socket, too. They come first, unless a stand-in has accepted its last offer; and what no
 //! stand-in accepts is put back into the queue for a while. That is by a connection of ours in the client's name, which
-//! cannot have the client's port: the true one has that.
+//! cannot have the client's port: the true one has that. Nor can that of a unix socket have the pid of a client that runs here.
 
-use super::line::{Answers, Ended, Line, Note, Question};
+use super::line::{Answers, Client, Ended, Line, Note, Question};
 use super::turns::{Turn, Turns, Waiting};
 use super::{
-    CONNECT_LIMIT, Lending, MAX_STAND_INS, errno, has, is_emptied, plain, reset, spawn,
+    Address, CONNECT_LIMIT, Lending, MAX_STAND_INS, errno, has, is_emptied, plain, reset, spawn,
     without_delay,
 };
 use dvs_sys::poll::{Epoll, EventFd};
@@ -28,6 +28,8 @@ const AFTER_FAILURE: Duration = Duration::from_millis(100);
 pub(super) struct Lent {
     pub(super) socket: OwnedFd,
     cookie: u64,
+    /// None of a unix socket.
+    port: Option<u16>,
     /// Who takes something out of the queue has this lock.
     turns: Mutex<Turns<OwnedFd>>,
     /// Signalled with each change of the turns, and never cleared.
@@ -48,14 +50,17 @@ impl Lending {
             return Ok(lent);
         }
         let changed = EventFd::new().map_err(errno)?;
-        let lent = Arc::new(Lent { socket, cookie, turns: Mutex::default(), changed });
+        let port = match Address::of(&socket).map_err(errno)? {
+            Address::Tcp(address) => Some(address.port()),
+            Address::Unix { .. } => None,
+        };
+        let lent = Arc::new(Lent { socket, cookie, port, turns: Mutex::default(), changed });
         tables.lent.insert(cookie, Arc::downgrade(&lent));
         Ok(lent)
     }
 
     /// Serves one more stand-in, on the node `peer`; the socket by which its line is carried.
     pub(super) fn line_for(self: &Arc<Self>, peer: u16, lent: Arc<Lent>) -> Result<OwnedFd, i32> {
-        let port = inet::local_address(&lent.socket).map_err(errno)?.port();
         let (line, answers, carried) = Line::new()?;
         let epoll = Epoll::new().map_err(errno)?;
         // A socket that does not listen is always hung up.
@@ -69,7 +74,7 @@ impl Lending {
         }
         tables.next += 1;
         let number = tables.next;
-        tables.lines.insert(number, (port, Arc::clone(&line)));
+        tables.lines.insert(number, (lent.port, Arc::clone(&line)));
         drop(tables);
         let (lending, listed) = (Arc::clone(self), Listed(Arc::clone(self), number));
         let mut lender =
@@ -168,8 +173,8 @@ impl Lender {
     }
 
     fn offer(&mut self, waiting: Waiting<OwnedFd>) -> Result<(), Ended> {
-        let Ok((own, client)) = addresses(&waiting.connection) else { return Ok(()) };
-        let answer = self.line.say(Note::Offer { own, client }).and_then(|()| {
+        let Ok(client) = self.client(&waiting.connection) else { return Ok(()) };
+        let answer = self.line.say(Note::Offer(client)).and_then(|()| {
             loop {
                 if let Some(note) = self.hear()? {
                     return Ok(note);
@@ -181,7 +186,7 @@ impl Lender {
         match answer {
             Ok(Note::Accepted(stream)) => {
                 let streams = self.lending.streams().map_err(|_| Ended)?;
-                let connection = without_delay(waiting.connection).into();
+                let connection = without_delay(waiting.connection);
                 if let Err(errno) = streams.borrowed(self.peer, stream).attach(connection, 0) {
                     log::debug!("a connection that another node has accepted: errno {errno}");
                 }
@@ -200,11 +205,17 @@ impl Lender {
         let socket = &self.lent.socket;
         // Behind others it could not be taken out again; and who accepts here has those to serve.
         let ours = (!has(socket, libc::POLLIN)).then(|| self.put_back(&waiting.connection));
-        let Some(Ok(ours)) = ours else { return turns.declined(waiting, None) };
+        let Some(Ok((ours, pid))) = ours else { return turns.declined(waiting, None) };
         if !is_emptied(socket, AT_HOME)
             && let Ok(first) = take_out(socket)
         {
-            if listener::last_peer(&first).map(plain) == inet::local_address(&ours) {
+            let is_ours = match pid {
+                Some(pid) => {
+                    descriptor::peer_credentials(first.as_fd()).is_ok_and(|it| it.pid == pid)
+                }
+                None => listener::last_peer(&first).map(plain) == inet::local_address(&ours),
+            };
+            if is_ours {
                 [ours, first].into_iter().for_each(reset);
                 return turns.declined(waiting, None);
             }
@@ -213,19 +224,40 @@ impl Lender {
         self.join(waiting.connection, ours);
     }
 
-    /// Our end of a new connection in the queue, from the same host as this one.
-    fn put_back(&self, connection: &OwnedFd) -> Result<OwnedFd, i32> {
-        let (own, client) = addresses(connection)?;
-        let (member, from) = (self.lending.member()?, SocketAddr::new(client.ip(), 0));
-        listener::without_deferring(&self.lent.socket, || {
-            member.connect_from(from, own, CONNECT_LIMIT)
-        })
+    /// What a program would see of a connection that was taken out.
+    fn client(&self, connection: &OwnedFd) -> Result<Client, i32> {
+        if self.lent.port.is_none() {
+            return self.lending.ground.caller(connection).map(Client::Unix);
+        }
+        let own = plain(inet::local_address(connection).map_err(errno)?);
+        Ok(Client::Tcp { own, client: plain(listener::last_peer(connection).map_err(errno)?) })
+    }
+
+    /// Our end of a new connection in the queue, from the same host or user as this one; and the pid by which a unix
+    /// one is known again.
+    fn put_back(&self, connection: &OwnedFd) -> Result<(OwnedFd, Option<i32>), i32> {
+        let socket = &self.lent.socket;
+        match self.client(connection)? {
+            Client::Tcp { own, client } => {
+                let (member, from) = (self.lending.member()?, SocketAddr::new(client.ip(), 0));
+                let connect = || member.connect_from(from, own, CONNECT_LIMIT);
+                Ok((listener::without_deferring(socket, connect)?, None))
+            }
+            Client::Unix(_) if !self.lending.joined.has_room() => Err(libc::ENOBUFS),
+            Client::Unix(caller) => {
+                self.lending.ground.enqueue(socket, caller).map(|(ours, pid)| (ours, Some(pid)))
+            }
+        }
     }
 
     fn join(&self, connection: OwnedFd, ours: OwnedFd) {
-        if let Ok(member) = self.lending.member()
-            && let Err(error) = member.connections.join([connection.into(), ours.into()])
-        {
+        let joined = if self.lent.port.is_none() {
+            self.lending.joined.join([connection, ours]).map_err(std::io::Error::from_raw_os_error)
+        } else {
+            let Ok(member) = self.lending.member() else { return };
+            member.connections.join([connection.into(), ours.into()])
+        };
+        if let Err(error) = joined {
             log::debug!("a connection that was put back into its queue: {error}");
         }
     }
@@ -237,7 +269,7 @@ impl Drop for Lender {
         let _ = self.lent.changed.signal();
         for connection in left {
             match self.put_back(&connection) {
-                Ok(ours) => self.join(connection, ours),
+                Ok((ours, _)) => self.join(connection, ours),
                 Err(_) => reset(connection),
             }
         }
@@ -251,10 +283,4 @@ fn take_out(socket: &OwnedFd) -> dvs_sys::error::Result<OwnedFd> {
         log::debug!("a connection keeps the options of its listener: {error}");
     }
     Ok(connection)
-}
-
-/// Of a connection that was accepted: its own, and the client's.
-fn addresses(connection: &OwnedFd) -> Result<(SocketAddr, SocketAddr), i32> {
-    let own = inet::local_address(connection).map_err(errno)?;
-    Ok((plain(own), plain(listener::last_peer(connection).map_err(errno)?)))
 }

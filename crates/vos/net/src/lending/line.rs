@@ -21,13 +21,31 @@ pub(super) const LISTEN_LIMIT: Duration = Duration::from_secs(30);
 /// How long a stand-in's node may take to say that it is open; then it is taken to be.
 pub(super) const LOOK_LIMIT: Duration = Duration::from_secs(2);
 
+/// Who has connected a unix socket, in the container's numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// Process; 0 if that is gone.
+    pub pid: u32,
+    /// Effective user.
+    pub uid: u32,
+    /// Effective group.
+    pub gid: u32,
+}
+
+/// What a program sees of a connection that it accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Client {
+    Tcp { own: SocketAddr, client: SocketAddr },
+    Unix(Caller),
+}
+
 /// One record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Note {
     /// The stand-in exists.
     Ready,
-    /// A connection waits, with these addresses. One at a time; the next three answer it.
-    Offer { own: SocketAddr, client: SocketAddr },
+    /// A connection waits. One at a time; the next three answer it.
+    Offer(Client),
     /// A program has accepted it; its end there is lent as this stream.
     Accepted(StreamId),
     /// None has.
@@ -112,7 +130,7 @@ mod tests {
     fn the_longest_note_fits_and_nonsense_ends_the_line() {
         let (line, _answers, other) = Line::new().unwrap();
         let address = SocketAddr::from(([u16::MAX; 8], u16::MAX));
-        let offer = Note::Offer { own: address, client: address };
+        let offer = Note::Offer(Client::Tcp { own: address, client: address });
         assert_eq!(line.hear().unwrap(), None);
         for bytes in [encode(&offer), b"nonsense".to_vec()] {
             socket::send_now(&other, &[IoSlice::new(&bytes)]).unwrap();

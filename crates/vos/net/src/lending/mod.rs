@@ -1,4 +1,4 @@
-//! Listening TCP sockets that are passed to programs of other nodes, and those that are only bound so far.
+//! Listening sockets that are passed to programs of other nodes, and those of TCP that are only bound so far.
 //!
 //! Natively all who have such a socket share its queue, and a connection waits there for whichever of them accepts.
 //! `accept` is not seen, so nobody knows who will. The real socket stays on its node, with the port and the queue
@@ -9,12 +9,14 @@
 //!
 //! Each stand-in has a [`line`] to the lender, which ends when it is closed, or with either node.
 
+mod joining;
 mod lender;
 mod line;
 mod stand_in;
 mod turns;
 
 use self::lender::Lent;
+pub use self::line::Caller;
 use self::line::Line;
 use crate::Member;
 use crate::streams::Streams;
@@ -51,6 +53,22 @@ pub trait Ground: Send + Sync {
     /// # Errors
     /// errno.
     fn apart(&self, family: i32, beside: Option<BorrowedFd<'_>>) -> Result<Vec<OwnedFd>, i32>;
+    /// A unix socket of a kind (`SOCK_*`) that listens, and shows a name by which no program finds it. May wait.
+    ///
+    /// # Errors
+    /// errno.
+    fn listening(&self, kind: i32, name: &[u8]) -> Result<OwnedFd, i32>;
+    /// Who has made a unix connection that was accepted.
+    ///
+    /// # Errors
+    /// errno.
+    fn caller(&self, connection: &OwnedFd) -> Result<Caller, i32>;
+    /// Our end of a new connection in a unix listener's queue, in the name of `caller`; and the pid by which this
+    /// process knows it when it accepts it (`SO_PEERCRED`). May wait.
+    ///
+    /// # Errors
+    /// errno.
+    fn enqueue(&self, listener: &OwnedFd, caller: Caller) -> Result<(OwnedFd, i32), i32>;
     /// For the socket with this inode number.
     fn finder(&self, inode: u64) -> Finder;
 }
@@ -58,13 +76,36 @@ pub trait Ground: Send + Sync {
 /// A real socket: its node, and its `SO_COOKIE` there.
 type Origin = (u16, u64);
 
+/// What a socket is bound to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Address {
+    Tcp(SocketAddr),
+    Unix {
+        /// `SOCK_*`.
+        kind: i32,
+        #[serde(with = "serde_bytes")]
+        name: Vec<u8>,
+    },
+}
+
+impl Address {
+    fn of(socket: &OwnedFd) -> Result<Address, SysError> {
+        match SocketInfo::of(socket)? {
+            SocketInfo { family: libc::AF_UNIX, kind, .. } => {
+                Ok(Address::Unix { kind, name: inet::unix_own(socket)? })
+            }
+            _ => inet::local_address(socket).map(Address::Tcp),
+        }
+    }
+}
+
 /// A socket on its way to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passed {
     origin: Origin,
     /// From the real socket's node: the line. From another one: keeps the sender's line until the receiver has one.
     pub stream: StreamId,
-    address: SocketAddr,
+    address: Address,
     listens: bool,
     nonblocking: bool,
     options: Vec<Option<listener::Value>>,
@@ -83,8 +124,8 @@ struct Borrowed {
 struct Tables {
     /// By cookie; each lives as long as it has a line.
     lent: HashMap<u64, Weak<Lent>>,
-    /// The lines of those, by their numbers, with the port.
-    lines: HashMap<u64, (u16, Arc<Line>)>,
+    /// The lines of those, by their numbers, with the port of TCP.
+    lines: HashMap<u64, (Option<u16>, Arc<Line>)>,
     next: u64,
     /// By cookie.
     borrowed: HashMap<u64, Borrowed>,
@@ -99,6 +140,7 @@ pub struct Lending {
     /// Each user may have few of these, so it comes with the first stand-in.
     closings: OnceLock<Inotify>,
     tables: Mutex<Tables>,
+    joined: joining::Joined,
 }
 
 impl std::fmt::Debug for Lending {
@@ -118,14 +160,18 @@ impl Lending {
             ground,
             closings: OnceLock::new(),
             tables: Mutex::default(),
+            joined: joining::Joined::default(),
         });
         let _ = member.lending.set(Arc::downgrade(&lending));
         lending
     }
 
-    /// Whether a socket is one of TCP that listens, or could: it has a port, and has had no connection.
+    /// Whether a socket listens, or is one of TCP that could: it has a port, and has had no connection.
     #[must_use]
     pub fn takes(info: &SocketInfo, socket: &OwnedFd) -> bool {
+        if info.family == libc::AF_UNIX {
+            return listener::listens(socket);
+        }
         info.protocol == libc::IPPROTO_TCP
             && inet::local_address(socket).is_ok_and(|own| own.port() != 0)
             && listener::last_peer(socket).is_err()
@@ -138,7 +184,7 @@ impl Lending {
     /// errno.
     pub fn pass(self: &Arc<Self>, to: u16, socket: OwnedFd) -> Result<Passed, i32> {
         let cookie = SocketInfo::of(&socket).map_err(errno)?.cookie;
-        let address = inet::local_address(&socket).map_err(errno)?;
+        let address = Address::of(&socket).map_err(errno)?;
         let flags = descriptor::status_flags(socket.as_fd()).map_err(errno)?;
         let (listens, options) = (listener::listens(&socket), listener::options(&socket));
         let buffers = socket::buffers(&socket).map_err(errno)?;
@@ -185,7 +231,7 @@ impl Lending {
     pub(crate) fn settle(&self, port: u16) {
         let lines: Vec<Arc<Line>> = {
             let tables = self.tables();
-            let its = tables.lines.values().filter(|(its, _)| *its == port);
+            let its = tables.lines.values().filter(|(its, _)| *its == Some(port));
             its.map(|(_, line)| Arc::clone(line)).collect()
         };
         for line in lines {
@@ -254,8 +300,9 @@ fn plain(address: SocketAddr) -> SocketAddr {
 }
 
 /// What is carried has been gathered by whoever wrote it.
-fn without_delay(connection: OwnedFd) -> std::net::TcpStream {
+fn without_delay(connection: OwnedFd) -> OwnedFd {
     let connection = std::net::TcpStream::from(connection);
+    // A unix socket has none.
     let _ = connection.set_nodelay(true);
-    connection
+    connection.into()
 }

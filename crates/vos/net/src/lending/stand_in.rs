@@ -3,17 +3,16 @@
 //! We do not keep it open, so that the kernel tells when the programs have closed it. For the time of an offer we take
 //! a copy from one of them, to see whether the connection is accepted and else to take it out again.
 
-use super::line::{Answers, Ended, Line, Note, Question};
+use super::line::{Answers, Client, Ended, Line, Note, Question};
 use super::{
-    Borrowed, CONNECT_LIMIT, Finder, Lending, MAX_STAND_INS, Passed, errno, is_emptied, reset,
-    spawn, without_delay,
+    Address, Borrowed, CONNECT_LIMIT, Finder, Lending, MAX_STAND_INS, Passed, errno, is_emptied,
+    reset, spawn, without_delay,
 };
 use crate::streams::Opening;
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::inotify::Inotify;
 use dvs_sys::{listener, socket, stat};
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,9 +33,13 @@ impl Lending {
             let _ = self.closings.set(Inotify::new().map_err(errno)?);
         }
         let closings = self.closings.get().ok_or(libc::ENOBUFS)?;
-        let family = inet::family_of(passed.address.ip());
-        let mut unused = self.ground.apart(family, None)?;
-        let (socket, beside) = unused.pop().zip(unused.pop()).ok_or(libc::EPROTO)?;
+        let (socket, beside) = match &passed.address {
+            Address::Tcp(address) => {
+                let mut unused = self.ground.apart(inet::family_of(address.ip()), None)?;
+                (unused.pop().ok_or(libc::EPROTO)?, unused.pop())
+            }
+            Address::Unix { kind, name } => (self.ground.listening(*kind, name)?, None),
+        };
         make(&socket, passed).map_err(errno)?;
         let cookie = SocketInfo::of(&socket).map_err(errno)?.cookie;
         let finder = self.ground.finder(stat::fstat(&socket).map_err(errno)?.inode);
@@ -92,7 +95,8 @@ fn make(socket: &OwnedFd, passed: &Passed) -> dvs_sys::error::Result<()> {
     listener::set_options(socket, &passed.options)?;
     socket::set_buffers(socket, passed.buffers)?;
     descriptor::set_nonblocking(socket.as_fd(), passed.nonblocking)?;
-    listener::bind_freely(socket, passed.address)?;
+    let Address::Tcp(address) = passed.address else { return Ok(()) };
+    listener::bind_freely(socket, address)?;
     if passed.listens { inet::listen(socket, BACKLOG) } else { Ok(()) }
 }
 
@@ -105,8 +109,8 @@ struct StandIn {
     line: Arc<Line>,
     answers: Answers,
     finder: Finder,
-    /// A socket of its network namespace.
-    beside: OwnedFd,
+    /// A socket of its network namespace, for TCP.
+    beside: Option<OwnedFd>,
     /// More of them, for connections by IPv4 and by IPv6.
     unused: [Vec<OwnedFd>; 2],
     has_listened: bool,
@@ -122,7 +126,7 @@ impl StandIn {
             lending.notice_closings();
             // Where that has ended our direction nothing is answered, and the lender ends the other one.
             match note {
-                Some(Note::Offer { own, client }) => self.offer(own, client),
+                Some(Note::Offer(client)) => self.offer(client),
                 Some(Note::Ask(number, Question::IsOpen)) => {
                     _ = self.line.say(Note::Answer(number, 0));
                 }
@@ -137,11 +141,11 @@ impl StandIn {
         }
     }
 
-    fn offer(&mut self, own: SocketAddr, client: SocketAddr) {
+    fn offer(&mut self, client: Client) {
         // None is found while it is on its way to a program. It is kept until the answer is written, which its closing
         // must not overtake.
         let copy = (self.finder)();
-        let put = copy.as_ref().and_then(|copy| Some((copy, self.put(copy, own, client).ok()?)));
+        let put = copy.as_ref().and_then(|copy| Some((copy, self.put(copy, client).ok()?)));
         let answer = match put {
             Some((copy, ours)) => self.watch(copy, ours),
             None => {
@@ -153,7 +157,12 @@ impl StandIn {
     }
 
     /// Our end of a new connection in its queue.
-    fn put(&mut self, copy: &OwnedFd, own: SocketAddr, client: SocketAddr) -> Result<OwnedFd, i32> {
+    fn put(&mut self, copy: &OwnedFd, client: Client) -> Result<OwnedFd, i32> {
+        let (own, client) = match client {
+            Client::Tcp { own, client } => (own, client),
+            Client::Unix(caller) => return Ok(self.lending.ground.enqueue(copy, caller)?.0),
+        };
+        let beside = self.beside.as_ref().ok_or(libc::EPROTO)?;
         // Somebody else who has the socket has let it listen. One that was shut down here stays so.
         if !self.has_listened && !listener::listens(copy) {
             inet::listen(copy, BACKLOG).map_err(errno)?;
@@ -162,7 +171,7 @@ impl StandIn {
         let unused = &mut self.unused[usize::from(own.is_ipv6())];
         if unused.is_empty() {
             let family = inet::family_of(own.ip());
-            *unused = self.lending.ground.apart(family, Some(self.beside.as_fd()))?;
+            *unused = self.lending.ground.apart(family, Some(beside.as_fd()))?;
         }
         let ours = unused.pop().ok_or(libc::EPROTO)?;
         listener::without_deferring(copy, || inet::connect_as(&ours, client, own, CONNECT_LIMIT))
@@ -180,7 +189,7 @@ impl StandIn {
                 return Note::Declined;
             }
         }
-        let ours = without_delay(ours).into();
+        let ours = without_delay(ours);
         let lent = self.lending.streams().and_then(|streams| streams.lend(self.node, ours, 0));
         lent.map_or(Note::Failed, Note::Accepted)
     }
