@@ -39,7 +39,7 @@ struct Load {
     goals: [Option<&'static str>; 2],
 }
 
-const LOADS: [Load; 7] = [
+const LOADS: [Load; 8] = [
     Load {
         title: "tar xf of 2,000 small files",
         prepare: "rm -rf unpacked; mkdir unpacked",
@@ -60,6 +60,13 @@ const LOADS: [Load; 7] = [
         command: "exec make -s -j2",
         warming: 4,
         goals: [Some("×1.15"), None],
+    },
+    Load {
+        title: "git status of 20,000 files, the first in its container",
+        prepare: ":",
+        command: "exec git --no-optional-locks -C repository status --porcelain",
+        warming: 0,
+        goals: [None, None],
     },
     Load {
         title: "git status of 20,000 files, warm",
@@ -269,7 +276,9 @@ fn furnish(folder: &Path) -> anyhow::Result<()> {
          clean:\n\trm -f *.o program\n",
     );
     std::fs::write(folder.join("Makefile"), rules)?;
-    let script = "tar -cf tree.tar tree && cd repository && git init -q . && git add . && \
+    // Without that setting git reads all files where their inode numbers are others.
+    let script = "tar -cf tree.tar tree && cd repository && git init -q . && \
+                  git config core.checkStat minimal && sleep 1 && git add . && \
                   git -c user.name=n -c user.email=e commit -q -m all";
     let status = Command::new("sh").args(["-c", script]).current_dir(folder).status()?;
     ensure!(status.success(), "cannot make the trees: {status} (are tar and git there?)");

@@ -124,6 +124,12 @@ impl Cache {
         (!kept.until.is_over(now)).then_some(kept)
     }
 
+    /// How many names of a directory are kept, or were.
+    #[must_use]
+    pub fn names_in(&self, directory: InodeId) -> usize {
+        self.names.get(&directory).map_or(0, HashMap::len)
+    }
+
     /// The object that a name was last known to mean, even if that may not be relied on any more.
     #[must_use]
     pub fn last_known(&self, parent: InodeId, name: &[u8]) -> Option<Option<InodeId>> {

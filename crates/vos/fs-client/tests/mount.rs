@@ -131,6 +131,24 @@ fn attributes_are_asked_for_once() {
 }
 
 #[test]
+fn a_listing_brings_attributes_unless_most_were_looked_up() {
+    in_child("a_listing_brings_attributes_unless_most_were_looked_up", || {
+        let stub = Stub::new();
+        mount(&stub, 1).shell("mkdir few most; for i in $(seq 20); do : >few/$i; : >most/$i; done");
+        let node = mount(&stub, 2);
+        for (folder, looked_up, brings) in [("few", 9, true), ("most", 18, false)] {
+            (1..=looked_up).for_each(|it| assert!(node.at(&format!("{folder}/{it}")).exists()));
+            let before = stub.count("plus");
+            // One page: the kernel decides anew for the next.
+            let mut listing = fs::read_dir(node.at(folder)).unwrap();
+            assert!(listing.next().is_some());
+            assert_eq!(stub.count("plus") > before, brings, "{folder}");
+            assert_eq!(listing.count(), 19);
+        }
+    });
+}
+
+#[test]
 fn files_of_an_image_are_given_whole_and_never_stale() {
     in_child("files_of_an_image_are_given_whole_and_never_stale", || {
         let real = Real::new(Arc::new(MemoryTree::new(Life::Image)));

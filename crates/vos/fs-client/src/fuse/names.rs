@@ -21,6 +21,9 @@ use std::time::Duration;
 const PLUS_RECORD: u32 = 152 + 16;
 /// Bytes of a READDIR record that has a short name.
 const PLAIN_RECORD: u32 = 24 + 16;
+/// With so many kept names a directory is first listed without attributes, since its kernel may have them all: `git
+/// status` looks up each file before it lists.
+const LOOKED_UP: usize = 8;
 
 impl Session {
     pub(super) fn lookup(&self, h: &Header, name: &[u8], body: &mut Body) -> Served {
@@ -303,19 +306,28 @@ impl Session {
             }
         }
         let record = if plus { PLUS_RECORD } else { PLAIN_RECORD };
-        let operation = Ask::ReadDirectory {
-            inode,
-            handle: Handle(arguments.handle),
-            cookie: arguments.offset,
-            bytes: (arguments.size / record).max(1) * PLAIN_RECORD,
-            plus: plus && !known,
+        let ask = |plus| {
+            let operation = Ask::ReadDirectory {
+                inode,
+                handle: Handle(arguments.handle),
+                cookie: arguments.offset,
+                bytes: (arguments.size / record).max(1) * PLAIN_RECORD,
+                plus,
+            };
+            match self.client.perform(convert::credentials(h), operation)? {
+                ClientAnswer { outcome: Outcome::Directory(entries), mark, .. } => {
+                    Ok((entries, mark))
+                }
+                _ => Err(libc::EIO),
+            }
         };
         let sent = self.client.now();
-        let ClientAnswer { outcome: Outcome::Directory(entries), mark, .. } =
-            self.client.perform(convert::credentials(h), operation)?
-        else {
-            return Err(libc::EIO);
-        };
+        let may_have_all = begins && !known && self.client.cache().names_in(inode) >= LOOKED_UP;
+        let (mut entries, mut mark) = ask(plus && !known && !may_have_all)?;
+        let has_most = may_have_all.then(|| self.most_kept_until(inode, &entries)).flatten();
+        if may_have_all && has_most.is_none() {
+            (entries, mark) = ask(true)?;
+        }
         self.client.cache().listings.add(inode, arguments.handle, arguments.offset, &entries);
         let mut full = false;
         let mut unused = Vec::new();
@@ -327,7 +339,7 @@ impl Session {
         if begins && !known {
             let names = entries.iter().filter_map(|it| it.entry);
             let least = names.map(|it| Until::from_lease(it.name_lease, sent)).min();
-            self.node(h.node, |node| node.listed = least.unwrap_or(Until::Never))?;
+            self.node(h.node, |node| node.listed = has_most.or(least).unwrap_or(Until::Never))?;
         }
         for entry in &entries {
             if full {
@@ -348,6 +360,13 @@ impl Session {
         }
         self.client.forget(&unused);
         Ok(Answer::Body)
+    }
+
+    /// If most of these names are kept here, with their attributes: until when.
+    fn most_kept_until(&self, directory: InodeId, entries: &[DirectoryEntry]) -> Option<Until> {
+        let kept = entries.iter().filter_map(|it| self.client.kept_name(directory, &it.name));
+        let kept: Vec<Until> = kept.map(|it| it.name).collect();
+        (kept.len() * 2 > entries.len()).then(|| kept.into_iter().min())?
     }
 
     fn plus_entry(

@@ -614,6 +614,7 @@ impl State {
             }
             Operation::Fsync { .. } | Operation::Forget { .. } => Ok(Outcome::Done),
             Operation::ReadDirectory { inode, cookie, plus, .. } => {
+                *self.requests.entry("plus").or_default() += u64::from(*plus);
                 self.list(*inode, *cookie, *plus)
             }
             Operation::StatFileSystem { .. } => Ok(Outcome::FileSystem {
