@@ -557,7 +557,7 @@ fn programs_are_kept_together_as_long_as_they_share_something() {
 }
 
 #[test]
-fn the_memory_of_postgresql_gathers_only_its_like() {
+fn the_memory_of_postgresql_gathers_nobody_and_is_one() {
     needs_containers!();
     let world = World::new();
     let script = r#"
@@ -565,9 +565,13 @@ fn the_memory_of_postgresql_gathers_only_its_like() {
         ./postgres -e 'shmget 77, 56, 01600; open F, ">/dev/shm/PostgreSQL.1"'
         nodes() { for i in 1 2 3 4; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l; }
         nodes; : >/dev/shm/other; nodes; rm /dev/shm/other; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
-        for i in 1 2 3 4 5 6; do ./postgres -e 'print defined(shmget 77, 56, 0)'; done"#;
+        for i in 1 2 3 4; do ./postgres -e 'print defined(shmget 77, 56, 01600)'; done
+        ./postgres -MIPC::SysV=shmat -e 'shmat shmget(77, 56, 01600), undef, 0; open F, ">held"; sleep 600' &
+        until [ -e held ]; do sleep 0.02; done
+        for i in 1 2 3 4; do ./postgres -e 'shmget 77, 56, 01600'; echo " $?"; done >ends; sort -u ends; kill $!"#;
     let ran = world.run(&["--nodes", "3", "--place", "spread", "--", "bash", "-c", script]);
-    assert_eq!(ran.good(), "2\n1\n111111");
+    assert_eq!(ran.out, "2\n1\n1111 0\n 137\n", "{ran:?}");
+    assert!(ran.err.contains("key 0x4d is on node"), "{ran:?}");
     world.nothing_left();
 }
 

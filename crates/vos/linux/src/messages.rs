@@ -125,6 +125,8 @@ pub enum Request {
         /// Its path.
         path: Bytes,
     },
+    /// Whether a process there is attached to the System V memory with this key. Answer: `Done`, `EBUSY` if so.
+    IsAttached(i32),
     /// Whether a program there runs from a file. Answer: `Done`, `ETXTBSY` if so.
     Runs {
         /// Its number in the tree.

@@ -9,7 +9,7 @@
 //! spread again. What was begun by a socket lasts as long as its node.
 //!
 //! PostgreSQL's memory is for its own forks, and for a second server to see that a first one has not gone. So it gathers
-//! only programs of its name, and its clients run everywhere.
+//! nobody, and a server on another node may have its key as soon as no process is attached to it.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ pub const MAX_THINGS: usize = 65_536;
 /// Longest name of a thing.
 pub const MAX_NAME: usize = 256;
 
-/// Whether a program of this name shares its memory with those of its name alone.
+/// Whether a program of this name shares its memory with its own forks alone.
 #[must_use]
 pub fn keeps_to_itself(name: &[u8]) -> bool {
     matches!(name, b"postgres" | b"postmaster")
@@ -115,13 +115,16 @@ impl Sharing {
 
     /// A program of a node begins to share something; true if that is new.
     pub fn begins(&mut self, node: u16, thing: Thing) -> bool {
-        let (changed, thing) = if let Thing::OwnMemory(key) = thing {
-            (self.own.len() < MAX_THINGS && self.own.insert((node, key)), Thing::Memory(key))
-        } else {
-            let was_own = matches!(thing, Thing::Memory(key) if self.own.remove(&(node, key)));
-            let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
-            (self.nodes.insert(node, can_end) != Some(can_end) || was_own, thing)
-        };
+        if let Thing::OwnMemory(key) = thing {
+            if self.own.len().max(self.things.len()) >= MAX_THINGS {
+                return self.begins(node, Thing::Memory(key));
+            }
+            let moved = self.things.insert(Thing::Memory(key), node) != Some(node);
+            return self.own.insert((node, key)) || moved;
+        }
+        let was_own = matches!(thing, Thing::Memory(key) if self.own.remove(&(node, key)));
+        let can_end = thing.can_end() && self.nodes.get(&node) != Some(&false);
+        let changed = self.nodes.insert(node, can_end) != Some(can_end) || was_own;
         if matches!(thing, Thing::Unnamed | Thing::Socket) || self.things.contains_key(&thing) {
             return changed;
         }
@@ -134,7 +137,6 @@ impl Sharing {
     /// A program of this node reaches for a thing.
     #[must_use]
     pub fn find(&self, thing: &Thing) -> Found {
-        let thing = if let Thing::OwnMemory(key) = thing { &Thing::Memory(*key) } else { thing };
         match self.things.get(thing) {
             Some(node) if *node != self.here => Found::Elsewhere(*node),
             _ => Found::Here,
@@ -153,10 +155,11 @@ impl Sharing {
         self.nodes.keys().next().copied()
     }
 
-    /// The node for programs that [keep to themselves](keeps_to_itself), if one of them has memory.
+    /// The other nodes that have, or had, a [`Thing::OwnMemory`] with this key.
     #[must_use]
-    pub fn among_themselves(&self) -> Option<u16> {
-        self.own.first().map(|(node, _)| *node)
+    pub fn others_with_own(&self, key: i32) -> Vec<u16> {
+        let others = self.own.iter().filter(|(node, its)| *its == key && *node != self.here);
+        others.map(|(node, _)| *node).collect()
     }
 
     /// Whether the memory with this key is here, and a [`Thing::OwnMemory`].
@@ -235,9 +238,8 @@ mod tests {
     fn memory_of_a_program_that_keeps_to_itself_gathers_no_others() {
         let mut sharing = Sharing::new(1);
         assert!(sharing.begins(2, Thing::OwnMemory(7)) && !sharing.begins(2, Thing::OwnMemory(7)));
-        assert_eq!((sharing.together(), sharing.among_themselves()), (None, Some(2)));
+        assert_eq!((sharing.together(), sharing.others_with_own(7)), (None, vec![2]));
         assert_eq!(sharing.find(&Thing::Memory(7)), Found::Elsewhere(2));
-        assert_eq!(sharing.find(&Thing::OwnMemory(7)), Found::Elsewhere(2));
         let alone = sharing.clone();
         sharing.begins(2, Thing::Memory(8));
         assert!(sharing.ends_but_own(2) && !sharing.ends_but_own(2));
@@ -246,7 +248,9 @@ mod tests {
         assert_eq!(sharing.together(), Some(2));
         sharing.ends(2);
         assert_eq!(sharing, Sharing::new(1));
-        sharing.begins(3, Thing::OwnMemory(7));
+        assert!([3, 2, 3].into_iter().all(|node| sharing.begins(node, Thing::OwnMemory(7))));
+        sharing.ends(2);
+        assert_eq!(sharing.find(&Thing::Memory(7)), Found::Elsewhere(3), "the last one has it");
         sharing.node_lost(3);
         assert_eq!(sharing, Sharing::new(1));
     }
@@ -256,6 +260,7 @@ mod tests {
         let mut sharing = Sharing::new(1);
         for key in 0..(MAX_THINGS as i32 + 5) {
             sharing.begins(2, Thing::Memory(key));
+            sharing.begins(2, Thing::OwnMemory(-key));
         }
         assert_eq!(sharing.things.len(), MAX_THINGS);
     }

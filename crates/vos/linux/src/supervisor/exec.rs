@@ -8,7 +8,6 @@ use super::terminals::{Controlling, has_terminal, prompts};
 use crate::both_ends::{self, BothEnds};
 use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
-use crate::core::sharing::keeps_to_itself;
 use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
 use crate::observers::{looks_at_processes, starts_daemons, tuned};
@@ -17,7 +16,7 @@ use crate::reason::Reason;
 use dvs_container::launch::SessionSpec;
 use dvs_pm::placement::Policy;
 use dvs_sys::seccomp::Notification;
-use dvs_sys::task::{TaskMemory, TaskStat, TaskStatus};
+use dvs_sys::task::{TaskStat, TaskStatus};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -59,13 +58,11 @@ impl Personality {
             return true;
         }
         let now = self.now();
-        let (together, by_name) = {
-            let (sharing, places) =
-                (self.sharing.lock().unwrap(), self.config.policy != Policy::Home);
-            (sharing.together().filter(|_| places), places && sharing.among_themselves().is_some())
-        };
-        let node = if let Some(node) = together {
-            if node == self.config.node && !by_name {
+        let together = self.sharing.lock().unwrap().together();
+        let node = if let Some(node) = together
+            && self.config.policy != Policy::Home
+        {
+            if node == self.config.node {
                 self.counters.stayed(call.pid, Reason::Sharing);
                 let _ = self.listener.proceed(call.id);
                 return true;
@@ -80,7 +77,7 @@ impl Personality {
                 placement.choose(now, call.pid, &Family)
             }
         };
-        if node == self.config.node && !by_name {
+        if node == self.config.node {
             self.counters.stayed(call.pid, Reason::Policy);
             let _ = self.listener.proceed(call.id);
             return true;
@@ -91,15 +88,7 @@ impl Personality {
 
     /// Carries a placement through.
     pub(crate) fn exec(self: &Arc<Self>, call: &Notification) {
-        let chosen = self.reception.chosen(call.id).unwrap_or(self.config.node);
-        let among_its_own = self.among_its_own(call);
-        let node = among_its_own.unwrap_or(chosen);
-        if node == self.config.node {
-            let shares = among_its_own.or(self.sharing.lock().unwrap().together()).is_some();
-            self.counters.stayed(call.pid, if shares { Reason::Sharing } else { Reason::Policy });
-            let _ = self.listener.proceed(call.id);
-            return;
-        }
+        let node = self.reception.chosen(call.id).unwrap_or(self.config.node);
         let (image, (group, session)) = match self.read_image(call) {
             Ok(read) => read,
             Err(reason) => {
@@ -128,17 +117,6 @@ impl Personality {
             let chosen = Chosen { node, placement, lowest_open, group, session };
             self.place(call, image, chosen);
         }
-    }
-
-    /// The node of its like, for a program that [keeps to itself](keeps_to_itself).
-    fn among_its_own(&self, call: &Notification) -> Option<u16> {
-        let node = self.sharing.lock().unwrap().among_themselves()?;
-        let path = ExecArguments::of(call)?.path;
-        let path = TaskMemory::new(call.pid).string(path, libc::PATH_MAX as usize).ok()?;
-        keeps_to_itself(path.rsplit(|byte| *byte == b'/').next()?).then(|| {
-            self.placement.lock().unwrap().count(node, call.pid, self.now());
-            node
-        })
     }
 
     /// A program that was to run elsewhere stays. (Where it was not found, it is looked for further.)

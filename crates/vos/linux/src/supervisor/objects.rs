@@ -16,7 +16,11 @@ const LATE: u64 = 8000;
 /// Most threads that are remembered between two looks; with more, the node's sharing never ends.
 const MAX_MAKERS: usize = 65_536;
 /// The kernel's lists of System V objects: a heading, then a line for each.
-const LISTS: [&[u8]; 3] = [b"/proc/sysvipc/shm", b"/proc/sysvipc/sem", b"/proc/sysvipc/msg"];
+const LISTS: [&[u8]; 3] = [MEMORY, b"/proc/sysvipc/sem", b"/proc/sysvipc/msg"];
+const MEMORY: &[u8] = b"/proc/sysvipc/shm";
+/// Columns of that one (proc(5)).
+const KEY: usize = 0;
+const ATTACHED: usize = 6;
 /// Calls that make an object.
 const MAKING: [i64; 4] = [libc::SYS_shmget, libc::SYS_semget, libc::SYS_msgget, libc::SYS_mq_open];
 
@@ -80,6 +84,10 @@ enum Left {
     Others,
 }
 
+fn column(row: &str, column: usize) -> Option<i32> {
+    row.split_whitespace().nth(column)?.parse().ok()
+}
+
 impl Personality {
     /// Has a look taken if it is time for one. Does not wait.
     pub(crate) fn look_for_objects(self: &Arc<Self>) {
@@ -103,14 +111,29 @@ impl Personality {
         }
     }
 
+    fn rows(&self, list: &[u8]) -> Option<impl Iterator<Item = std::io::Result<String>>> {
+        let file = std::fs::File::from(self.launcher.open(list, libc::O_RDONLY).ok()?);
+        Some(BufReader::new(file).lines().skip(1))
+    }
+
+    /// Whether a process is attached to the memory with this key; `None`: it cannot be told.
+    pub(super) fn is_attached(&self, key: i32) -> Option<bool> {
+        for row in self.rows(MEMORY)? {
+            let row = row.ok()?;
+            if column(&row, KEY)? == key {
+                return Some(column(&row, ATTACHED)? > 0);
+            }
+        }
+        Some(false)
+    }
+
     /// `None`: it cannot be told.
     fn objects_left(&self) -> Option<Left> {
         let mut left = Left::Nothing;
         for list in LISTS {
-            let file = std::fs::File::from(self.launcher.open(list, libc::O_RDONLY).ok()?);
-            for line in BufReader::new(file).lines().skip(1) {
-                let key = line.ok()?.split_whitespace().next()?.parse().ok()?;
-                if list != LISTS[0] || !self.sharing.lock().unwrap().is_own(key) {
+            for row in self.rows(list)? {
+                if list != MEMORY || !self.sharing.lock().unwrap().is_own(column(&row.ok()?, KEY)?)
+                {
                     return Some(Left::Others);
                 }
                 left = Left::Own;

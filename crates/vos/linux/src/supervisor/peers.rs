@@ -90,6 +90,9 @@ impl Personality {
             Request::Runs { file } => {
                 Answer::Done(if self.runs_here(file) { libc::ETXTBSY } else { 0 })
             }
+            Request::IsAttached(key) => {
+                Answer::Done(if self.is_attached(key) == Some(false) { 0 } else { libc::EBUSY })
+            }
             Request::Processes => Answer::Seen(self.own_processes().map(Seen::Numbers)),
             Request::Sockets(table) => Answer::Seen(self.sockets_for_others(table)),
             Request::HasName { kind, name } => Answer::Done(self.has_name(kind, name.0)),

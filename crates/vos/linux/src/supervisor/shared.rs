@@ -2,7 +2,7 @@
 
 use super::Personality;
 use crate::core::sharing::{Found, MAX_NAME, Thing, keeps_to_itself};
-use crate::messages::Note;
+use crate::messages::{Answer, Note, Request};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::fsids::set_thread_file_ids;
 use dvs_sys::pipe::capacity;
@@ -20,6 +20,8 @@ use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How long a node may take to say whether memory is in use.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 /// Longest socket address that is read.
 const MAX_ADDRESS: u64 = 128;
 /// Most pinned processes that are told apart; with more, everything stays.
@@ -98,7 +100,7 @@ impl Personality {
             libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
             libc::SYS_inotify_add_watch => self.begin_watch(call),
             libc::SYS_shmget if key != libc::IPC_PRIVATE && is_among_its_own(call.pid) => {
-                self.keyed(call, key, Thing::OwnMemory);
+                self.own_memory(call, key);
             }
             libc::SYS_shmget => self.keyed(call, key, Thing::Memory),
             libc::SYS_semget => self.keyed(call, key, Thing::Semaphores),
@@ -172,18 +174,36 @@ impl Personality {
         }
     }
 
+    /// A program that keeps to itself wants memory. It may have a key that its like has left on another node.
+    fn own_memory(&self, call: &Notification, key: i32) {
+        let others = self.sharing.lock().unwrap().others_with_own(key);
+        let mut answers = self.ask_each(&others, &Request::IsAttached(key), PATIENCE).into_iter();
+        let thing = Thing::OwnMemory(key);
+        if let Some((node, _)) = answers.find(|(_, answer)| !matches!(answer, Ok(Answer::Done(0))))
+        {
+            self.end_for_reaching(call, &thing, node);
+        } else if !others.is_empty() || !self.end_if_elsewhere(call, &Thing::Memory(key)) {
+            self.begin(&thing, Some(call));
+        }
+    }
+
     fn begin_or_end(&self, call: &Notification, thing: &Thing) {
         if !self.end_if_elsewhere(call, thing) {
             self.begin(thing, Some(call));
         }
     }
 
-    /// Ends a program that reaches for something of another node, with one line on its stderr.
     fn end_if_elsewhere(&self, call: &Notification, thing: &Thing) -> bool {
         let found = self.sharing.lock().unwrap().find(thing);
         let Found::Elsewhere(node) = found else { return false };
-        let Ok(status) = TaskStatus::read(call.pid) else { return true };
-        let Ok(process) = pidfd_open(status.process) else { return true };
+        self.end_for_reaching(call, thing, node);
+        true
+    }
+
+    /// Ends a program that reaches for something of another node, with one line on its stderr.
+    fn end_for_reaching(&self, call: &Notification, thing: &Thing, node: u16) {
+        let Ok(status) = TaskStatus::read(call.pid) else { return };
+        let Ok(process) = pidfd_open(status.process) else { return };
         if self.listener.is_valid(call.id) {
             let line = format!(
                 "dvs: {}: {thing} is on node {node}, this program runs on node {}; \
@@ -194,7 +214,6 @@ impl Personality {
             tell(&status, line);
             let _ = pidfd_send_signal(process.as_fd(), libc::SIGKILL);
         }
-        true
     }
 
     fn address(&self, call: &Notification, side: Side) -> Option<Thing> {
