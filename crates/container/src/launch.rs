@@ -413,7 +413,7 @@ pub enum SocketRequest {
         name: Bytes,
     },
     /// Connected to the unix listener that is passed, whatever has become of its name; who accepts sees this client. And
-    /// a second socket whose `SO_PEERCRED` is the same as his.
+    /// a second socket, whose `SO_PEERCRED` is that of the accepted end.
     Enqueued(SocketOwner),
 }
 

@@ -275,6 +275,7 @@ fn enqueued(
         let path = file.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
         // The true client was let in by the file, so its mode does not count again.
         let (own, group) = process::effective_ids();
+        let _ = process::set_groups(&client.groups);
         process::set_group_ids(client.gid, client.gid, group)?;
         process::set_user_ids(client.uid, client.uid, own)?;
         dvs_sys::fsids::set_thread_file_ids(own, group)?;

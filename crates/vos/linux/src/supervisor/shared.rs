@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a node may take to say whether memory is in use.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest socket address that is read.
 const MAX_ADDRESS: u64 = 128;
 /// Most pinned processes that are told apart; with more, everything stays.
