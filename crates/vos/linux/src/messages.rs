@@ -127,6 +127,8 @@ pub enum Request {
     },
     /// Whether a process there is attached to the System V memory with this key. Answer: `Done`, `EBUSY` if so.
     IsAttached(i32),
+    /// Answer `Done` when nothing runs there that this node, which is lost, had placed.
+    Clear(u16),
     /// Whether a program there runs from a file. Answer: `Done`, `ETXTBSY` if so.
     Runs {
         /// Its number in the tree.

@@ -113,6 +113,12 @@ impl Away {
         matches!(self.programs.get(&key), Some(State::Running | State::Orphan))
     }
 
+    /// Whether a program of that node runs here.
+    #[must_use]
+    pub fn runs_for(&self, home: u16) -> bool {
+        self.programs.keys().any(|key| key.home == home && self.runs(*key))
+    }
+
     /// Whether [`Event::Tick`] has anything to do.
     #[must_use]
     pub fn waits(&self) -> bool {

@@ -75,6 +75,8 @@ pub enum Event {
     },
     /// A node is lost.
     NodeLost(u16),
+    /// What a lost node had placed runs nowhere any more.
+    Cleared(u16),
     /// Time to repeat what was not answered.
     Tick,
 }
@@ -127,6 +129,8 @@ pub enum Command {
         /// Which.
         placement: Placement,
     },
+    /// Wait until what this lost node had placed has ended on all others; then [`Event::Cleared`].
+    Clear(u16),
     /// Nothing of the placement is needed any more.
     Forget(Placement),
 }
@@ -141,6 +145,8 @@ enum State {
     Ghost,
     /// It ended; its output is on the way.
     Draining { status: i32 },
+    /// Its node is lost; what it had placed in turn may still run.
+    Lost,
     /// The ghost has been told to end.
     Ending,
     /// The ghost is gone before the program; the program is being ended.
@@ -255,6 +261,7 @@ impl Home {
                 Vec::new()
             }
             Event::NodeLost(node) => self.node_lost(node),
+            Event::Cleared(node) => self.cleared(node),
             Event::Tick => self.tick(),
         }
     }
@@ -369,7 +376,7 @@ impl Home {
                 commands.push(Command::Forget(placement));
                 commands
             }
-            State::Draining { .. } | State::Ending | State::Orphan => {
+            State::Draining { .. } | State::Lost | State::Ending | State::Orphan => {
                 self.open.remove(&placement);
                 vec![Command::Forget(placement)]
             }
@@ -409,7 +416,7 @@ impl Home {
                 self.open.remove(&placement);
                 vec![acknowledge, Command::Forget(placement)]
             }
-            State::Draining { .. } | State::Ending => vec![acknowledge],
+            State::Draining { .. } | State::Lost | State::Ending => vec![acknowledge],
             // Somebody has killed what was held. That is told again when there is a ghost to end.
             State::Preparing { .. } | State::Converting { .. } => Vec::new(),
         }
@@ -429,7 +436,7 @@ impl Home {
             .filter(|(_, entry)| entry.node == node)
             .map(|(placement, _)| *placement)
             .collect();
-        let mut commands = Vec::new();
+        let (mut commands, mut clear) = (Vec::new(), None);
         for placement in placements {
             let entry = self.open.get_mut(&placement).expect("collected above");
             match entry.state {
@@ -438,21 +445,31 @@ impl Home {
                 }
                 State::Converting { .. } => entry.lost = true,
                 State::Ghost => {
-                    entry.state = State::Ending;
-                    commands.push(Command::Finish { pid: entry.pid, status: KILLED });
+                    entry.state = State::Lost;
+                    clear = Some(Command::Clear(node));
                 }
                 State::Draining { status } => {
                     entry.state = State::Ending;
                     commands.push(Command::Finish { pid: entry.pid, status });
                 }
-                State::Ending => {}
+                State::Lost | State::Ending => {}
                 State::Orphan => {
                     self.open.remove(&placement);
                     commands.push(Command::Forget(placement));
                 }
             }
         }
+        commands.extend(clear);
         commands
+    }
+
+    fn cleared(&mut self, node: u16) -> Vec<Command> {
+        let is_its = |entry: &&mut Entry| entry.node == node && entry.state == State::Lost;
+        let finish = |entry: &mut Entry| {
+            entry.state = State::Ending;
+            Command::Finish { pid: entry.pid, status: KILLED }
+        };
+        self.open.values_mut().filter(is_its).map(finish).collect()
     }
 
     fn tick(&mut self) -> Vec<Command> {
@@ -592,7 +609,9 @@ mod tests {
         home.step(Event::Converted { pid: 70 });
         let commands = home.step(Event::NodeLost(2));
         assert!(commands.contains(&Command::Continue(Call(1))));
-        assert!(commands.contains(&Command::Finish { pid: 70, status: KILLED }));
+        assert_eq!(commands.last(), Some(&Command::Clear(2)));
+        assert_eq!(home.step(Event::Cleared(3)), vec![]);
+        assert_eq!(home.step(Event::Cleared(2)), vec![Command::Finish { pid: 70, status: KILLED }]);
         assert_eq!(
             home.step(Event::Converted { pid: 60 }),
             vec![Command::Finish { pid: 60, status: KILLED }]

@@ -145,6 +145,7 @@ impl World {
                     self.fates.entry(call.0 as u32).or_default().failed += 1;
                 }
                 Command::Forget(_) => {}
+                Command::Clear(node) => self.after(200, Happening::AtHome(Event::Cleared(node))),
                 Command::Drain(placement) => {
                     self.after(40, Happening::AtHome(Event::Drained(placement)));
                 }

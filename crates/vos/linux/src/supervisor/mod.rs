@@ -18,6 +18,7 @@ pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
 pub(crate) mod lasting;
+pub(crate) mod loss;
 pub(crate) mod objects;
 pub(crate) mod openings;
 pub(crate) mod peers;
@@ -348,19 +349,6 @@ impl Personality {
         self.placement.lock().unwrap().report(node, load, now);
     }
 
-    /// A node is lost, or left: its programs are gone, and what it placed here ends.
-    pub fn node_lost(self: &Arc<Self>, node: u16) {
-        self.placement.lock().unwrap().remove(node);
-        self.blocks.lock().unwrap().node_lost(node);
-        self.sharing.lock().unwrap().node_lost(node);
-        self.offers.lock().unwrap().node_lost(node);
-        self.branches.lock().unwrap().node_lost(node);
-        self.awaited.node_lost(node);
-        self.carry.node_gone(node);
-        self.home_event(Event::NodeLost(node));
-        self.away_event(crate::core::away::Event::HomeLost(node));
-    }
-
     /// Has the home side decide, and does what it wants.
     pub(crate) fn home_event(self: &Arc<Self>, event: Event) {
         let commands = self.home.lock().unwrap().step(event);
@@ -398,6 +386,7 @@ impl Personality {
             Command::Acknowledge { node, placement } => {
                 self.post(node, &Note::Acknowledge(placement));
             }
+            Command::Clear(node) => self.clear(node),
             Command::Forget(placement) => self.forget_placement(placement),
         }
     }

@@ -87,6 +87,10 @@ impl Personality {
                     libc::ESRCH
                 })
             }
+            Request::Clear(lost) => {
+                self.wait_until_clear(lost);
+                Answer::Done(0)
+            }
             Request::Runs { file } => {
                 Answer::Done(if self.runs_here(file) { libc::ETXTBSY } else { 0 })
             }

@@ -104,6 +104,7 @@ pub(crate) const CHECKS: &[(&str, Check)] = &[
     ("three-hundred-at-once", three_hundred),
     ("kills-around-exec", kills_around_exec),
     ("node-lost", node_lost),
+    ("what-a-lost-node-placed-ends-first", what_a_lost_node_placed_ends_first),
     ("figures", figures),
 ];
 
@@ -177,9 +178,34 @@ fn node_lost() {
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     assert!(placed(), "{:?}", cluster.statistics());
-    cluster.lose(2);
+    cluster.lose(2, std::time::Duration::ZERO);
     let rest: Vec<String> = lines.map(Result::unwrap).collect();
     assert_eq!(rest, ["137", "after", "0"]);
+    assert_eq!(program.wait().status, 0);
+}
+
+fn what_a_lost_node_placed_ends_first() {
+    let mut cluster = Cluster::start(3, Policy::Spread);
+    let folder = folder();
+    // Whichever node the middle one is on, its writers are on both others.
+    let script = r#"
+export writer='echo $$; while :; do : >made; done'
+sh -c 'sh -c "$writer" & sh -c "$writer" & wait' &
+wait $!; echo $?
+rm made; sleep 0.1; test -e made; echo $?"#;
+    let (read, write) = dvs_sys::descriptor::pipe().unwrap();
+    let null = || std::os::fd::OwnedFd::from(std::fs::File::open("/dev/null").unwrap());
+    let program = cluster.begin(0, script, folder.path(), vec![null(), write, null()]);
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(std::fs::File::from(read)));
+    assert_eq!(lines.by_ref().take(2).count(), 2);
+    while !folder.path().join("made").exists() {
+        std::thread::yield_now();
+    }
+    let statistics = cluster.statistics();
+    let middle = *statistics[0].placed.keys().next().unwrap();
+    assert_eq!(statistics[usize::from(middle) - 1].placed.len(), 2, "{statistics:?}");
+    cluster.lose(middle, std::time::Duration::from_millis(500));
+    assert_eq!(lines.map(Result::unwrap).collect::<Vec<_>>(), ["137", "1"]);
     assert_eq!(program.wait().status, 0);
 }
 

@@ -93,7 +93,9 @@ impl Peers for Port {
 
     fn post(&self, to: u16, message: Vec<u8>) -> Result<(), PeerError> {
         let nodes = self.network.nodes.lock().unwrap();
-        let (_, inbox) = nodes.get(&to).ok_or(PeerError::Gone(to))?;
+        // A lost node has no last words.
+        let reached = nodes.get(&to).filter(|_| nodes.contains_key(&self.node));
+        let (_, inbox) = reached.ok_or(PeerError::Gone(to))?;
         inbox.send((self.node, message)).map_err(|_| PeerError::Gone(to))
     }
 
@@ -217,8 +219,8 @@ impl Cluster {
         self.nodes[node].personality.run_program(spec, descriptors).expect("launch")
     }
 
-    /// Takes a node away as if its daemon had been killed.
-    pub(crate) fn lose(&mut self, number: u16) {
+    /// Takes a node away as if its daemon had been killed. Each of the others hears of it `apart` after the one before.
+    pub(crate) fn lose(&mut self, number: u16, apart: Duration) {
         self.network.nodes.lock().unwrap().remove(&number);
         self.carry.kill(number);
         let index = self.nodes.iter().position(|node| node.number == number).unwrap();
@@ -226,6 +228,7 @@ impl Cluster {
         lost.container.end().expect("end");
         for node in &self.nodes {
             node.personality.node_lost(number);
+            std::thread::sleep(apart);
         }
         lost.personality.container_gone();
         lost.personality.stop();
