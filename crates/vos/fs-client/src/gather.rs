@@ -36,6 +36,8 @@ const MAX_GATHERED: usize = 256 << 10;
 const MAX_KNOWN: usize = 256 << 10;
 /// Longest write that is held back; larger ones gain nothing.
 const MAX_PIECE: usize = 64 << 10;
+/// Last offset of one. Some file systems have no longer files, and only they know it.
+const MAX_OFFSET: u64 = 1 << 30;
 /// Most places of one file to which something held back belongs.
 const MAX_RANGES: usize = 64;
 /// How long something is held back.
@@ -268,7 +270,9 @@ impl Client {
         match operation {
             // Without such bits there are no privileges to be taken away.
             Operation::Write { offset, append, data, .. }
-                if data.len() <= MAX_PIECE && is_plain(state.attributes.mode) =>
+                if data.len() <= MAX_PIECE
+                    && *offset <= MAX_OFFSET
+                    && is_plain(state.attributes.mode) =>
             {
                 if let Some(errno) = state.error.take().or_else(|| self.leasing.failure(file.inode))
                 {

@@ -1,6 +1,7 @@
 //! Operations on files: attributes, opening, reading, writing.
 
 use super::attached;
+use super::bypass::{Paged, UnderWay, part};
 use super::convert;
 use super::nodes::{Node, Place};
 use super::serve::{Answer, Served, Session, is_special};
@@ -142,6 +143,9 @@ impl Session {
             let changes = AttributeChanges { kill_privileges: true, ..AttributeChanges::default() };
             let operation = Ask::SetAttributes { inode, handle: Some(handle), changes };
             self.client.perform(credentials, operation)?;
+        }
+        if has(flags, libc::O_TRUNC) {
+            self.node(h.node, |node| node.paged = Paged::default())?;
         }
         self.note_shared_memory(h, place, flags);
         let lasts = content.milliseconds == Lease::FOREVER.milliseconds;
@@ -323,6 +327,9 @@ impl Session {
         let (handle, offset) = (used.handle, arguments.offset);
         let operation = Ask::Read { inode, handle, offset, length };
         let read = || self.data(h, operation, length as usize);
+        if !arguments.direct {
+            self.node(h.node, |node| node.paged.add(part(offset, length as usize)))?;
+        }
         if arguments.direct || !self.has_tokens() {
             return read();
         }
@@ -352,11 +359,18 @@ impl Session {
         }
         let held = whole.filter(|_| data.len() >= MIN_HELD);
         let held = held.and_then(|whole| SharedBytes::of(whole, data));
-        let shared = held.unwrap_or_else(|| data.to_vec().into());
+        let mut shared = held.unwrap_or_else(|| data.to_vec().into());
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
         let append = has(flags, libc::O_APPEND) && !from_pages;
+        let bypasses = !from_pages && self.unopened.is_none() && !self.writes_through_pages(flags);
+        // Pages are written back up to the old end only.
+        let under_way = if from_pages {
+            Some(self.writes.write_back(h.node, offset, &mut shared))
+        } else {
+            (bypasses && !append).then(|| self.writes.bypass(h.node, offset, &shared))
+        };
         let operation = Ask::Write {
             inode,
             handle: used.handle,
@@ -382,11 +396,35 @@ impl Session {
                         self.drop_pages(inode, || ());
                     }
                 }
+                let offset = if append { size.saturating_sub(length.into()) } else { offset };
+                let written = part(offset, length as usize);
+                if bypasses && self.node(h.node, |node| node.paged.meets(&written))? {
+                    return self.drop_bypassed(device, h, (offset, length), under_way);
+                }
                 body.size(length);
                 Ok(Answer::Body)
             }
             _ => Err(libc::EIO),
         }
+    }
+
+    /// Answers a write when the kernel has no pages that lack it: see [`super::bypass`].
+    fn drop_bypassed(
+        &self,
+        device: &Arc<Device>,
+        h: &Header,
+        (offset, length): (u64, u32),
+        under_way: Option<UnderWay>,
+    ) -> Served {
+        let (device, node, unique) = (Arc::clone(device), h.node, h.unique);
+        let job = move || {
+            let _ = device.invalidate_inode(node, offset.cast_signed(), length.into());
+            drop(under_way);
+            let mut body = Body::default();
+            body.size(length);
+            let _ = device.reply(unique, 0, body.bytes());
+        };
+        self.waiters.run(job).map(|()| Answer::Later).map_err(|_| libc::EIO)
     }
 
     pub(super) fn flush(&self, h: &Header, handle: u64, owner: u64) -> Served {

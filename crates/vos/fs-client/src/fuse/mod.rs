@@ -7,6 +7,7 @@
 mod acls;
 mod attached;
 mod burst;
+mod bypass;
 mod convert;
 mod fifos;
 mod files;

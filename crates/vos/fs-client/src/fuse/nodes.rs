@@ -3,6 +3,7 @@
 //! An id is never used for another object, so the generation that the kernel wants beside it is always 0.
 //! In a mount that outlives this process the id of an object is its number in the tree.
 
+use super::bypass::Paged;
 use super::lasting::NODE;
 use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
@@ -65,6 +66,8 @@ pub(super) struct Node {
     pub(super) listed: Until,
     /// What the kernel has of its attributes.
     pub(super) shown: Shown,
+    /// Where it may have pages.
+    pub(super) paged: Paged,
 }
 
 /// The table.
@@ -282,6 +285,7 @@ impl Node {
             lookups: 0,
             references: 0,
             place,
+            paged: Paged::default(),
             locked: false,
             keeps_names: Until::Never,
             listed: Until::Never,

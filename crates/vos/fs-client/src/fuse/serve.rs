@@ -1,6 +1,7 @@
 //! One request of the kernel: which operation it is and who does it.
 
 use super::attached::{self, AttachedTable};
+use super::bypass::Writes;
 use super::convert;
 use super::fifos::Loans;
 use super::interrupts::Interrupts;
@@ -57,6 +58,7 @@ pub(super) struct Session {
     pub(super) releases: Releases,
     pub(super) priming: Priming,
     pub(super) owners: Owners,
+    pub(super) writes: Arc<Writes>,
     /// The open directories that are read from a kept listing.
     pub(super) listed: Mutex<HashMap<u64, Listing>>,
     /// See [`super::MountOptions`].
@@ -91,6 +93,7 @@ impl Session {
             releases: Releases::default(),
             priming: Priming::default(),
             owners: Owners::default(),
+            writes: Arc::default(),
             listed: Mutex::default(),
             alone,
             lasting,
@@ -124,10 +127,11 @@ impl Session {
     }
 
     /// Whether a file that is open so writes through the page cache. Without `DIRECT_IO_ALLOW_MMAP` (before Linux 6.6)
-    /// one that can be mapped has to.
+    /// one that can be mapped has to. And all do in a mount that outlives this process, which must never wait for a
+    /// page, as [`super::bypass`] does.
     pub(super) fn writes_through_pages(&self, flags: u32) -> bool {
-        flags.cast_signed() & libc::O_ACCMODE == libc::O_RDWR
-            && !self.has(init::DIRECT_IO_ALLOW_MMAP)
+        let can_be_mapped = flags.cast_signed() & libc::O_ACCMODE == libc::O_RDWR;
+        self.lasting.is_some() || can_be_mapped && !self.has(init::DIRECT_IO_ALLOW_MMAP)
     }
 
     /// Whether pages of mapped files are here under their token: see [`crate::mapped`].

@@ -424,6 +424,8 @@ impl HostTree {
         if !matches!(whence as i32, libc::SEEK_DATA | libc::SEEK_HOLE) {
             return Err(libc::EINVAL);
         }
+        // What a program gives as negative lies behind every end.
+        i64::try_from(offset).map_err(|_| libc::ENXIO)?;
         let file = self.file(file)?;
         let fd = self.file_descriptor(&file)?;
         hostfile::seek(fd.as_fd(), offset, whence).map_err(errno)
