@@ -288,9 +288,9 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.runs_elsewhere(inode.number))
     }
 
-    fn directory_moved(&self, parent: InodeId, name: &[u8]) {
+    fn directory_moved(&self, directory: InodeId, parent: InodeId, name: &[u8]) {
         if let Some(personality) = self.personality() {
-            personality.directory_moved(parent.number, name);
+            personality.directory_moved(directory, parent.number, name);
         }
     }
 

@@ -23,7 +23,7 @@ use dvs_fs::messages::{
 };
 use dvs_journal::Journal;
 use dvs_pool::Pool;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -125,6 +125,8 @@ pub struct Client {
     pub(crate) leasing: Leasing,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
+    /// How many changes its kernel waits for.
+    pub(crate) changing: AtomicUsize,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
     /// Where the second mount of this client is, if it has one.
     pub(crate) part: OnceLock<&'static str>,
@@ -169,6 +171,7 @@ impl Client {
             leasing: Leasing::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),
+            changing: AtomicUsize::new(0),
             invalidators: RwLock::default(),
             part: OnceLock::new(),
             queue: Arc::default(),
@@ -231,6 +234,18 @@ impl Client {
     /// It keeps nothing any more.
     pub fn remove_invalidator(&self, number: u64) {
         self.invalidators.write().unwrap().retain(|(other, _)| *other != number);
+    }
+
+    /// Whether a kernel that this client serves has an object in its memory.
+    #[must_use]
+    pub fn is_known(&self, inode: InodeId) -> bool {
+        !self.others_with(None, inode).is_empty()
+    }
+
+    /// Whether such a kernel waits for a change just now, and so may have directories locked.
+    #[must_use]
+    pub fn is_changing(&self) -> bool {
+        self.changing.load(Ordering::Relaxed) > 0
     }
 
     /// Who else keeps something of an object beside the one with this number.

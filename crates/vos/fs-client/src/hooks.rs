@@ -98,8 +98,8 @@ pub trait Hooks: Send + Sync {
 
     /// A directory has been renamed and is there now. Called before the rename is answered; may wait
     /// for a bounded time.
-    fn directory_moved(&self, parent: InodeId, name: &[u8]) {
-        let _ = (parent, name);
+    fn directory_moved(&self, directory: InodeId, parent: InodeId, name: &[u8]) {
+        let _ = (directory, parent, name);
     }
 
     /// The caller is on its way into `/proc`, in a container of several nodes. What is returned is done first, on a thread

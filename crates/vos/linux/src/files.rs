@@ -1,5 +1,7 @@
 //! What the file tree says of a program before anybody is asked to run it.
 
+use dvs_fs::messages::InodeId;
+
 /// An execve as it is about to happen.
 #[derive(Debug, Clone, Copy)]
 pub struct Probe<'a> {
@@ -34,6 +36,17 @@ pub trait Files: Send + Sync {
     fn interpreter(&self, probe: Probe<'_>) -> Option<Vec<u8>> {
         let _ = probe;
         None
+    }
+
+    /// Whether this node's kernel has an object of the tree in its memory.
+    fn is_known(&self, inode: InodeId) -> bool {
+        let _ = inode;
+        false
+    }
+
+    /// Whether it waits for a change of the tree, and so may have directories locked.
+    fn is_changing(&self) -> bool {
+        false
     }
 
     /// Where a directory of the tree is now, by its number; `None`: not known.

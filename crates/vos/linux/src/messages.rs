@@ -9,6 +9,7 @@ use crate::core::usage::Usage;
 use dvs_carry::CarriedDescriptor;
 use dvs_container::launch::{Bytes, LaunchSpec, MAX_STRINGS, SignalSender};
 use dvs_container::view::{Look, Seen};
+use dvs_fs::messages::InodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -122,8 +123,12 @@ pub enum Request {
     /// A directory has been renamed and is there now: whoever has it as working directory on that node
     /// is to know. Answer: `Done`.
     Moved {
-        /// Its path.
-        path: Bytes,
+        /// Which.
+        directory: InodeId,
+        /// The number of the one that it is in.
+        parent: u64,
+        /// Its name there.
+        name: Bytes,
     },
     /// Whether a process there is attached to the System V memory with this key. Answer: `Done`, `EBUSY` if so.
     IsAttached(i32),

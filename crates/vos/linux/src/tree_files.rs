@@ -226,6 +226,14 @@ impl Files for TreeFiles {
         self.client.settle();
     }
 
+    fn is_known(&self, inode: InodeId) -> bool {
+        self.client.is_known(inode)
+    }
+
+    fn is_changing(&self) -> bool {
+        self.client.is_changing()
+    }
+
     /// As `getcwd` did before kernels knew it: up to the root, looking for each name.
     fn path_of(&self, directory: u64) -> Option<Vec<u8>> {
         let root = self.client.root()?.inode;

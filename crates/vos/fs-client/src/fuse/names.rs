@@ -214,32 +214,28 @@ impl Session {
         let (from, to) = (self.inode(h.node)?, self.inode(new_parent)?);
         let mut moved = Vec::new();
         if self.hooks.is_spread() {
-            if self.is_directory(h, from, name) {
-                moved.push((to, new_name));
-            }
-            if flags & libc::RENAME_EXCHANGE != 0 && self.is_directory(h, to, new_name) {
-                moved.push((from, name));
+            moved.extend(self.directory_named(h, from, name).map(|it| (it, to, new_name)));
+            if flags & libc::RENAME_EXCHANGE != 0 {
+                moved.extend(self.directory_named(h, to, new_name).map(|it| (it, from, name)));
             }
         }
         let (name, new_name) = (name.to_vec(), new_name.to_vec());
         let operation = Ask::Rename { parent: from, name, new_parent: to, new_name, flags };
         let done = self.done(h, operation)?;
-        for (parent, name) in moved {
-            self.hooks.directory_moved(parent, name);
+        for (directory, parent, name) in moved {
+            self.hooks.directory_moved(directory, parent, name);
         }
         Ok(done)
     }
 
-    /// Whether a name is a directory's; the kernel has just looked it up, so it is mostly known here.
-    fn is_directory(&self, h: &Header, parent: InodeId, name: &[u8]) -> bool {
-        let Ok(found) = self.client.lookup(convert::credentials(h), parent, name) else {
-            return false;
-        };
-        let Some(attributes) = found.attributes else { return false };
+    /// The directory that has a name; the kernel has just looked it up, so it is mostly known here.
+    fn directory_named(&self, h: &Header, parent: InodeId, name: &[u8]) -> Option<InodeId> {
+        let found = self.client.lookup(convert::credentials(h), parent, name).ok()?;
+        let attributes = found.attributes?;
         if found.counted {
             self.client.forget(&[(attributes.inode, 1)]);
         }
-        attributes.mode & libc::S_IFMT == libc::S_IFDIR
+        (attributes.mode & libc::S_IFMT == libc::S_IFDIR).then_some(attributes.inode)
     }
 
     pub(super) fn open_dir(&self, h: &Header, flags: u32, body: &mut Body) -> Served {

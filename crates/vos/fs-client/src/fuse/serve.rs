@@ -46,6 +46,22 @@ pub(super) enum Answer {
 /// Result of a request: an answer or an errno.
 pub(super) type Served = Result<Answer, i32>;
 
+/// A request that counts for [`Client::is_changing`].
+struct Changing<'a>(&'a Client);
+
+impl Changing<'_> {
+    fn begin(client: &Client) -> Changing<'_> {
+        client.changing.fetch_add(1, Ordering::Relaxed);
+        Changing(client)
+    }
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        self.0.changing.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// A mount and everything it keeps.
 pub(super) struct Session {
     pub(super) client: Arc<Client>,
@@ -274,7 +290,8 @@ impl Session {
         let h = &header;
         let Some(operation) = request.operation else { return Err(libc::EIO) };
         let watched = self.client.watching.elsewhere.load(Ordering::Relaxed);
-        if watched && super::repeating::changes(&operation) {
+        let changing = super::repeating::changes(&operation).then(|| Changing::begin(&self.client));
+        if watched && changing.is_some() {
             self.client.watching.closings.settle();
         }
         if watched && matches!(operation, Operation::Write { .. } | Operation::Flush { .. }) {

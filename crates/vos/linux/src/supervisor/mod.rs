@@ -25,6 +25,7 @@ pub(crate) mod peers;
 pub(crate) mod pids;
 pub(crate) mod programs;
 pub(crate) mod reception;
+pub(crate) mod renames;
 pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod signals;
@@ -164,6 +165,8 @@ pub struct Personality {
     pub(crate) deliveries: Pool,
     /// One thread: ends of placed programs that others must be told something before.
     pub(crate) endings: Pool,
+    /// One thread, which looks at directories that others have renamed.
+    renames: Pool,
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,
@@ -250,6 +253,7 @@ impl Personality {
             pool: Pool::new(Limits::new("linux-server", MAX_SERVERS, MAX_REQUESTS)),
             deliveries: Pool::new(Limits::new("linux-signals", 1, MAX_REQUESTS)),
             endings: Pool::new(Limits::new("linux-endings", 1, MAX_REQUESTS)),
+            renames: Pool::new(Limits::new("linux-renames", 1, MAX_REQUESTS)),
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
@@ -275,6 +279,7 @@ impl Personality {
         self.pool.stop();
         self.deliveries.stop();
         self.endings.stop();
+        self.renames.stop();
         self.view.wake();
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;

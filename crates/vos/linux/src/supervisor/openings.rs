@@ -4,8 +4,6 @@
 
 use super::Personality;
 use super::shared::tell;
-use crate::messages::Request;
-use dvs_container::launch::Bytes;
 use dvs_pm::placement::Policy;
 use dvs_sys::task::{TaskMemory, TaskStatus};
 use std::time::Duration;
@@ -14,8 +12,6 @@ use std::time::Duration;
 const MAX_LOOKS: u32 = 20_000;
 /// The time between two looks, after the first few.
 const PAUSE: Duration = Duration::from_micros(100);
-/// How long another node may take to look at a renamed directory.
-const MOVE_DEADLINE: Duration = Duration::from_secs(2);
 /// Looks without a pause.
 const QUICK_LOOKS: u32 = 100;
 
@@ -136,17 +132,6 @@ impl Personality {
     pub fn is_spread(&self) -> bool {
         self.config.policy != Policy::Home
             && self.placement.lock().unwrap().nodes().nth(1).is_some()
-    }
-
-    /// A program here has renamed a directory of the tree; it is in `parent` now. The kernels of the
-    /// other nodes do not hear of it and would show its old path as a working directory (`getcwd`).
-    pub fn directory_moved(&self, parent: u64, name: &[u8]) {
-        let Some(mut path) = self.files.path_of(parent) else { return };
-        path.push(b'/');
-        path.extend_from_slice(name);
-        // One that does not answer shows the old path, which is no reason to fail the rename.
-        let moved = Request::Moved { path: Bytes::from(path) };
-        self.ask_each(&self.other_nodes(), &moved, MOVE_DEADLINE);
     }
 
     /// What a thread (its pid outside) is opening; it must be about to wait for the file system.

@@ -74,11 +74,9 @@ impl Personality {
                 self.offers.lock().unwrap().begins(from);
                 Answer::Done(0)
             }
-            Request::Moved { path } => {
-                // A kernel that finds a directory which it knows under another path moves it: working
-                // directories below show the new one, and `..` is right.
-                let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-                Answer::Done(self.launcher.open(&path.0, flags).err().unwrap_or(0))
+            Request::Moved { directory, parent, name } => {
+                self.follow_directory(directory, parent, name.0);
+                Answer::Done(0)
             }
             Request::HasMembers(placement) => {
                 Answer::Done(if self.has_members(Key { home: from, placement }) {
