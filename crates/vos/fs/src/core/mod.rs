@@ -20,7 +20,7 @@
 //!   the first moments of such a directory, and pages of files that two kernels write through their caches.
 //!   Such a circle is found and broken after [`CIRCLE_PATIENCE`] by answering its youngest change early;
 //!   until the client that this sets free has done what it was asked, the rule above does not hold for
-//!   that one name or file.
+//!   that one name or file. One that the server cannot see whole is broken after [`SUSPICION`].
 //!   Where clients can give up anything at any time (without the lock) this is not needed and can be
 //!   turned off.
 //!
@@ -71,6 +71,8 @@ pub const SHARED_LEASE: u32 = 1_000;
 pub const FENCE_AFTER: Instant = 30_000;
 /// How long two changes may wait for each other, milliseconds.
 pub const CIRCLE_PATIENCE: Instant = 5;
+/// After so many milliseconds a kernel that does not give up a name is taken to wait for any change of its own.
+pub const SUSPICION: Instant = 1_000;
 /// How often what is over is swept out, milliseconds.
 pub const SWEEP_EVERY: Instant = 30_000;
 /// Most ended clients that are remembered.
@@ -187,7 +189,8 @@ struct Waiting {
     dirty: Vec<Stale>,
     recalls: BTreeSet<u64>,
     since: Instant,
-    checked: bool,
+    /// How often it was looked for a circle that it is in.
+    looks: u8,
 }
 
 /// A recall without its answer.
@@ -341,11 +344,7 @@ impl Core {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let recalls = self.recalls.values().map(|recall| recall.due);
-        let circles = self
-            .waiting
-            .values()
-            .filter(|waiting| !waiting.checked)
-            .filter_map(|waiting| Some(waiting.since + self.patience?));
+        let circles = self.waiting.values().filter_map(|waiting| self.next_look(waiting));
         let told = self.watching.next_deadline(|number| !self.recalls.contains_key(&number));
         recalls.chain(circles).chain(told).chain(self.tokens.next_deadline()).min()
     }
@@ -412,8 +411,8 @@ impl Core {
             let numbers = self.tell(now, (ticket, waits), running.client, changes, &recalls);
             recalls.extend(numbers);
         }
-        let (since, checked) = (now, false);
-        let waiting = Waiting { running, result, directories, dirty, recalls, since, checked };
+        let (since, looks) = (now, 0);
+        let waiting = Waiting { running, result, directories, dirty, recalls, since, looks };
         if waiting.recalls.is_empty() {
             self.finish(now, waiting, out);
         } else {

@@ -116,8 +116,8 @@ impl Core {
         }
         let running = Running { client, sequence, subject: Subject::Other, stamp: self.changes };
         let (result, directories, dirty) = (Ok(Done::Nothing), Vec::new(), Vec::new());
-        let (since, checked) = (now, false);
-        let waiting = Waiting { running, result, directories, dirty, recalls, since, checked };
+        let (since, looks) = (now, 0);
+        let waiting = Waiting { running, result, directories, dirty, recalls, since, looks };
         self.waiting.insert(ticket, waiting);
     }
 }
