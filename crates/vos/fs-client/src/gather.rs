@@ -395,6 +395,11 @@ impl Client {
             return None;
         }
         self.no_longer_kept(&mut state);
+        if has(libc::O_TRUNC) {
+            // Emptying an empty file modifies it, too (open(2)).
+            self.begin(&file, &mut state);
+            state.add(0, &[]);
+        }
         Some(file.handle)
     }
 

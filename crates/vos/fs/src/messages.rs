@@ -396,7 +396,7 @@ pub enum Operation {
         inode: InodeId,
         /// Open file.
         handle: Handle,
-        /// Offset and length of each write, one after another in `data`.
+        /// Offset and length of each write, one after another in `data`. An empty one modifies, too.
         ranges: Vec<(u64, u32)>,
         /// At most [`MAX_IO`] bytes.
         #[serde(with = "shared_bytes")]

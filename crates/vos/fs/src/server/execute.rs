@@ -137,8 +137,12 @@ pub(crate) fn run(
                 rest = further;
             }
             let mut changes = *changes;
-            if !ranges.is_empty() && changes.modified.is_none() && *age >= TICK {
-                changes.modified = Some(TimeChange::To(before(caller.now, *age)));
+            if !ranges.is_empty() && changes.modified.is_none() {
+                changes.modified = if *age >= TICK {
+                    Some(TimeChange::To(before(caller.now, *age)))
+                } else {
+                    data.is_empty().then_some(TimeChange::Now)
+                };
             }
             Done::Found(if changes == AttributeChanges::default() {
                 tree.attributes(*inode)?
