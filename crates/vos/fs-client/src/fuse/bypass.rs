@@ -77,6 +77,16 @@ impl Writes {
         own
     }
 
+    /// Whether a write to this file has yet to be answered.
+    pub(super) fn is_writing(&self, node: u64) -> bool {
+        self.state.lock().unwrap().writes.iter().any(|write| write.node == node)
+    }
+
+    /// An append bypasses the pages; none that is written back reaches so far.
+    pub(super) fn append(self: &Arc<Self>, node: u64) -> UnderWay {
+        self.add(&mut self.state.lock().unwrap(), node, 0..0, Some(Vec::new().into()))
+    }
+
     /// Pages are written back: `data` gets what bypasses them just now.
     pub(super) fn write_back(
         self: &Arc<Self>,

@@ -5,6 +5,7 @@ use super::bypass::{Paged, UnderWay, part};
 use super::convert;
 use super::nodes::{Node, Place};
 use super::serve::{Answer, Served, Session, is_special};
+use super::tail::MAX_READS;
 use crate::cache::Until;
 use crate::deferred::{is_deferred, only_reads};
 use dvs_fs::bytes::SharedBytes;
@@ -52,8 +53,8 @@ impl Session {
         {
             return Ok(later);
         }
-        let valid = self.attr_valid(h.node, &attributes, (until, mark));
-        body.attr_out(valid, &convert::attr(&attributes));
+        let (valid, attr) = self.attr_shown(h.node, &attributes, (until, mark));
+        body.attr_out(valid, &attr);
         Ok(Answer::Body)
     }
 
@@ -66,8 +67,8 @@ impl Session {
         if is_special(attributes.mode) {
             return None;
         }
-        let valid = self.attr_valid(h.node, &attributes, (until, mark));
-        body.attr_out(valid, &convert::attr(&attributes));
+        let (valid, attr) = self.attr_shown(h.node, &attributes, (until, mark));
+        body.attr_out(valid, &attr);
         Some(Answer::Body)
     }
 
@@ -326,15 +327,35 @@ impl Session {
         let used = self.used(h, (h.node, inode), handle.0, false)?;
         let (handle, offset) = (used.handle, arguments.offset);
         let operation = Ask::Read { inode, handle, offset, length };
-        let read = || self.data(h, operation, length as usize);
-        if !arguments.direct {
-            self.node(h.node, |node| node.paged.add(part(offset, length as usize)))?;
+        if arguments.direct {
+            return self.data(h, operation, length as usize);
         }
-        if arguments.direct || !self.has_tokens() {
+        let read = || self.read_pages(h, &operation, (offset, length as usize));
+        if !self.has_tokens() {
             return read();
         }
         // A file that is open for writing bypasses the page cache, unless it is mapped.
         self.client.fill_pages(inode, writes(arguments.flags).then_some(handle), read)
+    }
+
+    /// Reads for the page cache: see [`super::bypass`] and [`super::tail`].
+    fn read_pages(&self, h: &Header, read: &Ask, (offset, length): (u64, usize)) -> Served {
+        let mut left = MAX_READS;
+        loop {
+            let began = self.node(h.node, |node| {
+                node.paged.add(part(offset, length));
+                node.tail.begin()
+            })?;
+            let pages = self.data(h, read.clone(), length)?;
+            let end = match &pages {
+                Answer::Data(data) if data.len() < length => part(offset, data.len()).end,
+                _ => return Ok(pages),
+            };
+            left -= 1;
+            if self.node(h.node, |node| node.tail.read_short(began, end))? || left == 0 {
+                return Ok(pages);
+            }
+        }
     }
 
     pub(super) fn write(
@@ -368,8 +389,10 @@ impl Session {
         // Pages are written back up to the old end only.
         let under_way = if from_pages {
             Some(self.writes.write_back(h.node, offset, &mut shared))
+        } else if append {
+            bypasses.then(|| self.writes.append(h.node))
         } else {
-            (bypasses && !append).then(|| self.writes.bypass(h.node, offset, &shared))
+            bypasses.then(|| self.writes.bypass(h.node, offset, &shared))
         };
         let operation = Ask::Write {
             inode,
@@ -401,6 +424,7 @@ impl Session {
                 if bypasses && self.node(h.node, |node| node.paged.meets(&written))? {
                     return self.drop_bypassed(device, h, (offset, length), under_way);
                 }
+                self.node(h.node, |node| node.tail.forget())?;
                 body.size(length);
                 Ok(Answer::Body)
             }
@@ -410,15 +434,18 @@ impl Session {
 
     /// Answers a write when the kernel has no pages that lack it: see [`super::bypass`].
     fn drop_bypassed(
-        &self,
+        self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
         (offset, length): (u64, u32),
         under_way: Option<UnderWay>,
     ) -> Served {
-        let (device, node, unique) = (Arc::clone(device), h.node, h.unique);
+        let (session, device) = (Arc::clone(self), Arc::clone(device));
+        let (node, unique) = (h.node, h.unique);
+        let began = self.node(node, |node| node.tail.begin())?;
         let job = move || {
             let _ = device.invalidate_inode(node, offset.cast_signed(), length.into());
+            let _ = session.node(node, |node| node.tail.dropped(began));
             drop(under_way);
             let mut body = Body::default();
             body.size(length);
@@ -457,6 +484,7 @@ impl Session {
             return Ok(Answer::Body);
         }
         let inode = self.inode(h.node)?;
+        self.node(h.node, |node| node.tail.forget())?;
         self.client.unmapped(inode, Handle(handle));
         let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
         let locked = owner.is_some() || self.node(h.node, |node| node.locked)?;
@@ -488,7 +516,9 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
-        self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode })
+        let done = self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode });
+        self.node(h.node, |node| node.tail.forget())?;
+        done
     }
 
     pub(super) fn seek(
@@ -536,6 +566,7 @@ impl Session {
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Written { length, .. } => {
                 self.changed(to_inode);
+                self.node(to_node, |node| node.tail.forget())?;
                 body.size(length);
                 Ok(Answer::Body)
             }

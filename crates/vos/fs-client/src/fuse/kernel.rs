@@ -103,7 +103,12 @@ impl Invalidator for Kernel {
     }
 
     fn content(&self, inode: InodeId) {
+        let Some(session) = self.session.upgrade() else { return };
+        let began = session.nodes.lock().unwrap().of(inode).map(|node| node.tail.begin());
         self.inode(inode, 0);
+        if let (Some(began), Some(node)) = (began, session.nodes.lock().unwrap().of(inode)) {
+            node.tail.dropped(began);
+        }
     }
 
     fn name(&self, parent: InodeId, name: &[u8]) {

@@ -28,6 +28,7 @@ mod serve;
 mod shown;
 mod sockets;
 mod streams;
+mod tail;
 mod turns;
 mod unopened;
 

@@ -120,14 +120,9 @@ impl Session {
         }
         let name_valid =
             if special { Duration::ZERO } else { self.name_valid(found.name, found.in_kernel) };
-        let attr_valid = self.attr_valid(node, &attributes, (found.attributes_until, found.mark));
-        Some(Entry {
-            node,
-            generation: 0,
-            name_valid,
-            attr_valid,
-            attr: convert::attr(&attributes),
-        })
+        let (attr_valid, attr) =
+            self.attr_shown(node, &attributes, (found.attributes_until, found.mark));
+        Some(Entry { node, generation: 0, name_valid, attr_valid, attr })
     }
 
     /// How long the kernel may keep a name.
@@ -387,7 +382,7 @@ impl Session {
             return Entry::default();
         };
         let until = Until::from_lease(entry.attributes_lease, sent);
-        let attr_valid = self.attr_valid(node, &attributes, (until, mark));
+        let (attr_valid, attr) = self.attr_shown(node, &attributes, (until, mark));
         // The kernel holds the directory's lock until it has taken the listing.
         let changed = self.client.name_changed(mark, directory, &listed.name)
             || self.client.attributes_changed(mark, attributes.inode);
@@ -396,7 +391,6 @@ impl Session {
         } else {
             self.name_valid(Until::from_lease(entry.name_lease, sent), entry.in_kernel)
         };
-        let attr = convert::attr(&attributes);
         Entry { node, attr_valid, name_valid, attr, ..Entry::default() }
     }
 }

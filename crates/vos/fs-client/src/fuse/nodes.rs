@@ -8,6 +8,7 @@ use super::lasting::NODE;
 use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
 use super::sockets::Room;
+use super::tail::Tail;
 use crate::cache::Until;
 use dvs_fs::messages::{InodeId, ROOT};
 use dvs_journal::Journal;
@@ -68,6 +69,8 @@ pub(super) struct Node {
     pub(super) shown: Shown,
     /// Where it may have pages.
     pub(super) paged: Paged,
+    /// What it has of the file's end.
+    pub(super) tail: Tail,
 }
 
 /// The table.
@@ -286,6 +289,7 @@ impl Node {
             references: 0,
             place,
             paged: Paged::default(),
+            tail: Tail::default(),
             locked: false,
             keeps_names: Until::Never,
             listed: Until::Never,

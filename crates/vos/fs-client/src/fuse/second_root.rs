@@ -33,12 +33,13 @@ impl Session {
     pub(super) fn lookup_second_root(&self, h: &Header, body: &mut Body) -> Served {
         let (mark, inode) = (self.client.mark(), self.inode(ROOT_ID)?);
         let (attributes, until) = self.client.attributes(convert::credentials(h), inode)?;
+        let (attr_valid, attr) = self.attr_shown(ROOT_ID, &attributes, (until, mark));
         body.entry(&Entry {
             node: SECOND_ROOT_ID,
             generation: 0,
             name_valid: FOREVER,
-            attr_valid: self.attr_valid(ROOT_ID, &attributes, (until, mark)),
-            attr: convert::attr(&attributes),
+            attr_valid,
+            attr,
         });
         Ok(Answer::Body)
     }

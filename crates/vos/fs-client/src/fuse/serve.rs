@@ -21,7 +21,7 @@ use dvs_fs::acl::is_acl;
 use dvs_fs::messages::{Attributes, Handle, InodeId, Operation as Ask, Outcome};
 use dvs_pool::Pool;
 use dvs_sys::fuse::abi::init;
-use dvs_sys::fuse::reply::{Body, StatFs};
+use dvs_sys::fuse::reply::{Attr, Body, StatFs};
 use dvs_sys::fuse::{Device, Header, Operation, Request};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -187,27 +187,29 @@ impl Session {
         self.nodes.lock().unwrap().get(id).map(look).ok_or(libc::ESTALE)
     }
 
-    /// How long the kernel may keep attributes of a node that it is about to be answered. `mark`: of when they
-    /// were true.
-    pub(super) fn attr_valid(
+    /// Attributes of a node as the kernel is about to be answered them, and how long it may keep them. `mark`: of when
+    /// they were true.
+    pub(super) fn attr_shown(
         &self,
-        node: u64,
+        id: u64,
         attributes: &Attributes,
         (until, mark): (Until, Mark),
-    ) -> Duration {
+    ) -> (Duration, Attr) {
         let valid =
             if is_special(attributes.mode) { Duration::ZERO } else { self.client.remaining(until) };
-        let (now, wanted) = (self.client.now(), !valid.is_zero());
-        let keeps = self.node(node, |node| node.shown.answer(attributes, now, wanted));
+        let (now, mut attr) = (self.client.now(), convert::attr(attributes));
+        // There is no lease while a recall is outstanding.
+        let is_awaited = || valid.is_zero() || self.writes.is_writing(id);
+        let keeps = self.node(id, |node| {
+            attr.size = node.tail.show(attributes.size, is_awaited);
+            node.shown.answer(attributes, now, !valid.is_zero() && attr.size == attributes.size)
+        });
         // Now a recall is told to the kernel; one that came before this was not.
-        if keeps == Ok(true) && !self.client.attributes_changed(mark, attributes.inode) {
-            valid
-        } else {
-            Duration::ZERO
-        }
+        let keeps = keeps == Ok(true) && !self.client.attributes_changed(mark, attributes.inode);
+        (if keeps { valid } else { Duration::ZERO }, attr)
     }
 
-    /// As [`Session::attr_valid`], for answers to changes, as CREATE and SETATTR. The kernel takes these without a
+    /// As [`Session::attr_shown`], for answers to changes, as CREATE and SETATTR. The kernel takes these without a
     /// look at what was invalidated meanwhile.
     pub(super) fn changed_attr_valid(
         &self,
@@ -221,7 +223,11 @@ impl Session {
             self.client.remaining(until)
         };
         let keeps = !valid.is_zero();
-        let _ = self.node(node, |node| node.shown.answer_change(attributes, keeps));
+        let _ = self.node(node, |node| {
+            node.tail.forget();
+            node.tail.show(attributes.size, || false);
+            node.shown.answer_change(attributes, keeps);
+        });
         valid
     }
 
