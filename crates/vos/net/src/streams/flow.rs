@@ -162,6 +162,18 @@ impl Flow {
         now
     }
 
+    /// Whether all of the other end has come, and the socket has yet to take some of it.
+    #[must_use]
+    pub fn has_rest(&self) -> bool {
+        self.heard_end && !self.passed_end
+    }
+
+    /// Whether the other end has been told that the socket has no more.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// Whether both directions have ended.
     #[must_use]
     pub fn is_over(&self) -> bool {

@@ -111,6 +111,8 @@ pub enum Note<'a> {
     Room(u32),
     /// Nothing more is sent.
     End,
+    /// Nothing more is read (`SHUT_RD`).
+    Deaf,
     /// It is over in both directions; with an error (`true`), as when a program died with unread data.
     Over(bool),
 }
@@ -154,6 +156,7 @@ pub fn header(stream: StreamId, note: &Note<'_>) -> [u8; HEADER] {
         Note::Over(true) => 4,
         Note::Passing(..) => 5,
         Note::Returned(_) => 6,
+        Note::Deaf => 7,
     };
     let mut bytes = [kind; HEADER];
     bytes[1..3].copy_from_slice(&stream.opener.to_le_bytes());
@@ -173,7 +176,7 @@ pub fn encode(stream: StreamId, note: Note<'_>) -> Vec<u8> {
         }
         Note::Returned(parcel) => parcel.write(&mut bytes),
         Note::Room(room) => bytes.extend_from_slice(&room.to_le_bytes()),
-        Note::End | Note::Over(_) => {}
+        Note::End | Note::Deaf | Note::Over(_) => {}
     }
     bytes
 }
@@ -199,6 +202,7 @@ pub fn decode(bytes: &[u8]) -> Option<(StreamId, Note<'_>)> {
         (6, content) => {
             Note::Returned(Parcel::read(content).filter(|(_, rest)| rest.is_empty())?.0)
         }
+        (7, []) => Note::Deaf,
         _ => return None,
     };
     Some((stream, note))
@@ -234,6 +238,7 @@ mod tests {
             Note::Data(b"abc"),
             Note::Room(70_000),
             Note::End,
+            Note::Deaf,
             Note::Over(false),
             Note::Over(true),
         ] {

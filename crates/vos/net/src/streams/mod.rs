@@ -106,6 +106,8 @@ struct State {
     readable: bool,
     /// The program's end is closed.
     hung: bool,
+    /// It reads no more: what comes for it is dropped.
+    deaf: bool,
     /// The other end is over: so is this one when what waits is written.
     closing: bool,
     over: bool,
@@ -296,8 +298,9 @@ impl Streams {
         let SocketInfo { kind, family, .. } =
             SocketInfo::of(&socket).map_err(|error| error.errno)?;
         let (records, passes) = (kind == libc::SOCK_SEQPACKET, family == libc::AF_UNIX);
-        let (readable, hung, closing, over) = (true, false, false, false);
-        let state = State { flow, readable, hung, closing, over, passing: Passing::default() };
+        let (readable, hung, deaf, closing, over) = (true, false, false, false, false);
+        let state =
+            State { flow, readable, hung, deaf, closing, over, passing: Passing::default() };
         let slot = self.next.fetch_add(1, Ordering::Relaxed);
         let since = Instant::now();
         let end = Arc::new(End {
@@ -338,6 +341,8 @@ impl Streams {
         let end = self.table().by_id.get(&id).filter(|end| end.peer == from).cloned();
         if let Note::Returned(parcel) = note {
             self.doors.returned(from, parcel.content);
+            // What somebody has closed without reading is lost anywhere.
+            let end = end.filter(|end| !end.state().closing);
             return end.map_or((), |end| self.explain(&end, "it cannot be made there"));
         }
         let Some(end) = end else {
@@ -362,13 +367,18 @@ impl Streams {
                 state.flow.heard_end();
                 Ok(())
             }
+            Note::Deaf => {
+                socket::end_reading(&end.socket);
+                Ok(())
+            }
             Note::Over(false) => {
                 state.flow.heard_end();
                 state.closing = true;
                 Ok(())
             }
-            Note::Over(true) if state.closing => {
-                // It had closed its end before and answers what came later. What waits here is still to be read.
+            Note::Over(true) if state.flow.has_rest() => {
+                // It had sent everything before, and answers what came later. What waits here is still to be read.
+                state.closing = true;
                 state.flow.end();
                 socket::end_reading(&end.socket);
                 Ok(())
@@ -393,7 +403,8 @@ impl Streams {
     fn hear(&self, end: &End, state: &mut State, data: &[u8]) -> Result<(), i32> {
         let mut taken = 0;
         if state.flow.next().is_none() {
-            match socket::send_now(&end.socket, &[IoSlice::new(data)]) {
+            let written = socket::send_now(&end.socket, &[IoSlice::new(data)]);
+            match self.or_dropped(end, state, written, data.len()) {
                 Ok(bytes) => {
                     taken = bytes;
                     self.grant(end, state.flow.took_at_once(bytes));
@@ -406,6 +417,27 @@ impl Streams {
             }
         }
         state.flow.heard(data.to_vec(), taken).map_err(|_| libc::EPROTO)
+    }
+
+    /// Counts so many bytes as written if the program of a unix socket reads no more. What it has written, or still
+    /// writes, must arrive nevertheless.
+    fn or_dropped(
+        &self,
+        end: &End,
+        state: &mut State,
+        written: Result<usize, SysError>,
+        length: usize,
+    ) -> Result<usize, SysError> {
+        let refused =
+            matches!(written, Err(SysError { errno: libc::EPIPE | libc::ECONNRESET, .. }));
+        if !refused || !end.passes || state.flow.has_ended() {
+            return written;
+        }
+        // A closing is told after its last bytes. It shuts nothing down: a socket that was lent can have other holders.
+        if !std::mem::replace(&mut state.deaf, true) && !socket::is_hung_up(&end.socket) {
+            self.post(end.peer, encode(end.id, Note::Deaf));
+        }
+        Ok(length)
     }
 
     fn grant(&self, end: &End, room: Option<usize>) {
@@ -429,7 +461,9 @@ impl Streams {
         }
         while let Some(piece) = state.flow.next() {
             let written = if state.flow.next_passes() == 0 {
-                socket::send_now(&end.socket, &[IoSlice::new(piece)])
+                let (written, length) =
+                    (socket::send_now(&end.socket, &[IoSlice::new(piece)]), piece.len());
+                self.or_dropped(end, &mut state, written, length)
             } else {
                 let Some(written) = self.write_passing(end, &mut state) else { break };
                 written
@@ -493,6 +527,8 @@ impl Streams {
                 state.readable = false;
                 return Ok(false);
             }
+            // It has closed without reading everything. That is told once, and before its last records.
+            Err(SysError { errno: libc::ECONNRESET, .. }) if end.passes => return Ok(true),
             Err(error) => return Err(error.errno),
         };
         if read.descriptors {

@@ -147,7 +147,7 @@ impl Streams {
                 state.passing.taking = false;
                 return match error.errno {
                     // Somebody else who has the socket was quicker.
-                    libc::EAGAIN => self.pump(end, state),
+                    libc::EAGAIN | libc::ECONNRESET => self.pump(end, state),
                     errno => self.fail(end, state, errno),
                 };
             }
@@ -253,6 +253,9 @@ impl Streams {
         let descriptors: Vec<_> = made.descriptors.iter().map(AsFd::as_fd).collect();
         let data = state.flow.next().unwrap_or_default();
         let sent = descriptor::send(end.socket.as_fd(), data, &descriptors, DONT_WAIT);
+        let length = data.len();
+        drop(descriptors);
+        let sent = self.or_dropped(end, state, sent, length);
         if sent.is_ok() {
             state.passing.waiting.pop_front();
         }
