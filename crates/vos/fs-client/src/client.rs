@@ -7,6 +7,7 @@ use crate::attach::WaitingTable;
 use crate::cache::{CAPABILITY, Cache, KeptName, Mark, Until};
 use crate::deferred::{self, DeferredTable};
 use crate::fifo::FifoNames;
+use crate::folder_locks::FolderLocks;
 use crate::gather::Gathering;
 use crate::leasing::Leasing;
 use crate::mapped::Mapped;
@@ -125,6 +126,7 @@ pub struct Client {
     pub(crate) leasing: Leasing,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
+    pub(crate) folder_locks: FolderLocks,
     /// How many changes its kernel waits for.
     pub(crate) changing: AtomicUsize,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
@@ -171,6 +173,7 @@ impl Client {
             leasing: Leasing::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),
+            folder_locks: FolderLocks::default(),
             changing: AtomicUsize::new(0),
             invalidators: RwLock::default(),
             part: OnceLock::new(),

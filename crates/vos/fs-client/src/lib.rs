@@ -22,6 +22,7 @@ pub mod cache;
 pub mod client;
 mod deferred;
 pub mod fifo;
+mod folder_locks;
 pub mod fuse;
 mod gather;
 mod held;
@@ -40,6 +41,7 @@ pub mod watching;
 
 pub use attach::{AttachToken, Attached, CallId, Moved, Position, RemoteDescription, Wake};
 pub use client::{Client, ClientError, ClientOptions};
+pub use folder_locks::OpenFolder;
 pub use fuse::{Estate, KeepSeats, Lasting, Mount, MountHandle, MountOptions, ServeError};
 pub use hooks::{Hooks, NoHooks, Opening};
 pub use notices::Invalidator;

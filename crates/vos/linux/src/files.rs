@@ -1,6 +1,7 @@
 //! What the file tree says of a program before anybody is asked to run it.
 
-use dvs_fs::messages::InodeId;
+use dvs_fs::messages::{InodeId, LockKind};
+use dvs_fs_client::OpenFolder;
 
 /// An execve as it is about to happen.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +54,21 @@ pub trait Files: Send + Sync {
     fn path_of(&self, directory: u64) -> Option<Vec<u8>> {
         let _ = directory;
         None
+    }
+
+    /// See [`dvs_fs_client::Client::open_folder`].
+    fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {
+        let _ = directory;
+        None
+    }
+
+    /// See [`dvs_fs_client::Client::lock_folder`].
+    ///
+    /// # Errors
+    /// errno.
+    fn lock_folder(&self, folder: OpenFolder, kind: LockKind, sure: bool) -> Result<(), i32> {
+        let _ = (folder, kind, sure);
+        Err(libc::ENOLCK)
     }
 
     /// Whether there may be anything below `/dev/shm` that [gathers programs](crate::core::sharing::is_own_file).

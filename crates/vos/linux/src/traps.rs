@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 35] = [
+pub const TRAPS: [(i64, &str); 36] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -41,6 +41,7 @@ pub const TRAPS: [(i64, &str); 35] = [
     (libc::SYS_semget, "shared semaphores"),
     (libc::SYS_msgget, "shared message queues"),
     (libc::SYS_mq_open, "shared message queues"),
+    (libc::SYS_flock, "locks of directories"),
     (libc::SYS_inotify_add_watch, "changes of files by other nodes and by the host"),
     // The container's filter traps those of sock_diag(7) only.
     (libc::SYS_socket, "the sockets of all nodes, for ss"),

@@ -5,8 +5,10 @@
 
 use crate::core::sharing::is_own_file;
 use crate::files::{Files, Probe, Verdict};
-use dvs_fs::messages::{Attributes, Credentials, DirectoryEntry, InodeId, Operation, Outcome};
-use dvs_fs_client::Client;
+use dvs_fs::messages::{
+    Attributes, Credentials, DirectoryEntry, InodeId, LockKind, Operation, Outcome,
+};
+use dvs_fs_client::{Client, OpenFolder};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -212,6 +214,14 @@ impl Files for TreeFiles {
         let folder = self.client.root().and_then(|root| below(below(root, b"dev")?, b"shm"));
         let gathers = |entry: &DirectoryEntry| is_name(entry) && !is_own_file(&entry.name);
         folder.is_none_or(|folder| self.entry(folder.inode, gathers) != Ok(None))
+    }
+
+    fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {
+        self.client.open_folder(directory)
+    }
+
+    fn lock_folder(&self, folder: OpenFolder, kind: LockKind, sure: bool) -> Result<(), i32> {
+        self.client.lock_folder(folder, kind, sure)
     }
 
     fn watch(&self) -> Result<(), i32> {

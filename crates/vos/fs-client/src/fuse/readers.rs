@@ -394,7 +394,10 @@ impl Readers {
         body: &mut Body,
     ) -> Option<(u64, Served)> {
         let request = Request::decode(buffer.get(..length)?, self.session.setxattr_extended())?;
-        if !matches!(request.operation, Some(Operation::Release { .. })) {
+        if !matches!(
+            request.operation,
+            Some(Operation::Release { .. } | Operation::ReleaseDir { .. })
+        ) {
             reader.enter(Phase::Other);
         }
         if last && self.turns().lacks_one(false) {

@@ -381,12 +381,18 @@ impl Session {
             Operation::ReadDirPlus(arguments) => self.read_dir(h, arguments, true, body),
             Operation::ReleaseDir { handle } => {
                 let inode = self.inode(h.node)?;
-                let operation = Ask::Release { inode, handle: Handle(handle), owner: None };
+                let owner = self.client.folder_locks.released(Handle(handle));
+                let operation = Ask::Release { inode, handle: Handle(handle), owner };
                 let done = self.done(h, operation);
                 self.note_closed(handle);
                 done
             }
-            Operation::FsyncDir { handle, flags } => self.fsync(h, handle, flags),
+            Operation::FsyncDir { handle, flags } => {
+                if self.client.folder_locks.is_asked(h.pid, self.inode(h.node)?, Handle(handle)) {
+                    return Ok(Answer::Body);
+                }
+                self.fsync(h, handle, flags)
+            }
             Operation::StatFs => self.statfs(h, body),
             Operation::GetXattr { name, size } if is_acl(name) => {
                 sized(self.acl(h, name)?, size, body)

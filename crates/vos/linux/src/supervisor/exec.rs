@@ -3,6 +3,7 @@
 use super::Personality;
 use super::convert::{Caller, Conversion};
 use super::family::Family;
+use super::folder_locks::locks_for_caller;
 use super::ghosts::GhostToBe;
 use super::terminals::{Controlling, has_terminal, prompts};
 use crate::both_ends::{self, BothEnds};
@@ -174,6 +175,10 @@ impl Personality {
         if looks_at_processes(path, arguments) || tuned(path, arguments).any(runs_here) {
             self.let_settle(placement);
             stays(Reason::Observer, Event::Withdrawn(placement));
+            return;
+        }
+        if locks_for_caller(path, &image.descriptors) {
+            stays(Reason::Descriptors, Event::Withdrawn(placement));
             return;
         }
         let (mut spec, mut inherited) = (image.spec, image.descriptors);

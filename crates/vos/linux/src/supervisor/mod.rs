@@ -14,6 +14,7 @@ pub(crate) mod cpus;
 pub(crate) mod delivery;
 pub(crate) mod exec;
 pub(crate) mod family;
+pub(crate) mod folder_locks;
 pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
@@ -167,6 +168,8 @@ pub struct Personality {
     pub(crate) endings: Pool,
     /// One thread, which looks at directories that others have renamed.
     renames: Pool,
+    /// A thread for each program that waits for the lock of a directory.
+    lockers: Pool,
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,
@@ -254,6 +257,7 @@ impl Personality {
             deliveries: Pool::new(Limits::new("linux-signals", 1, MAX_REQUESTS)),
             endings: Pool::new(Limits::new("linux-endings", 1, MAX_REQUESTS)),
             renames: Pool::new(Limits::new("linux-renames", 1, MAX_REQUESTS)),
+            lockers: Pool::new(folder_locks::LOCKERS),
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
@@ -280,6 +284,7 @@ impl Personality {
         self.deliveries.stop();
         self.endings.stop();
         self.renames.stop();
+        self.lockers.stop();
         self.view.wake();
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;

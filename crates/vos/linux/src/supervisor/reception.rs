@@ -164,6 +164,7 @@ impl Personality {
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
             libc::SYS_socket => return false,
+            libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
         }

@@ -42,7 +42,7 @@ pub(crate) struct LastCaller(Mutex<Option<(u32, OwnedFd)>>);
 
 impl LastCaller {
     /// A duplicate of a descriptor of a thread's process.
-    fn duplicate(&self, thread: u32, number: i32) -> Option<OwnedFd> {
+    pub(super) fn duplicate(&self, thread: u32, number: i32) -> Option<OwnedFd> {
         let mut last = self.0.lock().unwrap();
         if let Some((known, process)) = &*last
             && *known == thread

@@ -1,0 +1,104 @@
+//! `flock` on a directory, between nodes. The kernel asks a file system for the locks of its files only.
+
+use super::Personality;
+use dvs_carry::InheritedDescriptor;
+use dvs_fs::messages::LockKind;
+use dvs_fs_client::OpenFolder;
+use dvs_pool::Limits;
+use dvs_sys::seccomp::Notification;
+use dvs_sys::task::TaskStatus;
+use std::fs::File;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// So many programs of a node can wait at a time; further ones get `ENOLCK`.
+pub(super) const LOCKERS: Limits = Limits::waiters("linux-flock", 256);
+/// The first and the longest pause between two tries.
+const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(16)];
+/// The kernel makes of it EINTR or the call once more, as the signal's handler wants (`linux/errno.h`).
+const ERESTARTSYS: i32 = 512;
+
+/// Asks no file system.
+fn is_directory(fd: &OwnedFd) -> bool {
+    let path = format!("/proc/self/fd/{}", fd.as_raw_fd());
+    File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(path).is_ok()
+}
+
+/// Whether a program is flock(1) and may lock a directory for its caller: elsewhere that would be opened anew.
+pub(super) fn locks_for_caller(path: &[u8], descriptors: &[InheritedDescriptor]) -> bool {
+    path.rsplit(|byte| *byte == b'/').next() == Some(b"flock")
+        && descriptors.iter().any(|it| is_directory(&it.fd))
+}
+
+impl Personality {
+    /// Answers the call, or has that done. Does not wait.
+    pub(super) fn flock(self: &Arc<Self>, call: &Notification) {
+        let [number, operation] = [0, 1].map(|place| call.arguments[place] as u32 as i32);
+        let kind = match operation & !libc::LOCK_NB {
+            libc::LOCK_SH => Some(LockKind::Read),
+            libc::LOCK_EX => Some(LockKind::Write),
+            libc::LOCK_UN => Some(LockKind::Unlock),
+            _ => None,
+        };
+        let fd = kind.and_then(|_| self.last_caller.duplicate(call.pid, number));
+        let (Some(kind), Some(fd)) = (kind, fd.filter(is_directory)) else {
+            let _ = self.listener.proceed(call.id);
+            return;
+        };
+        let (personality, call) = (Arc::clone(self), *call);
+        let waits = operation & libc::LOCK_NB == 0;
+        let job = move || {
+            let directory = File::from(fd);
+            let folder = personality.folder_of(&call, &directory);
+            let done = folder.map(|folder| personality.lock_folder(&call, folder, kind, waits));
+            // The program's own closing has to be the last.
+            drop(directory);
+            let _ = match done {
+                None => personality.listener.proceed(call.id),
+                Some(Ok(())) => personality.listener.answer(call.id, 0),
+                Some(Err(errno)) => personality.listener.fail(call.id, errno),
+            };
+        };
+        if self.lockers.run(job).is_err() {
+            let _ = self.listener.fail(call.id, libc::ENOLCK);
+        }
+    }
+
+    fn folder_of(&self, call: &Notification, directory: &File) -> Option<OpenFolder> {
+        let status = TaskStatus::read(call.pid).ok().filter(|_| self.listener.is_valid(call.id))?;
+        // Without the right to do it this node's user is the one that is mapped.
+        let _ = dvs_sys::fsids::set_thread_file_ids(status.uids[3], status.gids[3]);
+        self.files.open_folder(directory)
+    }
+
+    /// Tries again and again: nothing tells that a trapped caller has a signal, or is gone.
+    fn lock_folder(
+        &self,
+        call: &Notification,
+        folder: OpenFolder,
+        kind: LockKind,
+        waits: bool,
+    ) -> Result<(), i32> {
+        let (mut pause, mut before) = (PAUSES[0], 0);
+        loop {
+            match self.files.lock_folder(folder, kind, !waits) {
+                Err(libc::EAGAIN) if waits => std::thread::sleep(pause),
+                done => return done,
+            }
+            pause = (pause * 2).min(PAUSES[1]);
+            let status =
+                TaskStatus::read(call.pid).ok().filter(|_| self.listener.is_valid(call.id));
+            let status = status.filter(|_| !self.is_stopped()).ok_or(libc::EINTR)?;
+            let pending = status.pending & !status.blocked;
+            if pending != 0 && status.threads == 1 {
+                return Err(ERESTARTSYS);
+            }
+            // One that another thread takes is gone by the next look.
+            if pending & std::mem::replace(&mut before, pending) != 0 {
+                return Err(libc::EINTR);
+            }
+        }
+    }
+}
