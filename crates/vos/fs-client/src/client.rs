@@ -387,7 +387,7 @@ impl Client {
             return Ok(answer);
         }
         let sequence = self.open_number();
-        self.perform_as(sequence, credentials, operation)
+        self.perform_as(sequence, credentials, operation).inspect(|it| self.found(&it.outcome))
     }
 
     /// As [`Client::perform`], for an operation that may wait long: [`Client::cancel`] takes the

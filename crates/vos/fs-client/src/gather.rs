@@ -23,7 +23,7 @@ use crate::client::{Answer, Client};
 use crate::held::Held;
 use crate::predict::{apply, is_plain, is_predictable};
 use dvs_fs::messages::{
-    AttributeChanges, Attributes, Credentials, Handle, InodeId, Lease, Operation, Outcome,
+    AttributeChanges, Attributes, Credentials, Entry, Handle, InodeId, Lease, Operation, Outcome,
 };
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -226,6 +226,21 @@ impl Client {
             }
         }
         Ok(None)
+    }
+
+    /// Somebody else may have moved a delegated file. If it is found at its new place, what is held back follows now, and
+    /// makes the attributes of that answer stale.
+    pub(crate) fn found(&self, outcome: &Outcome) {
+        let write_back = |entry: &Entry| {
+            if let Some(file) = entry.attributes.and_then(|it| self.gathering.get(it.inode)) {
+                self.write_back_of(&file, false);
+            }
+        };
+        match outcome {
+            Outcome::Entry(entry) => write_back(entry),
+            Outcome::Directory(all) => all.iter().flat_map(|it| &it.entry).for_each(write_back),
+            _ => {}
+        }
     }
 
     /// The attributes of a file that is delegated to this client, as programs here see them.

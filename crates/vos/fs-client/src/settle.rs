@@ -149,6 +149,7 @@ fn note_changes(cache: &mut Cache, operation: &Operation) {
         }
         Operation::SetAttributes { inode, .. }
         | Operation::Write { inode, .. }
+        | Operation::WriteBack { inode, .. }
         | Operation::Allocate { inode, .. }
         | Operation::CopyRange { to: (inode, ..), .. } => cache.changed_here(*inode),
         Operation::Open { inode, flags } if flags & libc::O_TRUNC.cast_unsigned() != 0 => {
