@@ -137,7 +137,7 @@ CALLS = {
 def draw(dice, kind):
     match kind:
         case 'path':
-            return os.path.join(*dice.choices('abcd', k=dice.choice([1, 1, 1, 2, 2, 3])))
+            return os.path.join(*dice.choices('abcd', k=dice.choice(dice.depths)))
         case 'flags':
             more = dice.choice([0, 0, os.O_CREAT, os.O_CREAT, os.O_CREAT | os.O_EXCL, os.O_CREAT | os.O_TRUNC, os.O_CREAT | os.O_APPEND])
             return dice.choice([os.O_RDONLY, os.O_WRONLY, os.O_RDWR, os.O_RDWR]) | more
@@ -174,8 +174,9 @@ def main(count, top, first, rounds):
         os.makedirs(folder, exist_ok=True)
         for process in all:
             process(begin, folder)
-        # Each round does without some calls, and has its own length of turns: in long ones a node gets leases.
-        names = [name for name in CALLS if name == 'open' or dice.random() < 0.7]
+        # Each round does without some calls, and has its own paths and length of turns: in long ones a node gets leases.
+        part, dice.depths = dice.choice([0.2, 0.4, 0.8]), dice.choice([[1], [1, 1, 1, 2], [1, 1, 1, 2, 2, 3]])
+        names = [name for name in CALLS if name in ('open', 'unlink', 'whole') or dice.random() < part]
         change, turn = dice.choice([1, 0.3, 0.03]), 0
         for _ in range(500):
             turn = dice.randrange(3) if dice.random() < change else turn
