@@ -8,7 +8,7 @@ use dvs_pool::Limits;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::TaskStatus;
 use std::fs::File;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +21,15 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(1
 const ERESTARTSYS: i32 = 512;
 
 /// Asks no file system.
-fn is_directory(fd: &OwnedFd) -> bool {
-    let path = format!("/proc/self/fd/{}", fd.as_raw_fd());
+fn is_directory(process: impl std::fmt::Display, number: i32) -> bool {
+    let path = format!("/proc/{process}/fd/{number}");
     File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(path).is_ok()
 }
 
 /// Whether a program is flock(1) and may lock a directory for its caller: elsewhere that would be opened anew.
 pub(super) fn locks_for_caller(path: &[u8], descriptors: &[InheritedDescriptor]) -> bool {
     path.rsplit(|byte| *byte == b'/').next() == Some(b"flock")
-        && descriptors.iter().any(|it| is_directory(&it.fd))
+        && descriptors.iter().any(|it| is_directory("self", it.fd.as_raw_fd()))
 }
 
 impl Personality {
@@ -42,8 +42,10 @@ impl Personality {
             libc::LOCK_UN => Some(LockKind::Unlock),
             _ => None,
         };
+        // No file is duplicated: closing that would wait for the file system, and be told to watchers.
+        let kind = kind.filter(|_| is_directory(call.pid, number));
         let fd = kind.and_then(|_| self.last_caller.duplicate(call.pid, number));
-        let (Some(kind), Some(fd)) = (kind, fd.filter(is_directory)) else {
+        let (Some(kind), Some(fd)) = (kind, fd) else {
             let _ = self.listener.proceed(call.id);
             return;
         };
