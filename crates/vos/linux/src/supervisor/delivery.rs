@@ -79,10 +79,11 @@ pub(super) fn passes_ghost(signal: i32) -> bool {
         && !matches!(signal, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU | SIGCONT | SIGWINCH)
 }
 
-/// Whether a `pidfd_send_signal` is one that passes a ghost.
+/// Whether a `pidfd_send_signal` is one that passes a ghost, or stops it.
 fn is_plain(call: &Notification) -> bool {
     let [_, signal, information, flags, ..] = call.arguments;
-    information == 0 && flags as u32 == 0 && passes_ghost(signal as i32)
+    let stops = matches!(signal as i32, libc::SIGSTOP | libc::SIGTSTP);
+    information == 0 && flags as u32 == 0 && (stops || passes_ghost(signal as i32))
 }
 
 impl Personality {
@@ -111,8 +112,9 @@ impl Personality {
             let process = task::named_by(call.pid, descriptor as u32)?;
             let pid = self.ghosts.lock().unwrap().pid_of(process)?;
             let caller = TaskStatus::read(call.pid).ok()?;
-            let may = self.surely_may_signal(&caller, pid);
-            Some(may && self.deliver_now(pid, signal as i32, self.sender_of(&caller)))
+            let (signal, sender) = (signal as i32, self.sender_of(&caller));
+            self.stop_after(pid, signal, sender);
+            Some(self.surely_may_signal(&caller, pid) && self.deliver_now(pid, signal, sender))
         };
         if is_plain(call) && delivered() == Some(true) {
             let _ = self.listener.answer(call.id, 0);
