@@ -11,10 +11,14 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// So many programs of a node can wait at a time; further ones get `ENOLCK`.
-pub(super) const LOCKERS: Limits = Limits::waiters("linux-flock", 256);
+const MAX_WAITING: usize = 256;
+/// With threads to spare for calls that do not wait, such as the one that ends the lock.
+pub(super) const LOCKERS: Limits =
+    Limits { queue: 4096, ..Limits::waiters("linux-flock", MAX_WAITING + 16) };
 /// The first and the longest pause between two tries.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(16)];
 /// The kernel makes of it EINTR or the call once more, as the signal's handler wants (`linux/errno.h`).
@@ -54,7 +58,17 @@ impl Personality {
         let job = move || {
             let directory = File::from(fd);
             let folder = personality.folder_of(&call, &directory);
-            let done = folder.map(|folder| personality.lock_folder(&call, folder, kind, waits));
+            let done =
+                folder.map(|folder| match personality.files.lock_folder(folder, kind, !waits) {
+                    Err(libc::EAGAIN) if waits => {
+                        let waiting = &personality.waiting_for_folders;
+                        let has_room = waiting.fetch_add(1, Relaxed) < MAX_WAITING;
+                        let done = has_room.then(|| personality.await_folder(&call, folder, kind));
+                        waiting.fetch_sub(1, Relaxed);
+                        done.unwrap_or(Err(libc::ENOLCK))
+                    }
+                    done => done,
+                });
             // The program's own closing has to be the last.
             drop(directory);
             let _ = match done {
@@ -76,19 +90,15 @@ impl Personality {
     }
 
     /// Tries again and again: nothing tells that a trapped caller has a signal, or is gone.
-    fn lock_folder(
+    fn await_folder(
         &self,
         call: &Notification,
         folder: OpenFolder,
         kind: LockKind,
-        waits: bool,
     ) -> Result<(), i32> {
         let (mut pause, mut before) = (PAUSES[0], 0);
         loop {
-            match self.files.lock_folder(folder, kind, !waits) {
-                Err(libc::EAGAIN) if waits => std::thread::sleep(pause),
-                done => return done,
-            }
+            std::thread::sleep(pause);
             pause = (pause * 2).min(PAUSES[1]);
             let status =
                 TaskStatus::read(call.pid).ok().filter(|_| self.listener.is_valid(call.id));
@@ -100,6 +110,10 @@ impl Personality {
             // One that another thread takes is gone by the next look.
             if pending & std::mem::replace(&mut before, pending) != 0 {
                 return Err(libc::EINTR);
+            }
+            match self.files.lock_folder(folder, kind, false) {
+                Err(libc::EAGAIN) => {}
+                done => return done,
             }
         }
     }

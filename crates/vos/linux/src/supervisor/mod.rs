@@ -59,7 +59,7 @@ use dvs_sys::seccomp::Listener;
 use lasting::LastingCalls;
 use std::collections::HashSet;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -168,8 +168,9 @@ pub struct Personality {
     pub(crate) endings: Pool,
     /// One thread, which looks at directories that others have renamed.
     renames: Pool,
-    /// A thread for each program that waits for the lock of a directory.
+    /// Threads that take the locks of directories, and how many of them wait.
     lockers: Pool,
+    waiting_for_folders: AtomicUsize,
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,
@@ -258,6 +259,7 @@ impl Personality {
             endings: Pool::new(Limits::new("linux-endings", 1, MAX_REQUESTS)),
             renames: Pool::new(Limits::new("linux-renames", 1, MAX_REQUESTS)),
             lockers: Pool::new(folder_locks::LOCKERS),
+            waiting_for_folders: AtomicUsize::new(0),
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
