@@ -58,17 +58,7 @@ impl Personality {
         let job = move || {
             let directory = File::from(fd);
             let folder = personality.folder_of(&call, &directory);
-            let done =
-                folder.map(|folder| match personality.files.lock_folder(folder, kind, !waits) {
-                    Err(libc::EAGAIN) if waits => {
-                        let waiting = &personality.waiting_for_folders;
-                        let has_room = waiting.fetch_add(1, Relaxed) < MAX_WAITING;
-                        let done = has_room.then(|| personality.await_folder(&call, folder, kind));
-                        waiting.fetch_sub(1, Relaxed);
-                        done.unwrap_or(Err(libc::ENOLCK))
-                    }
-                    done => done,
-                });
+            let done = folder.map(|folder| personality.lock_folder(&call, folder, kind, waits));
             // The program's own closing has to be the last.
             drop(directory);
             let _ = match done {
@@ -87,6 +77,23 @@ impl Personality {
         // Without the right to do it this node's user is the one that is mapped.
         let _ = dvs_sys::fsids::set_thread_file_ids(status.uids[3], status.gids[3]);
         self.files.open_folder(directory)
+    }
+
+    fn lock_folder(
+        &self,
+        call: &Notification,
+        folder: OpenFolder,
+        kind: LockKind,
+        waits: bool,
+    ) -> Result<(), i32> {
+        let first = self.files.lock_folder(folder, kind, !waits);
+        if first != Err(libc::EAGAIN) || !waits {
+            return first;
+        }
+        let has_room = self.waiting_for_folders.fetch_add(1, Relaxed) < MAX_WAITING;
+        let done = if has_room { self.await_folder(call, folder, kind) } else { Err(libc::ENOLCK) };
+        self.waiting_for_folders.fetch_sub(1, Relaxed);
+        done
     }
 
     /// Tries again and again: nothing tells that a trapped caller has a signal, or is gone.
