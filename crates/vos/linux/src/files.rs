@@ -1,4 +1,4 @@
-//! What the file tree says of a program before anybody is asked to run it.
+//! What the personality asks of the file tree: of a program before anybody is asked to run it, and of directories.
 
 use dvs_fs::messages::{InodeId, LockKind};
 use dvs_fs_client::OpenFolder;
@@ -27,7 +27,7 @@ pub enum Verdict {
     Ordinary,
 }
 
-/// Looks programs up in the container's tree. It must not wait for anything that a guest can hold
+/// The container's tree. Looking a program up must not wait for anything that a guest can hold
 /// up; answering [`Verdict::Unknown`] is always right.
 pub trait Files: Send + Sync {
     /// What the tree says of this program.

@@ -3,7 +3,7 @@
 //! The kernel fills that page up with zeros, and raises the size before it drops the page. If one program is answered a
 //! larger size just when another is about to copy from the page, that one reads zeros which were never written. So the size
 //! stays at the end of such a page while the write that has made the file longer waits for it to be dropped; and a page is
-//! read again if a larger size has overtaken it.
+//! read again if a larger size has overtaken it. Nothing here helps a reader that is descheduled while it has the old page.
 
 /// Most times that a page is read for one request.
 pub(super) const MAX_READS: usize = 8;
