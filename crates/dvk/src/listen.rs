@@ -354,23 +354,36 @@ impl Reader {
 
     /// Waits for bytes, as long as the stream's timeout allows.
     pub(crate) fn fill(&mut self) -> Filled {
-        self.fill_after(|_| {})
+        self.fill_after(|poll, stream, read| poll.wait(stream.as_fd(), |_| read()))
     }
 
-    fn fill_after(&mut self, wait: impl Fn(&Stream)) -> Filled {
+    /// The same for the connection's own thread, which does what its handlers have offered it meanwhile.
+    fn fill_helping(&mut self) -> Filled {
+        self.fill_after(|poll, stream, read| {
+            poll.wait_helping(stream.as_fd(), batch::flush, |readable| {
+                if !readable {
+                    stream.wait_readable();
+                }
+                read()
+            })
+        })
+    }
+
+    fn fill_after(&mut self, wait: Wait) -> Filled {
         use std::io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
         // What was sent because of earlier frames must not wait for later ones.
         batch::flush();
         loop {
             // TLS may hold back a rest of what filled the buffer, which the socket does not show.
             let streams = self.end == self.buffer.len();
-            let mut read = |readable: bool| {
-                if !readable {
-                    wait(&self.stream);
-                }
-                self.stream.read(&mut self.buffer)
+            let mut read = || self.stream.read(&mut self.buffer);
+            let got = if streams {
+                self.poll.end_errand();
+                read()
+            } else {
+                wait(&mut self.poll, &self.stream, &mut read)
             };
-            match if streams { read(false) } else { self.poll.wait(self.stream.as_fd(), read) } {
+            match got {
                 Ok(0) => return Filled::End,
                 Ok(length) => {
                     (self.start, self.end) = (0, length);
@@ -386,6 +399,10 @@ impl Reader {
         }
     }
 }
+
+/// A way to wait for a stream, and then to read it.
+type Wait = fn(&mut BusyPoll, &Stream, &mut dyn FnMut() -> Read) -> Read;
+type Read = std::io::Result<usize>;
 
 /// What came of reading.
 pub(crate) enum Filled {
@@ -426,12 +443,13 @@ pub(crate) fn read(
         if lone >= enough {
             lone = 0;
             batch::flush();
+            reader.poll.end_errand();
             match lead::lend(peer, lane, connection, reader) {
                 Ok(back) => (reader, enough) = (back, lead::AGAIN),
                 Err(end) => break end,
             }
         }
-        if matches!(reader.fill_after(Stream::wait_readable), Filled::End) {
+        if matches!(reader.fill_helping(), Filled::End) {
             break Ok(());
         }
     };

@@ -4,7 +4,8 @@
 //! polls during the next one. Unlike [`crate::ring`] it cannot know on which CPU its peer runs, so it yields between two
 //! polls; where that gives the CPU away for long, the wait counts as a long one, and polling becomes rare.
 
-use crate::descriptor::wait_readable;
+use crate::descriptor::{Poll, poll, wait_readable};
+use crate::errand::Taken;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,10 @@ const LEAST_PROOF: u32 = 16;
 const MOST_PROOF: u32 = 4096;
 /// Polling has paid if it has saved so many wake-ups before it failed.
 const PAID: u32 = 64;
+/// Short waits in a row before an errand is taken.
+const LIVELY: u32 = 4;
+/// A thread sleeps so long at most with an errand, which it keeps alive; milliseconds.
+const ERRAND_SLEEP: u32 = 10;
 
 /// What was learned from the waits for one descriptor.
 #[derive(Debug)]
@@ -22,11 +27,12 @@ pub struct BusyPoll {
     /// Short waits in a row.
     streak: u32,
     proof: u32,
+    errand: Option<Taken>,
 }
 
 impl Default for BusyPoll {
     fn default() -> Self {
-        BusyPoll { streak: 0, proof: LEAST_PROOF }
+        BusyPoll { streak: 0, proof: LEAST_PROOF, errand: None }
     }
 }
 
@@ -48,6 +54,47 @@ impl BusyPoll {
         result
     }
 
+    /// As [`BusyPoll::wait`], but runs the [errand](crate::errand) that this thread was offered, while waits are short.
+    /// `ran` is called after each run.
+    pub fn wait_helping<T>(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        ran: impl Fn(),
+        wait: impl FnOnce(bool) -> T,
+    ) -> T {
+        if self.errand.is_none() && self.streak >= LIVELY {
+            self.errand = Taken::offered();
+        }
+        let mut start = Instant::now();
+        while let Some(errand) = self.errand.take() {
+            let polls = self.polls() && start.elapsed() < SHORT;
+            let mut both = [Poll::readable(fd), Poll::readable(errand.look())];
+            let polled = poll(&mut both, Some(if polls { 0 } else { ERRAND_SLEEP }));
+            let [own, other] = both.map(|entry| entry.ready != 0);
+            if polls && !own && !other && polled.is_ok() {
+                self.errand = Some(errand);
+                std::thread::yield_now();
+                continue;
+            }
+            self.learn(if own || other { start.elapsed() } else { SHORT });
+            let willing = !other || errand.run();
+            if other {
+                ran();
+            }
+            self.errand = (willing && self.streak > 0).then_some(errand);
+            if own {
+                return wait(true);
+            }
+            start = Instant::now();
+        }
+        self.wait(fd, wait)
+    }
+
+    /// Gives an errand back, since this thread is not going to wait here for a while.
+    pub fn end_errand(&mut self) {
+        self.errand = None;
+    }
+
     fn polls(&self) -> bool {
         self.streak >= self.proof
     }
@@ -64,6 +111,7 @@ impl BusyPoll {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::errand::tests::Relay;
     use std::os::fd::AsFd;
 
     /// Short waits until it polls.
@@ -95,6 +143,32 @@ mod tests {
         convince(&mut poll);
         assert!(!poll.wait(silent.as_fd(), |readable| readable));
         assert!(!poll.polls());
+    }
+
+    #[test]
+    fn an_errand_is_run_while_waits_are_short() {
+        for polling in [false, true] {
+            let (mut poll, (reader, writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
+            let (_relay, input) = Relay::offered(writer);
+            crate::pipe::write(&input, b"x").unwrap();
+            let look = |_| wait_readable(reader.as_fd(), Some(0)).unwrap();
+            assert!(!poll.wait_helping(reader.as_fd(), || (), look), "it is not lively yet");
+            poll.streak = if polling { LEAST_PROOF } else { LIVELY };
+            let runs = std::cell::Cell::new(0);
+            assert!(poll.wait_helping(reader.as_fd(), || runs.set(runs.get() + 1), look));
+            assert_eq!(runs.get(), 1);
+        }
+    }
+
+    #[test]
+    fn an_errand_is_given_back_before_a_long_sleep_and_when_it_declines() {
+        for given in [&b""[..], b"!"] {
+            let (mut poll, (reader, writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
+            let (relay, input) = Relay::offered(writer);
+            crate::pipe::write(&input, given).unwrap();
+            convince(&mut poll);
+            assert!(!poll.wait_helping(reader.as_fd(), || (), |_| relay.is_helped()));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub mod capability;
 pub mod clock;
 pub mod datagram;
 pub mod descriptor;
+pub mod errand;
 pub mod error;
 pub mod fanotify;
 pub mod features;

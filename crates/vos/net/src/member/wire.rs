@@ -7,17 +7,23 @@ use crate::switch::frame::{self, MAX_FRAME, Refused, To, arriving, leaving};
 use crate::switch::queue::Queue;
 use dvs_container::network::{DcNetwork, mac_of};
 use dvs_sys::busy_poll::BusyPoll;
+use dvs_sys::errand::{self, Errand, Relief};
 use dvs_sys::netdevice::{read_frame, write_frame};
 use dvs_sys::netlink::nft;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 /// Frames read before what was read is sent.
 const READ_AT_ONCE: usize = 64;
+/// The same where the reader of a link does it.
+const READ_BY_HELPER: usize = 16;
+const _: () = assert!(READ_BY_HELPER * (MAX_FRAME + 4) < crate::switch::queue::MAX_BYTES);
+/// So many bytes at once are a stream, whose encryption is worth a thread of its own.
+const STREAM: usize = 16 << 10;
 /// How long the device is not read because a peer's queue is full; then frames for it are dropped.
 const HOLD: Duration = Duration::from_millis(200);
 /// How long one message may wait for room on its link.
@@ -61,7 +67,18 @@ struct Peer {
     room: Condvar,
 }
 
+/// What the device is read with; whoever has it keeps the frames in order.
+#[derive(Default)]
+struct Reading {
+    buffer: Vec<u8>,
+    batches: Batches,
+}
+
 pub(super) struct Wire {
+    reading: Mutex<Reading>,
+    relief: Relief,
+    /// What was read last looked like a stream.
+    streams: AtomicBool,
     peers: BTreeMap<u16, Arc<Peer>>,
     counters: Arc<Counters>,
 }
@@ -70,7 +87,18 @@ impl Wire {
     pub(super) fn new(network: &DcNetwork) -> Self {
         let others = network.members.iter().filter(|member| **member != network.node);
         let peers = others.map(|member| (*member, Arc::default())).collect();
-        Wire { peers, counters: Arc::default() }
+        Wire {
+            reading: Mutex::default(),
+            relief: Relief::default(),
+            streams: AtomicBool::new(false),
+            peers,
+            counters: Arc::default(),
+        }
+    }
+
+    /// Whether frames wait for room on a link.
+    fn has_waiting(&self) -> bool {
+        self.peers.values().any(|peer| peer.outgoing.lock().unwrap().sending)
     }
 
     pub(super) fn traffic(&self) -> Traffic {
@@ -191,47 +219,72 @@ fn send_waiting(peer: &Peer, transport: &dyn Transport, node: u16) {
     }
 }
 
+impl Errand for Member {
+    fn source(&self) -> BorrowedFd<'_> {
+        self.device.as_fd()
+    }
+
+    fn relief(&self) -> &Relief {
+        &self.wire.relief
+    }
+
+    fn run(self: Arc<Self>) -> bool {
+        let Ok(mut reading) = self.wire.reading.try_lock() else { return true };
+        // Empty queues take all of it, so the reader of a link never waits for the room that it would make itself.
+        !self.is_stopped()
+            && !self.wire.has_waiting()
+            && self.pass_on(&mut reading, READ_BY_HELPER)
+            && !self.wire.streams.load(Ordering::Relaxed)
+    }
+}
+
 impl Member {
     pub(super) fn read_device(self: &Arc<Self>) {
-        let mut buffer = vec![0; MAX_FRAME + 1];
-        let mut batches: Batches = BTreeMap::new();
-        let flush = |batches: &mut Batches| {
-            for (node, (batch, frames)) in batches.iter_mut() {
-                if !batch.is_empty() {
-                    let count = std::mem::take(frames);
-                    self.wire.send(&self.transport, *node, batch.take(), count, HOLD);
-                }
-            }
-        };
         let mut poll = BusyPoll::default();
         let wait = |readable| if readable { !self.is_stopped() } else { self.wait(&self.device) };
-        while poll.wait(self.device.as_fd(), wait) {
-            for _ in 0..READ_AT_ONCE {
-                let length = match read_frame(&self.device, &mut buffer) {
-                    Ok(length) => length,
-                    Err(error) if error.errno == libc::EAGAIN => break,
-                    Err(error) => {
-                        // The device goes with its namespace.
-                        log::debug!("the network device: {error}");
-                        return;
-                    }
-                };
-                let frame = buffer.get_mut(..length).unwrap_or_default();
-                match leaving(frame, self.here(), |end| self.moved().flows.concerns(end)) {
-                    Ok(To::Outside) => self.leave(frame),
-                    Ok(To::Node(node)) if self.wire.is_lost(node) => self.answer_for(node, frame),
-                    Ok(To::Node(node)) => self.pack(&mut batches, node, frame),
-                    Ok(To::All) => {
-                        for node in self.wire.others() {
-                            self.pack(&mut batches, node, frame);
-                        }
-                    }
-                    Ok(To::Nobody) => {}
-                    Err(reason) => self.refuse(reason),
-                }
-            }
-            flush(&mut batches);
+        while poll.wait(self.device.as_fd(), wait)
+            && self.pass_on(&mut self.wire.reading.lock().unwrap(), READ_AT_ONCE)
+        {
+            self.wire.relief.rest();
         }
+    }
+
+    /// Sends on what the device has, `most` frames at most. False: the device is gone.
+    fn pass_on(self: &Arc<Self>, Reading { buffer, batches }: &mut Reading, most: usize) -> bool {
+        buffer.resize(MAX_FRAME + 1, 0);
+        let mut bytes = 0;
+        for _ in 0..most {
+            let length = match read_frame(&self.device, buffer) {
+                Ok(length) => length,
+                Err(error) if error.errno == libc::EAGAIN => break,
+                Err(error) => {
+                    // The device goes with its namespace.
+                    log::debug!("the network device: {error}");
+                    return false;
+                }
+            };
+            bytes += length;
+            let frame = buffer.get_mut(..length).unwrap_or_default();
+            match leaving(frame, self.here(), |end| self.moved().flows.concerns(end)) {
+                Ok(To::Outside) => self.leave(frame),
+                Ok(To::Node(node)) if self.wire.is_lost(node) => self.answer_for(node, frame),
+                Ok(To::Node(node)) => self.pack(batches, node, frame),
+                Ok(To::All) => {
+                    for node in self.wire.others() {
+                        self.pack(batches, node, frame);
+                    }
+                }
+                Ok(To::Nobody) => {}
+                Err(reason) => self.refuse(reason),
+            }
+        }
+        self.wire.streams.store(bytes >= STREAM, Ordering::Relaxed);
+        for (node, (batch, frames)) in batches.iter_mut() {
+            if !batch.is_empty() {
+                self.wire.send(&self.transport, *node, batch.take(), std::mem::take(frames), HOLD);
+            }
+        }
+        true
     }
 
     fn pack(&self, batches: &mut Batches, node: u16, frame: &[u8]) {
@@ -255,6 +308,9 @@ impl Member {
     pub fn deliver(&self, from: u16, message: &mut [u8]) {
         if self.is_stopped() {
             return;
+        }
+        if !self.wire.streams.load(Ordering::Relaxed) {
+            errand::offer(self.own.clone());
         }
         for frame in Frames(message) {
             // Locked until the kernel has the frame: none reaches a socket after that was redirected.
