@@ -15,6 +15,7 @@ mod locks;
 mod offsets;
 mod readers;
 mod terminals;
+mod unread;
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
@@ -152,7 +153,7 @@ impl State {
     }
 
     fn streams(&self) -> usize {
-        self.home.streams.len() + self.away.streams.len()
+        self.home.streams.len() + self.home.cut.len() + self.away.streams.len()
     }
 }
 
@@ -386,7 +387,9 @@ impl Engine {
                 // Output streams are numbered by us, input streams by the sender.
                 if state.home_knows_output(from, stream) {
                     state.home_data(from, stream, records, bytes, effects);
-                } else if !state.away_type(from, stream, Some(&bytes)) {
+                } else if !state.cut_hears((from, stream), Some(&bytes), effects)
+                    && !state.away_type(from, stream, Some(&bytes))
+                {
                     state.away_data(from, stream, &bytes, effects);
                 }
             }
@@ -396,7 +399,9 @@ impl Engine {
             CarryMessage::StreamEnd { stream } => {
                 if state.home_knows_output(from, stream) {
                     state.home_end(from, stream, effects);
-                } else if !state.away_type(from, stream, None) {
+                } else if !state.cut_hears((from, stream), None, effects)
+                    && !state.away_type(from, stream, None)
+                {
                     state.away_end(from, stream, effects);
                 }
             }

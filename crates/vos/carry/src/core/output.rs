@@ -274,6 +274,12 @@ impl OutputReceiver {
         !self.pending.is_empty() || (!self.ended && self.granted - self.received < STALLED)
     }
 
+    /// Whether nothing more comes.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// Whether everything was written and nothing follows: time to close.
     #[must_use]
     pub fn finished(&self) -> bool {

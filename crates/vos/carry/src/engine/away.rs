@@ -1,6 +1,6 @@
 //! Away's side: the local pipes and terminals that stand in for those at home.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -11,9 +11,11 @@ use dvs_sys::pipe::{self, PAGE};
 use super::fifos::Over;
 use super::offsets::OpenFile;
 use super::terminals::StandIn;
+use super::unread::Rests;
 use super::{Effects, IN, ONCE, OUT, State, Watched, no_reader};
 use crate::core::{InputFeeder, MAX_SLOTS, Newlines, OutputSender, layout};
 use crate::description::SharedDescription;
+use crate::fifo::FifoId;
 use crate::messages::{
     CarryMessage, DescriptionId, MAX_RECORD, MAX_RECORDS, MAX_STREAM_DATA, ProgramKey, StreamId,
 };
@@ -55,7 +57,15 @@ pub(super) struct Stream {
     fd: OwnedFd,
     key: u64,
     kind: Kind,
-    over: Option<Over>,
+    fifo: Option<Fifo>,
+}
+
+/// Of a stream from the writers' end of a FIFO.
+struct Fifo {
+    id: FifoId,
+    over: Over,
+    /// What an earlier reader has left, which is sent first.
+    rest: VecDeque<u8>,
 }
 
 /// The number of a stream among all homes.
@@ -80,6 +90,8 @@ pub(super) struct Body {
 pub(super) struct Away {
     pub(super) streams: HashMap<Name, Stream>,
     pub(super) bodies: HashMap<ProgramKey, Body>,
+    /// What readers have left of what was written here into FIFOs.
+    pub(super) rests: Rests,
     /// Stand-ins of terminals.
     pub(super) terminals: HashMap<Name, StandIn>,
     /// Terminals whose last byte may be half of a newline, and since when.
@@ -114,7 +126,7 @@ impl State {
         let key = self.watch(&fd, IN | ONCE, Watched::Away(home, stream))?;
         let source = if terminal.is_some() { Source::Terminal } else { Source::Pipe };
         let kind = Kind::Output { core, source, slots, mark: None };
-        self.away_insert((home, stream), Stream { program, fd, key, kind, over: None });
+        self.away_insert((home, stream), Stream { program, fd, key, kind, fifo: None });
         self.away.terminals.extend(terminal.map(|stand_in| ((home, stream), stand_in)));
         Ok(())
     }
@@ -122,19 +134,20 @@ impl State {
     /// Starts to empty the writers' end of a FIFO, non-blocking; `over` is called when that ends.
     pub(super) fn away_fifo(
         &mut self,
-        home: u16,
+        (home, stream): Name,
         program: ProgramKey,
-        stream: StreamId,
-        fd: OwnedFd,
+        (id, fd): (FifoId, OwnedFd),
         credit: u64,
         over: Over,
+        effects: &mut Effects,
     ) -> Result<(), SysError> {
         let key = self.watch(&fd, IN | ONCE, Watched::Away(home, stream))?;
         let (core, source) = (OutputSender::new(credit), Source::Fifo);
         let kind = Kind::Output { core, source, slots: MAX_SLOTS, mark: None };
-        let over = Some(over);
+        let fifo = Some(Fifo { id, over, rest: self.away.rests.take(id) });
         self.away_remove((home, stream));
-        self.away.streams.insert((home, stream), Stream { program, fd, key, kind, over });
+        self.away.streams.insert((home, stream), Stream { program, fd, key, kind, fifo });
+        self.away_pump_output((home, stream), effects);
         Ok(())
     }
 
@@ -150,7 +163,7 @@ impl State {
         let key = self.watch(&fd, 0, Watched::Away(home, stream))?;
         let slots = pipe::capacity(&fd)? / PAGE;
         let kind = Kind::Input { core: InputFeeder::new(), slots };
-        self.away_insert((home, stream), Stream { program, fd, key, kind, over: None });
+        self.away_insert((home, stream), Stream { program, fd, key, kind, fifo: None });
         effects.post(home, CarryMessage::StreamReady { stream });
         Ok(())
     }
@@ -178,8 +191,8 @@ impl State {
             let _ = self.epoll.remove(&removed.fd);
             // Closed before anybody hears of it.
             drop(removed.fd);
-            if let Some(over) = removed.over {
-                over();
+            if let Some(fifo) = removed.fifo {
+                (fifo.over)();
             }
         }
     }
@@ -194,7 +207,7 @@ impl State {
         let name = (from, stream);
         let Some(Stream { kind: Kind::Input { core, .. }, .. }) = self.away.streams.get_mut(&name)
         else {
-            return;
+            return self.away.rests.add(name, bytes);
         };
         if core.data(bytes).is_ok() {
             self.away_pump(from, stream, effects);
@@ -210,6 +223,8 @@ impl State {
         {
             core.end();
             self.away_pump(from, stream, effects);
+        } else {
+            self.away.rests.end(name);
         }
     }
 
@@ -234,9 +249,13 @@ impl State {
 
     /// Nobody reads at home: closing the local read end gives the body SIGPIPE or EPIPE.
     pub(super) fn away_broken(&mut self, from: u16, stream: StreamId, effects: &mut Effects) {
-        if let Some(found) = self.away.streams.get(&(from, stream)) {
-            let program = found.program;
+        if let Some(found) = self.away.streams.get_mut(&(from, stream)) {
+            let (program, fifo) = (found.program, found.fifo.take());
             self.away_remove((from, stream));
+            if let Some(Fifo { id, over, rest }) = fifo {
+                self.away.rests.expect(id, ((from, stream), over), rest);
+                effects.post(from, CarryMessage::StreamEnd { stream });
+            }
             self.away_check_drain(program, effects);
         }
     }
@@ -275,6 +294,11 @@ impl State {
             let whole = source == Source::Pipe && *slots * PAGE <= core.most();
             let taken = if whole {
                 pipe::splice(&found.fd, &self.scratch.1, core.most())
+            } else if let Some(Fifo { rest, .. }) = &mut found.fifo
+                && !rest.is_empty()
+            {
+                let Some(space) = self.buffer.get_mut(..MAX_RECORD) else { break };
+                Ok(std::io::Read::read(rest, space).unwrap_or(0))
             } else if source == Source::Fifo {
                 self.take_buffer(&found.fd)
             } else {
@@ -532,6 +556,7 @@ impl State {
         for name in names {
             self.away_remove(name);
         }
+        self.away.rests.node_gone(node);
         let pipes = self.away.pipes.iter().filter(|((home, _), _)| *home == node);
         for shared in pipes.filter_map(|(_, shared)| shared.upgrade()).collect::<Vec<_>>() {
             // Whoever polls asks again, and is told the error.

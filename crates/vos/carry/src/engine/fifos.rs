@@ -15,6 +15,9 @@ use crate::messages::{CarryMessage, DescriptionId, FileAttributes, ProgramKey, S
 /// Called when a stream is over. Under the engine's lock: it must not wait.
 pub(super) type Over = Box<dyn FnOnce() + Send>;
 
+/// Called when nobody reads a stream's FIFO; likewise.
+pub(crate) type Unread = Box<dyn Fn(StreamId) + Send>;
+
 /// The bridge of FIFOs, where there is one.
 #[derive(Default)]
 pub(crate) struct Fifos(OnceLock<Arc<Bridge>>);
@@ -83,7 +86,12 @@ impl Engine {
     }
 
     /// Where the FIFO is read: begins a stream into it from the writers of a node.
-    pub(crate) fn fifo_output(&self, writer: u16, fifo: OwnedFd) -> Option<(StreamId, u64)> {
+    pub(crate) fn fifo_output(
+        &self,
+        writer: u16,
+        fifo: OwnedFd,
+        unread: Unread,
+    ) -> Option<(StreamId, u64)> {
         let program = nobody(self.config.node);
         self.locked(|state, _| {
             if !state.home_has_room(1) {
@@ -91,15 +99,34 @@ impl Engine {
             }
             let started = state.home_output(writer, program, fifo, false).ok();
             state.home_finished(program);
+            state.home_into_fifo(started?.0, unread);
             started
         })
+    }
+
+    /// Lets a stream go on whose FIFO was without a reader.
+    pub(crate) fn resume_fifo(&self, stream: StreamId) {
+        self.locked(|state, effects| state.home_resume(stream, effects));
+    }
+
+    /// Ends it instead. What `reader` finds in the FIFO goes back to the writers' node.
+    pub(crate) fn cut_fifo(&self, stream: StreamId, reader: Option<OwnedFd>) {
+        self.locked(|state, effects| {
+            let piped = reader.map(|reader| state.empty_pipe(&reader)).unwrap_or_default();
+            state.home_cut(stream, piped, effects);
+        });
+    }
+
+    /// Where the writers are: drops what was not read of them.
+    pub(crate) fn forget_fifo(&self, fifo: FifoId) {
+        self.locked(|state, _| state.away.rests.take(fifo));
     }
 
     /// Where the writers are: begins to empty their end.
     pub(crate) fn fifo_input(
         &self,
         (reader, stream): (u16, StreamId),
-        end: OwnedFd,
+        (fifo, end): (FifoId, OwnedFd),
         credit: u64,
         over: Over,
     ) -> bool {
@@ -111,7 +138,9 @@ impl Engine {
             // It is sent when the stream exists.
             effects.ask_for_credit(reader, stream, credit);
             state.away_has_room(1)
-                && state.away_fifo(reader, nobody(reader), stream, end, credit, over).is_ok()
+                && state
+                    .away_fifo((reader, stream), nobody(reader), (fifo, end), credit, over, effects)
+                    .is_ok()
         })
     }
 }

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use dvs_sys::error::SysError;
 use dvs_sys::pipe;
 
+use super::fifos::Unread;
 use super::files::{Description, Waiting};
 use super::readers::{Pipe, Reader};
 use super::terminals::Typed;
+use super::unread::Cut;
 use super::{Effects, IN, ONCE, OUT, State, Watched, room};
 use crate::core::{InputSender, OutputReceiver};
 use crate::messages::{CarryMessage, DescriptionId, MAX_STREAM_DATA, ProgramKey, StreamId};
@@ -51,6 +53,10 @@ pub(crate) struct Stream {
     /// What `fd` is watched for.
     events: u32,
     kind: Kind,
+    /// Of a FIFO: whom to tell that nobody reads.
+    unread: Option<Unread>,
+    /// That was told; `fd` is not watched.
+    paused: bool,
 }
 
 #[derive(Default)]
@@ -72,6 +78,8 @@ pub(super) struct Placed {
 #[derive(Default)]
 pub(super) struct Home {
     pub(super) streams: HashMap<StreamId, Stream>,
+    /// Streams into FIFOs that nobody reads any more.
+    pub(super) cut: HashMap<StreamId, Cut>,
     pub(super) descriptions: HashMap<DescriptionId, Description>,
     /// What is typed into terminals, by their output's stream.
     pub(super) keyboards: HashMap<StreamId, Typed>,
@@ -137,7 +145,8 @@ impl State {
         let stream = StreamId(self.home.number());
         let key = self.watch(&fd, events, Watched::Home(stream))?;
         let kind = Kind::Output { core, terminal };
-        self.home.streams.insert(stream, Stream { to, program, fd, key, events, kind });
+        let new = Stream { to, program, fd, key, events, kind, unread: None, paused: false };
+        self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
         Ok((stream, credit))
     }
@@ -154,7 +163,8 @@ impl State {
         let key = self.watch(&fd, ONCE, Watched::Home(stream))?;
         let kind = Kind::Input { core: InputSender::new(), pipe, recalled: false };
         self.home.ahead.insert(pipe, stream);
-        self.home.streams.insert(stream, Stream { to, program, fd, key, events: ONCE, kind });
+        let new = Stream { to, program, fd, key, events: ONCE, kind, unread: None, paused: false };
+        self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
         Ok(stream)
     }
@@ -254,7 +264,7 @@ impl State {
             return;
         };
         if core.data(records, bytes).is_err() {
-            self.home_output_broken(stream, effects);
+            self.home_cut(stream, Vec::new(), effects);
         } else {
             self.home_pump(stream, effects);
         }
@@ -364,7 +374,9 @@ impl State {
     }
 
     fn home_pump_output(&mut self, stream: StreamId, effects: &mut Effects) {
-        let Some(found) = self.home.streams.get_mut(&stream) else { return };
+        let Some(found) = self.home.streams.get_mut(&stream).filter(|it| !it.paused) else {
+            return;
+        };
         if self.home.held.contains_key(&found.program) {
             if found.events != 0 {
                 found.events = 0;
@@ -446,8 +458,44 @@ impl State {
 
     /// Nobody reads the real pipe any more.
     fn home_output_broken(&mut self, stream: StreamId, effects: &mut Effects) {
-        let Some(found) = self.home.streams.get(&stream) else { return };
+        match self.home.streams.get_mut(&stream) {
+            Some(Stream { unread: Some(unread), paused, fd, .. }) => {
+                if !std::mem::replace(paused, true) {
+                    let _ = self.epoll.remove(&*fd);
+                    unread(stream);
+                }
+            }
+            _ => self.home_cut(stream, Vec::new(), effects),
+        }
+    }
+
+    /// An output stream goes into a FIFO: see [`super::unread`].
+    pub(super) fn home_into_fifo(&mut self, stream: StreamId, unread: Unread) {
+        if let Some(found) = self.home.streams.get_mut(&stream) {
+            found.unread = Some(unread);
+        }
+    }
+
+    /// Its FIFO has a reader again.
+    pub(super) fn home_resume(&mut self, stream: StreamId, effects: &mut Effects) {
+        let Some(found) = self.home.streams.get_mut(&stream).filter(|it| it.paused) else { return };
+        found.paused = false;
+        match self.epoll.add(&found.fd, found.events, found.key) {
+            Ok(()) => self.home_pump_output(stream, effects),
+            Err(_) => self.home_cut(stream, Vec::new(), effects),
+        }
+    }
+
+    /// Ends an output stream from here; `piped` is what its FIFO had in it.
+    pub(super) fn home_cut(&mut self, stream: StreamId, piped: Vec<u8>, effects: &mut Effects) {
+        let Some(found) = self.home.streams.get_mut(&stream) else { return };
         let (to, program) = (found.to, found.program);
+        if let (Kind::Output { core, .. }, Some(_)) = (&mut found.kind, &found.unread)
+            && !core.has_ended()
+        {
+            let core = std::mem::replace(core, OutputReceiver::new(0));
+            self.home.cut.insert(stream, Cut { to, piped, core });
+        }
         effects.post(to, CarryMessage::StreamBroken { stream, consumed: 0 });
         self.home_remove(stream, effects);
         self.home_check_drain(program, effects);
@@ -601,6 +649,7 @@ impl State {
             .partition(|(_, description)| description.to == node);
         self.home.descriptions = kept;
         effects.close::<HashMap<_, _>>(gone);
+        self.home.cut.retain(|_, cut| cut.to != node);
         self.home_readers_gone(node, effects);
         let streams: Vec<StreamId> = self
             .home

@@ -30,6 +30,7 @@ enum Event {
     Writer(FifoId, Opener, u64),
     Message(u16, FifoId, FifoMessage),
     Over(FifoId, u16, StreamId),
+    Unread(FifoId, StreamId),
     Gone(u16),
 }
 
@@ -119,7 +120,7 @@ impl Bridge {
     fn push(self: &Arc<Self>, event: Event) {
         let mut inbox = self.inbox.lock().unwrap();
         // The end of a stream is never lost: their number is bounded elsewhere.
-        let bounded = !matches!(event, Event::Over(..));
+        let bounded = !matches!(event, Event::Over(..) | Event::Unread(..));
         if inbox.stopped || (bounded && inbox.events.len() >= MAX_EVENTS) {
             return;
         }
@@ -196,6 +197,7 @@ impl Doing<'_> {
             Event::Writer(fifo, opener, ask) => core.writer_opens(self, fifo, opener, ask),
             Event::Message(from, fifo, what) => core.message(self, from, fifo, what),
             Event::Over(fifo, reader, stream) => core.stream_over(self, fifo, reader, stream),
+            Event::Unread(fifo, stream) => core.stream_unread(self, fifo, stream),
             Event::Gone(node) => core.node_gone(self, node),
         }
     }
@@ -253,7 +255,26 @@ impl World for Doing<'_> {
     fn connect(&mut self, fifo: FifoId, writer: u16) -> Option<(StreamId, u64)> {
         let real = self.open(fifo, FifoEnd::Real, WRITE)?;
         let engine = self.bridge.engine.upgrade()?;
-        engine.fifo_output(writer, real)
+        let bridge = Arc::clone(self.bridge);
+        engine.fifo_output(writer, real, Box::new(move |it| bridge.push(Event::Unread(fifo, it))))
+    }
+
+    fn resume(&mut self, stream: StreamId) {
+        if let Some(engine) = self.bridge.engine.upgrade() {
+            engine.resume_fifo(stream);
+        }
+    }
+
+    fn cut(&mut self, fifo: FifoId, stream: StreamId) {
+        if let Some(engine) = self.bridge.engine.upgrade() {
+            engine.cut_fifo(stream, self.open(fifo, FifoEnd::Real, READ));
+        }
+    }
+
+    fn forget(&mut self, fifo: FifoId) {
+        if let Some(engine) = self.bridge.engine.upgrade() {
+            engine.forget_fifo(fifo);
+        }
     }
 
     fn join(&mut self, fifo: FifoId, reader: u16, stream: StreamId, credit: u64) -> bool {
@@ -263,7 +284,7 @@ impl World for Doing<'_> {
         self.guards.insert(fifo, guard);
         let bridge = Arc::clone(self.bridge);
         let over = Box::new(move || bridge.push(Event::Over(fifo, reader, stream)));
-        engine.fifo_input((reader, stream), end, credit, over)
+        engine.fifo_input((reader, stream), (fifo, end), credit, over)
     }
 
     fn guard(&mut self, fifo: FifoId) -> bool {

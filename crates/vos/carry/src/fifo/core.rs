@@ -32,6 +32,12 @@ pub(crate) trait World {
     fn has_writer(&mut self, fifo: FifoId) -> bool;
     /// Opens the real FIFO for the writers of a node; `None`: nobody reads it.
     fn connect(&mut self, fifo: FifoId, writer: u16) -> Option<(StreamId, u64)>;
+    /// Lets a stream go on whose FIFO was without a reader.
+    fn resume(&mut self, stream: StreamId);
+    /// Ends it instead; what was not read goes back to its writers' node, for their next stream.
+    fn cut(&mut self, fifo: FifoId, stream: StreamId);
+    /// Drops what has come back.
+    fn forget(&mut self, fifo: FifoId);
     /// Begins to empty the writers' end into a stream, and keeps it from ending (see `guard`).
     fn join(&mut self, fifo: FifoId, reader: u16, stream: StreamId, credit: u64) -> bool;
     /// Keeps the stream from ending for want of writers until `unguard`; false: it has ended.
@@ -100,6 +106,8 @@ pub(crate) struct Core {
     swept: FifoId,
     /// Openings for which a node was asked to lend, by that node and their number.
     borrowing: BTreeMap<(u16, u64), (FifoId, Ask)>,
+    /// Streams whose FIFO has no reader, while one is on its way.
+    unread: Vec<(FifoId, StreamId)>,
     writers: BTreeMap<FifoId, Writer>,
     register: BTreeMap<FifoId, Registered>,
 }
@@ -117,6 +125,7 @@ impl Core {
             readers: BTreeMap::new(),
             swept: FifoId { number: 0, generation: 0 },
             borrowing: BTreeMap::new(),
+            unread: Vec::new(),
             writers: BTreeMap::new(),
             register: BTreeMap::new(),
         }
@@ -198,11 +207,19 @@ impl Core {
             world.post(self.registrar, fifo, FifoMessage::Want);
             return;
         };
+        let flows = matches!(writer.stage, Stage::Open(..)) && world.guard(fifo);
+        if !flows {
+            world.unguard(fifo);
+            // A pipe that nobody has open is empty.
+            writer.openers.retain(|other| other.thread != opener.thread);
+            if !writer.is_used(world, fifo) {
+                world.forget(fifo);
+            }
+        }
         replace(&mut writer.openers, opener);
         match writer.stage {
-            Stage::Open(..) if world.guard(fifo) => world.answer(ask, Ok(None)),
+            Stage::Open(..) if flows => world.answer(ask, Ok(None)),
             Stage::Open(..) => {
-                world.unguard(fifo);
                 writer.stage = Stage::Wanted { told: false };
                 writer.asks.push(ask);
                 world.post(self.registrar, fifo, FifoMessage::Want);
@@ -211,6 +228,31 @@ impl Core {
             Stage::Wanted { told: true } => world.answer(ask, Ok(None)),
             Stage::Wanted { told: false } | Stage::Connecting(_) => writer.asks.push(ask),
         }
+    }
+
+    /// The FIFO that a stream goes into has no reader.
+    pub(crate) fn stream_unread(&mut self, world: &mut dyn World, fifo: FifoId, stream: StreamId) {
+        self.unread.push((fifo, stream));
+        self.decide_unread(world);
+    }
+
+    /// A stream stays for a reader that is on its way, which would see an end of the file otherwise.
+    fn decide_unread(&mut self, world: &mut dyn World) {
+        self.unread.retain(|&(fifo, stream)| {
+            let comes = self.readers.get_mut(&fifo).is_some_and(|reader| {
+                reader.openers.retain(|opener| world.is_opening(opener));
+                reader.owned && !reader.openers.is_empty()
+            });
+            // Looked at after that, so that whoever has left its open since is seen as a reader.
+            if comes {
+                return true;
+            } else if world.has_reader(fifo) {
+                world.resume(stream);
+            } else {
+                world.cut(fifo, stream);
+            }
+            false
+        });
     }
 
     /// A stream from the writers' end is over: nobody writes, or nobody reads.
@@ -236,6 +278,7 @@ impl Core {
 
     fn drop_writer(&mut self, world: &mut dyn World, fifo: FifoId) {
         world.unguard(fifo);
+        world.forget(fifo);
         for ask in self.writers.remove(&fifo).into_iter().flat_map(|writer| writer.asks) {
             world.answer(ask, Ok(None));
         }
@@ -515,6 +558,7 @@ impl Core {
         for fifo in writers {
             self.writer_tick(world, fifo);
         }
+        self.decide_unread(world);
         !opening(&self.readers).is_empty()
             || self.writers.values().any(|writer| !writer.openers.is_empty())
     }

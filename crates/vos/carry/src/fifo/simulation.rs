@@ -61,6 +61,8 @@ struct Model {
     wires: BTreeMap<(u16, u16), VecDeque<Wire>>,
     /// Streams where they are read: writer's node.
     outgoing: BTreeMap<(u16, StreamId), u16>,
+    /// Those of them that wait for the core's decision.
+    paused: Vec<StreamId>,
     /// Streams where they are written: (node, reader's node, stream).
     incoming: Vec<(u16, u16, StreamId)>,
     over: VecDeque<(u16, u16, StreamId)>,
@@ -202,6 +204,27 @@ impl World for At<'_> {
         Some((stream, 1))
     }
 
+    fn resume(&mut self, stream: StreamId) {
+        self.model.paused.retain(|it| *it != stream);
+    }
+
+    fn cut(&mut self, _: FifoId, stream: StreamId) {
+        let is_near = |it: &Thread| {
+            it.node == self.node && !it.writes && !matches!(it.state, State::Asking | State::Gone)
+        };
+        assert!(!self.model.threads.iter().any(is_near), "a reader sees an end that is none");
+        self.resume(stream);
+        if let Some(writer) = self.model.end_outgoing(self.node, stream) {
+            self.model.post(self.node, writer, Wire::Broken(stream));
+        }
+    }
+
+    fn forget(&mut self, _: FifoId) {
+        let node = self.node;
+        let has = |it: &Thread| it.node == node && it.writes && it.state == State::Has;
+        assert!(!self.model.threads.iter().any(has), "bytes are dropped that a writer keeps");
+    }
+
     fn join(&mut self, _: FifoId, reader: u16, stream: StreamId, _: u64) -> bool {
         self.model.ours.entry((self.node, End::Writers)).or_default().readers += 1;
         self.model.wake(self.node, End::Writers, true);
@@ -286,7 +309,7 @@ impl Cluster {
         let broken: Vec<_> = model
             .outgoing
             .keys()
-            .filter(|(node, _)| model.readers(*node, End::Real) == 0)
+            .filter(|(node, it)| model.readers(*node, End::Real) == 0 && !model.paused.contains(it))
             .copied()
             .collect();
         let entering: Vec<usize> = (0..model.threads.len())
@@ -313,9 +336,8 @@ impl Cluster {
             }
             2 => {
                 let (reader, stream) = broken[choice];
-                if let Some(writer) = model.end_outgoing(reader, stream) {
-                    model.post(reader, writer, Wire::Broken(stream));
-                }
+                model.paused.push(stream);
+                self.on(reader, |core, world| core.stream_unread(world, FIFO, stream));
             }
             3 => model.enter(entering[choice]),
             _ => {
@@ -554,6 +576,9 @@ fn fifos_out_of_use_are_given_up() {
             false
         }
         fn unguard(&mut self, _: FifoId) {}
+        fn resume(&mut self, _: StreamId) {}
+        fn cut(&mut self, _: FifoId, _: StreamId) {}
+        fn forget(&mut self, _: FifoId) {}
         fn decline(&mut self, _: u16, _: StreamId) {}
     }
     let mut world = Nothing(0);
