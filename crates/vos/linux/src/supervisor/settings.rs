@@ -52,6 +52,11 @@ fn setting(call: &Notification) -> Option<Setting> {
     Some(Setting::Limit { resource: second as u32, soft, hard })
 }
 
+/// A nice value as `getpriority` answers it, so that none looks like an error.
+fn priority(nice: i32) -> i64 {
+    20 - i64::from(nice)
+}
+
 /// Whether somebody may change it, as the kernel says; the target's real, effective and saved ids.
 fn may_set(setter: Setter, users: [u32; 3], groups: [u32; 3], setting: Setting) -> bool {
     if setter.capable {
@@ -103,6 +108,9 @@ impl Personality {
             let setting = setting(call);
             match self.foreign_owner(pid) {
                 Some(owner) if self.is_foreign(pid) => self.ask_setting(call, owner, pid, setting),
+                _ if i64::from(call.number) == libc::SYS_getpriority => {
+                    self.nice_of(pid).ok().map(|nice| Ok(priority(nice)))
+                }
                 _ => {
                     let setting = setting?;
                     let setter = self.setter(call.pid, setting)?;
@@ -136,8 +144,7 @@ impl Personality {
         };
         let bytes = encode(&request).ok()?;
         Some(match self.ask(owner, bytes, DEADLINE) {
-            // As the call itself answers, so that no value looks like an error.
-            Ok(Answer::Nice(nice)) => nice.map(|nice| i64::from(20 - nice)),
+            Ok(Answer::Nice(nice)) => nice.map(priority),
             Ok(Answer::Done(0)) => Ok(0),
             Ok(Answer::Done(errno)) => Err(errno),
             // A lost node's processes are gone.
@@ -193,8 +200,15 @@ impl Personality {
         set_here(process, setting)
     }
 
-    /// The nice value of a process of this node.
+    /// The nice value of a process of this node; for a ghost its program's, which may have changed it by itself.
     pub(crate) fn nice_of(&self, pid: u32) -> Result<i32, i32> {
+        let node = self.home.lock().unwrap().ghost(pid).map(|(node, _)| node);
+        let answer = node.zip(encode(&Request::NiceOf { pid }).ok());
+        if let Some(Ok(Answer::Nice(Ok(nice)))) =
+            answer.map(|(node, it)| self.ask(node, it, DEADLINE))
+        {
+            return Ok(nice);
+        }
         let process = self.process_of(pid).map_err(|_| libc::ESRCH)?;
         scheduling(process).map(|(nice, _)| nice).map_err(|error| error.errno)
     }

@@ -124,14 +124,17 @@ impl Personality {
     /// Lets a signal with a value (`sigqueue`) go on if its target is on this node.
     pub(crate) fn queue_at_once(&self, call: &Notification) -> bool {
         let target = call.arguments[0] as i32;
-        let here = u32::try_from(target).map_or(true, |pid| pid == 0 || !self.is_foreign(pid));
+        let stops = call.arguments[1] as i32 == libc::SIGSTOP;
+        let stops_ghost = |pid| stops && self.ghosts.lock().unwrap().get(pid).is_some();
+        let here = u32::try_from(target)
+            .map_or(true, |pid| pid == 0 || !self.is_foreign(pid) && !stops_ghost(pid));
         if here {
             let _ = self.listener.proceed(call.id);
         }
         here
     }
 
-    /// Sends a signal with a value to another node.
+    /// Sends a signal with a value to another node, or stops a placed program with its ghost.
     pub(crate) fn queue(&self, call: &Notification) {
         let [target, signal, information, ..] = call.arguments;
         let (target, signal) = (target as i32, signal as i32);
@@ -144,7 +147,12 @@ impl Personality {
                     let sender = SignalSender { code, value, ..sender };
                     self.ask_signal(owner, target, signal, sender)
                 }
-                _ => libc::ESRCH,
+                (Some(sender), None) => {
+                    self.stop_after(target as u32, signal, sender);
+                    let _ = self.listener.proceed(call.id);
+                    return;
+                }
+                (None, _) => libc::ESRCH,
             },
         };
         let _ = match errno {
