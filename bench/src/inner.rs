@@ -179,6 +179,13 @@ fn files() -> std::io::Result<()> {
     least_of_files("open, read and close", || {
         std::fs::File::open("calls/below/file")?.read_exact_at(&mut page, 8192)
     })?;
+    for (name, path) in [("a file", "calls/below/file"), ("a directory", "calls/below")] {
+        let open = std::fs::File::open(path)?;
+        least_of_files(&format!("flock and unlock {name}"), || {
+            open.lock()?;
+            open.unlock()
+        })?;
+    }
     least_of_files("open and close in an image", || {
         std::fs::File::open("/usr/bin/env").map(|_| ())
     })?;
