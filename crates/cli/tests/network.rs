@@ -371,6 +371,50 @@ fn published_datagrams_come_back_to_who_asked() {
 }
 
 #[test]
+fn published_datagrams_find_the_node_that_reads_a_passed_socket() {
+    needs_python!();
+    let world = World::new();
+    let server = r"
+import os, socket, subprocess, sys
+if sys.argv[1:]:
+    line = socket.socket(fileno=0)
+    it = socket.socket(fileno=socket.recv_fds(line, 1, 1)[1][0])
+    while line.send(b'.') and line.recv(1):
+        it.sendto(os.readlink('/proc/self/ns/pid').encode(), it.recvfrom(9)[1])
+    sys.exit()
+it = socket.socket(type=socket.SOCK_DGRAM); it.bind(('0.0.0.0', 53))
+pairs = [socket.socketpair() for _ in range(3)]
+for ours, theirs in pairs:
+    subprocess.Popen([sys.executable, 'server.py', 'worker'], stdin=theirs)
+    socket.send_fds(ours, [b'.'], [it.fileno()]); ours.recv(1)
+open('ready', 'w').close()
+for ours, _ in pairs * 3:
+    ours.send(b'.'); ours.recv(1)
+it.recv(9)
+";
+    fs::write(world.work().join("server.py"), server).unwrap();
+    let words = ["run", "--name", "dns", "-p", "127.0.0.1::53/udp"];
+    let mut command = world.dvs(&[&words[..], &SPREAD, &["--", "python3", "server.py"]].concat());
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("the server is there", || world.work().join("ready").exists());
+    let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    client.connect(published(&world, "dns", "53/udp")).unwrap();
+    client.set_read_timeout(Some(world::LIMIT)).unwrap();
+    let answer = |_| {
+        let mut buffer = [0; 99];
+        client.send(b"who").unwrap();
+        let length = client.recv(&mut buffer).unwrap();
+        buffer[..length].to_vec()
+    };
+    let nodes: std::collections::BTreeSet<_> = (0..9).map(answer).collect();
+    assert!(nodes.len() > 1, "all readers are on one node");
+    client.send(b"quit").unwrap();
+    let ran = wait(child);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    world.nothing_left();
+}
+
+#[test]
 fn a_taken_port_is_said_and_nobody_behind_one_is_a_reset() {
     needs_containers!();
     let world = World::new();

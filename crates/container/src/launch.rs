@@ -415,6 +415,8 @@ pub enum SocketRequest {
     /// Connected to the unix listener that is passed, whatever has become of its name; who accepts sees this client. And
     /// a second socket, whose `SO_PEERCRED` is that of the accepted end.
     Enqueued(SocketOwner),
+    /// Of UDP in this family, without a port.
+    Udp(i32),
 }
 
 /// Whom `SO_PEERCRED` shows, in the container's numbers.

@@ -173,6 +173,27 @@ pub fn peer_address(socket: &impl AsFd) -> Result<SocketAddr> {
     parse(&end.name(socket)?.0).ok_or(SysError::new(end.call(), libc::EAFNOSUPPORT))
 }
 
+/// The next datagram's length and sender, without waiting; with `look` it stays in the queue.
+///
+/// # Errors
+/// As recvfrom(2); `EAGAIN`: there is none.
+pub fn receive_from(
+    socket: &impl AsFd,
+    buffer: &mut [u8],
+    look: bool,
+) -> Result<(usize, SocketAddr)> {
+    let mut name = [0_u8; MAX_ADDRESS];
+    let mut length = name.len() as libc::socklen_t;
+    let flags = libc::MSG_DONTWAIT | if look { libc::MSG_PEEK } else { 0 };
+    let (number, room) = (socket.as_fd().as_raw_fd(), buffer.as_mut_ptr().cast());
+    // SAFETY: the kernel writes to the two live buffers, within the lengths given.
+    let got = unsafe {
+        libc::recvfrom(number, room, buffer.len(), flags, name.as_mut_ptr().cast(), &raw mut length)
+    };
+    let got = check("recvfrom", got as i64)? as usize;
+    Ok((got, parse(&name).ok_or(SysError::new("recvfrom", libc::EAFNOSUPPORT))?))
+}
+
 /// Binds a socket to an address given as the caller's bytes.
 ///
 /// # Errors

@@ -10,8 +10,8 @@ use std::time::Duration;
 pub type Value = [u32; 5];
 
 /// What programs set on a TCP socket before it listens. Not `TCP_DEFER_ACCEPT` and `TCP_FASTOPEN`, which are about how
-/// connections get into its queue.
-const OPTIONS: [(i32, i32); 21] = [
+/// connections get into its queue. The last ones are for UDP.
+const OPTIONS: [(i32, i32); 30] = [
     (libc::SOL_SOCKET, libc::SO_REUSEADDR),
     (libc::SOL_SOCKET, libc::SO_REUSEPORT),
     (libc::SOL_SOCKET, libc::SO_KEEPALIVE),
@@ -33,9 +33,18 @@ const OPTIONS: [(i32, i32); 21] = [
     (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT),
     (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT),
     (libc::IPPROTO_TCP, libc::TCP_LINGER2),
+    (libc::SOL_SOCKET, libc::SO_BROADCAST),
+    (libc::SOL_SOCKET, libc::SO_TIMESTAMP),
+    (libc::SOL_SOCKET, libc::SO_TIMESTAMPNS),
+    (libc::IPPROTO_IP, libc::IP_PKTINFO),
+    (libc::IPPROTO_IP, libc::IP_RECVERR),
+    (libc::IPPROTO_IP, libc::IP_MULTICAST_TTL),
+    (libc::IPPROTO_IP, libc::IP_MULTICAST_LOOP),
+    (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
+    (libc::IPPROTO_IPV6, libc::IPV6_RECVERR),
 ];
 
-/// The options of a TCP socket, for [`set_options`]; `None`: it has no such one.
+/// The options of a socket of TCP or UDP, for [`set_options`]; `None`: it has no such one.
 pub fn options(socket: &impl AsFd) -> Vec<Option<Value>> {
     OPTIONS.iter().map(|(level, option)| get(socket, *level, *option).ok()).collect()
 }

@@ -53,6 +53,9 @@ impl Sockets {
                 let socket = inet::new_socket(*family, libc::SOCK_STREAM).map_err(errno)?;
                 Ok(vec![socket])
             }
+            SocketRequest::Udp(family) => {
+                Ok(vec![inet::new_socket(*family, libc::SOCK_DGRAM).map_err(errno)?])
+            }
             SocketRequest::Unanswered => {
                 let made =
                     inet::new_socket_of(libc::AF_NETLINK, libc::SOCK_RAW, libc::NETLINK_USERSOCK);

@@ -2,7 +2,7 @@
 //!
 //! They become what those of a placed program become there: the carrier sees to pipes, terminals and files.
 //! The connection of a socket is carried as bytes, like the one by which it is passed; a socket that listens gets
-//! a stand-in (`dvs_net::lending`). What cannot go there is refused with a reason.
+//! a stand-in, one of UDP a twin (`dvs_net::lending`). What cannot go there is refused with a reason.
 
 mod again;
 mod stand_ins;
@@ -18,7 +18,7 @@ use dvs_carry::{
 };
 use dvs_container::Launcher;
 use dvs_net::Member;
-use dvs_net::lending::{Lending, Passed};
+use dvs_net::lending::{Lending, Passed, PassedUdp, Unused};
 use dvs_net::streams::Streams;
 use dvs_net::streams::messages::{Other, StreamId};
 use dvs_sys::descriptor::{set_nonblocking, set_status_flags, status_flags};
@@ -63,6 +63,8 @@ enum Socket {
         looks: Looks,
     },
     Listening(Passed),
+    Udp(PassedUdp),
+    Unused(Unused),
     /// The same as another one of the message, which stands before it.
     DuplicateOf(i32),
 }
@@ -147,10 +149,18 @@ impl Passing {
         let (mut inherited, mut sockets, mut places) = (Vec::new(), Vec::new(), Vec::new());
         for (place, fd) in (0..).zip(descriptors) {
             match SocketInfo::of(&fd) {
-                Ok(info) if self.lending().is_ok() && Lending::takes(&info, &fd) => {
+                Ok(info)
+                    if self.lending().is_ok()
+                        && (Lending::takes(&info, &fd) || Lending::takes_udp(&info, &fd)) =>
+                {
                     sockets.push((place, None, fd));
                 }
-                Ok(info) => sockets.push((place, Some(described(&info, &fd, other)?), fd)),
+                Ok(info) => {
+                    let unused =
+                        self.lending.get().and_then(|_| Unused::of(&info, &fd)).map(Socket::Unused);
+                    let socket = unused.map_or_else(|| described(&info, &fd, other), Ok)?;
+                    sockets.push((place, Some(socket), fd));
+                }
                 Err(_) => {
                     let one = inherit(place, fd)?;
                     if !needs_no_path(&one.fd, one.flags) {
@@ -196,7 +206,7 @@ impl Passing {
         Ok(content)
     }
 
-    /// Lends a socket with this connection, or one that listens.
+    /// Lends a socket with this connection, or one that listens, or is of UDP.
     fn lend(
         &self,
         streams: &Arc<Streams>,
@@ -209,7 +219,11 @@ impl Passing {
             Some(Socket::Lent { cookie, nonblocking, looks, .. }) => {
                 Ok(Socket::Lent { stream: streams.lend(to, copy, 0)?, cookie, nonblocking, looks })
             }
-            _ => self.lending()?.pass(to, copy).map(Socket::Listening),
+            Some(unused) => Ok(unused),
+            None if SocketInfo::of(fd).is_ok_and(|info| Lending::takes_udp(&info, fd)) => {
+                self.lending()?.pass_udp(to, copy).map(Socket::Udp)
+            }
+            None => self.lending()?.pass(to, copy).map(Socket::Listening),
         }
     }
 
@@ -225,7 +239,10 @@ impl Passing {
         let Some((carrier, streams)) = self.parts() else { return };
         carrier.exporter().abort(ProgramKey { home: self.node, number: packed.number });
         for (_, socket) in &packed.sockets {
-            if let Socket::Lent { stream, .. } | Socket::Listening(Passed { stream, .. }) = socket {
+            if let Socket::Lent { stream, .. }
+            | Socket::Listening(Passed { stream, .. })
+            | Socket::Udp(PassedUdp { stream, .. }) = socket
+            {
                 streams.returned(by, *stream);
             }
         }
@@ -238,8 +255,12 @@ impl Passing {
         else {
             return true;
         };
-        !sockets.iter().any(|(_, socket)| {
-            matches!(socket, Socket::Lent { cookie, .. } if matches!(self.earlier(&streams, from, *cookie), Earlier::OnItsWay))
+        sockets.iter().all(|(_, socket)| match socket {
+            Socket::Lent { cookie, .. } => {
+                !matches!(self.earlier(&streams, from, *cookie), Earlier::OnItsWay)
+            }
+            Socket::Udp(passed) => self.lending.get().is_none_or(|it| it.is_ready_for(passed)),
+            Socket::Listening(_) | Socket::Unused(_) | Socket::DuplicateOf(_) => true,
         })
     }
 
@@ -341,6 +362,8 @@ impl Passing {
         let fd = match socket {
             Socket::DuplicateOf(first) => made.duplicate(first)?,
             Socket::Listening(passed) => self.lending()?.take(from, &passed)?,
+            Socket::Unused(unused) => self.lending()?.make_unused(&unused)?,
+            Socket::Udp(passed) => self.lending()?.take_udp(from, &passed)?,
             Socket::Lent { stream, cookie, nonblocking, looks } => {
                 let borrowed = streams.borrowed(from, stream);
                 if let Earlier::Held(same) = self.earlier(streams, from, cookie) {

@@ -14,7 +14,7 @@ use dvs_dvk::{Address, Endpoint, Lane, MessageKind};
 use dvs_linux::Personality;
 use dvs_linux::ports::{Connecting, Connections};
 use dvs_net::datagrams::Datagrams;
-use dvs_net::publish::{Carried, Flow, Publisher};
+use dvs_net::publish::{Carried, Flow, Heading, Publisher};
 use dvs_net::streams::messages::{MAX_GROUPS, Other, Owner, Target};
 use dvs_net::streams::{Connected, Doors, StreamTransport, Streams};
 use dvs_net::{Inbound, Member, Unreachable};
@@ -256,11 +256,13 @@ impl StreamPart {
                 streams.asked(from, &message.body, move |answer| reply.reply(answer));
             } else if message.kind != MessageKind::Post {
                 log::error!("node {from}: a message that nobody sends");
-            } else if let Some(Carried { to_client, flow, data }) = Carried::decode(&message.body) {
-                if to_client {
-                    answer_client(&at_home, flow, data);
-                } else if let Some(member) = member.as_ref().and_then(Weak::upgrade) {
-                    member.take_inside(from, flow, data);
+            } else if let Some(Carried { heading, flow, data }) = Carried::decode(&message.body) {
+                match (heading, member.as_ref().and_then(Weak::upgrade)) {
+                    (Heading::Client, _) => answer_client(&at_home, flow, data),
+                    (Heading::Program(known), Some(member)) => {
+                        member.take_inside(known, flow, data);
+                    }
+                    (Heading::Program(_), None) => {}
                 }
             } else {
                 streams.deliver(from, &message.body);
@@ -324,15 +326,15 @@ impl OutsideDatagrams {
 }
 
 impl Inbound for OutsideDatagrams {
-    fn to_program(&self, node: u16, flow: Flow, data: &[u8]) {
-        self.post(node, &Carried { to_client: false, flow, data });
+    fn to_program(&self, node: u16, known: Option<u16>, flow: Flow, data: &[u8]) {
+        self.post(node, &Carried { heading: Heading::Program(known), flow, data });
     }
 
     fn to_client(&self, node: u16, flow: Flow, data: &[u8]) {
         if node == self.node {
             answer_client(&self.publisher, flow, data);
         } else {
-            self.post(node, &Carried { to_client: true, flow, data });
+            self.post(node, &Carried { heading: Heading::Client, flow, data });
         }
     }
 }

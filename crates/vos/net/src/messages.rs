@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
@@ -91,6 +91,18 @@ pub enum Ask {
     Return(u8),
     /// For the server of this incarnation, which has sent a [`Notice::Register`]. Answer: `Done`.
     Register(u16, Holding),
+    /// A socket of UDP is the twin of one that has the port, so nobody is its rival. Answer: as for `Bind`.
+    Share {
+        /// The socket.
+        socket: u64,
+        /// Its claim.
+        binding: Binding,
+    },
+    /// Nobody reads it: all others of its port come first from now on. Answer: `At` the next one, at once.
+    GiveWay {
+        /// The socket.
+        socket: u64,
+    },
 }
 
 /// One of the things that a member has from earlier incarnations of the server.

@@ -274,16 +274,23 @@ pub type Flow = (u16, (IpAddr, u16));
 /// For a port, and whether it is IPv6: when it was last asked which node takes its datagrams, and the answer.
 type Takers = HashMap<(u16, bool), (Instant, Option<u16>)>;
 
-/// First byte of a client's datagram between nodes, which tells it from notes of carried connections.
-const TO_PROGRAM: u8 = 0x20;
-/// The same for an answer.
-const TO_CLIENT: u8 = 0x21;
+/// First byte of a [`Carried`]; no note of a stream has it.
+const CARRIED: u8 = 0x20;
+
+/// Whom a [`Carried`] is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Heading {
+    /// A program; with the node at which the client has come in, if it is one of a published port.
+    Program(Option<u16>),
+    /// The client: it is an answer.
+    Client,
+}
 
 /// A datagram between the node of a published port and that of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Carried<'a> {
-    /// An answer to the client, or something for the program.
-    pub to_client: bool,
+    /// For whom.
+    pub heading: Heading,
     /// Port and client.
     pub flow: Flow,
     /// Content.
@@ -294,9 +301,9 @@ impl<'a> Carried<'a> {
     /// As a message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let kind = if self.to_client { TO_CLIENT } else { TO_PROGRAM };
         // Plain data into memory: it cannot fail.
-        let mut bytes = postcard::to_extend(&self.flow, vec![kind]).unwrap_or_default();
+        let mut bytes =
+            postcard::to_extend(&(self.heading, self.flow), vec![CARRIED]).unwrap_or_default();
         bytes.extend_from_slice(self.data);
         bytes
     }
@@ -304,14 +311,9 @@ impl<'a> Carried<'a> {
     /// Reads one; `None` if it is something else.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Carried<'a>> {
-        let (kind, rest) = bytes.split_first()?;
-        let to_client = match *kind {
-            TO_PROGRAM => false,
-            TO_CLIENT => true,
-            _ => return None,
-        };
-        let (flow, data) = postcard::take_from_bytes(rest).ok()?;
-        Some(Carried { to_client, flow, data })
+        let rest = bytes.strip_prefix(&[CARRIED])?;
+        let ((heading, flow), data) = postcard::take_from_bytes(rest).ok()?;
+        Some(Carried { heading, flow, data })
     }
 }
 
@@ -576,8 +578,9 @@ mod tests {
     #[test]
     fn datagrams_are_read_as_they_are_written() {
         let flow = (53, ([192, 0, 2, 7].into(), 40_000));
-        for (to_client, data) in [(false, &b""[..]), (true, b"answer")] {
-            let carried = Carried { to_client, flow, data };
+        for (heading, data) in [(Heading::Program(Some(2)), &b""[..]), (Heading::Client, b"answer")]
+        {
+            let carried = Carried { heading, flow, data };
             let bytes = carried.encode();
             assert_eq!(Carried::decode(&bytes), Some(carried));
             assert_eq!(Carried::decode(&bytes[..8]), None);

@@ -21,6 +21,10 @@ impl Ground for StandIns {
         self.launcher.sockets(SocketRequest::Apart(family), beside)
     }
 
+    fn udp(&self, family: i32) -> Result<OwnedFd, i32> {
+        self.launcher.socket(SocketRequest::Udp(family), None)
+    }
+
     fn listening(&self, kind: i32, name: &[u8]) -> Result<OwnedFd, i32> {
         self.launcher.socket(SocketRequest::Listening { kind, name: name.to_vec().into() }, None)
     }

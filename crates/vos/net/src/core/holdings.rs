@@ -27,7 +27,9 @@ impl Holdings {
             return false;
         }
         match *ask {
-            Ask::Bind { socket, binding } => drop(self.sockets.insert(socket, (binding, false))),
+            Ask::Bind { socket, binding } | Ask::Share { socket, binding } => {
+                self.sockets.insert(socket, (binding, false));
+            }
             Ask::Listen { socket, binding } => drop(self.sockets.insert(socket, (binding, true))),
             Ask::Lease(block) => drop(self.blocks.insert(block)),
             _ => {}

@@ -164,17 +164,18 @@ impl Server {
                 Some(Answer::Done)
             }
             _ if self.is_restarting() => self.put_off(from, number, ask),
-            Ask::Bind { .. } | Ask::Listen { .. } | Ask::Lease(_)
+            Ask::Bind { .. } | Ask::Listen { .. } | Ask::Share { .. } | Ask::Lease(_)
                 if self.pending.len() >= MAX_PENDING =>
             {
                 Some(Answer::Full)
             }
-            Ask::Bind { socket, binding } => {
+            Ask::Share { binding, .. } if binding.protocol != Protocol::Udp => Some(Answer::InUse),
+            Ask::Bind { socket, binding }
+            | Ask::Listen { socket, binding }
+            | Ask::Share { socket, binding } => {
                 self.claim(from, number, ask, socket, binding, commands)
             }
-            Ask::Listen { socket, binding } => {
-                self.claim(from, number, ask, socket, binding, commands)
-            }
+            Ask::GiveWay { socket } => Some(Answer::At(self.give_way((from, socket), commands))),
             Ask::Release { socket } => {
                 self.release((from, socket), commands);
                 None
@@ -212,7 +213,9 @@ impl Server {
         if !self.claims.contains_key(&key) && self.claims.len() >= MAX_SOCKETS {
             return Some(Answer::Full);
         }
-        if let Some((rival, protocol)) = self.rival(from, &binding) {
+        if !matches!(ask, Ask::Share { .. })
+            && let Some((rival, protocol)) = self.rival(from, &binding)
+        {
             let ticket = self.ticket(rival.0, About::Socket(rival), Some(number));
             let waits = BTreeSet::from([ticket]);
             self.pending.insert(number, Pending { from, ask, waits });
@@ -241,6 +244,25 @@ impl Server {
             return Some(Answer::Full);
         }
         self.done_after(number, Pending { from, ask, waits })
+    }
+
+    /// Makes a socket the oldest of those that take its datagrams; the node of the youngest.
+    fn give_way(&mut self, key: SocketKey, commands: &mut Vec<Command>) -> Option<u16> {
+        let binding = self.claims.get(&key)?.binding;
+        let sockets = self.by_port.get(&(binding.protocol, binding.address.port()))?;
+        let mut others: Vec<(u64, SocketKey)> = sockets
+            .iter()
+            .filter_map(|other| Some((self.claims.get(other)?, *other)))
+            .filter(|(claim, other)| other.0 != key.0 && claim.binding.address == binding.address)
+            .map(|(claim, other)| (claim.age, other))
+            .collect();
+        others.sort_unstable();
+        for (_, other) in &others {
+            let age = self.number();
+            self.claims.entry(*other).and_modify(|claim| claim.age = age);
+        }
+        self.reroute(route_keys(&binding), None, commands);
+        others.last().map(|(_, (node, _))| *node)
     }
 
     /// `Done`, unless the request has confirmations to wait for.

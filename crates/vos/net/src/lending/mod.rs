@@ -8,16 +8,23 @@
 //! carried.
 //!
 //! Each stand-in has a [`line`] to the lender, which ends when it is closed, or with either node.
+//!
+//! Sockets of UDP go another way: [`udp`].
 
 mod joining;
 mod lender;
 mod line;
+mod settings;
 mod stand_in;
 mod turns;
+mod udp;
 
 use self::lender::Lent;
 pub use self::line::Caller;
 use self::line::Line;
+use self::settings::Settings;
+pub use self::settings::Unused;
+pub use self::udp::PassedUdp;
 use crate::Member;
 use crate::streams::Streams;
 use crate::streams::messages::{StreamId, Target};
@@ -53,6 +60,11 @@ pub trait Ground: Send + Sync {
     /// # Errors
     /// errno.
     fn apart(&self, family: i32, beside: Option<BorrowedFd<'_>>) -> Result<Vec<OwnedFd>, i32>;
+    /// An unused socket of UDP of a family, in the container's network. May wait.
+    ///
+    /// # Errors
+    /// errno.
+    fn udp(&self, family: i32) -> Result<OwnedFd, i32>;
     /// A unix socket of a kind (`SOCK_*`) that listens, and shows a name by which no program finds it. May wait.
     ///
     /// # Errors
@@ -107,9 +119,7 @@ pub struct Passed {
     pub stream: StreamId,
     address: Address,
     listens: bool,
-    nonblocking: bool,
-    options: Vec<Option<listener::Value>>,
-    buffers: [i32; 2],
+    settings: Settings,
 }
 
 /// What other threads know of a stand-in.
@@ -129,6 +139,10 @@ struct Tables {
     next: u64,
     /// By cookie.
     borrowed: HashMap<u64, Borrowed>,
+    /// Sockets of UDP that other nodes have, too; some may be closed by now.
+    twins: HashMap<Origin, Arc<udp::Twin>>,
+    /// The ports of those that are kept open until their twin is made.
+    kept: Vec<u16>,
 }
 
 /// One node's sockets that have stand-ins elsewhere, and its stand-ins for those of others.
@@ -185,17 +199,15 @@ impl Lending {
     pub fn pass(self: &Arc<Self>, to: u16, socket: OwnedFd) -> Result<Passed, i32> {
         let cookie = SocketInfo::of(&socket).map_err(errno)?.cookie;
         let address = Address::of(&socket).map_err(errno)?;
-        let flags = descriptor::status_flags(socket.as_fd()).map_err(errno)?;
-        let (listens, options) = (listener::listens(&socket), listener::options(&socket));
-        let buffers = socket::buffers(&socket).map_err(errno)?;
+        let (listens, settings) =
+            (listener::listens(&socket), Settings::of(&socket).map_err(errno)?);
         let stands_for = self.tables().borrowed.get(&cookie).map(|it| it.origin);
         let (origin, end) = match stands_for {
             Some(origin) => (origin, keep(&socket).map_err(errno)?),
             None => ((self.node, cookie), self.line_for(to, self.lend(cookie, socket)?)?),
         };
         let stream = self.streams()?.lend(to, end, 0)?;
-        let nonblocking = flags & libc::O_NONBLOCK != 0;
-        Ok(Passed { origin, stream, address, listens, nonblocking, options, buffers })
+        Ok(Passed { origin, stream, address, listens, settings })
     }
 
     /// The socket for a program here that the node `from` has passed. May wait.

@@ -92,9 +92,7 @@ impl Lending {
 
 /// Has an unused socket look like the one that was passed.
 fn make(socket: &OwnedFd, passed: &Passed) -> dvs_sys::error::Result<()> {
-    listener::set_options(socket, &passed.options)?;
-    socket::set_buffers(socket, passed.buffers)?;
-    descriptor::set_nonblocking(socket.as_fd(), passed.nonblocking)?;
+    passed.settings.give(socket)?;
     let Address::Tcp(address) = passed.address else { return Ok(()) };
     listener::bind_freely(socket, address)?;
     if passed.listens { inet::listen(socket, BACKLOG) } else { Ok(()) }

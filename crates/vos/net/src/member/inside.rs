@@ -23,8 +23,8 @@ pub type MakeSocket = Box<dyn Fn(i32) -> Result<OwnedFd, i32> + Send + Sync>;
 
 /// Datagrams of and for clients of published ports, on their way between nodes.
 pub trait Inbound: Send + Sync {
-    /// To the member of another node, for a program there.
-    fn to_program(&self, node: u16, flow: Flow, data: &[u8]);
+    /// To the member of another node, for a program there; answers go to the node where the client is `known`, if any.
+    fn to_program(&self, node: u16, known: Option<u16>, flow: Flow, data: &[u8]);
     /// To the node at which the port is published, for the client.
     fn to_client(&self, node: u16, flow: Flow, data: &[u8]);
 }
@@ -135,16 +135,24 @@ impl Member {
     /// Sends a client's datagram to a program of a node.
     pub(crate) fn send_inside(&self, node: u16, flow: Flow, data: &[u8]) {
         if node == self.here() {
-            self.take_inside(node, flow, data);
+            self.take_inside(Some(node), flow, data);
         } else if let Some(inbound) = self.inside.inbound.get() {
-            inbound.to_program(node, flow, data);
+            inbound.to_program(node, Some(self.here()), flow, data);
         }
     }
 
-    /// A client's datagram for a program of this node; `from` is where the client is known.
-    pub fn take_inside(&self, from: u16, (port, (address, client)): Flow, data: &[u8]) {
+    /// The same for one from outside that has been here already.
+    pub(super) fn send_outsiders(&self, node: u16, flow: Flow, data: &[u8]) {
+        let known = self.clients().get(&flow).map(|(node, _)| *node);
+        if let Some(inbound) = self.inside.inbound.get() {
+            inbound.to_program(node, known, flow, data);
+        }
+    }
+
+    /// A client's datagram for a program of this node; `from` is where the client is known, unless it answers a program.
+    pub fn take_inside(&self, from: Option<u16>, (port, (address, client)): Flow, data: &[u8]) {
         let flow = (port, (address, client));
-        {
+        if let Some(from) = from {
             let mut clients = self.clients();
             if !clients.contains_key(&flow) && clients.len() >= MAX_CLIENTS {
                 let oldest = clients.iter().min_by_key(|(_, (_, used))| *used);

@@ -10,6 +10,7 @@ mod ends;
 mod inside;
 mod moving;
 mod ports;
+mod twins;
 mod wire;
 
 use crate::core::claims::fits;
@@ -481,10 +482,10 @@ impl Member {
 
     /// Sees to it that no socket has this port for stand-ins alone that are closed.
     fn settle_lent(&self, binding: &Binding) {
-        if binding.protocol == Protocol::Tcp
-            && let Some(lending) = self.lending.get().and_then(Weak::upgrade)
-        {
-            lending.settle(binding.address.port());
+        let Some(lending) = self.lending.get().and_then(Weak::upgrade) else { return };
+        match binding.protocol {
+            Protocol::Tcp => lending.settle(binding.address.port()),
+            Protocol::Udp => lending.settle_udp(binding.address.port()),
         }
     }
 
@@ -495,8 +496,7 @@ impl Member {
         cookie: u64,
         backlog: i32,
     ) -> Result<(), i32> {
-        let binding = self.claims.lock().unwrap().by_socket.get(&cookie).map(|it| it.binding);
-        self.claim(cookie, binding.ok_or(libc::EINVAL)?, true)?;
+        self.claim(cookie, self.binding_of(cookie).ok_or(libc::EINVAL)?, true)?;
         let done = dvs_sys::inet::listen(socket, backlog);
         self.settled(cookie, done.is_ok());
         done.map_err(|error| error.errno)

@@ -98,6 +98,13 @@ pub fn turn_around(frame: &mut [u8], here: u16) {
 /// A datagram from outside.
 #[must_use]
 pub fn datagram(here: u16, from: SocketAddr, port: u16, data: &[u8]) -> Option<Vec<u8>> {
+    datagram_to(here, from, SocketAddr::new(address_for(from.ip()), port), data)
+}
+
+/// The same for any address of the container.
+#[must_use]
+pub fn datagram_to(here: u16, from: SocketAddr, to: SocketAddr, data: &[u8]) -> Option<Vec<u8>> {
+    let (ends, port) = ([from.ip(), to.ip()], to.port());
     if data.len() > MAX_DATAGRAM {
         return None;
     }
@@ -107,13 +114,13 @@ pub fn datagram(here: u16, from: SocketAddr, port: u16, data: &[u8]) -> Option<V
         body.extend_from_slice(&number.to_be_bytes());
     }
     body.extend_from_slice(data);
-    let sum = match transport_sum(from.ip(), UDP, &body) {
+    let sum = match transport_sum(ends, UDP, &body) {
         // 0 would mean that there is none.
         0 => 0xffff,
         sum => sum,
     };
     body.get_mut(6..8)?.copy_from_slice(&sum.to_be_bytes());
-    Some(frame(here, from.ip(), UDP, &body))
+    Some(frame(here, ends, UDP, &body))
 }
 
 /// A message of ICMP from outside; its checksum is made here.
@@ -125,10 +132,10 @@ pub fn message(here: u16, from: IpAddr, mut message: Vec<u8>) -> Option<Vec<u8>>
     message.get_mut(2..4)?.fill(0);
     let (protocol, sum) = match from {
         IpAddr::V4(_) => (ICMP, icmp_sum(&message)),
-        IpAddr::V6(_) => (ICMPV6, transport_sum(from, ICMPV6, &message)),
+        IpAddr::V6(_) => (ICMPV6, transport_sum(inward(from), ICMPV6, &message)),
     };
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    Some(frame(here, from, protocol, &message))
+    Some(frame(here, inward(from), protocol, &message))
 }
 
 /// The checksum of a message of ICMP whose own field for it is 0; 0 for one that is right.
@@ -147,9 +154,9 @@ pub fn refusal(here: u16, from: SocketAddr, port: u16, sequence: u32) -> Vec<u8>
     body.extend_from_slice(&0_u32.to_be_bytes());
     body.extend_from_slice(&sequence.wrapping_add(1).to_be_bytes());
     body.extend_from_slice(&[5 << 4, RST_ACK, 0, 0, 0, 0, 0, 0]);
-    let sum = transport_sum(from.ip(), TCP, &body);
+    let sum = transport_sum(inward(from.ip()), TCP, &body);
     body[16..18].copy_from_slice(&sum.to_be_bytes());
-    frame(here, from.ip(), TCP, &body)
+    frame(here, inward(from.ip()), TCP, &body)
 }
 
 /// What cannot be reached, about a frame that left.
@@ -171,35 +178,39 @@ pub fn unreachable(here: u16, what: Unreachable, target: IpAddr, left: &[u8]) ->
     message(here, target, [&[kind, codes[what as usize], 0, 0, 0, 0, 0, 0], quoted].concat())
 }
 
-/// A whole frame from the gateway for the container's address.
-fn frame(here: u16, from: IpAddr, protocol: u8, body: &[u8]) -> Vec<u8> {
+/// A whole frame from the gateway, with this source and destination.
+fn frame(here: u16, ends: [IpAddr; 2], protocol: u8, body: &[u8]) -> Vec<u8> {
     let length = |header| u16::try_from(header + body.len()).unwrap_or(u16::MAX).to_be_bytes();
-    let (kind, header) = if from.is_ipv4() {
+    let (kind, header) = if ends[0].is_ipv4() {
         let mut header = [
             &[0x45, 0][..],
             &length(IP_HEADER),
             &[0, 0, 0x40, 0, 64, protocol, 0, 0],
-            &addresses(from),
+            &addresses(ends),
         ]
         .concat();
         let sum = !fold(sum_of(&header));
         header[10..12].copy_from_slice(&sum.to_be_bytes());
         (IPV4, header)
     } else {
-        (IPV6, [&[0x60, 0, 0, 0][..], &length(0), &[protocol, 64], &addresses(from)].concat())
+        (IPV6, [&[0x60, 0, 0, 0][..], &length(0), &[protocol, 64], &addresses(ends)].concat())
     };
     [&[0; FRAME_HEADER][..], &mac_of(here), &GATEWAY_MAC, &kind, &header, body].concat()
 }
 
 /// Source and destination of a packet to the container.
-fn addresses(from: IpAddr) -> Vec<u8> {
-    [from, address_for(from)].map(octets).concat()
+fn inward(from: IpAddr) -> [IpAddr; 2] {
+    [from, address_for(from)]
 }
 
-/// The checksum of a TCP segment or UDP datagram to the container.
-fn transport_sum(from: IpAddr, protocol: u8, body: &[u8]) -> u16 {
+fn addresses(ends: [IpAddr; 2]) -> Vec<u8> {
+    ends.map(octets).concat()
+}
+
+/// The checksum of a TCP segment or UDP datagram.
+fn transport_sum(ends: [IpAddr; 2], protocol: u8, body: &[u8]) -> u16 {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    let pseudo = sum_of(&addresses(from)) + u32::from(protocol) + length;
+    let pseudo = sum_of(&addresses(ends)) + u32::from(protocol) + length;
     !fold(pseudo + sum_of(body))
 }
 

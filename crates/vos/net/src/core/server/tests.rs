@@ -245,3 +245,25 @@ fn a_shared_port_keeps_its_way_through_a_restart() {
         assert_eq!(server.routes, [(key, taker)].into());
     }
 }
+
+#[test]
+fn twins_share_a_port_and_get_its_datagrams_in_turn() {
+    let mut server = Server::new([1, 2, 3]);
+    let (socket, binding) = (7, claim(Protocol::Udp, "0.0.0.0:53"));
+    let (bind, share) = (Ask::Bind { socket, binding }, Ask::Share { socket, binding });
+    assert_eq!(ask(&mut server, 1, 1, bind, true), Some(Answer::Done));
+    assert_eq!(ask(&mut server, 1, 2, Ask::GiveWay { socket }, true), Some(Answer::At(None)));
+    assert_eq!(ask(&mut server, 2, 3, share, true), Some(Answer::Done));
+    assert_eq!(ask(&mut server, 3, 4, bind, true), Some(Answer::InUse));
+    assert_eq!(ask(&mut server, 3, 5, share, true), Some(Answer::Done));
+    for (from, next) in [(3, 2), (2, 1), (1, 3), (3, 2)] {
+        let answer = ask(&mut server, from, 6, Ask::GiveWay { socket }, true);
+        assert_eq!(answer, Some(Answer::At(Some(next))));
+        assert!(server.routes.values().eq([&next]));
+    }
+    server.step(Event::NodeLost(2));
+    assert!(server.routes.values().eq([&1]));
+    let binding = claim(Protocol::Tcp, "0.0.0.0:53");
+    let share = Ask::Share { socket: 8, binding };
+    assert_eq!(ask(&mut server, 1, 7, share, true), Some(Answer::InUse), "TCP has no twins");
+}
