@@ -1,6 +1,7 @@
 //! The measuring programs: each prints one number a line.
 
 use clap::Subcommand;
+use dvs_sys::flock::flock;
 use dvs_sys::mount;
 use std::ffi::CString;
 use std::hint::black_box;
@@ -182,8 +183,8 @@ fn files() -> std::io::Result<()> {
     for (name, path) in [("a file", "calls/below/file"), ("a directory", "calls/below")] {
         let open = std::fs::File::open(path)?;
         least_of_files(&format!("flock and unlock {name}"), || {
-            open.lock()?;
-            open.unlock()
+            flock(&open, libc::LOCK_EX)?;
+            Ok(flock(&open, libc::LOCK_UN)?)
         })?;
     }
     least_of_files("open and close in an image", || {
