@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Most replies that are kept for repeated requests; the oldest are dropped first.
 pub const MAX_REPLIES: usize = 1024;
+/// Most words, of 64 numbers each, that tell whose replies were dropped. A request that is overtaken by still more
+/// counts as old.
+const MAX_DROPPED: usize = 16_384;
 /// Most requests of one client under way; more are refused with `EBUSY`.
 pub const MAX_RUNNING: usize = 8192;
 /// Most open files of one client; more are refused with `ENFILE`.
@@ -53,6 +56,9 @@ pub struct Session {
     next_handle: u64,
     running: BTreeSet<u64>,
     replies: BTreeMap<u64, Reply>,
+    /// A bit for each request whose reply was dropped, by its number over 64. Those between may still come: one
+    /// connection can stand still while the other brings thousands.
+    dropped: BTreeMap<u64, u64>,
     /// Everything up to here has been answered and confirmed, or dropped.
     settled: u64,
 }
@@ -62,13 +68,19 @@ impl Session {
     pub fn admit(&mut self, sequence: u64, answered: u64) -> Admission {
         if answered > self.settled {
             self.settled = answered;
-            self.replies = self.replies.split_off(&(answered + 1));
+            self.replies = self.replies.split_off(&answered.saturating_add(1));
+            self.dropped = self.dropped.split_off(&(answered / 64));
         }
         if let Some(reply) = self.replies.get(&sequence) {
             Admission::Answered(Box::new(reply.clone()))
         } else if self.running.contains(&sequence) {
             Admission::UnderWay
-        } else if sequence <= self.settled {
+        } else if sequence <= self.settled
+            || self
+                .dropped
+                .get(&(sequence / 64))
+                .is_some_and(|word| word >> (sequence % 64) & 1 == 1)
+        {
             Admission::Old
         } else if self.running.len() >= MAX_RUNNING {
             Admission::Full
@@ -86,7 +98,12 @@ impl Session {
             if self.replies.len() > MAX_REPLIES
                 && let Some((oldest, _)) = self.replies.pop_first()
             {
-                self.settled = self.settled.max(oldest);
+                *self.dropped.entry(oldest / 64).or_default() |= 1 << (oldest % 64);
+            }
+            if self.dropped.len() > MAX_DROPPED
+                && let Some((oldest, _)) = self.dropped.pop_first()
+            {
+                self.settled = self.settled.max(oldest << 6 | 63);
             }
         }
     }
@@ -119,10 +136,42 @@ impl Session {
         self.open.len() <= MAX_OPEN
             && self.running.len() <= MAX_RUNNING
             && self.replies.len() <= MAX_REPLIES
+            && self.dropped.len() <= MAX_DROPPED
             && self.next_handle < FAR
             && self.open.iter().all(|(handle, open)| {
                 handle.0 <= self.next_handle || crate::batch::is_chosen(*handle, open.inode)
             })
             && self.references.values().all(|count| *count < FAR)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Request 1 is held up on its way, and so many others are answered.
+    fn overtaken_by(others: usize) -> Session {
+        let mut session = Session::default();
+        for sequence in (2..).take(others) {
+            assert_eq!(session.admit(sequence, 0), Admission::New);
+            session.answer(&Reply::new(sequence, Err(libc::EEXIST)), true);
+        }
+        assert!(session.is_sound());
+        session
+    }
+
+    #[test]
+    fn a_request_that_thousands_have_overtaken_is_done_and_none_of_these_twice() {
+        let mut session = overtaken_by(5 * MAX_REPLIES);
+        assert_eq!(session.admit(1, 0), Admission::New);
+        assert!((2..).take(5 * MAX_REPLIES).all(|it| session.admit(it, 0) != Admission::New));
+        session.admit(u64::MAX, u64::MAX);
+        assert!(session.dropped.is_empty());
+    }
+
+    #[test]
+    fn beyond_the_bound_it_is_old() {
+        let mut session = overtaken_by(64 * MAX_DROPPED + 2 * MAX_REPLIES);
+        assert!((1..10_000).all(|it| session.admit(it, 0) == Admission::Old));
     }
 }
