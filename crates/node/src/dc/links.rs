@@ -58,8 +58,7 @@ pub fn connect_files(
 ) -> Result<Arc<Client>, ClientError> {
     let poster = Poster::new(endpoint.clone(), Lane::Small);
     let transport = Arc::new(RemoteFiles { endpoint: endpoint.clone(), server, poster });
-    let client =
-        Client::connect(transport, id, ClientOptions { leases: true, ..ClientOptions::default() })?;
+    let client = Client::connect(transport, id, ClientOptions::remote())?;
     let weak = Arc::downgrade(&client);
     endpoint.set_handler(move |message| {
         let Some(client) = weak.upgrade().filter(|_| message.kind == MessageKind::Post) else {
@@ -94,15 +93,33 @@ fn lane_of(operation: &Operation) -> Lane {
 impl FsTransport for RemoteFiles {
     fn call(&self, request: Request) -> Result<Reply, TransportError> {
         let lane = lane_of(&request.operation);
-        let body = encode(&request);
-        let answer = self
-            .endpoint
-            .call_on(lane, &self.server, body, FILE_PATIENCE)
-            .map_err(|error| transport_error(&error))?;
-        dvs_fs::decode::decode_reply(&answer).map_err(|error| {
-            log::error!("the file-system server's reply: {error}");
-            TransportError::Gone
-        })
+        reply_of(self.endpoint.call_on(lane, &self.server, encode(&request), FILE_PATIENCE))
+    }
+
+    fn call_all(&self, requests: Vec<Request>) -> Vec<Result<Reply, TransportError>> {
+        let Some((last, others)) = requests.split_last() else { return Vec::new() };
+        // One lane keeps them in order.
+        let is_bulk = requests.iter().any(|request| lane_of(&request.operation) == Lane::Bulk);
+        let lane = if is_bulk { Lane::Bulk } else { Lane::Small };
+        let (sender, answers) = std::sync::mpsc::sync_channel(others.len());
+        let last = dvs_dvk::batched(move || {
+            for (index, request) in others.iter().enumerate() {
+                let sender = sender.clone();
+                let answered = move |answer| drop(sender.send((index, answer)));
+                self.endpoint.call_with(
+                    lane,
+                    &self.server,
+                    encode(request),
+                    FILE_PATIENCE,
+                    answered,
+                );
+            }
+            self.endpoint.call_on(lane, &self.server, encode(last), FILE_PATIENCE)
+        });
+        let mut replies = vec![Err(TransportError::Lost); others.len()];
+        answers.iter().for_each(|(index, answer)| replies[index] = reply_of(answer));
+        replies.push(reply_of(last));
+        replies
     }
 
     fn post(&self, request: Request) {
@@ -110,6 +127,14 @@ impl FsTransport for RemoteFiles {
             log::debug!("a message to the file-system server was not sent: {error}");
         }
     }
+}
+
+fn reply_of(answer: Result<Vec<u8>, CallError>) -> Result<Reply, TransportError> {
+    let answer = answer.map_err(|error| transport_error(&error))?;
+    dvs_fs::decode::decode_reply(&answer).map_err(|error| {
+        log::error!("the file-system server's reply: {error}");
+        TransportError::Gone
+    })
 }
 
 fn transport_error(error: &CallError) -> TransportError {

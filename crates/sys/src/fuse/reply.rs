@@ -201,21 +201,29 @@ impl Body {
         (ino, cookie, kind): (u64, u64, u32),
         name: &[u8],
     ) -> bool {
-        let record = (24 + name.len()).next_multiple_of(8);
-        let whole = record + if entry.is_some() { 128 } else { 0 };
-        if self.0.len() + whole > limit {
+        if !self.has_room_for_dirent(limit, entry.is_some(), name) {
             return false;
         }
         if let Some(entry) = entry {
             self.entry(entry);
         }
-        let end = self.0.len() + record;
+        let end = self.0.len() + dirent_length(name);
         self.u64(ino).u64(cookie);
         self.u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32((kind & 0o170_000) >> 12);
         self.raw(name);
         self.0.resize(end, 0);
         true
     }
+
+    /// Whether [`Body::dirent`] would append it.
+    #[must_use]
+    pub fn has_room_for_dirent(&self, limit: usize, plus: bool, name: &[u8]) -> bool {
+        self.0.len() + dirent_length(name) + if plus { 128 } else { 0 } <= limit
+    }
+}
+
+fn dirent_length(name: &[u8]) -> usize {
+    (24 + name.len()).next_multiple_of(8)
 }
 
 /// `struct fuse_out_header` for a body of `length` bytes; `errno` is positive, 0 for success.

@@ -6,6 +6,7 @@
 //! into a bounded log, and a reply is kept only if nothing it speaks of is in the log since its
 //! request began (or if the log no longer reaches back so far).
 
+use crate::absent::Absent;
 use crate::listings::Listings;
 use dvs_fs::messages::{Attributes, InodeId, Lease, Stale};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -100,6 +101,7 @@ pub struct Cache {
     attributes: HashMap<InodeId, KeptAttributes>,
     contents: HashSet<InodeId>,
     pub(crate) listings: Listings,
+    pub(crate) absent: Absent,
     log: VecDeque<Logged>,
     logged: u64,
 }
@@ -130,6 +132,28 @@ impl Cache {
         self.names.get(&directory).map_or(0, HashMap::len)
     }
 
+    /// Where a name was absent and its lease is over: so many other absent ones whose leases ended no earlier, or will
+    /// before `soon`, the earliest first. These were wanted after it the last time.
+    #[must_use]
+    pub fn absent_with(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        soon: u64,
+        most: usize,
+    ) -> Option<Vec<Vec<u8>>> {
+        let is_due =
+            |kept: &KeptName| kept.inode.is_none() && kept.in_kernel && kept.until.is_over(soon);
+        let names = self.names.get(&parent)?;
+        let first = names.get(name).filter(|kept| is_due(kept))?.until;
+        let others = names
+            .iter()
+            .filter(|(other, kept)| is_due(kept) && kept.until >= first && *other != name);
+        let mut others: Vec<_> = others.collect();
+        others.sort_unstable_by_key(|(_, kept)| kept.until);
+        Some(others.into_iter().take(most).map(|(name, _)| name.clone()).collect())
+    }
+
     /// The object that a name was last known to mean, even if that may not be relied on any more.
     #[must_use]
     pub fn last_known(&self, parent: InodeId, name: &[u8]) -> Option<Option<InodeId>> {
@@ -141,6 +165,19 @@ impl Cache {
     pub fn attributes(&self, now: u64, inode: InodeId) -> Option<(Attributes, Until)> {
         let kept = self.attributes.get(&inode)?;
         if kept.until.is_over(now) { None } else { Some((kept.attributes?, kept.until)) }
+    }
+
+    /// The size that an object was last known to have, even if that may not be relied on any more.
+    #[must_use]
+    pub fn last_size(&self, inode: InodeId) -> Option<u64> {
+        Some(self.attributes.get(&inode)?.attributes?.size)
+    }
+
+    /// Whether an object that had these attributes at the mark is known to be as it was.
+    #[must_use]
+    pub fn is_unchanged(&self, now: u64, mark: Mark, attributes: &Attributes) -> bool {
+        self.attributes(now, attributes.inode).is_some_and(|(kept, _)| kept == *attributes)
+            && !self.attributes_are_stale(mark, attributes.inode)
     }
 
     /// The errno that says that an object does not have an extended attribute, if that is kept.
@@ -292,6 +329,7 @@ impl Cache {
         self.attributes.remove(&inode);
         self.contents.remove(&inode);
         self.listings.end(inode);
+        self.absent.take(inode);
         if let Some(names) = self.names.remove(&inode) {
             self.name_count -= names.len();
         }
@@ -314,8 +352,9 @@ impl Cache {
                 | Stale::Delegation(it),
             ) => {
                 self.listings.end(*it);
+                self.absent.take(*it);
             }
-            Logged::AllAttributes => self.listings = Listings::default(),
+            Logged::AllAttributes => (self.listings, self.absent) = Default::default(),
         }
         if self.log.len() == MAX_LOG {
             self.log.pop_front();

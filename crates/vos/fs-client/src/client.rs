@@ -2,7 +2,9 @@
 
 mod hidden;
 mod parking;
+pub(crate) mod requests;
 
+use crate::ahead::Ahead;
 use crate::attach::WaitingTable;
 use crate::cache::{CAPABILITY, Cache, KeptName, Mark, Until};
 use crate::deferred::{self, DeferredTable};
@@ -14,13 +16,12 @@ use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
 use crate::parked::Parked;
-use crate::settle::settle;
 use crate::sockets::SocketNames;
 use crate::transport::{FsTransport, TransportError};
 use crate::watching::{Told, Watching};
 use dvs_fs::messages::{
     Attributes, ClientId, Credentials, Entry, Handle, InodeId, Lease, Notice, Operation, Outcome,
-    PROTOCOL, Reply, Request, Stale,
+    PROTOCOL, Stale,
 };
 use dvs_journal::Journal;
 use dvs_pool::Pool;
@@ -44,6 +45,21 @@ pub struct ClientOptions {
     /// Whether it asks for leases of directories, which pays where the server is on another node. One that is not used
     /// for `new_for` is given back.
     pub leases: bool,
+    /// How long names and files that were fetched before anybody asked wait for that. Zero: none are, and all requests go
+    /// one by one, as is best without a network.
+    pub ahead_for: Duration,
+}
+
+impl ClientOptions {
+    /// For a server on another node.
+    #[must_use]
+    pub fn remote() -> Self {
+        ClientOptions {
+            leases: true,
+            ahead_for: Duration::from_secs(2),
+            ..ClientOptions::default()
+        }
+    }
 }
 
 impl Default for ClientOptions {
@@ -54,6 +70,7 @@ impl Default for ClientOptions {
             first_pause: Duration::from_millis(10),
             new_for: Duration::from_secs(1),
             leases: false,
+            ahead_for: Duration::ZERO,
         }
     }
 }
@@ -109,6 +126,22 @@ pub struct Found {
     pub counted: bool,
 }
 
+impl TryFrom<Answer> for Found {
+    type Error = i32;
+
+    fn try_from(answer: Answer) -> Result<Found, i32> {
+        let Outcome::Entry(entry) = answer.outcome else { return Err(libc::EIO) };
+        Ok(Found {
+            attributes: entry.attributes,
+            name: answer.name,
+            in_kernel: answer.in_kernel,
+            attributes_until: answer.attributes,
+            mark: answer.mark,
+            counted: entry.attributes.is_some(),
+        })
+    }
+}
+
 /// A client of the file-system server of one DC. All methods may be called from any thread.
 pub struct Client {
     itself: Weak<Client>,
@@ -120,6 +153,7 @@ pub struct Client {
     attached: Mutex<WaitingTable>,
     deferred: Mutex<DeferredTable>,
     parked: Mutex<Parked>,
+    pub(crate) ahead: Mutex<Ahead>,
     fifos: Mutex<FifoNames>,
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
@@ -167,6 +201,7 @@ impl Client {
             attached: Mutex::default(),
             deferred: Mutex::default(),
             parked: Mutex::default(),
+            ahead: Mutex::default(),
             fifos: Mutex::default(),
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
@@ -378,74 +413,9 @@ impl Client {
         self.gone.store(true, Ordering::Relaxed);
     }
 
-    /// Does an operation and waits for its answer.
-    ///
-    /// # Errors
-    /// errno, positive: the server's, or `EIO` when it cannot be reached.
-    pub fn perform(&self, credentials: Credentials, operation: Operation) -> Result<Answer, i32> {
-        if let Some(answer) = self.gathered(&operation)? {
-            return Ok(answer);
-        }
-        let sequence = self.open_number();
-        self.perform_as(sequence, credentials, operation).inspect(|it| self.found(&it.outcome))
-    }
-
-    /// As [`Client::perform`], for an operation that may wait long: [`Client::cancel`] takes the
-    /// sequence number, which [`Client::open_number`] gave.
-    ///
-    /// # Errors
-    /// errno, positive.
-    pub fn perform_as(
-        &self,
-        sequence: u64,
-        credentials: Credentials,
-        mut operation: Operation,
-    ) -> Result<Answer, i32> {
-        match self.open_deferred(&mut operation) {
-            Ok(true) => {}
-            Ok(false) => {
-                self.close_number(sequence);
-                return Ok(Answer {
-                    outcome: Outcome::Done,
-                    name: Until::Never,
-                    in_kernel: false,
-                    attributes: Until::Never,
-                    mark: self.cache.lock().unwrap().mark(),
-                });
-            }
-            Err(errno) => {
-                self.close_number(sequence);
-                return Err(errno);
-            }
-        }
-        let (mark, sent) = (self.cache.lock().unwrap().mark(), self.now());
-        let here = self.answer_leased(credentials, &operation);
-        let asks = here.is_none();
-        let reply = match here {
-            Some(reply) => {
-                self.close_number(sequence);
-                reply
-            }
-            None => self
-                .exchange(sequence, credentials, &operation)
-                .unwrap_or_else(|_| Reply::new(sequence, Err(libc::EIO))),
-        };
-        let now = self.now();
-        let answer = settle(&mut self.cache.lock().unwrap(), mark, (sent, now), &operation, reply);
-        if asks {
-            self.note_for_leases(&operation, answer.is_ok());
-        }
-        let answer = answer?;
-        if let Outcome::Created { entry, handle, delegated: true, .. } = &answer.outcome
-            && let (Some(attributes), Operation::Create { parent, name, flags, .. }) =
-                (entry.attributes, &operation)
-        {
-            self.gather(credentials, (*parent, name.clone()), attributes, (*handle, *flags), mark);
-        }
-        if asks {
-            self.lease_after(&operation);
-        }
-        Ok(answer)
+    /// Whether round trips to the server are worth saving.
+    pub(crate) fn is_remote(&self) -> bool {
+        !self.options.ahead_for.is_zero()
     }
 
     pub(crate) fn itself(&self) -> Weak<Client> {
@@ -474,8 +444,14 @@ impl Client {
             return Ok((handle, Lease::NONE));
         }
         let (mark, reads) = (self.mark(), deferred::only_reads(flags));
-        let answer = self.perform(credentials, Operation::Open { inode, flags })?;
-        let Outcome::Opened { handle, content } = answer.outcome else { return Err(libc::EIO) };
+        let (handle, content) = match reads.then(|| self.opened_ahead(inode)).flatten() {
+            Some(opened) => opened,
+            None => match self.perform(credentials, Operation::Open { inode, flags })?.outcome {
+                Outcome::Opened { handle, content } => (handle, content),
+                Outcome::Emptied { handle, .. } => (handle, Lease::NONE),
+                _ => return Err(libc::EIO),
+            },
+        };
         if deferred::is_deferred(handle) {
             // A server that gives such numbers cannot be told apart from this table.
             return Err(libc::EOVERFLOW);
@@ -653,16 +629,7 @@ impl Client {
         name: &[u8],
     ) -> Result<Found, i32> {
         let operation = Operation::Lookup { parent, name: name.to_vec() };
-        let answer = self.perform(credentials, operation)?;
-        let Outcome::Entry(entry) = answer.outcome else { return Err(libc::EIO) };
-        Ok(Found {
-            attributes: entry.attributes,
-            name: answer.name,
-            in_kernel: answer.in_kernel,
-            attributes_until: answer.attributes,
-            mark: answer.mark,
-            counted: entry.attributes.is_some(),
-        })
+        self.perform(credentials, operation)?.try_into()
     }
 
     /// Attributes, from the cache or from the server.
@@ -788,63 +755,6 @@ impl Client {
     /// The same in microseconds.
     pub(crate) fn microseconds(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-
-    fn post(&self, operation: Operation) {
-        if self.is_gone() {
-            return;
-        }
-        let sequence = self.open_number();
-        let request = self.request(sequence, OWN, operation);
-        self.transport.post(request);
-        // Closed only now, so that no request can say "answered" and overtake it.
-        self.numbering.lock().unwrap().close(sequence);
-    }
-
-    fn request(&self, sequence: u64, credentials: Credentials, operation: Operation) -> Request {
-        let answered = self.numbering.lock().unwrap().answered();
-        Request { client: self.id, sequence, answered, credentials, operation }
-    }
-
-    /// Sends a request until it is answered or given up; its number is closed afterwards.
-    pub(crate) fn exchange(
-        &self,
-        sequence: u64,
-        credentials: Credentials,
-        operation: &Operation,
-    ) -> Result<Reply, TransportError> {
-        let result = self.send(sequence, credentials, operation);
-        self.numbering.lock().unwrap().close(sequence);
-        result
-    }
-
-    fn send(
-        &self,
-        sequence: u64,
-        credentials: Credentials,
-        operation: &Operation,
-    ) -> Result<Reply, TransportError> {
-        let mut pause = self.options.first_pause;
-        for attempt in 1..=self.options.attempts.max(1) {
-            if self.is_gone() {
-                return Err(TransportError::Gone);
-            }
-            match self.transport.call(self.request(sequence, credentials, operation.clone())) {
-                Ok(reply) if reply.sequence == sequence => return Ok(reply),
-                // Not the answer to this: a transport that does that cannot be relied on.
-                Ok(_) => return Ok(Reply::new(sequence, Err(libc::EIO))),
-                Err(TransportError::Gone) => {
-                    self.gone.store(true, Ordering::Relaxed);
-                    return Err(TransportError::Gone);
-                }
-                Err(TransportError::Lost) if attempt < self.options.attempts => {
-                    std::thread::sleep(pause);
-                    pause = pause.saturating_mul(2);
-                }
-                Err(TransportError::Lost) => {}
-            }
-        }
-        Err(TransportError::Lost)
     }
 }
 

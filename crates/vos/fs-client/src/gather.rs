@@ -1,6 +1,6 @@
 //! Writes and attributes that are held back for a moment.
 //!
-//! A file that this client has just made is delegated to it (`dvs_fs::core`): nobody else sees it before
+//! A file that this client has just made, or emptied, is delegated to it (`dvs_fs::core`): nobody else sees it before
 //! the server has asked here. So small writes, and the owner, mode and times that programs like `tar` and
 //! `cp` set afterwards, are answered at once, gathered, and written back together:
 //!
@@ -82,8 +82,8 @@ struct File {
     handle: Handle,
     /// `O_ACCMODE` bits of that.
     access: u32,
-    /// The directory and name under which it was made.
-    place: (InodeId, Vec<u8>),
+    /// The directory and name under which it was made; of an emptied one they are not known.
+    place: Option<(InodeId, Vec<u8>)>,
     state: Mutex<State>,
 }
 
@@ -150,15 +150,29 @@ enum Way {
 }
 
 impl Client {
-    /// A file has been made and is delegated to this client. `mark`: when that was asked for.
+    /// Takes the file that an answer delegates to this client, if it does. `mark`: when that was asked for.
     pub(crate) fn gather(
         &self,
         credentials: Credentials,
-        place: (InodeId, Vec<u8>),
-        attributes: Attributes,
-        (handle, flags): (Handle, u32),
+        operation: &Operation,
+        outcome: &Outcome,
         mark: Mark,
     ) {
+        let (place, flags, &handle, &attributes) = match (operation, outcome) {
+            (
+                Operation::Create { parent, name, flags, .. },
+                Outcome::Created {
+                    entry: Entry { attributes: Some(new), .. },
+                    handle,
+                    delegated: true,
+                    ..
+                },
+            ) => (Some((*parent, name.clone())), flags, handle, new),
+            (Operation::Open { flags, .. }, Outcome::Emptied { handle, attributes }) => {
+                (None, flags, handle, attributes)
+            }
+            _ => return,
+        };
         if !self.start_gathering() {
             return;
         }
@@ -180,12 +194,11 @@ impl Client {
         let (inode, access) = (attributes.inode, flags & libc::O_ACCMODE.cast_unsigned());
         let file = Arc::new(File { inode, handle, access, place, state });
         let mut files = self.gathering.all();
-        files.insert(inode, file);
-        self.gathering.count.store(files.len(), Ordering::Relaxed);
-        drop(files);
-        // Now a recall finds it; one that came before this did not.
-        if self.cache().delegation_is_over(mark, inode) {
-            self.gathering.remove(inode);
+        // A recall that comes after this look finds it. An earlier delegation may still be on its way out.
+        let cache = self.cache();
+        if !cache.delegation_is_over(mark, inode) {
+            files.entry(inode).or_insert(file);
+            self.gathering.count.store(files.len(), Ordering::Relaxed);
         }
     }
 
@@ -199,13 +212,14 @@ impl Client {
         }
         match operation {
             Operation::Lookup { parent, name } => {
-                for file in self.gathering.those(|it| it.place.0 == *parent && it.place.1 == *name)
-                {
+                for file in self.gathered_at(*parent, name) {
                     self.write_back_of(&file, false);
                 }
             }
             Operation::ReadDirectory { inode, plus: true, .. } => {
-                for file in self.gathering.those(|it| it.place.0 == *inode) {
+                for file in
+                    self.gathering.those(|it| it.place.as_ref().is_none_or(|it| it.0 == *inode))
+                {
                     self.write_back_of(&file, false);
                 }
             }
@@ -250,8 +264,22 @@ impl Client {
         (!state.over).then_some(state.attributes)
     }
 
+    /// Whether a file is delegated to this client, or was and is still open.
+    pub(crate) fn is_gathered(&self, inode: InodeId) -> bool {
+        self.gathering.get(inode).is_some()
+    }
+
+    /// The delegated files that a name may mean.
+    fn gathered_at(&self, parent: InodeId, name: &[u8]) -> Vec<Arc<File>> {
+        let known = self.cache().last_known(parent, name);
+        self.gathering.those(|file| match &file.place {
+            Some(place) => place.0 == parent && place.1 == name,
+            None => known.is_none_or(|known| known == Some(file.inode)),
+        })
+    }
+
     fn leave_place(&self, parent: InodeId, name: &[u8]) {
-        for file in self.gathering.those(|it| it.place.0 == parent && it.place.1 == name) {
+        for file in self.gathered_at(parent, name) {
             self.write_back_of(&file, true);
         }
     }
@@ -363,7 +391,7 @@ impl Client {
         }
     }
 
-    fn answer_here(&self, outcome: Outcome) -> Answer {
+    pub(crate) fn answer_here(&self, outcome: Outcome) -> Answer {
         let mark = self.cache().mark();
         let (name, attributes) = (Until::Never, Until::Never);
         Answer { outcome, name, in_kernel: false, attributes, mark }
@@ -608,7 +636,8 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
             keeps |= state.closed;
         }
         let (steps, leases) = client.look_after_leases();
-        (found, keeps) = (found || steps, keeps || leases);
+        let fetched = client.give_back_unasked();
+        (found, keeps) = (found || steps, keeps || leases || fetched);
         if found {
             gathering.work.lock().unwrap().looks = true;
         }

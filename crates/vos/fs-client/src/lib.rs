@@ -17,6 +17,8 @@
 
 #![forbid(unsafe_code)]
 
+mod absent;
+mod ahead;
 pub mod attach;
 pub mod cache;
 pub mod client;

@@ -46,7 +46,7 @@ impl Listings {
         self.count(1);
     }
 
-    /// It has got the page after a cookie; an empty one is the end. It may ask for a part again, but leave nothing out.
+    /// It has got the page after a cookie. It may ask for a part again, but leave nothing out.
     pub(crate) fn add(
         &mut self,
         directory: InodeId,
@@ -63,7 +63,7 @@ impl Listings {
         if after > last {
             return self.end(directory);
         }
-        if page.is_empty() {
+        if page.last().is_none_or(|entry| entry.last) {
             kept.reader = None;
         }
         let new = page.iter().filter(|entry| entry.cookie > last);
@@ -96,6 +96,7 @@ mod tests {
     fn page(cookies: std::ops::Range<u64>) -> Vec<DirectoryEntry> {
         cookies
             .map(|cookie| DirectoryEntry {
+                last: false,
                 name: Vec::new(),
                 cookie,
                 inode: 0,

@@ -4,6 +4,7 @@
 //! any other, waited for and repeated after a cut link: a lost confirmation would keep others
 //! waiting, and a post could be overtaken by a request that says it was answered.
 
+use crate::client::requests::MAX_TOGETHER;
 use crate::client::{Client, OWN};
 use dvs_fs::messages::{Handle, InodeId, Notice, Operation};
 use std::collections::{HashMap, VecDeque};
@@ -15,9 +16,10 @@ use std::time::{Duration, Instant};
 pub const MAX_NOTICES: usize = 4096;
 /// Most objects in one message about forgotten ones.
 pub const MAX_FORGETS: usize = 4096;
-/// After so many messages about forgotten objects without a [`GATHER`] in which none was, as under `rm -r`, each
-/// waits for that long. Not before: the room of a removed file is free only once it is forgotten.
-const PROMPT_FORGETS: u32 = 16;
+/// After so many files were closed or forgotten without a [`PAUSE`], as by `tar` or `rm -r`, further ones are gathered for
+/// [`GATHER`]. Not before: the room of a removed file is free only once it is closed and forgotten.
+const PROMPT: u32 = 16;
+const PAUSE: Duration = Duration::from_millis(10);
 const GATHER: Duration = Duration::from_millis(2);
 /// The thread's stack.
 const STACK: usize = 256 << 10;
@@ -27,6 +29,10 @@ pub trait Invalidator: Send + Sync {
     /// Whether anything of this object can be there.
     fn knows(&self, _inode: InodeId) -> bool {
         true
+    }
+    /// Take one of the server's references to an object, to be given back with the others. False: there are none.
+    fn adopt(&self, _inode: InodeId) -> bool {
+        false
     }
     /// Drop the attributes.
     fn attributes(&self, inode: InodeId);
@@ -44,15 +50,34 @@ pub trait Invalidator: Send + Sync {
     }
 }
 
+/// Counts what follows each other without a [`PAUSE`].
+#[derive(Default)]
+struct Row {
+    last: Option<Instant>,
+    length: u32,
+}
+
+impl Row {
+    fn add(&mut self) {
+        let goes_on = self.last.replace(Instant::now()).is_some_and(|last| last.elapsed() <= PAUSE);
+        self.length = if goes_on { self.length.saturating_add(1) } else { 1 };
+    }
+
+    fn is_long(&self) -> bool {
+        self.length > PROMPT
+    }
+}
+
 #[derive(Default)]
 struct State {
     notices: VecDeque<Notice>,
     /// Open files of the server that nobody here uses any more.
     closing: Vec<(InodeId, Handle)>,
     forgotten: HashMap<InodeId, u64>,
-    /// When one was forgotten last, and how many messages have told of such since the last pause.
-    last_forgotten: Option<Instant>,
-    forgets_in_a_row: u32,
+    /// Of what was put into these two.
+    queued: Row,
+    /// Of the files that programs have closed.
+    closed: Row,
     ended: bool,
 }
 
@@ -65,8 +90,8 @@ pub(crate) struct Queue {
 
 enum Work {
     Notice(Notice),
-    Close(Vec<(InodeId, Handle)>),
-    Forget(Vec<(InodeId, u64)>),
+    /// Files to be closed, and then objects to be forgotten.
+    Release(Vec<(InodeId, Handle)>, Vec<(InodeId, u64)>),
 }
 
 impl Queue {
@@ -84,25 +109,34 @@ impl Queue {
 
     /// Objects and how many of the server's references to them are gone.
     pub(crate) fn forget(&self, inodes: &[(InodeId, u64)]) {
+        self.add(|state| {
+            for (inode, count) in inodes {
+                *state.forgotten.entry(*inode).or_default() += count;
+            }
+        });
+    }
+
+    /// A file to be closed; before its object is forgotten, if that follows.
+    pub(crate) fn close(&self, inode: InodeId, handle: Handle) {
+        self.add(|state| state.closing.push((inode, handle)));
+    }
+
+    fn add(&self, add: impl FnOnce(&mut State)) {
         let mut state = self.state.lock().unwrap();
-        if state.last_forgotten.replace(Instant::now()).is_some_and(|last| last.elapsed() > GATHER)
-        {
-            state.forgets_in_a_row = 0;
-        }
-        let is_first = state.forgotten.is_empty();
-        for (inode, count) in inodes {
-            *state.forgotten.entry(*inode).or_default() += count;
-        }
+        let is_first = state.closing.is_empty() && state.forgotten.is_empty();
+        state.queued.add();
+        add(&mut state);
         drop(state);
         if is_first {
             self.work.notify_one();
         }
     }
 
-    /// A file to be closed; before its object is forgotten, if that follows.
-    pub(crate) fn close(&self, inode: InodeId, handle: Handle) {
-        self.state.lock().unwrap().closing.push((inode, handle));
-        self.work.notify_one();
+    /// A program has closed a file. Whether it is one of many in a row.
+    pub(crate) fn closes_many(&self) -> bool {
+        let row = &mut self.state.lock().unwrap().closed;
+        row.add();
+        row.is_long()
     }
 
     /// The client is gone: the thread ends.
@@ -122,23 +156,14 @@ impl Queue {
             if let Some(notice) = state.notices.pop_front() {
                 return Some(Work::Notice(notice));
             }
-            if !state.closing.is_empty() {
-                return Some(Work::Close(std::mem::take(&mut state.closing)));
-            }
-            if !state.forgotten.is_empty() {
-                if state.forgets_in_a_row >= PROMPT_FORGETS && !has_gathered {
+            if !state.closing.is_empty() || !state.forgotten.is_empty() {
+                if state.queued.is_long() && !has_gathered {
                     (state, has_gathered) =
                         (self.work.wait_timeout(state, GATHER).unwrap().0, true);
                     continue;
                 }
-                state.forgets_in_a_row = state.forgets_in_a_row.saturating_add(1);
-                let some: Vec<InodeId> =
-                    state.forgotten.keys().take(MAX_FORGETS).copied().collect();
-                let counts = some
-                    .iter()
-                    .filter_map(|inode| Some((*inode, state.forgotten.remove(inode)?)))
-                    .collect();
-                return Some(Work::Forget(counts));
+                let forgotten = state.forgotten.extract_if(|_, _| true).take(MAX_FORGETS).collect();
+                return Some(Work::Release(std::mem::take(&mut state.closing), forgotten));
             }
             state = self.work.wait(state).unwrap();
         }
@@ -159,14 +184,17 @@ fn run(client: &Weak<Client>, queue: &Queue) {
         let Some(client) = client.upgrade() else { return };
         match work {
             Work::Notice(notice) => client.obey(notice),
-            Work::Close(all) => {
-                for (inode, handle) in all {
-                    // It is closed then, or the server is gone.
-                    let release = Operation::Release { inode, handle, owner: None };
-                    let _ = client.perform(OWN, release);
+            Work::Release(files, inodes) => {
+                for some in files.chunks(MAX_TOGETHER) {
+                    // They are closed then, or the server is gone.
+                    let release =
+                        |&(inode, handle)| Operation::Release { inode, handle, owner: None };
+                    client.perform_all(OWN, some.iter().map(release).collect());
+                }
+                if !inodes.is_empty() {
+                    client.tell(&Operation::Forget { inodes });
                 }
             }
-            Work::Forget(inodes) => client.tell(&Operation::Forget { inodes }),
         }
     }
 }

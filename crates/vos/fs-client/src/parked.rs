@@ -57,9 +57,7 @@ impl Parked {
     /// Takes the parked file of an object, if the cache knows that to be unchanged.
     pub(crate) fn take(&mut self, now: u64, cache: &Cache, inode: InodeId) -> Option<Handle> {
         let file = *self.parked.get(&inode)?;
-        let same = cache.attributes(now, inode)?.0 == file.attributes
-            && !cache.attributes_are_stale(file.mark, inode);
-        if !same || file.until.is_over(now) {
+        if !cache.is_unchanged(now, file.mark, &file.attributes) || file.until.is_over(now) {
             return None;
         }
         self.remove(inode);

@@ -1,5 +1,6 @@
 //! What a reply teaches the cache, and what an own operation makes stale in it.
 
+use crate::absent::{Names, Source};
 use crate::cache::{Cache, KeptName, Mark, Until};
 use crate::client::Answer;
 use dvs_fs::messages::{Attributes, Entry, InodeId, Lease, Operation, Outcome, Reply, Stale};
@@ -37,7 +38,15 @@ pub(crate) fn settle(
         .filter(|(directory, _)| !cache.attributes_are_stale(mark, directory.inode))
         .map(|(directory, lease)| (directory, Until::from_lease(lease, sent)))
         .collect();
+    let made = told.name.as_ref().filter(|_| !matches!(operation, Operation::Lookup { .. }));
+    let names_before = made.and_then(|made| cache.absent.take(made.parent));
     note_changes(cache, operation);
+    if let Some(made) = made {
+        cache.absent.made(now, (made.parent, made.name), names_before);
+    }
+    if let (Operation::MakeDirectory { .. }, Some((new, _))) = (operation, told.attributes) {
+        cache.absent.put(new.inode, Names::new(Source::Made, attributes_until));
+    }
     let settled = cache.mark();
     for (directory, until) in directories {
         cache.learn_attributes(settled, directory, until);

@@ -23,6 +23,11 @@ pub trait FsTransport: Send + Sync {
     /// See [`TransportError`].
     fn call(&self, request: Request) -> Result<Reply, TransportError>;
 
+    /// Sends requests in their order and waits for all replies; where there is a network, in one round trip.
+    fn call_all(&self, requests: Vec<Request>) -> Vec<Result<Reply, TransportError>> {
+        requests.into_iter().map(|request| self.call(request)).collect()
+    }
+
     /// Sends a request whose reply nobody waits for. Never blocks for long; the request may be lost
     /// with the link. Posts keep their order.
     fn post(&self, request: Request);

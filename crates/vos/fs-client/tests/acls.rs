@@ -4,7 +4,6 @@ mod common;
 
 use common::real::Real;
 use common::{Node, in_child, mount, until};
-use dvs_fs::{IdMap, Image, Share, ShareMode, TreeConfig};
 use dvs_sys::hostfile;
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -20,21 +19,7 @@ const USER: u32 = 1234;
 
 /// Two nodes on a tree that shares `/mnt/share` as `share`.
 fn nodes() -> (Arc<Real>, Node, Node) {
-    for folder in ["/mnt/image", "/mnt/upper", "/mnt/share"] {
-        fs::create_dir(folder).unwrap();
-    }
-    let mode = ShareMode::ReadWrite;
-    let real = Real::host(&TreeConfig {
-        kept: false,
-        image: Image::Directory("/mnt/image".into()),
-        layers: Vec::new(),
-        upper: "/mnt/upper".into(),
-        shares: vec![Share { host: "/mnt/share".into(), path: "/share".into(), mode }],
-        ids: IdMap::Identity,
-        hidden: Vec::new(),
-        hostname: "dc".into(),
-        name_server: None,
-    });
+    let real = Real::sharing();
     let (a, b) = (mount(&real, 1), mount(&real, 2));
     (real, a, b)
 }

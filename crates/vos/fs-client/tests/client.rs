@@ -17,6 +17,7 @@ const ME: ClientId = ClientId { node: 3, incarnation: 9 };
 const WHO: Credentials = Credentials { uid: 1000, gid: 1000, pid: 5, umask: 0 };
 const LONG: Lease = Lease { milliseconds: 3_600_000, epoch: 1 };
 const QUICK: ClientOptions = ClientOptions {
+    ahead_for: Duration::ZERO,
     attempts: 4,
     first_pause: Duration::ZERO,
     new_for: Duration::from_secs(3600),

@@ -19,7 +19,7 @@ fn two() -> (Arc<Real>, Node, Node) {
     let server = Real::new(Arc::new(MemoryTree::new(Life::Private)));
     let [a, b] = [1, 2].map(|node| {
         let new_for = Duration::from_secs(3600);
-        let options = ClientOptions { leases: true, new_for, ..ClientOptions::default() };
+        let options = ClientOptions { new_for, ..ClientOptions::remote() };
         let id = ClientId { node, incarnation: 1 };
         let client = Client::connect(Arc::clone(&server) as _, id, options).unwrap();
         server.join(&client);

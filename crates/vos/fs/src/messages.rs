@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 7;
+pub const PROTOCOL: u32 = 8;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -50,6 +50,23 @@ pub struct ClientId {
 /// An open file at the server: an open file description, number within its client's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Handle(pub u64);
+
+impl Handle {
+    const PROMISED: u64 = 1 << 60;
+
+    /// Stands for what the [`Operation::Open`] with this sequence number answers, in requests that are sent right behind
+    /// it (as the current file handle of NFSv4's COMPOUND). They get `EBADF` if that has failed, or has to wait.
+    #[must_use]
+    pub fn promised_by(sequence: u64) -> Handle {
+        Handle(Handle::PROMISED | sequence)
+    }
+
+    /// The sequence number of [`Handle::promised_by`].
+    #[must_use]
+    pub fn promise(self) -> Option<u64> {
+        (self.0 / Handle::PROMISED == 1).then_some(self.0 % Handle::PROMISED)
+    }
+}
 
 /// Who asks, in the DC's own ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +174,8 @@ pub struct DirectoryEntry {
     pub kind: u32,
     /// Where asked for: what a lookup of the name would have answered.
     pub entry: Option<Entry>,
+    /// No entry follows.
+    pub last: bool,
 }
 
 /// A changed time: none, the server's now, or a given one.
@@ -336,7 +355,7 @@ pub enum Operation {
         /// `RENAME_NOREPLACE`, `RENAME_EXCHANGE`.
         flags: u32,
     },
-    /// Answer: [`Outcome::Opened`]. Directories are opened too.
+    /// Answer: [`Outcome::Opened`], with `O_TRUNC` also [`Outcome::Emptied`]. Directories are opened too.
     Open {
         /// Object.
         inode: InodeId,
@@ -701,6 +720,13 @@ pub enum Outcome {
         failed: Vec<(u32, i32)>,
         /// There is still much more room than clients hold back.
         roomy: bool,
+    },
+    /// An open file that is empty now, and delegated like a new one.
+    Emptied {
+        /// Its number.
+        handle: Handle,
+        /// Of the file.
+        attributes: Attributes,
     },
 }
 

@@ -135,6 +135,9 @@ impl Session {
                 .perform(credentials, Ask::SetAttributes { inode, handle: None, changes })?;
         }
         let plain = self.client.has_no_privileges(inode);
+        if only_reads(flags) {
+            self.fetch_ahead(h, (h.node, inode));
+        }
         let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
             self.client.open_to_park(credentials, inode, flags)?
         } else {
@@ -158,6 +161,8 @@ impl Session {
         }
         self.note_open(handle.0, inode, flags);
         let quiet = self.flush_mode(flags, is_deferred(handle) && !locked);
+        let doubts = self.node(h.node, |node| std::mem::take(&mut node.doubts))?;
+        let content = if doubts == 0 { content } else { Lease::NONE };
         body.open(check(handle)?, self.cache_mode((inode, handle), flags, content) | quiet);
         Ok(Answer::Body)
     }
@@ -491,8 +496,25 @@ impl Session {
         if self.client.park(Handle(handle), locked) {
             return Ok(Answer::Body);
         }
-        let done = self.done(h, Ask::Release { inode, handle: Handle(handle), owner });
-        self.note_closed(handle);
+        self.close_at_server(h, (inode, Handle(handle)), owner, locked)
+    }
+
+    /// Where it may have locks, they are gone when this returns.
+    pub(super) fn close_at_server(
+        &self,
+        h: &Header,
+        (inode, handle): (InodeId, Handle),
+        owner: Option<LockOwner>,
+        locked: bool,
+    ) -> Served {
+        let done = if locked {
+            self.done(h, Ask::Release { inode, handle, owner })
+        } else {
+            self.client
+                .close_unlocked(convert::credentials(h), inode, handle)
+                .map(|()| Answer::Body)
+        };
+        self.note_closed(handle.0);
         done
     }
 

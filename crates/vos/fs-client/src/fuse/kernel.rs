@@ -97,6 +97,11 @@ impl Invalidator for Kernel {
         !self.ids(inode).is_empty()
     }
 
+    fn adopt(&self, inode: InodeId) -> bool {
+        let Some(session) = self.session.upgrade() else { return false };
+        session.nodes.lock().unwrap().of(inode).map(|node| node.references += 1).is_some()
+    }
+
     fn attributes(&self, inode: InodeId) {
         // A negative offset: no pages, so nothing to wait for.
         self.inode(inode, -1);

@@ -5,6 +5,7 @@
 //! the operations, `locks`, `attached` and `streams` those that wait, `kernel` is the way back: invalidation.
 
 mod acls;
+mod ahead;
 mod attached;
 mod burst;
 mod bypass;

@@ -4,6 +4,7 @@ use super::convert;
 use super::fifos::is_fifo;
 use super::nodes::Place;
 use super::serve::{Answer, Served, Session, is_special};
+use crate::ahead::PAGE;
 use crate::cache::{Mark, Until};
 use crate::client::{Answer as ClientAnswer, Found};
 use crate::listings::LONGEST;
@@ -44,7 +45,7 @@ impl Session {
             return self.lookup_in_room(room, name, body);
         }
         let (parent, place) = self.directory(h.node)?;
-        let found = self.client.lookup_at_server(convert::credentials(h), parent, name)?;
+        let found = self.client.look_ahead(convert::credentials(h), parent, name)?;
         let entry = self.entry(h, place.below(name), found).ok_or(libc::EIO)?;
         self.looked_up(h, (parent, name), found, entry, body)
     }
@@ -57,7 +58,8 @@ impl Session {
         body: &mut Body,
     ) -> Option<Served> {
         let (parent, place) = self.directory(h.node).ok()?;
-        let found = self.client.kept_name(parent, name)?;
+        let mut found = self.client.kept_name(parent, name)?;
+        found.counted = found.attributes.is_some_and(|it| self.client.take_spare(it.inode));
         // The kernel may have forgotten the object meanwhile.
         let entry = self.entry(h, place.below(name), found)?;
         Some(self.looked_up(h, (parent, name), found, entry, body))
@@ -81,6 +83,7 @@ impl Session {
         if entry.node == 0 && entry.name_valid.is_zero() {
             return Err(libc::ENOENT);
         }
+        let _ = self.node(entry.node, |node| node.directory = Some(parent));
         body.entry(&entry);
         Ok(Answer::Body)
     }
@@ -254,6 +257,7 @@ impl Session {
             let inode = self.inode(h.node).ok().filter(|_| !self.client.is_gone())?;
             let listing = self.client.cache().listings.get(self.client.now(), inode)?;
             self.listed.lock().unwrap().insert(arguments.handle, Arc::clone(&listing));
+            self.client.note_listed(inode, 0, &listing);
             listing
         } else {
             Arc::clone(self.listed.lock().unwrap().get(&arguments.handle)?)
@@ -297,12 +301,14 @@ impl Session {
             }
         }
         let record = if plus { PLUS_RECORD } else { PLAIN_RECORD };
+        // Older kernels ask for two dozen names at a time.
+        let least = if self.client.is_remote() && arguments.offset == 0 { PAGE } else { 0 };
         let ask = |plus| {
             let operation = Ask::ReadDirectory {
                 inode,
                 handle: Handle(arguments.handle),
                 cookie: arguments.offset,
-                bytes: (arguments.size / record).max(1) * PLAIN_RECORD,
+                bytes: least.max((arguments.size / record).max(1) * PLAIN_RECORD),
                 plus,
             };
             match self.client.perform(convert::credentials(h), operation)? {
@@ -320,8 +326,14 @@ impl Session {
             (entries, mark) = ask(true)?;
         }
         self.client.cache().listings.add(inode, arguments.handle, arguments.offset, &entries);
-        let mut full = false;
-        let mut unused = Vec::new();
+        let entries = Arc::new(entries);
+        self.client.note_listed(inode, arguments.offset, &entries);
+        if arguments.offset == 0
+            && self.lasting.is_none()
+            && entries.last().is_some_and(|it| it.last)
+        {
+            self.listed.lock().unwrap().insert(arguments.handle, Arc::clone(&entries));
+        }
         let kept = entries.iter().filter_map(|it| it.entry).filter(|it| it.in_kernel);
         let longest = kept.map(|it| Until::from_lease(it.name_lease, sent)).max();
         if let Some(longest) = longest {
@@ -332,24 +344,18 @@ impl Session {
             let least = names.map(|it| Until::from_lease(it.name_lease, sent)).min();
             self.node(h.node, |node| node.listed = has_most.or(least).unwrap_or(Until::Never))?;
         }
-        for entry in &entries {
-            if full {
-                unused.extend(entry.entry.and_then(|it| it.attributes).map(|it| (it.inode, 1)));
-                continue;
+        for (index, entry) in entries.iter().enumerate() {
+            if !body.has_room_for_dirent(limit, plus, &entry.name) {
+                self.client.spare(entries[index..].iter().filter_map(|it| it.entry));
+                break;
             }
             let mut what = plus.then(|| self.plus_entry((inode, place), entry, sent, mark));
             if let Some(what) = what.as_mut().filter(|_| self.is_proc(h.node, &entry.name)) {
                 what.name_valid = Duration::ZERO;
             }
             let numbers = (entry.inode, entry.cookie, entry.kind);
-            if !body.dirent(limit, what.as_ref(), numbers, &entry.name) {
-                full = true;
-                if let Some(what) = what.filter(|what| what.node != 0) {
-                    unused.extend(self.nodes.lock().unwrap().forget(what.node, 1));
-                }
-            }
+            let _ = body.dirent(limit, what.as_ref(), numbers, &entry.name);
         }
-        self.client.forget(&unused);
         Ok(Answer::Body)
     }
 
@@ -381,6 +387,7 @@ impl Session {
         let Some(node) = self.nodes.lock().unwrap().enter(attributes.inode, place, true) else {
             return Entry::default();
         };
+        let _ = self.node(node, |node| node.directory = Some(directory));
         let until = Until::from_lease(entry.attributes_lease, sent);
         let (attr_valid, attr) = self.attr_shown(node, &attributes, (until, mark));
         // The kernel holds the directory's lock until it has taken the listing.

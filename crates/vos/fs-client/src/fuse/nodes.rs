@@ -59,6 +59,8 @@ pub(super) struct Node {
     pub(super) references: u64,
     /// Where it was looked up.
     pub(super) place: Place,
+    /// The directory in which that was, the last time.
+    pub(super) directory: Option<InodeId>,
     /// Whether a record lock was ever asked for here; closing then must be told to the server.
     pub(super) locked: bool,
     /// Until when the kernel may keep names of this directory.
@@ -69,6 +71,8 @@ pub(super) struct Node {
     pub(super) shown: Shown,
     /// Where it may have pages.
     pub(super) paged: Paged,
+    /// Reasons to drop these at the next opening, see [`super::ahead`].
+    pub(super) doubts: u32,
     /// What it has of the file's end.
     pub(super) tail: Tail,
 }
@@ -288,7 +292,9 @@ impl Node {
             lookups: 0,
             references: 0,
             place,
+            directory: None,
             paged: Paged::default(),
+            doubts: 0,
             tail: Tail::default(),
             locked: false,
             keeps_names: Until::Never,

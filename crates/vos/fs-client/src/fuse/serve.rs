@@ -75,7 +75,7 @@ pub(super) struct Session {
     pub(super) priming: Priming,
     pub(super) owners: Owners,
     pub(super) writes: Arc<Writes>,
-    /// The open directories that are read from a kept listing.
+    /// The open directories whose whole listing is here.
     pub(super) listed: Mutex<HashMap<u64, Listing>>,
     /// See [`super::MountOptions`].
     pub(super) alone: bool,
@@ -382,10 +382,7 @@ impl Session {
             Operation::ReleaseDir { handle } => {
                 let inode = self.inode(h.node)?;
                 let owner = self.client.folder_locks.released(Handle(handle));
-                let operation = Ask::Release { inode, handle: Handle(handle), owner };
-                let done = self.done(h, operation);
-                self.note_closed(handle);
-                done
+                self.close_at_server(h, (inode, Handle(handle)), owner, owner.is_some())
             }
             Operation::FsyncDir { handle, flags } => {
                 if self.client.folder_locks.is_asked(h.pid, self.inode(h.node)?, Handle(handle)) {

@@ -156,6 +156,9 @@ impl Session {
             None => {
                 let flags = if writes { libc::O_RDWR } else { libc::O_RDONLY };
                 let credentials = convert::credentials(h);
+                if !writes {
+                    self.fetch_ahead(h, (node, inode));
+                }
                 let (handle, content) =
                     self.client.open(credentials, inode, flags.cast_unsigned())?;
                 let lasts = content.milliseconds == Lease::FOREVER.milliseconds;

@@ -62,7 +62,8 @@ impl World {
 
     fn join(self: &Arc<Self>, node: u16) -> Arc<Client> {
         let (first_pause, new_for) = (Duration::ZERO, Duration::from_secs(3600));
-        let options = ClientOptions { attempts: 64, first_pause, new_for, leases: true };
+        let options =
+            ClientOptions { attempts: 64, first_pause, new_for, ..ClientOptions::remote() };
         let id = ClientId { node, incarnation: 1 };
         let client = Client::connect(Arc::clone(self) as _, id, options).unwrap();
         self.clients.0.lock().unwrap().insert(id, Arc::downgrade(&client));

@@ -193,8 +193,9 @@ pub fn mount_with<S: Server>(server: &Arc<S>, number: u16, hooks: Arc<dyn Hooks>
 fn join<S: Server>(server: &Arc<S>, number: u16) -> (Arc<Client>, Option<Arc<Link>>) {
     let (transport, link) = server.way();
     let id = ClientId { node: number, incarnation: 1 };
-    let options =
-        ClientOptions { first_pause: Duration::ZERO, leases: true, ..ClientOptions::default() };
+    // The stub knows no promised handles.
+    let options = if link.is_some() { ClientOptions::default() } else { ClientOptions::remote() };
+    let options = ClientOptions { first_pause: Duration::ZERO, leases: true, ..options };
     let client = Client::connect(transport, id, options).unwrap();
     server.welcome(&client);
     (client, link)

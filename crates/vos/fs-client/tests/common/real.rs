@@ -3,11 +3,11 @@
 use dvs_fs::messages::{ClientId, Notice, Operation, Reply, Request};
 use dvs_fs::tree::Tree;
 use dvs_fs::tree::host::HostTree;
-use dvs_fs::{FileServer, Notifier, SystemClock, TreeConfig};
+use dvs_fs::{FileServer, IdMap, Image, Notifier, Share, ShareMode, SystemClock, TreeConfig};
 use dvs_fs_client::{Client, FsTransport, TransportError};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Notifier for Clients {
 
 /// The server.
 pub struct Real {
-    server: FileServer,
+    pub server: FileServer,
     pub clients: Arc<Clients>,
     /// Requests for locks so far.
     pub locks: AtomicU64,
@@ -43,6 +43,8 @@ pub struct Real {
     /// Requests that look a name up so far, and those that make a file or directory.
     pub lookups: AtomicU64,
     pub makes: AtomicU64,
+    /// Round trips so far that a program has waited for.
+    pub trips: AtomicU64,
 }
 
 impl Real {
@@ -50,8 +52,8 @@ impl Real {
         let clients = Arc::<Clients>::default();
         let clock = Arc::new(SystemClock);
         let server = FileServer::with_tree(tree, clock, Arc::clone(&clients) as _);
-        let (locks, acls, lookups, makes) = Default::default();
-        Arc::new(Real { server, clients, locks, acls, lookups, makes })
+        let (locks, acls, lookups, makes, trips) = Default::default();
+        Arc::new(Real { server, clients, locks, acls, lookups, makes, trips })
     }
 
     /// The tree that a configuration describes.
@@ -62,10 +64,27 @@ impl Real {
     pub fn join(&self, client: &Arc<Client>) {
         self.clients.all.lock().unwrap().insert(client.id(), Arc::downgrade(client));
     }
-}
 
-impl FsTransport for Real {
-    fn call(&self, request: Request) -> Result<Reply, TransportError> {
+    /// A tree with an empty image that shares `/mnt/share` as `share`.
+    pub fn sharing() -> Arc<Real> {
+        for folder in ["/mnt/image", "/mnt/upper", "/mnt/share"] {
+            std::fs::create_dir(folder).unwrap();
+        }
+        let mode = ShareMode::ReadWrite;
+        Real::host(&TreeConfig {
+            kept: false,
+            image: Image::Directory("/mnt/image".into()),
+            layers: Vec::new(),
+            upper: "/mnt/upper".into(),
+            shares: vec![Share { host: "/mnt/share".into(), path: "/share".into(), mode }],
+            ids: IdMap::Identity,
+            hidden: Vec::new(),
+            hostname: "dc".into(),
+            name_server: None,
+        })
+    }
+
+    fn send(&self, request: Request) -> Receiver<Reply> {
         if matches!(request.operation, Operation::SetLock { .. }) {
             self.locks.fetch_add(1, Ordering::Relaxed);
         }
@@ -84,8 +103,24 @@ impl FsTransport for Real {
         let (sender, receiver) = channel();
         let sink = Box::new(move |reply| drop(sender.send(reply)));
         self.server.handle(request, sink);
+        receiver
+    }
+}
+
+impl FsTransport for Real {
+    fn call(&self, request: Request) -> Result<Reply, TransportError> {
+        self.call_all(vec![request]).remove(0)
+    }
+
+    fn call_all(&self, requests: Vec<Request>) -> Vec<Result<Reply, TransportError>> {
+        use Operation::{Forget, RecallDone, Release};
+        if !matches!(requests[0].operation, Forget { .. } | RecallDone { .. } | Release { .. }) {
+            self.trips.fetch_add(1, Ordering::Relaxed);
+        }
+        let sent: Vec<_> = requests.into_iter().map(|request| self.send(request)).collect();
         // A session that ended answers nothing any more.
-        receiver.recv_timeout(Duration::from_secs(100)).map_err(|_| TransportError::Gone)
+        let reply = |it: Receiver<_>| it.recv_timeout(Duration::from_secs(100));
+        sent.into_iter().map(|it| reply(it).map_err(|_| TransportError::Gone)).collect()
     }
 
     fn post(&self, request: Request) {

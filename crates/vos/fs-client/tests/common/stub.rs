@@ -769,7 +769,14 @@ impl State {
                 let dot = at < 2;
                 let kind = self.objects[&number].attributes.mode & libc::S_IFMT;
                 let entry = (plus && !dot).then(|| self.entry(inode, &name, Some(number)));
-                DirectoryEntry { name, cookie: at as u64 + 1, inode: number, kind, entry }
+                DirectoryEntry {
+                    name,
+                    cookie: at as u64 + 1,
+                    inode: number,
+                    kind,
+                    entry,
+                    last: false,
+                }
             })
             .collect();
         Ok(Outcome::Directory(entries))

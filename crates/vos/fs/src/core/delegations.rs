@@ -7,12 +7,14 @@
 //! see on the way (a lookup, a listing) are answered without a lease, so that their kernels ask for them
 //! before they show them.
 //!
+//! A file that is *emptied* as it is opened is as good as new, if nobody else has it open.
+//!
 //! The holder needs no lock of its own to give a delegation back, so nothing can wait in a circle for it.
 //! (As the write delegations of NFSv4, RFC 8881, 10.4.)
 
 use super::interest::Instant;
 use super::subject::Subject;
-use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket};
+use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket, Waiting};
 use crate::messages::{ClientId, Credentials, InodeId, Notice, Operation, Stale};
 use crate::tree::{FileToken, Found, Opened};
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,8 @@ pub(super) struct Held {
 pub(super) struct Delegations {
     holders: HashMap<InodeId, ClientId>,
     counts: BTreeMap<ClientId, usize>,
+    /// Those that are not new. The holder's own programs can reach these before it has heard that it has them.
+    emptied: BTreeSet<InodeId>,
 }
 
 impl Delegations {
@@ -43,6 +47,7 @@ impl Delegations {
     pub(super) fn end(&mut self, client: ClientId, inode: InodeId) {
         if self.holders.get(&inode) == Some(&client) {
             self.holders.remove(&inode);
+            self.emptied.remove(&inode);
             if let Some(count) = self.counts.get_mut(&client) {
                 *count -= 1;
             }
@@ -51,6 +56,7 @@ impl Delegations {
 
     pub(super) fn end_client(&mut self, client: ClientId) {
         self.holders.retain(|_, holder| *holder != client);
+        self.emptied.retain(|inode| self.holders.contains_key(inode));
         self.counts.remove(&client);
     }
 
@@ -78,8 +84,7 @@ impl Core {
     ) -> bool {
         let Found { attributes, .. } = opened.found;
         let direct = libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT;
-        if !opened.new
-            || !opened.roomy
+        if !opened.roomy
             || flags & libc::O_ACCMODE as u32 == libc::O_RDONLY as u32
             || flags & direct as u32 != 0
             || self.delegations.counts.get(&client).is_some_and(|count| *count >= MAX_DELEGATIONS)
@@ -90,6 +95,34 @@ impl Core {
         }
         self.note_delegation(client, attributes.inode);
         true
+    }
+
+    /// As [`Core::delegate`], of a file that was there before.
+    pub(super) fn delegate_emptied(
+        &mut self,
+        now: Instant,
+        waiting: &Waiting,
+        opened: &Opened,
+        flags: u32,
+    ) -> bool {
+        let attributes = &opened.found.attributes;
+        let inode = attributes.inode;
+        let concerns = |subject: &Subject| {
+            subject.is_about(inode)
+                || matches!(subject, Subject::Open(it, _) | Subject::Write(it) | Subject::Link(it, ..) if *it == inode)
+        };
+        // Who appends may share the file with programs of the host.
+        let delegated = flags.cast_signed() & (libc::O_TRUNC | libc::O_APPEND) == libc::O_TRUNC
+            && (attributes.size, attributes.links) == (0, 1)
+            && self.interests.opens(inode) == 1
+            && self.may_grant(waiting, &Stale::Attributes(inode))
+            && !self.pending.contains_key(&Stale::Delegation(inode))
+            && !self.under_way().any(|running| concerns(&running.subject))
+            && self.delegate(now, waiting.running.client, opened, flags);
+        if delegated {
+            self.delegations.emptied.insert(inode);
+        }
+        delegated
     }
 
     /// The client has a file that it has open.
@@ -146,7 +179,17 @@ impl Core {
         }
         let holder = |inode| Some((inode, *self.delegations.holders.get(&inode)?));
         let files = operation.objects().into_iter().flatten().filter_map(holder);
-        let mut wanted: Vec<_> = files.filter(|(_, holder)| *holder != by).collect();
+        let goes_around = matches!(
+            operation,
+            Operation::Open { .. }
+                | Operation::SetAttributes { handle: None, .. }
+                | Operation::SetXattr { .. }
+                | Operation::Link { .. }
+        );
+        let is_in_the_way = |(inode, holder): &(InodeId, ClientId)| {
+            *holder != by || goes_around && self.delegations.emptied.contains(inode)
+        };
+        let mut wanted: Vec<_> = files.filter(is_in_the_way).collect();
         wanted.extend(self.leases_in_the_way(by, operation));
         for (inode, client) in wanted {
             self.next_recall += 1;

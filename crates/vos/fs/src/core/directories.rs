@@ -106,16 +106,13 @@ impl Core {
     ) -> Result<Outcome, i32> {
         let (client, directory) = (waiting.running.client, leased.attributes.inode);
         let attributes = Stale::Attributes(directory);
-        let waits = self.waiting.values().map(|it| &it.running);
-        let held = self.held.values().map(|it| &it.running);
-        let mut under_way = self.running.values().chain(waits).chain(held);
         // A removal does not say which directory it removes.
         let disturbs = |subject: &Subject| subject.is_about(directory) || subject.removes();
         let first = self.next_range();
         if !self.may_lease(now, client, directory)
             || !self.may_grant(waiting, &attributes)
             || !self.interests.conflicts(&attributes, client, now).is_empty()
-            || under_way.any(|running| disturbs(&running.subject))
+            || self.under_way().any(|running| disturbs(&running.subject))
             || self.directories.ranges.contains_key(&first)
         {
             return Err(libc::EAGAIN);

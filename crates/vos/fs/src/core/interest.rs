@@ -40,6 +40,8 @@ struct Content {
     until: Instant,
     recall: u64,
     version: Version,
+    /// The client has made that version, not only seen it.
+    own: bool,
 }
 
 /// The part of an object's attributes that tells whether they were changed.
@@ -150,6 +152,11 @@ impl Interests {
         }
     }
 
+    /// The names of a directory that anybody may cache.
+    pub fn names_in(&self, directory: InodeId) -> impl Iterator<Item = &Vec<u8>> {
+        self.names.get(&directory).into_iter().flat_map(HashMap::keys)
+    }
+
     /// Whether clients other than `but` may cache a name of a directory.
     #[must_use]
     pub fn others_keep_names(&self, but: ClientId, directory: InodeId, now: Instant) -> bool {
@@ -191,16 +198,23 @@ impl Interests {
             held.opens += 1;
             // A kernel that may not keep its pages drops them at this opening.
             held.cached = held.cached && (keep || held.opens > 1);
+            held.own &= held.version == version;
             held.version = version;
             keep
         } else {
             let (cached, recall) = (false, 0);
-            list.push(Content { client, opens: 1, cached, until: 0, recall, version });
+            list.push(Content { client, opens: 1, cached, until: 0, recall, version, own: false });
             *self.counts.entry(client).or_default() += 1;
             // An interest in an image's file ends only when the client's kernel has forgotten the file.
             // So there are no pages, and those that come may stay.
             life == Life::Image
         }
+    }
+
+    /// How often a file is open, by all clients.
+    #[must_use]
+    pub fn opens(&self, inode: InodeId) -> u64 {
+        self.content.get(&inode).into_iter().flatten().map(|held| u64::from(held.opens)).sum()
     }
 
     /// The client reads or writes: pages may be there from now on.
@@ -215,14 +229,21 @@ impl Interests {
     /// The client itself has changed the content.
     pub fn own_change(&mut self, client: ClientId, inode: InodeId, version: Version) {
         if let Some(held) = self.content_of(client, inode) {
-            held.version = version;
+            (held.version, held.own) = (version, true);
         }
     }
 
-    /// Whether a version of a file's content is what a client has made or seen.
+    /// Whether a version of a file's content needs no recall: a client has made it, or one has seen it and none keeps
+    /// anything of another.
     #[must_use]
     pub fn is_as_known(&self, inode: InodeId, version: Version) -> bool {
-        self.content.get(&inode).is_some_and(|list| list.iter().any(|it| it.version == version))
+        let all = || self.content.get(&inode).into_iter().flatten();
+        let Version { size, modified, changed } = version;
+        let is_of_it = |it: &Shown| (it.size, it.modified, it.changed) == (size, modified, changed);
+        let has_no_other = all().all(|held| !held.cached || held.version == version)
+            && (!self.attributes.contains_key(&inode)
+                || self.shown.get(&inode).is_some_and(is_of_it));
+        all().any(|held| held.version == version && (held.own || has_no_other))
     }
 
     /// The client has closed an open file.

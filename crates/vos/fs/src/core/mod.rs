@@ -427,6 +427,7 @@ impl Core {
             written.filter(|(inode, version)| !self.interests.is_as_known(*inode, *version));
         let mut stale = outside.stale;
         stale.extend(foreign.map(|(inode, _)| Stale::Content(inode)));
+        self.add_names(&outside.unlisted, &mut stale);
         // Also what is as everybody knows it: an answer on its way may be from before.
         let touched: Vec<Stale> =
             outside.touched.iter().map(|it| Stale::Attributes(it.inode)).collect();
@@ -444,6 +445,20 @@ impl Core {
         self.next_ticket += 1;
         let recalls = self.recall(now, self.next_ticket, OUTSIDE, &stale, out);
         self.tell(now, (self.next_ticket, false), OUTSIDE, outside.changes, &recalls);
+    }
+
+    /// Adds the names of some directories that clients keep, or are about to be answered.
+    fn add_names(&self, directories: &[u64], stale: &mut Vec<Stale>) {
+        for directory in directories.iter().map(|&number| InodeId { number, generation: 0 }) {
+            let asked = self.under_way().filter_map(|running| match &running.subject {
+                Subject::Lookup(parent, name) if *parent == directory => Some(name),
+                _ => None,
+            });
+            let names = self.interests.names_in(directory).chain(asked);
+            stale.extend(names.map(|name| Stale::Name(directory, name.clone())));
+        }
+        stale.sort();
+        stale.dedup();
     }
 
     /// What is being answered about these is no longer to be cached.
@@ -705,11 +720,16 @@ impl Core {
         }
     }
 
-    /// Whether an operation of a client is at the tree, or waits for recalls.
-    fn is_at_work(&self, client: ClientId) -> bool {
+    /// The operations that are at the tree, or wait for recalls.
+    fn under_way(&self) -> impl Iterator<Item = &Running> {
         let waits = self.waiting.values().map(|it| &it.running);
         let held = self.held.values().map(|it| &it.running);
-        self.running.values().chain(waits).chain(held).any(|it| it.client == client)
+        self.running.values().chain(waits).chain(held)
+    }
+
+    /// Whether one of them is a client's.
+    fn is_at_work(&self, client: ClientId) -> bool {
+        self.under_way().any(|it| it.client == client)
     }
 
     /// Locks and tokens of a client that has ended go to others, but only after its last operation: a write of its

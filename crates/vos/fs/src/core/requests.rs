@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 impl Core {
     pub(super) fn request(&mut self, now: Instant, request: Request, out: &mut Vec<Command>) {
-        let Request { client, sequence, answered, credentials, operation } = request;
+        let Request { client, sequence, answered, credentials, mut operation } = request;
         if let Operation::Hello { protocol } = &operation
             && !self.sessions.contains_key(&client)
         {
@@ -57,6 +57,11 @@ impl Core {
                 out.push(Command::Reply(client, Reply::new(sequence, Err(libc::EBUSY))));
                 return;
             }
+        }
+        if let Operation::Read { handle, .. } | Operation::ReadDirectory { handle, .. } =
+            &mut operation
+        {
+            *handle = session.resolve(*handle);
         }
         self.dispatch(now, (client, sequence), credentials, operation, out);
     }
@@ -362,7 +367,11 @@ impl Core {
             (Subject::Open(_, flags), Done::Opened(opened)) => {
                 let (handle, content) =
                     self.add_open(now, waiting, &opened, (*flags, None), out)?;
-                Outcome::Opened { handle, content }
+                if self.delegate_emptied(now, waiting, &opened, *flags) {
+                    Outcome::Emptied { handle, attributes: opened.found.attributes }
+                } else {
+                    Outcome::Opened { handle, content }
+                }
             }
             (
                 Subject::Create(_, _, flags) | Subject::CreateUnnamed(_, flags),
@@ -381,8 +390,8 @@ impl Core {
                 if chosen.is_some() {
                     self.note_delegation(client, found.attributes.inode);
                 }
-                let delegated =
-                    chosen.is_some() || named && self.delegate(now, client, &opened, *flags);
+                let delegated = chosen.is_some()
+                    || named && opened.new && self.delegate(now, client, &opened, *flags);
                 let entry = if let Subject::Create(parent, name, _) = subject {
                     let looked = Looked { found: Some(found), name_life: found.life };
                     self.entry(now, waiting, *parent, name, looked)
@@ -471,7 +480,11 @@ impl Core {
             out.push(Command::Close(opened.file));
             return Err(libc::ENFILE);
         };
-        Ok((handle, self.grant_content(now, waiting, &opened.found, open.writes)))
+        let content = self.grant_content(now, waiting, &opened.found, open.writes);
+        if opened.new || !opened.effects.is_empty() {
+            self.interests.own_change(waiting.running.client, inode, (&attributes).into());
+        }
+        Ok((handle, content))
     }
 }
 

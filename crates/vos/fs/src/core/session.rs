@@ -1,6 +1,6 @@
 //! What the server knows of one client's life: its requests, references and open files.
 
-use crate::messages::{Handle, InodeId, Reply};
+use crate::messages::{Handle, InodeId, Outcome, Reply};
 use crate::state::FAR;
 use crate::tree::{FileToken, Life};
 use serde::{Deserialize, Serialize};
@@ -105,6 +105,15 @@ impl Session {
             {
                 self.settled = self.settled.max(oldest << 6 | 63);
             }
+        }
+    }
+
+    /// The open file that a handle means, which may be a [promised](Handle::promised_by) one.
+    #[must_use]
+    pub fn resolve(&self, handle: Handle) -> Handle {
+        match handle.promise().and_then(|sequence| self.replies.get(&sequence)) {
+            Some(Reply { result: Ok(Outcome::Opened { handle, .. }), .. }) => *handle,
+            _ => handle,
         }
     }
 

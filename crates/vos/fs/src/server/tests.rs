@@ -2,6 +2,8 @@
 
 mod circles;
 mod moving;
+mod outside;
+mod together;
 
 use super::*;
 use crate::messages::{
@@ -454,8 +456,7 @@ fn what_the_host_changes_in_a_watched_folder_is_recalled() {
     let third = look(b"file");
     let leases = (third.name_lease.milliseconds, third.attributes_lease.milliseconds);
     assert_eq!(leases, (PRIVATE_LEASE, PRIVATE_LEASE));
-    // Absent names are not covered.
-    assert_eq!(look(b"absent").name_lease.milliseconds, SHARED_LEASE);
+    assert_eq!(look(b"absent").name_lease.milliseconds, PRIVATE_LEASE);
     let recalled = |wanted: &Stale| {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
@@ -471,6 +472,8 @@ fn what_the_host_changes_in_a_watched_folder_is_recalled() {
     recalled(&Stale::Attributes(file));
     std::fs::rename(folder.at("shared/file"), folder.at("shared/moved")).expect("moved");
     recalled(&Stale::Name(work, b"file".to_vec()));
+    folder.file("shared/absent", "");
+    recalled(&Stale::Name(work, b"absent".to_vec()));
 }
 
 #[test]

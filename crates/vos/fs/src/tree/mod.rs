@@ -94,6 +94,8 @@ pub struct Opened {
 pub struct Outside {
     /// Names, and attributes of what cannot be looked at.
     pub stale: Vec<Stale>,
+    /// Numbers of directories in which any name may have changed, also one that was absent.
+    pub unlisted: Vec<u64>,
     /// Objects whose attributes were changed, as they are now.
     pub touched: Vec<Attributes>,
     /// Files that were written to, and their versions since.

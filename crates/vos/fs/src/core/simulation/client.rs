@@ -223,6 +223,13 @@ impl World {
                     client.pages.remove(inode);
                 }
             }
+            (Operation::Open { inode, .. }, Ok(Outcome::Emptied { handle, .. })) => {
+                client.open.push((handle, *inode));
+                if fresh(&Stale::Delegation(*inode), client) {
+                    self.counts.emptied += 1;
+                    client.delegated.insert(*inode, Delegated { handle, held: None, before: None });
+                }
+            }
             (Operation::Read { inode, .. }, Ok(Outcome::Data(data))) => {
                 client.pages.insert(*inode, value_of(&data));
             }
@@ -286,6 +293,7 @@ impl World {
                 matches!(&asked.request.operation,
                     Operation::Read { inode: i, .. } | Operation::Write { inode: i, .. }
                         if *i == inode)
+                    || emptied(&asked.request.operation) == Some(inode)
             })
         };
         let page = open.filter(|(_, inode)| page_is_free(*inode));
@@ -314,7 +322,13 @@ impl World {
             }
             6 => {
                 let Some(inode) = owned else { return };
-                let flags = if self.random.percent(50) { libc::O_RDWR } else { libc::O_RDONLY };
+                let empties = if self.mapped == Some(inode) { 0 } else { libc::O_TRUNC };
+                let flags = [libc::O_RDONLY, libc::O_RDWR, libc::O_RDWR | empties]
+                    [self.random.below(3) as usize];
+                // Emptying waits for the page's lock.
+                if flags & libc::O_TRUNC != 0 && !page_is_free(inode) {
+                    return;
+                }
                 Operation::Open { inode, flags: flags as u32 }
             }
             7..=8 => {
@@ -390,6 +404,11 @@ impl World {
 
 pub(super) fn changes_names(operation: &Operation) -> bool {
     crate::core::Subject::of(operation).changed_directories()[0].is_some()
+}
+
+pub(super) fn emptied(operation: &Operation) -> Option<InodeId> {
+    let Operation::Open { inode, flags } = operation else { return None };
+    (flags & libc::O_TRUNC as u32 != 0).then_some(*inode)
 }
 
 fn is_notice(operation: &Operation) -> bool {

@@ -8,11 +8,12 @@ use super::marks::Mark;
 use super::nodes::{Key, Record, Side};
 use super::resolve::{c_name, errno};
 use super::succession::Begun;
+use super::watch::for_long;
 use super::{HostTree, Upper, read, write};
 use crate::acl::is_acl;
 use crate::config::IdMap;
 use crate::messages::{AttributeChanges, Attributes, InodeId, MAX_XATTR, Time, TimeChange};
-use crate::tree::{Caller, Capacity, FileToken, Found, Life, Result, without_privileges};
+use crate::tree::{Caller, Capacity, FileToken, Found, Result, without_privileges};
 use dvs_sys::hostfile::{self, SetTime, Status};
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -62,12 +63,8 @@ impl HostTree {
     /// As [`HostTree::found`]; where the host tells of changes, it may be cached for long.
     pub(super) fn found_for_long(&self, record: &Record) -> Result<Found> {
         // Asked first: what changes after the look is told.
-        let watched = self.can_be_watched(record.region) && self.is_watched(record);
-        let mut found = self.found(record)?;
-        if watched && (record.is_directory() || found.attributes.links == 1) {
-            found.life = Life::Watched;
-        }
-        Ok(found)
+        let watched = self.is_watched(record);
+        Ok(for_long(self.found(record)?, watched))
     }
 
     /// As [`HostTree::found`], where its file has been looked at.

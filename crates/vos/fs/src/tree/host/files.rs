@@ -6,8 +6,8 @@ use super::nodes::{Key, New, Side};
 use super::resolve::errno;
 use super::shortage::Shortage;
 use super::succession::Begun;
-use super::watch::USES;
-use super::{HostTree, read, write};
+use super::watch::{USES, for_long};
+use super::{HostTree, Upper, read, write};
 use crate::messages::{DirectoryEntry, InodeId, MAX_DIRECTORY_ENTRIES, MAX_IO, ROOT};
 use crate::tree::{
     Caller, Effect, FileToken, Make, Opened, Result, Tree, Version, Wrote, check_name,
@@ -108,11 +108,18 @@ impl HostTree {
             // Its writes may sync data only, see `sync_file`.
             hostfile::sync(fd.as_fd(), false).map_err(errno)?;
         }
+        let watched = self.is_watched(&record);
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let found = self.found_with(&record, fd.as_fd(), &status);
+        let found = for_long(self.found_with(&record, fd.as_fd(), &status), watched);
         let content = Content::file(fd, side);
         let file = self.add_file(OpenFile::new(inode, access, content));
-        Ok(Opened { file, found, effects, new: false, roomy: false })
+        // What is written back sets the file's time, as only its owner surely may.
+        let is_own = || {
+            self.regions[record.region].upper != Upper::Host
+                || status.uid == dvs_sys::process::effective_ids().0
+        };
+        let roomy = truncates && is_own() && self.has_room(inode);
+        Ok(Opened { file, found, effects, new: false, roomy })
     }
 
     pub(super) fn create_file(
@@ -133,6 +140,7 @@ impl HostTree {
                     let content = Content::file(fd, Side::Upper);
                     let inode = found.attributes.inode;
                     let file = self.add_file(OpenFile::new(inode, access, content));
+                    self.has_made(parent, name, inode);
                     let roomy = self.has_room(parent);
                     return Ok(Opened { file, found, effects: Vec::new(), new: true, roomy });
                 }

@@ -33,6 +33,7 @@ pub fn page(listing: &[Listed], cookie: u64, bytes: u32, limit: usize) -> Vec<Di
             inode: *inode,
             kind: *kind,
             entry: None,
+            last: index + 1 == listing.len(),
         });
     }
     page

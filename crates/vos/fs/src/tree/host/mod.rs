@@ -201,6 +201,7 @@ impl Tree for HostTree {
 
     fn make(&self, caller: &Caller, parent: InodeId, name: &[u8], what: Make<'_>) -> Result<Found> {
         self.make_object(caller, parent, name, what)
+            .inspect(|made| self.has_made(parent, name, made.attributes.inode))
     }
 
     fn link(
@@ -210,7 +211,7 @@ impl Tree for HostTree {
         parent: InodeId,
         name: &[u8],
     ) -> Result<Found> {
-        self.link_object(inode, parent, name)
+        self.link_object(inode, parent, name).inspect(|_| self.has_made(parent, name, inode))
     }
 
     fn unlink(&self, _caller: &Caller, parent: InodeId, name: &[u8]) -> Result<Option<InodeId>> {
@@ -235,7 +236,9 @@ impl Tree for HostTree {
         new_name: &[u8],
         flags: u32,
     ) -> Result<Renamed> {
-        self.move_name(parent, name, new_parent, new_name, flags)
+        let renamed = self.move_name(parent, name, new_parent, new_name, flags)?;
+        renamed.moved.into_iter().for_each(|inode| self.has_made(new_parent, new_name, inode));
+        Ok(renamed)
     }
 
     fn open(&self, _caller: &Caller, inode: InodeId, flags: u32) -> Result<Opened> {

@@ -177,7 +177,7 @@ impl HostTree {
             self.use_folder(&record, USES);
         }
         let stale = self.table().shown_of(|region| self.can_be_watched(region));
-        Outside { stale, lost: true, ..Outside::default() }
+        Outside { stale, unlisted: folders.to_vec(), lost: true, ..Outside::default() }
     }
 }
 

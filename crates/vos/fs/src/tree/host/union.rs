@@ -53,6 +53,7 @@ impl HostTree {
         let watched = name_life == Life::Shared
             && self.can_be_watched(directory.region)
             && self.use_folder(&directory, 1);
+        let name_life = if watched { Life::Watched } else { name_life };
         let Some(held) = self.find(&directory, name)? else {
             return Ok(Looked { found: None, name_life });
         };
@@ -69,7 +70,6 @@ impl HostTree {
             {
                 Life::Image
             }
-            Life::Shared if watched => Life::Watched,
             life => life,
         };
         let found = self.found_for_long(&held)?;

@@ -3,15 +3,14 @@
 //!
 //! A folder is watched once it is listed, or something looked for in it for the third time. Attributes are told by the
 //! folder that a file is in; so a file with several names, which can be changed through another one, is
-//! not covered, nor is what a program of the host writes to mapped memory before it closes the file. Absent
-//! names are not either: when the kernel loses events, everything known is given up, and of these there is
-//! no list.
+//! not covered, nor is what a program of the host writes to mapped memory before it closes the file. When the kernel
+//! loses events, everything known is given up.
 
 use super::HostTree;
 use super::nodes::{Key, Record, Side};
 use super::resolve::{c_name, errno};
 use crate::messages::{InodeId, Stale, Time};
-use crate::tree::{Outside, Result, Version};
+use crate::tree::{Found, Life, Outside, Result, Version};
 use dvs_sys::fanotify::Fanotify;
 use dvs_sys::hostfile::{self, Status};
 use dvs_sys::inotify::{Change, Inotify};
@@ -27,8 +26,8 @@ const MAX_WATCHES: usize = 8192;
 const MAX_COUNTED: usize = 8192;
 /// Uses after which a folder is watched; being listed counts as so many.
 pub(super) const USES: u32 = 3;
-/// Most own removals that are remembered.
-const MAX_REMOVED: usize = 4096;
+/// Most own removals that are remembered, and most own new names.
+const MAX_OWN: usize = 4096;
 /// How long changes are gathered before they are told, since most come in groups.
 const GATHER: Duration = Duration::from_millis(2);
 
@@ -52,6 +51,13 @@ pub(super) fn version(status: &Status) -> Version {
     Version { size: status.size, modified: time(status.modified), changed: time(status.changed) }
 }
 
+/// An object that was [`HostTree::is_watched`] before it was looked at may be cached for long.
+pub(super) fn for_long(found: Found, watched: bool) -> Found {
+    let is_directory = found.attributes.mode & libc::S_IFMT == libc::S_IFDIR;
+    let is_told = watched && (is_directory || found.attributes.links == 1);
+    if is_told { Found { life: Life::Watched, ..found } } else { found }
+}
+
 /// Makes one of two changes of a file in a row, so that it is looked at once. Not of removals, which are counted.
 fn join(next: &mut Change, first: &mut Change) -> bool {
     const JOINED: u32 = libc::IN_CREATE | CHANGED_CONTENT | libc::IN_ATTRIB;
@@ -71,6 +77,8 @@ struct State {
     uses: HashMap<u64, u32>,
     /// Names that this server has removed, whose events are still to come.
     removed: HashSet<(u64, Vec<u8>)>,
+    /// Names that it has made lately, and what they mean.
+    made: HashMap<(u64, Vec<u8>), InodeId>,
     /// It does not work here, or no longer.
     broken: bool,
 }
@@ -203,10 +211,27 @@ impl HostTree {
         }
         let mut state = self.watches.state();
         if state.watched.contains_key(&directory) {
-            if state.removed.len() >= MAX_REMOVED {
+            if state.removed.len() >= MAX_OWN {
                 state.removed.clear();
             }
-            state.removed.insert((directory, name.to_vec()));
+            let place = (directory, name.to_vec());
+            state.made.remove(&place);
+            state.removed.insert(place);
+        }
+    }
+
+    /// This server has made a name: the clients know. That the name is known is not enough, since one client may have
+    /// found what the host has made while another one keeps what was before.
+    pub(super) fn has_made(&self, directory: InodeId, name: &[u8], inode: InodeId) {
+        if !self.watches.any() {
+            return;
+        }
+        let mut state = self.watches.state();
+        if state.watched.contains_key(&directory.number) {
+            if state.made.len() >= MAX_OWN {
+                state.made.clear();
+            }
+            state.made.insert((directory.number, name.to_vec()), inode);
         }
     }
 
@@ -219,7 +244,7 @@ impl HostTree {
 
     /// Whether the host tells when the attributes of an object change.
     pub(super) fn is_watched(&self, record: &Record) -> bool {
-        if !self.watches.any() {
+        if !self.watches.any() || !self.can_be_watched(record.region) {
             return false;
         }
         let folder = match &record.place {
@@ -264,6 +289,10 @@ impl HostTree {
                 if change.mask & libc::IN_Q_OVERFLOW != 0 {
                     let all = self.table().shown_of(|region| self.can_be_watched(region));
                     outside.stale.extend(all);
+                    outside.unlisted = self.watches.folders();
+                    let mut state = self.watches.state();
+                    state.removed.clear();
+                    state.made.clear();
                 } else {
                     // What cannot be looked at is gone, which was told, too.
                     let _ = self.outside_change(&change, &mut outside, &mut touched);
@@ -275,7 +304,7 @@ impl HostTree {
     /// Whether the objects of a region are a folder of the host that is shared for writing. Not where the
     /// tree outlives its server: of what changes while there is none, nobody would be told.
     pub(super) fn can_be_watched(&self, region: usize) -> bool {
-        self.regions[region].upper_life == crate::tree::Life::Shared && self.heritage.is_none()
+        self.regions[region].upper_life == Life::Shared && self.heritage.is_none()
     }
 
     fn outside_change(
@@ -301,16 +330,16 @@ impl HostTree {
         if renamed {
             touched.insert(folder);
         }
-        if change.mask & (libc::IN_DELETE | libc::IN_MOVED_FROM) != 0
-            && self.watches.state().removed.remove(&(number, change.name.clone()))
-        {
+        let place = (number, change.name.clone());
+        let is_removal = change.mask & (libc::IN_DELETE | libc::IN_MOVED_FROM) != 0;
+        if is_removal && self.watches.state().removed.remove(&place) {
             return Ok(());
         }
         let region = self.record(folder)?.region;
         let fd = self.descriptor_of(number, Side::Upper)?;
         let status = hostfile::status_at(fd.as_fd(), &c_name(&change.name)?).ok();
         let known = status.and_then(|status| self.table().known(region, Key::from(&status)));
-        if let (Some((inode, place)), Some(status)) = (&known, status) {
+        if let (Some((inode, _)), Some(status)) = (&known, status) {
             if change.mask & CHANGED_CONTENT != 0 {
                 outside.written.retain(|(other, _)| other != inode);
                 outside.written.push((*inode, version(&status)));
@@ -318,12 +347,12 @@ impl HostTree {
             if change.mask & libc::IN_ATTRIB != 0 {
                 touched.insert(*inode);
             }
-            // A name that means what it is known to mean was made here.
-            if place.as_ref().is_some_and(|(at, name)| *at == number && *name == change.name) {
+            if !is_removal && self.watches.state().made.get(&place) == Some(inode) {
                 return Ok(());
             }
         }
         if renamed {
+            self.watches.state().made.remove(&place);
             outside.stale.push(Stale::Name(folder, change.name.clone()));
             // Also if they look the same, within one tick of the clock: listings are kept with them.
             outside.stale.push(Stale::Attributes(folder));

@@ -1,0 +1,48 @@
+//! What saves clients round trips: promised handles, and files that are delegated when they are emptied.
+
+use super::*;
+
+const EMPTIES: u32 = (libc::O_WRONLY | libc::O_TRUNC) as u32;
+
+/// A closed file with some bytes.
+fn written(client: &mut Client<'_>) -> InodeId {
+    let (inode, handle) = client.create(b"file");
+    client.call(write(inode, handle, b"bytes")).expect("written");
+    client.call(Operation::Release { inode, handle, owner: None }).expect("closed");
+    inode
+}
+
+#[test]
+fn a_promised_handle_is_that_of_the_own_opening_of_that_file() {
+    let world = world();
+    let (mut one, mut two) = (client(&world, 1), client(&world, 2));
+    let inode = written(&mut one);
+    one.open(inode, libc::O_RDONLY);
+    let opening = one.sequence;
+    let read = |inode, by| Operation::Read {
+        inode,
+        handle: Handle::promised_by(by),
+        offset: 0,
+        length: 9,
+    };
+    assert_eq!(one.call(read(inode, opening)), Ok(Outcome::Data(b"bytes".to_vec())));
+    assert_eq!(two.call(read(inode, opening)), Err(libc::EBADF));
+    for (inode, by) in [(ROOT, opening), (inode, opening - 1), (inode, 999), (inode, u64::MAX)] {
+        assert_eq!(one.call(read(inode, by)), Err(libc::EBADF));
+    }
+}
+
+#[test]
+fn an_emptied_file_is_recalled_for_any_other_opening_and_not_delegated_beside_one() {
+    for opener in 0..2 {
+        let world = world();
+        let mut both = [client(&world, 1), client(&world, 2)];
+        let inode = written(&mut both[0]);
+        let emptied = both[0].call(Operation::Open { inode, flags: EMPTIES });
+        assert!(matches!(emptied, Ok(Outcome::Emptied { .. })), "{emptied:?}");
+        let second = both[opener].send(Operation::Open { inode, flags: EMPTIES });
+        assert!(second.try_recv().is_err(), "it waits for what is held back");
+        world.answer_recalls();
+        assert!(matches!(second.try_recv().map(|it| it.result), Ok(Ok(Outcome::Opened { .. }))));
+    }
+}
