@@ -7,21 +7,33 @@ use anyhow::ensure;
 
 const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("file_peers.sh"));
 /// What is measured: its key in the script's output, and its title.
-const FIGURES: [(&str, &str); 4] = [
+const FIGURES: [(&str, &str); 8] = [
     ("unpack", "tar xf of 500 small files on another host"),
+    ("stat", "stat of each by its name; for dvs the first time in its container"),
+    ("first", "grep -r of them; for dvs the first time in its container"),
     ("read", "grep -r of them, warm"),
+    ("search", "a search for 100 headers in 20 directories, again after 2 s"),
     ("remove", "rm -r of them"),
+    ("rewrite", "a file written anew in 2,000 pieces"),
     ("write", "64 MB written and synced"),
 ];
 
-pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) fn measure(
+    bench: &Bench,
+    rounds: u32,
+    delay: u32,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     report.note("Other hosts need root; sshfs and GlusterFS (glusterfs-server) are measured where installed.");
     if dvs_sys::process::effective_ids().0 != 0 {
         return Ok(());
     }
     let mut command = bench.dvs.native("unshare");
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT]);
-    command.arg(bench.dvs.binary()).arg(rounds.to_string()).current_dir(measurer(bench)?);
+    command
+        .arg(bench.dvs.binary())
+        .args([rounds, delay].map(|it| it.to_string()))
+        .current_dir(measurer(bench)?);
     let output = bench.pinned(command).output()?;
     ensure!(
         output.status.success(),

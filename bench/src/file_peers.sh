@@ -1,10 +1,14 @@
-# `dvs-bench file-peers`, after hosts.sh: lines of way, figure and value for $1 rounds. Host 1 serves, host 2 works.
+# `dvs-bench file-peers`, after hosts.sh: lines of way, figure and value for $1 rounds, over a cable of $2 µs. Host 1 serves, host 2 works.
 # It is pid 1 of its own namespaces, so servers and mounts end with it.
 mkdir -p tree native dvs sshfs gluster served/{sshfs,brick1,brick2,glusterd,log}
 for i in {1..500}; do mkdir -p tree/$((i % 20)); seq $((i * 2)) >tree/$((i % 20))/file$i; done
 tar cf tree.tar tree
 head -c 64M /dev/urandom >noise
-make_hosts
+find tree -type f | sort >names
+cat >search <<'END'
+for header in {1..100}; do for folder in {0..19}; do [ ! -e tree/$folder/$header.h ]; done; done
+END
+make_hosts "$2"
 ways=(native dvs)
 
 if command -v sshfs >/dev/null && [ -x /usr/sbin/sshd ]; then
@@ -30,13 +34,17 @@ fi
 timed() {
     local in=()
     [ "$way" != dvs ] || in=(dvs_on 1 run --nodes 2 --place spread --)
-    "${in[@]}" ./measure inner timed "cd $way && exec $2" "cd $way && exec $3" | as "$way\t$1"
+    "${in[@]}" ./measure inner timed "cd $way && exec $2" "cd $way && exec $3" 1 | as "$way\t$1"
 }
 for _ in $(seq "$1"); do
     for way in "${ways[@]}"; do
         timed unpack 'tar tf ../tree.tar >/dev/null' 'tar xf ../tree.tar'
+        timed stat 'stat . >/dev/null' "stat -c %s $(xargs <names) >/dev/null"
+        timed first 'grep -c 1 ../names >/dev/null' 'grep -rc 1 tree >/dev/null'
         timed read 'grep -rc 1 tree >/dev/null' 'grep -rc 1 tree >/dev/null'
-        timed remove true 'rm -r tree'
+        timed search 'bash -c ". ../search; . ../search; sleep 2"' 'bash ../search'
+        timed remove 'rm -f nothing' 'rm -r tree'
+        timed rewrite 'dd if=/dev/zero of=large count=1 status=none' 'dd if=/dev/zero of=large bs=4k count=2000 status=none'
         timed write 'dd if=../noise of=/dev/null bs=1M status=none' 'dd if=../noise of=large bs=1M conv=fsync status=none'
         rm "$way/large"
     done

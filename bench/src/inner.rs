@@ -9,7 +9,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inner {
@@ -35,6 +35,15 @@ pub(crate) enum Inner {
     Answers {
         /// Where it listens.
         at: std::net::SocketAddr,
+    },
+    /// Passes frames from one network device to another, late.
+    Cable {
+        /// Index of the first.
+        from: u32,
+        /// Index of the second.
+        to: u32,
+        /// Microseconds.
+        delay: u64,
     },
     /// The other process of `dvs-bench link`.
     LinkPeer {
@@ -117,6 +126,9 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::Calls { filtered } => ended(calls(*filtered)),
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),
+        Inner::Cable { from, to, delay } => {
+            ended(crate::cable::run(*from, *to, Duration::from_micros(*delay)))
+        }
         Inner::Files => ended(files()),
         Inner::Crun { bundle, exec } => ended(crun(bundle, *exec)),
         Inner::Timed { prepare, command, runs } => {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod build;
+mod cable;
 mod commands;
 mod endpoints;
 mod farms;
@@ -91,7 +92,11 @@ enum What {
         only: Option<String>,
     },
     /// The file system between two hosts; sshfs and GlusterFS beside it.
-    FilePeers,
+    FilePeers {
+        /// Microseconds that each frame is held back between the hosts.
+        #[arg(long, default_value_t = 0)]
+        delay: u32,
+    },
     /// CPU time and memory of daemons and containers that have nothing to do.
     Idle {
         /// For so many seconds.
@@ -159,7 +164,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Files { only } => {
             files::measure(&bench, rounds(3), only.as_deref(), &mut report)?;
         }
-        What::FilePeers => file_peers::measure(&bench, rounds(3), &mut report)?,
+        What::FilePeers { delay } => file_peers::measure(&bench, rounds(3), *delay, &mut report)?,
         What::Idle { seconds, containers } => {
             idle::measure(&bench, *seconds, &mut report)?;
             idle::containers(&bench, *containers, &mut report)?;
@@ -177,7 +182,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             programs::calls(&bench, rounds(10), &mut report)?;
             network::measure(&bench, rounds(5), &mut report)?;
             files::measure(&bench, rounds(3).min(5), None, &mut report)?;
-            file_peers::measure(&bench, rounds(3).min(5), &mut report)?;
+            file_peers::measure(&bench, rounds(3).min(5), 0, &mut report)?;
             idle::measure(&bench, 20, &mut report)?;
             idle::containers(&bench, 100, &mut report)?;
             link::measure(&bench, rounds(7), &mut report)?;
