@@ -448,7 +448,6 @@ impl Client {
             Some(opened) => opened,
             None => match self.perform(credentials, Operation::Open { inode, flags })?.outcome {
                 Outcome::Opened { handle, content } => (handle, content),
-                Outcome::Emptied { handle, .. } => (handle, Lease::NONE),
                 _ => return Err(libc::EIO),
             },
         };

@@ -1,6 +1,6 @@
 //! Writes and attributes that are held back for a moment.
 //!
-//! A file that this client has just made, or emptied, is delegated to it (`dvs_fs::core`): nobody else sees it before
+//! A file that this client has just made, or has asked for, is delegated to it (`dvs_fs::core`): nobody else sees it before
 //! the server has asked here. So small writes, and the owner, mode and times that programs like `tar` and
 //! `cp` set afterwards, are answered at once, gathered, and written back together:
 //!
@@ -35,7 +35,7 @@ const MAX_GATHERED: usize = 256 << 10;
 /// Longest file whose content is known here.
 const MAX_KNOWN: usize = 256 << 10;
 /// Longest write that is held back; larger ones gain nothing.
-const MAX_PIECE: usize = 64 << 10;
+pub(crate) const MAX_PIECE: usize = 64 << 10;
 /// Last offset of one. Some file systems have no longer files, and only they know it.
 const MAX_OFFSET: u64 = 1 << 30;
 /// Most places of one file to which something held back belongs.
@@ -82,7 +82,7 @@ struct File {
     handle: Handle,
     /// `O_ACCMODE` bits of that.
     access: u32,
-    /// The directory and name under which it was made; of an emptied one they are not known.
+    /// The directory and name under which it was made; of one that was asked for they are not known.
     place: Option<(InodeId, Vec<u8>)>,
     state: Mutex<State>,
 }
@@ -168,8 +168,8 @@ impl Client {
                     ..
                 },
             ) => (Some((*parent, name.clone())), flags, handle, new),
-            (Operation::Open { flags, .. }, Outcome::Emptied { handle, attributes }) => {
-                (None, flags, handle, attributes)
+            (Operation::Delegate { handle, .. }, Outcome::Attributes(attributes, _)) => {
+                (None, &libc::O_WRONLY.cast_unsigned(), handle, attributes)
             }
             _ => return,
         };
@@ -181,7 +181,7 @@ impl Client {
             attributes,
             data: Vec::new(),
             ranges: Vec::new(),
-            known: Some(Vec::new()),
+            known: place.is_some().then(Vec::new),
             made: Instant::now(),
             changes: AttributeChanges::default(),
             kept: 0,
@@ -194,11 +194,31 @@ impl Client {
         let (inode, access) = (attributes.inode, flags & libc::O_ACCMODE.cast_unsigned());
         let file = Arc::new(File { inode, handle, access, place, state });
         let mut files = self.gathering.all();
-        // A recall that comes after this look finds it. An earlier delegation may still be on its way out.
+        // A recall that comes after this look finds it.
         let cache = self.cache();
         if !cache.delegation_is_over(mark, inode) {
-            files.entry(inode).or_insert(file);
+            files.insert(inode, file);
             self.gathering.count.store(files.len(), Ordering::Relaxed);
+        }
+    }
+
+    /// Asks for a file that is written in many small pieces, which are at this offset now. The caller sees to it that
+    /// nothing else is done through this open file meanwhile.
+    pub(crate) fn ask_to_gather(
+        &self,
+        credentials: Credentials,
+        (inode, handle): (InodeId, Handle),
+        offset: u64,
+    ) {
+        // An earlier delegation is replaced, so it must have nothing left to tell.
+        let is_over = |file: Arc<File>| {
+            let state = file.state.lock().unwrap();
+            file.handle == handle && state.over && state.error.is_none()
+        };
+        if self.is_remote() && offset < MAX_OFFSET && self.gathering.get(inode).is_none_or(is_over)
+        {
+            // If it is refused, the pieces go on one by one.
+            let _ = self.perform(credentials, Operation::Delegate { inode, handle });
         }
     }
 
@@ -315,6 +335,8 @@ impl Client {
             Operation::Write { offset, append, data, .. }
                 if data.len() <= MAX_PIECE
                     && *offset <= MAX_OFFSET
+                    // Programs of the host may append to an old file, too.
+                    && (!append || file.place.is_some())
                     && is_plain(state.attributes.mode) =>
             {
                 if let Some(errno) = state.error.take().or_else(|| self.leasing.failure(file.inode))
@@ -349,7 +371,7 @@ impl Client {
                 Ok(Way::Here(Box::new(self.answer_here(Outcome::Data(data)))))
             }
             Operation::SetAttributes { changes, .. }
-                if is_predictable(changes, &state.attributes) =>
+                if file.place.is_some() && is_predictable(changes, &state.attributes) =>
             {
                 self.begin(file, &mut state);
                 self.keep_held(file.inode, &mut state.kept, || Held::Change(*changes));
@@ -433,7 +455,7 @@ impl Client {
         let access = flags & libc::O_ACCMODE.cast_unsigned();
         let fits = access != libc::O_RDONLY.cast_unsigned()
             && (access == file.access || file.access == libc::O_RDWR.cast_unsigned())
-            && !has(libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT);
+            && !has(libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT | libc::O_APPEND);
         if !fits || state.over || !state.closed {
             return None;
         }

@@ -219,3 +219,21 @@ fn a_file_that_is_written_anew_takes_few_round_trips_and_is_seen_as_it_is() {
         }
     });
 }
+
+#[test]
+fn a_node_and_the_host_append_to_a_new_file() {
+    in_child("a_node_and_the_host_append_to_a_new_file", || {
+        let (_server, node, _) = two();
+        fs::write(node.at(&name(401)), "").unwrap();
+        node.client.settle_releases();
+        for number in [400, 401] {
+            let open = |path| fs::File::options().create(true).append(true).open(path).unwrap();
+            let (inside, outside) = (open(node.at(&name(number))), open(on_host(number)));
+            for (mut file, text) in [(&inside, b"a"), (&outside, b"b"), (&inside, b"c")] {
+                file.write_all(text).unwrap();
+            }
+            drop(inside);
+            assert_eq!(fs::read_to_string(on_host(number)).unwrap(), "abc");
+        }
+    });
+}

@@ -355,7 +355,7 @@ pub enum Operation {
         /// `RENAME_NOREPLACE`, `RENAME_EXCHANGE`.
         flags: u32,
     },
-    /// Answer: [`Outcome::Opened`], with `O_TRUNC` also [`Outcome::Emptied`]. Directories are opened too.
+    /// Answer: [`Outcome::Opened`]. Directories are opened too.
     Open {
         /// Object.
         inode: InodeId,
@@ -628,6 +628,14 @@ pub enum Operation {
         #[serde(with = "serde_bytes")]
         steps: Vec<u8>,
     },
+    /// Asks that a file be delegated like a new one; the client changes it by no other request meanwhile. Answer:
+    /// [`Outcome::Attributes`], or any errno.
+    Delegate {
+        /// File.
+        inode: InodeId,
+        /// Its only opening.
+        handle: Handle,
+    },
 }
 
 /// A request.
@@ -720,13 +728,6 @@ pub enum Outcome {
         failed: Vec<(u32, i32)>,
         /// There is still much more room than clients hold back.
         roomy: bool,
-    },
-    /// An open file that is empty now, and delegated like a new one.
-    Emptied {
-        /// Its number.
-        handle: Handle,
-        /// Of the file.
-        attributes: Attributes,
     },
 }
 

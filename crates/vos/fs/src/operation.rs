@@ -27,6 +27,7 @@ impl Operation {
             | Operation::Seek { inode, .. }
             | Operation::Path { inode }
             | Operation::LeaseDirectory { inode }
+            | Operation::Delegate { inode, .. }
             | Operation::Backdate { inode, .. }
             | Operation::Lookup { parent: inode, .. }
             | Operation::MakeNode { parent: inode, .. }

@@ -68,7 +68,7 @@ impl Client {
             match read {
                 Some(read) => self.keep_content(before, handle, read),
                 None if content.milliseconds == 0 && before.attributes.size > 0 => {
-                    unread.push((before, handle))
+                    unread.push((before, handle));
                 }
                 None => {}
             }

@@ -35,7 +35,7 @@ impl Client {
         // Not where several nodes change names: each would have to be recalled.
         if found.in_kernel && found.attributes.is_some() {
             self.list(credentials, parent, true, |page| {
-                self.spare(page.iter().filter_map(|it| it.entry))
+                self.spare(page.iter().filter_map(|it| it.entry));
             });
         } else if found.in_kernel {
             self.fetch_absent(credentials, parent, found.name);

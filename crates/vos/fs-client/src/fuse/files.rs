@@ -426,6 +426,18 @@ impl Session {
                 }
                 let offset = if append { size.saturating_sub(length.into()) } else { offset };
                 let written = part(offset, length as usize);
+                let may_wait =
+                    bypasses && !has(flags, libc::O_APPEND | libc::O_SYNC | libc::O_DIRECT);
+                if may_wait
+                    && self.node(h.node, |node| node.pieces.add(self.client.now(), &written))?
+                {
+                    // The kernel has the file locked until it is answered.
+                    self.client.ask_to_gather(
+                        convert::credentials(h),
+                        (inode, used.handle),
+                        offset,
+                    );
+                }
                 if bypasses && self.node(h.node, |node| node.paged.meets(&written))? {
                     return self.drop_bypassed(device, h, (offset, length), under_way);
                 }

@@ -19,6 +19,7 @@ mod locks;
 mod names;
 mod nodes;
 mod owners;
+mod pieces;
 mod priming;
 mod processes;
 mod readers;

@@ -5,6 +5,7 @@
 
 use super::bypass::Paged;
 use super::lasting::NODE;
+use super::pieces::Pieces;
 use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
 use super::sockets::Room;
@@ -75,6 +76,8 @@ pub(super) struct Node {
     pub(super) doubts: u32,
     /// What it has of the file's end.
     pub(super) tail: Tail,
+    /// How it is written.
+    pub(super) pieces: Pieces,
 }
 
 /// The table.
@@ -296,6 +299,7 @@ impl Node {
             paged: Paged::default(),
             doubts: 0,
             tail: Tail::default(),
+            pieces: Pieces::default(),
             locked: false,
             keeps_names: Until::Never,
             listed: Until::Never,

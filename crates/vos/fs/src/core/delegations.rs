@@ -7,7 +7,7 @@
 //! see on the way (a lookup, a listing) are answered without a lease, so that their kernels ask for them
 //! before they show them.
 //!
-//! A file that is *emptied* as it is opened is as good as new, if nobody else has it open.
+//! A client can ask for any other file that it alone has open, and keeps writing to.
 //!
 //! The holder needs no lock of its own to give a delegation back, so nothing can wait in a circle for it.
 //! (As the write delegations of NFSv4, RFC 8881, 10.4.)
@@ -15,8 +15,8 @@
 use super::interest::Instant;
 use super::subject::Subject;
 use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket, Waiting};
-use crate::messages::{ClientId, Credentials, InodeId, Notice, Operation, Stale};
-use crate::tree::{FileToken, Found, Opened};
+use crate::messages::{Attributes, ClientId, Credentials, InodeId, Notice, Operation, Stale};
+use crate::tree::{FileToken, Found, Life, Opened};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -39,7 +39,7 @@ pub(super) struct Delegations {
     holders: HashMap<InodeId, ClientId>,
     counts: BTreeMap<ClientId, usize>,
     /// Those that are not new. The holder's own programs can reach these before it has heard that it has them.
-    emptied: BTreeSet<InodeId>,
+    old: BTreeSet<InodeId>,
 }
 
 impl Delegations {
@@ -47,7 +47,7 @@ impl Delegations {
     pub(super) fn end(&mut self, client: ClientId, inode: InodeId) {
         if self.holders.get(&inode) == Some(&client) {
             self.holders.remove(&inode);
-            self.emptied.remove(&inode);
+            self.old.remove(&inode);
             if let Some(count) = self.counts.get_mut(&client) {
                 *count -= 1;
             }
@@ -56,7 +56,7 @@ impl Delegations {
 
     pub(super) fn end_client(&mut self, client: ClientId) {
         self.holders.retain(|_, holder| *holder != client);
-        self.emptied.retain(|inode| self.holders.contains_key(inode));
+        self.old.retain(|inode| self.holders.contains_key(inode));
         self.counts.remove(&client);
     }
 
@@ -82,45 +82,48 @@ impl Core {
         opened: &Opened,
         flags: u32,
     ) -> bool {
-        let Found { attributes, .. } = opened.found;
+        let Found { attributes, life } = opened.found;
         let direct = libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT;
-        if !opened.roomy
-            || flags & libc::O_ACCMODE as u32 == libc::O_RDONLY as u32
-            || flags & direct as u32 != 0
-            || self.delegations.counts.get(&client).is_some_and(|count| *count >= MAX_DELEGATIONS)
-            // Somebody was quick enough to find it.
-            || !self.interests.conflicts(&Stale::Content(attributes.inode), client, now).is_empty()
-        {
-            return false;
-        }
-        self.note_delegation(client, attributes.inode);
-        true
+        // Programs of the host may append to it, too, and only the host knows where its end is then.
+        let shares_end = life == Life::Shared && flags & libc::O_APPEND as u32 != 0;
+        opened.new
+            && opened.roomy
+            && !shares_end
+            && flags & libc::O_ACCMODE as u32 != libc::O_RDONLY as u32
+            && flags & direct as u32 == 0
+            && self.try_delegation(now, client, attributes.inode)
     }
 
-    /// As [`Core::delegate`], of a file that was there before.
-    pub(super) fn delegate_emptied(
+    /// As [`Core::delegate`], of a file that it has asked for.
+    pub(super) fn delegate_old(
         &mut self,
         now: Instant,
         waiting: &Waiting,
-        opened: &Opened,
-        flags: u32,
+        attributes: &Attributes,
     ) -> bool {
-        let attributes = &opened.found.attributes;
-        let inode = attributes.inode;
+        let (client, inode) = (waiting.running.client, attributes.inode);
         let concerns = |subject: &Subject| {
             subject.is_about(inode)
                 || matches!(subject, Subject::Open(it, _) | Subject::Write(it) | Subject::Link(it, ..) if *it == inode)
         };
-        // Who appends may share the file with programs of the host.
-        let delegated = flags.cast_signed() & (libc::O_TRUNC | libc::O_APPEND) == libc::O_TRUNC
-            && (attributes.size, attributes.links) == (0, 1)
+        let delegated = attributes.links <= 1
             && self.interests.opens(inode) == 1
             && self.may_grant(waiting, &Stale::Attributes(inode))
             && !self.pending.contains_key(&Stale::Delegation(inode))
             && !self.under_way().any(|running| concerns(&running.subject))
-            && self.delegate(now, waiting.running.client, opened, flags);
+            && self.try_delegation(now, client, inode);
         if delegated {
-            self.delegations.emptied.insert(inode);
+            self.delegations.old.insert(inode);
+        }
+        delegated
+    }
+
+    fn try_delegation(&mut self, now: Instant, client: ClientId, inode: InodeId) -> bool {
+        let delegated = self.delegations.counts.get(&client).is_none_or(|count| *count < MAX_DELEGATIONS)
+            // Somebody may have been quick enough to find it.
+            && self.interests.conflicts(&Stale::Content(inode), client, now).is_empty();
+        if delegated {
+            self.note_delegation(client, inode);
         }
         delegated
     }
@@ -129,6 +132,7 @@ impl Core {
     pub(super) fn note_delegation(&mut self, client: ClientId, inode: InodeId) {
         // It may answer reads by itself as well, from which its kernel has pages.
         self.interests.touch_content(client, inode);
+        self.delegations.end(client, inode);
         self.delegations.holders.insert(inode, client);
         *self.delegations.counts.entry(client).or_default() += 1;
     }
@@ -187,7 +191,7 @@ impl Core {
                 | Operation::Link { .. }
         );
         let is_in_the_way = |(inode, holder): &(InodeId, ClientId)| {
-            *holder != by || goes_around && self.delegations.emptied.contains(inode)
+            *holder != by || goes_around && self.delegations.old.contains(inode)
         };
         let mut wanted: Vec<_> = files.filter(is_in_the_way).collect();
         wanted.extend(self.leases_in_the_way(by, operation));

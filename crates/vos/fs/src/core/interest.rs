@@ -27,6 +27,8 @@ struct Held {
     recall: u64,
     /// The client's kernel may have it, and needs the directory's lock to give it up.
     in_kernel: bool,
+    /// The object that a name surely means there.
+    means: Option<InodeId>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -94,7 +96,7 @@ fn hold(list: &mut Vec<Held>, client: ClientId, until: Instant, in_kernel: bool)
         held.in_kernel |= in_kernel;
         false
     } else {
-        list.push(Held { client, until, recall: 0, in_kernel });
+        list.push(Held { client, until, recall: 0, in_kernel, means: None });
         true
     }
 }
@@ -150,6 +152,36 @@ impl Interests {
         if new {
             *self.counts.entry(client).or_default() += 1;
         }
+    }
+
+    /// What a name that the client may cache surely means there, if anything.
+    pub fn name_means(
+        &mut self,
+        client: ClientId,
+        parent: InodeId,
+        name: &[u8],
+        means: Option<InodeId>,
+    ) {
+        let list = self.names.get_mut(&parent).and_then(|names| names.get_mut(name));
+        list.into_iter()
+            .flatten()
+            .filter(|held| held.client == client)
+            .for_each(|held| held.means = means);
+    }
+
+    /// The clients that may take a name for something else than this object.
+    pub fn mistaken(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        inode: InodeId,
+        now: Instant,
+    ) -> impl Iterator<Item = ClientId> {
+        let list = self.names.get(&parent).and_then(|names| names.get(name));
+        list.into_iter()
+            .flatten()
+            .filter(move |held| now < held.until && held.means != Some(inode))
+            .map(|held| held.client)
     }
 
     /// The names of a directory that anybody may cache.

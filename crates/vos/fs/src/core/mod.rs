@@ -34,6 +34,7 @@ mod delegations;
 mod directories;
 pub mod interest;
 pub mod locks;
+mod outside;
 mod requests;
 pub mod session;
 #[cfg(test)]
@@ -420,47 +421,6 @@ impl Core {
         }
     }
 
-    /// Nobody waits for these recalls: who made the changes does not know of this server.
-    fn changed_outside(&mut self, now: Instant, outside: Outside, out: &mut Vec<Command>) {
-        let written = outside.written.into_iter();
-        let foreign =
-            written.filter(|(inode, version)| !self.interests.is_as_known(*inode, *version));
-        let mut stale = outside.stale;
-        stale.extend(foreign.map(|(inode, _)| Stale::Content(inode)));
-        self.add_names(&outside.unlisted, &mut stale);
-        // Also what is as everybody knows it: an answer on its way may be from before.
-        let touched: Vec<Stale> =
-            outside.touched.iter().map(|it| Stale::Attributes(it.inode)).collect();
-        self.note_changes(&touched);
-        let foreign = outside.touched.iter().filter(|it| !self.interests.is_as_shown(it));
-        stale.extend(foreign.map(|it| Stale::Attributes(it.inode)));
-        if outside.lost {
-            self.watching.lose();
-        }
-        if stale.is_empty() && outside.changes.is_empty() {
-            return self.prune_changes();
-        }
-        self.note_changes(&stale);
-        self.prune_changes();
-        self.next_ticket += 1;
-        let recalls = self.recall(now, self.next_ticket, OUTSIDE, &stale, out);
-        self.tell(now, (self.next_ticket, false), OUTSIDE, outside.changes, &recalls);
-    }
-
-    /// Adds the names of some directories that clients keep, or are about to be answered.
-    fn add_names(&self, directories: &[u64], stale: &mut Vec<Stale>) {
-        for directory in directories.iter().map(|&number| InodeId { number, generation: 0 }) {
-            let asked = self.under_way().filter_map(|running| match &running.subject {
-                Subject::Lookup(parent, name) if *parent == directory => Some(name),
-                _ => None,
-            });
-            let names = self.interests.names_in(directory).chain(asked);
-            stale.extend(names.map(|name| Stale::Name(directory, name.clone())));
-        }
-        stale.sort();
-        stale.dedup();
-    }
-
     /// What is being answered about these is no longer to be cached.
     fn note_changes(&mut self, stale: &[Stale]) {
         self.changes += 1;
@@ -593,17 +553,24 @@ impl Core {
         waiting: &Waiting,
         parent: InodeId,
         name: &[u8],
-        life: Life,
+        Looked { found, name_life: life }: Looked,
     ) -> (Lease, bool) {
+        let (client, inode) = (waiting.running.client, found.map(|it| it.attributes.inode));
+        let is_own = waiting.running.subject.changed_directories()[0].is_some();
+        // Of two answers that differ, the client's kernel may keep the first.
+        let means = inode.filter(|it| {
+            is_own || self.interests.mistaken(parent, name, *it, now).all(|other| other != client)
+        });
         if !self.may_grant(waiting, &Stale::Name(parent, name.to_vec())) {
+            self.interests.name_means(client, parent, name, means);
             return (Lease::NONE, false);
         }
-        let client = waiting.running.client;
         let (lease, length) = self.lease(life);
         let until = length.map_or(NEVER, |length| now + length);
         let in_kernel =
             life == Life::Image || self.one_client || !self.contention.is_contended(now, parent);
         self.interests.hold_name(client, parent, name, until, in_kernel);
+        self.interests.name_means(client, parent, name, means);
         (lease, in_kernel)
     }
 

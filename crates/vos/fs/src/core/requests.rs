@@ -367,11 +367,14 @@ impl Core {
             (Subject::Open(_, flags), Done::Opened(opened)) => {
                 let (handle, content) =
                     self.add_open(now, waiting, &opened, (*flags, None), out)?;
-                if self.delegate_emptied(now, waiting, &opened, *flags) {
-                    Outcome::Emptied { handle, attributes: opened.found.attributes }
-                } else {
-                    Outcome::Opened { handle, content }
+                Outcome::Opened { handle, content }
+            }
+            (Subject::Delegate(inode, handle), Done::Found(found)) => {
+                let open = self.check_open(client, *handle, *inode)?;
+                if !open.writes || !self.delegate_old(now, waiting, &found.attributes) {
+                    return Err(libc::EAGAIN);
                 }
+                Outcome::Attributes(found.attributes, Lease::NONE)
             }
             (
                 Subject::Create(_, _, flags) | Subject::CreateUnnamed(_, flags),
@@ -390,8 +393,8 @@ impl Core {
                 if chosen.is_some() {
                     self.note_delegation(client, found.attributes.inode);
                 }
-                let delegated = chosen.is_some()
-                    || named && opened.new && self.delegate(now, client, &opened, *flags);
+                let delegated =
+                    chosen.is_some() || named && self.delegate(now, client, &opened, *flags);
                 let entry = if let Subject::Create(parent, name, _) = subject {
                     let looked = Looked { found: Some(found), name_life: found.life };
                     self.entry(now, waiting, *parent, name, looked)
@@ -416,9 +419,10 @@ impl Core {
                 });
                 Outcome::Directory(list.collect())
             }
-            (Subject::Rename(..), Done::Renamed(_)) => {
+            (Subject::Rename(_, _, parent, name), Done::Renamed(renamed)) => {
                 // Once more: an answer about the old name may have gone out meanwhile.
                 self.note_move(now, client, subject);
+                self.interests.name_means(client, *parent, name, renamed.moved);
                 Outcome::Done
             }
             (_, Done::Data(data)) => Outcome::Data(data),
@@ -452,7 +456,7 @@ impl Core {
         name: &[u8],
         looked: Looked,
     ) -> Entry {
-        let (name_lease, in_kernel) = self.grant_name(now, waiting, parent, name, looked.name_life);
+        let (name_lease, in_kernel) = self.grant_name(now, waiting, parent, name, looked);
         let Some(found) = looked.found else {
             let (attributes, attributes_lease) = (None, Lease::NONE);
             return Entry { attributes, name_lease, in_kernel, attributes_lease };

@@ -81,8 +81,8 @@ struct Counts {
     fenced: usize,
     cached_reads: usize,
     written_back: usize,
-    /// Files that were delegated when they were emptied.
-    emptied: usize,
+    /// Files that were delegated because a client asked.
+    asked_for: usize,
     /// Names that were changed under leases, and leases that were recalled.
     steps: usize,
     recalled: usize,
@@ -307,12 +307,6 @@ impl World {
             (Operation::Write { inode, data, .. }, Ok(Done::Wrote(_))) => {
                 changed.push((Thing::Content(*inode), value_of(data)));
                 // A write sets the mtime as well, to the time of day.
-                changed.push((Thing::Mtime(*inode), self.now));
-            }
-            (operation @ Operation::Open { inode, .. }, Ok(_))
-                if client::emptied(operation).is_some() =>
-            {
-                changed.push((Thing::Content(*inode), 0));
                 changed.push((Thing::Mtime(*inode), self.now));
             }
             (Operation::WriteBack { inode, data, .. }, Ok(_)) => {
@@ -612,7 +606,6 @@ fn run_with(name: &str, life: Life, faults: bool, prepare: impl Fn(&mut World)) 
     }
     println!("{counts:?}");
     assert!(counts.written_back > 20, "hardly anything was held back");
-    assert!(counts.emptied > 0, "no file was delegated when it was emptied");
     assert!(counts.cached_reads > 1000, "the clients did not cache");
     assert!(!faults || life == Life::Shared || counts.fenced > 0, "no client was ever fenced");
     counts

@@ -39,6 +39,8 @@ pub enum Subject {
     ChangeXattr(InodeId),
     /// A directory is to be leased.
     Lease(InodeId),
+    /// An open file is to be delegated.
+    Delegate(InodeId, Handle),
     /// Nothing that anybody caches.
     Other,
 }
@@ -85,6 +87,7 @@ impl Subject {
             }
             Operation::Backdate { inode, .. } => Subject::Change(*inode, false),
             Operation::LeaseDirectory { inode } => Subject::Lease(*inode),
+            Operation::Delegate { inode, handle } => Subject::Delegate(*inode, *handle),
             _ => Subject::Other,
         }
     }
@@ -99,6 +102,7 @@ impl Subject {
             Operation::Read { inode, handle, .. }
             | Operation::Write { inode, handle, .. }
             | Operation::WriteBack { inode, handle, .. }
+            | Operation::Delegate { inode, handle }
             | Operation::Fsync { inode, handle, .. }
             | Operation::ReadDirectory { inode, handle, .. }
             | Operation::Allocate { inode, handle, .. }

@@ -210,6 +210,10 @@ pub(crate) fn run(
         Operation::LeaseDirectory { inode } => {
             Done::Listed(list(tree, &caller, *inode)?, tree.place(*inode))
         }
+        Operation::Delegate { inode, .. } if tree.can_delegate(*inode) => {
+            Done::Found(tree.attributes(*inode)?)
+        }
+        Operation::Delegate { .. } => return Err(libc::EOPNOTSUPP),
         // The core answers these itself.
         Operation::Goodbye
         | Operation::Forget { .. }

@@ -318,6 +318,10 @@ impl Tree for MemoryTree {
         self.attributes(directory).is_ok_and(|found| found.life == Life::Private)
     }
 
+    fn can_delegate(&self, _file: InodeId) -> bool {
+        true
+    }
+
     fn root(&self) -> Result<Found> {
         self.attributes(ROOT)
     }

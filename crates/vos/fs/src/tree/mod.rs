@@ -94,6 +94,8 @@ pub struct Opened {
 pub struct Outside {
     /// Names, and attributes of what cannot be looked at.
     pub stale: Vec<Stale>,
+    /// Changed names that a client has found already: directory, name, and what it means.
+    pub found: Vec<(InodeId, Vec<u8>, InodeId)>,
     /// Numbers of directories in which any name may have changed, also one that was absent.
     pub unlisted: Vec<u64>,
     /// Objects whose attributes were changed, as they are now.
@@ -406,6 +408,10 @@ pub trait Tree: Send + Sync {
     }
     /// Whether only the server changes a directory, and what is made in it will succeed, with [`Caller::number`].
     fn can_lease(&self, _directory: InodeId) -> bool {
+        false
+    }
+    /// Whether later writes to a file will succeed, and changes of its mode and times.
+    fn can_delegate(&self, _file: InodeId) -> bool {
         false
     }
 }

@@ -223,12 +223,11 @@ impl World {
                     client.pages.remove(inode);
                 }
             }
-            (Operation::Open { inode, .. }, Ok(Outcome::Emptied { handle, .. })) => {
-                client.open.push((handle, *inode));
-                if fresh(&Stale::Delegation(*inode), client) {
-                    self.counts.emptied += 1;
-                    client.delegated.insert(*inode, Delegated { handle, held: None, before: None });
-                }
+            (&Operation::Delegate { inode, handle }, Ok(_))
+                if fresh(&Stale::Delegation(inode), client) =>
+            {
+                self.counts.asked_for += 1;
+                client.delegated.insert(inode, Delegated { handle, held: None, before: None });
             }
             (Operation::Read { inode, .. }, Ok(Outcome::Data(data))) => {
                 client.pages.insert(*inode, value_of(&data));
@@ -292,8 +291,8 @@ impl World {
             !client.asked.values().any(|asked| {
                 matches!(&asked.request.operation,
                     Operation::Read { inode: i, .. } | Operation::Write { inode: i, .. }
+                        | Operation::Delegate { inode: i, .. }
                         if *i == inode)
-                    || emptied(&asked.request.operation) == Some(inode)
             })
         };
         let page = open.filter(|(_, inode)| page_is_free(*inode));
@@ -305,6 +304,13 @@ impl World {
         {
             self.hold(at, inode, value);
             return;
+        }
+        // One that was recalled is asked for again.
+        if let Some(&(handle, inode)) =
+            client.open.last().filter(|(_, it)| !held(it) && page_is_free(*it))
+            && self.random.percent(5)
+        {
+            return self.ask(at, Operation::Delegate { inode, handle });
         }
         let owned = inode.filter(|inode| client.references.contains_key(inode));
         let operation = match self.random.below(18) {
@@ -322,13 +328,7 @@ impl World {
             }
             6 => {
                 let Some(inode) = owned else { return };
-                let empties = if self.mapped == Some(inode) { 0 } else { libc::O_TRUNC };
-                let flags = [libc::O_RDONLY, libc::O_RDWR, libc::O_RDWR | empties]
-                    [self.random.below(3) as usize];
-                // Emptying waits for the page's lock.
-                if flags & libc::O_TRUNC != 0 && !page_is_free(inode) {
-                    return;
-                }
+                let flags = if self.random.percent(50) { libc::O_RDWR } else { libc::O_RDONLY };
                 Operation::Open { inode, flags: flags as u32 }
             }
             7..=8 => {
@@ -368,6 +368,7 @@ impl World {
                 let busy = client.asked.values().any(|asked| {
                     matches!(&asked.request.operation,
                         Operation::Read { handle: h, .. } | Operation::Write { handle: h, .. }
+                            | Operation::Delegate { handle: h, .. }
                             if *h == handle)
                 });
                 if busy {
@@ -404,11 +405,6 @@ impl World {
 
 pub(super) fn changes_names(operation: &Operation) -> bool {
     crate::core::Subject::of(operation).changed_directories()[0].is_some()
-}
-
-pub(super) fn emptied(operation: &Operation) -> Option<InodeId> {
-    let Operation::Open { inode, flags } = operation else { return None };
-    (flags & libc::O_TRUNC as u32 != 0).then_some(*inode)
 }
 
 fn is_notice(operation: &Operation) -> bool {

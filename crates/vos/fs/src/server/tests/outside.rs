@@ -57,6 +57,16 @@ fn a_name_is_recalled_although_another_client_has_found_what_it_means_now() {
 }
 
 #[test]
+fn a_directory_that_was_entered_before_the_host_had_told_of_it_stays() {
+    let folder = Folder::new("entered");
+    let (world, work) = watched(&folder);
+    let mut one = client(&world, 1);
+    folder.file("shared/new/file", "");
+    look(&mut one, work, "new").expect("there");
+    assert_eq!(recalls(&one), []);
+}
+
+#[test]
 fn own_changes_are_not_recalled() {
     let folder = Folder::new("own-changes");
     let (world, parent) = watched(&folder);

@@ -1,8 +1,6 @@
-//! What saves clients round trips: promised handles, and files that are delegated when they are emptied.
+//! What saves clients round trips: promised handles, and files that are delegated when that is asked.
 
 use super::*;
-
-const EMPTIES: u32 = (libc::O_WRONLY | libc::O_TRUNC) as u32;
 
 /// A closed file with some bytes.
 fn written(client: &mut Client<'_>) -> InodeId {
@@ -33,16 +31,17 @@ fn a_promised_handle_is_that_of_the_own_opening_of_that_file() {
 }
 
 #[test]
-fn an_emptied_file_is_recalled_for_any_other_opening_and_not_delegated_beside_one() {
+fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated_beside_one() {
     for opener in 0..2 {
         let world = world();
         let mut both = [client(&world, 1), client(&world, 2)];
         let inode = written(&mut both[0]);
-        let emptied = both[0].call(Operation::Open { inode, flags: EMPTIES });
-        assert!(matches!(emptied, Ok(Outcome::Emptied { .. })), "{emptied:?}");
-        let second = both[opener].send(Operation::Open { inode, flags: EMPTIES });
+        let (handle, _) = both[0].open(inode, libc::O_WRONLY);
+        both[0].call(Operation::Delegate { inode, handle }).expect("delegated");
+        let second = both[opener].send(Operation::Open { inode, flags: 0 });
         assert!(second.try_recv().is_err(), "it waits for what is held back");
         world.answer_recalls();
-        assert!(matches!(second.try_recv().map(|it| it.result), Ok(Ok(Outcome::Opened { .. }))));
+        assert!(second.try_recv().is_ok());
+        assert_eq!(both[0].call(Operation::Delegate { inode, handle }), Err(libc::EAGAIN));
     }
 }

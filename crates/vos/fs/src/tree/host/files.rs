@@ -7,7 +7,7 @@ use super::resolve::errno;
 use super::shortage::Shortage;
 use super::succession::Begun;
 use super::watch::{USES, for_long};
-use super::{HostTree, Upper, read, write};
+use super::{HostTree, read, write};
 use crate::messages::{DirectoryEntry, InodeId, MAX_DIRECTORY_ENTRIES, MAX_IO, ROOT};
 use crate::tree::{
     Caller, Effect, FileToken, Make, Opened, Result, Tree, Version, Wrote, check_name,
@@ -113,13 +113,7 @@ impl HostTree {
         let found = for_long(self.found_with(&record, fd.as_fd(), &status), watched);
         let content = Content::file(fd, side);
         let file = self.add_file(OpenFile::new(inode, access, content));
-        // What is written back sets the file's time, as only its owner surely may.
-        let is_own = || {
-            self.regions[record.region].upper != Upper::Host
-                || status.uid == dvs_sys::process::effective_ids().0
-        };
-        let roomy = truncates && is_own() && self.has_room(inode);
-        Ok(Opened { file, found, effects, new: false, roomy })
+        Ok(Opened { file, found, effects, new: false, roomy: false })
     }
 
     pub(super) fn create_file(

@@ -167,6 +167,17 @@ impl Tree for HostTree {
         })
     }
 
+    fn can_delegate(&self, file: InodeId) -> bool {
+        use std::os::fd::AsFd;
+        let Ok(record) = self.record(file) else { return false };
+        let owner =
+            || Some(dvs_sys::hostfile::status(self.quickest(&record).ok()?.as_fd()).ok()?.uid);
+        // On the host only its owner surely may: root can be squashed.
+        let is_own = self.regions[record.region].upper != Upper::Host
+            || owner() == Some(dvs_sys::process::effective_ids().0);
+        is_own && self.has_room(file)
+    }
+
     fn root(&self) -> Result<Found> {
         self.attributes(crate::messages::ROOT)
     }

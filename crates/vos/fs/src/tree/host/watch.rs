@@ -337,6 +337,8 @@ impl HostTree {
         }
         let region = self.record(folder)?.region;
         let fd = self.descriptor_of(number, Side::Upper)?;
+        // So that a name which is being made here is known.
+        let _names = self.directory_locks.lock(number);
         let status = hostfile::status_at(fd.as_fd(), &c_name(&change.name)?).ok();
         let known = status.and_then(|status| self.table().known(region, Key::from(&status)));
         if let (Some((inode, _)), Some(status)) = (&known, status) {
@@ -353,7 +355,10 @@ impl HostTree {
         }
         if renamed {
             self.watches.state().made.remove(&place);
-            outside.stale.push(Stale::Name(folder, change.name.clone()));
+            match known.as_ref().filter(|(_, at)| at.as_ref() == Some(&place)) {
+                Some((inode, _)) => outside.found.push((folder, place.1, *inode)),
+                None => outside.stale.push(Stale::Name(folder, place.1)),
+            }
             // Also if they look the same, within one tick of the clock: listings are kept with them.
             outside.stale.push(Stale::Attributes(folder));
             // Another name than the known one: the number of names has changed.
