@@ -7,7 +7,7 @@ use anyhow::ensure;
 
 const SCRIPT: &str = concat!(include_str!("hosts.sh"), include_str!("file_peers.sh"));
 /// What is measured: its key in the script's output, and its title.
-const FIGURES: [(&str, &str); 8] = [
+const FIGURES: [(&str, &str); 9] = [
     ("unpack", "tar xf of 500 small files on another host"),
     ("stat", "stat of each by its name; for dvs the first time in its container"),
     ("first", "grep -r of them; for dvs the first time in its container"),
@@ -15,6 +15,7 @@ const FIGURES: [(&str, &str); 8] = [
     ("search", "a search for 100 headers in 20 directories, again after 2 s"),
     ("remove", "rm -r of them"),
     ("rewrite", "a file written anew in 2,000 pieces"),
+    ("filter", "sed <in >out of 7 MB; for dvs its shell is on the first host"),
     ("write", "64 MB written and synced"),
 ];
 

@@ -8,6 +8,13 @@ find tree -type f | sort >names
 cat >search <<'END'
 for header in {1..100}; do for folder in {0..19}; do [ ! -e tree/$folder/$header.h ]; done; done
 END
+cat >filter <<'END'
+cd "$1" && seq 1000000 | sed '' >lines
+began=${EPOCHREALTIME/[.,]}
+sed s/x/y/ <lines >large
+echo $(((${EPOCHREALTIME/[.,]} - began) / 1000))
+cmp lines large
+END
 make_hosts "$2"
 ways=(native dvs)
 
@@ -32,12 +39,12 @@ fi
 
 # FIGURE PREPARE COMMAND. In dvs the measuring program stays at home and its shell is placed.
 timed() {
-    local in=()
-    [ "$way" != dvs ] || in=(dvs_on 1 run --nodes 2 --place spread --)
     "${in[@]}" ./measure inner timed "cd $way && exec $2" "cd $way && exec $3" 1 | as "$way\t$1"
 }
 for _ in $(seq "$1"); do
     for way in "${ways[@]}"; do
+        in=()
+        [ "$way" != dvs ] || in=(dvs_on 1 run --nodes 2 --place spread --)
         timed unpack 'tar tf ../tree.tar >/dev/null' 'tar xf ../tree.tar'
         timed stat 'stat . >/dev/null' "stat -c %s $(xargs <names) >/dev/null"
         timed first 'grep -c 1 ../names >/dev/null' 'grep -rc 1 tree >/dev/null'
@@ -45,6 +52,7 @@ for _ in $(seq "$1"); do
         timed search 'bash -c ". ../search; . ../search; sleep 2"' 'bash ../search'
         timed remove 'rm -f nothing' 'rm -r tree'
         timed rewrite 'dd if=/dev/zero of=large count=1 status=none' 'dd if=/dev/zero of=large bs=4k count=2000 status=none'
+        "${in[@]}" bash filter "$way" | as "$way\tfilter"
         timed write 'dd if=../noise of=/dev/null bs=1M status=none' 'dd if=../noise of=large bs=1M conv=fsync status=none'
         rm "$way/large"
     done

@@ -30,6 +30,10 @@ impl Attacher for AttachPort {
         Ok(self.0.attach(description, like)?.path().into_bytes())
     }
 
+    fn lend_offset(&self, file: &std::fs::File, lend: dvs_fs_client::Lend) {
+        self.0.lend_offset(file, lend);
+    }
+
     fn has_record_locks(&self, object: u64) -> bool {
         self.0.has_record_locks(object)
     }
@@ -65,6 +69,19 @@ impl RemoteDescription for Description {
     fn write(&self, at: Position, data: &[u8]) -> Result<Moved<u32>, i32> {
         let (written, position) = self.shared.write(position(at), data)?;
         Ok(Moved { what: u32::try_from(written).unwrap_or(u32::MAX), position })
+    }
+
+    fn borrow_offset(&self) -> Result<u64, i32> {
+        self.shared.borrow_offset()
+    }
+
+    fn return_offset(&self, offset: u64) -> Result<(), i32> {
+        self.shared.return_offset(offset)
+    }
+
+    fn learn_size(&self) {
+        // Without the home nobody needs it.
+        let _ = self.shared.learn_size();
     }
 
     fn local_offset(&self, offset: u64) {

@@ -148,6 +148,24 @@ impl SharedDescription {
         }
     }
 
+    /// The shared position, for which all others wait until [`SharedDescription::return_offset`].
+    pub fn borrow_offset(&self) -> Result<u64, i32> {
+        match self.call(DescriptionOperation::BorrowOffset)? {
+            DescriptionOutcome::Offset(offset) => Ok(offset),
+            _ => Err(libc::EPROTO),
+        }
+    }
+
+    /// Ends the loan, with the position that it has led to.
+    pub fn return_offset(&self, position: u64) -> Result<(), i32> {
+        self.done(DescriptionOperation::ReturnOffset { position })
+    }
+
+    /// The file was written during a loan: a kernel goes by the size that it saw last (`sendfile`, mappings).
+    pub fn learn_size(&self) -> Result<(), i32> {
+        self.done(DescriptionOperation::LearnSize)
+    }
+
     /// `flock` on the description: `LOCK_SH`, `LOCK_EX` or `LOCK_UN`, with `LOCK_NB`. Without it, it
     /// waits for the lock, or until [`SharedDescription::interrupt`] names `call`; then `EINTR`.
     pub fn lock(&self, call: u64, operation: i32) -> Result<(), i32> {
@@ -273,10 +291,17 @@ pub(crate) fn perform(
             retry(|| if data_only { file.sync_data() } else { file.sync_all() })?;
             Ok(DescriptionOutcome::Done)
         }
-        // The first belongs to the description's lock, which its keeper has, the others to pipes.
+        DescriptionOperation::LearnSize => {
+            // `fstat` is refused from outside the container. This asks for the size, too, and then fails.
+            let _ = file.seek(SeekFrom::End(i64::MIN));
+            Ok(DescriptionOutcome::Done)
+        }
+        // The first belongs to the description's lock, which its keeper has, the others to pipes and loans.
         DescriptionOperation::Lock { .. }
         | DescriptionOperation::Receive { .. }
         | DescriptionOperation::Send { .. }
+        | DescriptionOperation::BorrowOffset
+        | DescriptionOperation::ReturnOffset { .. }
         | DescriptionOperation::FindWriter
         | DescriptionOperation::Poll { .. } => Err(libc::EINVAL),
         DescriptionOperation::Seek { offset, whence } => {

@@ -11,6 +11,7 @@ mod fifos;
 mod files;
 mod foreign;
 mod home;
+mod loans;
 mod locks;
 mod offsets;
 mod readers;

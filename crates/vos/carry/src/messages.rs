@@ -9,7 +9,7 @@ use crate::sockets::{MAX_SOCKET_DATA, SocketNote};
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol; leads every encoded message.
-pub const PROTOCOL: u8 = 6;
+pub const PROTOCOL: u8 = 7;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Bytes of stream data that one message carries at most; small, so that streams take turns.
@@ -181,6 +181,15 @@ pub enum DescriptionOperation {
         offset: u64,
         /// `SEEK_DATA` or `SEEK_HOLE`.
         whence: u32,
+    },
+    /// The file has grown past the home's kernel, which is to ask for its size. Answer: `Done`.
+    LearnSize,
+    /// Nobody else can use the position until it is returned. Answer: `Offset`.
+    BorrowOffset,
+    /// Answer: `Done`.
+    ReturnOffset {
+        /// Where it is now.
+        position: u64,
     },
 }
 

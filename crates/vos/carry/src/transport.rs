@@ -47,6 +47,15 @@ pub trait Attacher: Send + Sync {
     /// Waits, for a bounded time, until the descriptions whose last descriptor was closed have been dropped.
     fn settle(&self) {}
 
+    /// Keeps everybody from the offset of an open file while `lend` runs, which is given it and returns the new one, if
+    /// it knows that. Where this cannot be done, `lend` is dropped.
+    fn lend_offset(
+        &self,
+        _file: &std::fs::File,
+        _lend: Box<dyn FnOnce(u64) -> Option<u64> + Send>,
+    ) {
+    }
+
     /// Whether programs of this node may hold `fcntl` locks of the object with this number.
     fn has_record_locks(&self, _object: u64) -> bool {
         false

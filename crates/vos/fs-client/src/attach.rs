@@ -68,6 +68,26 @@ pub trait RemoteDescription: Send + Sync {
     /// errno.
     fn write(&self, position: Position, data: &[u8]) -> Result<Moved<u32>, i32>;
 
+    /// The shared offset, for which all others wait until it is returned: see [`crate::Client::lend_offset`].
+    ///
+    /// # Errors
+    /// errno: it is not lent.
+    fn borrow_offset(&self) -> Result<u64, i32> {
+        Err(libc::EOPNOTSUPP)
+    }
+
+    /// Ends that loan.
+    ///
+    /// # Errors
+    /// errno.
+    fn return_offset(&self, offset: u64) -> Result<(), i32> {
+        let _ = offset;
+        Err(libc::EINVAL)
+    }
+
+    /// The file was written during a loan: the home's kernel is to ask for its size.
+    fn learn_size(&self) {}
+
     /// The local file's own offset after a read or write that the kernel will be told of next; unless
     /// the program seeks, it stays there until the next one.
     fn local_offset(&self, offset: u64) {

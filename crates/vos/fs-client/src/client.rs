@@ -12,6 +12,7 @@ use crate::fifo::FifoNames;
 use crate::folder_locks::FolderLocks;
 use crate::gather::Gathering;
 use crate::leasing::Leasing;
+use crate::lending::Lending;
 use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
@@ -158,6 +159,7 @@ pub struct Client {
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
     pub(crate) leasing: Leasing,
+    pub(crate) lending: Lending,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
     pub(crate) folder_locks: FolderLocks,
@@ -206,6 +208,7 @@ impl Client {
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
             leasing: Leasing::default(),
+            lending: Lending::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),
             folder_locks: FolderLocks::default(),

@@ -633,7 +633,7 @@ pub enum Operation {
     Delegate {
         /// File.
         inode: InodeId,
-        /// Its only opening.
+        /// The client's only opening of it.
         handle: Handle,
     },
 }

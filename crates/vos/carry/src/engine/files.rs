@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::sync::{Arc, Weak};
 
+use super::loans::Loan;
 use super::locks::{DescriptionLock, Waiter};
 use super::{Effects, Engine, State};
 use crate::description::{self, SharedDescription};
@@ -20,6 +21,8 @@ pub(super) struct Description {
     pub(super) lock: Arc<DescriptionLock>,
     /// See [`super::foreign`].
     pub(super) origin: Option<Arc<SharedDescription>>,
+    /// Of its offset.
+    pub(super) loan: Option<Loan>,
 }
 
 /// A request that waits for a lock.
@@ -43,7 +46,7 @@ impl State {
             self.home_reader_asked((from, request), number, operation, &engine, effects);
             return;
         }
-        let found = self.home.descriptions.get(&number).filter(|found| found.to == from);
+        let found = self.home.descriptions.get_mut(&number).filter(|found| found.to == from);
         let Some(found) = found else {
             let result = Err(libc::EBADF);
             effects.post(from, CarryMessage::DescriptionReply { request, result });
@@ -59,6 +62,13 @@ impl State {
         let origin = found.origin.clone();
         // Answers EAGAIN if it is dropped undone, because no worker has room for it.
         let answer = Answer { engine, to: from, request, result: Err(libc::EAGAIN) };
+        match operation {
+            DescriptionOperation::BorrowOffset => return found.lend(number, answer, effects),
+            DescriptionOperation::ReturnOffset { position } => {
+                return found.take_back(position, answer, effects);
+            }
+            _ => {}
+        }
         effects.jobs.push(Box::new(move || {
             let Some(engine) = answer.engine.upgrade() else { return };
             use DescriptionOperation::{Attributes, Lock, Seek, Truncate};
@@ -146,8 +156,8 @@ impl State {
 }
 
 /// The reply to one request, sent when the job ends or is dropped.
-struct Answer {
-    engine: Weak<Engine>,
+pub(super) struct Answer {
+    pub(super) engine: Weak<Engine>,
     to: u16,
     request: u64,
     result: Result<DescriptionOutcome, i32>,
@@ -163,7 +173,7 @@ impl Answer {
         }
     }
 
-    fn finish(mut self, result: Result<DescriptionOutcome, i32>) {
+    pub(super) fn finish(mut self, result: Result<DescriptionOutcome, i32>) {
         self.result = result;
     }
 }

@@ -201,6 +201,7 @@ impl State {
                 file: Arc::new(File::from(fd)),
                 lock: Arc::default(),
                 origin,
+                loan: None,
             },
         );
         self.home.placed(program, to).descriptions.push(number);

@@ -1,5 +1,6 @@
 //! Attached descriptions in the mount: from the name to the open file, reading and writing.
 
+use super::borrowing::Borrowing;
 use super::convert;
 use super::serve::{Answer, Served, Session};
 use crate::attach::{CallId, LocalOffset, NAME_LIFE, Position, RemoteDescription, Waiting};
@@ -28,9 +29,10 @@ pub(super) struct AttachedFile {
     pub(super) description: Arc<dyn RemoteDescription>,
     /// Shared by all that came from one attachment: the last of them closes it.
     attachment: Arc<()>,
-    flags: u32,
+    pub(super) flags: u32,
     node: u64,
     offset: Mutex<Offset>,
+    pub(super) borrowing: Mutex<Borrowing>,
     /// The last read or write was one at the shared offset.
     in_sequence: AtomicBool,
     /// The server's handle for what the description itself cannot do (record locks, holes).
@@ -57,6 +59,19 @@ impl AttachedFile {
         {
             self.description.local_offset(local.advance(offset, count));
         }
+    }
+
+    fn read_at_home(&self, position: Position, length: u32) -> Result<Vec<u8>, i32> {
+        let mut moved = self.description.read(position, length)?;
+        moved.what.truncate(length as usize);
+        self.borrowing.lock().unwrap().moved_at_home(position, moved.what.len(), moved.position);
+        Ok(moved.what)
+    }
+
+    fn write_at_home(&self, position: Position, data: &[u8]) -> Result<u32, i32> {
+        let moved = self.description.write(position, data)?;
+        self.borrowing.lock().unwrap().moved_at_home(position, moved.what as usize, moved.position);
+        Ok(moved.what)
     }
 
     fn appends(&self) -> bool {
@@ -103,7 +118,16 @@ impl Table {
         let handle = ATTACHED | self.last;
         let (offset, side) = (Mutex::new(offset), Mutex::default());
         let in_sequence = AtomicBool::new(false);
-        let file = AttachedFile { description, attachment, flags, node, offset, in_sequence, side };
+        let file = AttachedFile {
+            description,
+            attachment,
+            flags,
+            node,
+            offset,
+            borrowing: Mutex::default(),
+            in_sequence,
+            side,
+        };
         self.open.insert(handle, Arc::new(file));
         handle
     }
@@ -286,14 +310,16 @@ impl Session {
         (offset, for_pages): (u64, bool),
         length: u32,
     ) -> Served {
-        let (session, pid) = (Arc::clone(self), h.pid);
+        let (session, header, pid) = (Arc::clone(self), *h, h.pid);
         self.on_description(device, h, file, false, move |file, _, _| {
             let position =
                 file.position(offset, || for_pages || session.hooks.names_offset(pid, false));
-            let mut moved = file.description.read(position, length)?;
-            moved.what.truncate(length as usize);
-            file.advance(position, offset, moved.what.len() as u64);
-            Ok(moved.what)
+            let data = match session.read_borrowed(&header, file, position, length as usize) {
+                Some(data) => data,
+                None => file.read_at_home(position, length)?,
+            };
+            file.advance(position, offset, data.len() as u64);
+            Ok(data)
         })
     }
 
@@ -307,7 +333,7 @@ impl Session {
     ) -> Served {
         let data = data.to_vec();
         let session = Arc::clone(self);
-        let (node, pid) = (h.node, h.pid);
+        let (header, node, pid) = (*h, h.node, h.pid);
         self.on_description(device, h, file, false, move |file, _, _| {
             let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
             let position = match (file.appends(), shared) {
@@ -317,17 +343,19 @@ impl Session {
                 (true, true) => Position::Sequential,
                 (true, false) => Position::At(file.description.attributes()?.size),
             };
-            let result = file.description.write(position, &data);
+            let result = session
+                .write_borrowed(&header, file, position, &data)
+                .unwrap_or_else(|| file.write_at_home(position, &data));
             if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
                 session.client.note_stale(Stale::Attributes(inode));
             }
-            let moved = result?;
-            if moved.what as usize > data.len() {
+            let written = result?;
+            if written as usize > data.len() {
                 return Err(libc::EIO);
             }
-            file.advance(position, offset, u64::from(moved.what));
+            file.advance(position, offset, u64::from(written));
             let mut body = Body::new();
-            body.size(moved.what);
+            body.size(written);
             Ok(body.bytes().to_vec())
         })
     }
@@ -361,7 +389,7 @@ impl Session {
         h: &Header,
         file: Arc<AttachedFile>,
         waits: bool,
-        work: impl FnOnce(&AttachedFile, CallId, bool) -> Result<Vec<u8>, i32> + Send + 'static,
+        work: impl FnOnce(&Arc<AttachedFile>, CallId, bool) -> Result<Vec<u8>, i32> + Send + 'static,
     ) -> Served {
         let session = Arc::clone(self);
         let (unique, call) = (h.unique, self.attached.call());
@@ -379,6 +407,7 @@ impl Session {
     pub(super) fn release_attached(&self, h: &Header, handle: u64) {
         let removed = self.attached.table.lock().unwrap().remove(handle);
         let Some((file, last)) = removed else { return };
+        file.end_borrowing();
         let side = file.side.lock().unwrap().take();
         if let (Some(handle), Ok(inode)) = (side, self.inode(h.node)) {
             self.client.unmapped(inode, handle);

@@ -474,7 +474,9 @@ impl Session {
     pub(super) fn flush(&self, h: &Header, handle: u64, owner: u64) -> Served {
         let (inode, locked) = self.node(h.node, |node| (node.inode, node.locked))?;
         if let Some(inode) = inode {
-            self.client.close_gathered(inode)?;
+            let closed = self.client.close_gathered(inode);
+            self.attached.get(handle).inspect(|file| file.end_borrowing());
+            closed?;
         }
         let (Some(inode), true) = (inode, locked) else {
             // No record lock can be held: nothing to tell.
@@ -533,6 +535,8 @@ impl Session {
     pub(super) fn fsync(&self, h: &Header, handle: u64, flags: u32) -> Served {
         let data_only = flags & flag::FSYNC_FDATASYNC != 0;
         if let Some(file) = self.attached.get(handle) {
+            self.inode(h.node).map_or(Ok(()), |inode| self.client.close_gathered(inode))?;
+            file.end_borrowing();
             return file.description.synchronize(data_only).map(|()| Answer::Body);
         }
         let inode = self.inode(h.node)?;
@@ -589,6 +593,8 @@ impl Session {
             // The kernel copies by itself then.
             return Err(libc::EXDEV);
         }
+        self.refuse_lent(h.node, (from, from_offset))?;
+        self.refuse_lent(to_node, (to, to_offset))?;
         let (from_inode, to_inode) = (self.inode(h.node)?, self.inode(to_node)?);
         let from = self.used(h, (h.node, from_inode), from, false)?;
         let to = self.used(h, (to_node, to_inode), to, true)?;

@@ -7,6 +7,7 @@
 mod acls;
 mod ahead;
 mod attached;
+mod borrowing;
 mod burst;
 mod bypass;
 mod convert;

@@ -78,6 +78,8 @@ pub(super) struct Node {
     pub(super) tail: Tail,
     /// How it is written.
     pub(super) pieces: Pieces,
+    /// The open file whose offset was lent last, and where that was.
+    pub(super) lent: Option<(u64, u64)>,
 }
 
 /// The table.
@@ -300,6 +302,7 @@ impl Node {
             doubts: 0,
             tail: Tail::default(),
             pieces: Pieces::default(),
+            lent: None,
             locked: false,
             keeps_names: Until::Never,
             listed: Until::Never,

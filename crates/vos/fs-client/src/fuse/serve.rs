@@ -422,7 +422,10 @@ impl Session {
                 self.allocate(h, handle, (offset, length), mode)
             }
             Operation::Seek { handle, offset, whence } => {
-                self.seek(h, handle, offset, whence, body)
+                match self.client.lending.take(self.inode(h.node)?.number, offset) {
+                    Some(seek) => self.lend(device, h, handle, seek),
+                    None => self.seek(h, handle, offset, whence, body),
+                }
             }
             Operation::CopyRange { from, to_node, to, length } => {
                 self.copy_range(h, from, to_node, to, length, body)

@@ -7,7 +7,7 @@
 //! see on the way (a lookup, a listing) are answered without a lease, so that their kernels ask for them
 //! before they show them.
 //!
-//! A client can ask for any other file that it alone has open, and keeps writing to.
+//! A client can ask for any other file that it has open once, and keeps writing to.
 //!
 //! The holder needs no lock of its own to give a delegation back, so nothing can wait in a circle for it.
 //! (As the write delegations of NFSv4, RFC 8881, 10.4.)
@@ -107,7 +107,7 @@ impl Core {
                 || matches!(subject, Subject::Open(it, _) | Subject::Write(it) | Subject::Link(it, ..) if *it == inode)
         };
         let delegated = attributes.links <= 1
-            && self.interests.opens(inode) == 1
+            && self.interests.opens(client, inode) == 1
             && self.may_grant(waiting, &Stale::Attributes(inode))
             && !self.pending.contains_key(&Stale::Delegation(inode))
             && !self.under_way().any(|running| concerns(&running.subject))

@@ -243,10 +243,16 @@ impl Interests {
         }
     }
 
-    /// How often a file is open, by all clients.
+    /// How often a file is open at a client.
     #[must_use]
-    pub fn opens(&self, inode: InodeId) -> u64 {
-        self.content.get(&inode).into_iter().flatten().map(|held| u64::from(held.opens)).sum()
+    pub fn opens(&self, client: ClientId, inode: InodeId) -> u64 {
+        self.content
+            .get(&inode)
+            .into_iter()
+            .flatten()
+            .filter(|held| held.client == client)
+            .map(|held| u64::from(held.opens))
+            .sum()
     }
 
     /// The client reads or writes: pages may be there from now on.

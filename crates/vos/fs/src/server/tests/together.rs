@@ -31,7 +31,7 @@ fn a_promised_handle_is_that_of_the_own_opening_of_that_file() {
 }
 
 #[test]
-fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated_beside_one() {
+fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated_beside_an_own() {
     for opener in 0..2 {
         let world = world();
         let mut both = [client(&world, 1), client(&world, 2)];
@@ -42,6 +42,6 @@ fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated
         assert!(second.try_recv().is_err(), "it waits for what is held back");
         world.answer_recalls();
         assert!(second.try_recv().is_ok());
-        assert_eq!(both[0].call(Operation::Delegate { inode, handle }), Err(libc::EAGAIN));
+        assert_eq!(both[0].call(Operation::Delegate { inode, handle }).is_ok(), opener == 1);
     }
 }
