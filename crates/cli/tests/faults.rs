@@ -110,6 +110,28 @@ fn a_home_that_has_a_programs_file_open_is_killed() {
 }
 
 #[test]
+fn a_node_is_killed_while_the_offset_of_an_output_file_is_lent() {
+    needs_containers!();
+    for node in ["n1", "n2"] {
+        let world = World::new();
+        let script = "{ dd if=/dev/zero bs=1k count=1M; echo $?; } >out";
+        let words = ["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", script];
+        let child =
+            world.dvs(&words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let out = world.work().join("out");
+        eventually("it writes", || out.metadata().is_ok_and(|it| it.len() > 300_000));
+        kill(daemon(&world, node));
+        let ran = wait(child);
+        if node == "n1" {
+            ran.complains(125, &["node n1", "ended unexpectedly"]);
+        } else {
+            assert!(std::fs::read(&out).unwrap().ends_with(b"\x00137\n"), "{ran:?}");
+        }
+        world.nothing_left();
+    }
+}
+
+#[test]
 fn another_node_is_killed() {
     needs_containers!();
     let world = World::new();

@@ -181,6 +181,10 @@ impl Exporter {
             }
             Class::File => {
                 let flags = flags.cast_unsigned();
+                // Unlike `/proc` this waits for an offset that is lent.
+                let position = tree_inode
+                    .and_then(|_| dvs_sys::pipe::seek(&fd, 0, libc::SEEK_CUR).ok())
+                    .unwrap_or(position);
                 Prepared::File {
                     fd,
                     flags,

@@ -45,8 +45,10 @@ impl Description {
     pub(super) fn take_back(&mut self, offset: u64, answer: Answer, effects: &mut Effects) {
         let loan = self.loan.take();
         // Without a loan the answer is dropped, and says so.
-        effects
-            .callbacks
-            .push(Box::new(move || drop(loan.map(|loan| loan.0.send((offset, answer))))));
+        effects.callbacks.push(Box::new(move || {
+            if let Some(Loan(worker)) = loan {
+                drop(worker.send((offset, answer)));
+            }
+        }));
     }
 }

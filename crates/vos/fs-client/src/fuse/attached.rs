@@ -329,7 +329,7 @@ impl Session {
         h: &Header,
         file: Arc<AttachedFile>,
         (offset, from_pages): (u64, bool),
-        data: &[u8],
+        (data, kill_privileges): (&[u8], bool),
     ) -> Served {
         let data = data.to_vec();
         let session = Arc::clone(self);
@@ -344,7 +344,7 @@ impl Session {
                 (true, false) => Position::At(file.description.attributes()?.size),
             };
             let result = session
-                .write_borrowed(&header, file, position, &data)
+                .write_borrowed(&header, file, position, (&data, kill_privileges))
                 .unwrap_or_else(|| file.write_at_home(position, &data));
             if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
                 session.client.note_stale(Stale::Attributes(inode));

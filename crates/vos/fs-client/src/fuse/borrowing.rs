@@ -32,7 +32,18 @@ const AHEAD: u32 = 256 << 10;
 /// With these each write must be done at home.
 const AT_HOME: u32 = (libc::O_APPEND | libc::O_SYNC | libc::O_DIRECT).cast_unsigned();
 
-/// Of one attached description. Its lock is never held while the server is waited for, which may wait for the home.
+/// Milliseconds after a loan in which a call may still come that has taken the offset during it.
+const OUTDATED_FOR: u64 = 1000;
+
+/// At home: an offset that is lent, or was, and is wrong therefore.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Lent {
+    handle: u64,
+    offset: u64,
+    until: u64,
+}
+
+/// Of one attached description.
 #[derive(Debug, Default)]
 pub(super) struct Borrowing {
     blocks: u32,
@@ -98,7 +109,12 @@ impl AttachedFile {
     /// The program does something else, or is done: the home has the offset, and its kernel knows the size.
     pub(super) fn end_borrowing(&self) {
         self.return_offset(None);
-        if std::mem::take(&mut self.borrowing.lock().unwrap().has_written) {
+        self.tell_size();
+    }
+
+    fn tell_size(&self) {
+        let mut state = self.borrowing.lock().unwrap();
+        if state.loan.is_none() && std::mem::take(&mut state.has_written) {
             self.description.learn_size();
         }
     }
@@ -138,6 +154,9 @@ impl Session {
         let end = move || {
             std::thread::sleep(time);
             lent.upgrade().inspect(|file| file.return_offset(Some(began)));
+            // Not between two loans, since it recalls what is held back.
+            std::thread::sleep(time);
+            lent.upgrade().inspect(|file| file.tell_size());
         };
         if self.waiters.run(end).is_err() {
             file.return_offset(None);
@@ -191,18 +210,14 @@ impl Session {
         h: &Header,
         file: &Arc<AttachedFile>,
         position: Position,
-        data: &[u8],
+        (data, kill_privileges): (&[u8], bool),
     ) -> Option<Result<u32, i32>> {
         let ((inode, handle, is_new), credentials) =
             (self.borrow(h, file, position)?, convert::credentials(h));
         let mut state = file.borrowing.lock().unwrap();
-        let (offset, loan) = (state.place(position)?, state.loan);
-        // Before the write, so that the loan can end however long that takes.
-        state.moved(position, data.len(), offset.saturating_add(data.len() as u64));
-        state.has_written = true;
-        drop(state);
-        // The home's writes before the loan have taken privileges away.
-        let (append, kill_privileges, data) = (false, false, data.to_vec().into());
+        // The loan does not end in the middle of a write, whose length is not known before.
+        let offset = state.place(position)?;
+        let (append, data) = (false, data.to_vec().into());
         let written = self.client.perform(
             credentials,
             Ask::Write { inode, handle, offset, append, kill_privileges, data },
@@ -211,16 +226,15 @@ impl Session {
             Outcome::Written { length, .. } => Ok(length),
             _ => Err(libc::EIO),
         });
+        let length = written.unwrap_or(0);
+        state.moved(position, length as usize, offset.saturating_add(length.into()));
+        state.has_written = true;
+        drop(state);
         if is_new {
             self.client.ask_to_gather(credentials, (inode, handle), offset);
         }
         // This kernel can have the file by its name, too, and the server recalls nothing from who writes.
         self.client.invalidators().iter().for_each(|kernel| kernel.content(inode));
-        let mut state = file.borrowing.lock().unwrap();
-        state.last = Some(Instant::now());
-        if state.loan == loan {
-            state.offset = offset.saturating_add(written.unwrap_or(0).into());
-        }
         Some(written)
     }
 
@@ -235,17 +249,21 @@ impl Session {
         // The offset of an attached description is not this kernel's.
         let is_own = |(_, flags): &(u64, u32)| flags & AT_HOME == 0 && !is_attached(handle);
         let (offset, flags) = seek.state().filter(is_own).ok_or(libc::ENXIO)?;
-        self.node(h.node, |node| node.lent = Some((handle, offset)))?;
-        let (client, credentials, inode) =
-            (Arc::clone(&self.client), convert::credentials(h), self.inode(h.node)?);
+        let lent = move |until| Some(Lent { handle, offset, until });
+        self.node(h.node, |node| node.lent = lent(u64::MAX))?;
+        let (session, header) = (Arc::clone(self), *h);
         self.later(device, h, libc::ENXIO, move || {
-            let offset = match (seek.lend)(offset) {
+            let (returned, client) = ((seek.lend)(offset), &session.client);
+            let outdated = lent(client.now() + OUTDATED_FOR).filter(|_| returned != Some(offset));
+            session.node(header.node, |node| node.lent = outdated)?;
+            let offset = match returned {
                 Some(offset) => offset,
-                // What the lost one has written is not to be overwritten.
-                None if flags.cast_signed() & libc::O_ACCMODE == libc::O_WRONLY => {
-                    offset.max(client.attributes(credentials, inode)?.0.size)
+                None if flags.cast_signed() & libc::O_ACCMODE == libc::O_RDONLY => offset,
+                // Nobody knows how far the lost one has written; at the end nothing is overwritten.
+                None => {
+                    let inode = session.inode(header.node)?;
+                    offset.max(client.attributes(convert::credentials(&header), inode)?.0.size)
                 }
-                None => offset,
             };
             let mut body = Body::new();
             body.u64(offset);
@@ -256,7 +274,12 @@ impl Session {
     /// `copy_file_range` takes an offset without its lock. If that may have been during a loan it is refused, after which
     /// programs read and write.
     pub(super) fn refuse_lent(&self, node: u64, place: (u64, u64)) -> Result<(), i32> {
-        if self.node(node, |node| node.lent == Some(place))? { Err(libc::EINVAL) } else { Ok(()) }
+        let is_it = |it: Lent| (it.handle, it.offset) == place && self.client.now() < it.until;
+        if self.node(node, |node| node.lent.is_some_and(is_it))? {
+            Err(libc::EINVAL)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -377,11 +377,18 @@ impl Session {
         }
         // Pages written back belong where they are, whatever file the kernel found to write them.
         let from_pages = write_flags & flag::WRITE_CACHE != 0;
+        let kill_privileges = write_flags & flag::WRITE_KILL_SUIDGID != 0;
         if let Some(file) = self.description_for(h, handle, from_pages) {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
             }
-            return self.write_attached(device, h, file, (offset, from_pages), data);
+            return self.write_attached(
+                device,
+                h,
+                file,
+                (offset, from_pages),
+                (data, kill_privileges),
+            );
         }
         let held = whole.filter(|_| data.len() >= MIN_HELD);
         let held = held.and_then(|whole| SharedBytes::of(whole, data));
@@ -404,7 +411,7 @@ impl Session {
             handle: used.handle,
             offset,
             append,
-            kill_privileges: write_flags & flag::WRITE_KILL_SUIDGID != 0,
+            kill_privileges,
             data: shared,
         };
         let write = || self.client.perform(convert::credentials(h), operation);

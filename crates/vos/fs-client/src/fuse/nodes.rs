@@ -3,6 +3,7 @@
 //! An id is never used for another object, so the generation that the kernel wants beside it is always 0.
 //! In a mount that outlives this process the id of an object is its number in the tree.
 
+use super::borrowing::Lent;
 use super::bypass::Paged;
 use super::lasting::NODE;
 use super::pieces::Pieces;
@@ -78,8 +79,8 @@ pub(super) struct Node {
     pub(super) tail: Tail,
     /// How it is written.
     pub(super) pieces: Pieces,
-    /// The open file whose offset was lent last, and where that was.
-    pub(super) lent: Option<(u64, u64)>,
+    /// The offset that was lent last.
+    pub(super) lent: Option<Lent>,
 }
 
 /// The table.
