@@ -606,6 +606,7 @@ fn run_with(name: &str, life: Life, faults: bool, prepare: impl Fn(&mut World)) 
     }
     println!("{counts:?}");
     assert!(counts.written_back > 20, "hardly anything was held back");
+    assert!(counts.asked_for > 0, "no old file was delegated");
     assert!(counts.cached_reads > 1000, "the clients did not cache");
     assert!(!faults || life == Life::Shared || counts.fenced > 0, "no client was ever fenced");
     counts

@@ -267,6 +267,9 @@ impl World {
         }
         let name = self.some_name();
         let parent = if self.leases { self.some_directory(at) } else { ROOT };
+        if self.clients[at].is_forgetting(parent) {
+            return;
+        }
         if self.leases && self.act_on_directories(at, parent, &name) {
             return;
         }
@@ -412,6 +415,14 @@ fn is_notice(operation: &Operation) -> bool {
 }
 
 impl Client {
+    /// No kernel works in a directory that it has forgotten: the message about that could end a lease that is granted later.
+    pub(super) fn is_forgetting(&self, directory: InodeId) -> bool {
+        self.asked.values().any(|asked| {
+            matches!(&asked.request.operation,
+                Operation::Forget { inodes } if inodes.iter().any(|it| it.0 == directory))
+        })
+    }
+
     pub(super) fn new(id: ClientId) -> Self {
         Client {
             id,

@@ -152,6 +152,9 @@ impl World {
                 let which = self.random.below(NEWEST.min(self.directories.len()) as u64) as usize;
                 let (_, parent, name) =
                     self.directories[self.directories.len() - 1 - which].clone();
+                if client.is_forgetting(parent) {
+                    return false;
+                }
                 self.ask(at, Operation::Lookup { parent, name: name.clone() });
                 let then = if self.random.percent(60) {
                     Operation::RemoveDirectory { parent, name }
