@@ -31,7 +31,9 @@ impl Attacher for AttachPort {
     }
 
     fn lend_offset(&self, file: &std::fs::File, lend: dvs_fs_client::Lend) {
-        self.0.lend_offset(file, lend);
+        if let Ok(number) = dvs_carry::inode_number(file) {
+            self.0.lend_offset(file, number, lend);
+        }
     }
 
     fn has_record_locks(&self, object: u64) -> bool {

@@ -121,7 +121,7 @@ pub(crate) fn examine(fd: &OwnedFd, path: &[u8]) -> Result<Examined, SysError> {
 ///
 /// # Errors
 /// When the kernel does not tell.
-pub fn inode_number(fd: &OwnedFd) -> Result<u64, SysError> {
+pub fn inode_number(fd: &impl AsRawFd) -> Result<u64, SysError> {
     let failed = |errno| SysError::new("fdinfo", errno);
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()))
         .map_err(|error| failed(error.raw_os_error().unwrap_or(libc::EIO)))?;

@@ -39,25 +39,17 @@ impl Lending {
 impl Seek {
     /// Offset and flags of the open file.
     pub(crate) fn state(&self) -> Option<(u64, u32)> {
-        dvs_sys::task::parse_fdinfo(information(self.descriptor)?.as_bytes())
+        // This asks no file system, and takes no lock.
+        let text = std::fs::read(format!("/proc/self/fdinfo/{}", self.descriptor)).ok()?;
+        dvs_sys::task::parse_fdinfo(&text)
     }
-}
-
-/// It asks no file system, and takes no lock.
-fn information(descriptor: i32) -> Option<String> {
-    std::fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}")).ok()
 }
 
 impl Client {
     /// Keeps everybody from the offset of a file that is open in this client's mount, while `lend` runs on another
-    /// thread. Where that cannot be, `lend` is dropped.
-    pub fn lend_offset(&self, file: &File, lend: Lend) {
+    /// thread. Where that cannot be, `lend` is dropped. `number`: of the file's inode.
+    pub fn lend_offset(&self, file: &File, number: u64, lend: Lend) {
         let descriptor = file.as_raw_fd();
-        let number = |line: &str| line.strip_prefix("ino:")?.trim().parse().ok();
-        let Some(number) = information(descriptor).and_then(|text| text.lines().find_map(number))
-        else {
-            return;
-        };
         // Behind the end of any file, so that no other file system moves the offset.
         let secret = 1 << 62 | rand::random::<u64>() >> 2;
         let mut loans = self.lending.0.lock().unwrap();

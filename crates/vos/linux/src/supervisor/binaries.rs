@@ -28,7 +28,7 @@ impl Personality {
                 .read(true)
                 .custom_flags(libc::O_PATH)
                 .open(format!("/proc/{process}/exe"));
-            binary.is_ok_and(|binary| dvs_carry::inode_number(&binary.into()) == Ok(file))
+            binary.is_ok_and(|binary| dvs_carry::inode_number(&binary) == Ok(file))
         })
     }
 }
