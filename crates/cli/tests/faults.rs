@@ -84,6 +84,21 @@ fn the_daemon_is_killed() {
 }
 
 #[test]
+fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_daemon() {
+    needs_containers!();
+    let world = World::new();
+    let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LONG]);
+    let daemon = daemon(&world, "n1");
+    let keeper = children(daemon, "dvs-keeper")[0];
+    process::kill(daemon, libc::SIGSTOP).unwrap();
+    kill(keeper);
+    kill(daemon);
+    assert_eq!(ended(child, output).code, 125);
+    world.run(&["--", "true"]).good();
+    world.nothing_left();
+}
+
+#[test]
 fn the_home_of_three_is_killed() {
     needs_containers!();
     let world = World::new();

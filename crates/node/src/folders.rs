@@ -208,10 +208,13 @@ impl Folders {
     /// Removes what crashed daemons, sessions and containers have left. Errors are logged only: the
     /// next command tries again.
     pub fn clean_stale(&self) {
-        clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)));
-        clean_below(&self.shims(), |_| true);
-        clean_below(&self.sessions(), |_| true);
-        clean_below(&self.state, |name| name.starts_with("dc-"));
+        let crashed = clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)))
+            | clean_below(&self.shims(), |_| true)
+            | clean_below(&self.sessions(), |_| true)
+            | clean_below(&self.state, |name| name.starts_with("dc-"));
+        if crashed {
+            dvs_container::cgroup::sweep();
+        }
     }
 }
 
@@ -479,19 +482,23 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.path()).take(MAX_NODES)
 }
 
-fn clean_below(folder: &Path, ours: impl Fn(&str) -> bool) {
-    let Ok(guard) = open_guard(folder) else { return };
+/// Whether there was something to remove.
+fn clean_below(folder: &Path, ours: impl Fn(&str) -> bool) -> bool {
+    let Ok(guard) = open_guard(folder) else { return false };
     // Somebody is making an entry right now: leave the cleaning to the next command.
     if !matches!(filelock::try_exclusive(&guard.0), Ok(true)) {
-        return;
+        return false;
     }
+    let mut found = false;
     for path in entries(folder) {
         let named = path.file_name().and_then(|name| name.to_str()).is_some_and(&ours);
         if named && matches!(take_lock(&path, LockKind::Exclusive), Ok(Some(_))) {
             log::info!("removing what a crash left: {}", path.display());
             remove_tree_logged(&path);
+            found = true;
         }
     }
+    found
 }
 
 fn open_lock(folder: &Path) -> io::Result<File> {

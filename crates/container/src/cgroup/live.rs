@@ -214,10 +214,13 @@ pub fn sweep() {
             let name = entry.file_name();
             let keeper = name.to_str().and_then(|name| name.rsplit_once('.')).map(|(_, pid)| pid);
             let gone = keeper.is_some_and(|pid| {
-                pid.parse::<u32>().is_ok() && !Path::new("/proc").join(pid).exists()
+                // One that is not reaped yet has no program either.
+                let program = std::fs::read_link(format!("/proc/{pid}/exe"));
+                pid.parse::<u32>().is_ok()
+                    && program.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             });
             if gone {
-                let _ = std::fs::remove_dir(entry.path());
+                let _ = remove(&[entry.path().display().to_string()]);
             }
         }
         let _ = std::fs::remove_dir(parent);
