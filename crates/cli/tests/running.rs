@@ -602,6 +602,21 @@ fn a_file_of_the_caller_is_handed_on_from_node_to_node() {
 }
 
 #[test]
+fn a_placed_program_finds_the_holes_of_the_callers_file() {
+    needs_containers!();
+    let world = World::new();
+    let mut input = tempfile::tempfile().unwrap();
+    input.write_all(b"hello").unwrap();
+    let script = "perl -e 'print sysseek(STDIN, 2, 3), sysseek(STDIN, 2, 4)'; true";
+    let mut command =
+        world.dvs(&["run", "--nodes=2", "--place=spread", "--stats", "sh", "-c", script]);
+    command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let ran = wait(command.spawn().unwrap());
+    assert!(ran.out == "25" && ran.err.contains("n2: 1 program"), "{ran:?}");
+    world.nothing_left();
+}
+
+#[test]
 fn sockets_of_the_caller_stay_outside_and_keep_nothing_at_home() {
     needs_containers!();
     let world = World::new();

@@ -103,6 +103,10 @@ impl RemoteDescription for Description {
         self.shared.truncate(size)
     }
 
+    fn seek(&self, offset: u64, whence: u32) -> Result<u64, i32> {
+        self.shared.seek(offset, whence)
+    }
+
     fn synchronize(&self, data_only: bool) -> Result<(), i32> {
         self.shared.sync(data_only)
     }

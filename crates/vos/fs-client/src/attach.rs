@@ -109,6 +109,15 @@ pub trait RemoteDescription: Send + Sync {
         Err(libc::EINVAL)
     }
 
+    /// Where `SEEK_DATA` or `SEEK_HOLE` leads, where it is outside the tree. The shared offset stays.
+    ///
+    /// # Errors
+    /// errno; `EINVAL` unless implemented.
+    fn seek(&self, offset: u64, whence: u32) -> Result<u64, i32> {
+        let _ = (offset, whence);
+        Err(libc::EINVAL)
+    }
+
     /// `fsync`.
     ///
     /// # Errors

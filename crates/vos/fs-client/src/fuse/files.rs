@@ -574,6 +574,10 @@ impl Session {
         whence: u32,
         body: &mut Body,
     ) -> Served {
+        if let (Err(_), Some(outside)) = (self.inode(h.node), self.attached.get(handle)) {
+            body.u64(outside.description.seek(offset, whence)?);
+            return Ok(Answer::Body);
+        }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, false)?;

@@ -26,19 +26,6 @@ impl Kernel {
         Kernel { session: Arc::downgrade(session), device }
     }
 
-    /// An object's attributes, or its pages, have changed elsewhere. Whether the kernel must be told.
-    fn must_tell(&self, id: u64, pages: bool) -> bool {
-        let Some(session) = self.session.upgrade() else { return false };
-        let now = session.client.now();
-        let shown = |node: &mut super::nodes::Node| {
-            if pages {
-                node.shown.tell(now);
-            }
-            pages || node.shown.change(now)
-        };
-        session.node(id, shown).unwrap_or(false)
-    }
-
     /// The ids under which the kernel may know an object.
     fn ids(&self, inode: InodeId) -> Vec<u64> {
         let session = self.session.upgrade();
@@ -53,10 +40,13 @@ impl Kernel {
     /// object's own id, which comes first: under the others the kernel keeps no attributes.)
     fn inode(&self, inode: InodeId, offset: i64) {
         let end = Instant::now() + INODE_WAIT;
+        let Some(session) = self.session.upgrade() else { return };
         for id in self.ids(inode) {
-            if !self.must_tell(id, offset >= 0) {
-                continue;
-            }
+            let now = session.client.now();
+            let telling = session.node(id, |node| {
+                if offset >= 0 { Some(node.shown.tell(now)) } else { node.shown.change(now) }
+            });
+            let Ok(Some(telling)) = telling else { continue };
             if id == ROOT_ID {
                 let _ = self.device.invalidate_inode(SECOND_ROOT_ID, offset, 0);
             }
@@ -69,6 +59,7 @@ impl Kernel {
             {
                 std::thread::sleep(INODE_PAUSE);
             }
+            let _ = session.node(id, |node| node.shown.heard(telling));
         }
     }
 }

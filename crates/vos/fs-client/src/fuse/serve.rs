@@ -202,11 +202,18 @@ impl Session {
         let is_awaited = || valid.is_zero() || self.writes.is_writing(id);
         let keeps = self.node(id, |node| {
             attr.size = node.tail.show(attributes.size, is_awaited);
-            node.shown.answer(attributes, now, !valid.is_zero() && attr.size == attributes.size)
+            let is_true = attr.size == attributes.size;
+            let lease = if is_true { valid.as_millis() as u64 } else { 0 };
+            let shown = Attributes { size: attr.size, ..*attributes };
+            let is_settled = self.alone || node.shown.is_settled(&shown, now, lease);
+            node.shown.answer(attributes, now, lease > 0 && is_settled)
         });
         // Now a recall is told to the kernel; one that came before this was not.
-        let keeps = keeps == Ok(true) && !self.client.attributes_changed(mark, attributes.inode);
-        (if keeps { valid } else { Duration::ZERO }, attr)
+        if self.client.attributes_changed(mark, attributes.inode) {
+            let _ = self.node(id, |node| node.shown.lose_lease());
+            return (Duration::ZERO, attr);
+        }
+        (if keeps == Ok(true) { valid } else { Duration::ZERO }, attr)
     }
 
     /// As [`Session::attr_shown`], for answers to changes, as CREATE and SETATTR. The kernel takes these without a
@@ -422,7 +429,8 @@ impl Session {
                 self.allocate(h, handle, (offset, length), mode)
             }
             Operation::Seek { handle, offset, whence } => {
-                match self.client.lending.take(self.inode(h.node)?.number, offset) {
+                let inode = self.inode(h.node).ok();
+                match inode.and_then(|inode| self.client.lending.take(inode.number, offset)) {
                     Some(seek) => self.lend(device, h, handle, seek),
                     None => self.seek(h, handle, offset, whence, body),
                 }

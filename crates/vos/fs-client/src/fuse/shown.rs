@@ -8,8 +8,11 @@
 //!
 //! An access control list is kept until the kernel asks for attributes again, or is told. So one that has changed
 //! counts as another mode: else an answer to a lookup could renew the attributes beside the old list.
+//!
+//! Linux also marks attributes valid before it stores them, and `stat` takes no lock: a second thread can get the old
+//! size, time or links in between. So what another node has changed of these is kept only once it is taken, too.
 
-use dvs_fs::messages::Attributes;
+use dvs_fs::messages::{Attributes, Time};
 
 /// In this time the kernel has taken an answer.
 const TAKEN_WITHIN: u64 = 10;
@@ -32,6 +35,13 @@ impl From<&Attributes> for Rights {
     }
 }
 
+/// What tells one state of an object from the next: size, links, times of modification and change.
+type State = (u64, u32, Time, Time);
+
+fn state(attributes: &Attributes) -> State {
+    (attributes.size, attributes.links, attributes.modified, attributes.changed)
+}
+
 /// Of one node of the kernel's.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Shown {
@@ -45,6 +55,14 @@ pub(super) struct Shown {
     told: Option<u64>,
     /// It was answered an access control list at some time.
     had_acl: bool,
+    /// What it was answered last.
+    state: Option<State>,
+    /// Until then nobody else changes the object without a recall.
+    leased_until: u64,
+    /// Before then it may have a state that another node has ended.
+    settled_at: u64,
+    /// How often it was to be told, and the last of these that it has heard.
+    tellings: (u64, u64),
 }
 
 impl Shown {
@@ -77,9 +95,27 @@ impl Shown {
         wanted
     }
 
+    /// The kernel is about to be answered these attributes, under a lease of so many milliseconds. Whether it has
+    /// taken what other nodes have changed of them.
+    pub(super) fn is_settled(&mut self, attributes: &Attributes, now: u64, lease: u64) -> bool {
+        let new = state(attributes);
+        if self.state.replace(new).is_some_and(|old| old != new) && now >= self.leased_until {
+            // The first answers can be dropped, as those with another mode.
+            self.settled_at = now + 2 * TAKEN_WITHIN;
+        }
+        self.leased_until = now + lease;
+        now >= self.settled_at
+    }
+
+    /// The last answer's lease has been recalled.
+    pub(super) fn lose_lease(&mut self) {
+        self.leased_until = 0;
+    }
+
     /// As [`Shown::answer`], for the answer to a change by this kernel, which it surely takes.
     pub(super) fn answer_change(&mut self, attributes: &Attributes, keeps: bool) {
         self.take(attributes.into());
+        self.state = Some(state(attributes));
         self.keeps |= keeps;
     }
 
@@ -97,26 +133,37 @@ impl Shown {
         self.answered = None;
     }
 
-    /// Attributes have changed elsewhere. Whether the kernel must be told.
-    pub(super) fn change(&mut self, now: u64) -> bool {
-        let keeps = std::mem::take(&mut self.keeps);
-        if keeps {
-            self.told = Some(now);
-        }
-        keeps
+    /// Attributes have changed elsewhere. If the kernel must be told: the number for [`Shown::heard`].
+    pub(super) fn change(&mut self, now: u64) -> Option<u64> {
+        self.lose_lease();
+        // Another thread, which is about to tell it, may do so after this recall is confirmed.
+        (self.keeps || self.tellings.0 != self.tellings.1).then(|| self.tell(now))
     }
 
-    /// The kernel is told for another reason, such as pages.
-    pub(super) fn tell(&mut self, now: u64) {
-        self.keeps = false;
-        self.told = Some(now);
+    /// The kernel is told in any case, as of pages.
+    pub(super) fn tell(&mut self, now: u64) -> u64 {
+        // What it did not keep it need not have heard of.
+        self.tellings.0 += u64::from(std::mem::take(&mut self.keeps));
+        (self.told, self.leased_until) = (Some(now), 0);
+        self.tellings.0
+    }
+
+    /// The kernel has been told.
+    pub(super) fn heard(&mut self, telling: u64) {
+        self.tellings.1 = telling.clamp(self.tellings.1, self.tellings.0);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dvs_fs::messages::{InodeId, Time};
+    use dvs_fs::messages::InodeId;
+
+    impl Shown {
+        fn is_told(&mut self, now: u64) -> bool {
+            self.change(now).map(|telling| self.heard(telling)).is_some()
+        }
+    }
 
     fn with(mode: u32) -> Attributes {
         let time = Time::default();
@@ -142,29 +189,53 @@ mod tests {
     #[test]
     fn the_kernel_is_told_only_of_what_it_keeps() {
         let mut shown = Shown::default();
-        assert!(!shown.change(0), "it has nothing");
+        assert!(!shown.is_told(0), "it has nothing");
         assert!(!shown.answer(&with(0o644), 1, false));
-        assert!(!shown.change(2), "it keeps nothing");
+        assert!(!shown.is_told(2), "it keeps nothing");
         assert!(shown.answer(&with(0o644), 3, true));
-        assert!(shown.change(4));
-        assert!(!shown.change(5), "once is enough");
-        assert!(Shown::unknown().change(0));
+        assert!(shown.is_told(4));
+        assert!(!shown.is_told(5), "once is enough");
+        assert!(Shown::unknown().is_told(0));
     }
 
     #[test]
     fn another_mode_is_kept_only_once_it_is_taken() {
         let mut shown = Shown::default();
         assert!(shown.answer(&with(0o644), 0, true));
-        assert!(shown.change(100));
+        assert!(shown.is_told(100));
         assert!(!shown.answer(&with(0o755), 101, true));
-        assert!(!shown.change(102), "an answer on its way is not disturbed");
+        assert!(!shown.is_told(102), "an answer on its way is not disturbed");
         assert!(
             !shown.answer(&with(0o755), 110 + TAKEN_WITHIN, true),
             "the first may have been dropped"
         );
         assert!(shown.answer(&with(0o755), 111 + TAKEN_WITHIN, true));
-        assert!(shown.change(200));
+        assert!(shown.is_told(200));
         assert!(shown.answer(&with(0o755), 200, true), "dropping it would do no harm");
+    }
+
+    #[test]
+    fn a_recall_does_not_rely_on_a_telling_that_is_under_way() {
+        let mut shown = Shown::unknown();
+        let slow = shown.tell(0);
+        assert!(shown.is_told(1) && !shown.is_told(2));
+        assert!(shown.answer(&with(0o644), 50, true));
+        shown.tell(51);
+        shown.heard(slow);
+        assert!(shown.is_told(52), "an earlier one does not count");
+    }
+
+    #[test]
+    fn a_size_must_settle_if_another_node_may_have_changed_it() {
+        let (mut shown, of) = (Shown::default(), |size| Attributes { size, ..with(0o644) });
+        assert!(shown.is_settled(&of(1), 0, 1000));
+        assert!(shown.is_settled(&of(2), 1, 1000), "without a recall it is this node's change");
+        shown.change(2);
+        assert!(shown.is_settled(&of(2), 3, 1000), "nothing has changed");
+        shown.change(4);
+        assert!(!shown.is_settled(&of(3), 5, 1000) && !shown.is_settled(&of(3), 6, 1000));
+        assert!(shown.is_settled(&of(3), 100, 1000));
+        assert!(!shown.is_settled(&of(4), 1100, 1000), "the lease has run out");
     }
 
     #[test]
@@ -179,12 +250,12 @@ mod tests {
         let mut shown = Shown::default();
         assert!(!shown.answer(&with(0o644), 0, false));
         shown.answer_acl(&with(0o644));
-        assert!(shown.change(1));
+        assert!(shown.is_told(1));
         shown.answer_acl(&with(0o755));
-        assert!(!shown.change(2), "it could miss the new mode");
+        assert!(!shown.is_told(2), "it could miss the new mode");
         for acls in [7, 0] {
             shown.answer_acl(&Attributes { acls, ..with(0o755) });
-            assert!(shown.change(3));
+            assert!(shown.is_told(3));
         }
     }
 
