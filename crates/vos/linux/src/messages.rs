@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 12;
+pub const VERSION: u16 = 13;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -294,6 +294,8 @@ pub enum Note {
         sender: SignalSender,
         /// The number of the order that a stop is.
         order: u32,
+        /// False in an orphaned group: there the signal does nothing by default.
+        stops: bool,
     },
     /// A signal goes to the ghost's process group at home: for the program's children that are in the
     /// group.

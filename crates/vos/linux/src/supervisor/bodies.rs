@@ -450,12 +450,17 @@ impl Personality {
         signal: i32,
         sender: SignalSender,
         order: u32,
+        stops: bool,
     ) -> bool {
         let Some(body) = self.bodies.lock().unwrap().by_key.get(&key).cloned() else {
             return false;
         };
         let Ok(status) = TaskStatus::read(body.process) else { return false };
-        let signal = stopping(&status, signal);
+        let signal = match stopping(&status, signal) {
+            // The order counts nevertheless.
+            libc::SIGSTOP if !stops => 0,
+            signal => signal,
+        };
         self.launcher.order(body.id, order, signal, sender);
         signal == libc::SIGSTOP
     }

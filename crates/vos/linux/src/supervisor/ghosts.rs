@@ -376,9 +376,12 @@ impl Personality {
         };
         let sender = SignalSender { pid: 0, uid: 0, code: 0, value: 0 };
         let unexpected = |ghost: &mut Ghost| !std::mem::take(&mut ghost.expects_stop);
+        let stops = self.can_be_suspended(call.pid);
+        // One that no program has sent is its terminal's, and for its whole group.
         if signal == libc::SIGTSTP
             && self.ghosts.lock().unwrap().by_pid.get_mut(&pid).is_some_and(unexpected)
-            && self.is_suspended_by_key(call.pid)
+            && stops
+            && TaskStat::read(call.pid).is_ok_and(|stat| stat.terminal != 0)
         {
             self.post(node, &Note::GroupSignal { placement, signal, sender, whole: false });
         }
@@ -388,7 +391,7 @@ impl Personality {
         {
             ghost.waiting = Some(call.id);
             let order = ghost.next_order();
-            self.post(node, &Note::StopAsked { placement, signal, sender, order });
+            self.post(node, &Note::StopAsked { placement, signal, sender, order, stops });
         } else {
             drop(ghosts);
             self.answer_ghost(call.id, pid);

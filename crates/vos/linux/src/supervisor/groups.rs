@@ -48,6 +48,11 @@ impl Branches {
         self.elsewhere.is_empty() && self.left.is_empty()
     }
 
+    /// Whether a branch here has outlived its program.
+    pub(crate) fn has_left(&self) -> bool {
+        !self.left.is_empty()
+    }
+
     /// A program runs on another node from now on.
     pub(crate) fn begins(&mut self, placement: Placement, node: u16, group: Group) {
         self.elsewhere.insert(placement, (node, group));
@@ -210,7 +215,8 @@ impl Personality {
 
     /// Sends a signal to a group's members on this node, as far as the sender may; errno.
     pub(super) fn signal_members(&self, group: u32, signal: i32, sender: SignalSender) -> i32 {
-        let send = |target| self.launcher.signal(target, signal, None).err().unwrap_or(0);
+        let shown = (!matches!(signal, 0 | libc::SIGKILL | libc::SIGSTOP)).then_some(sender);
+        let send = |target| self.launcher.signal(target, signal, shown).err().unwrap_or(0);
         if sender.uid == 0 {
             return send(-group.cast_signed());
         }
@@ -255,10 +261,9 @@ impl Personality {
         }
     }
 
-    /// Whether a `SIGTSTP` that no program has sent to a ghost is its terminal's, and stops its group.
-    pub(crate) fn is_suspended_by_key(&self, ghost: u32) -> bool {
-        TaskStat::read(ghost).is_ok_and(|stat| stat.terminal != 0)
-            && TaskStatus::read(ghost).is_ok_and(|status| !self.is_orphaned(Group::of(&status).1))
+    /// Whether the stop signals of terminals stop a process, given by its pid outside.
+    pub(crate) fn can_be_suspended(&self, process: u32) -> bool {
+        TaskStatus::read(process).is_ok_and(|status| !self.is_orphaned(Group::of(&status).1))
     }
 
     /// Whether all that is left of a group is in branches whose programs have ended. Asks their nodes.

@@ -25,14 +25,14 @@ impl Personality {
             libc::SYS_setpgid
                 if ![0, call.arguments[0] as u32].contains(&(call.arguments[1] as u32)) =>
             {
-                self.bodies.lock().unwrap().is_empty()
+                !self.has_branch_here()
             }
             libc::SYS_getppid | libc::SYS_setsid | libc::SYS_setpgid => {
                 self.body_of_thread(call.pid).is_none()
             }
             number => {
                 let target = if number == libc::SYS_getpgrp { 0 } else { call.arguments[0] as u32 };
-                self.bodies.lock().unwrap().is_empty() && (target == 0 || !self.is_foreign(target))
+                !self.has_branch_here() && (target == 0 || !self.is_foreign(target))
             }
         };
         if native {
@@ -177,11 +177,12 @@ impl Personality {
     pub(crate) fn standing_of(&self, status: &TaskStatus) -> (u32, u32) {
         let at = |list: &[u32]| list.get(1).copied().unwrap_or(0);
         let (mut group, mut session) = (at(&status.ns_group), at(&status.ns_session));
-        if let Some((at_home, _)) = self.standing(group) {
+        let branch = self.standing(group);
+        if let Some((at_home, _)) = branch {
             group = at_home;
         }
         if (session == 0 || self.standing(session).is_some())
-            && let Some((_, at_home)) = self.body_above(status).and_then(|body| self.standing(body))
+            && let Some((_, at_home)) = branch.or_else(|| self.standing(self.body_above(status)?))
         {
             session = at_home;
         }
@@ -192,6 +193,12 @@ impl Personality {
     pub(crate) fn standing(&self, pid: u32) -> Option<(u32, u32)> {
         let (bodies, branches) = (self.bodies.lock().unwrap(), self.branches.lock().unwrap());
         bodies.by_pid(pid).or_else(|| branches.left_by(pid)).map(|body| (body.group, body.session))
+    }
+
+    /// Whether any group of this node stands for one of another.
+    fn has_branch_here(&self) -> bool {
+        let (bodies, branches) = (self.bodies.lock().unwrap(), self.branches.lock().unwrap());
+        !bodies.is_empty() || branches.has_left()
     }
 
     /// The placed program that a process descends from.

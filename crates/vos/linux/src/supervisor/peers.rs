@@ -160,9 +160,9 @@ impl Personality {
                     self.deliver(key(placement), taken);
                 }
             }
-            Note::StopAsked { placement, signal, sender, order } => {
+            Note::StopAsked { placement, signal, sender, order, stops } => {
                 let stop = (1..=64).contains(&signal)
-                    && self.stop_asked(key(placement), signal, sender, order);
+                    && self.stop_asked(key(placement), signal, sender, order, stops);
                 self.post(from, &Note::StopAnswer { placement, stop });
             }
             Note::GroupSignal { placement, signal, sender, whole } => {
