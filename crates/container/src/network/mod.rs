@@ -384,6 +384,8 @@ fn settings() -> Vec<(String, String)> {
         (device("route_localnet"), "1".into()),
         text("ipv4/tcp_fwmark_accept", "1"),
         text("ipv4/fwmark_reflect", "1"),
+        // As on the loopback device, every datagram that nobody takes is refused.
+        text("ipv4/icmp_ratemask", "0"),
         text("ipv4/ip_local_port_range", &format!("{first} {last}")),
         // The ports are the container's own: any user in it may have any of them.
         text("ipv4/ip_unprivileged_port_start", "0"),
