@@ -226,6 +226,13 @@ pub fn is_hung_up(socket: impl AsFd) -> bool {
     poll(&mut entry, Some(0)).is_ok() && entry[0].ready & libc::POLLHUP != 0
 }
 
+/// Whether no byte is left to be read, and none can come. An empty record is read like that end, too.
+pub fn is_at_end(socket: impl AsFd) -> bool {
+    let mut entry = [Poll { fd: socket.as_fd(), wanted: libc::POLLRDHUP, ready: 0 }];
+    let is_open = poll(&mut entry, Some(0)).is_ok() && entry[0].ready == 0;
+    !is_open && !crate::pipe::available(&socket).is_ok_and(|bytes| bytes > 0)
+}
+
 /// Closing the socket will reset its TCP connection (`SO_LINGER` with no time); others are not changed.
 pub fn reset_at_close(socket: impl AsFd) {
     set_reset(socket, true);

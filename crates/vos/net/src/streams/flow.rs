@@ -32,6 +32,11 @@ struct Piece {
     descriptors: usize,
 }
 
+/// Room that a piece takes. An empty record takes some, or any number of them could wait.
+fn room_of(bytes: usize, descriptors: usize) -> usize {
+    (bytes + descriptors * DESCRIPTOR).max(1)
+}
+
 /// One end.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Flow {
@@ -62,7 +67,7 @@ impl Flow {
 
     /// So many were read and sent; a record may be longer than the room.
     pub fn sent(&mut self, bytes: usize, descriptors: usize) {
-        self.room = self.room.saturating_sub_unsigned(bytes + descriptors * DESCRIPTOR);
+        self.room = self.room.saturating_sub_unsigned(room_of(bytes, descriptors));
     }
 
     /// The socket has no more, and the other end has been told.
@@ -107,7 +112,7 @@ impl Flow {
 
     fn enter(&mut self, piece: Piece) -> Result<(), Overrun> {
         self.waiting_bytes +=
-            piece.bytes.len().saturating_sub(piece.from) + piece.descriptors * DESCRIPTOR;
+            room_of(piece.bytes.len().saturating_sub(piece.from), piece.descriptors);
         let most = WINDOW + MAX_RECORD + MAX_DESCRIPTORS * DESCRIPTOR;
         if self.heard_end || self.waiting_bytes > most {
             return Err(Overrun);
@@ -140,7 +145,7 @@ impl Flow {
         let mut room = bytes;
         if let Some(piece) = self.waiting.front_mut() {
             piece.from += bytes;
-            room += std::mem::take(&mut piece.descriptors) * DESCRIPTOR;
+            room = room_of(bytes, std::mem::take(&mut piece.descriptors));
             if piece.from >= piece.bytes.len() {
                 self.waiting.pop_front();
             }
@@ -151,7 +156,7 @@ impl Flow {
 
     /// The same for bytes that never waited.
     pub fn took_at_once(&mut self, bytes: usize) -> Option<usize> {
-        self.taken += bytes;
+        self.taken += room_of(bytes, 0);
         (self.taken >= WINDOW / 4).then(|| std::mem::take(&mut self.taken))
     }
 
@@ -282,6 +287,18 @@ mod tests {
         let mut over = Flow::default();
         over.heard_end();
         assert_eq!(over.heard(vec![0], 0), Err(Overrun), "after the end");
+    }
+
+    #[test]
+    fn empty_records_take_room_and_give_it_back() {
+        let (mut from, mut to) = (Flow::default(), Flow::default());
+        from.granted(WINDOW / 4).unwrap();
+        for _ in 0..WINDOW / 4 {
+            from.sent(0, 0);
+            to.heard(Vec::new(), 0).unwrap();
+        }
+        assert_eq!((from.room(), to.waiting_bytes), (0, WINDOW / 4));
+        assert_eq!((0..WINDOW / 4).find_map(|_| to.took(0)), Some(WINDOW / 4));
     }
 
     #[test]

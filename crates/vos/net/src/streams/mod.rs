@@ -479,13 +479,14 @@ impl Streams {
         }
         if state.flow.pass_end() {
             socket::finish_at_close(&end.socket);
-            if state.closing {
-                state.over = true;
-                drop(state);
-                self.remove(end);
-                return;
+            if !state.closing {
+                socket::end_writing(&end.socket);
             }
-            socket::end_writing(&end.socket);
+        }
+        if state.closing && !state.flow.has_rest() {
+            state.over = true;
+            drop(state);
+            return self.remove(end);
         }
         while state.readable && state.passing.may_read() && state.flow.room() > 0 {
             match self.read(end, &mut state) {
@@ -494,7 +495,12 @@ impl Streams {
                 Err(errno) => return self.fail(end, state, errno),
             }
         }
-        if state.flow.is_over() {
+        // It had ended its direction, so that reading does not tell of the closing.
+        let has_closed = end.passes && state.hung && state.flow.has_ended() && !state.closing;
+        if has_closed && !state.flow.is_over() {
+            self.post(end.peer, encode(end.id, Note::Over(false)));
+        }
+        if has_closed || state.flow.is_over() {
             state.over = true;
             drop(state);
             self.remove(end);
@@ -538,7 +544,7 @@ impl Streams {
         if read.cut {
             return Err(libc::EMSGSIZE);
         }
-        if read.length == 0 {
+        if read.length == 0 && (!end.records || socket::is_at_end(&end.socket)) {
             state.flow.end();
             // With its end closed the program hears nothing any more either.
             let closed = state.hung || socket::is_hung_up(&end.socket);

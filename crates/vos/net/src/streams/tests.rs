@@ -243,6 +243,31 @@ fn connected_by_records(nodes: &Nodes, pairs: &Pairs) -> (OwnedFd, OwnedFd) {
 }
 
 #[test]
+fn an_empty_record_is_not_the_end() {
+    let (nodes, pairs) = two_nodes();
+    let (client, server) = connected_by_records(&nodes, &pairs);
+    let send = |bytes: &[u8]| socket::send_now(&client, &[IoSlice::new(bytes)]).unwrap();
+    send(b"");
+    assert_eq!(receive(&server, 100).0, b"");
+    send(b"");
+    send(b"more");
+    drop(client);
+    assert_eq!([(); 3].map(|()| receive(&server, 100).0), [&b""[..], b"more", b""]);
+    nothing_is_left(&nodes);
+}
+
+#[test]
+fn a_closing_after_a_shutdown_is_carried() {
+    let (nodes, pairs) = two_nodes();
+    let (client, mut server) = connected(&nodes, &pairs);
+    client.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(server.read(&mut [0]).unwrap(), 0);
+    assert!(!socket::is_hung_up(&server));
+    drop(client);
+    nothing_is_left(&nodes);
+}
+
+#[test]
 fn records_keep_their_bounds_and_their_descriptors() {
     let (nodes, pairs) = two_nodes();
     let (client, server) = connected_by_records(&nodes, &pairs);
