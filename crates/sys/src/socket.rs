@@ -5,6 +5,7 @@ use crate::error::{Result, SysError, check};
 use crate::inet::{get, set};
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
 
 /// Most pieces that one call may write (`IOV_MAX`).
 pub const MAX_PIECES: usize = 1024;
@@ -228,8 +229,7 @@ pub fn is_hung_up(socket: impl AsFd) -> bool {
 
 /// Whether no byte is left to be read, and none can come. An empty record is read like that end, too.
 pub fn is_at_end(socket: impl AsFd) -> bool {
-    let mut entry = [Poll { fd: socket.as_fd(), wanted: libc::POLLRDHUP, ready: 0 }];
-    let is_open = poll(&mut entry, Some(0)).is_ok() && entry[0].ready == 0;
+    let is_open = crate::poll::one(&socket, libc::POLLRDHUP, Some(Duration::ZERO)) == Ok(0);
     !is_open && !crate::pipe::available(&socket).is_ok_and(|bytes| bytes > 0)
 }
 

@@ -205,7 +205,7 @@ impl Session {
             let is_true = attr.size == attributes.size;
             let lease = if is_true { valid.as_millis() as u64 } else { 0 };
             let shown = Attributes { size: attr.size, ..*attributes };
-            let is_settled = self.alone || node.shown.is_settled(&shown, now, lease);
+            let is_settled = self.alone || node.shown.answer_state(&shown, now, lease);
             node.shown.answer(attributes, now, lease > 0 && is_settled)
         });
         // Now a recall is told to the kernel; one that came before this was not.

@@ -62,7 +62,8 @@ pub(super) struct Shown {
     /// Before then it may have a state that another node has ended.
     settled_at: u64,
     /// How often it was to be told, and the last of these that it has heard.
-    tellings: (u64, u64),
+    tellings: u64,
+    heard: u64,
 }
 
 impl Shown {
@@ -97,7 +98,7 @@ impl Shown {
 
     /// The kernel is about to be answered these attributes, under a lease of so many milliseconds. Whether it has
     /// taken what other nodes have changed of them.
-    pub(super) fn is_settled(&mut self, attributes: &Attributes, now: u64, lease: u64) -> bool {
+    pub(super) fn answer_state(&mut self, attributes: &Attributes, now: u64, lease: u64) -> bool {
         let new = state(attributes);
         if self.state.replace(new).is_some_and(|old| old != new) && now >= self.leased_until {
             // The first answers can be dropped, as those with another mode.
@@ -137,20 +138,20 @@ impl Shown {
     pub(super) fn change(&mut self, now: u64) -> Option<u64> {
         self.lose_lease();
         // Another thread, which is about to tell it, may do so after this recall is confirmed.
-        (self.keeps || self.tellings.0 != self.tellings.1).then(|| self.tell(now))
+        (self.keeps || self.tellings != self.heard).then(|| self.tell(now))
     }
 
     /// The kernel is told in any case, as of pages.
     pub(super) fn tell(&mut self, now: u64) -> u64 {
         // What it did not keep it need not have heard of.
-        self.tellings.0 += u64::from(std::mem::take(&mut self.keeps));
+        self.tellings += u64::from(std::mem::take(&mut self.keeps));
         (self.told, self.leased_until) = (Some(now), 0);
-        self.tellings.0
+        self.tellings
     }
 
     /// The kernel has been told.
     pub(super) fn heard(&mut self, telling: u64) {
-        self.tellings.1 = telling.clamp(self.tellings.1, self.tellings.0);
+        self.heard = telling.clamp(self.heard, self.tellings);
     }
 }
 
@@ -228,14 +229,14 @@ mod tests {
     #[test]
     fn a_size_must_settle_if_another_node_may_have_changed_it() {
         let (mut shown, of) = (Shown::default(), |size| Attributes { size, ..with(0o644) });
-        assert!(shown.is_settled(&of(1), 0, 1000));
-        assert!(shown.is_settled(&of(2), 1, 1000), "without a recall it is this node's change");
+        assert!(shown.answer_state(&of(1), 0, 1000));
+        assert!(shown.answer_state(&of(2), 1, 1000), "without a recall it is this node's change");
         shown.change(2);
-        assert!(shown.is_settled(&of(2), 3, 1000), "nothing has changed");
+        assert!(shown.answer_state(&of(2), 3, 1000), "nothing has changed");
         shown.change(4);
-        assert!(!shown.is_settled(&of(3), 5, 1000) && !shown.is_settled(&of(3), 6, 1000));
-        assert!(shown.is_settled(&of(3), 100, 1000));
-        assert!(!shown.is_settled(&of(4), 1100, 1000), "the lease has run out");
+        assert!(!shown.answer_state(&of(3), 5, 1000) && !shown.answer_state(&of(3), 6, 1000));
+        assert!(shown.answer_state(&of(3), 100, 1000));
+        assert!(!shown.answer_state(&of(4), 1100, 1000), "the lease has run out");
     }
 
     #[test]

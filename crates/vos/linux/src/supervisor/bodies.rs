@@ -443,7 +443,7 @@ impl Personality {
     }
 
     /// A stop signal of terminals is pending at the ghost: stops the program if it does not catch,
-    /// ignore or block it, else gives it the signal. True if it stops.
+    /// ignore or block it, else gives it the signal. True if it stops. `stops`: see [`Note::StopAsked`].
     pub(crate) fn stop_asked(
         &self,
         key: Key,
