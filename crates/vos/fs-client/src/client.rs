@@ -646,7 +646,13 @@ impl Client {
         if let Some(kept) = self.kept_attributes(inode) {
             return Ok(kept);
         }
-        let answer = self.perform(credentials, Operation::GetAttributes { inode })?;
+        let question = Operation::GetAttributes { inode };
+        // What is held back has to go first, and the answer to that has them.
+        self.gathered(&question)?;
+        if let Some(kept) = self.kept_attributes(inode) {
+            return Ok(kept);
+        }
+        let answer = self.perform(credentials, question)?;
         let Outcome::Attributes(attributes, _) = answer.outcome else { return Err(libc::EIO) };
         Ok((attributes, answer.attributes))
     }

@@ -6,7 +6,7 @@
 //!
 //! - when a descriptor of the file is closed, whose `close` then tells of errors, as `fsync` does;
 //! - before anything else is asked about the file, here or (by a recall) anywhere;
-//! - when there is as much as [`MAX_GATHERED`], or after [`LONGEST`].
+//! - when there is as much as [`MAX_GATHERED`], or after [`LONGEST`]; in the latter case the program writes on meanwhile.
 //!
 //! A compiler's driver makes an empty file and closes it, for the next pass to open and fill. So the server's
 //! open file of one that is closed while it is new and empty is kept for a moment, and whoever opens it for
@@ -85,6 +85,8 @@ struct File {
     /// The directory and name under which it was made; of one that was asked for they are not known.
     place: Option<(InodeId, Vec<u8>)>,
     state: Mutex<State>,
+    /// Locked, after `state`, while a write-back is under way that nobody waits for; then its result, until it is taken.
+    behind: Mutex<Option<Result<Answer, i32>>>,
 }
 
 #[derive(Debug, Default)]
@@ -192,7 +194,7 @@ impl Client {
             over: false,
         });
         let (inode, access) = (attributes.inode, flags & libc::O_ACCMODE.cast_unsigned());
-        let file = Arc::new(File { inode, handle, access, place, state });
+        let file = Arc::new(File { inode, handle, access, place, state, behind: Mutex::default() });
         let mut files = self.gathering.all();
         // A recall that comes after this look finds it.
         let cache = self.cache();
@@ -426,8 +428,8 @@ impl Client {
     pub fn close_gathered(&self, inode: InodeId) -> Result<(), i32> {
         let Some(file) = self.gathering.get(inode) else { return Ok(()) };
         let mut state = file.state.lock().unwrap();
-        self.write_back(&file, &mut state)?;
-        state.error.take().or_else(|| self.leasing.failure(inode)).map_or(Ok(()), Err)
+        let failed = self.write_back(&file, &mut state).err();
+        state.error.take().or(failed).or_else(|| self.leasing.failure(inode)).map_or(Ok(()), Err)
     }
 
     /// From now on every write to a file goes to the server at once.
@@ -492,24 +494,30 @@ impl Client {
         self.commit();
     }
 
+    /// Returns when the server has all that was answered here.
     fn write_back(&self, file: &File, state: &mut State) -> Result<(), i32> {
-        if state.since.take().is_none() {
-            return Ok(());
-        }
-        let age = state.wrote.take().map_or(Duration::ZERO, |wrote| wrote.elapsed());
-        let operation = Operation::WriteBack {
-            inode: file.inode,
-            handle: file.handle,
-            ranges: std::mem::take(&mut state.ranges),
-            data: Arc::new(std::mem::take(&mut state.data)),
-            age: u32::try_from(age.as_micros()).unwrap_or(u32::MAX),
-            changes: std::mem::take(&mut state.changes),
-        };
+        let earlier = file.behind.lock().unwrap().take().map_or(Ok(()), |it| state.written(it));
+        let Some(operation) = state.take_held(file) else { return earlier };
         let answer = self.perform(state.credentials, operation);
         self.drop_held(file.inode, &mut state.kept);
-        let Outcome::Attributes(attributes, _) = answer?.outcome else { return Err(libc::EIO) };
-        state.attributes = attributes;
-        Ok(())
+        earlier.and(state.written(answer))
+    }
+
+    /// Writes back without holding up the next writes, which a busy or distant server would do for a round trip.
+    fn write_behind(&self, file: &File, mut state: MutexGuard<'_, State>) {
+        // A journal drops all that it has of a file at once.
+        if self.journal.get().is_some() {
+            state.error = self.write_back(file, &mut state).err().or(state.error);
+            return;
+        }
+        let Some(operation) = state.take_held(file) else { return };
+        let (credentials, mut behind) = (state.credentials, file.behind.lock().unwrap());
+        *behind = Some(self.perform_unlocking(state, self.open_number(), credentials, operation));
+        drop(behind);
+        let mut state = file.state.lock().unwrap();
+        if let Some(answer) = file.behind.lock().unwrap().take() {
+            state.error = state.written(answer).err().or(state.error);
+        }
     }
 
     /// Takes the recall of delegations. False: nothing was ever held back here, so nothing is to be done.
@@ -546,6 +554,29 @@ impl State {
             && self.error.is_none()
             && self.since.is_none()
             && self.known.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// What is held back, as the operation that writes it.
+    fn take_held(&mut self, file: &File) -> Option<Operation> {
+        self.since.take()?;
+        let age = self.wrote.take().map_or(Duration::ZERO, |wrote| wrote.elapsed());
+        Some(Operation::WriteBack {
+            inode: file.inode,
+            handle: file.handle,
+            ranges: std::mem::take(&mut self.ranges),
+            data: Arc::new(std::mem::take(&mut self.data)),
+            age: u32::try_from(age.as_micros()).unwrap_or(u32::MAX),
+            changes: std::mem::take(&mut self.changes),
+        })
+    }
+
+    /// Takes the answer to a write-back. Its attributes know nothing of what was held back since.
+    fn written(&mut self, answer: Result<Answer, i32>) -> Result<(), i32> {
+        let Outcome::Attributes(attributes, _) = answer?.outcome else { return Err(libc::EIO) };
+        if self.since.is_none() {
+            self.attributes = attributes;
+        }
+        Ok(())
     }
 
     fn is_full(&self, more: usize) -> bool {
@@ -648,10 +679,9 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
                 continue;
             };
             found |= state.since.is_some();
-            if state.since.is_some_and(|since| since.elapsed() >= LONGEST / 2)
-                && let Err(errno) = client.write_back(&file, &mut state)
-            {
-                state.error = Some(errno);
+            if state.since.is_some_and(|since| since.elapsed() >= LONGEST / 2) {
+                client.write_behind(&file, state);
+                continue;
             }
             state.over |= state.closed && state.made.elapsed() >= client.options.new_for;
             client.close_kept(&file, &mut state);

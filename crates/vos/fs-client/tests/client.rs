@@ -534,6 +534,45 @@ fn a_recall_ends_holding_back() {
 }
 
 #[test]
+fn a_writer_goes_on_while_the_server_is_slow_to_take_what_it_wrote() {
+    for errno in [None, Some(libc::ENOSPC)] {
+        let script = Script::new();
+        let client = connect(&script);
+        script.then(created(9));
+        client.perform(WHO, create(b"new")).unwrap();
+        // No write-back is answered while this is held.
+        let mut fails = script.fails.lock().unwrap();
+        client.perform(WHO, write(9, 0, b"a")).unwrap();
+        let end = std::time::Instant::now() + WAIT;
+        while written_back(&script).0.is_empty() {
+            assert!(std::time::Instant::now() < end, "held back for ever");
+            std::thread::yield_now();
+        }
+        let ((sender, written), writer) = (channel(), Arc::clone(&client));
+        std::thread::spawn(move || sender.send(writer.perform(WHO, write(9, 1, b"b")).is_ok()));
+        assert_eq!(written.recv_timeout(WAIT), Ok(true));
+        *fails = errno;
+        drop(fails);
+        while written_back(&script).0.len() < 2 {
+            assert!(std::time::Instant::now() < end, "held back for ever");
+            assert!(client.kept_attributes(inode(9)).is_none_or(|(kept, _)| kept.size == 2));
+        }
+        assert_eq!(client.close_gathered(inode(9)).err(), errno);
+        assert_eq!(written_back(&script).0, [(0, b"a".to_vec()), (1, b"b".to_vec())]);
+    }
+}
+
+#[test]
+fn the_size_of_what_is_held_back_takes_one_round_trip() {
+    let script = Script::new();
+    let client = connect(&script);
+    script.then(created(9));
+    client.perform(WHO, create(b"new")).unwrap();
+    client.perform(WHO, write(9, 0, b"abc")).unwrap();
+    assert_eq!(client.attributes(WHO, inode(9)).unwrap().0.size, 3);
+}
+
+#[test]
 fn what_could_not_be_written_is_told_once() {
     let script = Script::new();
     let client = connect(&script);

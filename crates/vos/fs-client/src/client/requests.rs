@@ -42,6 +42,18 @@ impl Client {
         &self,
         sequence: u64,
         credentials: Credentials,
+        operation: Operation,
+    ) -> Result<Answer, i32> {
+        self.perform_unlocking((), sequence, credentials, operation)
+    }
+
+    /// As [`Client::perform_as`], and drops `guard` before the wait for the server. What is changed here from then on is
+    /// known to be newer than the reply.
+    pub(crate) fn perform_unlocking<Guard>(
+        &self,
+        guard: Guard,
+        sequence: u64,
+        credentials: Credentials,
         mut operation: Operation,
     ) -> Result<Answer, i32> {
         if let Some(answer) = self.answer_for_server(credentials, &mut operation).transpose() {
@@ -49,6 +61,7 @@ impl Client {
             return answer;
         }
         let sent = (self.mark(), self.now());
+        drop(guard);
         let reply = self.exchange(sequence, credentials, &operation);
         self.take_reply(credentials, &operation, sent, reply)
     }
