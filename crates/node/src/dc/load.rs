@@ -107,13 +107,14 @@ impl LoadMeter {
             }
             rests = 0;
             let load = Load { runnable: subject.runnable(), millicpus };
-            if seen == Some((load, activity)) {
+            personality.node_load(subject.node, load);
+            if seen == Some((load, activity)) && !kicked {
                 pause = (pause * 2).min(LONGEST);
                 continue;
             }
             pause = SHORTEST;
-            seen = Some((load, activity));
-            personality.node_load(subject.node, load);
+            // Who hears of an end takes it out of the last report, even of one that was without it: so another follows.
+            seen = (!kicked).then_some((load, activity));
             manager.report(load);
         }
     }

@@ -3,23 +3,26 @@
 //! What a node reports of its load is a little old by nature, and older still where the daemon that reports
 //! shares a quota with the programs. So the programs that were started lately are counted here, each by its
 //! process on this node (a program that runs elsewhere has a ghost): they are there as long as these live. The
-//! load of a node is what it reported and what was started there since, and at least as much as lives there of
-//! what was started lately.
+//! load of a node is what it reported, with what was started there since and without what has ended since; and at
+//! least as much as lives there of what was started lately. So make's next job goes where the last one has ended.
 //!
-//! A process that looks for a program along `PATH` asks again and again; it is one program. And one whose
-//! parent has no other child (a compiler's pass, a script's command) mostly takes the place of its parent,
-//! which waits for it: it stays with the parent, and with the files that it has left there, if nothing is gained
-//! by moving it.
+//! A process that looks for a program along `PATH` asks again and again; it is one program. One that has started
+//! others (a shell, make, a compiler's driver) is taken to wait for them, and is no load meanwhile. An only child
+//! stays on a node that has just been chosen for its parent, with the files that this has left there.
 
 use crate::messages::Load;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Most started programs that are remembered for a node; older ones are taken as reported.
 pub const MAX_STARTED: usize = 4096;
 /// How long a started program is counted by its process, in milliseconds; what it does is in the reports
 /// then, and a program that only waits is no load.
 pub const LATELY: u64 = 2_000;
+/// Older programs whose end is looked for, beyond two (a job and its shell) for each task that their node reports.
+const SPARE_OLD: usize = 8;
+/// Ancestors among which the program is looked for that starts another; those between are forks, such as subshells.
+const MAX_ANCESTORS: usize = 3;
 
 /// How programs are spread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -61,40 +64,77 @@ impl std::fmt::Display for Policy {
 pub trait Processes {
     /// Whether a process is there.
     fn lives(&self, process: u32) -> bool;
-    /// Whether its parent has no other child.
-    fn is_only_child(&self, process: u32) -> bool;
+    /// Its parent.
+    fn parent(&self, process: u32) -> Option<u32>;
+    /// Whether it has just one child.
+    fn has_one_child(&self, process: u32) -> bool;
 }
 
-/// A program that was started lately.
+/// Why a program is on its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A policy, of this node or another one, has chosen it.
+    Chosen,
+    /// It can run nowhere else.
+    Bound,
+}
+
+/// A program that was started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Started {
     /// The program's process on this node, or its ghost's.
     process: u32,
     time: u64,
-    /// It runs in its parent's place, which is counted already.
-    follows: bool,
+    cause: Cause,
+    /// The program of this node that has started it.
+    starter: Option<u32>,
+    /// What it has started lives.
+    waits: bool,
+    /// It is taken to be one of the tasks of its node's last report.
+    reported: bool,
+}
+
+impl Started {
+    fn new(process: u32, time: u64, cause: Cause, starter: Option<u32>) -> Self {
+        Started { process, time, cause, starter, waits: false, reported: false }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct View {
     load: Load,
-    /// When that was measured, or received.
-    reported: u64,
+    /// How many of its tasks have ended since.
+    ended: usize,
     started: VecDeque<Started>,
 }
 
 impl View {
-    /// Drops what is over, and counts the tasks that run or want to.
-    fn tasks(&mut self, now: u64, processes: &impl Processes) -> u64 {
-        self.started.retain(|it| it.time + LATELY > now && processes.lives(it.process));
-        let counted = || self.started.iter().filter(|it| !it.follows);
-        let unseen = counted().filter(|it| it.time > self.reported).count() as u64;
-        (u64::from(self.load.runnable) + unseen).max(counted().count() as u64)
+    fn lately(&self, now: u64) -> impl Iterator<Item = &Started> {
+        self.started.iter().filter(move |it| it.time + LATELY > now)
     }
 
-    /// Tasks per CPU, in thousandths.
-    fn pressure(&self, tasks: u64) -> u64 {
-        tasks * 1_000_000 / u64::from(self.load.millicpus.max(1))
+    fn drop_ended(&mut self, now: u64, processes: &impl Processes) {
+        let most = self.lately(now).count() + 2 * self.load.runnable as usize + SPARE_OLD;
+        self.started.drain(..self.started.len().saturating_sub(most));
+        self.started.retain(|it| {
+            let lives = processes.lives(it.process);
+            self.ended += usize::from(!lives && it.reported);
+            lives
+        });
+    }
+
+    /// Counts the tasks that run or want to.
+    fn tasks(&self, now: u64) -> u64 {
+        let working = || self.lately(now).filter(|it| !it.waits);
+        let gone = self.ended + self.started.iter().filter(|it| it.reported && it.waits).count();
+        let come = working().filter(|it| !it.reported).count();
+        let by_report = (self.load.runnable as usize).saturating_sub(gone) + come;
+        by_report.max(working().count()) as u64
+    }
+
+    /// Tasks per CPU with one more, in thousandths.
+    fn pressure(&self, now: u64) -> u64 {
+        (self.tasks(now) + 1) * 1_000_000 / u64::from(self.load.millicpus.max(1))
     }
 }
 
@@ -123,10 +163,14 @@ impl Placement {
 
     /// A node takes part, or reports. `now`: milliseconds of any steady clock of this node at which
     /// the load was measured (or received).
-    pub fn report(&mut self, node: u16, load: Load, now: u64) {
+    pub fn report(&mut self, node: u16, load: Load, now: u64, processes: &impl Processes) {
+        if node == self.here {
+            self.look(now, None, processes);
+        }
         let view = self.nodes.entry(node).or_default();
-        view.load = load;
-        view.reported = now;
+        view.drop_ended(now, processes);
+        view.started.iter_mut().for_each(|it| it.reported = !it.waits);
+        (view.load, view.ended) = (load, 0);
     }
 
     /// A node is gone.
@@ -149,21 +193,26 @@ impl Placement {
 
     /// Chooses the node for a program that could run on any, and counts it there.
     pub fn choose(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
-        let (node, follows) = match self.policy {
-            Policy::Home => (self.here, false),
-            Policy::Spread => (self.next_other(), false),
-            Policy::Load => match self.chosen_before(now, process) {
-                Some(node) => return node,
-                None => self.least_loaded(now, process, processes),
-            },
+        let (node, starter) = match self.policy {
+            Policy::Home => (self.here, None),
+            Policy::Spread => (self.next_other(), None),
+            Policy::Load => {
+                if let Some((node, _)) = self.started_lately(now, process) {
+                    return node;
+                }
+                let starter = self.starter_of(process, processes);
+                self.look(now, starter, processes);
+                (self.least_loaded(now, process, processes), starter)
+            }
         };
-        self.start(node, Started { process, time: now, follows });
+        self.start(node, Started::new(process, now, Cause::Chosen, starter));
         node
     }
 
     /// The program of a process starts on a node, whatever was decided before.
-    pub fn count(&mut self, node: u16, process: u32, now: u64) {
-        self.start(node, Started { process, time: now, follows: false });
+    pub fn count(&mut self, node: u16, process: u32, now: u64, cause: Cause) {
+        let starter = self.started_lately(now, process).and_then(|(_, it)| it.starter);
+        self.start(node, Started::new(process, now, cause, starter));
     }
 
     fn start(&mut self, node: u16, started: Started) {
@@ -178,9 +227,34 @@ impl Placement {
         }
     }
 
-    fn chosen_before(&self, now: u64, process: u32) -> Option<u16> {
-        let is_it = |it: &Started| it.process == process && it.time + LATELY > now;
-        self.nodes.iter().find(|(_, view)| view.started.iter().any(is_it)).map(|(node, _)| *node)
+    fn started_lately(&self, now: u64, process: u32) -> Option<(u16, &Started)> {
+        self.nodes.iter().find_map(|(node, view)| {
+            Some((*node, view.lately(now).find(|it| it.process == process)?))
+        })
+    }
+
+    fn starter_of(&self, process: u32, processes: &impl Processes) -> Option<u32> {
+        let started = &self.nodes.get(&self.here)?.started;
+        // Asking for parents costs more than all the rest.
+        started.iter().rfind(|it| processes.lives(it.process))?;
+        let mut ancestor = process;
+        for _ in 0..MAX_ANCESTORS {
+            ancestor = processes.parent(ancestor)?;
+            if started.iter().any(|it| it.process == ancestor) {
+                return Some(ancestor);
+            }
+        }
+        None
+    }
+
+    /// Sees which programs have ended, and which wait for others; as `starter` is going to.
+    fn look(&mut self, now: u64, starter: Option<u32>, processes: &impl Processes) {
+        self.nodes.values_mut().for_each(|view| view.drop_ended(now, processes));
+        let all = self.nodes.values().flat_map(|view| &view.started);
+        let starters: BTreeSet<u32> = all.filter_map(|it| it.starter).chain(starter).collect();
+        if let Some(home) = self.nodes.get_mut(&self.here) {
+            home.started.iter_mut().for_each(|it| it.waits = starters.contains(&it.process));
+        }
     }
 
     fn next_other(&mut self) -> u16 {
@@ -191,49 +265,41 @@ impl Placement {
         self.turn
     }
 
-    /// The node, and whether the program takes its parent's place here.
-    fn least_loaded(&mut self, now: u64, process: u32, processes: &impl Processes) -> (u16, bool) {
+    fn least_loaded(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
         let (here, turn) = (self.here, self.turn);
-        let Some(home) = self.nodes.get_mut(&here) else { return (here, false) };
-        let tasks = home.tasks(now, processes);
-        let has_room = tasks * 1000 < u64::from(home.load.millicpus);
-        if has_room && home.started.is_empty() {
-            return (here, false);
+        let Some(home) = self.nodes.get(&here) else { return here };
+        if home.tasks(now) * 1000 < u64::from(home.load.millicpus) {
+            return here;
         }
-        let follows = processes.is_only_child(process);
-        if has_room {
-            return (here, follows);
-        }
-        let if_it_stays = home.pressure(tasks + u64::from(!follows));
         // Equal nodes are taken in turn, so that the lowest number does not get everything.
         let others =
-            self.nodes.iter_mut().filter(|(node, view)| **node != here && view.load.millicpus > 0);
-        let best = others
-            .map(|(node, view)| {
-                let tasks = view.tasks(now, processes);
-                (view.pressure(tasks + 1), *node <= turn, *node)
-            })
-            .min();
-        match best {
-            Some((pressure, _, node)) if pressure < if_it_stays => {
-                self.turn = node;
-                (node, false)
-            }
-            _ => (here, follows),
+            self.nodes.iter().filter(|(node, view)| **node != here && view.load.millicpus > 0);
+        let ranked = others.map(|(node, view)| (view.pressure(now), *node <= turn, *node));
+        let Some((_, _, node)) = ranked.min().filter(|best| best.0 < home.pressure(now)) else {
+            return here;
+        };
+        // Who has placed the parent knew of the programs that are on their way to the nodes; this node may not.
+        let keeps = |parent| {
+            home.lately(now).any(|it| it.process == parent && it.cause == Cause::Chosen)
+                && processes.has_one_child(parent)
+        };
+        if home.load.millicpus > 0 && processes.parent(process).is_some_and(keeps) {
+            return here;
         }
+        self.turn = node;
+        node
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
-    /// Processes of a test: those that have ended, and those without brothers.
+    /// Processes of a test: those that have ended, and the parents of some.
     #[derive(Default)]
     struct Tree {
         ended: BTreeSet<u32>,
-        only: BTreeSet<u32>,
+        parents: BTreeMap<u32, u32>,
     }
 
     impl Processes for Tree {
@@ -241,8 +307,12 @@ mod tests {
             !self.ended.contains(&process)
         }
 
-        fn is_only_child(&self, process: u32) -> bool {
-            self.only.contains(&process)
+        fn parent(&self, process: u32) -> Option<u32> {
+            self.parents.get(&process).copied()
+        }
+
+        fn has_one_child(&self, process: u32) -> bool {
+            self.parents.values().filter(|parent| **parent == process).count() == 1
         }
     }
 
@@ -253,7 +323,7 @@ mod tests {
     fn cluster(policy: Policy) -> Placement {
         let mut placement = Placement::new(1, policy);
         for node in 1..=3 {
-            placement.report(node, load(0, 1000), 0);
+            placement.report(node, load(0, 1000), 0, &Tree::default());
         }
         placement
     }
@@ -289,9 +359,9 @@ mod tests {
     #[test]
     fn cpus_count() {
         let (mut placement, tree) = (cluster(Policy::Load), Tree::default());
-        placement.report(1, load(1, 1000), 0);
-        placement.report(2, load(2, 4000), 0);
-        placement.report(3, load(1, 1000), 0);
+        placement.report(1, load(1, 1000), 0, &tree);
+        placement.report(2, load(2, 4000), 0, &tree);
+        placement.report(3, load(1, 1000), 0, &tree);
         assert_eq!(placement.choose(1, 10, &tree), 2);
     }
 
@@ -301,13 +371,13 @@ mod tests {
         placement.remove(3);
         assert_eq!([10, 11].map(|it| placement.choose(5, it, &tree)), [1, 2]);
         // Measured before the program came there, and received after it was sent.
-        placement.report(2, load(0, 1000), 6);
-        placement.report(1, load(1, 1000), 6);
+        placement.report(2, load(0, 1000), 6, &tree);
+        placement.report(1, load(1, 1000), 6, &tree);
         assert_eq!([12, 13].map(|it| placement.choose(7, it, &tree)), [1, 2]);
         // Programs that wait are no load.
         let later = 7 + LATELY;
-        placement.report(2, load(0, 1000), later);
-        placement.report(1, load(2, 1000), later);
+        placement.report(2, load(0, 1000), later, &tree);
+        placement.report(1, load(2, 1000), later, &tree);
         assert_eq!([14, 15].map(|it| placement.choose(later + 1, it, &tree)), [2, 2]);
     }
 
@@ -329,7 +399,7 @@ mod tests {
         assert_eq!([11, 11, 11].map(|it| placement.choose(1, it, &tree)), [2; 3]);
         assert_eq!(placement.choose(1, 12, &tree), 1);
         // It could not be carried and stays.
-        placement.count(1, 11, 2);
+        placement.count(1, 11, 2, Cause::Bound);
         assert_eq!(placement.choose(3, 13, &tree), 2);
     }
 
@@ -337,11 +407,56 @@ mod tests {
     fn who_takes_its_parents_place_moves_only_for_a_gain() {
         let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
         placement.remove(3);
-        tree.only.extend([11, 21, 22]);
+        tree.parents.extend([(11, 10), (21, 20)]);
         assert_eq!(placement.choose(1, 10, &tree), 1);
         assert_eq!(placement.choose(1, 11, &tree), 1, "the pass of a compiler that waits for it");
-        placement.report(1, load(3, 1000), 2);
+        placement.report(1, load(3, 1000), 2, &tree);
         assert_eq!(placement.choose(3, 21, &tree), 2, "two others run here, nobody there");
+    }
+
+    #[test]
+    fn the_next_job_goes_where_the_last_one_has_ended() {
+        for end in [200, 10 * LATELY] {
+            let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+            assert_eq!([10, 11, 12].map(|it| placement.choose(1, it, &tree)), [1, 2, 3]);
+            (1..=3).for_each(|node| placement.report(node, load(1, 1000), end - 1, &tree));
+            tree.ended.insert(12);
+            assert_eq!(placement.choose(end, 13, &tree), 3);
+            // What has ended before a report is not in it: something else runs there.
+            tree.ended.insert(11);
+            placement.report(2, load(1, 1000), end, &tree);
+            assert_eq!(placement.choose(end + 1, 14, &tree), 1);
+        }
+    }
+
+    #[test]
+    fn a_pass_stays_on_the_node_that_was_just_chosen_for_its_compiler() {
+        for (cause, now, node) in
+            [(Cause::Chosen, 3, 1), (Cause::Bound, 3, 2), (Cause::Chosen, 1 + LATELY, 2)]
+        {
+            let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+            tree.parents.insert(11, 10);
+            placement.count(1, 10, 1, cause);
+            placement.report(1, load(2, 1000), 2, &tree);
+            assert_eq!(placement.choose(now, 11, &tree), node, "{cause:?} at {now}");
+        }
+    }
+
+    #[test]
+    fn the_only_children_of_forks_are_spread_and_their_shell_is_no_load() {
+        let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+        assert_eq!(placement.choose(1, 10, &tree), 1);
+        tree.parents.extend([(20, 10), (30, 10), (40, 10), (21, 20), (31, 30), (41, 40)]);
+        assert_eq!([21, 31, 41].map(|it| placement.choose(2, it, &tree)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_drained_node_keeps_no_pass() {
+        let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+        assert_eq!(placement.choose(1, 10, &tree), 1);
+        tree.parents.insert(11, 10);
+        placement.report(1, load(0, 0), 2, &tree);
+        assert_eq!(placement.choose(3, 11, &tree), 2);
     }
 
     #[test]
@@ -351,6 +466,8 @@ mod tests {
             placement.choose(1, process, &tree);
         }
         assert_eq!(placement.nodes[&1].started.len(), MAX_STARTED);
+        placement.report(1, load(0, 1000), 1 + LATELY, &tree);
+        assert_eq!(placement.nodes[&1].started.len(), SPARE_OLD);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use dvs_carry::{Local, LocalDescriptor};
 use dvs_container::launch::{
     Bytes, DescriptorSource, DescriptorSpec, LaunchId, LaunchStep, SignalSender,
 };
+use dvs_pm::placement::Cause;
 use dvs_sys::features::direct_mmap;
 use dvs_sys::limits;
 use dvs_sys::process::{kill, pidfd_open};
@@ -280,7 +281,7 @@ impl Personality {
                 if let Some(body) = body(&key) {
                     self.counters.received();
                     let (node, now) = (self.config.node, self.now());
-                    self.placement.lock().unwrap().count(node, body.process, now);
+                    self.placement.lock().unwrap().count(node, body.process, now, Cause::Chosen);
                     self.launcher.release(body.id);
                 }
             }

@@ -15,7 +15,7 @@ use crate::observers::{looks_at_processes, starts_daemons, tuned};
 use crate::ports::PeerError;
 use crate::reason::Reason;
 use dvs_container::launch::SessionSpec;
-use dvs_pm::placement::Policy;
+use dvs_pm::placement::{Cause, Policy};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStat, TaskStatus};
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl Personality {
                 let _ = self.listener.proceed(call.id);
                 return true;
             }
-            self.placement.lock().unwrap().count(node, call.pid, now);
+            self.placement.lock().unwrap().count(node, call.pid, now, Cause::Bound);
             node
         } else {
             let mut placement = self.placement.lock().unwrap();
@@ -123,7 +123,12 @@ impl Personality {
     /// A program that was to run elsewhere stays. (Where it was not found, it is looked for further.)
     fn counted_here(&self, process: u32, reason: Reason) {
         if reason != Reason::NotFound {
-            self.placement.lock().unwrap().count(self.config.node, process, self.now());
+            self.placement.lock().unwrap().count(
+                self.config.node,
+                process,
+                self.now(),
+                Cause::Bound,
+            );
         }
     }
 

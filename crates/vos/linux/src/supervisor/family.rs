@@ -13,17 +13,15 @@ impl Processes for Family {
         !matches!(there, Ok(Err(error)) if error.errno == libc::ESRCH)
     }
 
+    fn parent(&self, process: u32) -> Option<u32> {
+        Some(TaskStat::read(process).ok()?.parent)
+    }
+
     /// False also where it cannot be told: a process with several threads has a list for each.
-    fn is_only_child(&self, process: u32) -> bool {
-        let only = || {
-            let parent = TaskStat::read(process).ok()?.parent;
-            if TaskStat::read(parent).ok()?.threads != 1 {
-                return None;
-            }
-            let children = task::text(parent, &format!("task/{parent}/children")).ok()?;
-            Some(children.split(u8::is_ascii_whitespace).filter(|pid| !pid.is_empty()).count() == 1)
-        };
-        only().unwrap_or(false)
+    fn has_one_child(&self, process: u32) -> bool {
+        let children = task::text(process, &format!("task/{process}/children")).unwrap_or_default();
+        let children = children.split(u8::is_ascii_whitespace).filter(|pid| !pid.is_empty());
+        children.count() == 1 && TaskStat::read(process).is_ok_and(|stat| stat.threads == 1)
     }
 }
 
@@ -47,13 +45,13 @@ mod tests {
         let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
         let mut next = || lines.next().unwrap().unwrap().parse::<u32>().unwrap();
         let first = next();
-        assert!(Family.lives(first) && Family.is_only_child(first));
+        assert!(Family.lives(first) && Family.has_one_child(shell.id()));
         let mut input = shell.stdin.take().unwrap();
         std::io::Write::write_all(&mut input, b"\n").unwrap();
         let second = next();
-        assert!(!Family.is_only_child(first) && !Family.is_only_child(second));
+        assert!(Family.parent(second) == Some(shell.id()) && !Family.has_one_child(shell.id()));
         drop(input);
         shell.wait().unwrap();
-        assert!(!Family.lives(first) && !Family.is_only_child(first));
+        assert!(!Family.lives(first) && Family.parent(first).is_none());
     }
 }

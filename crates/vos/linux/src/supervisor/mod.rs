@@ -358,7 +358,7 @@ impl Personality {
     /// A node takes part, or reports its load.
     pub fn node_load(&self, node: u16, load: Load) {
         let now = self.now();
-        self.placement.lock().unwrap().report(node, load, now);
+        self.placement.lock().unwrap().report(node, load, now, &family::Family);
     }
 
     /// Has the home side decide, and does what it wants.
