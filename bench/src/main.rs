@@ -13,11 +13,13 @@ mod files;
 mod idle;
 mod inner;
 mod ipc;
+mod jobs;
 mod link;
 mod network;
 mod pause;
 mod peers;
 mod programs;
+mod quota;
 mod ssh;
 mod start;
 
@@ -83,6 +85,8 @@ enum What {
         #[arg(long)]
         only: Option<String>,
     },
+    /// Jobs of unequal lengths on three nodes of half a core each; one machine with as much beside it.
+    Jobs,
     /// Connections within a node, between nodes and with the outside; VXLAN, rustls and slirp4netns beside them.
     Network,
     /// The file system at home and on another node, with the host's own beside it.
@@ -156,6 +160,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
+        What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
         What::Network => network::measure(&bench, rounds(5), &mut report)?,
         What::Build { files, nodes, only } => {
             let only = only.as_deref();
@@ -188,6 +193,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             link::measure(&bench, rounds(7), &mut report)?;
             ipc::measure(&bench, rounds(5), &mut report)?;
             endpoints::measure(rounds(7), &mut report)?;
+            jobs::measure(&bench, rounds(1).min(3), &mut report)?;
             build::measure(&bench, (200, 3), None, rounds(1).min(3), &mut report)?;
         }
         What::Inner { .. } => {}
