@@ -24,6 +24,42 @@ fn by_default_work_that_keeps_the_home_busy_is_spread() {
     world.nothing_left();
 }
 
+/// Starts a node that takes itself for one of another machine, on which so many tasks run.
+fn start_on_machine(world: &World, number: u8, tasks: u32) {
+    // A container gets a /proc only where one is mounted that has nothing covered.
+    let script =
+        "mkdir proc$1 && mount -t proc proc proc$1 && echo $1$1$1$1-0000-0000-0000 >boot$1 &&
+        echo $2.00 0.00 0.00 $2/9999 1 >load$1 && mount --bind load$1 /proc/loadavg &&
+        mount --bind boot$1 /proc/sys/kernel/random/boot_id && exec \"$0\" node start --name n$1";
+    let (dvs, mut command) = (world.dvs(&[]), std::process::Command::new("unshare"));
+    command.args(["--mount", "sh", "-c", script]).arg(dvs.get_program());
+    command.args([number.to_string(), tasks.to_string()]).current_dir(world.work());
+    command.envs(dvs.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    world::finish(command).good();
+}
+
+#[test]
+fn hosts_that_are_busy_with_something_else_get_no_programs() {
+    needs_containers!();
+    if dvs_sys::process::effective_ids().0 != 0 {
+        return println!("SKIPPED: only root can show a node another /proc/loadavg");
+    }
+    let world = World::new();
+    for (number, tasks) in [(1, 5000), (2, 5000), (3, 1)] {
+        start_on_machine(&world, number, tasks);
+    }
+    let ran = world.run(&[
+        "--nodes=3",
+        "--stats",
+        "sh",
+        "-c",
+        "for i in 1 2 3 4; do (/bin/true; :) done",
+    ]);
+    assert!(ran.err.contains("n3: 4 programs placed"), "{ran:?}");
+    world.output(&["node", "stop", "--all"]).good();
+    world.nothing_left();
+}
+
 #[test]
 fn a_program_that_reaches_for_what_another_node_shares_ends_with_a_line() {
     needs_python!();

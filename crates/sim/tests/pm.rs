@@ -2,7 +2,7 @@
 
 use dvs_pm::blocks::BLOCK;
 use dvs_pm::core::{Command, Event as PmEvent, Manager};
-use dvs_pm::messages::{Answer, Ask, Client, Notice, PROTOCOL, Refusal, Request};
+use dvs_pm::messages::{Answer, Ask, Client, Load, Notice, PROTOCOL, Refusal, Request};
 use dvs_sim::invariants::disjoint_blocks::DisjointBlocks;
 use dvs_sim::seeds;
 use dvs_sim::world::{Actor, Context, Event, Faults, MILLISECOND, World};
@@ -95,7 +95,7 @@ impl Actor for Party {
                 }
             }
             (Party::Node(node), Event::Start) => {
-                node.ask(Ask::Join { protocol: PROTOCOL, millicpus: 1000 }, context);
+                node.ask(Ask::Join { protocol: PROTOCOL, load: Load::default() }, context);
                 context.timer(REPEAT, 0);
             }
             (Party::Node(node), Event::Timer(_)) => {

@@ -6,8 +6,8 @@
 //! event and brings the next look forward.
 
 use super::manager::ManagerClient;
+use super::rivals::Rivals;
 use dvs_linux::Personality;
-use dvs_pm::messages::Load;
 use dvs_sys::task::{self, TaskStat};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -58,6 +58,7 @@ impl LoadMeter {
     /// When there is no thread.
     pub(crate) fn start(
         subject: Subject,
+        rivals: Rivals,
         personality: Weak<Personality>,
         manager: Arc<ManagerClient>,
     ) -> std::io::Result<Arc<LoadMeter>> {
@@ -65,7 +66,7 @@ impl LoadMeter {
         let own = Arc::clone(&meter);
         std::thread::Builder::new()
             .name("load".into())
-            .spawn(move || own.run(&subject, &personality, &manager))?;
+            .spawn(move || own.run(&subject, rivals, &personality, &manager))?;
         Ok(meter)
     }
 
@@ -84,9 +85,15 @@ impl LoadMeter {
         self.changed.notify_one();
     }
 
-    fn run(&self, subject: &Subject, personality: &Weak<Personality>, manager: &ManagerClient) {
+    fn run(
+        &self,
+        subject: &Subject,
+        mut rivals: Rivals,
+        personality: &Weak<Personality>,
+        manager: &ManagerClient,
+    ) {
         let mut pause = SHORTEST;
-        let mut seen: Option<(Load, u64)> = None;
+        let (mut seen, mut told_rivals) = (None, 0);
         let mut rests = 0;
         loop {
             let kicked = match self.pause(pause) {
@@ -100,22 +107,22 @@ impl LoadMeter {
                 counts.received + counts.stayed.values().chain(counts.placed.values()).sum::<u64>();
             let drained = subject.drain_marker.as_deref().is_some_and(Path::exists);
             let millicpus = if drained { 0 } else { subject.millicpus };
-            let still = seen == Some((Load { runnable: 0, millicpus }, activity));
+            let still = seen == Some((0, millicpus, activity));
             if still && !kicked && pause == LONGEST && rests < RESTS {
                 rests += 1;
                 continue;
             }
             rests = 0;
-            let load = Load { runnable: subject.runnable(), millicpus };
+            let load = rivals.load(subject.runnable(), millicpus);
             personality.node_load(subject.node, load);
-            if seen == Some((load, activity)) && !kicked {
-                pause = (pause * 2).min(LONGEST);
-                continue;
-            }
-            pause = SHORTEST;
             // Who hears of an end takes it out of the last report, even of one that was without it: so another follows.
-            seen = (!kicked).then_some((load, activity));
-            manager.report(load);
+            let now = (!kicked).then_some((load.runnable, millicpus, activity));
+            let changed = std::mem::replace(&mut seen, now) != now || kicked;
+            // Rivals are no reason to look often: an idle container stays cheap on a busy host.
+            pause = if changed { SHORTEST } else { (pause * 2).min(LONGEST) };
+            if std::mem::replace(&mut told_rivals, load.rivals) != load.rivals || changed {
+                manager.report(load);
+            }
         }
     }
 

@@ -97,8 +97,8 @@ impl ManagerClient {
     ///
     /// # Errors
     /// A sentence.
-    pub(crate) fn join(&self, millicpus: u32) -> Result<Block, String> {
-        match self.ask(Ask::Join { protocol: PROTOCOL, millicpus })? {
+    pub(crate) fn join(&self, load: Load) -> Result<Block, String> {
+        match self.ask(Ask::Join { protocol: PROTOCOL, load })? {
             Answer::Joined { block, .. } => Ok(block),
             Answer::NoBlock(error) => Err(error.to_string()),
             Answer::Refused(refusal) => Err(refusal.to_string()),
@@ -165,7 +165,7 @@ mod tests {
         let service = ManagerService::new();
         let client = |node| ManagerClient::new(node, 1, Way::Here(Arc::clone(&service)));
         let (first, second) = (client(1), client(2));
-        let blocks = [first.join(1000).unwrap(), second.join(1000).unwrap()];
+        let blocks = [first.join(Load::default()).unwrap(), second.join(Load::default()).unwrap()];
         assert_ne!(blocks[0], blocks[1]);
         let heard: Arc<Mutex<Vec<Notice>>> = Arc::default();
         let log = Arc::clone(&heard);
@@ -174,11 +174,11 @@ mod tests {
         service.begin(BTreeMap::from([(1, listener), (2, deaf)]));
         assert_eq!(heard.lock().unwrap().len(), 4, "two members, two blocks");
         let block = second.lease().unwrap();
-        second.report(Load { runnable: 3, millicpus: 1000 });
+        second.report(Load { runnable: 3, ..Load::default() });
         service.node_lost(2);
         let heard = heard.lock().unwrap();
         assert_eq!(heard[4], Notice::Leased(block, 2));
-        assert_eq!(heard[5], Notice::Load(2, Load { runnable: 3, millicpus: 1000 }));
+        assert_eq!(heard[5], Notice::Load(2, Load { runnable: 3, ..Load::default() }));
         assert_eq!(heard[6], Notice::Gone(Client { node: 2, incarnation: 1 }));
         assert!(second.lease().is_none(), "a lost node gets nothing");
     }

@@ -26,6 +26,7 @@ pub(crate) mod passing;
 pub(crate) mod post;
 pub(crate) mod program;
 pub(crate) mod programs;
+mod rivals;
 pub(crate) mod streams;
 pub(crate) mod usage;
 pub(crate) mod users;

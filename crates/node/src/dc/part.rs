@@ -27,6 +27,7 @@ use super::network::{NetPart, NetService, network_of, open_tunnel, sockets_of};
 use super::one_time::Clocks;
 use super::passing::Passing;
 use super::programs::Programs;
+use super::rivals::Rivals;
 use super::streams::{OutsideDatagrams, Outward, PartDoors, StreamPart};
 use super::usage;
 use crate::host::Host;
@@ -46,7 +47,7 @@ use dvs_linux::adapters::ContainerLauncher;
 use dvs_linux::{Config, Parts, Personality, Place};
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
-use dvs_pm::messages::Notice;
+use dvs_pm::messages::{Load, Notice};
 use dvs_sys::{clock, process};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpStream};
@@ -195,7 +196,12 @@ impl Part {
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             Failure::new(format!("container {}: {what}: {error}", description.name))
         };
-        let block = manager.join(site.millicpus).map_err(|error| failed("joining it", &error))?;
+        let millicpus = description.millicpus.unwrap_or(u32::MAX).min(site.millicpus);
+        // Alone it has nobody to compare itself with.
+        let mut rivals = (description.members.len() > 1).then(|| Rivals::new(millicpus));
+        let idle = Load { millicpus, ..Load::default() };
+        let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
+        let block = manager.join(load).map_err(|error| failed("joining it", &error))?;
         let bind = |service: &str| {
             dc.bind(&format!("{service}@{node}")).map_err(|error| failed("its endpoints", &error))
         };
@@ -361,13 +367,14 @@ impl Part {
         let subject = Subject {
             cgroups: container.cgroups.clone(),
             processes: (container.init, container.launcher_pid),
-            millicpus: description.millicpus.unwrap_or(u32::MAX).min(site.millicpus),
+            millicpus,
             drain_marker: site.drain_marker.clone(),
             node: *node,
         };
-        // Alone it has nobody to compare itself with.
-        let meter = (description.members.len() > 1)
-            .then(|| LoadMeter::start(subject, Arc::downgrade(&personality), Arc::clone(manager)))
+        let meter = rivals
+            .map(|rivals| {
+                LoadMeter::start(subject, rivals, Arc::downgrade(&personality), Arc::clone(manager))
+            })
             .transpose()
             .map_err(|error| failed("its load meter", &error))?;
         if let Some(site) = &site.lasting {

@@ -125,7 +125,7 @@ impl Manager {
 
     fn execute(&mut self, client: Client, body: &Ask) -> (Answer, Vec<Notice>) {
         match body {
-            Ask::Join { protocol, millicpus } => self.join(client, *protocol, *millicpus),
+            Ask::Join { protocol, load } => self.join(client, *protocol, *load),
             Ask::LeaseBlock => match self.blocks.lease(client.node) {
                 Ok(block) => (Answer::Block(block), vec![Notice::Leased(block, client.node)]),
                 Err(error) => (Answer::NoBlock(error), Vec::new()),
@@ -147,7 +147,7 @@ impl Manager {
         }
     }
 
-    fn join(&mut self, client: Client, protocol: u32, millicpus: u32) -> (Answer, Vec<Notice>) {
+    fn join(&mut self, client: Client, protocol: u32, load: Load) -> (Answer, Vec<Notice>) {
         if protocol != PROTOCOL {
             let refusal = Refusal::Protocol { node: client.node, ours: PROTOCOL, theirs: protocol };
             return (Answer::Refused(refusal), Vec::new());
@@ -161,7 +161,7 @@ impl Manager {
         };
         let node = Node {
             incarnation: client.incarnation,
-            load: Load { runnable: 0, millicpus },
+            load,
             last_sequence: 0,
             last_answer: Answer::Done,
         };
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn join(manager: &mut Manager, client: Client) -> Vec<Command> {
-        manager.step(ask(client, 1, Ask::Join { protocol: PROTOCOL, millicpus: 2000 }))
+        manager.step(ask(client, 1, Ask::Join { protocol: PROTOCOL, load: Load::default() }))
     }
 
     fn answer(commands: &[Command]) -> &Answer {
@@ -284,7 +284,8 @@ mod tests {
     #[test]
     fn other_versions_are_refused_by_name() {
         let mut manager = Manager::new();
-        let commands = manager.step(ask(client(1), 1, Ask::Join { protocol: 99, millicpus: 1 }));
+        let commands =
+            manager.step(ask(client(1), 1, Ask::Join { protocol: 99, load: Load::default() }));
         assert!(matches!(answer(&commands), Answer::Refused(Refusal::Protocol { theirs: 99, .. })));
         assert_eq!(manager.members().count(), 0);
     }

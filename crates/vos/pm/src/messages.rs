@@ -4,7 +4,7 @@ use crate::blocks::{Block, LeaseError};
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL: u32 = 2;
 /// Most nodes of one DC.
 pub const MAX_MEMBERS: usize = 256;
 
@@ -35,8 +35,8 @@ pub enum Ask {
     Join {
         /// [`PROTOCOL`] of the node.
         protocol: u32,
-        /// CPUs of the node in thousandths, its quota considered.
-        millicpus: u32,
+        /// Its load before any program of the DC runs there.
+        load: Load,
     },
     /// One more pid block. Answer: [`Answer::Block`].
     LeaseBlock,
@@ -55,6 +55,10 @@ pub struct Load {
     pub runnable: u32,
     /// CPUs in thousandths, the quota considered; 0: the node takes no programs of others.
     pub millicpus: u32,
+    /// Other runnable tasks that want these CPUs.
+    pub rivals: u32,
+    /// Equal for nodes that run on one kernel.
+    pub kernel: u64,
 }
 
 /// One node of the DC.

@@ -105,6 +105,8 @@ struct View {
     load: Load,
     /// How many of its tasks have ended since.
     ended: usize,
+    /// Another node of the DC runs on its kernel. Their rivals are each other, mostly, and are not counted.
+    shares_kernel: bool,
     started: VecDeque<Started>,
 }
 
@@ -129,7 +131,8 @@ impl View {
         let gone = self.ended + self.started.iter().filter(|it| it.reported && it.waits).count();
         let come = working().filter(|it| !it.reported).count();
         let by_report = (self.load.runnable as usize).saturating_sub(gone) + come;
-        by_report.max(working().count()) as u64
+        let rivals = if self.shares_kernel { 0 } else { self.load.rivals };
+        by_report.max(working().count()) as u64 + u64::from(rivals)
     }
 
     /// Tasks per CPU with one more, in thousandths.
@@ -167,10 +170,16 @@ impl Placement {
         if node == self.here {
             self.look(now, None, processes);
         }
+        let mut shares_kernel = false;
+        for (_, other) in
+            self.nodes.iter_mut().filter(|(at, it)| **at != node && it.load.kernel == load.kernel)
+        {
+            (other.shares_kernel, shares_kernel) = (true, true);
+        }
         let view = self.nodes.entry(node).or_default();
         view.drop_ended(now, processes);
         view.started.iter_mut().for_each(|it| it.reported = !it.waits);
-        (view.load, view.ended) = (load, 0);
+        (view.load, view.ended, view.shares_kernel) = (load, 0, shares_kernel);
     }
 
     /// A node is gone.
@@ -317,7 +326,7 @@ mod tests {
     }
 
     fn load(runnable: u32, millicpus: u32) -> Load {
-        Load { runnable, millicpus }
+        Load { runnable, millicpus, ..Load::default() }
     }
 
     fn cluster(policy: Policy) -> Placement {
@@ -448,6 +457,17 @@ mod tests {
         assert_eq!(placement.choose(1, 10, &tree), 1);
         tree.parents.extend([(20, 10), (30, 10), (40, 10), (21, 20), (31, 30), (41, 40)]);
         assert_eq!([21, 31, 41].map(|it| placement.choose(2, it, &tree)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn rivals_count_where_a_node_has_its_kernel_to_itself() {
+        for (kernels, chosen) in [([7, 8, 9], [3, 3, 2]), ([7, 7, 7], [1, 2, 3])] {
+            let (mut placement, tree) = (Placement::new(1, Policy::Load), Tree::default());
+            for ((node, kernel), rivals) in (1..).zip(kernels).zip([5, 2, 0]) {
+                placement.report(node, Load { rivals, kernel, ..load(0, 1000) }, 0, &tree);
+            }
+            assert_eq!([10, 11, 12].map(|it| placement.choose(1, it, &tree)), chosen);
+        }
     }
 
     #[test]

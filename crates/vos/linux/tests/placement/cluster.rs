@@ -151,7 +151,7 @@ impl Cluster {
         }
         for node in &nodes {
             for other in 1..=count {
-                let load = Load { runnable: 0, millicpus: 2000 };
+                let load = Load { millicpus: 2000, ..Load::default() };
                 node.personality.node_load(other, load);
                 for block in blocks.lock().unwrap().of_node(other) {
                     node.personality.block_leased(block, other);
