@@ -125,19 +125,21 @@ impl View {
         });
     }
 
-    /// Counts the tasks that run or want to.
-    fn tasks(&self, now: u64) -> u64 {
+    /// Counts the tasks that run or want to, if so many of the reported forks wait by now.
+    fn tasks(&self, now: u64, waiting_forks: usize) -> u64 {
         let working = || self.lately(now).filter(|it| !it.waits);
-        let gone = self.ended + self.started.iter().filter(|it| it.reported && it.waits).count();
+        let reported = || self.started.iter().filter(|it| it.reported);
+        let runnable = self.load.runnable as usize;
+        let forks = runnable.saturating_sub(self.ended + reported().count());
+        let gone = self.ended + reported().filter(|it| it.waits).count() + forks.min(waiting_forks);
         let come = working().filter(|it| !it.reported).count();
-        let by_report = (self.load.runnable as usize).saturating_sub(gone) + come;
         let rivals = if self.shares_kernel { 0 } else { self.load.rivals };
-        by_report.max(working().count()) as u64 + u64::from(rivals)
+        (runnable.saturating_sub(gone) + come).max(working().count()) as u64 + u64::from(rivals)
     }
 
     /// Tasks per CPU with one more, in thousandths.
-    fn pressure(&self, now: u64) -> u64 {
-        (self.tasks(now) + 1) * 1_000_000 / u64::from(self.load.millicpus.max(1))
+    fn pressure(&self, now: u64, waiting_forks: usize) -> u64 {
+        (self.tasks(now, waiting_forks) + 1) * 1_000_000 / u64::from(self.load.millicpus.max(1))
     }
 }
 
@@ -277,20 +279,24 @@ impl Placement {
     fn least_loaded(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
         let (here, turn) = (self.here, self.turn);
         let Some(home) = self.nodes.get(&here) else { return here };
-        if home.tasks(now) * 1000 < u64::from(home.load.millicpus) {
+        if home.tasks(now, 0) * 1000 < u64::from(home.load.millicpus) {
             return here;
         }
         // Equal nodes are taken in turn, so that the lowest number does not get everything.
         let others =
             self.nodes.iter().filter(|(node, view)| **node != here && view.load.millicpus > 0);
-        let ranked = others.map(|(node, view)| (view.pressure(now), *node <= turn, *node));
-        let Some((_, _, node)) = ranked.min().filter(|best| best.0 < home.pressure(now)) else {
+        let ranked = others.map(|(node, view)| (view.pressure(now, 0), *node <= turn, *node));
+        let Some((there, _, node)) = ranked.min().filter(|best| best.0 < home.pressure(now, 0))
+        else {
             return here;
         };
-        // Who has placed the parent knew of the programs that are on their way to the nodes; this node may not.
         let keeps = |parent| {
-            home.lately(now).any(|it| it.process == parent && it.cause == Cause::Chosen)
-                && processes.has_one_child(parent)
+            let stays = match home.started.iter().find(|it| it.process == parent) {
+                // Who has placed the parent knew of the programs that are on their way to the nodes; this node may not.
+                Some(it) => it.cause == Cause::Chosen && it.time + LATELY > now,
+                None => home.pressure(now, 1) <= there,
+            };
+            stays && processes.has_one_child(parent)
         };
         if home.load.millicpus > 0 && processes.parent(process).is_some_and(keeps) {
             return here;
@@ -467,6 +473,19 @@ mod tests {
                 placement.report(node, Load { rivals, kernel, ..load(0, 1000) }, 0, &tree);
             }
             assert_eq!([10, 11, 12].map(|it| placement.choose(1, it, &tree)), chosen);
+        }
+    }
+
+    #[test]
+    fn a_shell_that_was_seen_running_leaves_its_cpu_to_its_command() {
+        for is_fork in [false, true] {
+            let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+            if !is_fork {
+                placement.count(1, 10, 1, Cause::Bound);
+            }
+            tree.parents.insert(11, 10);
+            placement.report(1, load(1, 1000), 2 * LATELY, &tree);
+            assert_eq!(placement.choose(2 * LATELY + 1, 11, &tree), 1);
         }
     }
 

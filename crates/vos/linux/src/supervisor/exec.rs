@@ -120,8 +120,8 @@ impl Personality {
         }
     }
 
-    /// A program that was to run elsewhere stays. (Where it was not found, it is looked for further.)
-    fn counted_here(&self, process: u32, reason: Reason) {
+    /// A program has to stay. (Where it was not found, it is looked for further.)
+    pub(super) fn counted_here(&self, process: u32, reason: Reason) {
         if reason != Reason::NotFound {
             self.placement.lock().unwrap().count(
                 self.config.node,

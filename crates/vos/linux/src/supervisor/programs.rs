@@ -140,6 +140,7 @@ impl Personality {
             }
         }
         self.counters.stayed(launched.host_pid, Reason::First);
+        self.counted_here(launched.host_pid, Reason::First);
         Ok(ProgramRef { id, pid: launched.pid, host_pid: launched.host_pid, outcome })
     }
 
