@@ -34,8 +34,15 @@ pub(crate) fn measure(
     let mut builds: Vec<_> = builders.into_iter().map(|build| (build, Series::default())).collect();
     for _ in 0..rounds {
         for ((builder, nodes), series) in &mut builds {
-            series.0.push(one(bench, &hierarchy, &folder, *builder, *nodes)?);
+            match one(bench, &hierarchy, &folder, *builder, *nodes) {
+                Err(error) if matches!(builder, Builder::Farm(_)) => {
+                    eprintln!("dvs-bench: {} is left out: {error:#}", builder.title(*nodes));
+                    series.0.clear();
+                }
+                seconds => series.0.push(seconds?),
+            }
         }
+        builds.retain(|(_, series)| !series.0.is_empty());
     }
     let line = |((builder, nodes), series): ((Builder, u16), Series)| {
         let goal = match (builder, nodes) {
