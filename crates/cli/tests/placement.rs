@@ -24,6 +24,21 @@ fn by_default_work_that_keeps_the_home_busy_is_spread() {
     world.nothing_left();
 }
 
+#[test]
+fn the_cpus_that_programs_are_placed_by_follow_an_update() {
+    needs_containers!();
+    if dvs_sys::process::effective_ids().0 != 0 {
+        return println!("SKIPPED: limits need root here");
+    }
+    let cluster = world::cluster::Cluster::new("2");
+    cluster.good(&["run", "-d", "--name=it", "--nodes=2", "--cpus=0.5", "sleep", "1000"]);
+    cluster.good(&["update", "--cpus=-1", "it"]);
+    let all = format!("{}\n", 2 * std::thread::available_parallelism().unwrap().get());
+    world::eventually("all CPUs count", || cluster.good(&["exec", "it", "nproc"]) == all);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
 /// Starts a node that takes itself for one of another machine, on which so many tasks run.
 fn start_on_machine(world: &World, number: u8, tasks: u32) {
     // A container gets a /proc only where one is mounted that has nothing covered.

@@ -35,6 +35,8 @@ pub(crate) struct LoadMeter {
 struct State {
     stopped: bool,
     kicked: bool,
+    /// The container's own limit, in thousandths of a CPU.
+    limit: Option<u32>,
 }
 
 /// What is looked at.
@@ -43,7 +45,7 @@ pub(crate) struct Subject {
     pub(crate) cgroups: Vec<String>,
     /// Pid 1 and launcher, where there is no cgroup.
     pub(crate) processes: (u32, u32),
-    /// CPUs, thousandths, the container's limit considered.
+    /// The node's CPUs, thousandths.
     pub(crate) millicpus: u32,
     /// While this file exists the node takes no new programs: it reports no CPUs.
     pub(crate) drain_marker: Option<PathBuf>,
@@ -59,10 +61,12 @@ impl LoadMeter {
     pub(crate) fn start(
         subject: Subject,
         rivals: Rivals,
+        limit: Option<u32>,
         personality: Weak<Personality>,
         manager: Arc<ManagerClient>,
     ) -> std::io::Result<Arc<LoadMeter>> {
-        let meter = Arc::new(LoadMeter { state: Mutex::default(), changed: Condvar::new() });
+        let state = Mutex::new(State { limit, ..State::default() });
+        let meter = Arc::new(LoadMeter { state, changed: Condvar::new() });
         let own = Arc::clone(&meter);
         std::thread::Builder::new()
             .name("load".into())
@@ -77,6 +81,12 @@ impl LoadMeter {
             drop(state);
             self.changed.notify_one();
         }
+    }
+
+    /// The container may use so many thousandths of a CPU from now on.
+    pub(crate) fn limit(&self, millicpus: u32) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).limit = Some(millicpus);
+        self.kick();
     }
 
     /// Looks no more.
@@ -106,7 +116,9 @@ impl LoadMeter {
             let activity =
                 counts.received + counts.stayed.values().chain(counts.placed.values()).sum::<u64>();
             let drained = subject.drain_marker.as_deref().is_some_and(Path::exists);
-            let millicpus = if drained { 0 } else { subject.millicpus };
+            let limit = self.state.lock().unwrap_or_else(PoisonError::into_inner).limit;
+            let millicpus =
+                if drained { 0 } else { subject.millicpus.min(limit.unwrap_or(u32::MAX)) };
             let still = seen == Some((0, millicpus, activity));
             if still && !kicked && pause == LONGEST && rests < RESTS {
                 rests += 1;

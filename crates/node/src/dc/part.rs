@@ -198,7 +198,7 @@ impl Part {
         };
         let millicpus = description.millicpus.unwrap_or(u32::MAX).min(site.millicpus);
         // Alone it has nobody to compare itself with.
-        let mut rivals = (description.members.len() > 1).then(|| Rivals::new(millicpus));
+        let mut rivals = (description.members.len() > 1).then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
         let block = manager.join(load).map_err(|error| failed("joining it", &error))?;
@@ -367,13 +367,19 @@ impl Part {
         let subject = Subject {
             cgroups: container.cgroups.clone(),
             processes: (container.init, container.launcher_pid),
-            millicpus,
+            millicpus: site.millicpus,
             drain_marker: site.drain_marker.clone(),
             node: *node,
         };
         let meter = rivals
             .map(|rivals| {
-                LoadMeter::start(subject, rivals, Arc::downgrade(&personality), Arc::clone(manager))
+                LoadMeter::start(
+                    subject,
+                    rivals,
+                    description.millicpus,
+                    Arc::downgrade(&personality),
+                    Arc::clone(manager),
+                )
             })
             .transpose()
             .map_err(|error| failed("its load meter", &error))?;
@@ -551,7 +557,11 @@ impl Part {
 
     /// Gives it other limits; see [`super::limits::change`].
     pub(crate) fn limit(&self, wanted: &NewLimits) -> Result<Vec<String>, Failure> {
-        super::limits::change(&self.container.cgroups, wanted)
+        let warnings = super::limits::change(&self.container.cgroups, wanted)?;
+        if let (Some(meter), Some(millicpus)) = (&self.meter, wanted.millicpus) {
+            meter.limit(millicpus);
+        }
+        Ok(warnings)
     }
 
     /// From where terminals of the container are made.

@@ -7,35 +7,35 @@ use dvs_pm::messages::Load;
 #[derive(Debug)]
 pub(crate) struct Rivals {
     kernel: u64,
-    /// The machine's CPUs that the container cannot use in any case.
-    spare_cpus: u32,
+    /// All CPUs of the machine.
+    online: u32,
     /// Tasks at the last look.
     before: Option<u32>,
 }
 
 impl Rivals {
-    /// For a container that may use so many thousandths of a CPU here.
-    pub(crate) fn new(millicpus: u32) -> Self {
+    pub(crate) fn new() -> Self {
         let boot = read("/proc/sys/kernel/random/boot_id").replace('-', "");
         let kernel = boot.get(..16).and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(0);
         let online = listed_cpus(&read("/sys/devices/system/cpu/online"));
-        Rivals { kernel, spare_cpus: online.saturating_sub(millicpus.div_ceil(1000)), before: None }
+        Rivals { kernel, online, before: None }
     }
 
-    /// The load now, where the container has `runnable` tasks.
+    /// The load now, where the container has `runnable` tasks and may use so many thousandths of a CPU.
     pub(crate) fn load(&mut self, runnable: u32, millicpus: u32) -> Load {
-        let rivals = self.count(&read("/proc/loadavg"), runnable).unwrap_or(0);
+        let rivals = self.count(&read("/proc/loadavg"), runnable, millicpus).unwrap_or(0);
         Load { runnable, millicpus, rivals, kernel: self.kernel }
     }
 
     /// Only what is there at two looks counts; at the first, the last minute's average stands for the one before.
-    fn count(&mut self, loadavg: &str, own: u32) -> Option<u32> {
+    fn count(&mut self, loadavg: &str, own: u32, millicpus: u32) -> Option<u32> {
         let mut fields = loadavg.split([' ', '/']);
         let hundredths: u32 = fields.next()?.replace('.', "").parse().ok()?;
         // One of them is the thread that looks.
         let now = fields.nth(2)?.parse::<u32>().ok()?.saturating_sub(own.saturating_add(1));
         let before = self.before.replace(now).unwrap_or(hundredths.saturating_add(50) / 100);
-        Some(now.min(before).saturating_sub(self.spare_cpus))
+        let spare_cpus = self.online.saturating_sub(millicpus.div_ceil(1000));
+        Some(now.min(before).saturating_sub(spare_cpus))
     }
 }
 
@@ -58,12 +58,16 @@ mod tests {
 
     #[test]
     fn who_stays_and_finds_no_other_cpu_is_a_rival() {
-        let mut rivals = Rivals { kernel: 1, spare_cpus: 2, before: None };
-        assert_eq!(rivals.count("4.60 0.10 0.00 9/300 77\n", 0), Some(3));
-        assert_eq!(rivals.count("4.60 0.10 0.00 9/300 77\n", 1), Some(5));
-        assert_eq!(rivals.count("4.60 0.10 0.00 2/300 77\n", 4), Some(0));
-        assert_eq!(rivals.count("4.60 0.10 0.00 9/300 77\n", 0), Some(0), "it may be a moment");
-        assert_eq!(rivals.count("", 0), None);
+        let mut rivals = Rivals { kernel: 1, online: 4, before: None };
+        assert_eq!(rivals.count("4.60 0.10 0.00 9/300 77\n", 0, 1500), Some(3));
+        assert_eq!(rivals.count("4.60 0.10 0.00 9/300 77\n", 1, 1500), Some(5));
+        assert_eq!(rivals.count("4.60 0.10 0.00 2/300 77\n", 4, 1500), Some(0));
+        assert_eq!(
+            rivals.count("4.60 0.10 0.00 9/300 77\n", 0, 1500),
+            Some(0),
+            "it may be a moment"
+        );
+        assert_eq!(rivals.count("", 0, 1500), None);
     }
 
     #[test]
