@@ -170,7 +170,7 @@ impl Placement {
     /// the load was measured (or received).
     pub fn report(&mut self, node: u16, load: Load, now: u64, processes: &impl Processes) {
         if node == self.here {
-            self.look(now, None, processes);
+            self.look(now, [], processes);
         }
         let mut shares_kernel = false;
         for (_, other) in
@@ -208,11 +208,13 @@ impl Placement {
             Policy::Home => (self.here, None),
             Policy::Spread => (self.next_other(), None),
             Policy::Load => {
-                if let Some((node, _)) = self.started_lately(now, process) {
+                if let Some((node, Started { cause: Cause::Chosen, .. })) =
+                    self.started_lately(now, process)
+                {
                     return node;
                 }
                 let starter = self.starter_of(process, processes);
-                self.look(now, starter, processes);
+                self.look(now, starter.into_iter().chain([process]), processes);
                 (self.least_loaded(now, process, processes), starter)
             }
         };
@@ -246,8 +248,6 @@ impl Placement {
 
     fn starter_of(&self, process: u32, processes: &impl Processes) -> Option<u32> {
         let started = &self.nodes.get(&self.here)?.started;
-        // Asking for parents costs more than all the rest.
-        started.iter().rfind(|it| processes.lives(it.process))?;
         let mut ancestor = process;
         for _ in 0..MAX_ANCESTORS {
             ancestor = processes.parent(ancestor)?;
@@ -258,11 +258,16 @@ impl Placement {
         None
     }
 
-    /// Sees which programs have ended, and which wait for others; as `starter` is going to.
-    fn look(&mut self, now: u64, starter: Option<u32>, processes: &impl Processes) {
+    /// Sees which programs have ended, and which wait for others. `making_way`: those that are about to do either.
+    fn look(
+        &mut self,
+        now: u64,
+        making_way: impl IntoIterator<Item = u32>,
+        processes: &impl Processes,
+    ) {
         self.nodes.values_mut().for_each(|view| view.drop_ended(now, processes));
         let all = self.nodes.values().flat_map(|view| &view.started);
-        let starters: BTreeSet<u32> = all.filter_map(|it| it.starter).chain(starter).collect();
+        let starters: BTreeSet<u32> = all.filter_map(|it| it.starter).chain(making_way).collect();
         if let Some(home) = self.nodes.get_mut(&self.here) {
             home.started.iter_mut().for_each(|it| it.waits = starters.contains(&it.process));
         }
@@ -487,6 +492,16 @@ mod tests {
             placement.report(1, load(1, 1000), 2 * LATELY, &tree);
             assert_eq!(placement.choose(2 * LATELY + 1, 11, &tree), 1);
         }
+    }
+
+    #[test]
+    fn what_a_first_program_executes_is_placed_anew() {
+        let (mut placement, tree) = (cluster(Policy::Load), Tree::default());
+        let chosen = [10, 11, 12].map(|it| {
+            placement.count(1, it, 1, Cause::Bound);
+            placement.choose(2, it, &tree)
+        });
+        assert_eq!(chosen, [1, 2, 3]);
     }
 
     #[test]
