@@ -115,9 +115,10 @@ fn process_numbers() -> impl Iterator<Item = u32> {
 
 /// Every user process but this one and its ancestors, as `pid start-time command line`.
 fn processes(scope: &Scope) -> BTreeSet<String> {
-    let own = std::process::id();
+    let parent = |pid: &u32| Some(dvs_sys::task::TaskStat::read(*pid).ok()?.parent);
+    let own: Vec<u32> = std::iter::successors(Some(std::process::id()), parent).collect();
     process_numbers()
-        .filter(|pid| *pid != own)
+        .filter(|pid| !own.contains(pid))
         .filter_map(|pid| {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
             let (head, fields) = stat.rsplit_once(')')?;
