@@ -6,6 +6,7 @@
 
 use super::Personality;
 use super::bodies::{Body, may_signal};
+use super::openings::awaited_signals;
 use crate::core::Placement;
 use crate::core::away::Key;
 use crate::messages::{Answer, Note, Request, encode};
@@ -113,20 +114,11 @@ pub(super) fn is_terminal_stop(signal: i32) -> bool {
 /// What to send for a stop signal of terminals. To its node's kernel a branch is an orphaned group, which these
 /// do not stop.
 pub(super) fn stopping(status: &TaskStatus, signal: i32) -> i32 {
-    let taken =
-        status.caught | status.ignored | status.blocked | awaited(status.process).unwrap_or(0);
+    let taken = status.caught
+        | status.ignored
+        | status.blocked
+        | awaited_signals(status.process).unwrap_or(0);
     if taken & 1 << (signal - 1) != 0 { signal } else { libc::SIGSTOP }
-}
-
-/// The signals that a thread waits for in sigwait(3). Meanwhile its status does not show them as blocked.
-fn awaited(thread: u32) -> Option<u64> {
-    let line = String::from_utf8(dvs_sys::task::text(thread, "syscall").ok()?).ok()?;
-    let mut words = line.split(' ');
-    words.next().filter(|number| number.parse() == Ok(libc::SYS_rt_sigtimedwait))?;
-    let address = u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok()?;
-    let mut set = [0; 8];
-    dvs_sys::task::read_memory(thread, address, &mut set).ok()?;
-    Some(u64::from_ne_bytes(set))
 }
 
 impl Personality {

@@ -1,6 +1,6 @@
 //! What a thread is opening, seen while it waits in the call: FIFOs are opened without anybody being
 //! asked, but not without their attributes being asked for (see `dvs_fs_client::fifo`). In the same way a `pread` is told
-//! from a `read`.
+//! from a `read`, and the signals of a `sigwait` are found.
 
 use super::Personality;
 use super::shared::tell;
@@ -116,6 +116,14 @@ pub fn names_offset(thread: u32, is_writing: bool) -> bool {
 pub(super) fn may_be_in(thread: u32, calls: &[i64]) -> bool {
     let number = |line: &str| line.split_ascii_whitespace().next()?.parse().ok();
     line(thread).is_some_and(|line| number(&line).is_none_or(|number| calls.contains(&number)))
+}
+
+/// The signals that a thread waits for in sigwait(3). Meanwhile its status does not show them as blocked.
+pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
+    let (libc::SYS_rt_sigtimedwait, arguments) = call(&line(thread)?)? else { return None };
+    let mut set = [0; 8];
+    dvs_sys::task::read_memory(thread, *arguments.first()?, &mut set).ok()?;
+    Some(u64::from_ne_bytes(set))
 }
 
 impl OpenCall {
