@@ -174,11 +174,12 @@ mod tests {
         service.begin(BTreeMap::from([(1, listener), (2, deaf)]));
         assert_eq!(heard.lock().unwrap().len(), 4, "two members, two blocks");
         let block = second.lease().unwrap();
-        second.report(Load { runnable: 3, ..Load::default() });
+        let load = Load { runnable: 3, millicpus: 1000, rivals: 2, kernel: 7 };
+        second.report(load);
         service.node_lost(2);
         let heard = heard.lock().unwrap();
         assert_eq!(heard[4], Notice::Leased(block, 2));
-        assert_eq!(heard[5], Notice::Load(2, Load { runnable: 3, ..Load::default() }));
+        assert_eq!(heard[5], Notice::Load(2, load));
         assert_eq!(heard[6], Notice::Gone(Client { node: 2, incarnation: 1 }));
         assert!(second.lease().is_none(), "a lost node gets nothing");
     }

@@ -53,5 +53,6 @@ mod tests {
         drop(input);
         shell.wait().unwrap();
         assert!(!Family.lives(first) && Family.parent(first).is_none());
+        assert!(!Family.has_one_child(shell.id()));
     }
 }
