@@ -1,5 +1,6 @@
 //! The client: requests with identity, leases, recalls.
 
+mod durability;
 mod hidden;
 mod parking;
 pub(crate) mod requests;
@@ -13,6 +14,7 @@ use crate::folder_locks::FolderLocks;
 use crate::gather::Gathering;
 use crate::leasing::Leasing;
 use crate::lending::Lending;
+use crate::losses::Losses;
 use crate::mapped::Mapped;
 use crate::notices::{self, Invalidator, Queue};
 use crate::numbering::Numbering;
@@ -159,6 +161,7 @@ pub struct Client {
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
     pub(crate) leasing: Leasing,
+    losses: Mutex<Losses>,
     pub(crate) lending: Lending,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
@@ -208,6 +211,7 @@ impl Client {
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
             leasing: Leasing::default(),
+            losses: Mutex::default(),
             lending: Lending::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),

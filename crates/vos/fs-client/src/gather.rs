@@ -4,7 +4,7 @@
 //! the server has asked here. So small writes, and the owner, mode and times that programs like `tar` and
 //! `cp` set afterwards, are answered at once, gathered, and written back together:
 //!
-//! - when a descriptor of the file is closed, whose `close` then tells of errors, as `fsync` does;
+//! - when a descriptor of the file is closed, whose `close` then [tells of errors](crate::losses), as `fsync` does;
 //! - before anything else is asked about the file, here or (by a recall) anywhere;
 //! - when there is as much as [`MAX_GATHERED`], or after [`LONGEST`]; in the latter case the program writes on meanwhile.
 //!
@@ -21,6 +21,7 @@
 use crate::cache::{Mark, Until};
 use crate::client::{Answer, Client};
 use crate::held::Held;
+use crate::losses::Writers;
 use crate::predict::{apply, is_plain, is_predictable};
 use dvs_fs::messages::{
     AttributeChanges, Attributes, Credentials, Entry, Handle, InodeId, Lease, Operation, Outcome,
@@ -69,8 +70,9 @@ struct State {
     wrote: Option<Instant>,
     /// No program has it open, and only the server does.
     closed: bool,
-    /// The errno of what was written back while nobody waited.
-    error: Option<i32>,
+    writers: Writers,
+    /// A closing has told of an error.
+    is_told: bool,
     /// Given back: everything goes to the server.
     over: bool,
 }
@@ -190,7 +192,8 @@ impl Client {
             since: None,
             wrote: None,
             closed: false,
-            error: None,
+            writers: Writers::One(handle),
+            is_told: false,
             over: false,
         });
         let (inode, access) = (attributes.inode, flags & libc::O_ACCMODE.cast_unsigned());
@@ -213,11 +216,11 @@ impl Client {
         offset: u64,
     ) {
         // An earlier delegation is replaced, so it must have nothing left to tell.
-        let is_over = |file: Arc<File>| {
-            let state = file.state.lock().unwrap();
-            file.handle == handle && state.over && state.error.is_none()
-        };
-        if self.is_remote() && offset < MAX_OFFSET && self.gathering.get(inode).is_none_or(is_over)
+        let is_over = |file: Arc<File>| file.handle == handle && file.state.lock().unwrap().over;
+        if self.is_remote()
+            && offset < MAX_OFFSET
+            && self.gathering.get(inode).is_none_or(is_over)
+            && self.losses().at_close(inode).is_ok()
         {
             // If it is refused, the pieces go on one by one.
             let _ = self.perform(credentials, Operation::Delegate { inode, handle });
@@ -227,8 +230,11 @@ impl Client {
     /// Answers an operation from what is held back, or writes back what it must not miss.
     ///
     /// # Errors
-    /// errno, positive, of what was written back for it.
+    /// errno, positive, of what its caller wrote before.
     pub(crate) fn gathered(&self, operation: &Operation) -> Result<Option<Answer>, i32> {
+        if let Operation::Fsync { inode, handle, .. } = operation {
+            return self.sync_gathered(*inode, Some(*handle)).map(|()| None);
+        }
         if self.gathering.count.load(Ordering::Relaxed) == 0 {
             return Ok(None);
         }
@@ -324,31 +330,38 @@ impl Client {
                 self.watch_gathered();
                 return Ok(Way::Here(Box::new(self.answer_here(Outcome::Done))));
             }
+            if state.writers != Writers::Several && state.is_told {
+                self.losses().forget(file.inode);
+            }
             drop(state);
             self.write_back_of(file, true);
             self.gathering.remove(file.inode);
             return Ok(Way::On);
+        }
+        if let Operation::Write { handle, data, .. } = operation {
+            // Times that were set must not hide that it was written to later.
+            let timed = state.changes.modified.is_some() || state.changes.accessed.is_some();
+            if timed || state.is_full(data.len()) {
+                self.write_back(file, &mut state);
+            }
+            if state.writers.include(*handle) {
+                self.losses().at_write(file.inode)?;
+            }
         }
         if state.over {
             return Ok(Way::On);
         }
         match operation {
             // Without such bits there are no privileges to be taken away.
-            Operation::Write { offset, append, data, .. }
+            Operation::Write { handle, offset, append, data, .. }
                 if data.len() <= MAX_PIECE
                     && *offset <= MAX_OFFSET
                     // Programs of the host may append to an old file, too.
                     && (!append || file.place.is_some())
                     && is_plain(state.attributes.mode) =>
             {
-                if let Some(errno) = state.error.take().or_else(|| self.leasing.failure(file.inode))
-                {
-                    return Err(errno);
-                }
-                // Times that were set must not hide that it was written to later.
-                let timed = state.changes.modified.is_some() || state.changes.accessed.is_some();
-                if timed || state.is_full(data.len()) {
-                    self.write_back(file, &mut state)?;
+                if !state.writers.include(*handle) {
+                    state.writers = Writers::Several;
                 }
                 let offset = if *append { state.attributes.size } else { *offset };
                 let end = offset.checked_add(data.len() as u64).ok_or(libc::EFBIG)?;
@@ -389,19 +402,14 @@ impl Client {
                         | Operation::ListXattr { .. }
                         | Operation::Read { .. }
                         | Operation::Seek { .. }
-                        | Operation::Fsync { .. }
                         | Operation::Flush { .. }
                         | Operation::Release { .. }
                 );
-                let written = self.write_back(file, &mut state);
+                self.write_back(file, &mut state);
                 // The server's state is no longer known here.
                 state.over |= changes;
                 self.close_kept(file, &mut state);
-                written?;
-                match state.error.take() {
-                    Some(errno) => Err(errno),
-                    None => Ok(Way::On),
-                }
+                Ok(Way::On)
             }
         }
     }
@@ -421,15 +429,28 @@ impl Client {
         Answer { outcome, name, in_kernel: false, attributes, mark }
     }
 
-    /// Writes back what is held back of a file, if anything is.
+    /// A descriptor of an open file is closed: writes back what is held back. `None`: it has no handle at the server.
     ///
     /// # Errors
-    /// errno, positive: of this, or of an earlier time when nobody waited.
-    pub fn close_gathered(&self, inode: InodeId) -> Result<(), i32> {
+    /// errno, positive, of what was written through it.
+    pub fn close_gathered(&self, inode: InodeId, handle: Option<Handle>) -> Result<(), i32> {
         let Some(file) = self.gathering.get(inode) else { return Ok(()) };
         let mut state = file.state.lock().unwrap();
-        let failed = self.write_back(&file, &mut state).err();
-        state.error.take().or(failed).or_else(|| self.leasing.failure(inode)).map_or(Ok(()), Err)
+        self.write_back(&file, &mut state);
+        if !handle.is_some_and(|handle| state.writers.include(handle)) {
+            return Ok(());
+        }
+        self.losses().at_close(inode).inspect_err(|_| state.is_told = true)
+    }
+
+    /// The same before an `fsync`, which tells of what anybody on this node has lost of the object.
+    pub(crate) fn sync_gathered(&self, inode: InodeId, handle: Option<Handle>) -> Result<(), i32> {
+        let is_last = self.gathering.get(inode).is_none_or(|file| {
+            self.write_back_of(&file, false);
+            Some(file.state.lock().unwrap().writers) == handle.map(Writers::One)
+        });
+        self.commit();
+        self.losses().at_sync(inode, is_last)
     }
 
     /// From now on every write to a file goes to the server at once.
@@ -439,12 +460,9 @@ impl Client {
         }
     }
 
-    /// As nobody waits for it, an error is kept for who writes, syncs or closes next.
     fn write_back_of(&self, file: &File, over: bool) {
         let mut state = file.state.lock().unwrap();
-        if let Err(errno) = self.write_back(file, &mut state) {
-            state.error = Some(errno);
-        }
+        self.write_back(file, &mut state);
         state.over |= over;
         self.close_kept(file, &mut state);
     }
@@ -494,21 +512,36 @@ impl Client {
         self.commit();
     }
 
-    /// Returns when the server has all that was answered here.
-    fn write_back(&self, file: &File, state: &mut State) -> Result<(), i32> {
-        let earlier = file.behind.lock().unwrap().take().map_or(Ok(()), |it| state.written(it));
-        let Some(operation) = state.take_held(file) else { return earlier };
+    /// Returns when the server has all that was answered here, or has refused it.
+    fn write_back(&self, file: &File, state: &mut State) {
+        if let Some(answer) = file.behind.lock().unwrap().take() {
+            self.written(state, answer);
+        }
+        let Some(operation) = state.take_held(file) else { return };
         let answer = self.perform(state.credentials, operation);
         self.drop_held(file.inode, &mut state.kept);
-        earlier.and(state.written(answer))
+        self.written(state, answer);
+    }
+
+    /// Takes the answer to a write-back.
+    fn written(&self, state: &mut State, answer: Result<Answer, i32>) {
+        match answer.map(|answer| answer.outcome) {
+            // They know nothing of what was held back since.
+            Ok(Outcome::Attributes(..)) if state.since.is_some() => {}
+            Ok(Outcome::Attributes(attributes, _)) => state.attributes = attributes,
+            other => {
+                self.lose(state.attributes.inode, other.err().unwrap_or(libc::EIO));
+                // Size and content are not what is known here.
+                state.over = true;
+            }
+        }
     }
 
     /// Writes back without holding up the next writes, which a busy or distant server would do for a round trip.
     fn write_behind(&self, file: &File, mut state: MutexGuard<'_, State>) {
         // A journal drops all that it has of a file at once.
         if self.journal.get().is_some() {
-            state.error = self.write_back(file, &mut state).err().or(state.error);
-            return;
+            return self.write_back(file, &mut state);
         }
         let Some(operation) = state.take_held(file) else { return };
         let (credentials, mut behind) = (state.credentials, file.behind.lock().unwrap());
@@ -516,7 +549,11 @@ impl Client {
         drop(behind);
         let mut state = file.state.lock().unwrap();
         if let Some(answer) = file.behind.lock().unwrap().take() {
-            state.error = state.written(answer).err().or(state.error);
+            self.written(&mut state, answer);
+        }
+        // The next write goes to the server at once, and must not overtake the rest.
+        if state.over {
+            self.write_back(file, &mut state);
         }
     }
 
@@ -550,10 +587,7 @@ impl Client {
 impl State {
     /// Whether it is as it was made.
     fn is_empty(&self) -> bool {
-        !self.over
-            && self.error.is_none()
-            && self.since.is_none()
-            && self.known.as_ref().is_some_and(Vec::is_empty)
+        !self.over && self.since.is_none() && self.known.as_ref().is_some_and(Vec::is_empty)
     }
 
     /// What is held back, as the operation that writes it.
@@ -568,15 +602,6 @@ impl State {
             age: u32::try_from(age.as_micros()).unwrap_or(u32::MAX),
             changes: std::mem::take(&mut self.changes),
         })
-    }
-
-    /// Takes the answer to a write-back. Its attributes know nothing of what was held back since.
-    fn written(&mut self, answer: Result<Answer, i32>) -> Result<(), i32> {
-        let Outcome::Attributes(attributes, _) = answer?.outcome else { return Err(libc::EIO) };
-        if self.since.is_none() {
-            self.attributes = attributes;
-        }
-        Ok(())
     }
 
     fn is_full(&self, more: usize) -> bool {

@@ -39,9 +39,10 @@ impl Left {
     }
 
     /// It cannot be written back.
-    pub(crate) fn give_up(self, journal: &Journal) {
+    pub(crate) fn give_up(self, client: &Client, journal: &Journal) {
         for (key, _) in self.0 {
             log::warn!("a change of file {} is lost", key.first);
+            client.lose(InodeId { number: key.first, generation: 0 }, libc::EIO);
             journal.remove(key);
         }
     }

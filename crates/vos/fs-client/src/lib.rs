@@ -32,6 +32,7 @@ pub mod hooks;
 mod leasing;
 mod lending;
 mod listings;
+mod losses;
 mod mapped;
 pub mod notices;
 pub mod numbering;

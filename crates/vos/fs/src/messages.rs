@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 8;
+pub const PROTOCOL: u32 = 9;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -636,6 +636,8 @@ pub enum Operation {
         /// The client's only opening of it.
         handle: Handle,
     },
+    /// Puts all that the server has on stable storage. Answer: [`Outcome::Done`].
+    SyncTree,
 }
 
 /// A request.

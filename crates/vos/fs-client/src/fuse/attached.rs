@@ -40,6 +40,11 @@ pub(super) struct AttachedFile {
 }
 
 impl AttachedFile {
+    /// Its [handle at the server](Session::side_handle), if it has one.
+    pub(super) fn side(&self) -> Option<Handle> {
+        *self.side.lock().unwrap()
+    }
+
     /// What a request at the kernel's `offset` means. One that goes on where a plain read or write has ended is
     /// taken for another such, so that `is_apart`, which looks at the caller, is seldom asked.
     fn position(&self, offset: u64, is_apart: impl FnOnce() -> bool) -> Position {

@@ -480,18 +480,18 @@ impl Session {
 
     pub(super) fn flush(&self, h: &Header, handle: u64, owner: u64) -> Served {
         let (inode, locked) = self.node(h.node, |node| (node.inode, node.locked))?;
-        if let Some(inode) = inode {
-            let closed = self.client.close_gathered(inode);
-            self.attached.get(handle).inspect(|file| file.end_borrowing());
-            closed?;
+        let Some(inode) = inode else { return Ok(Answer::Body) };
+        let attached = self.attached.get(handle);
+        let at_server = attached.as_ref().map_or(Some(Handle(handle)), |file| file.side());
+        let closed = self.client.close_gathered(inode, at_server);
+        attached.inspect(|file| file.end_borrowing());
+        // Record locks end also with a closing that fails.
+        if locked {
+            self.owners.flushed(handle, LockOwner(owner));
+            let handle = self.tree_handle(h, inode, handle)?;
+            self.done(h, Ask::Flush { inode, handle, owner: LockOwner(owner) })?;
         }
-        let (Some(inode), true) = (inode, locked) else {
-            // No record lock can be held: nothing to tell.
-            return Ok(Answer::Body);
-        };
-        self.owners.flushed(handle, LockOwner(owner));
-        let handle = self.tree_handle(h, inode, handle)?;
-        self.done(h, Ask::Flush { inode, handle, owner: LockOwner(owner) })
+        closed.map(|()| Answer::Body)
     }
 
     pub(super) fn release(
@@ -542,7 +542,8 @@ impl Session {
     pub(super) fn fsync(&self, h: &Header, handle: u64, flags: u32) -> Served {
         let data_only = flags & flag::FSYNC_FDATASYNC != 0;
         if let Some(file) = self.attached.get(handle) {
-            self.inode(h.node).map_or(Ok(()), |inode| self.client.close_gathered(inode))?;
+            self.inode(h.node)
+                .map_or(Ok(()), |inode| self.client.sync_gathered(inode, file.side()))?;
             file.end_borrowing();
             return file.description.synchronize(data_only).map(|()| Answer::Body);
         }

@@ -157,7 +157,7 @@ impl Estate {
             desk.answer_left(&session);
         }
         // A file below a folder that was being renamed is found only now.
-        session.client.write_back_left(&journal, held).give_up(&journal);
+        session.client.write_back_left(&journal, held).give_up(&session.client, &journal);
         journal.all_answered();
         let readers = Readers::resume(session, desks, options.readers)?;
         Ok(MountHandle::new(readers))

@@ -474,6 +474,7 @@ impl Session {
             self.attached.forget(*id);
             self.priming.forget(*id);
         }
+        gone.iter().for_each(|(inode, _)| self.client.losses().forget(*inode));
         self.client.forget(&gone);
         Answer::Nothing
     }

@@ -27,8 +27,6 @@ const MAKES: u32 = 4;
 const MAKES_AGAIN: u32 = 256;
 /// Most directories whose new names are counted.
 const MAX_COUNTED: usize = 4096;
-/// Most files of which it is remembered that a step failed.
-const MAX_FAILED: usize = 4096;
 
 /// The leased directories of a client.
 #[derive(Debug, Default)]
@@ -40,8 +38,6 @@ pub(crate) struct Leasing {
     counts: Mutex<HashMap<InodeId, u32>>,
     /// Held while steps are on their way, so that they stay in their order.
     committing: Mutex<()>,
-    /// Errors that nobody was there to hear; the next `write`, `close` or `fsync` tells them.
-    failed: Mutex<HashMap<InodeId, i32>>,
 }
 
 impl Leasing {
@@ -62,11 +58,6 @@ impl Leasing {
             *left = MAKES_AGAIN;
         }
         asks
-    }
-
-    /// Takes the error of a step on an object.
-    pub(crate) fn failure(&self, inode: InodeId) -> Option<i32> {
-        self.used.load(SeqCst).then(|| self.failed.lock().unwrap().remove(&inode))?
     }
 
     /// Whether the server has done all that was answered here.
@@ -97,8 +88,7 @@ impl Client {
                 Way::Free => break,
             }
         }
-        let Operation::Fsync { inode, .. } = operation else { return None };
-        Some(Reply::new(0, Err(self.leasing.failure(*inode)?)))
+        None
     }
 
     /// The server has done an operation. If names are made in one place, that is asked for.
@@ -216,15 +206,8 @@ impl Client {
 
     fn step_failed(&self, step: &Step, errno: i32) {
         let made = step.number.map(|number| InodeId { number, generation: 0 });
-        let mut failed = self.leasing.failed.lock().unwrap();
-        if failed.is_empty() && !self.is_gone() {
-            let error = std::io::Error::from_raw_os_error(errno);
-            log::error!("a change of a file that programs take for done has failed: {error}");
-        }
         for inode in step.operation.objects().into_iter().chain([made]).flatten() {
-            if failed.len() < MAX_FAILED {
-                failed.entry(inode).or_insert(errno);
-            }
+            self.lose(inode, errno);
         }
         if let Operation::Create { parent, name, .. }
         | Operation::MakeDirectory { parent, name, .. } = &step.operation

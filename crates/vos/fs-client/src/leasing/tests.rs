@@ -108,7 +108,7 @@ impl Client {
     }
 
     fn close(&self, (inode, handle): (InodeId, Handle)) {
-        self.close_gathered(inode).unwrap();
+        self.close_gathered(inode, Some(handle)).unwrap();
         self.perform(OWN, Operation::Release { inode, handle, owner: None }).unwrap();
     }
 
@@ -403,10 +403,7 @@ fn random_changes_are_as_on_one_machine() {
                 assert_eq!(client.text(*inode), *text, "seed {seed}");
             }
         }
-        assert!(
-            clients.iter().all(|it| it.leasing.failed.lock().unwrap().is_empty()),
-            "seed {seed}"
-        );
+        assert!(clients.iter().all(|it| it.losses().at_sync_of_tree().is_ok()), "seed {seed}");
         let asked = world.asked.lock().unwrap();
         commits += asked.iter().filter(|it| matches!(it, Operation::Commit { .. })).count();
     }

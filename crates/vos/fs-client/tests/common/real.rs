@@ -6,7 +6,7 @@ use dvs_fs::tree::host::HostTree;
 use dvs_fs::{FileServer, IdMap, Image, Notifier, Share, ShareMode, SystemClock, TreeConfig};
 use dvs_fs_client::{Client, FsTransport, TransportError};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub struct Real {
     pub makes: AtomicU64,
     /// Round trips so far that a program has waited for.
     pub trips: AtomicU64,
+    /// What clients have held back is refused with `EDQUOT`.
+    pub over_quota: AtomicBool,
 }
 
 impl Real {
@@ -52,8 +54,8 @@ impl Real {
         let clients = Arc::<Clients>::default();
         let clock = Arc::new(SystemClock);
         let server = FileServer::with_tree(tree, clock, Arc::clone(&clients) as _);
-        let (locks, acls, lookups, makes, trips) = Default::default();
-        Arc::new(Real { server, clients, locks, acls, lookups, makes, trips })
+        let (locks, acls, lookups, makes, trips, over_quota) = Default::default();
+        Arc::new(Real { server, clients, locks, acls, lookups, makes, trips, over_quota })
     }
 
     /// The tree that a configuration describes.
@@ -101,6 +103,12 @@ impl Real {
             self.makes.fetch_add(1, Ordering::Relaxed);
         }
         let (sender, receiver) = channel();
+        if matches!(request.operation, Operation::WriteBack { .. })
+            && self.over_quota.load(Ordering::Relaxed)
+        {
+            sender.send(Reply::new(request.sequence, Err(libc::EDQUOT))).unwrap();
+            return receiver;
+        }
         let sink = Box::new(move |reply| drop(sender.send(reply)));
         self.server.handle(request, sink);
         receiver

@@ -154,6 +154,7 @@ pub(crate) fn run(
             tree.sync(file()?, *data_only)?;
             Done::Nothing
         }
+        Operation::SyncTree => tree.sync_all().map(|()| Done::Nothing)?,
         Operation::ReadDirectory { inode, cookie, bytes, plus, .. } => {
             let page = tree.read_directory(file()?, *cookie, (*bytes).min(MAX_PAGE))?;
             let looked = |name: &[u8]| {

@@ -341,7 +341,10 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
 fn is_slow(tree: &dyn Tree, operation: &Operation) -> bool {
     let writes = |flags: u32| flags & libc::O_ACCMODE as u32 != libc::O_RDONLY as u32;
     match operation {
-        Operation::Fsync { .. } | Operation::CopyRange { .. } | Operation::Allocate { .. } => true,
+        Operation::Fsync { .. }
+        | Operation::SyncTree
+        | Operation::CopyRange { .. }
+        | Operation::Allocate { .. } => true,
         Operation::Open { inode, flags } => writes(*flags) && tree.is_slow_to_change(*inode),
         Operation::SetAttributes { inode, .. } | Operation::Link { inode, .. } => {
             tree.is_slow_to_change(*inode)

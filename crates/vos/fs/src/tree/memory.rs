@@ -638,6 +638,10 @@ impl Tree for MemoryTree {
         Ok(Wrote { length: data.len() as u32, size, version })
     }
 
+    fn sync_all(&self) -> Result<()> {
+        Ok(())
+    }
+
     fn sync(&self, file: FileToken, _data_only: bool) -> Result<()> {
         self.state().open_file(file, Access::Any).map(|_| ())
     }

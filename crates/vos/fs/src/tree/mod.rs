@@ -297,6 +297,11 @@ pub trait Tree: Send + Sync {
     /// # Errors
     /// Errno.
     fn sync(&self, file: FileToken, data_only: bool) -> Result<()>;
+    /// The same for all that outlives the server, as syncfs(2).
+    ///
+    /// # Errors
+    /// Errno.
+    fn sync_all(&self) -> Result<()>;
     /// `fallocate`.
     ///
     /// # Errors

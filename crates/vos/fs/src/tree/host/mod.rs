@@ -43,6 +43,7 @@ mod resolve;
 mod shortage;
 pub mod snapshot;
 mod succession;
+mod syncing;
 #[cfg(test)]
 pub(crate) mod tests;
 mod twice;
@@ -290,6 +291,10 @@ impl Tree for HostTree {
         data: &[u8],
     ) -> Result<Wrote> {
         self.write_file(file, offset, kill_privileges, data)
+    }
+
+    fn sync_all(&self) -> Result<()> {
+        self.sync_regions()
     }
 
     fn sync(&self, file: FileToken, data_only: bool) -> Result<()> {
