@@ -106,6 +106,28 @@ def checksums():
     run(DVS, 'rm', '-f', 'box', 'clone')
 
 
+def whole_tree():
+    """What `syncfs` acknowledges is there, also of files that are still open, and of another node's."""
+    write = 'for i in $(seq 20); do echo $i >$i; done; exec 3>open; echo 21 >&3; sync -f /; echo synced; sleep infinity'
+    shared = DISK / 'shared'
+    for place in ['-w', '/srv'], ['-v', f'{shared}:/srv', '-w', '/srv', '--nodes=2', '--place=spread']:
+        shared.mkdir()
+        run(DVS, 'node', 'start')
+        run(DVS, 'run', '-d', '--name=box', *place, 'sleep', 'infinity')
+        with subprocess.Popen([DVS, 'exec', 'box', 'sh', '-c', 'sh -ec "$0"; exit', write], stdout=subprocess.PIPE) as inside:
+            assert inside.stdout.readline() == b'synced\n'
+            crash(power=True)
+        run(DVS, 'node', 'start')
+        if '-v' in place:
+            found = [file.read_text() for file in shared.iterdir()]
+        else:
+            run(DVS, 'start', 'box')
+            found = run(DVS, 'exec', 'box', 'find', '-type', 'f', '-exec', 'cat', '{}', '+').split()
+        assert sorted(map(int, found)) == list(range(1, 22)), (place, found)
+        run(DVS, 'rm', '-f', 'box')
+        shutil.rmtree(shared)
+
+
 def main():
     assert os.getpid() == 1, 'it kills all processes that it sees'
     print(f'DVS_SEED={SEED}', flush=True)
@@ -121,6 +143,7 @@ def main():
     os.environ['DVS_STATE_DIR'] = str(DISK / 'state')
     done = sum(map(one_container, range(0, int(CRASHES), CRASHES_OF_A_CONTAINER)))
     checksums()
+    whole_tree()
     run(DVS, 'node', 'stop', '--all')
     print(f'{CRASHES} kills, half with a power cut: all of {done} acknowledged changes are there')
 

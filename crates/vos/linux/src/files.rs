@@ -84,6 +84,22 @@ pub trait Files: Send + Sync {
         Err(libc::ENOSYS)
     }
 
+    /// See [`dvs_fs_client::Client::flush_tree`].
+    ///
+    /// # Errors
+    /// errno.
+    fn flush(&self) -> Result<(), i32> {
+        Ok(())
+    }
+
+    /// See [`dvs_fs_client::Client::sync_tree`].
+    ///
+    /// # Errors
+    /// errno.
+    fn sync(&self) -> Result<(), i32> {
+        Ok(())
+    }
+
     /// Whether [`Files::settle`] has anything to do.
     fn is_unsettled(&self) -> bool {
         false

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 13;
+pub const VERSION: u16 = 14;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -151,6 +151,8 @@ pub enum Request {
         /// Who sends it.
         sender: SignalSender,
     },
+    /// What that node holds back of files is to go to their server. Answer: `Done`.
+    Flush,
     /// The processes whose pids are that node's, wherever they run. Answer: `Seen`, with their numbers.
     Processes,
     /// Something in `/proc` of a process there. Answer: `Seen`, or `Elsewhere`.

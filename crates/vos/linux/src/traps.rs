@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 36] = [
+pub const TRAPS: [(i64, &str); 38] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -41,6 +41,8 @@ pub const TRAPS: [(i64, &str); 36] = [
     (libc::SYS_semget, "shared semaphores"),
     (libc::SYS_msgget, "shared message queues"),
     (libc::SYS_mq_open, "shared message queues"),
+    (libc::SYS_sync, "the tree on stable storage"),
+    (libc::SYS_syncfs, "the tree on stable storage"),
     (libc::SYS_flock, "locks of directories"),
     (libc::SYS_inotify_add_watch, "changes of files by other nodes and by the host"),
     // The container's filter traps those of sock_diag(7) only.
@@ -51,8 +53,8 @@ pub const TRAPS: [(i64, &str); 36] = [
 ];
 
 /// What is trapped also where a container has one node and gets no other: of what the host's programs change in
-/// shared folders the mount's kernel does not tell. Everything else is the kernel's own there.
-const ALONE: [i64; 1] = [libc::SYS_inotify_add_watch];
+/// shared folders the mount's kernel does not tell, nor does it pass a sync on. Everything else is the kernel's own there.
+const ALONE: [i64; 3] = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_inotify_add_watch];
 
 /// The numbers alone, for `ContainerSpec::traps`; `alone`: of a container that has one node and gets no other.
 #[must_use]
@@ -71,6 +73,7 @@ mod tests {
         assert_eq!(all.len(), TRAPS.len());
         assert!(all.contains(&(libc::SYS_connect as u32)));
         assert!(all.contains(&(libc::SYS_execve as u32)));
-        assert_eq!(numbers(true), [libc::SYS_inotify_add_watch as u32]);
+        let alone = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_inotify_add_watch];
+        assert_eq!(numbers(true), alone.map(|number| number as u32));
     }
 }

@@ -228,6 +228,14 @@ impl Files for TreeFiles {
         self.client.watch()
     }
 
+    fn flush(&self) -> Result<(), i32> {
+        self.client.flush_tree()
+    }
+
+    fn sync(&self) -> Result<(), i32> {
+        self.client.sync_tree()
+    }
+
     fn is_unsettled(&self) -> bool {
         self.client.is_unsettled()
     }

@@ -3,8 +3,10 @@
 //! From the moment at which the kernel gives a call out until it is answered, the call stands somewhere that
 //! outlives this process: in a seat, where the kernel writes it, or, while another thread carries it
 //! through, in the journal. The successor lets all of them go on. That is right wherever they were: such a
-//! container has one node, so what a call asks for is done by the host's kernel.
+//! container has one node, so what a call asks for is done by the host's kernel. The exception is a sync; since
+//! any of them may be one, the tree is synced first.
 
+use crate::files::Files;
 use dvs_journal::Journal;
 use dvs_journal::seat::{Left, Seat};
 use dvs_journal::store::Key;
@@ -30,16 +32,20 @@ impl LastingCalls {
     }
 
     /// Lets the calls go on that a predecessor had taken.
-    pub(super) fn proceed_with_left(&mut self, listener: &Listener) {
+    pub(super) fn proceed_with_left(&mut self, listener: &Listener, files: &dyn Files) {
         let mut calls: Vec<u64> =
             self.journal.take::<()>(CALL).into_iter().map(|(key, ())| key.first).collect();
         if self.seat.left() != Left::Nothing {
             let request = self.seat.request();
             calls.extend(request.first_chunk().map(|id| u64::from_ne_bytes(*id)));
         }
+        let synced = if calls.is_empty() { Ok(()) } else { files.flush().and(files.sync()) };
         for call in calls {
             // An error: it was told so already, or its program is gone.
-            let _ = listener.proceed(call);
+            let _ = match synced {
+                Ok(()) => listener.proceed(call),
+                Err(errno) => listener.fail(call, errno),
+            };
             self.answered(call);
         }
         self.seat.leave();

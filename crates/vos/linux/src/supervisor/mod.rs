@@ -32,6 +32,7 @@ pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod sockets;
 pub(crate) mod stopwatch;
+mod syncing;
 pub(crate) mod terminals;
 pub(crate) mod unix;
 pub(crate) mod usage;
@@ -197,7 +198,7 @@ impl Personality {
         parts: Parts,
         mut calls: LastingCalls,
     ) -> Result<Arc<Personality>, SysError> {
-        calls.proceed_with_left(&parts.listener);
+        calls.proceed_with_left(&parts.listener, &*parts.files);
         Self::start_with(config, parts, Some(Mutex::new(calls)))
     }
 

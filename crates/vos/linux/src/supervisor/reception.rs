@@ -163,7 +163,7 @@ impl Personality {
             }
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
-            libc::SYS_socket => return false,
+            libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs => return false,
             libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
@@ -191,6 +191,7 @@ impl Personality {
             libc::SYS_getrusage | libc::SYS_times => self.usage(call),
             libc::SYS_sched_getaffinity => self.cpus(call),
             libc::SYS_socket => self.socket_for_lists(call),
+            libc::SYS_sync | libc::SYS_syncfs => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),
             _ => self.shared(call),
         }

@@ -1,0 +1,31 @@
+//! sync(2) and syncfs(2), of which the kernel tells no FUSE server: without this they would sync nothing of the tree.
+
+use super::Personality;
+use crate::messages::{Answer, Request};
+use crate::ports::PeerError;
+use dvs_sys::seccomp::Notification;
+use std::time::Duration;
+
+/// How long a node may take to write back; longer than one can be silent before it counts as lost.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+impl Personality {
+    /// Syncs the tree. Then the call goes on, for whatever else it means.
+    pub(super) fn sync(&self, call: &Notification) {
+        let mut done = self.files.flush();
+        for (_, answer) in self.ask_each(&self.other_nodes(), &Request::Flush, DEADLINE) {
+            done = done.and(match answer {
+                // Its programs are gone with it.
+                Ok(Answer::Done(0)) | Err(PeerError::Gone(_)) => Ok(()),
+                Ok(Answer::Done(errno)) => Err(errno),
+                _ => Err(libc::EIO),
+            });
+        }
+        let _ = match done.and(self.files.sync()) {
+            Err(errno) if i64::from(call.number) == libc::SYS_syncfs => {
+                self.listener.fail(call.id, errno)
+            }
+            _ => self.listener.proceed(call.id),
+        };
+    }
+}
