@@ -73,6 +73,14 @@ impl RemoteDescription for Description {
         Ok(Moved { what: u32::try_from(written).unwrap_or(u32::MAX), position })
     }
 
+    fn write_aside(&self, offset: Option<u64>, data: &[u8]) -> Result<u32, i32> {
+        Ok(u32::try_from(self.shared.write_aside(offset, data)?).unwrap_or(u32::MAX))
+    }
+
+    fn set_append(&self, append: bool) -> Result<(), i32> {
+        self.shared.set_append(append)
+    }
+
     fn borrow_offset(&self) -> Result<u64, i32> {
         self.shared.borrow_offset()
     }

@@ -8,9 +8,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Weak};
+
+use dvs_sys::descriptor::{set_status_flags, status_flags};
 
 use crate::engine::Engine;
 use crate::messages::{
@@ -109,9 +112,27 @@ impl SharedDescription {
     /// Writes the first [`MAX_PAYLOAD`] bytes of `data`: how many were taken, and the position
     /// afterwards.
     pub fn write(&self, position: Position, data: &[u8]) -> Result<(usize, u64), i32> {
+        self.write_by(data, |data| DescriptionOperation::Write { position, data })
+    }
+
+    /// See [`DescriptionOperation::WriteAside`]; how many bytes were taken.
+    pub fn write_aside(&self, offset: Option<u64>, data: &[u8]) -> Result<usize, i32> {
+        Ok(self.write_by(data, |data| DescriptionOperation::WriteAside { offset, data })?.0)
+    }
+
+    /// Sets or clears `O_APPEND`.
+    pub fn set_append(&self, append: bool) -> Result<(), i32> {
+        self.done(DescriptionOperation::SetAppend(append))
+    }
+
+    fn write_by(
+        &self,
+        data: &[u8],
+        operation: impl FnOnce(Vec<u8>) -> DescriptionOperation,
+    ) -> Result<(usize, u64), i32> {
         let data = data.get(..MAX_PAYLOAD).unwrap_or(data).to_vec();
         let most = data.len();
-        match self.call(DescriptionOperation::Write { position, data })? {
+        match self.call(operation(data))? {
             DescriptionOutcome::Written { length, position } if length as usize <= most => {
                 Ok((length as usize, position))
             }
@@ -282,6 +303,17 @@ pub(crate) fn perform(
             let length = u32::try_from(count).map_err(|_| libc::EOVERFLOW)?;
             Ok(DescriptionOutcome::Written { length, position: told(file) })
         }
+        DescriptionOperation::WriteAside { offset, data } => {
+            let count = retry(|| write_aside(file, offset, &data))?;
+            let length = u32::try_from(count).map_err(|_| libc::EOVERFLOW)?;
+            Ok(DescriptionOutcome::Written { length, position: told(file) })
+        }
+        DescriptionOperation::SetAppend(append) => {
+            let flag = if append { libc::O_APPEND } else { 0 };
+            let set = |old| set_status_flags(file.as_fd(), old & !libc::O_APPEND | flag);
+            status_flags(file.as_fd()).and_then(set).map_err(|error| error.errno)?;
+            Ok(DescriptionOutcome::Done)
+        }
         DescriptionOperation::Attributes => attributes(file).map(DescriptionOutcome::Attributes),
         DescriptionOperation::Truncate { length } => {
             retry(|| file.set_len(length))?;
@@ -315,6 +347,16 @@ pub(crate) fn perform(
             Ok(DescriptionOutcome::Offset(found))
         }
     }
+}
+
+fn write_aside(file: &File, offset: Option<u64>, data: &[u8]) -> std::io::Result<usize> {
+    let Some(offset) = offset else { return Ok(dvs_sys::hostfile::append(file.as_fd(), data)?) };
+    let flags = status_flags(file.as_fd())?;
+    // Linux lets even `pwrite` append (pwrite(2), BUGS). What is open for reading alone must stay so.
+    if flags & libc::O_APPEND != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY {
+        return File::from(dvs_sys::pipe::reopen(file, libc::O_WRONLY)?).write_at(data, offset);
+    }
+    file.write_at(data, offset)
 }
 
 pub(crate) fn seek_to(mut file: &File, position: Position) -> Result<(), i32> {

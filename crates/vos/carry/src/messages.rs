@@ -9,7 +9,7 @@ use crate::sockets::{MAX_SOCKET_DATA, SocketNote};
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol; leads every encoded message.
-pub const PROTOCOL: u8 = 7;
+pub const PROTOCOL: u8 = 8;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Bytes of stream data that one message carries at most; small, so that streams take turns.
@@ -134,6 +134,16 @@ pub enum DescriptionOperation {
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
+    /// A write to the file that the description's position and `O_APPEND` have no part in. Answer: `Written`.
+    WriteAside {
+        /// `None`: at the end.
+        offset: Option<u64>,
+        /// At most [`MAX_PAYLOAD`] bytes.
+        #[serde(with = "serde_bytes")]
+        data: Vec<u8>,
+    },
+    /// Sets or clears `O_APPEND`. Answer: `Done`.
+    SetAppend(bool),
     /// Answer: `Attributes`.
     Attributes,
     /// `ftruncate`. Answer: `Done`.
@@ -448,6 +458,7 @@ impl CarryMessage {
                     return Err(MessageError::Bound("length"));
                 }
                 DescriptionOperation::Write { data, .. }
+                | DescriptionOperation::WriteAside { data, .. }
                 | DescriptionOperation::Send { data, .. }
                     if data.len() > MAX_PAYLOAD =>
                 {

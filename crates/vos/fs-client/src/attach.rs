@@ -68,6 +68,24 @@ pub trait RemoteDescription: Send + Sync {
     /// errno.
     fn write(&self, position: Position, data: &[u8]) -> Result<Moved<u32>, i32>;
 
+    /// Writes at an offset, or at the end, whatever the description's own offset and flags are; how many bytes.
+    ///
+    /// # Errors
+    /// errno; `EINVAL` unless implemented.
+    fn write_aside(&self, offset: Option<u64>, data: &[u8]) -> Result<u32, i32> {
+        let _ = (offset, data);
+        Err(libc::EINVAL)
+    }
+
+    /// The program has set or cleared `O_APPEND`.
+    ///
+    /// # Errors
+    /// errno; `EINVAL` unless implemented.
+    fn set_append(&self, append: bool) -> Result<(), i32> {
+        let _ = append;
+        Err(libc::EINVAL)
+    }
+
     /// The shared offset, for which all others wait until it is returned: see [`crate::Client::lend_offset`].
     ///
     /// # Errors

@@ -10,7 +10,8 @@ use dvs_fs_client::{AttachToken, Attached, CallId, Moved, Position, RemoteDescri
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -53,7 +54,11 @@ impl RemoteDescription for View {
         let mut file = self.0.file.lock().unwrap();
         seek(&mut file, position)?;
         let mut what = vec![0; length as usize];
-        let count = file.read(&mut what).map_err(|error| errno(&error))?;
+        let count = match position {
+            Position::Apart(offset) => file.read_at(&mut what, offset),
+            _ => file.read(&mut what),
+        };
+        let count = count.map_err(|error| errno(&error))?;
         what.truncate(count);
         let position = file.stream_position().map_err(|error| errno(&error))?;
         Ok(Moved { what, position })
@@ -87,6 +92,18 @@ impl RemoteDescription for View {
             changed: time(it.ctime(), it.ctime_nsec()),
             acls: 0,
         })
+    }
+
+    fn write_aside(&self, offset: Option<u64>, data: &[u8]) -> Result<u32, i32> {
+        let file = self.0.file.lock().unwrap();
+        let count = file.write_at(data, offset.unwrap_or_else(|| file.metadata().unwrap().len()));
+        Ok(u32::try_from(count.map_err(|error| errno(&error))?).unwrap())
+    }
+
+    fn set_append(&self, append: bool) -> Result<(), i32> {
+        let flags = if append { libc::O_APPEND } else { 0 };
+        dvs_sys::descriptor::set_status_flags(self.0.file.lock().unwrap().as_fd(), flags)
+            .map_err(|error| error.errno)
     }
 
     fn set_size(&self, size: u64) -> Result<(), i32> {

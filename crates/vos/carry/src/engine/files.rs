@@ -71,14 +71,15 @@ impl State {
         }
         effects.jobs.push(Box::new(move || {
             let Some(engine) = answer.engine.upgrade() else { return };
-            use DescriptionOperation::{Attributes, Lock, Seek, Truncate};
+            use DescriptionOperation::{Attributes, Lock, Seek, Truncate, WriteAside};
             let result = match (operation, origin) {
                 (Lock { operation }, _) => {
                     lock.now(&file, operation).map(|()| DescriptionOutcome::Done)
                 }
-                (asked @ (Attributes | Seek { .. } | Truncate { .. }), Some(origin)) => {
-                    origin.call(asked)
-                }
+                (
+                    asked @ (Attributes | Seek { .. } | Truncate { .. } | WriteAside { .. }),
+                    Some(origin),
+                ) => origin.call(asked),
                 (other, _) => description::perform(&file, other, &|file| engine.attributes(file)),
             };
             drop(file);

@@ -30,6 +30,8 @@ pub(super) struct AttachedFile {
     /// Shared by all that came from one attachment: the last of them closes it.
     attachment: Arc<()>,
     pub(super) flags: u32,
+    /// Whether it had `O_APPEND` at the last write.
+    appends: Mutex<bool>,
     node: u64,
     offset: Mutex<Offset>,
     pub(super) borrowing: Mutex<Borrowing>,
@@ -79,8 +81,15 @@ impl AttachedFile {
         Ok(moved.what)
     }
 
-    fn appends(&self) -> bool {
-        self.flags & libc::O_APPEND.cast_unsigned() != 0
+    /// The kernel tells of `F_SETFL` only by the flags of the next write.
+    fn follow_append(&self, appends: bool) -> Result<(), i32> {
+        let mut known = self.appends.lock().unwrap();
+        if *known != appends {
+            self.end_borrowing();
+            self.description.set_append(appends)?;
+            *known = appends;
+        }
+        Ok(())
     }
 }
 
@@ -97,7 +106,7 @@ impl Offset {
     fn position(&self, offset: u64) -> Position {
         match self {
             Offset::Shared(local) => local.position(offset),
-            Offset::Own => Position::At(offset),
+            Offset::Own => Position::Apart(offset),
         }
     }
 }
@@ -127,6 +136,7 @@ impl Table {
             description,
             attachment,
             flags,
+            appends: Mutex::new(flags & libc::O_APPEND.cast_unsigned() != 0),
             node,
             offset,
             borrowing: Mutex::default(),
@@ -184,7 +194,7 @@ impl AttachedTable {
     }
 
     /// Opens a description outside the tree again, by its node. Where it is written or read is then
-    /// the kernel's affair; the shared offset moves along, since a description has only the one.
+    /// the kernel's affair, and the shared offset stays.
     pub(super) fn open_again(&self, node: u64, flags: u32) -> Result<u64, i32> {
         let file = self.of_node(node).ok_or(libc::ESTALE)?;
         if flags & libc::O_TRUNC.cast_unsigned() != 0 && !file.description.is_stream() {
@@ -333,7 +343,7 @@ impl Session {
         device: &Arc<Device>,
         h: &Header,
         file: Arc<AttachedFile>,
-        (offset, from_pages): (u64, bool),
+        (offset, from_pages, appends): (u64, bool, bool),
         (data, kill_privileges): (&[u8], bool),
     ) -> Served {
         let data = data.to_vec();
@@ -341,16 +351,19 @@ impl Session {
         let (header, node, pid) = (*h, h.node, h.pid);
         self.on_description(device, h, file, false, move |file, _, _| {
             let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
-            let position = match (file.appends(), shared) {
-                (false, _) => {
-                    file.position(offset, || from_pages || session.hooks.names_offset(pid, true))
-                }
-                (true, true) => Position::Sequential,
-                (true, false) => Position::At(file.description.attributes()?.size),
+            let (position, result) = if from_pages || !shared {
+                let place = (!appends).then_some(offset);
+                (Position::Apart(offset), file.description.write_aside(place, &data))
+            } else if appends {
+                file.follow_append(true)?;
+                (Position::Sequential, file.write_at_home(Position::Sequential, &data))
+            } else {
+                file.follow_append(false)?;
+                let position = file.position(offset, || session.hooks.names_offset(pid, true));
+                let borrowed =
+                    session.write_borrowed(&header, file, position, (&data, kill_privileges));
+                (position, borrowed.unwrap_or_else(|| file.write_at_home(position, &data)))
             };
-            let result = session
-                .write_borrowed(&header, file, position, (&data, kill_privileges))
-                .unwrap_or_else(|| file.write_at_home(position, &data));
             if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
                 session.client.note_stale(Stale::Attributes(inode));
             }

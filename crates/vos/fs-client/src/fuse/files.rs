@@ -377,6 +377,7 @@ impl Session {
         }
         // Pages written back belong where they are, whatever file the kernel found to write them.
         let from_pages = write_flags & flag::WRITE_CACHE != 0;
+        let append = has(flags, libc::O_APPEND) && !from_pages;
         let kill_privileges = write_flags & flag::WRITE_KILL_SUIDGID != 0;
         if let Some(file) = self.description_for(h, handle, from_pages) {
             if file.description.is_stream() {
@@ -386,7 +387,7 @@ impl Session {
                 device,
                 h,
                 file,
-                (offset, from_pages),
+                (offset, from_pages, append),
                 (data, kill_privileges),
             );
         }
@@ -396,7 +397,6 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
-        let append = has(flags, libc::O_APPEND) && !from_pages;
         let bypasses = !from_pages && self.unopened.is_none() && !self.writes_through_pages(flags);
         // Pages are written back up to the old end only.
         let under_way = if from_pages {
