@@ -333,9 +333,10 @@ impl HostTree {
         if kill_privileges {
             self.kill_privileges(file.inode)?;
         }
-        let (offset, mut written) = match offset {
-            None if self.heritage.is_some() => self.begin_to_append(&fd, data)?,
-            offset => (offset, 0),
+        let mut written = if offset.is_none() && self.heritage.is_some() {
+            self.begin_to_append(&fd, data)?
+        } else {
+            0
         };
         while written < data.len() {
             let rest = data.get(written..).unwrap_or_default();
@@ -357,19 +358,22 @@ impl HostTree {
         self.wrote(&fd, written as u64)
     }
 
-    /// Where to go on with an appending write that a server may have begun before it died: offset and
-    /// bytes written.
-    fn begin_to_append(&self, fd: &OwnedFd, data: &[u8]) -> Result<(Option<u64>, usize)> {
-        if let Some(Begun::Append(end)) = self.begun() {
-            let mut there = vec![0; data.len()];
-            let length = hostfile::read_at(fd.as_fd(), &mut there, end).unwrap_or(0);
-            there.truncate(length);
-            if data.starts_with(&there) {
-                return Ok((Some(end), length));
+    /// How many bytes of an appending write are there already, since a server has begun it before it died.
+    fn begin_to_append(&self, fd: &OwnedFd, data: &[u8]) -> Result<usize> {
+        let size = hostfile::status(fd.as_fd()).map_err(errno)?.size;
+        if let Some(Begun::Append(end)) = self.begun()
+            && size > end
+        {
+            let mut there = vec![0; (size - end).min(data.len() as u64) as usize];
+            // The host's programs may have appended instead. Where that cannot be read, nothing is doubled.
+            let read = hostfile::reopen(fd.as_fd(), libc::O_RDONLY)
+                .and_then(|readable| hostfile::read_at(readable.as_fd(), &mut there, end));
+            if read.is_err() || data.starts_with(&there) {
+                return Ok(there.len());
             }
         }
-        self.begin(Begun::Append(hostfile::status(fd.as_fd()).map_err(errno)?.size));
-        Ok((None, 0))
+        self.begin(Begun::Append(size));
+        Ok(0)
     }
 
     fn wrote(&self, fd: &OwnedFd, length: u64) -> Result<Wrote> {

@@ -185,3 +185,25 @@ fn a_copy_gets_the_names_that_an_earlier_server_has_found() {
     tree.close(tree.open(&CALLER, inode, libc::O_WRONLY as u32).expect("opened").file);
     assert_eq!(tree.attributes(inode).map(|it| it.attributes.links), Ok(2));
 }
+
+#[test]
+fn an_append_that_is_done_again_overwrites_nothing() {
+    // What is behind the old end when the next server comes, and afterwards.
+    for (found, wanted) in
+        [("", "guest"), ("gu", "guest"), ("guestHOST", "guestHOST"), ("HOST", "HOSTguest")]
+    {
+        let folder = Folder::new("lasting-append");
+        let log = folder.file("project/log", "old");
+        let shares = vec![share(&folder.at("project"), "/w", ShareMode::ReadWrite)];
+        let image = Image::Directory(folder.folder("image"));
+        let (config, line) = (configuration(&folder, image, shares, own_ids()), Line::new());
+        let serve = || {
+            let tree = line.next(&config);
+            Journal::serve(7, || append(&tree, "w/log", "guest")).expect("written");
+        };
+        serve();
+        std::fs::write(&log, format!("old{found}")).expect("written");
+        serve();
+        assert_eq!(std::fs::read_to_string(&log).expect("read"), format!("old{wanted}"));
+    }
+}
