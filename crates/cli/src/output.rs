@@ -1,7 +1,10 @@
 //! Lists for people (columns) and for programs (JSON, one value).
 
 use crate::failure::{Failure, one_line};
-use std::io::Write;
+use crate::streams::copier::write_all;
+use dvs_node::folders::reason;
+use std::io::ErrorKind;
+use std::os::fd::AsFd;
 
 /// A list in columns.
 pub(crate) struct Table {
@@ -109,13 +112,23 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// # Errors
 /// As [`Table::print`].
 pub(crate) fn print_listened(text: &str) -> Result<bool, Failure> {
-    let mut output = std::io::stdout().lock();
-    match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => {
-            Err(Failure::new(format!("standard output: {}", dvs_node::folders::reason(&error))))
-        }
+    put(std::io::stdout().lock(), text.as_bytes())
+}
+
+/// Writes to one of our standard streams, which may be non-blocking; false: nobody reads any more.
+///
+/// # Errors
+/// When it cannot be written.
+pub(crate) fn put(to: impl AsFd, bytes: &[u8]) -> Result<bool, Failure> {
+    let written = to.as_fd().try_clone_to_owned().and_then(|to| write_all(&to.into(), bytes));
+    written.map_or_else(|error| unless_unheard(&error).map(|()| false), |()| Ok(true))
+}
+
+/// An error of writing our output is a failure, unless it says that the reader has gone.
+pub(crate) fn unless_unheard(error: &std::io::Error) -> Result<(), Failure> {
+    match error.kind() {
+        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => Ok(()),
+        _ => Err(Failure::new(format!("cannot write the output: {}", reason(error)))),
     }
 }
 

@@ -7,8 +7,8 @@ use crate::failure::{Failure, print_warning};
 use dvs_node::folders::reason;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 /// Where a source comes to lie.
@@ -166,13 +166,40 @@ pub(super) fn pack(to: impl Write, source: &Path, place: &Place) -> io::Result<(
             header.set_entry_type(tar::EntryType::Link);
             archive.append_link(&mut header, &name, first)?;
         } else {
-            archive.append_path_with_name(&path, &name)?;
+            if found.is_symlink() {
+                archive.append_link(&mut header, &name, fs::read_link(&path)?)?;
+            } else {
+                pack_file(&mut archive, &path, &name)?;
+            }
             if found.nlink() > 1 {
                 first_names.insert((found.dev(), found.ino()), name);
             }
         }
     }
     archive.into_inner()?.flush()
+}
+
+/// Other bytes than its header announces would be taken for the next entries. So a file that grows is packed as long
+/// as it was, and one that shrinks ends the stream.
+fn pack_file(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> io::Result<()> {
+    let mut file = fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
+    let found = file.metadata()?;
+    let is_whole =
+        if dvs_sys::pipe::seek(&file, 0, libc::SEEK_HOLE).is_ok_and(|hole| hole < found.len()) {
+            // The library leaves the holes out.
+            file.rewind()?;
+            archive.append_file(name, &mut file)?;
+            file.metadata()?.len() >= found.len()
+        } else {
+            file.rewind()?;
+            let (mut header, mut content) = (tar::Header::new_gnu(), file.take(found.len()));
+            header.set_metadata(&found);
+            archive.append_data(&mut header, name, &mut content)?;
+            content.limit() == 0
+        };
+    is_whole.then_some(()).ok_or_else(|| {
+        io::Error::other(format!("{} has become shorter while it was copied", path.display()))
+    })
 }
 
 #[cfg(test)]
@@ -253,5 +280,26 @@ mod tests {
         assert_eq!(fs::read_to_string(copy.join("a/link")).unwrap(), "text");
         assert!(of("a/link").is_symlink());
         assert_eq!(of("hard").ino(), of("a/b/file").ino());
+    }
+
+    #[test]
+    fn a_file_that_changes_its_length_does_not_derail_the_stream() {
+        const LENGTH: u64 = 1 << 20;
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("file");
+        for length in [2 * LENGTH, LENGTH / 2] {
+            fs::write(&path, vec![1; LENGTH as usize]).unwrap();
+            let (mut reader, writer) = io::pipe().unwrap();
+            std::thread::scope(|scope| {
+                let packing = scope
+                    .spawn(|| pack(writer, &path, &Place { path: "/file".into(), merged: false }));
+                reader.read_exact(&mut [0; 512]).unwrap();
+                fs::File::options().write(true).open(&path).unwrap().set_len(length).unwrap();
+                let rest = io::copy(&mut reader, &mut io::sink()).unwrap();
+                // Two blocks end a stream.
+                assert_eq!(rest, length.min(LENGTH) + 1024);
+                assert_eq!(packing.join().unwrap().is_ok(), length > LENGTH);
+            });
+        }
     }
 }

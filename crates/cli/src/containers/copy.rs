@@ -377,7 +377,9 @@ fn copy_in(
         |writer| archive::pack(writer, &real, &place),
     )?;
     // A tar that ends early says why; ours sees a closed pipe only.
-    if taken == Ok(0) { packed.map(|()| 0).map_err(failed) } else { taken }
+    let is_ours =
+        packed.as_ref().is_err_and(|error| error.kind() != std::io::ErrorKind::BrokenPipe);
+    if is_ours || taken == Ok(0) { packed.map(|()| 0).map_err(failed) } else { taken }
 }
 
 /// What is at a target. The numbers are exit codes that no failure has.

@@ -4,11 +4,11 @@ use crate::arguments::containers::LogsArguments;
 use crate::arguments::times;
 use crate::containers;
 use crate::failure::Failure;
+use crate::output::put;
 use dvs_node::client::Client;
 use dvs_node::managing::{ManageRequest, ManageResponse, OutputPiece};
 use dvs_node::protocol::{Request, Response};
 use dvs_sys::clock;
-use std::io::Write;
 
 /// `dvs logs`.
 ///
@@ -54,7 +54,7 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
         match response {
             Response::Manage(ManageResponse::Output(pieces)) => {
                 for piece in &pieces {
-                    if !form.write(piece) {
+                    if !form.write(piece)? {
                         // Nobody reads any more.
                         return Ok(0);
                     }
@@ -62,7 +62,7 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
                 }
             }
             Response::Done => {
-                form.finish();
+                form.finish()?;
                 return Ok(0);
             }
             other => return Err(client.unexpected(&other)),
@@ -85,7 +85,7 @@ impl Form {
     }
 
     /// Writes a piece to the stream it came from; false: nobody reads any more.
-    pub(crate) fn write(&mut self, piece: &OutputPiece) -> bool {
+    pub(crate) fn write(&mut self, piece: &OutputPiece) -> Result<bool, Failure> {
         let bytes = self.shown(piece);
         // As docker has it, JSON is all on standard output.
         if piece.stream == 2 && !self.json {
@@ -127,15 +127,16 @@ impl Form {
     }
 
     /// A last line without an end.
-    fn finish(&mut self) {
+    fn finish(&mut self) -> Result<(), Failure> {
         if !self.json {
-            return;
+            return Ok(());
         }
         for (stream, (begun, time)) in [1, 2].into_iter().zip(&self.begun) {
             if !begun.is_empty() {
-                put(std::io::stdout().lock(), &object(*time, stream, begun));
+                put(std::io::stdout().lock(), &object(*time, stream, begun))?;
             }
         }
+        Ok(())
     }
 }
 
@@ -147,10 +148,6 @@ fn object(time: i64, stream: u8, line: &[u8]) -> Vec<u8> {
         "text": text.trim_end_matches('\n'),
     });
     format!("{value}\n").into_bytes()
-}
-
-fn put(mut to: impl Write, bytes: &[u8]) -> bool {
-    to.write_all(bytes).and_then(|()| to.flush()).is_ok()
 }
 
 #[cfg(test)]

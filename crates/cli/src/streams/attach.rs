@@ -1,16 +1,19 @@
 //! Following one program: its terminal or standard streams, signals to it, its end.
 
 use crate::failure::{Failure, print_warning};
-use crate::streams::copier::Copier;
+use crate::output::unless_unheard;
+use crate::streams::copier::{Broken, Copier};
 use crate::streams::detach::{DetachKeys, Typing};
 use crate::streams::line::Line;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
 use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
 use dvs_sys::descriptor::{self, Poll};
+use dvs_sys::poll::EventFd;
 use dvs_sys::signals::{self, SignalFd};
 use std::io::IsTerminal;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Signals that this command does not act on itself but hands to the program.
@@ -168,6 +171,7 @@ pub(crate) fn follow(
         started: false,
         copiers: Vec::new(),
         offer: None,
+        broken: None,
         terminal: None,
         raw: None,
         typing: None,
@@ -176,8 +180,12 @@ pub(crate) fn follow(
         early: None,
         last_moment: None,
     };
+    // One that has hung up says EIO, and is none any more.
+    let is_terminal = std::io::stdout().is_terminal();
     let result = following.follow(meanwhile);
+    let broken = following.broken.take().filter(|_| !is_terminal);
     following.finish();
+    broken.iter().filter_map(|broken| broken.error.get()).try_for_each(unless_unheard)?;
     result
 }
 
@@ -190,6 +198,7 @@ struct Following<'a> {
     /// Of input that comes from a socket.
     offer: Option<Copier>,
     terminal: Option<OwnedFd>,
+    broken: Option<Arc<Broken>>,
     raw: Option<Raw>,
     typing: Option<Typing>,
     /// The keys were typed, and the node was told.
@@ -223,16 +232,22 @@ impl Following<'_> {
                 waits.len() - 1
             };
             let hang_up = self.raw.as_ref().map(|_| add(terminal::hang_up(&input)));
+            let broken = self.broken.as_ref().map(|it| add(Poll::readable(it.event.as_fd())));
             let keys = self.typing.as_ref().map(|typing| add(Poll::readable(typing.as_fd())));
             descriptor::poll(&mut waits, limit)
                 .map_err(|error| Failure::new(format!("waiting for the program: {error}")))?;
-            let [answer, signal, hung_up, typed] = [Some(0), Some(1), hang_up, keys]
-                .map(|index| index.and_then(|it| waits.get(it)).is_some_and(|it| it.ready != 0));
+            let [answer, signal, hung_up, broken, typed] =
+                [Some(0), Some(1), hang_up, broken, keys].map(|index| {
+                    index.and_then(|it| waits.get(it)).is_some_and(|it| it.ready != 0)
+                });
             if typed {
                 (self.typing, self.leaves) = (None, true);
                 self.line.signal(Request::Detach)?;
             }
-            if hung_up {
+            if let Some(it) = self.broken.as_ref().filter(|_| broken) {
+                let _ = it.event.clear();
+            }
+            if (hung_up || broken) && self.last_moment.is_none() {
                 self.raw = None;
                 self.last_moment = Some(Instant::now() + HUNG_UP);
                 self.send(libc::SIGHUP, true)?;
@@ -308,7 +323,14 @@ impl Following<'_> {
                     Failure::new("the node gave no terminal; are both of the same version of dvs?")
                 })?;
                 terminal::follow_size(&master);
-                self.copiers.push(Copier::start(master.as_fd(), output.as_fd())?);
+                let event = EventFd::new()
+                    .map_err(|error| Failure::new(format!("the terminal: {error}")))?;
+                let broken = self.broken.insert(Arc::new(Broken { event, error: OnceLock::new() }));
+                self.copiers.push(Copier::show(
+                    master.as_fd(),
+                    output.as_fd(),
+                    Arc::clone(broken),
+                )?);
                 if interactive {
                     self.raw = Some(Raw::enter()?);
                     match keys {

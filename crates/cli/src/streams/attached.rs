@@ -84,8 +84,10 @@ pub(crate) fn follow(
         if answer && let Some((response, _)) = line.receive(&[])? {
             match response {
                 Response::Manage(ManageResponse::Output(pieces)) => {
-                    if !pieces.iter().all(|piece| form.write(piece)) {
-                        break 0;
+                    for piece in &pieces {
+                        if !form.write(piece)? {
+                            return Ok(0);
+                        }
                     }
                 }
                 Response::Manage(ManageResponse::Exit(code)) => break code,

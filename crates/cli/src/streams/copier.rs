@@ -2,17 +2,24 @@
 
 use crate::failure::Failure;
 use dvs_sys::pipe;
-use dvs_sys::poll::one as poll;
+use dvs_sys::poll::{EventFd, one as poll};
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Bytes moved at a time.
 const CHUNK: usize = 16 << 10;
+
+/// Tells that the output of a terminal cannot be written.
+#[derive(Debug)]
+pub(crate) struct Broken {
+    pub(super) event: EventFd,
+    pub(super) error: OnceLock<std::io::Error>,
+}
 
 /// One such thread. It goes on when this is dropped.
 #[derive(Debug)]
@@ -28,7 +35,28 @@ impl Copier {
         Copier::spawn(from, to, copy)
     }
 
-    /// The same from a socket into a pipe. What is not read from the pipe stays in the socket, for the caller's
+    /// The same from a program's terminal, which has no EPIPE for it: after an error the rest is dropped, so that it
+    /// can end.
+    pub(crate) fn show(
+        from: BorrowedFd<'_>,
+        to: BorrowedFd<'_>,
+        broken: Arc<Broken>,
+    ) -> Result<Copier, Failure> {
+        Copier::spawn(from, to, move |from, to, waits| {
+            let to = File::from(to);
+            each_piece(&File::from(from), waits, |piece| {
+                if broken.error.get().is_none()
+                    && let Err(error) = write_all(&to, piece)
+                {
+                    broken.error.get_or_init(|| error);
+                    broken.event.signal()?;
+                }
+                Ok(true)
+            })
+        })
+    }
+
+    /// As [`Copier::start`], from a socket into a pipe. What is not read from the pipe stays in the socket, for the caller's
     /// next command.
     pub(crate) fn offer(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<Copier, Failure> {
         Copier::spawn(from, to, offer)
@@ -37,7 +65,7 @@ impl Copier {
     fn spawn(
         from: BorrowedFd<'_>,
         to: BorrowedFd<'_>,
-        work: fn(OwnedFd, OwnedFd, &AtomicBool) -> std::io::Result<()>,
+        work: impl FnOnce(OwnedFd, OwnedFd, &AtomicBool) -> std::io::Result<()> + Send + 'static,
     ) -> Result<Copier, Failure> {
         let start = || {
             let (from, to) = (from.try_clone_to_owned()?, to.try_clone_to_owned()?);
@@ -123,7 +151,7 @@ pub(super) fn each_piece(
 }
 
 /// Writes all, also where the descriptor does not block.
-pub(super) fn write_all(mut to: &File, mut rest: &[u8]) -> std::io::Result<()> {
+pub(crate) fn write_all(mut to: &File, mut rest: &[u8]) -> std::io::Result<()> {
     while !rest.is_empty() {
         match to.write(rest) {
             Ok(count) => rest = rest.get(count..).unwrap_or_default(),

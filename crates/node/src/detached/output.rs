@@ -46,7 +46,7 @@ struct Files {
     previous: Option<(File, u64)>,
     /// How many files were begun.
     generation: u64,
-    /// Bytes that could not be written.
+    /// Bytes that could not be written since the last piece.
     lost: u64,
     /// How often followers were woken without new output.
     woken: u64,
@@ -113,27 +113,12 @@ impl Output {
     pub(crate) fn append_unseen(&self, stream: u8, time: i64, bytes: &[u8]) -> Mark {
         let mut files = self.lock();
         for bytes in bytes.chunks(MAX_PIECE) {
-            let time = time.max(files.last.saturating_add(1));
-            let mut record = Vec::with_capacity(HEADER + bytes.len());
-            record.push(stream);
-            record.extend_from_slice(&time.to_le_bytes());
-            record.extend_from_slice(&u32::try_from(bytes.len()).unwrap_or(0).to_le_bytes());
-            record.extend_from_slice(bytes);
-            let written = files.make_room(&self.folder, record.len() as u64).and_then(|()| {
-                let at = files.length;
-                files.current.write_all_at(&record, at)
-            });
-            match written {
-                Ok(()) => {
-                    files.length += record.len() as u64;
-                    files.last = time;
+            let told = files.tell_loss(&self.folder, time);
+            if let Err(error) = told.and_then(|()| files.add(&self.folder, stream, time, bytes)) {
+                if files.lost == 0 {
+                    log::warn!("output is lost: {}: {error}", self.folder.display());
                 }
-                Err(error) => {
-                    if files.lost == 0 {
-                        log::warn!("output is lost: {}: {error}", self.folder.display());
-                    }
-                    files.lost += bytes.len() as u64;
-                }
+                files.lost += bytes.len() as u64;
             }
         }
         files.mark()
@@ -226,6 +211,32 @@ impl Output {
 }
 
 impl Files {
+    fn add(&mut self, folder: &Path, stream: u8, time: i64, bytes: &[u8]) -> io::Result<()> {
+        let time = time.max(self.last.saturating_add(1));
+        let mut record = Vec::with_capacity(HEADER + bytes.len());
+        record.push(stream);
+        record.extend_from_slice(&time.to_le_bytes());
+        record.extend_from_slice(&u32::try_from(bytes.len()).unwrap_or(0).to_le_bytes());
+        record.extend_from_slice(bytes);
+        self.make_room(folder, record.len() as u64)?;
+        // What is left of half a piece behind a shorter one would be read as a further piece.
+        self.current
+            .write_all_at(&record, self.length)
+            .inspect_err(|_| drop(self.current.set_len(self.length)))?;
+        (self.length, self.last) = (self.length + record.len() as u64, time);
+        Ok(())
+    }
+
+    /// Marks the gap, if there is one, by a line on standard error.
+    fn tell_loss(&mut self, folder: &Path, time: i64) -> io::Result<()> {
+        if self.lost > 0 {
+            let line = format!("dvs: {} bytes of output could not be kept on disk\n", self.lost);
+            self.add(folder, 2, time, line.as_bytes())?;
+            self.lost = 0;
+        }
+        Ok(())
+    }
+
     fn mark(&self) -> Mark {
         Mark { file: file_number(&self.current), length: self.length }
     }
@@ -454,5 +465,21 @@ mod tests {
         let (all, _) = output.all(None, None);
         assert_eq!(all.len(), 4);
         assert_eq!(text(&all).len(), 3 * MAX_PIECE + 1);
+    }
+
+    #[test]
+    fn a_gap_is_marked() {
+        let folder = scratch();
+        let output = Output::open(folder.path()).unwrap();
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let disk = std::mem::replace(&mut output.lock().current, full);
+        output.append(1, 5, b"one\n");
+        output.append(1, 5, b"two\n");
+        output.lock().current = disk;
+        output.append(1, 5, b"three\n");
+        assert_eq!(
+            text(&output.all(None, None).0),
+            "dvs: 8 bytes of output could not be kept on disk\nthree\n"
+        );
     }
 }
