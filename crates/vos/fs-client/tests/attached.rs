@@ -10,7 +10,6 @@ use dvs_fs_client::{AttachToken, Attached, CallId, Moved, Position, RemoteDescri
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
@@ -98,12 +97,6 @@ impl RemoteDescription for View {
         let file = self.0.file.lock().unwrap();
         let count = file.write_at(data, offset.unwrap_or_else(|| file.metadata().unwrap().len()));
         Ok(u32::try_from(count.map_err(|error| errno(&error))?).unwrap())
-    }
-
-    fn set_append(&self, append: bool) -> Result<(), i32> {
-        let flags = if append { libc::O_APPEND } else { 0 };
-        dvs_sys::descriptor::set_status_flags(self.0.file.lock().unwrap().as_fd(), flags)
-            .map_err(|error| error.errno)
     }
 
     fn set_size(&self, size: u64) -> Result<(), i32> {
@@ -208,7 +201,8 @@ fn writers_on_two_nodes_share_one_offset() {
                     let node = &nodes[at % 2];
                     let token = attach(node, &home, flags, 0);
                     let word = format!("writer-{at}");
-                    node.start("write-line", token.name(), &[&word, &LINES.to_string()])
+                    let what = if append { "append-line" } else { "write-line" };
+                    node.start(what, token.name(), &[&word, &LINES.to_string()])
                 })
                 .collect();
             for writer in writers {

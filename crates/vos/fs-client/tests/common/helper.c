@@ -60,8 +60,8 @@ int main(int count, char **args) {
         }
         return 0;
     }
-    if (!strcmp(what, "write-line")) { // (on descriptor) path word times: writes at the shared offset
-        int fd = must_open(path, O_WRONLY);
+    if (!strcmp(what, "write-line") || !strcmp(what, "append-line")) { // (on descriptor) path word times: writes at the shared offset
+        int fd = must_open(path, O_WRONLY | (what[0] == 'a' ? O_APPEND : 0));
         if (count > 5) lseek(fd, atol(args[5]), SEEK_SET);
         for (int i = 0; i < atoi(args[4]); i++) {
             char line[256];
