@@ -19,6 +19,7 @@ const MOST_WAITING: usize = 64;
 const HELLO: &[u8] = &[1];
 /// What the ends call each other for, and themselves.
 const WATCH: &[u8] = b"watch";
+const LOST: &[u8] = b"lost";
 const READABLE: &[u8] = b"read";
 const WRITABLE: &[u8] = b"write";
 
@@ -162,7 +163,9 @@ fn change(state: &Mutex<State>, change: impl FnOnce(&mut State)) {
 
 fn take(state: &Mutex<State>, own: &Address, to: &Address, mut message: Message) {
     let reply = message.take_reply();
-    if message.source == *own {
+    if message.source == *own && message.body == LOST {
+        change(state, |state| state.end.lose());
+    } else if message.source == *own {
         let (body, mut oldest) = (message.body, None);
         change(state, |state| {
             let waiting = if body == READABLE { &mut state.readers } else { &mut state.writers };
@@ -222,8 +225,10 @@ impl ByteStream {
         endpoint.set_handler(move |message| take(&state, &own, &to, message));
         // Never answered while the other end lives; whatever ends the call ends the stream.
         let state: Weak<Mutex<State>> = Arc::downgrade(&shared);
-        endpoint.call_soon(Lane::Bulk, to, WATCH.to_vec(), FOR_EVER, move || {
-            if let Some(state) = state.upgrade() {
+        endpoint.call_soon(Lane::Bulk, to, WATCH.to_vec(), FOR_EVER, move |this| {
+            // Behind the bytes that still wait for the handler.
+            let is_queued = this.is_some_and(|this| this.post(&own, LOST.to_vec()).is_ok());
+            if !is_queued && let Some(state) = state.upgrade() {
                 change(&state, |state| state.end.lose());
             }
         });

@@ -4,13 +4,14 @@ use crate::attach;
 use crate::cancel;
 use crate::core::exchange::{Key, REGISTRY};
 use crate::core::inbox::MessageKind;
+use crate::core::life::ends_with;
 use crate::core::registry::{Authority, Cache, RegistryReply, RegistryRequest, Role};
 use crate::deliver::{Slot, in_handler};
 use crate::endpoint::{Endpoint, call_noted};
 use crate::error::{CallError, ConnectError, NameError};
 use crate::here::Here;
 use crate::hosted;
-use crate::ids::{Address, DcId, Lane, NodeId};
+use crate::ids::{Address, DcId, Lane, NodeId, Place};
 use crate::message::{Message, ReplyTo};
 use crate::moving::Welcomes;
 use crate::node::Shared;
@@ -490,6 +491,9 @@ impl Dc {
             debug_assert_eq!(message.kind, MessageKind::Call);
             // Without an answer the asker hears that its request was dropped.
             let Ok(request) = postcard::from_bytes(&message.body) else { return };
+            if matches!(request, RegistryRequest::Move { endpoint, .. } if endpoint.dc != dc.id) {
+                return;
+            }
             let Address { node, incarnation, .. } = message.source;
             dc.request_from(&shared, node, incarnation, request, Asker::Elsewhere(reply));
         });
@@ -654,7 +658,7 @@ impl DcShared {
         let (Some(client), Ok(registry)) = (self.client, self.registry(shared)) else { return };
         let Ok(body) = postcard::to_stdvec(&request) else { return };
         // If it cannot be sent at all the node is gone, or will be: the registry forgets the name then.
-        self.borrow(shared, client).call_soon(Lane::Small, registry, body, BIND, || {});
+        self.borrow(shared, client).call_soon(Lane::Small, registry, body, BIND, drop);
     }
 
     pub(crate) fn stale(&self, address: &Address) {
@@ -671,7 +675,9 @@ impl DcShared {
     }
 
     pub(crate) fn node_gone(&self, shared: &Arc<Shared>, node: NodeId, incarnation: u64) {
-        self.welcomes.node_gone();
+        let is_gone = |at: Place| at.node == node && ends_with(at.incarnation, incarnation);
+        self.welcomes.senders_gone(is_gone);
+        self.withdraw(|asker| matches!(asker, Asker::Elsewhere(to) if to.token().is_some_and(|it| is_gone(it.at))));
         let mut authority = self.authority.lock().unwrap();
         authority.node_gone(node, incarnation);
         let promoted = authority.take_promoted();

@@ -230,14 +230,15 @@ impl Endpoint {
         }
     }
 
-    /// Calls now, or as soon as there is room, without waiting; `then` hears that the call is over, however.
+    /// Calls now, or as soon as there is room, without waiting; `then` hears that the call is over, however,
+    /// and gets this endpoint if it is still held.
     pub(crate) fn call_soon(
         &self,
         lane: Lane,
         to: Address,
         body: Vec<u8>,
         timeout: Duration,
-        then: impl FnOnce() + Send + 'static,
+        then: impl FnOnce(Option<Endpoint>) + Send + 'static,
     ) {
         // A call that is never answered must not keep an endpoint from ending; a borrowed one has no other holder.
         let (this, borrowed) =
@@ -245,7 +246,7 @@ impl Endpoint {
         self.call_with(lane, &to, body.clone(), timeout, move |answer| {
             let (Err(CallError::Busy { .. }), Some(inner)) = (answer, this.upgrade()) else {
                 drop(borrowed);
-                return then();
+                return then(this.upgrade().map(|inner| Endpoint { inner }));
             };
             let this = Endpoint { inner };
             let shared = Arc::clone(this.port().shared());
@@ -490,7 +491,7 @@ mod tests {
         let to = server.address();
         let posted = (0..).take_while(|_| client.post(&to, Vec::new()).is_ok()).count();
         let (over, heard) = std::sync::mpsc::channel();
-        client.call_soon(Lane::Small, to, vec![7], LONG, move || over.send(()).unwrap());
+        client.call_soon(Lane::Small, to, vec![7], LONG, move |_| over.send(()).unwrap());
         assert!(heard.try_recv().is_err());
         (0..posted).for_each(|_| drop(server.receive(LONG).unwrap()));
         assert_eq!(server.receive(LONG).unwrap().body, [7]);

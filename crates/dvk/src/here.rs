@@ -4,7 +4,7 @@ use crate::core::exchange::{
     EndpointStatistics, Key, Manage, SERVICE, Submission, answer_elsewhere,
 };
 use crate::core::frame::{Frame, Status};
-use crate::core::inbox::{From, MessageKind, ReplyToken};
+use crate::core::inbox::{From, ReplyToken};
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{self, Handler, Waiter, in_handler};
 use crate::error::CallError;
@@ -267,11 +267,10 @@ impl Port for Here {
         hub.mapped.remove(region.endpoint, region.region);
         let request = ServiceRequest::Unshare { region: *region };
         let Ok(body) = postcard::to_stdvec(&request) else { return };
-        let deadline = self.shared.deadline(GRANT);
-        let (kind, lane) = (MessageKind::Call, Lane::Small);
-        let outgoing = Outgoing { to: self.service(), kind, lane, body, deadline };
-        // If it cannot be said the process ends, and its regions with it.
-        let _ = self.begin(outgoing, Some(Waiter::Callback(Box::new(drop))));
+        // This endpoint may be closed. If it cannot be said at all the process ends, and its regions with it.
+        if let Ok(client) = self.dc.client(&self.shared) {
+            client.call_soon(Lane::Small, self.service(), body, GRANT, drop);
+        }
     }
 
     fn mapped(&self, place: &RegionAddress) -> Option<Arc<SharedMemory>> {

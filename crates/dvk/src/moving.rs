@@ -7,6 +7,7 @@
 
 use crate::core::exchange::{Command, Key, SERVICE};
 use crate::core::inbox::{MessageKind, ReplyToken};
+use crate::core::life::is_process;
 use crate::core::mover::{Next, Offered, after_keep, after_offer};
 use crate::core::registry::{RegistryReply, RegistryRequest};
 use crate::core::rights::Permissions;
@@ -47,8 +48,8 @@ pub(crate) type Welcome = dyn Fn(Vec<u8>) -> Result<Start, String> + Send + Sync
 #[derive(Default)]
 pub(crate) struct Welcomes {
     kinds: Mutex<BTreeMap<String, Arc<Welcome>>>,
-    /// Parts of states that have come so far.
-    states: Mutex<BTreeMap<Address, Vec<u8>>>,
+    /// Parts of states that have come so far, by their sender and endpoint.
+    states: Mutex<BTreeMap<(Place, Address), Vec<u8>>>,
     /// Services that an attached process has made, and whose endpoints its daemon will bring.
     starts: Mutex<BTreeMap<u64, Start>>,
 }
@@ -112,6 +113,8 @@ pub(crate) struct Offer {
     kind: String,
     name: Option<String>,
     permissions: Permissions,
+    /// Bytes of the parts before.
+    at: u64,
     state: Vec<u8>,
 }
 
@@ -266,7 +269,7 @@ impl Moving<'_> {
         let permissions = exchange.permissions(key).cloned().unwrap_or_default();
         drop(exchange);
         let name = self.endpoint.name().map(Into::into);
-        let offer = Offer { endpoint, epoch, kind: kind.into(), name, permissions, state };
+        let offer = Offer { endpoint, epoch, kind: kind.into(), name, permissions, at: 0, state };
         let answer = self.offer(port, node, offer, timeout);
         let mut next = after_offer(&answer);
         if next == Next::Keep {
@@ -323,16 +326,15 @@ impl Moving<'_> {
         };
         let last = offer.state.len().saturating_sub(1) / PART * PART;
         let state = std::mem::take(&mut offer.state);
-        let mut at = 0;
         for part in state.get(..last).unwrap_or_default().chunks(PART) {
-            let (endpoint, bytes) = (offer.endpoint, part.to_vec());
+            let (endpoint, at, bytes) = (offer.endpoint, offer.at, part.to_vec());
             match ask(MoveRequest::Part { endpoint, at, bytes }) {
                 Ok(Ok(())) => {}
                 Ok(Err(reason)) => return Ok(Err(reason)),
                 // The endpoint itself was not offered yet.
                 Err(error) => return Ok(Err(error.to_string())),
             }
-            at += part.len() as u64;
+            offer.at += part.len() as u64;
         }
         offer.state = state.get(last..).unwrap_or_default().to_vec();
         ask(MoveRequest::Offer(offer))
@@ -398,12 +400,16 @@ pub(crate) fn answer(
     let respond = |reply: ReplyTo, answer: Offered| {
         reply.reply(postcard::to_stdvec(&answer).unwrap_or_default());
     };
+    let from = message.source.birthplace();
+    let (MoveRequest::Part { endpoint, .. } | MoveRequest::Offer(Offer { endpoint, .. })) = request;
+    if is_process(from.incarnation) || endpoint.dc != dc.id() {
+        return respond(reply, Err("only nodes move endpoints, and within their container".into()));
+    }
     match request {
         MoveRequest::Part { endpoint, at, bytes } => {
-            respond(reply, dc.welcomes.part(endpoint, at, &bytes));
+            respond(reply, dc.welcomes.part((from, endpoint), at, &bytes));
         }
         MoveRequest::Offer(offer) => {
-            let from = message.source.birthplace();
             let dc = Dc::of(shared, dc);
             // On a thread of its own, because what takes the endpoint is the user's, and may block.
             shared.spawn("dvk-arrive", move |_| match dc.receive(from, offer) {
@@ -418,17 +424,17 @@ pub(crate) fn answer(
 }
 
 impl Welcomes {
-    fn part(&self, endpoint: Address, at: u64, bytes: &[u8]) -> Offered {
+    fn part(&self, of: (Place, Address), at: u64, bytes: &[u8]) -> Offered {
         let mut states = self.states.lock().unwrap();
         if at == 0 {
-            states.remove(&endpoint);
+            states.remove(&of);
             if states.len() >= MAX_STATES {
                 return Err("too many endpoints move to this node at a time".into());
             }
         }
-        let state = states.entry(endpoint).or_default();
+        let state = states.entry(of).or_default();
         if state.len() as u64 != at || state.len() + bytes.len() > MAX_STATE {
-            states.remove(&endpoint);
+            states.remove(&of);
             return Err("a part of the state is missing, or it is too long".into());
         }
         state.extend_from_slice(bytes);
@@ -441,9 +447,8 @@ impl Welcomes {
     }
 
     /// The life of a node is over, and what it had not sent to its end.
-    pub(crate) fn node_gone(&self) {
-        // States that are still being sent come again from their beginning.
-        self.states.lock().unwrap().clear();
+    pub(crate) fn senders_gone(&self, is_gone: impl Fn(Place) -> bool) {
+        self.states.lock().unwrap().retain(|(sender, _), _| !is_gone(*sender));
     }
 }
 
@@ -459,15 +464,14 @@ impl Dc {
 
     /// Takes an endpoint that is offered, if somebody welcomes it.
     fn receive(&self, from: Place, offer: Offer) -> Result<(Endpoint, Start), String> {
-        let Offer { endpoint, epoch, kind, name, permissions, state: last } = offer;
-        let mut state = self.dc.welcomes.states.lock().unwrap().remove(&endpoint);
-        let state = match &mut state {
-            None => last,
-            Some(state) => {
-                state.extend_from_slice(&last);
-                std::mem::take(state)
-            }
-        };
+        let Offer { endpoint, epoch, kind, name, permissions, at, state: last } = offer;
+        let before = self.dc.welcomes.states.lock().unwrap().remove(&(from, endpoint));
+        // Parts can be left of a move that was given up.
+        let mut state = before.filter(|_| at > 0).unwrap_or_default();
+        if state.len() as u64 != at {
+            return Err("a part of the state is missing".into());
+        }
+        state.extend_from_slice(&last);
         let node = self.shared.config.id;
         if from == exchange_place(&self.shared) {
             return Err(format!("it is there already, on node {node}"));

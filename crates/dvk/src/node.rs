@@ -651,6 +651,7 @@ impl Shared {
         for dc in dcs {
             dc.node_gone(self, node, incarnation);
         }
+        self.regions.grantees_gone(node, incarnation);
         self.processes.tell_ended(self, node, incarnation);
     }
 

@@ -257,6 +257,37 @@ fn child() {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
 }
 
+/// Another one: posts to `listener`, and exits without detaching.
+#[test]
+fn hasty_child() {
+    let Ok(path) = std::env::var(CHILD) else { return };
+    let dc = attach(&path).unwrap();
+    let (endpoint, to) = (dc.endpoint().unwrap(), dc.resolve("listener", LONG).unwrap());
+    endpoint.post(&to, vec![1]).unwrap();
+    std::process::exit(0);
+}
+
+#[test]
+fn a_first_post_outlives_its_process() {
+    let (cluster, folder) = (Cluster::new(1), tempfile::tempdir().unwrap());
+    let (own, path) = (process(&cluster, 0), folder.path().join("dvk"));
+    cluster.dc(0).listen(&path, 0o600).unwrap();
+    let listener = own.bind("listener").unwrap();
+    for _ in 0..30 {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        assert!(
+            child
+                .args(["--exact", "hasty_child"])
+                .env(CHILD, &path)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        assert_eq!(listener.receive(LONG).unwrap().body, [1]);
+    }
+}
+
 struct Victim(Child);
 
 impl Victim {

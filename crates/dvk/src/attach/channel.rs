@@ -81,6 +81,11 @@ fn encode((node, life): Party, lane: Lane, header: &Header, length: usize) -> [u
 }
 
 impl Outgoing {
+    /// Bytes that it takes while it waits.
+    fn memory(&self) -> usize {
+        size_of::<Outgoing>() + self.body.len()
+    }
+
     /// Writes its next record; false: no room.
     fn write(&mut self, producer: &mut Producer) -> Result<bool, Broken> {
         let from = self.sent.unwrap_or(0);
@@ -147,8 +152,12 @@ impl Channel {
                 }
             }
         }
-        // One more than its bytes, so that an empty body counts.
-        self.waiting.fetch_add(outgoing.body.len() + 1, Ordering::Relaxed);
+        // Notifications have no window, and say nothing new the second time.
+        let last = output.queues[lane.index()].back();
+        if header.kind == Kind::Notify && last.is_some_and(|last| last.first == first) {
+            return Ok(false);
+        }
+        self.waiting.fetch_add(outgoing.memory(), Ordering::Relaxed);
         output.queues[lane.index()].push_back(outgoing);
         Ok(!queued)
     }
@@ -188,7 +197,7 @@ impl Channel {
                 }
                 moved = true;
                 if outgoing.is_done() {
-                    self.waiting.fetch_sub(outgoing.body.len() + 1, Ordering::Relaxed);
+                    self.waiting.fetch_sub(outgoing.memory(), Ordering::Relaxed);
                     queue.pop_front();
                 }
             }

@@ -5,8 +5,9 @@ use super::channel::{Channel, Input, MEMORY, Party, Side};
 use super::protocol::Control;
 use super::watch::{self, Sleeper, Watched};
 use crate::batch;
+use crate::core::ends::{self, Ends};
 use crate::core::exchange::{Command, SERVICE};
-use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE};
+use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE, Status};
 use crate::core::life::{belongs, is_process, of_process};
 use crate::core::relay::Relayed;
 use crate::deliver::Waiter;
@@ -58,6 +59,8 @@ struct Process {
 pub(crate) struct Processes {
     table: RwLock<HashMap<u64, Arc<Process>>>,
     count: AtomicU32,
+    /// Of those of other nodes.
+    ends: Mutex<Ends>,
     gate: Mutex<Option<Arc<Gate>>>,
 }
 
@@ -126,10 +129,21 @@ impl Processes {
 
     /// A life of a node, or of a process, is over: all attached processes hear so.
     pub(crate) fn tell_ended(&self, shared: &Arc<Shared>, node: NodeId, life: u64) {
-        for process in self.all() {
-            process.direct.lock().unwrap().retain(|other| *other != life);
-            process.send(shared, (node, 0), Lane::Small, ended(life));
+        if !is_process(life) {
+            self.ends.lock().unwrap().node_gone(node);
         }
+        for process in self.all() {
+            let rings =
+                process.direct.lock().unwrap().extract_if(.., |other| *other == life).count();
+            // A ring comes by another way than this word.
+            process.tell_end(shared, (node, life), rings == 0);
+        }
+    }
+
+    /// Whether a process of this life of the node was attached, and is no more.
+    fn has_ended(&self, node_life: u64, life: u64) -> bool {
+        let next = of_process(node_life, self.count.load(Ordering::SeqCst));
+        (of_process(node_life, 0)..next).contains(&life) && !self.is_attached(life)
     }
 
     /// A region is shared no more: who has mapped it hears so.
@@ -159,20 +173,6 @@ impl Processes {
             process.cut();
         }
     }
-}
-
-/// Word of a life's end, which is the frame's `request`.
-fn ended(life: u64) -> Frame {
-    let header = Header {
-        kind: Kind::Ended,
-        status: 0,
-        sequence: 1,
-        dc: DcId(0),
-        source: 0,
-        destination: 0,
-        request: life,
-    };
-    Frame { header, body: Vec::new() }
 }
 
 /// Takes processes at a socket; `mode` are its permissions.
@@ -257,10 +257,12 @@ fn try_admit(
     }
     let gate = processes.gate(shared)?;
     let node_life = shared.config.incarnation;
-    let life = of_process(node_life, processes.count.fetch_add(1, Ordering::Relaxed));
     let (memory, fd) = SharedMemory::create(c"dvk", MEMORY)?;
     let (channel, input) =
         Channel::open(memory, Side::First).ok_or(std::io::ErrorKind::InvalidInput)?;
+    // In one step, or it would count as ended in between.
+    let mut table = processes.table.write().unwrap();
+    let life = of_process(node_life, processes.count.fetch_add(1, Ordering::SeqCst));
     let process = Arc::new(Process {
         life,
         dc,
@@ -270,7 +272,8 @@ fn try_admit(
         leaving: AtomicBool::new(false),
         direct: Mutex::default(),
     });
-    processes.table.write().unwrap().insert(life, Arc::clone(&process));
+    table.insert(life, Arc::clone(&process));
+    drop(table);
     let node = shared.config.id;
     let welcome = Control::Welcome { node, home, node_life, life, dc };
     let begun = welcome
@@ -368,6 +371,12 @@ impl Process {
         }
     }
 
+    fn tell_end(&self, shared: &Shared, (node, life): Party, is_final: bool) {
+        for (lane, frame) in ends::word(life, is_final) {
+            self.send(shared, (node, 0), lane, frame);
+        }
+    }
+
     fn run(&self, shared: &Arc<Shared>, input: Input) {
         let party = (shared.config.id, self.life);
         let channel = Arc::clone(&self.channel);
@@ -405,7 +414,9 @@ impl Process {
         shared.life_gone(shared.config.id, self.life);
         for peer in shared.all_peers() {
             if let Some(incarnation) = peer.incarnation() {
-                peer.send(shared, incarnation, Lane::Small, ended(self.life));
+                for (lane, frame) in ends::word(self.life, true) {
+                    peer.send(shared, incarnation, lane, frame);
+                }
             }
         }
     }
@@ -486,13 +497,13 @@ fn follow(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, frame: Frame
     if addressed && place != endpoint.birthplace() {
         forward(shared, from, (place.node, place.incarnation), lane, frame);
     } else {
-        absent(shared, from, to, &frame);
+        absent(shared, from, to, lane, &frame);
     }
 }
 
 /// A frame for somebody who is gone: its sender hears so, if it may wait for something or keeps something
 /// for whoever is gone.
-fn absent(shared: &Arc<Shared>, from: Party, to: Party, frame: &Frame) {
+fn absent(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, frame: &Frame) {
     let own = (shared.config.id, shared.config.incarnation);
     let waits = matches!(frame.header.kind, Kind::Post | Kind::Call | Kind::Send | Kind::Notify);
     // A process of this node also remembers how to reach the other one.
@@ -500,18 +511,32 @@ fn absent(shared: &Arc<Shared>, from: Party, to: Party, frame: &Frame) {
     if !waits && !is_near {
         return;
     }
-    if from == own {
+    let has_ended = to.0 == own.0 && shared.processes.has_ended(own.1, to.1);
+    if to.0 == own.0 && !has_ended && !is_process(from.1) {
+        // It is of another container, or yet to come; and a node would tell everybody of its end.
+        refuse(shared, from, to, lane, &frame.header);
+    } else if from == own {
         shared.life_gone(to.0, to.1);
     } else if from.0 == own.0 {
         if let Some(process) = shared.processes.get(from.1) {
-            process.send(shared, (to.0, 0), Lane::Small, ended(to.1));
+            process.tell_end(shared, to, has_ended);
         }
     } else if let Some(peer) = shared.peer(from.0)
         && let Some(life) = peer.incarnation()
     {
-        let relayed = Relayed { source: own.1, destination: from.1, frame: ended(to.1) };
-        peer.send(shared, life, Lane::Small, relayed.wrap());
+        for (lane, frame) in ends::word(to.1, has_ended) {
+            let relayed = Relayed { source: own.1, destination: from.1, frame };
+            peer.send(shared, life, lane, relayed.wrap());
+        }
     }
+}
+
+/// Answers for a process that it has no such endpoint.
+fn refuse(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, asked: &Header) {
+    let kind = if matches!(asked.kind, Kind::Call | Kind::Send) { Kind::Reply } else { Kind::Gone };
+    let (source, destination) = (asked.destination, asked.source);
+    let header = Header { kind, status: Status::NoEndpoint as u8, source, destination, ..*asked };
+    forward(shared, to, from, lane, Frame { header, body: Vec::new() });
 }
 
 /// A frame of another node's life that concerns attached processes. The life that is over, if that
@@ -524,15 +549,17 @@ pub(crate) fn from_node(
     commands: &mut Vec<Command<Waiter>>,
 ) -> Option<u64> {
     let own = (shared.config.id, shared.config.incarnation);
-    let mut over = |gone: u64| {
-        let known = belongs(gone, life);
+    let mut over = |word: &Header| {
+        let gone = word.request;
+        let known =
+            belongs(gone, life) && shared.processes.ends.lock().unwrap().hear(node, lane, word);
         if known {
             shared.exchange.lock().unwrap().peer_down(node, gone, commands);
         }
         known.then_some(gone)
     };
     if frame.header.kind == Kind::Ended {
-        return over(frame.header.request);
+        return over(&frame.header);
     }
     let Relayed { source, destination, frame } = Relayed::unwrap(frame)?;
     if frame.header.kind == Kind::Ended {
@@ -541,10 +568,10 @@ pub(crate) fn from_node(
             return None;
         }
         if destination == own.1 {
-            return over(frame.header.request);
+            return over(&frame.header);
         }
         if let Some(process) = shared.processes.get(destination) {
-            process.send(shared, (node, 0), Lane::Small, frame);
+            process.send(shared, (node, 0), lane, frame);
         }
         return None;
     }

@@ -9,10 +9,11 @@ use super::protocol::Control;
 use super::role::Role;
 use super::watch::{self, Sleeper, Watched};
 use crate::core::Map;
-use crate::core::frame::{Frame, Kind};
+use crate::core::ends::{self, Ends};
+use crate::core::frame::{Frame, Header, Kind};
 use crate::core::life::is_process;
 use crate::deliver::{self, Slot};
-use crate::ids::{Address, Lane};
+use crate::ids::{Address, Lane, NodeId, Place};
 use crate::node::Shared;
 use crate::port::Completion;
 use crate::region::RegionAddress;
@@ -56,12 +57,14 @@ enum Route {
 }
 
 /// What the driver has for itself.
+#[derive(Default)]
 struct Driver {
     /// The daemon first.
     watched: Vec<Watched>,
     /// Processes that ended without a ring to us, the last ones. The daemon gives us rings by another
     /// way than it tells of ends, so one may come later than the end of its process.
     ended: VecDeque<u64>,
+    ends: Ends,
     patience: Patience,
 }
 
@@ -118,8 +121,7 @@ impl Hub {
     pub(super) fn new(daemon: Party, channel: (Channel, Input), control: UnixStream) -> Self {
         let (uplink, input) = (Arc::new(channel.0), channel.1);
         let first = Watched { party: daemon, channel: Arc::clone(&uplink), input };
-        let driver =
-            Driver { watched: vec![first], ended: VecDeque::new(), patience: Patience::default() };
+        let driver = Driver { watched: vec![first], ..Driver::default() };
         Hub {
             daemon,
             uplink,
@@ -160,7 +162,7 @@ impl Hub {
         !routes.get(&life).is_some_and(is_full)
     }
 
-    /// Sends a frame; never blocks.
+    /// Sends a frame; never waits for its receiver.
     pub(crate) fn send(&self, (node, life): Party, lane: Lane, frame: Frame) {
         self.addressed.store(life, Ordering::Relaxed);
         if node != self.daemon.0 || !is_process(life) {
@@ -171,6 +173,7 @@ impl Hub {
         }
         let mut routes = self.routes.write().unwrap();
         let ask = !routes.contains_key(&life);
+        let is_unawaited = matches!(frame.header.kind, Kind::Post | Kind::Notify);
         match routes.entry(life).or_insert_with(|| Route::Asked(Vec::new())) {
             Route::Asked(waiting) => waiting.push((lane, frame)),
             Route::Ring(ring) => self.send_near(ring, (node, life), lane, frame),
@@ -179,6 +182,18 @@ impl Hub {
         drop(routes);
         if ask && (Control::Introduce { life }).send(&self.control, None).is_err() {
             self.no_ring(life);
+        }
+        if ask && is_unawaited {
+            self.await_route(life);
+        }
+    }
+
+    /// Until there is a ring a frame is in this process alone, which may exit at once.
+    fn await_route(&self, life: u64) {
+        let until = Instant::now() + LINGER;
+        let is_asked = || matches!(self.routes.read().unwrap().get(&life), Some(Route::Asked(_)));
+        while is_asked() && Instant::now() < until {
+            std::thread::sleep(SOON);
         }
     }
 
@@ -361,24 +376,35 @@ impl Hub {
     /// Takes what has come, and sends what waits. True if there was something.
     fn poll(&self, shared: &Arc<Shared>, driver: &mut Driver) -> bool {
         let mut busy = false;
-        let mut ended = Vec::new();
+        let (mut ended, mut words) = (Vec::new(), Vec::new());
         if self.has_fresh.load(Ordering::Relaxed) && self.has_fresh.swap(false, Ordering::SeqCst) {
             let mut fresh = std::mem::take(&mut *self.fresh.lock().unwrap());
             let parties = fresh.iter().map(|watched| watched.party);
-            ended.extend(parties.filter(|(_, life)| driver.ended.contains(life)));
+            ended.extend(
+                parties.filter(|(_, life)| driver.ended.contains(life)).map(|party| (party, true)),
+            );
             driver.watched.append(&mut fresh);
         }
         for (index, watched) in driver.watched.iter_mut().enumerate() {
             busy |= watched.flush();
-            busy |= take(shared, watched, index == 0, BURST, &mut ended);
+            busy |= take(shared, watched, index == 0, BURST, &mut words);
         }
-        for (node, life) in ended {
+        for (node, lane, word) in words {
+            if driver.ends.hear(node, lane, &word) {
+                ended.push(((node, word.request), ends::is_final(&word)));
+            }
+        }
+        for ((node, life), mut is_final) in ended {
             if node == self.daemon.0 && is_process(life) {
                 // What a process said before its end still counts.
                 if let Some(mut last) = driver.remove(life) {
                     take(shared, &mut last, false, LAST_WORDS, &mut Vec::new());
+                    is_final = true;
                 }
                 self.routes.write().unwrap().remove(&life);
+            }
+            if is_final {
+                shared.exchange.lock().unwrap().process_exited(Place { node, incarnation: life });
             }
             shared.life_gone(node, life);
         }
@@ -458,7 +484,7 @@ fn take(
     watched: &mut Watched,
     is_daemon: bool,
     most: usize,
-    ended: &mut Vec<Party>,
+    ended: &mut Vec<(NodeId, Lane, Header)>,
 ) -> bool {
     if watched.channel.is_broken() || !watched.input.consumer.ready() {
         return false;
@@ -482,7 +508,7 @@ fn take(
         taken += 1;
         let (node, life) = if is_daemon { party } else { watched.party };
         if frame.header.kind == Kind::Ended {
-            ended.push((node, frame.header.request));
+            ended.push((node, lane, frame.header));
             continue;
         }
         let state = exchange.get_or_insert_with(|| shared.exchange.lock().unwrap());

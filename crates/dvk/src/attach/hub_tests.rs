@@ -100,8 +100,7 @@ fn a_ring_that_comes_after_the_end_of_its_process_does_not_stay() {
 
 #[test]
 fn ended_processes_are_remembered_up_to_a_bound() {
-    let mut driver =
-        Driver { watched: Vec::new(), ended: VecDeque::new(), patience: Patience::default() };
+    let mut driver = Driver::default();
     for life in 0..MOST_ENDED as u64 + 10 {
         assert!(driver.remove(life).is_none() && driver.remove(life).is_none());
     }

@@ -1,5 +1,6 @@
 //! What waits at one endpoint: messages, pending notifications, receivers.
 
+use super::life::is_process;
 use crate::ids::{Address, Lane, NodeId, Place};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,6 +13,8 @@ pub const WINDOW_BYTES: usize = 8 << 20;
 pub const CREDIT_PART: usize = 4;
 /// Most sources whose notifications are pending at one endpoint.
 pub const MAX_NOTIFIERS: usize = 16 << 10;
+/// While senders that are gone have left so many windows of posts at an endpoint, no new process can send to it.
+pub const MAX_LEFT_WINDOWS: usize = 8;
 /// Most receivers that wait at one endpoint.
 pub const MAX_RECEIVERS: usize = 1024;
 
@@ -112,6 +115,8 @@ pub(crate) struct Inbox {
     notifiers: VecDeque<Address>,
     bits: BTreeMap<Address, u64>,
     shares: BTreeMap<(NodeId, u64), Share>,
+    /// Of senders that are gone.
+    left: Share,
     /// Receivers in the order of their coming.
     pub(crate) receivers: VecDeque<(u64, From)>,
 }
@@ -119,9 +124,12 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Whether one more message of a node fits, `slack` times the window being the bound.
     pub(crate) fn fits(&self, node: NodeId, incarnation: u64, slack: usize) -> bool {
-        self.shares.get(&(node, incarnation)).is_none_or(|share| {
-            share.messages < WINDOW_MESSAGES * slack && share.bytes < WINDOW_BYTES * slack
-        })
+        let (share, windows) = match self.shares.get(&(node, incarnation)) {
+            Some(share) => (share, slack),
+            None if is_process(incarnation) => (&self.left, MAX_LEFT_WINDOWS),
+            None => return true,
+        };
+        share.messages < WINDOW_MESSAGES * windows && share.bytes < WINDOW_BYTES * windows
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -196,10 +204,9 @@ impl Inbox {
 
     fn uncount(&mut self, message: &Waiting) {
         let key = (message.sender.node, message.sender.incarnation);
-        if let Some(share) = self.shares.get_mut(&key) {
-            share.messages = share.messages.saturating_sub(1);
-            share.bytes = share.bytes.saturating_sub(message.body.len());
-        }
+        let share = self.shares.get_mut(&key).unwrap_or(&mut self.left);
+        share.messages = share.messages.saturating_sub(1);
+        share.bytes = share.bytes.saturating_sub(message.body.len());
     }
 
     /// Counts a post as consumed; credit is due now and then.
@@ -270,5 +277,12 @@ impl Inbox {
             message.kind == MessageKind::Post || !gone(node, incarnation)
         });
         self.shares.retain(|(node, life), _| !gone(*node, *life));
+        self.left = Share::default();
+        for Waiting { sender, body, .. } in &self.messages {
+            if !self.shares.contains_key(&(sender.node, sender.incarnation)) {
+                self.left.messages += 1;
+                self.left.bytes += body.len();
+            }
+        }
     }
 }

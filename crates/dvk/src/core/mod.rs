@@ -1,6 +1,7 @@
 //! The pure part: no I/O, clock, thread or randomness. Time is nanoseconds of the runtime's
 //! monotonic clock and comes with the events, so that the simulator can run all of it.
 
+pub(crate) mod ends;
 pub mod exchange;
 pub mod frame;
 pub mod hello;
@@ -14,6 +15,7 @@ pub mod mover;
 pub mod mux;
 pub mod packed;
 pub mod passed;
+mod recent;
 pub mod registry;
 pub mod relay;
 pub mod rights;

@@ -5,7 +5,7 @@
 
 use super::seats::Seats;
 pub use super::seats::{MAX_ENDED, MAX_MOVED};
-use crate::core::life::ends_with;
+use crate::core::life::{ends_with, is_process};
 use crate::error::{CallError, NameError};
 use crate::ids::{Address, NodeId, Place};
 use serde::{Deserialize, Serialize};
@@ -158,7 +158,7 @@ impl<W> Authority<W> {
         let asker = Place { node, incarnation };
         let name = match &request {
             RegistryRequest::Move { endpoint, epoch, to } => {
-                let taken = if *to == asker {
+                let taken = if *to == asker && !is_process(incarnation) {
                     self.seats.take(*endpoint, *epoch, *to)
                 } else {
                     Err(NameError::NotYours)

@@ -162,3 +162,14 @@ fn no_request_of_a_program_breaks_the_daemon() {
     dc.endpoint().unwrap().post(&server.address(), vec![5]).unwrap();
     assert_eq!(server.receive(LONG).unwrap().body, [5]);
 }
+
+#[test]
+fn a_program_sends_no_state_in_a_nodes_place() {
+    let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+    let dc = node.dc(DcId(4), 1);
+    let (thief, victim) = (program(&dc), dc.endpoint().unwrap());
+    let endpoint = victim.address();
+    let part = crate::moving::MoveRequest::Part { endpoint, at: 0, bytes: vec![1] };
+    let answer = ask(&thief.endpoint().unwrap(), &endpoint, ServiceRequest::Move(part)).unwrap();
+    assert!(postcard::from_bytes::<Result<(), String>>(&answer).unwrap().is_err());
+}

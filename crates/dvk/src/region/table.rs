@@ -1,6 +1,7 @@
 //! The regions of one node: its own endpoints' and those of the processes attached to it.
 
 use super::{Access, RegionAddress};
+use crate::core::life::{ends_with, is_process};
 use crate::error::CallError;
 use crate::ids::{Address, NodeId};
 use dvs_sys::memory::SharedMemory;
@@ -138,6 +139,16 @@ impl Regions {
             stays
         });
         ended
+    }
+
+    /// A life is over: what its processes were granted takes no more room. (A node's own endpoints may have moved.)
+    pub(crate) fn grantees_gone(&self, node: NodeId, life: u64) {
+        let is_gone = |to: &Address| {
+            to.node == node && is_process(to.incarnation) && ends_with(to.incarnation, life)
+        };
+        for region in self.table.write().unwrap().values_mut() {
+            region.grants.retain(|to, _| !is_gone(to));
+        }
     }
 
     /// The memory of a part of a region, and whether `who` was granted it.

@@ -3,7 +3,7 @@
 use super::routes::transmit;
 use super::{Command, Exchange, most_bytes};
 use crate::core::frame::{Frame, Header, Kind, Status};
-use crate::core::inbox::{MessageKind, ReplyToken, Waiting};
+use crate::core::inbox::{Credit, MessageKind, ReplyToken, Waiting};
 use crate::core::passed::Passed;
 use crate::ids::{Address, Place};
 
@@ -82,6 +82,13 @@ impl<W> Exchange<W> {
                 let frame = self.frame(Kind::Gone, server.dc, server.number, 0, 0, Vec::new());
                 let passed = Passed { source: server.birthplace(), sender: own, frame };
                 out.push(transmit(at, message.lane, passed.wrap(own)));
+            } else if at != own && status != Status::NoDc {
+                let Place { node, incarnation } = at;
+                self.send_credit(
+                    server,
+                    Credit { node, incarnation, posts: 1, bytes: message.body.len() },
+                    out,
+                );
             }
             return;
         }

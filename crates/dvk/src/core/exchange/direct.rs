@@ -50,6 +50,7 @@ impl<W> Exchange<W> {
             || !unmoved
             || length > MAX_MESSAGE
             || !self.reaches(to.node, to.incarnation)
+            || self.known_end(to).is_some()
         {
             return None;
         }

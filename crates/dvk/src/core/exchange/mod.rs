@@ -34,6 +34,7 @@ use super::frame::{ENVELOPE, Frame, Header, Kind, MAX_MESSAGE, Status};
 use super::inbox::{From, Inbox, MAX_RECEIVERS, Taken, WINDOW_BYTES, WINDOW_MESSAGES, Waiting};
 use super::life::{belongs, is_process};
 use super::passed::Passed;
+use super::recent::Recent;
 use super::rights::{Permissions, Rights};
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, DcId, Lane, NodeId, Place};
@@ -111,6 +112,9 @@ pub struct Exchange<W> {
     peers: BTreeMap<NodeId, u64>,
     /// Endpoints of peers that are known to be gone, in the order of their going.
     gone: VecDeque<Address>,
+    /// The same of attached processes, apart so that these cannot push the others out; and processes that have ended.
+    closed: Recent<Address>,
+    exited: Recent<Place>,
     moves: Moves,
     next_number: u64,
     next_request: u64,
@@ -132,6 +136,8 @@ impl<W> Exchange<W> {
             windows: Map::default(),
             peers: BTreeMap::new(),
             gone: VecDeque::new(),
+            closed: Recent::new(MAX_GONE),
+            exited: Recent::new(MAX_GONE),
             moves: Moves::default(),
             // Endpoints may outlive their node elsewhere: another life uses other numbers.
             next_number: (incarnation & 0xffff) << 32 | 1,
@@ -388,7 +394,7 @@ impl<W> Exchange<W> {
             return self.allows(&self.address(source), key, Rights::CALL).map(|()| endpoint);
         }
         if self.reaches(to.node, to.incarnation) {
-            return Ok(endpoint);
+            return self.known_end(to).map_or(Ok(endpoint), Err);
         }
         if to.node == self.node {
             return Err(CallError::NoEndpoint { address: *to });
@@ -495,6 +501,7 @@ impl<W> Exchange<W> {
             return Some(ReceiveError::NodeGone { node });
         }
         let gone = self.gone.contains(source)
+            || self.known_end(source).is_some()
             || (here && (incarnation == self.incarnation || !self.reaches(node, incarnation)));
         gone.then_some(ReceiveError::Gone { address: *source })
     }

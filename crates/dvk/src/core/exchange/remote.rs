@@ -115,8 +115,9 @@ impl<W> Exchange<W> {
                     out.push(Command::Ended(source));
                 }
                 self.forget(&source, out);
-                // Those of a process are not remembered: it could push all others out.
-                if !is_process(incarnation) {
+                if is_process(incarnation) {
+                    self.closed.insert(source);
+                } else {
                     if self.gone.len() >= MAX_GONE {
                         self.gone.pop_front();
                     }
@@ -233,6 +234,21 @@ impl<W> Exchange<W> {
             endpoint.inbox.senders_gone(gone);
             endpoint.permissions.node_gone(|address| is_its(&self.moves, address));
         }
+    }
+
+    /// An attached process has ended for good, and all that it sent has come.
+    pub(crate) fn process_exited(&mut self, process: Place) {
+        if is_process(process.incarnation) {
+            self.exited.insert(process);
+        }
+    }
+
+    /// How an endpoint of an attached process is known to have ended.
+    pub(super) fn known_end(&self, &address: &Address) -> Option<CallError> {
+        if self.exited.contains(&address.birthplace()) {
+            return Some(CallError::ProcessGone { address });
+        }
+        self.closed.contains(&address).then_some(CallError::NoEndpoint { address })
     }
 
     fn credit(&mut self, endpoint: Address, posts: u64, bytes: u64) {
