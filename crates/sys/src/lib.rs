@@ -30,6 +30,7 @@ pub mod mount;
 pub mod namespace;
 pub mod netdevice;
 pub mod netlink;
+pub mod packet_info;
 pub mod pid_namespace;
 pub mod pipe;
 pub mod poll;

@@ -117,11 +117,25 @@ pub fn look_at_whole(socket: impl AsFd, buffer: &mut [u8]) -> Result<usize> {
 
 /// Whether nothing that was written to a unix socket waits at its other end (`SIOCOUTQ`).
 pub fn is_all_read(socket: impl AsFd) -> bool {
-    let mut memory: libc::c_int = 0;
-    // SAFETY: the request writes one int into `memory`.
-    let done = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut memory) };
     // While the kernel wakes those who wait for room it still counts one byte; a message takes hundreds.
-    done == 0 && memory <= 1
+    unsent(socket).is_some_and(|memory| memory <= 1)
+}
+
+/// Bytes that were written to a TCP socket and are not acknowledged yet (`SIOCOUTQ`); `None` for what has no such queue.
+pub fn unsent(socket: impl AsFd) -> Option<u32> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the request writes one int into `bytes`.
+    let done = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    (done == 0).then_some(bytes.cast_unsigned())
+}
+
+/// Has a TCP socket probe its peer after a minute of silence, and fail after five more; others are not changed.
+pub fn keep_alive(socket: &impl AsFd) {
+    let set = |option, value: i32| crate::inet::set(socket, option, value, "setsockopt");
+    let _ = [(libc::TCP_KEEPIDLE, 60), (libc::TCP_KEEPINTVL, 30), (libc::TCP_KEEPCNT, 10)]
+        .into_iter()
+        .try_for_each(|(option, value)| set((libc::IPPROTO_TCP, option), value))
+        .and_then(|()| set((libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1));
 }
 
 const BUFFERS: [i32; 2] = [libc::SO_SNDBUF, libc::SO_RCVBUF];

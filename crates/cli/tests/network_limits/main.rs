@@ -6,6 +6,7 @@ mod world;
 
 mod hosts;
 mod moving;
+mod outside;
 
 use std::io::{ErrorKind, Read};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};

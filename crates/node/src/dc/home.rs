@@ -1,5 +1,6 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
+mod linger;
 mod running;
 mod update;
 
@@ -112,6 +113,8 @@ pub(crate) struct Home {
     ended: Mutex<Option<Statistics>>,
     /// What its end leaves in this process is gone, too.
     clean: Mutex<bool>,
+    /// It is ended by force: nothing is waited for.
+    forced: AtomicBool,
 }
 
 impl Home {
@@ -334,6 +337,7 @@ impl Home {
             started: Instant::now(),
             ended: Mutex::new(None),
             clean: Mutex::new(false),
+            forced: AtomicBool::new(false),
         });
         let weak = Arc::downgrade(&home);
         home.clients.on_fenced(Box::new(move |node| {
@@ -731,6 +735,7 @@ impl Home {
     /// Ends the container everywhere; what it did. Bounded, and done once: later callers wait for the
     /// first.
     pub(crate) fn end(&self) -> Statistics {
+        self.forced.store(true, Ordering::Relaxed);
         let statistics = self.end_programs();
         self.clean_up();
         statistics
@@ -743,6 +748,7 @@ impl Home {
             return statistics.clone();
         }
         let wall = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.linger();
         let others: Vec<u16> = self.others().iter().copied().collect();
         let dc = self.description.id;
         let leaving = self.host.ask_all(&others, LEAVE_PATIENCE, || Call::Leave { dc });
@@ -760,6 +766,12 @@ impl Home {
                 "node {}: the container had used up its memory there, so the kernel ended {} of its processes (137); give more with --memory",
                 self.name_of(*node),
                 part.starved
+            ));
+        }
+        for (node, errno) in parts.iter().filter_map(|(node, part)| Some((*node, part.lost?))) {
+            let (node, error) = (self.name_of(node), std::io::Error::from_raw_os_error(errno));
+            (self.notify)(format!(
+                "node {node}: not all that programs wrote could be stored: {error}"
             ));
         }
         let statistics = self.sum(&parts, wall);

@@ -114,6 +114,11 @@ pub(crate) enum Call {
         /// Every node's.
         parts: Vec<(u16, PartAddresses)>,
     },
+    /// End the part's programs, unless that is done. Answer: `Unsent`.
+    Linger {
+        /// The container.
+        dc: u64,
+    },
     /// End the part. Answer: `Left`.
     Leave {
         /// The container.
@@ -211,6 +216,8 @@ pub(crate) enum Answer {
         /// For the user.
         warnings: Vec<String>,
     },
+    /// What its programs have sent, and has yet to go out there.
+    Unsent(dvs_net::linger::Unsent),
     /// The part is gone; what it did.
     Left(PartStatistics),
     /// Its processes.
@@ -243,6 +250,8 @@ pub(crate) struct PartStatistics {
     pub(crate) stayed: Vec<(String, u64)>,
     /// Programs that the kernel ended because the container had used up its memory here.
     pub(crate) starved: u64,
+    /// The errno of a change of a file that was refused after its program had been answered.
+    pub(crate) lost: Option<i32>,
 }
 
 impl Call {

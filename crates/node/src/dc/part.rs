@@ -45,6 +45,7 @@ use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Client, Mount, MountHandle, MountOptions};
 use dvs_linux::adapters::ContainerLauncher;
 use dvs_linux::{Config, Parts, Personality, Place};
+use dvs_net::linger::Unsent;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
 use dvs_pm::messages::{Load, Notice};
@@ -176,6 +177,8 @@ pub(crate) struct Part {
     answered: Arc<OnceLock<Weak<Publisher>>>,
     /// Ports that are published here.
     published: Mutex<Option<Arc<Publisher>>>,
+    /// The same once it is stopped, as long as it has clients.
+    last_publisher: OnceLock<Weak<Publisher>>,
     linux_directory: Arc<Directory>,
     carry_directory: Arc<Directory>,
     endpoints: Vec<Endpoint>,
@@ -410,6 +413,7 @@ impl Part {
             streams,
             answered,
             published: Mutex::default(),
+            last_publisher: OnceLock::new(),
             linux_directory,
             carry_directory,
             endpoints: vec![linux, carry, member],
@@ -587,6 +591,7 @@ impl Part {
             self.published.lock().unwrap_or_else(PoisonError::into_inner).take()
         {
             published.stop();
+            self.last_publisher.get_or_init(|| Arc::downgrade(&published));
         }
         self.meter.iter().for_each(|meter| meter.stop());
         let mut statistics = statistics(&self.personality);
@@ -594,9 +599,19 @@ impl Part {
         if let Err(error) = self.container.end_processes() {
             log::error!("container {}: {error}", self.description.name);
         }
-        self.client.write_back_all();
+        statistics.lost = self.client.flush_tree().err();
         *ended = Some(statistics.clone());
         statistics
+    }
+
+    /// Ends its programs; what they have sent and has yet to go out here.
+    pub(crate) fn linger(&self) -> Unsent {
+        self.end_programs();
+        // In the order in which a client passes them.
+        let greeted = self.last_publisher.get().and_then(|it| Some(it.upgrade()?.unsent()));
+        let carried = self.streams.as_ref().map(|part| part.streams.unsent());
+        let relayed = self.network.as_ref().map(|network| network.member.unsent());
+        [greeted, carried, relayed].into_iter().flatten().sum()
     }
 
     /// The second half: what is left in this process and in the kernel.
@@ -733,6 +748,7 @@ fn statistics(personality: &Personality) -> PartStatistics {
         received: counts.received,
         stayed: counts.stayed.iter().map(|(reason, count)| (reason.to_string(), *count)).collect(),
         starved: 0,
+        lost: None,
     }
 }
 

@@ -72,6 +72,9 @@ impl Host {
                 }
                 None => unknown(dc),
             },
+            Call::Linger { dc } => self
+                .part_of(dc, from)
+                .map_or_else(|| unknown(dc), |part| Answer::Unsent(part.linger())),
             Call::Leave { dc } => self.leave(dc, from),
             Call::Processes { dc } => {
                 self.part_of(dc, from).map_or_else(|| unknown(dc), |part| member::processes(&part))

@@ -25,6 +25,7 @@
 pub mod core;
 pub mod datagrams;
 pub mod lending;
+pub mod linger;
 pub mod member;
 pub mod messages;
 pub mod outside;

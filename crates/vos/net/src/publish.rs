@@ -8,6 +8,7 @@
 
 mod neighbours;
 
+use crate::linger::Unsent;
 use crate::member::Member;
 use crate::messages::Protocol;
 use crate::outside::packet::MAX_DATAGRAM;
@@ -15,6 +16,7 @@ use crate::streams::messages::{HOST, Target, shown};
 use crate::streams::{Opening, Streams};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
+use dvs_sys::packet_info;
 use dvs_sys::poll::EventFd;
 use dvs_sys::socket::reset_at_close;
 use serde::{Deserialize, Serialize};
@@ -22,13 +24,15 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Most ports of one container.
 pub const MAX_PORTS: usize = 1024;
-/// Most clients whose connections are being made; the next wait in the kernel.
-pub const MAX_CONNECTING: usize = 64;
+/// Most clients of one port whose connections are being made, and of all; the next wait in the kernel.
+pub const MAX_CONNECTING: [usize; 2] = [64, 512];
+/// Datagrams of one port that are taken before the others have their turn.
+const DATAGRAMS_AT_ONCE: usize = 64;
 /// Most clients whose datagrams are remembered; the one that was quiet longest makes room.
 pub const MAX_CLIENTS: usize = 1024;
 /// For how long it is known on which node datagrams are taken.
@@ -128,7 +132,10 @@ impl Socket {
         };
         match &socket {
             Socket::Tcp(listener) => listener.set_nonblocking(true)?,
-            Socket::Udp(socket) => socket.set_nonblocking(true)?,
+            Socket::Udp(socket) => {
+                socket.set_nonblocking(true)?;
+                packet_info::want(socket)?;
+            }
         }
         Ok(socket)
     }
@@ -139,10 +146,6 @@ impl Socket {
             Socket::Udp(socket) => socket.local_addr(),
         };
         address.map(|address| address.port())
-    }
-
-    fn poll(&self) -> Poll<'_> {
-        Poll::readable(self.as_fd())
     }
 }
 
@@ -263,8 +266,8 @@ struct Client {
 /// The way of its answers.
 #[derive(Clone)]
 enum Back {
-    /// By the socket that it wrote to, to its address.
-    Outside(usize, SocketAddr),
+    /// By the socket that it wrote to, to its address, from the one that it wrote to.
+    Outside(usize, SocketAddr, Option<IpAddr>),
     Neighbour(Arc<neighbours::Records>),
 }
 
@@ -323,9 +326,10 @@ pub struct Publisher {
     streams: Option<Arc<Streams>>,
     sockets: Vec<(u16, Socket)>,
     clients: Mutex<HashMap<Flow, Client>>,
-    connecting: Mutex<usize>,
-    room: Condvar,
-    stop: EventFd,
+    /// The port of each client whose connection is being made.
+    connecting: Mutex<Vec<u16>>,
+    /// There is room for more of them, or it is stopped.
+    wake: EventFd,
     stopped: AtomicBool,
     thread: OnceLock<std::thread::JoinHandle<()>>,
 }
@@ -351,9 +355,8 @@ impl Publisher {
             streams,
             sockets: reserved.sockets,
             clients: Mutex::default(),
-            connecting: Mutex::new(0),
-            room: Condvar::new(),
-            stop: EventFd::new()?,
+            connecting: Mutex::default(),
+            wake: EventFd::new()?,
             stopped: AtomicBool::new(false),
             thread: OnceLock::new(),
         });
@@ -370,9 +373,8 @@ impl Publisher {
     /// Takes no more clients; the ports are free when the last reference goes.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
-        let _ = self.stop.signal();
+        let _ = self.wake.signal();
         self.clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        self.room.notify_all();
     }
 
     fn is_stopped(&self) -> bool {
@@ -383,17 +385,28 @@ impl Publisher {
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut takers = HashMap::new();
         while !self.is_stopped() {
-            let sockets = self.sockets.iter().map(|(_, socket)| socket.poll());
+            let sockets = self.sockets.iter().map(|(port, socket)| {
+                let is_served = matches!(socket, Socket::Udp(_)) || self.has_room(*port);
+                Poll {
+                    fd: socket.as_fd(),
+                    wanted: if is_served { libc::POLLIN } else { 0 },
+                    ready: 0,
+                }
+            });
             let mut waits: Vec<Poll<'_>> =
-                sockets.chain([Poll::readable(self.stop.as_fd())]).collect();
+                sockets.chain([Poll::readable(self.wake.as_fd())]).collect();
             if poll(&mut waits, None).is_err() {
                 return;
+            }
+            if waits.last().is_some_and(|wake| wake.ready != 0) {
+                let _ = self.wake.clear();
             }
             for (index, (port, socket)) in self.sockets.iter().enumerate() {
                 if waits.get(index).is_none_or(|wait| wait.ready == 0) || self.is_stopped() {
                     continue;
                 }
                 match socket {
+                    Socket::Tcp(_) if !self.has_room(*port) => {}
                     Socket::Tcp(listener) => match listener.accept() {
                         Ok((client, _)) => self.greet(*port, client),
                         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
@@ -404,13 +417,18 @@ impl Publisher {
                         }
                     },
                     Socket::Udp(socket) => {
-                        while let Ok((length, client)) = socket.recv_from(&mut buffer) {
+                        for _ in 0..DATAGRAMS_AT_ONCE {
+                            let Ok((length, client, own)) =
+                                packet_info::receive(socket, &mut buffer)
+                            else {
+                                break;
+                            };
                             let data = buffer.get(..length).unwrap_or_default();
                             // Answers to that port would be taken for frames of a tunnel.
                             if client.port() != dvs_container::network::vxlan::PORT {
                                 self.datagram(
                                     (*port, shown(client)),
-                                    Back::Outside(index, client),
+                                    Back::Outside(index, client, own),
                                     data,
                                     &mut takers,
                                 );
@@ -424,12 +442,7 @@ impl Publisher {
 
     /// Connects a client to a program, in a thread of its own.
     fn greet(self: &Arc<Self>, port: u16, client: TcpStream) {
-        let mut connecting = self.connecting.lock().unwrap_or_else(PoisonError::into_inner);
-        while *connecting >= MAX_CONNECTING && !self.is_stopped() {
-            connecting = self.room.wait(connecting).unwrap_or_else(PoisonError::into_inner);
-        }
-        *connecting += 1;
-        drop(connecting);
+        self.connecting().push(port);
         let publisher = Arc::clone(self);
         let spawned = std::thread::Builder::new().name("net-client".into()).spawn(move || {
             // Until its answer is complete, so that a daemon's death does not look like the end of it.
@@ -438,17 +451,38 @@ impl Publisher {
                 let why = std::io::Error::from_raw_os_error(errno);
                 log::debug!("a client of port {port}: {why}");
             }
-            publisher.connected();
+            publisher.connected(port);
         });
         if let Err(error) = spawned {
             log::warn!("no thread for a client of port {port}: {error}");
-            self.connected();
+            self.connected(port);
         }
     }
 
-    fn connected(&self) {
-        *self.connecting.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        self.room.notify_one();
+    fn connecting(&self) -> MutexGuard<'_, Vec<u16>> {
+        self.connecting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A program that does not accept must not keep clients from the others.
+    fn has_room(&self, port: u16) -> bool {
+        let ([of_one, of_all], connecting) = (MAX_CONNECTING, self.connecting());
+        connecting.len() < of_all && connecting.iter().filter(|it| **it == port).count() < of_one
+    }
+
+    fn connected(&self, port: u16) {
+        let mut connecting = self.connecting();
+        if connecting.len() >= MAX_CONNECTING[0] {
+            let _ = self.wake.signal();
+        }
+        if let Some(place) = connecting.iter().position(|it| *it == port) {
+            connecting.swap_remove(place);
+        }
+    }
+
+    /// Clients that a program may have answered before they are joined to it.
+    #[must_use]
+    pub fn unsent(&self) -> Unsent {
+        Unsent { connections: self.connecting().len() as u64, progress: 0 }
     }
 
     fn connect(&self, port: u16, client: TcpStream) -> Result<(), i32> {
@@ -526,12 +560,14 @@ impl Publisher {
                 known.back.clone()
             })
         };
-        let (socket, address) = match known {
-            Some(Back::Outside(socket, address)) => (socket, address),
+        let (socket, address, own) = match known {
+            Some(Back::Outside(socket, address, own)) => (socket, address, own),
             Some(Back::Neighbour(records)) => return records.send(data),
             None => return,
         };
         if let Some((_, Socket::Udp(socket))) = self.sockets.get(socket)
+// Nothing is sent from the address of a broadcast.
+&& own.is_none_or(|own| packet_info::send(socket, data, own, address).is_err())
             && let Err(error) = socket.send_to(data, address)
         {
             log::debug!("an answer to {address}: {error}");

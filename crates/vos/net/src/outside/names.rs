@@ -28,15 +28,19 @@ pub fn servers(resolver: &str) -> Vec<SocketAddr> {
     addresses.map(|address| SocketAddr::new(address, PORT)).collect()
 }
 
+/// For which of the host's resolvers an address stands. Each has its own, so that a program's library goes from one to
+/// the next as it does on the host; it asks three at most (`MAXNS`).
+pub(super) fn index(address: IpAddr) -> Option<usize> {
+    (0..3).position(|index| address == Ipv4Addr::from_bits(NAME_SERVER.to_bits() + index))
+}
+
 /// Where the host reaches an address outside: for the DC's name server one of the host's resolvers, the
-/// next with each attempt; `None` if it has none, or for another port of the name server.
+/// next with each attempt; `None` for another port of the name server.
 pub(super) fn real(to: SocketAddr, attempt: usize) -> Option<SocketAddr> {
-    if to.ip() != NAME_SERVER {
-        return Some(to);
-    }
+    let Some(index) = index(to.ip()) else { return Some(to) };
     let servers = servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-    let next = attempt.checked_rem(servers.len())?;
-    servers.get(next).filter(|_| to.port() == PORT).copied()
+    let listed = (index + attempt).checked_rem(servers.len()).map(|next| servers[next]);
+    (to.port() == PORT).then(|| listed.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()))
 }
 
 /// The answer to a question about a host that is known here (`find` is given the name in small letters); `None`: it is

@@ -1,11 +1,13 @@
 //! Two sockets joined to one connection: bytes, half-closes and resets pass in both directions.
 
-use dvs_sys::socket::{finish_at_close, reset_at_close};
+use crate::linger::Unsent;
+use dvs_sys::socket::{finish_at_close, keep_alive, reset_at_close, unsent};
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 /// Most connections of one container with the outside, on one node: each is two descriptors and two threads.
 pub const MAX_CONNECTIONS: usize = 4096;
@@ -13,6 +15,8 @@ pub const MAX_CONNECTIONS: usize = 4096;
 const BLOCK: usize = 128 << 10;
 /// Stack of a thread, which calls nothing deep.
 const STACK: usize = 128 << 10;
+/// How often a direction that is silent looks whether its receiver is still there.
+const LOOK: Duration = Duration::from_secs(60);
 
 /// Those of one container.
 #[derive(Default)]
@@ -32,10 +36,19 @@ impl Table {
 }
 
 struct Relay {
+    /// Towards the program, and towards the outside.
     ends: [TcpStream; 2],
+    /// What has come from each.
+    directions: [Direction; 2],
     failed: AtomicBool,
     all: Arc<Relays>,
     number: u64,
+}
+
+#[derive(Default)]
+struct Direction {
+    bytes: AtomicU64,
+    over: AtomicBool,
 }
 
 impl Relays {
@@ -52,41 +65,71 @@ impl Relays {
             return Err(std::io::Error::from_raw_os_error(libc::ENOBUFS));
         }
         let number = table.next;
-        let relay = Arc::new(Relay { ends, failed: false.into(), all: Arc::clone(self), number });
+        let relay = Arc::new(Relay {
+            ends,
+            directions: Default::default(),
+            failed: false.into(),
+            all: Arc::clone(self),
+            number,
+        });
         table.next += 1;
         table.running.insert(number, Arc::downgrade(&relay));
         drop(table);
         let begin = |from| {
             let relay = Arc::clone(&relay);
             let thread = std::thread::Builder::new().name("net-relay".into()).stack_size(STACK);
-            thread.spawn(move || relay.carry(from).unwrap_or_else(|_| relay.fail())).map(drop)
+            let carry = move || {
+                relay.carry(from).unwrap_or_else(|_| relay.fail());
+                relay.directions[from].over.store(true, Ordering::SeqCst);
+            };
+            thread.spawn(carry).map(drop)
         };
         (0..2).try_for_each(begin).inspect_err(|_| relay.fail())
     }
 
-    /// Ends all of them, and takes no more.
+    pub(super) fn unsent(&self) -> Unsent {
+        // Not under the lock, which the end of one takes.
+        let all: Vec<_> = self.0.lock().unwrap().running.values().cloned().collect();
+        all.iter().filter_map(|relay| relay.upgrade()?.unsent()).sum()
+    }
+
+    /// Ends all of them, and takes no more. The outside gets a reset where it has not got all.
     pub(super) fn end(&self) {
         let mut table = self.0.lock().unwrap();
         table.ended = true;
         let running = std::mem::take(&mut table.running);
         drop(table);
         for relay in running.values().filter_map(Weak::upgrade) {
-            for end in &relay.ends {
-                finish_at_close(end);
-                let _ = end.shutdown(Shutdown::Both);
+            let [inside, outside] = &relay.ends;
+            let is_cut = relay.unsent().is_some();
+            relay.fail();
+            // These also wake who waits for room.
+            if is_cut && dvs_sys::inet::dissolve(outside).is_err() {
+                let _ = outside.shutdown(Shutdown::Both);
             }
+            let _ = inside.shutdown(Shutdown::Both);
         }
     }
 }
 
 impl Relay {
+    fn unsent(&self) -> Option<Unsent> {
+        let Direction { bytes, over } = &self.directions[0];
+        (!over.load(Ordering::SeqCst))
+            .then(|| Unsent::one(bytes.load(Ordering::Relaxed), unsent(&self.ends[1])))
+    }
+
     /// One direction.
     fn carry(&self, from: usize) -> std::io::Result<()> {
+        let bytes = &self.directions[from].bytes;
         let (mut from, mut to) = (&self.ends[from], &self.ends[1 - from]);
         from.set_nonblocking(false)?;
         to.set_nonblocking(false)?;
         // What is carried from another node is no connection of TCP, and has no such delay.
         let _ = to.set_nodelay(true);
+        // A program's own probes end here, so nobody else would notice a peer that has vanished.
+        keep_alive(from);
+        from.set_read_timeout(Some(LOOK))?;
         let mut block = vec![0; BLOCK];
         loop {
             match from.read(&mut block) {
@@ -96,7 +139,13 @@ impl Relay {
                     finish_at_close(to);
                     return to.shutdown(Shutdown::Write);
                 }
-                Ok(length) => to.write_all(&block[..length])?,
+                Ok(length) => {
+                    to.write_all(&block[..length])?;
+                    bytes.fetch_add(length as u64, Ordering::Relaxed);
+                }
+                Err(error)
+                    if error.kind() == ErrorKind::WouldBlock
+                        && !dvs_sys::socket::is_hung_up(to) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -122,7 +171,7 @@ impl Drop for Relay {
 mod tests {
     use super::*;
     use std::net::TcpListener;
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     const LIMIT: Duration = Duration::from_secs(60);
 

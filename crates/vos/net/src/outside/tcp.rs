@@ -3,8 +3,10 @@
 use super::names;
 use super::packet::{Unreachable, refusal, turn_around, unreachable};
 use super::relay::Relays;
+use crate::linger::Unsent;
 use crate::member::Member;
 use crate::messages::Protocol;
+use dvs_sys::inet;
 use dvs_sys::socket::reset_at_close;
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -13,7 +15,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Most connections that are being made outside; with more, a program's kernel asks again later.
-pub const MAX_CONNECTING: usize = 128;
+pub const MAX_CONNECTING: usize = 512;
+/// With half as many, those give way that have had so long: their programs may have given up, and else ask again, too.
+const TURN: Duration = Duration::from_secs(1);
+/// In this time a program's kernel has taken a connection that it still wants.
+const HANDSHAKE: Duration = Duration::from_millis(250);
 /// How long a connection outside may take; then the program's own limit decides.
 const CONNECT_LIMIT: Duration = Duration::from_secs(60);
 /// How long a connection outside waits to be taken by the program that asked.
@@ -33,6 +39,8 @@ enum State {
 #[derive(Default)]
 pub(crate) struct Connections {
     flows: Mutex<HashMap<Flow, State>>,
+    /// Held while one goes from there to the relays.
+    joining: Mutex<()>,
     relays: Arc<Relays>,
 }
 
@@ -62,6 +70,12 @@ impl Connections {
         true
     }
 
+    /// Whether a connection that has had a [`TURN`] gets another.
+    fn may_go_on(&self, flow: Flow) -> bool {
+        let flows = self.flows.lock().unwrap();
+        flows.contains_key(&flow) && flows.len() < MAX_CONNECTING / 2
+    }
+
     /// Resets a connection that waits to be taken, for the sake of its descriptor; false if there is none.
     fn give_one_up(&self) -> bool {
         let mut flows = self.flows.lock().unwrap();
@@ -79,7 +93,32 @@ impl Connections {
     }
 }
 
+/// Connects within [`CONNECT_LIMIT`], as long as it `may_go_on`.
+fn connect(to: SocketAddr, may_go_on: impl Fn() -> bool) -> std::io::Result<TcpStream> {
+    let kind = libc::SOCK_STREAM | libc::SOCK_NONBLOCK;
+    let (socket, began) =
+        (TcpStream::from(inet::new_socket(inet::family_of(to.ip()), kind)?), Instant::now());
+    inet::begin_connect(&socket, &inet::encode(to))?;
+    while dvs_sys::poll::one(&socket, libc::POLLOUT, Some(TURN))? == 0 {
+        if began.elapsed() >= CONNECT_LIMIT || !may_go_on() {
+            return Err(ErrorKind::TimedOut.into());
+        }
+    }
+    socket.take_error()?.map_or(Ok(socket), Err)
+}
+
 impl Member {
+    /// What programs have sent to the outside through this node, and its host does not have yet.
+    #[must_use]
+    pub fn unsent(&self) -> Unsent {
+        let Connections { flows, joining, relays } = &self.connections;
+        let _whole = joining.lock().unwrap();
+        let is_new =
+            |state: &&State| matches!(state, State::Ready(_, since) if since.elapsed() < HANDSHAKE);
+        let connections = flows.lock().unwrap().values().filter(is_new).count() as u64;
+        [Unsent { connections, progress: 0 }, relays.unsent()].into_iter().sum()
+    }
+
     /// A program asks for a connection to the outside by this frame.
     pub(crate) fn connect_outside(self: &Arc<Self>, flow: Flow, sequence: u32, frame: &[u8]) {
         if !self.connections.relays.has_room() {
@@ -94,7 +133,9 @@ impl Member {
         let spawned = std::thread::Builder::new().name("net-connect".into()).spawn(move || {
             let result = match (neighbours, names::real(flow.1, 0)) {
                 (Some((neighbours, dial)), _) => neighbours.connect(dial),
-                (None, Some(to)) => TcpStream::connect_timeout(&to, CONNECT_LIMIT),
+                (None, Some(to)) => connect(to, || {
+                    member.upgrade().is_some_and(|it| it.connections.may_go_on(flow))
+                }),
                 (None, None) => Err(std::io::Error::from_raw_os_error(libc::ECONNREFUSED)),
             };
             if let Some(member) = member.upgrade() {
@@ -169,6 +210,7 @@ impl Member {
             };
             reset_at_close(&inside);
             let Ok(to) = inside.local_addr() else { continue };
+            let _whole = self.connections.joining.lock().unwrap();
             // Without a connection of its own this is a program that found our port, or that was given up.
             let Some(outside) = self.connections.take((peer.port(), to)) else { continue };
             if let Err(error) = self.join(inside, outside) {

@@ -4,7 +4,7 @@ use super::packet::{MAX_DATAGRAM, QUOTED, Unreachable, datagram, message, unreac
 use super::{names, neighbours, ping};
 use crate::member::Member;
 use crate::messages::Protocol;
-use dvs_container::network::{ADDRESS, NAME_SERVER, vxlan};
+use dvs_container::network::{ADDRESS, vxlan};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::Epoll;
 use std::collections::HashMap;
@@ -110,7 +110,8 @@ impl Datagrams {
         let mut attempt = 0;
         if let Some(open) = table.flows.get_mut(&flow) {
             // A resolver that does not answer: the next one is asked, as the library would.
-            let silent = flow.1.ip() == NAME_SERVER && open.asks && open.used.elapsed() > SILENT;
+            let silent =
+                names::index(flow.1.ip()).is_some() && open.asks && open.used.elapsed() > SILENT;
             if !silent && open.ping.is_some() == pings {
                 (open.used, open.asks) = (Instant::now(), true);
                 return Ok((Arc::clone(&open.socket), open.ping));
@@ -174,7 +175,7 @@ impl Member {
 
     /// A program's datagram to the outside.
     pub(crate) fn send_outside(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
-        if flow.1.ip() == NAME_SERVER && self.neighbours.get().is_some() {
+        if names::index(flow.1.ip()).is_some() && self.neighbours.get().is_some() {
             let (data, frame) = (data.to_vec(), frame.to_vec());
             // A resolver asks again.
             let _ = self.ask_aside(move |member| member.send_datagram(flow, &data, &frame));
@@ -184,7 +185,8 @@ impl Member {
     }
 
     fn send_datagram(self: &Arc<Self>, flow: Flow, data: &[u8], frame: &[u8]) {
-        if flow.1 == SocketAddr::new(NAME_SERVER.into(), names::PORT)
+        if names::index(flow.1.ip()).is_some()
+            && flow.1.port() == names::PORT
             && let Some(answer) = names::own_answer(data, |name| self.known_host(name))
         {
             if let Some(answer) = datagram(self.here(), flow.1, flow.0, &answer) {
@@ -199,6 +201,8 @@ impl Member {
         };
         let Err(error) = sent else { return };
         let what = match error.raw_os_error() {
+            // A library hears of no other error, and would wait before it asks the next one.
+            _ if names::index(flow.1.ip()).is_some() => Unreachable::Port,
             Some(libc::ENETUNREACH | libc::EAFNOSUPPORT) => Unreachable::Network,
             Some(libc::EHOSTUNREACH) => Unreachable::Host,
             Some(libc::ECONNREFUSED) => Unreachable::Port,

@@ -167,6 +167,12 @@ impl Flow {
         now
     }
 
+    /// Whether the socket has all of the other end.
+    #[must_use]
+    pub fn has_passed_end(&self) -> bool {
+        self.passed_end
+    }
+
     /// Whether all of the other end has come, and the socket has yet to take some of it.
     #[must_use]
     pub fn has_rest(&self) -> bool {

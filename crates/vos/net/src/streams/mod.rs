@@ -15,7 +15,9 @@ use self::flow::{Flow, MAX_RECORD, PIECE};
 use self::messages::{Note, Open, Opened, Other, StreamId, Target, decode, encode};
 pub use self::opening::Opening;
 use self::passing::{Passing, Worker};
+use crate::linger::Unsent;
 use crate::member::Unreachable;
+use crate::messages::Protocol;
 use dvs_sys::error::SysError;
 use dvs_sys::inet::SocketInfo;
 use dvs_sys::poll::{Epoll, EventFd};
@@ -31,7 +33,7 @@ use std::time::{Duration, Instant};
 /// Most connections of one node's part.
 pub const MAX_STREAMS: usize = 4096;
 /// Most connections that are being made for other nodes.
-pub const MAX_OPENING: usize = 64;
+pub const MAX_OPENING: usize = 512;
 /// How long a connection that was made waits for the one who asked.
 const TAKE_LIMIT: Duration = Duration::from_secs(60);
 /// Epoll key that ends the thread.
@@ -100,6 +102,7 @@ pub struct Connected {
     pub program: u32,
 }
 
+#[derive(Default)]
 struct State {
     flow: Flow,
     /// The socket may have something.
@@ -108,9 +111,15 @@ struct State {
     hung: bool,
     /// It reads no more: what comes for it is dropped.
     deaf: bool,
+    /// A write has met a reset of TCP, which is passed on behind what can still be read.
+    reset: bool,
     /// The other end is over: so is this one when what waits is written.
     closing: bool,
     over: bool,
+    /// Its socket leads out of the container.
+    outward: bool,
+    /// Bytes that have come for it.
+    heard: u64,
     passing: Passing,
 }
 
@@ -202,8 +211,21 @@ impl Streams {
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::SeqCst);
         let _ = self.stop.signal();
-        *self.table() = Table::default();
+        let table = std::mem::take(&mut *self.table());
+        table.by_id.values().for_each(|end| end.cut());
         self.worker.stop();
+    }
+
+    /// What programs of other nodes have sent to the outside through this one, and its host does not have yet.
+    #[must_use]
+    pub fn unsent(&self) -> Unsent {
+        let ends: Vec<Arc<End>> = self.table().by_id.values().cloned().collect();
+        let unsent = |end: &Arc<End>| {
+            let state = end.state();
+            (state.outward && state.flow.has_begun() && !state.flow.has_passed_end())
+                .then(|| Unsent::one(state.heard, socket::unsent(&end.socket)))
+        };
+        ends.iter().filter_map(unsent).sum()
     }
 
     fn new_id(&self) -> StreamId {
@@ -215,13 +237,13 @@ impl Streams {
     /// # Errors
     /// errno; `EHOSTUNREACH` when the node is gone.
     pub fn open(self: &Arc<Self>, node: u16, target: Target) -> Result<Opening, i32> {
-        let id = self.new_id();
+        let (id, outward) = (self.new_id(), matches!(target, Target::Port { .. }));
         let request = crate::messages::encode(&Open { number: id.number, target });
         let answer = self.transport.ask(node, request).map_err(|_| libc::EHOSTUNREACH)?;
         match crate::messages::decode(&answer) {
             Ok(Opened::Yes(other)) => {
                 let streams = Arc::clone(self);
-                Ok(Opening { streams, id, peer: node, other, taken: false })
+                Ok(Opening { streams, id, peer: node, other, outward, taken: false })
             }
             Ok(Opened::No(errno)) if errno > 0 => Err(errno),
             _ => Err(libc::EPROTO),
@@ -267,7 +289,12 @@ impl Streams {
         };
         // It speaks when the one who asked has its own end, and says so by granting room.
         match self.enter(id, from, (socket, program), Flow::default()) {
-            Ok(_) => Opened::Yes(other),
+            Ok(end) => {
+                if matches!(target, Target::Neighbour(dial) if dial.protocol == Protocol::Tcp) {
+                    end.lead_outward();
+                }
+                Opened::Yes(other)
+            }
             Err(errno) => Opened::No(errno),
         }
     }
@@ -298,9 +325,7 @@ impl Streams {
         let SocketInfo { kind, family, .. } =
             SocketInfo::of(&socket).map_err(|error| error.errno)?;
         let (records, passes) = (kind == libc::SOCK_SEQPACKET, family == libc::AF_UNIX);
-        let (readable, hung, deaf, closing, over) = (true, false, false, false, false);
-        let state =
-            State { flow, readable, hung, deaf, closing, over, passing: Passing::default() };
+        let state = State { flow, readable: true, ..State::default() };
         let slot = self.next.fetch_add(1, Ordering::Relaxed);
         let since = Instant::now();
         let end = Arc::new(End {
@@ -402,6 +427,7 @@ impl Streams {
     /// Writes what came, as far as the socket takes it.
     fn hear(&self, end: &End, state: &mut State, data: &[u8]) -> Result<(), i32> {
         let mut taken = 0;
+        state.heard += data.len() as u64;
         if state.flow.next().is_none() {
             let written = socket::send_now(&end.socket, &[IoSlice::new(data)]);
             match self.or_dropped(end, state, written, data.len()) {
@@ -419,7 +445,7 @@ impl Streams {
         state.flow.heard(data.to_vec(), taken).map_err(|_| libc::EPROTO)
     }
 
-    /// Counts so many bytes as written if the program of a unix socket reads no more. What it has written, or still
+    /// Counts so many bytes as written if the program reads no more. What it has written, or still
     /// writes, must arrive nevertheless.
     fn or_dropped(
         &self,
@@ -430,8 +456,12 @@ impl Streams {
     ) -> Result<usize, SysError> {
         let refused =
             matches!(written, Err(SysError { errno: libc::EPIPE | libc::ECONNRESET, .. }));
-        if !refused || !end.passes || state.flow.has_ended() {
+        if !refused || state.flow.has_ended() {
             return written;
+        }
+        if !end.passes {
+            (state.reset, state.readable) = (true, true);
+            return Ok(length);
         }
         // A closing is told after its last bytes. It shuts nothing down: a socket that was lent can have other holders.
         if !std::mem::replace(&mut state.deaf, true) && !socket::is_hung_up(&end.socket) {
@@ -495,6 +525,9 @@ impl Streams {
                 Err(errno) => return self.fail(end, state, errno),
             }
         }
+        if state.reset {
+            return self.fail(end, state, libc::ECONNRESET);
+        }
         // It had ended its direction, so that reading does not tell of the closing.
         let has_closed = end.passes && state.hung && state.flow.has_ended() && !state.closing;
         if has_closed && !state.flow.is_over() {
@@ -544,6 +577,9 @@ impl Streams {
         if read.cut {
             return Err(libc::EMSGSIZE);
         }
+        if read.length == 0 && state.reset {
+            return Ok(false);
+        }
         if read.length == 0 && (!end.records || socket::is_at_end(&end.socket)) {
             state.flow.end();
             // With its end closed the program hears nothing any more either.
@@ -588,8 +624,7 @@ impl Streams {
         let ends: Vec<Arc<End>> =
             self.table().by_id.values().filter(|end| end.peer == node).cloned().collect();
         for end in ends {
-            end.state().over = true;
-            socket::reset_at_close(&end.socket);
+            end.cut();
             self.remove(&end);
         }
     }
@@ -630,6 +665,20 @@ impl Streams {
 }
 
 impl End {
+    /// Nothing comes any more: unless its socket has all, that will be reset.
+    fn cut(&self) {
+        let mut state = self.state();
+        state.over = true;
+        if !state.flow.has_passed_end() {
+            socket::reset_at_close(&self.socket);
+        }
+    }
+
+    fn lead_outward(&self) {
+        self.state().outward = true;
+        socket::keep_alive(&self.socket);
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

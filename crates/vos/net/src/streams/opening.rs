@@ -5,9 +5,13 @@ use super::flow::{Flow, WINDOW};
 use super::messages::{Note, Other, StreamId, encode};
 use crate::messages::Protocol;
 use dvs_sys::descriptor::{SocketKind, socket_pair};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a connection over the host's loopback may take.
+const PAIR_LIMIT: Duration = Duration::from_secs(1);
 
 /// A connection that another node has made and that waits for its end here. Dropped, it is given up.
 pub struct Opening {
@@ -16,6 +20,8 @@ pub struct Opening {
     pub(super) peer: u16,
     /// Who is at the other end.
     pub other: Other,
+    /// Its end here leads out of the container.
+    pub(super) outward: bool,
     pub(super) taken: bool,
 }
 
@@ -30,6 +36,9 @@ impl Opening {
         let _ = flow.granted(WINDOW);
         let end = self.streams.enter(self.id, self.peer, (socket, program), flow)?;
         self.taken = true;
+        if self.outward {
+            end.lead_outward();
+        }
         let room = u32::try_from(WINDOW).unwrap_or(u32::MAX);
         self.streams.post(self.peer, encode(self.id, Note::Room(room)));
         self.streams.pump(&end, end.state());
@@ -49,15 +58,32 @@ impl Opening {
     /// # Errors
     /// errno.
     pub fn as_stream(self, protocol: Protocol) -> Result<TcpStream, i32> {
-        let kind = match protocol {
-            Protocol::Tcp => SocketKind::Stream,
-            Protocol::Udp => SocketKind::Sequenced,
+        let pair = match protocol {
+            // A host without a loopback shows a reset as an end.
+            Protocol::Tcp => tcp_pair().or_else(|_| socket_pair(SocketKind::Stream)),
+            Protocol::Udp => socket_pair(SocketKind::Sequenced),
         };
-        let (ours, theirs) = socket_pair(kind).map_err(|error| error.errno)?;
+        let (ours, theirs) = pair.map_err(|error| error.errno)?;
         self.attach(theirs, 0)?;
         // What is done with it works with every kind of stream.
         Ok(ours.into())
     }
+}
+
+/// Two connected sockets which, unlike those of unix, can be reset.
+fn tcp_pair() -> std::io::Result<(OwnedFd, OwnedFd)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let one = TcpStream::connect_timeout(&listener.local_addr()?, PAIR_LIMIT)?;
+    let (other, peer) = listener.accept()?;
+    // Somebody else of the host was quicker.
+    if peer != one.local_addr()? {
+        return Err(std::io::ErrorKind::AddrInUse.into());
+    }
+    for end in [&one, &other] {
+        end.set_nodelay(true)?;
+        dvs_sys::socket::reset_at_close(end);
+    }
+    Ok((one.into(), other.into()))
 }
 
 impl Drop for Opening {

@@ -280,7 +280,7 @@ impl Streams {
     #[must_use]
     pub fn borrowed(self: &Arc<Self>, from: u16, id: StreamId) -> Opening {
         let streams = Arc::clone(self);
-        Opening { streams, id, peer: from, other: Other::default(), taken: false }
+        Opening { streams, id, peer: from, other: Other::default(), outward: false, taken: false }
     }
 
     /// Of a connection that is carried here: whether its program may still write. If so, somebody has its socket,

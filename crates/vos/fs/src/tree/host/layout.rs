@@ -561,15 +561,18 @@ fn without_passwords(users: &[u8]) -> Vec<u8> {
     names.flat_map(|name| [name, b":*:::::::\n"].concat()).collect()
 }
 
-/// A `resolv.conf` with another name server in place of its own ones.
+/// A `resolv.conf` with other name servers in place of its own ones: this address and the next, one to three.
 fn with_name_server(resolver: &[u8], address: std::net::Ipv4Addr) -> Vec<u8> {
-    let mut text = format!("nameserver {address}\n").into_bytes();
-    let lines = resolver.split(|byte| *byte == b'\n');
-    for line in lines.filter(|line| !line.trim_ascii().is_empty()) {
-        if !line.trim_ascii_start().starts_with(b"nameserver") {
-            text.extend_from_slice(line);
-            text.push(b'\n');
-        }
+    let lines = resolver.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+    let (servers, others): (Vec<_>, Vec<_>) =
+        lines.partition(|line| line.trim_ascii_start().starts_with(b"nameserver"));
+    let addresses =
+        (address.to_bits()..).map(std::net::Ipv4Addr::from_bits).take(servers.len().clamp(1, 3));
+    let mut text: Vec<u8> =
+        addresses.flat_map(|it| format!("nameserver {it}\n").into_bytes()).collect();
+    for line in others {
+        text.extend_from_slice(line);
+        text.push(b'\n');
     }
     text
 }
