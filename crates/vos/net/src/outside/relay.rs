@@ -40,6 +40,7 @@ struct Relay {
     ends: [TcpStream; 2],
     /// What has come from each.
     directions: [Direction; 2],
+    lingers: bool,
     failed: AtomicBool,
     all: Arc<Relays>,
     number: u64,
@@ -56,8 +57,13 @@ impl Relays {
         self.0.lock().unwrap().has_room()
     }
 
-    /// Carries both directions until both have ended. If that cannot be, both ends are reset.
-    pub(super) fn start(self: &Arc<Self>, ends: [TcpStream; 2]) -> std::io::Result<()> {
+    /// Carries both directions until both have ended. If that cannot be, both ends are reset. `lingers`: the
+    /// container's end waits for what the first one has sent.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        ends: [TcpStream; 2],
+        lingers: bool,
+    ) -> std::io::Result<()> {
         // Also if this process dies.
         ends.iter().for_each(reset_at_close);
         let mut table = self.0.lock().unwrap();
@@ -68,6 +74,7 @@ impl Relays {
         let relay = Arc::new(Relay {
             ends,
             directions: Default::default(),
+            lingers,
             failed: false.into(),
             all: Arc::clone(self),
             number,
@@ -104,7 +111,7 @@ impl Relays {
             let is_cut = relay.unsent().is_some();
             relay.fail();
             // These also wake who waits for room.
-            if is_cut && dvs_sys::inet::dissolve(outside).is_err() {
+            if !relay.lingers || is_cut && dvs_sys::inet::dissolve(outside).is_err() {
                 let _ = outside.shutdown(Shutdown::Both);
             }
             let _ = inside.shutdown(Shutdown::Both);
@@ -115,7 +122,7 @@ impl Relays {
 impl Relay {
     fn unsent(&self) -> Option<Unsent> {
         let Direction { bytes, over } = &self.directions[0];
-        (!over.load(Ordering::SeqCst))
+        (self.lingers && !over.load(Ordering::SeqCst))
             .then(|| Unsent::one(bytes.load(Ordering::Relaxed), unsent(&self.ends[1])))
     }
 
@@ -184,7 +191,7 @@ mod tests {
             (far, listener.accept().unwrap().0)
         };
         let ((program, inside), (server, outside)) = (pair(), pair());
-        let _ = relays.start([inside, outside]);
+        let _ = relays.start([inside, outside], true);
         (program, server)
     }
 

@@ -53,7 +53,7 @@ impl Connections {
 
     /// Makes one connection of two.
     pub(crate) fn join(&self, ends: [TcpStream; 2]) -> std::io::Result<()> {
-        self.relays.start(ends)
+        self.relays.start(ends, false)
     }
 
     /// Whether a new flow may begin; it is counted then.
@@ -192,7 +192,9 @@ impl Member {
 
     /// Joins a program's connection with one outside.
     pub(crate) fn join(&self, inside: TcpStream, outside: TcpStream) -> std::io::Result<()> {
-        self.connections.join([inside, outside])
+        // A flow of datagrams comes as a pair of unix sockets, and has no end to be waited for.
+        let is_tcp = inside.local_addr().is_ok();
+        self.connections.relays.start([inside, outside], is_tcp)
     }
 
     /// Takes the programs' ends of connections that were made outside, as many as there are.
