@@ -199,7 +199,7 @@ fn welcome(
         return;
     }
     shared.spawn("dvk-read", move |shared| {
-        let greeted = greet(shared);
+        let greeted = if shared.is_closed() { Ok(None) } else { greet(shared) };
         if is_far {
             shared.far_strangers.lock().unwrap().remove(number);
         } else {

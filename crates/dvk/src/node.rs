@@ -679,6 +679,10 @@ impl Shared {
         self.timer.wake();
         self.tasks.lock().unwrap().take();
         self.handlers.write().unwrap().clear();
+        // Their threads would wait for as long as bytes trickle in.
+        for socket in self.far_strangers.lock().unwrap().handles() {
+            let _ = socket.shutdown(std::net::Shutdown::Both);
+        }
         let threads = std::mem::take(&mut *self.threads.lock().unwrap());
         for thread in threads {
             if thread.thread().id() != std::thread::current().id() {

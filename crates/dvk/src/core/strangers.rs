@@ -31,6 +31,11 @@ impl<T> Strangers<T> {
         Some(self.0.remove(index).2)
     }
 
+    /// The handles of all.
+    pub fn handles(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|it| &it.2)
+    }
+
     /// The handshake of a connection has ended, in whatever way.
     pub fn remove(&mut self, number: u64) {
         self.0.retain(|it| it.0 != number);

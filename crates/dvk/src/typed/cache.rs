@@ -3,11 +3,11 @@
 use crate::ids::Address;
 use crate::message::ReplyTo;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 
 /// Answers that a server keeps of each client; a client repeats only its latest requests.
 pub const KEPT_ANSWERS: usize = 64;
-/// Clients that a server remembers; the one that came first is forgotten first.
+/// Clients that a server remembers; of those that wait for nothing, the one that was silent longest is forgotten.
 pub const KEPT_CLIENTS: usize = 4096;
 
 /// What is known of one request of a client.
@@ -22,13 +22,21 @@ pub(super) struct Client {
     requests: BTreeMap<u64, Known>,
     /// Everything up to this one is answered and forgotten.
     forgotten: u64,
+    /// When it was last heard of or answered: its key in the order.
+    used: u64,
+}
+
+impl Client {
+    fn is_idle(&self) -> bool {
+        self.requests.values().all(|known| matches!(known, Known::Answered(_)))
+    }
 }
 
 /// Answers by client, so that no request is executed twice.
 #[derive(Default)]
 pub(super) struct ReplyCache {
     clients: HashMap<Address, Client>,
-    order: VecDeque<Address>,
+    order: BTreeMap<u64, Address>,
 }
 
 /// What to do with a request. Answers are given, and rights to answer dropped, outside the cache's
@@ -45,22 +53,34 @@ pub(super) enum Begun {
 }
 
 impl ReplyCache {
+    fn make_room(&mut self, client: Address) -> Option<Client> {
+        if self.order.len() < KEPT_CLIENTS || self.clients.contains_key(&client) {
+            return None;
+        }
+        // Those that wait are bounded by the server's queue.
+        let (&used, _) = self.order.iter().find(|(_, it)| self.clients[it].is_idle())?;
+        self.clients.remove(&self.order.remove(&used)?)
+    }
+
+    /// Makes a client the last to be forgotten.
+    fn touch(&mut self, client: Address) -> &mut Client {
+        let (state, now) = (
+            self.clients.entry(client).or_default(),
+            self.order.last_key_value().map_or(1, |(last, _)| last + 1),
+        );
+        self.order.remove(&std::mem::replace(&mut state.used, now));
+        self.order.insert(now, client);
+        state
+    }
+
     pub(super) fn begin(
         &mut self,
         client: Address,
         sequence: u64,
         reply: ReplyTo,
     ) -> (Begun, Option<Client>) {
-        let mut evicted = None;
-        if !self.clients.contains_key(&client) {
-            if self.order.len() >= KEPT_CLIENTS
-                && let Some(oldest) = self.order.pop_front()
-            {
-                evicted = self.clients.remove(&oldest);
-            }
-            self.order.push_back(client);
-        }
-        let state = self.clients.entry(client).or_default();
+        let evicted = self.make_room(client);
+        let state = self.touch(client);
         let begun = match state.requests.get_mut(&sequence) {
             Some(Known::Running(waiting)) => {
                 waiting.push(reply);
@@ -77,7 +97,7 @@ impl ReplyCache {
     }
 
     pub(super) fn end(&mut self, client: Address, sequence: u64, answer: &[u8]) -> Vec<ReplyTo> {
-        let Some(state) = self.clients.get_mut(&client) else { return Vec::new() };
+        let state = self.touch(client);
         let known = state.requests.insert(sequence, Known::Answered(answer.to_vec()));
         while state.requests.len() > KEPT_ANSWERS {
             // Only answered ones are forgotten, from the oldest on.
@@ -103,8 +123,7 @@ impl ReplyCache {
 
     /// Nothing is being worked on.
     pub(super) fn is_idle(&self) -> bool {
-        let runs = |known: &Known| matches!(known, Known::Running(_));
-        !self.clients.values().any(|client| client.requests.values().any(runs))
+        self.clients.values().all(Client::is_idle)
     }
 
     /// What is remembered, as plain data.
@@ -118,25 +137,24 @@ impl ReplyCache {
             let answers = answers.collect();
             Some(RememberedClient { address: *address, forgotten: client.forgotten, answers })
         };
-        Remembered(self.order.iter().filter_map(client).collect())
+        Remembered(self.order.values().filter_map(client).collect())
     }
 
     pub(super) fn recall(remembered: Remembered) -> ReplyCache {
         let mut cache = ReplyCache::default();
         for client in remembered.0.into_iter().take(KEPT_CLIENTS) {
             let RememberedClient { address, forgotten, answers } = client;
-            let answers = answers.into_iter().take(KEPT_ANSWERS);
-            let requests =
-                answers.map(|(sequence, answer)| (sequence, Known::Answered(answer))).collect();
-            if cache.clients.insert(address, Client { requests, forgotten }).is_none() {
-                cache.order.push_back(address);
+            let state = cache.touch(address);
+            state.forgotten = forgotten;
+            for (sequence, answer) in answers {
+                cache.end(address, sequence, &answer);
             }
         }
         cache
     }
 }
 
-/// The answers that a service has given, by client, in the order in which the clients came.
+/// The answers that a service has given, by client, in the order in which the clients are forgotten.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Remembered(Vec<RememberedClient>);
 
@@ -145,4 +163,40 @@ struct RememberedClient {
     address: Address,
     forgotten: u64,
     answers: Vec<(u64, Vec<u8>)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{DcId, NodeId};
+
+    fn client(number: u64) -> Address {
+        Address { dc: DcId(1), node: NodeId(1), incarnation: 1, number }
+    }
+
+    #[test]
+    fn neither_a_waiting_client_nor_a_recent_one_is_forgotten() {
+        let mut cache = ReplyCache::default();
+        cache.touch(client(0)).requests.insert(1, Known::Running(Vec::new()));
+        for number in (1..KEPT_CLIENTS as u64).chain([1]) {
+            cache.end(client(number), 1, b"");
+        }
+        cache.make_room(client(u64::MAX));
+        assert_eq!(
+            [0, 1, 2, 3].map(|it| cache.clients.contains_key(&client(it))),
+            [true, true, false, true]
+        );
+    }
+
+    #[test]
+    fn answers_that_do_not_move_along_count_as_forgotten() {
+        let answers = (1..=KEPT_ANSWERS as u64 + 5).map(|it| (it, Vec::new())).collect();
+        let cache = ReplyCache::recall(Remembered(vec![RememberedClient {
+            address: client(0),
+            forgotten: 0,
+            answers,
+        }]));
+        let state = &cache.clients[&client(0)];
+        assert_eq!((state.forgotten, state.requests.len()), (5, KEPT_ANSWERS));
+    }
 }

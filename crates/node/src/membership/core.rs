@@ -207,7 +207,10 @@ impl Registrar {
                 }
                 name.to_owned()
             }
-            None => format!("n{}", self.next),
+            None => (u32::from(self.next)..)
+                .map(|number| format!("n{number}"))
+                .find(|name| self.roster.named(name).is_none())
+                .ok_or(Refusal::Full)?,
         };
         token.uses -= 1;
         self.tokens.retain(|token| token.uses > 0);
@@ -383,5 +386,12 @@ mod tests {
         assert!(own.follow(newer));
         assert_eq!(own.member(2).unwrap().address, Some(address), "kept");
         assert_eq!(own.members.len(), 2);
+    }
+
+    #[test]
+    fn a_default_name_is_none_that_is_taken() {
+        let mut registrar = Registrar::new(member(1, "n2"));
+        registrar.add_token([1; 32], 0, 50, 1).unwrap();
+        assert_eq!(registrar.admit(&[1; 32], None, 1), Ok((2, "n3".into())));
     }
 }
