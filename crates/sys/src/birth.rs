@@ -50,9 +50,14 @@ enum Action {
     },
     Open {
         path: *const c_char,
-        flags: i32,
+        /// Address of an `open_how`.
+        how: u64,
         number: RawFd,
         offset: Option<u64>,
+    },
+    Enter {
+        path: *const c_char,
+        how: u64,
     },
     StopSelf,
     Execute {
@@ -279,9 +284,31 @@ unsafe fn perform(action: *const Action, cookie: u64, pid: i64) -> i64 {
                 let arguments = [pid as u64, libc::SIGSTOP as u64, 0, 0, 0];
                 raw(libc::SYS_kill, arguments, cookie)
             }
-            Action::Open { path, flags, number, offset } => {
-                let arguments = [libc::AT_FDCWD as u64, *path as u64, *flags as u64, 0, 0];
-                let fd = raw(libc::SYS_openat, arguments, cookie);
+            Action::Enter { path, how } => {
+                let arguments = [
+                    libc::AT_FDCWD as u64,
+                    *path as u64,
+                    *how,
+                    size_of::<libc::open_how>() as u64,
+                    0,
+                ];
+                let fd = raw(libc::SYS_openat2, arguments, cookie);
+                if fd < 0 {
+                    return fd;
+                }
+                let entered = raw(libc::SYS_fchdir, [fd as u64, 0, 0, 0, 0], cookie);
+                raw(libc::SYS_close, [fd as u64, 0, 0, 0, 0], cookie);
+                entered
+            }
+            Action::Open { path, how, number, offset } => {
+                let arguments = [
+                    libc::AT_FDCWD as u64,
+                    *path as u64,
+                    *how,
+                    size_of::<libc::open_how>() as u64,
+                    0,
+                ];
+                let fd = raw(libc::SYS_openat2, arguments, cookie);
                 if fd < 0 {
                     return fd;
                 }

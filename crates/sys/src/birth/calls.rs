@@ -174,10 +174,15 @@ impl Script {
         self.call(libc::SYS_umask, [u64::from(mask), 0, 0, 0, 0]);
     }
 
-    /// `chdir`.
+    /// `chdir`, but not through the links of `/proc`: these lead to what the parent has open.
     pub fn change_directory(&mut self, path: CString) {
-        let path = self.keep(path) as u64;
-        self.call(libc::SYS_chdir, [path, 0, 0, 0, 0]);
+        let how = self.keep_words(&[
+            (libc::O_PATH | libc::O_DIRECTORY) as u64,
+            0,
+            libc::RESOLVE_NO_MAGICLINKS,
+        ]);
+        let path = self.keep(path);
+        self.push(Action::Enter { path, how });
     }
 
     /// Makes `number` refer to what `source`, another number, refers to (`dup2`).
@@ -190,10 +195,18 @@ impl Script {
         }
     }
 
-    /// Opens a file as `number`; never as the controlling terminal.
+    /// Opens a file as `number`; never as the controlling terminal, nor through a link, which could lead to the parent's
+    /// memory or descriptors.
     pub fn open(&mut self, path: CString, flags: i32, number: RawFd, offset: Option<u64>) {
         let path = self.keep(path);
-        self.push(Action::Open { path, flags: flags | libc::O_NOCTTY, number, offset });
+        // openat2(2) refuses flags that have no effect.
+        let flags = if flags & libc::O_PATH == 0 {
+            flags | libc::O_NOCTTY
+        } else {
+            flags & (libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW)
+        };
+        let how = self.keep_words(&[flags.cast_unsigned().into(), 0, libc::RESOLVE_NO_SYMLINKS]);
+        self.push(Action::Open { path, how, number, offset });
     }
 
     /// Marks descriptors close-on-exec, from `first` to `last`.

@@ -173,6 +173,9 @@ fn classify(fd: &OwnedFd, path: &[u8], flags: i32, attributes: &FileAttributes) 
         libc::S_IFREG if !named => Class::Unsupported(Kind::Anonymous),
         // Such reads need aligned buffers at the very end of the way.
         libc::S_IFREG if flags & libc::O_DIRECT != 0 => Class::Unsupported(Kind::DirectFile),
+        libc::S_IFREG if attributes.blocks == 0 && is_kernel_file(fd) => {
+            Class::Unsupported(Kind::KernelFile)
+        }
         libc::S_IFREG => Class::File,
         libc::S_IFDIR if attributes.links == 0 || !named => {
             Class::Unsupported(Kind::DeletedDirectory)
@@ -184,6 +187,20 @@ fn classify(fd: &OwnedFd, path: &[u8], flags: i32, attributes: &FileAttributes) 
         0 => Class::Unsupported(Kind::Anonymous),
         _ => Class::Unsupported(Kind::Unknown),
     }
+}
+
+/// Whether a file is of `/proc` or its like. These ask who reads or writes, not who has opened them: the daemon would do
+/// it with its own capabilities and namespaces.
+#[must_use]
+pub fn is_kernel_file(fd: &impl std::os::fd::AsFd) -> bool {
+    let kinds = [
+        libc::PROC_SUPER_MAGIC,
+        libc::SYSFS_MAGIC,
+        libc::CGROUP_SUPER_MAGIC,
+        libc::CGROUP2_SUPER_MAGIC,
+    ];
+    dvs_sys::hostfile::file_system(fd.as_fd())
+        .is_ok_and(|it| kinds.contains(&it.magic.cast_signed()))
 }
 
 fn character_device(fd: &OwnedFd, device: u64) -> Class {

@@ -205,6 +205,8 @@ pub enum Kind {
     Anonymous,
     /// A file opened with `O_DIRECT`.
     DirectFile,
+    /// A file of `/proc` or `/sys`.
+    KernelFile,
     /// A file with `fcntl` locks of this node.
     LockedFile,
     /// A memfd, or a file below `/dev/shm`.
@@ -230,6 +232,7 @@ impl std::fmt::Display for Kind {
             Kind::Anonymous => "an epoll, eventfd, signalfd, timerfd, inotify or pidfd",
             Kind::LockedFile => "a file with record locks",
             Kind::DirectFile => "a file opened with O_DIRECT",
+            Kind::KernelFile => "a file of /proc or /sys",
             Kind::MemoryFile => "a memfd or other shared memory",
             Kind::ForeignFile => {
                 "a file from outside the container, carried here from another node"

@@ -23,6 +23,8 @@ pub enum Verdict {
     Absent,
     /// Set-user-id, set-group-id or file capabilities.
     Privileged,
+    /// Its path leads out of the tree, as `/proc/self/exe` does, and means something else to another process.
+    Outside,
     /// An ordinary program.
     Ordinary,
 }

@@ -197,6 +197,7 @@ pub fn read(
     match files.probe(Probe { directory: &directory, path: &path, user: owner }) {
         Verdict::Absent => return Err(Reason::NotFound),
         Verdict::Privileged => return Err(Reason::Privileged),
+        Verdict::Outside => return Err(Reason::OpenFile),
         Verdict::Unknown | Verdict::Ordinary => {}
     }
     stays_by_surroundings(process, thread, status, baseline)?;

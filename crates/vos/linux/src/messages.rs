@@ -103,6 +103,8 @@ pub enum Request {
         pid: u32,
         /// What.
         setting: Setting,
+        /// Who wants it.
+        setter: Setter,
     },
     /// The same, to the node whose pid it is, for a program of the asker. Answer: `Done`.
     SetFor {

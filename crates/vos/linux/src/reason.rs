@@ -131,7 +131,7 @@ impl fmt::Display for Reason {
             Reason::Filter => "has a seccomp filter of its own",
             Reason::Namespaces => "in namespaces of its own",
             Reason::WorkingDirectory => "its working directory has been deleted",
-            Reason::OpenFile => "executes an open file instead of a path",
+            Reason::OpenFile => "executes an open file, or one in /proc or /dev",
             Reason::NotFound => "no such program",
             Reason::Privileged => "set-user-id, set-group-id or file capabilities",
             Reason::Settings => {

@@ -87,7 +87,7 @@ impl TreeFiles {
                 continue;
             }
             if way.len() == 1 && ELSEWHERE.contains(&name.as_slice()) {
-                return Ok(Err(Verdict::Unknown));
+                return Ok(Err(Verdict::Outside));
             }
             if here.mode & libc::S_IFMT != libc::S_IFDIR {
                 return Ok(Err(Verdict::Absent));

@@ -139,7 +139,7 @@ impl Personality {
         if self.bodies.lock().unwrap().is_body(status.process) {
             return Err(Reason::Placed);
         }
-        if self.is_pinned(status.process) {
+        if self.is_pinned(status.process) || self.may_be_confined(call.pid, &status) {
             return Err(Reason::Pinned);
         }
         if starts_daemons(&status.name) {

@@ -101,7 +101,9 @@ impl Personality {
             Request::HasName { kind, name } => Answer::Done(self.has_name(kind, name.0)),
             Request::Look(look, manner) => self.answer_look(&look, manner),
             Request::NiceOf { pid } => Answer::Nice(self.nice_of(pid)),
-            Request::Set { pid, setting } => Answer::Done(self.set(from, pid, setting)),
+            Request::Set { pid, setting, setter } => {
+                Answer::Done(self.set(from, pid, setting, setter))
+            }
             Request::Signal { target, signal, sender } => {
                 Answer::Done(self.signal_request(target, signal, sender))
             }

@@ -5,6 +5,7 @@ use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
 use dvs_sys::poll::EventFd;
 use dvs_sys::seccomp::{Notification, Reception as Received};
+use dvs_sys::task::TaskStatus;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Condvar, Mutex};
 
@@ -38,6 +39,12 @@ impl Reception {
     pub(crate) fn chosen(&self, call: u64) -> Option<u16> {
         self.chosen.lock().unwrap().remove(&call)
     }
+}
+
+/// Whether an argument is a pid of a namespace within the container's, which means nothing to us.
+fn names_nested_pid(call: &Notification, argument: usize) -> bool {
+    call.arguments[argument] as i32 != 0
+        && TaskStatus::read(call.pid).is_ok_and(|status| status.ns_process.len() > 2)
 }
 
 impl Personality {
@@ -174,6 +181,17 @@ impl Personality {
     fn carry_through_call(self: &Arc<Self>, call: &Notification) {
         match i64::from(call.number) {
             libc::SYS_execve | libc::SYS_execveat => self.exec(call),
+            libc::SYS_kill
+            | libc::SYS_rt_sigqueueinfo
+            | libc::SYS_pidfd_open
+            | libc::SYS_prlimit64
+                if names_nested_pid(call, 0) =>
+            {
+                let _ = self.listener.proceed(call.id);
+            }
+            libc::SYS_setpriority | libc::SYS_getpriority if names_nested_pid(call, 1) => {
+                let _ = self.listener.proceed(call.id);
+            }
             libc::SYS_kill => self.kill(call),
             libc::SYS_pidfd_send_signal => self.pidfd_signal(call),
             libc::SYS_pidfd_open => self.pidfd_open(call),

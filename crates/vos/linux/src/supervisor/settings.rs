@@ -164,7 +164,7 @@ impl Personality {
         Some(Setter {
             users: (baseline.user(caller.uids[0]), baseline.user(caller.uids[1])),
             group: baseline.group(caller.gids[0]),
-            capable: effective & capability != 0,
+            capable: effective & capability != 0 && baseline.has_namespaces(thread),
         })
     }
 
@@ -183,7 +183,7 @@ impl Personality {
         let node = self.home.lock().unwrap().ghost(pid).map(|(node, _)| node);
         let (Some(ghost), Some(node)) = (ghost, node) else { return };
         if self.allows(ghost, setting, setter)
-            && let Ok(bytes) = encode(&Request::Set { pid, setting })
+            && let Ok(bytes) = encode(&Request::Set { pid, setting, setter })
         {
             // A program that has ended meanwhile, or a setting that it may not have: the ghost's say.
             let _: Result<Answer, _> = self.ask(node, bytes, DEADLINE);
@@ -214,10 +214,15 @@ impl Personality {
     }
 
     /// The home node of a placed program sets something of it; errno.
-    pub(crate) fn set(&self, from: u16, pid: u32, setting: Setting) -> i32 {
+    pub(crate) fn set(&self, from: u16, pid: u32, setting: Setting, setter: Setter) -> i32 {
         let body = self.bodies.lock().unwrap().by_pid(pid).cloned();
         let Some(body) = body.filter(|body| body.key.home == from) else { return libc::ESRCH };
-        set_here(body.process, setting)
+        // Its ghost has the ids that it began with.
+        if self.allows(body.process, setting, setter) {
+            set_here(body.process, setting)
+        } else {
+            libc::EPERM
+        }
     }
 }
 

@@ -35,6 +35,9 @@ pub(crate) struct Pinned {
     /// Pid outside and start time.
     processes: HashSet<(u32, u64)>,
     everything: bool,
+    /// Somebody has used Landlock, or changed its root.
+    landlock: bool,
+    chroot: bool,
 }
 
 /// How long a line to a file of the tree may take.
@@ -92,10 +95,15 @@ impl Personality {
             return;
         }
         match i64::from(call.number) {
-            libc::SYS_landlock_restrict_self
-            | libc::SYS_set_mempolicy
-            | libc::SYS_mbind
-            | libc::SYS_chroot => self.pin(call.pid),
+            libc::SYS_landlock_restrict_self => {
+                self.pinned.lock().unwrap().landlock = true;
+                self.pin(call.pid);
+            }
+            libc::SYS_chroot => {
+                self.pinned.lock().unwrap().chroot = true;
+                self.pin(call.pid);
+            }
+            libc::SYS_set_mempolicy | libc::SYS_mbind => self.pin(call.pid),
             // This value asks and changes nothing.
             libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
             libc::SYS_inotify_add_watch => self.begin_watch(call),
@@ -246,6 +254,13 @@ impl Personality {
         }
     }
 
+    /// Whether a thread may be in a sandbox, whoever its parents are: `CLONE_PARENT` makes a sibling.
+    pub(crate) fn may_be_confined(&self, thread: u32, status: &TaskStatus) -> bool {
+        let Pinned { landlock, chroot, .. } = *self.pinned.lock().unwrap();
+        landlock && status.no_new_privileges
+            || chroot && !dvs_sys::task::link(thread, "root").is_ok_and(|root| root == b"/")
+    }
+
     /// Whether a process is pinned or descends from one that is, or may do so.
     pub(crate) fn is_pinned(&self, process: u32) -> bool {
         let pinned = self.pinned.lock().unwrap();
@@ -325,6 +340,9 @@ fn parse_address(bytes: &[u8]) -> Option<Thing> {
 pub(super) fn tell(status: &TaskStatus, line: String) {
     let process = pidfd_open(status.process);
     let Ok(stderr) = process.and_then(|process| duplicate_descriptor(&process, 2)) else { return };
+    if dvs_carry::is_kernel_file(&stderr) {
+        return;
+    }
     let mut wait = [Poll { fd: stderr.as_fd(), wanted: libc::POLLOUT, ready: 0 }];
     if poll(&mut wait, Some(0)).is_ok() && wait[0].ready & libc::POLLOUT != 0 {
         let _ = std::fs::File::from(stderr).write(line.as_bytes());
