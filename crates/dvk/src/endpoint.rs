@@ -329,7 +329,7 @@ impl Endpoint {
     }
 
     /// Sets bits at the destination, which receives them together with all that were set before it
-    /// looked. Never blocks.
+    /// looked. Never waits for it.
     ///
     /// # Errors
     /// When the destination cannot be reached; whether it exists on another node is not asked.
