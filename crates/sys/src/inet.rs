@@ -226,7 +226,7 @@ pub fn transparent_listener(address: SocketAddr) -> Result<OwnedFd> {
 /// `EADDRINUSE`.
 pub fn listen_at(socket: &impl AsFd, address: SocketAddr) -> Result<()> {
     set_on(socket, libc::SOL_SOCKET, libc::SO_REUSEADDR, "setsockopt(SO_REUSEADDR)")?;
-    bind(socket, &encode(address))?;
+    crate::listener::bind_freely(socket, address)?;
     listen(socket, 1)
 }
 

@@ -375,10 +375,7 @@ impl Passing {
                     Looks::Unix { kind, own, other: Other { name, owner } } => {
                         self.launcher.socket_pair(kind, (own, name), seen(&owner))?
                     }
-                    Looks::Tcp { own, other } => {
-                        let member = self.member.as_ref().and_then(Weak::upgrade);
-                        member.ok_or(libc::EOPNOTSUPP)?.pair_inside(own, other)?
-                    }
+                    Looks::Tcp { own, other } => self.lending()?.pair(own, other)?,
                 };
                 set_nonblocking(program.as_fd(), nonblocking).map_err(|error| error.errno)?;
                 let inode = stat::fstat(&program).map_err(|error| error.errno)?.inode;

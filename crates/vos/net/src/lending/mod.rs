@@ -9,11 +9,12 @@
 //!
 //! Each stand-in has a [`line`] to the lender, which ends when it is closed, or with either node.
 //!
-//! Sockets of UDP go another way: [`udp`].
+//! Sockets of UDP go another way: [`udp`]. Connections get [`pairs`].
 
 mod joining;
 mod lender;
 mod line;
+mod pairs;
 mod settings;
 mod stand_in;
 mod turns;
@@ -155,6 +156,7 @@ pub struct Lending {
     closings: OnceLock<Inotify>,
     tables: Mutex<Tables>,
     joined: joining::Joined,
+    apart: Mutex<pairs::Apart>,
 }
 
 impl std::fmt::Debug for Lending {
@@ -173,6 +175,7 @@ impl Lending {
             streams: Arc::downgrade(streams),
             ground,
             closings: OnceLock::new(),
+            apart: Mutex::default(),
             tables: Mutex::default(),
             joined: joining::Joined::default(),
         });

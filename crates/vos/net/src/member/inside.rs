@@ -2,7 +2,6 @@
 //! datagrams that seem to come from them.
 
 use super::Member;
-use super::apart::{self, Apart};
 use crate::messages::{Answer, Ask, Protocol};
 use crate::outside::packet::datagram;
 use crate::publish::{Flow, MAX_CLIENTS};
@@ -31,7 +30,6 @@ pub trait Inbound: Send + Sync {
 
 pub(super) struct Inside {
     make: MakeSocket,
-    apart: Apart,
     inbound: OnceLock<Box<dyn Inbound>>,
     /// Clients whose datagrams came from a node, and when the last one did.
     clients: Mutex<HashMap<Flow, (u16, Instant)>>,
@@ -39,12 +37,7 @@ pub(super) struct Inside {
 
 impl Inside {
     pub(super) fn new(make: MakeSocket) -> Inside {
-        Inside {
-            make,
-            apart: Apart::default(),
-            inbound: OnceLock::new(),
-            clients: Mutex::default(),
-        }
+        Inside { make, inbound: OnceLock::new(), clients: Mutex::default() }
     }
 }
 
@@ -108,28 +101,6 @@ impl Member {
             .and_then(|()| inet::connect_as(&socket, client, to, limit))
             .map_err(|error| error.errno)?;
         Ok(socket)
-    }
-
-    /// A connection of two sockets of this node that looks like one of another node: the first is bound to
-    /// `own` and connected to `other`. For a program that was passed its socket.
-    ///
-    /// # Errors
-    /// errno; `EADDRINUSE` where there is such a connection.
-    pub fn pair_inside(
-        &self,
-        own: SocketAddr,
-        other: SocketAddr,
-    ) -> Result<(OwnedFd, OwnedFd), i32> {
-        match self.inside.apart.pair(own, other) {
-            Err(error) if error.errno == libc::EPERM => {
-                let make = || (self.inside.make)(inet::family_of(own.ip()));
-                let (listener, end) = (make()?, make()?);
-                inet::set_mark(&end, CLIENTS_MARK)
-                    .and_then(|()| apart::connect((listener, end), own, other))
-                    .map_err(|error| error.errno)
-            }
-            made => made.map_err(|error| error.errno),
-        }
     }
 
     /// Sends a client's datagram to a program of a node.

@@ -4,7 +4,6 @@
 //! what may take a moment (routes, looking for sockets), from the first such thing on; a slow peer gets
 //! one while something waits for it.
 
-mod apart;
 mod asking;
 mod ends;
 mod inside;
