@@ -198,6 +198,29 @@ fn a_container_loses_a_host_whose_shim_dies_or_whose_certificate_is_revoked() {
 }
 
 #[test]
+fn a_member_that_was_down_hears_of_a_removal_without_the_registrar() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 4);
+    net.cluster();
+    all_linked(&net, &[1, 2, 3, 4], &["n1", "n2", "n3", "n4"]);
+    net.output(2, &["node", "stop", "--all"]).good();
+    net.output(1, &["node", "rm", "n3"]).good();
+    let has_heard = |host| {
+        let listed = net.output(host, &["node", "ls", "--json"]).out;
+        listed.contains("\"n4\"") && !listed.contains("\"n3\"")
+    };
+    eventually("n4 has heard", || has_heard(4));
+    net.output(1, &["node", "stop", "--all"]).good();
+    net.output(4, &["node", "stop", "--all"]).good();
+    for host in [4, 2] {
+        assert_eq!(net.output(host, &["node", "start"]).code, 0);
+    }
+    eventually("n2 has heard", || has_heard(2));
+    net.end();
+}
+
+#[test]
 fn a_host_that_can_only_call_out_takes_part() {
     needs_hosts!();
     let world = World::new();

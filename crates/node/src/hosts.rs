@@ -3,7 +3,7 @@
 
 use crate::dc::messages::{Answer, Call};
 use crate::host::Host;
-use crate::membership::Membership;
+use crate::membership::{Membership, SignedRoster};
 use crate::protocol::{Failure, LinkInfo, NodeInfo};
 use dvs_dvk::core::hello::HelloError;
 use dvs_dvk::tls::NodeKey;
@@ -51,6 +51,9 @@ pub(crate) fn keep_linked(host: &Arc<Host>) -> Result<(), Failure> {
                 for (node, name, address) in &due.dial {
                     scope.spawn(|| dial(&host, *node, name, *address));
                 }
+                for (node, version) in &due.ask {
+                    scope.spawn(|| catch_up(&host, &membership, *node, *version));
+                }
                 for (node, life) in &due.tell {
                     scope.spawn(|| tell(&host, &membership, *node, *life));
                 }
@@ -93,7 +96,7 @@ fn dial(host: &Host, node: u16, name: &str, address: SocketAddr) {
 
 fn tell(host: &Host, membership: &Membership, node: u16, life: u64) {
     let roster = membership.roster();
-    let version = roster.version;
+    let version = roster.roster.version;
     let call = || Call::Roster(Box::new(roster.clone()));
     for (_, answer) in host.ask_all(&[node], ASK_PATIENCE, call).wait() {
         match answer {
@@ -106,6 +109,20 @@ fn tell(host: &Host, membership: &Membership, node: u16, life: u64) {
     }
 }
 
+fn catch_up(host: &Host, membership: &Membership, node: u16, version: u64) {
+    if let Ok(Answer::Roster(roster)) = ask(host, node, || Call::RosterAfter(version)) {
+        follow(host, membership, node, *roster);
+    }
+}
+
+fn follow(host: &Host, membership: &Membership, from: u16, roster: SignedRoster) {
+    membership.follow(from, roster, host.dvk());
+    host.shims().spread_trust(host);
+    for (node, name, _) in membership.members() {
+        host.name_node(node, name);
+    }
+}
+
 /// What members ask of each other.
 pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
     let done = |result: Result<(), Failure>| match result {
@@ -115,13 +132,14 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
     match call {
         Call::Drain { drained } => done(host.drain(host.node(), drained)),
         Call::Info => Answer::Info(Box::new(host.info())),
-        Call::Roster(roster) => done(membership(host).map(|membership| {
-            membership.follow(from, *roster, host.dvk());
-            host.shims().spread_trust(host);
-            for (node, name, _) in membership.members() {
-                host.name_node(node, name);
-            }
-        })),
+        Call::Roster(roster) => {
+            done(membership(host).map(|membership| follow(host, membership, from, *roster)))
+        }
+        Call::RosterAfter(version) => match host.membership().map(|membership| membership.roster())
+        {
+            Some(signed) if signed.roster.version > version => Answer::Roster(Box::new(signed)),
+            _ => Answer::Done,
+        },
         Call::Renew { public } => {
             match membership(host).and_then(|membership| membership.certify(from, &public)) {
                 Ok(issued) => {

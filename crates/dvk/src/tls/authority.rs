@@ -6,8 +6,9 @@ use super::{Fingerprint, fingerprint, node_name, secret};
 use crate::ids::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber, SignatureAlgorithm,
+    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
 };
+use ring::signature::{ED25519, UnparsedPublicKey};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How long a node's certificate is valid; it is replaced long before.
@@ -19,6 +20,8 @@ const BACKDATED: Duration = Duration::from_secs(2 * DAY);
 const DAY: u64 = 24 * 3600;
 /// Bytes of an Ed25519 public key.
 const PUBLIC_KEY: usize = 32;
+/// Signed before each statement, so that none can pass for a certificate.
+const STATEMENT: &[u8] = b"DVS statement\0";
 
 /// Why a key or certificate was not made.
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +133,14 @@ impl Authority {
         &self.key
     }
 
+    /// A signature by which others can pass on what it says; see [`has_signed`].
+    ///
+    /// # Errors
+    /// When the library refuses.
+    pub fn sign(&self, statement: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+        Ok(self.issuer.key().sign(&[STATEMENT, statement].concat())?)
+    }
+
     /// Certifies that a public key is a node's.
     ///
     /// # Errors
@@ -157,6 +168,20 @@ impl Authority {
         let ends = (now + life).duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         Ok(Issued { fingerprint: fingerprint(&certificate), certificate, ends })
     }
+}
+
+/// Whether the authority of a certificate (DER) has made a signature by [`Authority::sign`].
+#[must_use]
+pub fn has_signed(authority: &[u8], statement: &[u8], signature: &[u8]) -> bool {
+    let mut store = rustls::RootCertStore::empty();
+    store.add_parsable_certificates([authority.into()]);
+    // The key is the end of its description (RFC 8410, 4).
+    let key = store
+        .roots
+        .first()
+        .and_then(|root| root.subject_public_key_info.last_chunk::<PUBLIC_KEY>());
+    let signed = [STATEMENT, statement].concat();
+    key.is_some_and(|key| UnparsedPublicKey::new(&ED25519, key).verify(&signed, signature).is_ok())
 }
 
 /// A positive number of 20 bytes at most (RFC 5280, 4.1.2.2).

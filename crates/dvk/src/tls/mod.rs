@@ -14,7 +14,7 @@ mod stranger;
 #[cfg(test)]
 mod tests;
 
-pub use authority::{Authority, AuthorityError, CERTIFICATE_LIFE, Issued, NodeKey};
+pub use authority::{Authority, AuthorityError, CERTIFICATE_LIFE, Issued, NodeKey, has_signed};
 pub(crate) use connection::TlsStream;
 pub(crate) use stranger::answer;
 pub use stranger::{AskError, Invitation, MAX_QUESTION, ask};

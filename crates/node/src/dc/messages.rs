@@ -7,7 +7,7 @@ use super::everywhere::Everywhere;
 use super::neighbours::Wanted;
 use super::one_time::Clocks;
 use crate::managing::{NewLimits, Usage};
-use crate::membership::core::Roster;
+use crate::membership::SignedRoster;
 use crate::protocol::{NetworkOption, NodeInfo, ProcessInfo};
 use crate::standing::Standing;
 use dvs_container::messages::Bind;
@@ -130,7 +130,7 @@ pub(crate) enum Call {
         dc: u64,
     },
     /// The members of the cluster, from the registrar. Answer: `Done`.
-    Roster(Box<Roster>),
+    Roster(Box<SignedRoster>),
     /// To the registrar: certify a new key of the asking node. Answer: `Certificate`.
     Renew {
         /// The key's public part.
@@ -191,6 +191,8 @@ pub(crate) enum Call {
     },
     /// Which of these containers have no shim there? Answer: `Missing`.
     Missing(Vec<u64>),
+    /// Is there a newer roster than that of this version? Answer: `Roster`, or `Done`.
+    RosterAfter(u64),
 }
 
 /// An answer.
@@ -239,6 +241,8 @@ pub(crate) enum Answer {
     Info(Box<NodeInfo>),
     /// Containers that have no shim.
     Missing(Vec<u64>),
+    /// The last one that the node has heard of.
+    Roster(Box<SignedRoster>),
 }
 
 /// What one part did.
@@ -257,8 +261,17 @@ pub(crate) struct PartStatistics {
 impl Call {
     /// Whether it keeps a cluster together, and so must be understood by other versions, as must its answer.
     pub(crate) fn is_stable(&self) -> bool {
-        use Call::{Drain, Hello, Info, Renew, Renewed, Roster};
-        matches!(self, Hello { .. } | Drain { .. } | Info | Roster(_) | Renew { .. } | Renewed)
+        use Call::{Drain, Hello, Info, Renew, Renewed, Roster, RosterAfter};
+        matches!(
+            self,
+            Hello { .. }
+                | Drain { .. }
+                | Info
+                | Roster(_)
+                | RosterAfter(_)
+                | Renew { .. }
+                | Renewed
+        )
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

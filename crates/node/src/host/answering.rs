@@ -80,6 +80,7 @@ impl Host {
                 self.part_of(dc, from).map_or_else(|| unknown(dc), |part| member::processes(&part))
             }
             Call::Roster(_)
+            | Call::RosterAfter(_)
             | Call::Renew { .. }
             | Call::Renewed
             | Call::Info

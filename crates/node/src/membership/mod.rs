@@ -5,6 +5,7 @@
 
 pub(crate) mod core;
 mod join;
+mod signed;
 #[cfg(test)]
 mod simulation;
 pub mod store;
@@ -12,6 +13,7 @@ pub mod token;
 
 pub(crate) use join::{Admission, Question};
 pub use join::{create, join, resolve};
+pub(crate) use signed::SignedRoster;
 
 use crate::protocol::Failure;
 use core::{Member, Refusal, Registrar, Roster};
@@ -37,6 +39,8 @@ const IDLE: Duration = Duration::from_secs(3600);
 const AGAIN: Duration = Duration::from_millis(500);
 /// at most this.
 const AGAIN_AT_MOST: Duration = Duration::from_secs(10);
+/// So many members are asked for the roster each time that the registrar is not reached.
+const ASKED_AT_ONCE: usize = 3;
 
 /// See the module.
 pub(crate) struct Membership {
@@ -48,6 +52,8 @@ pub(crate) struct Membership {
 struct State {
     identity: Identity,
     roster: Roster,
+    /// The last one as it came, without the addresses that were learnt here.
+    signed: SignedRoster,
     /// On the registrar's node.
     office: Option<(Registrar, Authority)>,
     /// The address that others are told.
@@ -70,6 +76,8 @@ pub(crate) struct Due {
     pub(crate) dial: Vec<(u16, String, SocketAddr)>,
     /// Linked members that have to be told the roster.
     pub(crate) tell: Vec<(u16, u64)>,
+    /// Linked members to ask for a newer roster than that of a version.
+    pub(crate) ask: Vec<(u16, u64)>,
     /// The own certificate is to be replaced.
     pub(crate) renew: bool,
 }
@@ -105,10 +113,12 @@ impl Membership {
             Failure::new(format!("node {}: {error}", identity.name))
         };
         dvk.set_revoked(revoked(&roster));
+        let signed = store.signed()?;
         let membership = Arc::new(Membership {
             store,
             state: Mutex::new(State {
                 roster,
+                signed,
                 office,
                 address: identity.listen,
                 wake: true,
@@ -202,8 +212,12 @@ impl Membership {
     }
 
     /// The roster, for others.
-    pub(crate) fn roster(&self) -> Roster {
-        self.lock().roster.clone()
+    pub(crate) fn roster(&self) -> SignedRoster {
+        let state = self.lock();
+        match &state.office {
+            Some((_, authority)) => SignedRoster::new(state.roster.clone(), authority),
+            None => state.signed.clone(),
+        }
     }
 
     /// What shims need for their own links.
@@ -225,7 +239,14 @@ impl Membership {
 
     /// What the user should know.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.lock().refused.then(|| {
+        let state = self.lock();
+        if state.identity.ends < now() && state.office.is_none() {
+            return Some(format!(
+                "this host's certificate has expired, or its clock is wrong; remove it on the first node (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it anew",
+                state.identity.name
+            ));
+        }
+        state.refused.then(|| {
             "the cluster does not accept this host's certificate: it was removed from there; leave the cluster (dvs node stop, dvs node leave) and join it anew".to_owned()
         })
     }
@@ -257,7 +278,7 @@ impl Membership {
             if state.wake || waited {
                 state.wake = false;
                 let due = state.due(&dvk.peers(), now());
-                let busy = !due.dial.is_empty() || due.renew;
+                let busy = !due.dial.is_empty() || !due.ask.is_empty() || due.renew;
                 state.attempts = if busy { state.attempts.saturating_add(1) } else { 0 };
                 if busy || !due.tell.is_empty() {
                     return Some(due);
@@ -292,14 +313,22 @@ impl Membership {
         }
     }
 
-    /// A roster from another node; only the registrar's is followed.
-    pub(crate) fn follow(&self, from: u16, roster: Roster, dvk: &Node) {
+    /// A roster from another node; only the registrar's is followed, whoever brings it.
+    pub(crate) fn follow(&self, from: u16, signed: SignedRoster, dvk: &Node) {
         let mut state = self.lock();
-        if from != state.identity.registrar || state.office.is_some() {
-            log::warn!("node {from} sent a roster and is not the registrar");
+        let is_true = from == state.identity.registrar || signed.is_of(&state.identity.authority);
+        if !is_true || state.office.is_some() {
+            log::warn!("node {from} sent a roster that is not the registrar's");
             return;
         }
-        if !state.roster.follow(roster) {
+        let is_news = state.roster.follow(signed.roster.clone());
+        if signed.roster.version == state.roster.version && signed != state.signed {
+            if let Err(failure) = self.store.set_signed(&signed) {
+                log::warn!("{failure}");
+            }
+            state.signed = signed;
+        }
+        if !is_news {
             return;
         }
         log::info!("roster {}: {} members", state.roster.version, state.roster.members.len());
@@ -444,7 +473,13 @@ impl State {
                 && self.roster.member(key.0).is_some()
                 && self.told.get(key).is_none_or(|told| *told < self.roster.version)
         });
+        let is_told = self.office.is_some() || is_linked(self.identity.registrar);
+        // In turns: some know no more than we do, and one that was removed will not say so.
+        let first = self.attempts as usize * ASKED_AT_ONCE % linked.len().max(1);
+        let asked = if is_told { 0 } else { ASKED_AT_ONCE.min(linked.len()) };
+        let asked = linked.iter().cycle().skip(first).take(asked);
         Due {
+            ask: asked.map(|(id, _)| (id.0, self.roster.version)).collect(),
             dial: others.filter_map(|m| Some((m.node, m.name.clone(), m.address?))).collect(),
             tell: tell.collect(),
             renew: self.identity.ends.saturating_sub(now) < RENEW_BEFORE.as_secs(),

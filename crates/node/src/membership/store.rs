@@ -9,6 +9,7 @@
 //! Every file is replaced as a whole (written beside it, synced, renamed), so that a power cut leaves
 //! the old one or the new one.
 
+use super::SignedRoster;
 use super::core::{Registrar, Roster};
 use crate::durable::Folder;
 use crate::folders::{private_folder, reason};
@@ -131,6 +132,15 @@ impl Store {
 
     pub(crate) fn set_roster(&self, roster: &Roster) -> Result<(), Failure> {
         self.write("roster", roster)
+    }
+
+    pub(crate) fn signed(&self) -> Result<SignedRoster, Failure> {
+        let (roster, signature) = self.read("signed")?.unwrap_or_default();
+        Ok(SignedRoster { roster, signature })
+    }
+
+    pub(crate) fn set_signed(&self, signed: &SignedRoster) -> Result<(), Failure> {
+        self.write("signed", &(&signed.roster, &signed.signature))
     }
 
     pub(crate) fn office(&self) -> Result<Option<Office>, Failure> {
