@@ -17,6 +17,7 @@
 //! first is often a small memory file system, and a container's files can be large.
 
 use crate::protocol::Failure;
+pub use crate::removal::remove_tree;
 use dvs_sys::filelock;
 use std::fs::{DirBuilder, File, Metadata};
 use std::io;
@@ -576,44 +577,6 @@ fn remove_tree_logged(path: &Path) {
     if let Err(error) = remove_tree(path) {
         log::warn!("cannot remove {}: {error}", path.display());
     }
-}
-
-/// How often a folder is gone through: a request of a guest that was killed may be half done, and what
-/// it makes after its folder was read keeps that folder from being removed.
-const REMOVALS: u32 = 16;
-
-/// Removes a folder with all below it, following no links, also where a guest has taken its own
-/// permissions away.
-///
-/// # Errors
-/// The first error of the system; a folder that is not there is none.
-pub fn remove_tree(path: &Path) -> io::Result<()> {
-    let mut last = Ok(());
-    for _ in 0..REMOVALS {
-        last = std::fs::remove_dir_all(path);
-        match &last {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => open_up(path)?,
-            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            _ => break,
-        }
-    }
-    last
-}
-
-/// Gives the owner all rights on the folders of a tree.
-fn open_up(path: &Path) -> io::Result<()> {
-    let metadata = std::fs::symlink_metadata(path)?;
-    if !metadata.is_dir() {
-        return Ok(());
-    }
-    if metadata.permissions().mode() & 0o700 != 0o700 {
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))?;
-    }
-    for entry in std::fs::read_dir(path)? {
-        open_up(&entry?.path())?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

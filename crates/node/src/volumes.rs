@@ -53,7 +53,7 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             )));
         }
     }
-    match fs::remove_dir_all(&path) {
+    match path.symlink_metadata().and_then(|_| crate::removal::remove_tree(&path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             Err(Failure::new(format!("no volume is called {name}; there are: dvs volume ls")))
         }

@@ -9,7 +9,7 @@
 use crate::descriptor::own;
 use crate::error::{Result, SysError, check};
 use std::ffi::CStr;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// What `statx` says of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +119,18 @@ pub fn open_path(path: &CStr) -> Result<OwnedFd> {
     // SAFETY: the path is NUL-terminated and lives through the call.
     let fd = unsafe { libc::open(path.as_ptr(), libc::O_PATH | libc::O_CLOEXEC) };
     Ok(own(check("open", i64::from(fd))?))
+}
+
+/// The same for an absolute path that must have no link in it; `flags` are added.
+///
+/// # Errors
+/// As `openat2(2)`; `ELOOP` for a link.
+pub fn open_without_links(path: &CStr, flags: i32) -> Result<OwnedFd> {
+    // SAFETY: an all-zero open_how is valid.
+    let mut how: libc::open_how = unsafe { std::mem::zeroed() };
+    how.flags = (flags | libc::O_PATH | libc::O_CLOEXEC) as u64;
+    how.resolve = libc::RESOLVE_NO_SYMLINKS;
+    openat2(open_folder(c"/")?.as_fd(), path, &mut how)
 }
 
 /// Names an object of a directory without opening it (`O_PATH | O_NOFOLLOW`).

@@ -3,6 +3,7 @@
 //! What comes out of a container was written by a guest: only plain files, folders and links are taken from
 //! it, without set-id bits, and nothing outside the target is written or linked to.
 
+use super::beneath::Base;
 use crate::failure::{Failure, print_warning};
 use dvs_node::folders::reason;
 use std::collections::BTreeMap;
@@ -20,23 +21,27 @@ pub(super) struct Place {
     pub(super) merged: bool,
 }
 
-/// Takes the entries of a stream whose first one is called `first`. `place` is told whether that is a folder.
+/// Takes the entries of a stream whose first one is called `first`. `place` is told whether that is a folder, and answers
+/// a path in `base`.
 ///
 /// # Errors
 /// For an entry that was not asked for, or cannot be written.
 pub(super) fn unpack(
     mut from: impl Read,
     first: &Path,
+    base: &Base,
     place: impl Fn(bool) -> Result<Place, Failure>,
 ) -> Result<(), Failure> {
     let broken = |error| Failure::new(format!("the container's tar stream: {}", reason(&error)));
     let mut archive = tar::Archive::new(&mut from);
     let mut top: Option<(Place, bool)> = None;
-    let mut open = OpenFolders::default();
+    let mut open = OpenFolders(Vec::new(), base);
     for entry in archive.entries().map_err(broken)? {
         let mut entry = entry.map_err(broken)?;
         let name = entry.path().map_err(broken)?.into_owned();
-        let kind = entry.header().entry_type();
+        // As old archives mark a folder; the library would make that by its path.
+        let has_slash = entry.path_bytes().ends_with(b"/");
+        let kind = if has_slash { tar::EntryType::Directory } else { entry.header().entry_type() };
         let unasked = || Failure::new(format!("the container sent {}, unasked", name.display()));
         let rest = below(&name, first).ok_or_else(unasked)?;
         // The source itself comes first, and only a folder has more.
@@ -56,21 +61,22 @@ pub(super) fn unpack(
             warn_left_out(&name);
             continue;
         }
-        root.map_or(Ok(()), |root| check_way(root, rest)).map_err(failed)?;
+        let at = base.reach(&path).map_err(failed)?;
         open.leave_for(&path);
         // What lies there is replaced, and a link is not written through.
-        if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
-            fs::remove_file(&path).map_err(failed)?;
+        if fs::symlink_metadata(&at).is_ok_and(|found| !found.is_dir()) {
+            fs::remove_file(&at).map_err(failed)?;
         }
         if kind.is_dir() {
             entry.header().mode().and_then(|mode| open.enter(&path, mode)).map_err(failed)?;
         } else if let Some(root) = root.filter(|_| kind.is_hard_link()) {
             let other = entry.link_name().map_err(broken)?.unwrap_or_default();
             let other = below(&other, first).ok_or_else(unasked)?;
-            check_way(root, other).map_err(failed)?;
-            fs::hard_link(root.join(other), &path).map_err(failed)?;
+            base.reach(&root.join(other))
+                .and_then(|other| fs::hard_link(&other, &at))
+                .map_err(failed)?;
         } else {
-            entry.unpack(&path).map_err(failed)?;
+            entry.unpack(&at).map_err(|error| failed(innermost(&error)))?;
         }
     }
     // A tar fills its last block, and fails if nobody reads that.
@@ -87,31 +93,28 @@ fn below<'a>(name: &'a Path, first: &Path) -> Option<&'a Path> {
     rest.components().all(|part| matches!(part, Component::Normal(_))).then_some(rest)
 }
 
-/// Only folders lie between `root` and what is `rest` below it: a link could lead anywhere.
-fn check_way(root: &Path, rest: &Path) -> io::Result<()> {
-    let mut way = root.to_owned();
-    for part in rest.parent().into_iter().flatten() {
-        way.push(part);
-        if !way.symlink_metadata()?.is_dir() {
-            return Err(io::Error::other(format!("{} is no folder", way.display())));
-        }
-    }
-    Ok(())
+/// The library wraps the system's reason in a sentence with the path that it was given.
+fn innermost(error: &io::Error) -> io::Error {
+    let causes = std::iter::successors(Some::<&dyn std::error::Error>(error), |it| it.source());
+    io::Error::other(causes.last().unwrap_or(error).to_string())
 }
 
 /// The folders around the current entry, outermost first, with their modes. They get those when they are
 /// left, because a mode may forbid filling them.
-#[derive(Default)]
-struct OpenFolders(Vec<(PathBuf, u32)>);
+struct OpenFolders<'a>(Vec<(PathBuf, u32)>, &'a Base);
 
-impl OpenFolders {
+impl OpenFolders<'_> {
+    fn set_mode(&self, path: &Path, mode: u32) -> io::Result<()> {
+        fs::set_permissions(self.1.folder(path)?, Permissions::from_mode(mode))
+    }
+
     fn enter(&mut self, path: &Path, mode: u32) -> io::Result<()> {
-        if !path.is_dir() {
-            fs::create_dir(path)?;
+        if self.1.folder(path).is_err() {
+            fs::create_dir(self.1.reach(path)?)?;
         }
         let mode = mode & 0o1777;
         // Somebody else's folder takes files all the same, and keeps its mode.
-        if fs::set_permissions(path, Permissions::from_mode(mode | 0o700)).is_ok() {
+        if self.set_mode(path, mode | 0o700).is_ok() {
             self.0.push((path.to_owned(), mode));
         }
         Ok(())
@@ -122,14 +125,14 @@ impl OpenFolders {
             !next.parent().is_some_and(|parent| parent.starts_with(path))
         };
         while let Some((path, mode)) = self.0.pop_if(is_left) {
-            if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode)) {
+            if let Err(error) = self.set_mode(&path, mode) {
                 print_warning(&format!("the mode of {}: {}", path.display(), reason(&error)));
             }
         }
     }
 }
 
-impl Drop for OpenFolders {
+impl Drop for OpenFolders<'_> {
     fn drop(&mut self) {
         self.leave_for(Path::new(""));
     }
@@ -139,21 +142,22 @@ impl Drop for OpenFolders {
 ///
 /// # Errors
 /// When a file cannot be read, or nobody reads the stream.
-pub(super) fn pack(to: impl Write, source: &Path, place: &Place) -> io::Result<()> {
+pub(super) fn pack(to: impl Write, source: &Path, base: &Base, place: &Place) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
     archive.follow_symlinks(false);
     let top = place.path.strip_prefix("/").unwrap_or(&place.path);
     let mut todo = vec![(source.to_owned(), top.to_owned())];
     let mut first_names: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     while let Some((path, name)) = todo.pop() {
-        let found = path.symlink_metadata()?;
+        let at = base.reach(&path)?;
+        let found = fs::symlink_metadata(&at)?;
         let mut header = tar::Header::new_gnu();
         header.set_metadata(&found);
         header.set_size(0);
         if found.is_dir() {
-            for entry in fs::read_dir(&path)? {
+            for entry in fs::read_dir(base.folder(&path)?)? {
                 let entry = entry?;
-                todo.push((entry.path(), name.join(entry.file_name())));
+                todo.push((path.join(entry.file_name()), name.join(entry.file_name())));
             }
             if !(place.merged && name == top) {
                 archive.append_data(&mut header, &name, io::empty())?;
@@ -167,9 +171,11 @@ pub(super) fn pack(to: impl Write, source: &Path, place: &Place) -> io::Result<(
             archive.append_link(&mut header, &name, first)?;
         } else {
             if found.is_symlink() {
-                archive.append_link(&mut header, &name, fs::read_link(&path)?)?;
+                archive.append_link(&mut header, &name, fs::read_link(&at)?)?;
             } else {
-                pack_file(&mut archive, &path, &name)?;
+                let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+                let file = fs::File::options().read(true).custom_flags(flags).open(&at)?;
+                pack_file(&mut archive, file, &path, &name)?;
             }
             if found.nlink() > 1 {
                 first_names.insert((found.dev(), found.ino()), name);
@@ -181,8 +187,12 @@ pub(super) fn pack(to: impl Write, source: &Path, place: &Place) -> io::Result<(
 
 /// Other bytes than its header announces would be taken for the next entries. So a file that grows is packed as long
 /// as it was, and one that shrinks ends the stream.
-fn pack_file(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> io::Result<()> {
-    let mut file = fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
+fn pack_file(
+    archive: &mut tar::Builder<impl Write>,
+    mut file: fs::File,
+    path: &Path,
+    name: &Path,
+) -> io::Result<()> {
     let found = file.metadata()?;
     let is_whole =
         if dvs_sys::pipe::seek(&file, 0, libc::SEEK_HOLE).is_ok_and(|hole| hole < found.len()) {
@@ -209,6 +219,15 @@ mod tests {
 
     /// Unpacks entries (name, kind, what it links to) as a hostile guest writes them.
     fn take(entries: &[(&str, EntryType, &str)], to: &Path) -> Result<(), Failure> {
+        take_from(stream(entries).as_slice(), to)
+    }
+
+    fn take_from(from: impl Read, to: &Path) -> Result<(), Failure> {
+        let base = Base::of(to, false).unwrap();
+        unpack(from, Path::new("src"), &base, |_| Ok(Place { path: to.into(), merged: false }))
+    }
+
+    fn stream(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
         let mut builder = tar::Builder::new(Vec::new());
         for (path, kind, link) in entries {
             let mut header = tar::Header::new_gnu();
@@ -220,8 +239,7 @@ mod tests {
             header.set_cksum();
             builder.append(&header, io::empty()).unwrap();
         }
-        let bytes = builder.into_inner().unwrap();
-        unpack(bytes.as_slice(), Path::new("src"), |_| Ok(Place { path: to.into(), merged: false }))
+        builder.into_inner().unwrap()
     }
 
     #[test]
@@ -269,9 +287,14 @@ mod tests {
         let set = |path: PathBuf, mode| fs::set_permissions(path, Permissions::from_mode(mode));
         set(source.clone(), 0o700).and(set(source.join("a/b"), 0o550)).unwrap();
         let mut bytes = Vec::new();
-        pack(&mut bytes, &source, &Place { path: "/src".into(), merged: false }).unwrap();
-        let place = Place { path: copy.clone(), merged: false };
-        unpack(bytes.as_slice(), Path::new("src"), |_| Ok(place.clone())).unwrap();
+        pack(
+            &mut bytes,
+            &source,
+            &Base::of(&source, true).unwrap(),
+            &Place { path: "/src".into(), merged: false },
+        )
+        .unwrap();
+        take_from(bytes.as_slice(), &copy).unwrap();
         let of = |name: &str| copy.join(name).symlink_metadata().unwrap();
         let modes = [of(".").mode() & 0o777, of("a/b").mode() & 0o777];
         // Or an ordinary user could not remove them.
@@ -287,12 +310,14 @@ mod tests {
         const LENGTH: u64 = 1 << 20;
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");
+        let base = Base::of(&path, false).unwrap();
         for length in [2 * LENGTH, LENGTH / 2] {
             fs::write(&path, vec![1; LENGTH as usize]).unwrap();
             let (mut reader, writer) = io::pipe().unwrap();
             std::thread::scope(|scope| {
-                let packing = scope
-                    .spawn(|| pack(writer, &path, &Place { path: "/file".into(), merged: false }));
+                let packing = scope.spawn(|| {
+                    pack(writer, &path, &base, &Place { path: "/file".into(), merged: false })
+                });
                 reader.read_exact(&mut [0; 512]).unwrap();
                 fs::File::options().write(true).open(&path).unwrap().set_len(length).unwrap();
                 let rest = io::copy(&mut reader, &mut io::sink()).unwrap();
@@ -301,5 +326,26 @@ mod tests {
                 assert_eq!(packing.join().unwrap().is_ok(), length > LENGTH);
             });
         }
+    }
+
+    #[test]
+    fn a_target_that_is_swapped_for_a_link_meanwhile_does_not_lead_out() {
+        struct Swap<'a>(&'a Path);
+        impl Read for Swap<'_> {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                fs::remove_dir(self.0)?;
+                std::os::unix::fs::symlink("outside", self.0).map(|()| 0)
+            }
+        }
+        let root = tempfile::tempdir().unwrap();
+        let (to, outside) = (root.path().join("to"), root.path().join("outside"));
+        fs::create_dir(&outside).unwrap();
+        fs::set_permissions(&outside, Permissions::from_mode(0o700)).unwrap();
+        let bytes = stream(&[("src/", Directory, ""), ("src/x", Regular, "")]);
+        let failure =
+            take_from(bytes[..512].chain(Swap(&to)).chain(&bytes[512..]), &to).unwrap_err();
+        assert!(failure.message.contains("no folder"), "{failure}");
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+        assert_eq!(outside.metadata().unwrap().mode() & 0o777, 0o700);
     }
 }

@@ -3,6 +3,7 @@
 //! With `--host` the stream goes through ssh, to a `dvs cp` there that has `-` as its other end.
 
 use super::archive::{self, Place};
+use super::beneath::Base;
 use crate::arguments::containers::CopyArguments;
 use crate::cluster::remote::Target;
 use crate::failure::Failure;
@@ -336,8 +337,13 @@ fn copy_out(
     let (_, word) = split(path)?;
     let look =
         Look::at(target, |path| Ok(path.is_dir()), || Ok(target.symlink_metadata().is_ok()))?;
+    // Before the guest can know of it: the target may be in a folder that it shares.
+    let base = Base::of(target, look == Look::Folder).map_err(|error| {
+        let plain = || Failure::new(format!("{}: {}", target.display(), reason(&error)));
+        place(true, word, target, look).err().unwrap_or_else(plain)
+    })?;
     let (unpacked, sent) = piped(
-        |reader| archive::unpack(reader, word, |folder| place(folder, word, target, look)),
+        |reader| archive::unpack(reader, word, &base, |folder| place(folder, word, target, look)),
         |writer| send(far, name, path, follow, writer.into()),
     )?;
     // If both failed the first one is the reason of the second.
@@ -361,6 +367,7 @@ fn copy_in(
     if !found.is_dir() && !found.is_file() && !found.is_symlink() {
         return Err(Failure::new(format!("{} is no file, folder or link", source.display())));
     }
+    let base = Base::of(&real, found.is_dir()).map_err(failed)?;
     let code = match far {
         Some(far) => {
             let words = ["internal".into(), "look".into(), "--".into(), name.into(), path.into()];
@@ -374,7 +381,7 @@ fn copy_in(
     let place = place(found.is_dir(), word, path, look)?;
     let (taken, packed) = piped(
         |reader| take(far, name, Path::new("/"), reader.into()),
-        |writer| archive::pack(writer, &real, &place),
+        |writer| archive::pack(writer, &real, &base, &place),
     )?;
     // A tar that ends early says why; ours sees a closed pipe only.
     let is_ours =

@@ -1,6 +1,7 @@
 //! Commands about containers that are there: each name is sent to the daemon that is its home.
 
 mod archive;
+mod beneath;
 pub(crate) mod copy;
 pub(crate) mod details;
 pub(crate) mod lists;

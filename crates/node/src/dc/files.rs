@@ -131,7 +131,9 @@ impl FileService {
     pub(crate) fn binds(&self, files: &Files<'_>) -> Vec<Bind> {
         let server = self.server();
         let tree = server.as_ref().and_then(|server| server.host_tree());
-        let binds = tree.map(|tree| tree.binds(&files.shares())).unwrap_or_default();
+        let binds = tree
+            .map(|tree| tree.binds(&files.shares(&Folders::of_process().state)))
+            .unwrap_or_default();
         let bytes = |path: PathBuf| path.into_os_string().into_vec().into();
         let bind = |dvs_fs::tree::host::Bind { source, target, read_only }| Bind {
             source: bytes(source),
@@ -275,9 +277,15 @@ impl FsTransport for LocalFiles {
 }
 
 impl Files<'_> {
-    fn shares(&self) -> Vec<Share> {
+    fn shares(&self, state: &std::path::Path) -> Vec<Share> {
+        // A tree follows no links. Those on the way to a volume are the user's own.
+        let volumes = crate::volumes::folder(state, "");
+        let real = |path: &PathBuf| {
+            let is_volume = path.parent() == Some(&volumes);
+            is_volume.then(|| path.canonicalize().ok()).flatten().unwrap_or_else(|| path.clone())
+        };
         let share = |share: &ShareOption| Share {
-            host: share.host.clone(),
+            host: real(&share.host),
             path: share.path.clone(),
             mode: match share.mode {
                 ShareMode::ReadWrite => dvs_fs::ShareMode::ReadWrite,
@@ -303,7 +311,7 @@ impl Files<'_> {
             layers: options.image.layers().to_vec(),
             upper,
             kept,
-            shares: self.shares(),
+            shares: self.shares(&folders.state),
             ids,
             hidden: vec![folders.run, folders.state],
             hostname: hostname.to_owned(),

@@ -42,6 +42,8 @@ pub trait Invalidator: Send + Sync {
     fn name(&self, parent: InodeId, name: &[u8]);
     /// Drop a hidden name of a socket, and what lies below it.
     fn hidden(&self, _name: &[u8]) {}
+    /// The one-time names of attached descriptions that are closed.
+    fn spent_names(&self) {}
     /// Wait until the files that programs have closed are released.
     fn settle_releases(&self) {}
     /// Whether programs of this node may hold `fcntl` locks of the object with this number.

@@ -157,6 +157,14 @@ pub enum ConfigError {
         /// Why not.
         error: std::io::Error,
     },
+    /// A guest may have put it there, to be shown something else at its next start.
+    #[error("{what} {path}: a symbolic link has come into its way, and is not followed; put back what was there, or make the container anew", path = path.display())]
+    Link {
+        /// As in `Folder`.
+        what: &'static str,
+        /// Its path on the host.
+        path: PathBuf,
+    },
     /// There are too many layers.
     #[error("{0} layers are more than {MAX_LAYERS}; join some of them")]
     Layers(usize),

@@ -18,6 +18,9 @@ use std::time::Instant;
 const ATTACHED: u64 = 1 << 63;
 /// Most descriptions whose name was looked up and that wait for the OPEN that follows.
 pub(super) const MAX_LOOKED_UP: usize = 4096;
+/// After so many descriptions the kernel is told to drop the names of the closed ones. It would keep them, and with them
+/// their nodes, until memory is short.
+const NAMES_AT_ONCE: usize = 64;
 
 /// Whether a handle is one of an attached description.
 pub(super) fn is_attached(handle: u64) -> bool {
@@ -117,6 +120,8 @@ struct Table {
     /// kernel asks once more before it opens it.
     looked_up: HashMap<(u64, u32), (Waiting, Attributes)>,
     open: HashMap<u64, Arc<AttachedFile>>,
+    /// By node, each with that of its directory.
+    names: HashMap<u64, (u64, Vec<u8>)>,
     last: u64,
 }
 
@@ -263,6 +268,15 @@ impl AttachedTable {
         }
     }
 
+    /// The names, with their directories, of what is neither open nor about to be; each once.
+    pub(super) fn spent_names(&self) -> Vec<(u64, Vec<u8>)> {
+        let mut table = self.table.lock().unwrap();
+        let open = table.open.values().map(|file| file.node);
+        let used: std::collections::HashSet<u64> =
+            open.chain(table.looked_up.keys().map(|(node, _)| *node)).collect();
+        table.names.extract_if(|node, _| !used.contains(node)).map(|(_, name)| name).collect()
+    }
+
     fn call(&self) -> CallId {
         CallId(self.calls.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -282,6 +296,14 @@ impl Session {
         let node = self.nodes.lock().unwrap().enter_attached(waiting.like.inode);
         for over in self.attached.look_up((node, h.pid), waiting, attributes) {
             over.description.closed();
+        }
+        let mut table = self.attached.table.lock().unwrap();
+        table.names.insert(node, (h.node, name.to_vec()));
+        if table.names.len().is_multiple_of(NAMES_AT_ONCE) {
+            drop(table);
+            // Not here: the kernel has the directory locked.
+            let kernels = self.client.invalidators();
+            let _ = self.waiters.run(move || kernels.iter().for_each(|it| it.spent_names()));
         }
         body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
         Ok(Answer::Body)

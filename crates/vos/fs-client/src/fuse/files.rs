@@ -420,6 +420,9 @@ impl Session {
         match answer?.outcome {
             Outcome::Written { length, size } if length as usize <= data.len() => {
                 self.changed(inode);
+                if kill_privileges {
+                    self.may_have_lost_set_id(h.node, inode);
+                }
                 if append
                     && (fills_pages || self.unopened.is_some())
                     && size != offset.saturating_add(length.into())
@@ -453,6 +456,13 @@ impl Session {
                 Ok(Answer::Body)
             }
             _ => Err(libc::EIO),
+        }
+    }
+
+    /// After a write a kernel asks for the size again, but would go on executing the file by its old mode.
+    fn may_have_lost_set_id(&self, node: u64, inode: InodeId) {
+        if self.node(node, |node| node.had_set_id) == Ok(true) {
+            self.client.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
         }
     }
 
@@ -563,6 +573,7 @@ impl Session {
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
         let done = self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode });
+        self.may_have_lost_set_id(h.node, inode);
         self.node(h.node, |node| node.tail.forget())?;
         done
     }
@@ -618,6 +629,7 @@ impl Session {
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Written { length, .. } => {
                 self.changed(to_inode);
+                self.may_have_lost_set_id(to_node, to_inode);
                 self.node(to_node, |node| node.tail.forget())?;
                 body.size(length);
                 Ok(Answer::Body)

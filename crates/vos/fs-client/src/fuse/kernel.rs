@@ -73,6 +73,13 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn spent_names(&self) {
+        let Some(session) = self.session.upgrade() else { return };
+        for (directory, name) in session.attached.spent_names() {
+            let _ = self.device.invalidate_entry(directory, &name);
+        }
+    }
+
     fn settle_releases(&self) {
         // A kernel that opens files by itself tells of no closing.
         if let Some(session) = self.session.upgrade().filter(|it| it.unopened.is_none()) {

@@ -71,6 +71,8 @@ pub(super) struct Node {
     pub(super) listed: Until,
     /// What the kernel has of its attributes.
     pub(super) shown: Shown,
+    /// Whether it was ever shown with a set-id bit.
+    pub(super) had_set_id: bool,
     /// Where it may have pages.
     pub(super) paged: Paged,
     /// Reasons to drop these at the next opening, see [`super::ahead`].
@@ -305,6 +307,7 @@ impl Node {
             pieces: Pieces::default(),
             lent: None,
             locked: false,
+            had_set_id: false,
             keeps_names: Until::Never,
             listed: Until::Never,
             shown: Shown::default(),

@@ -201,6 +201,7 @@ impl Session {
         // There is no lease while a recall is outstanding.
         let is_awaited = || valid.is_zero() || self.writes.is_writing(id);
         let keeps = self.node(id, |node| {
+            node.had_set_id |= attributes.mode & (libc::S_ISUID | libc::S_ISGID) != 0;
             attr.size = node.tail.show(attributes.size, is_awaited);
             let is_true = attr.size == attributes.size;
             let lease = if is_true { valid.as_millis() as u64 } else { 0 };
@@ -233,6 +234,7 @@ impl Session {
         let _ = self.node(node, |node| {
             node.tail.forget();
             node.tail.show(attributes.size, || false);
+            node.had_set_id |= attributes.mode & (libc::S_ISUID | libc::S_ISGID) != 0;
             node.shown.answer_change(attributes, keeps);
         });
         valid

@@ -121,6 +121,10 @@ impl HostTree {
             self.copy_acls(source.as_fd(), fd.as_fd())?;
         }
         self.set_copied_attributes(fd.as_fd(), key, &status)?;
+        if record.kind == libc::S_IFREG && status.mode & 0o111 != 0 {
+            // A change of its owner has taken the capabilities away.
+            copy_xattrs(source.as_fd(), fd.as_fd());
+        }
         let Some((parent, name)) = record.place.clone() else {
             // Without a name, as its original: the descriptor keeps it.
             let mut table = self.table();

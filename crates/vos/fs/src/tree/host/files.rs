@@ -4,7 +4,7 @@ use super::checksums::{Change, Checksums, FileId};
 use super::listing::{Listed, page};
 use super::nodes::{Key, New, Side};
 use super::resolve::errno;
-use super::shortage::Shortage;
+use super::shortage::{Shortage, is_greedy};
 use super::succession::Begun;
 use super::watch::{USES, for_long};
 use super::{HostTree, read, write};
@@ -73,6 +73,14 @@ pub(super) fn read_range(fd: BorrowedFd<'_>, offset: u64, length: usize) -> Resu
 }
 
 impl HostTree {
+    /// A tree that outlives its server has no process of its own, and must not use up the descriptors of other containers.
+    fn may_open_more(&self) -> Result<()> {
+        if self.heritage.is_some() && is_greedy(read(&self.files).len(), &self.work) {
+            return Err(libc::ENFILE);
+        }
+        Ok(())
+    }
+
     pub(super) fn open_object(&self, inode: InodeId, flags: u32) -> Result<Opened> {
         let flags = flags as i32;
         let access = flags & libc::O_ACCMODE;
@@ -91,6 +99,7 @@ impl HostTree {
             // The client's kernel opens these itself.
             _ => return Err(libc::ENXIO),
         }
+        self.may_open_more()?;
         let truncates = flags & libc::O_TRUNC != 0 && access != libc::O_RDONLY;
         if access != libc::O_RDONLY {
             record = self.copy_up(inode, truncates.then_some(0))?;
@@ -126,6 +135,7 @@ impl HostTree {
     ) -> Result<Opened> {
         /// How often a file may vanish between being there and being opened.
         const TRIES: usize = 16;
+        self.may_open_more()?;
         let exclusive = flags as i32 & libc::O_EXCL != 0;
         for _ in 0..TRIES {
             match self.make_file(caller, parent, name, mode, flags as i32 & KEPT_FLAGS) {
@@ -158,6 +168,7 @@ impl HostTree {
         if !self.record(parent)?.is_directory() {
             return Err(libc::ENOTDIR);
         }
+        self.may_open_more()?;
         let directory = self.copy_up(parent, None)?;
         let parent_attributes = self.found(&directory)?.attributes;
         let directory_fd = self.descriptor_of(directory.number, Side::Upper)?;
@@ -412,6 +423,14 @@ impl HostTree {
                 hostfile::sync(fd.as_fd(), data_only).map_err(errno)
             }
         }
+    }
+
+    /// Takes set-id bits away for changes of which a kernel does not say whether their maker may keep them.
+    pub(super) fn written_by(&self, caller: &Caller, file: FileToken) -> Result<()> {
+        if caller.credentials.uid == 0 {
+            return Ok(());
+        }
+        self.kill_privileges(self.for_writing(file)?.0.inode)
     }
 
     pub(super) fn allocate_range(

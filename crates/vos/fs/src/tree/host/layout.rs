@@ -18,6 +18,7 @@ use std::ffi::{CStr, CString};
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
@@ -65,6 +66,11 @@ fn folder(what: &'static str, path: &Path) -> Result<OwnedFd, ConfigError> {
     named(what, path, hostfile::open_folder)
 }
 
+/// A folder that is shown, which a guest may reach through a share.
+fn shown(what: &'static str, path: &Path) -> Result<OwnedFd, ConfigError> {
+    named(what, path, |name| hostfile::open_without_links(name, libc::O_DIRECTORY))
+}
+
 fn named<T>(
     what: &'static str,
     path: &Path,
@@ -73,13 +79,16 @@ fn named<T>(
     let failed = |error| ConfigError::Folder { what, path: path.to_owned(), error };
     let name = CString::new(path.as_os_str().as_bytes())
         .map_err(|_| failed(std::io::Error::from_raw_os_error(libc::EINVAL)))?;
-    open(&name).map_err(|error| failed(error.into()))
+    open(&name).map_err(|error| match error.errno {
+        libc::ELOOP => ConfigError::Link { what, path: path.to_owned() },
+        _ => failed(error.into()),
+    })
 }
 
 /// What is to be shared: its descriptor, and whether it is a directory or a regular file (`S_IFMT`).
 fn shared(path: &Path) -> Result<(Arc<OwnedFd>, u32), ConfigError> {
     named("shared folder", path, |name| {
-        let fd = hostfile::open_path(name)?;
+        let fd = hostfile::open_without_links(name, 0)?;
         let kind = hostfile::status(fd.as_fd())?.mode & libc::S_IFMT;
         match kind {
             libc::S_IFDIR | libc::S_IFREG => Ok((Arc::new(fd), kind)),
@@ -216,11 +225,11 @@ impl HostTree {
         for path in &config.hidden {
             hidden.insert(identity("hidden folder", path)?);
         }
-        let image = Arc::new(folder("image", &image_path)?);
+        let image = Arc::new(shown("image", &image_path)?);
         if config.layers.len() > MAX_LAYERS {
             return Err(ConfigError::Layers(config.layers.len()));
         }
-        let over: Result<_, _> = config.layers.iter().map(|path| folder("layer", path)).collect();
+        let over: Result<_, _> = config.layers.iter().map(|path| shown("layer", path)).collect();
         let lower = Some(Layers::new(image, config.image == Image::Host, over?));
         let work = hostfile::path_at(upper_folder.as_fd(), c"work")
             .map_err(|error| state(error.into()))?;
@@ -230,6 +239,7 @@ impl HostTree {
             regions: Regions::new(),
             ids: config.ids,
             hidden,
+            unmovable: RwLock::default(),
             places: Places::new(Arc::clone(&work)),
             work,
             next_work: AtomicU64::new(0),
@@ -293,6 +303,12 @@ impl HostTree {
     /// Adds the shared folders of a configuration.
     pub(super) fn add_shares(&self, config: &TreeConfig, way: Way) -> Result<(), ConfigError> {
         let upper_folder = folder("state folder", &config.upper)?;
+        let guarded = config.shares.iter().filter(|share| share.mode != ShareMode::ReadWrite);
+        let guarded = guarded.map(|share| &share.host).chain(&config.hidden);
+        for path in guarded.filter_map(|path| path.canonicalize().ok()) {
+            let above = path.ancestors().skip(1).filter_map(|above| above.metadata().ok());
+            write(&self.unmovable).extend(above.map(|found| (found.dev(), found.ino())));
+        }
         let mut shares: Vec<&Share> = config.shares.iter().collect();
         // Outer ones first: an inner one's place is made in the outer one.
         shares.sort_by_key(|share| share.path.components().count());

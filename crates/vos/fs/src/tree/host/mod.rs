@@ -36,6 +36,7 @@ mod moving;
 mod names;
 mod news;
 mod nodes;
+mod parting;
 mod places;
 pub mod recover;
 mod regions;
@@ -98,6 +99,9 @@ struct Region {
     upper_life: Life,
 }
 
+/// Names by region and lower directory.
+type Masks = HashMap<(usize, Key), HashSet<Vec<u8>>>;
+
 /// The tree.
 #[derive(Debug)]
 pub struct HostTree {
@@ -105,6 +109,8 @@ pub struct HostTree {
     ids: IdMap,
     /// Directories that are shown empty (as device and inode).
     hidden: HashSet<(u64, u64)>,
+    /// Those above what is hidden or may not be written: under another path it would be neither at the next start.
+    unmovable: RwLock<HashSet<(u64, u64)>>,
     /// The private upper layers are to outlive the server.
     kept: bool,
     /// Files of kept upper layers whose marks make no sense.
@@ -120,7 +126,7 @@ pub struct HostTree {
     next_work: AtomicU64,
     table: Mutex<Table>,
     /// Names that lower directories no longer show.
-    masks: RwLock<HashMap<Key, HashSet<Vec<u8>>>>,
+    masks: RwLock<Masks>,
     /// What the layout has put into the root's lower layer.
     places: places::Places,
     /// Upper directories that are merged with a lower one.
@@ -303,12 +309,13 @@ impl Tree for HostTree {
 
     fn allocate(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         file: FileToken,
         offset: u64,
         length: u64,
         mode: u32,
     ) -> Result<()> {
+        self.written_by(caller, file)?;
         self.allocate_range(file, offset, length, mode)
     }
 
@@ -318,11 +325,12 @@ impl Tree for HostTree {
 
     fn copy_range(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         from: (FileToken, u64),
         to: (FileToken, u64),
         length: u64,
     ) -> Result<Wrote> {
+        self.written_by(caller, to.0)?;
         self.copy_between(from, to, length)
     }
 

@@ -21,7 +21,7 @@ use crate::state::{self, FAR, StateError, require};
 use crate::tree::Outside;
 use dvs_sys::{descriptor, hostfile};
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ const KEPT: StateError = StateError::Stays("its files are kept, or outlive their
 struct Packed {
     table: Table,
     places: SavedPlaces,
-    masks: HashMap<Key, HashSet<Vec<u8>>>,
+    masks: super::Masks,
     partners: HashMap<Key, Lower>,
     overrides: HashMap<Key, Override>,
     mounts: HashMap<(u64, Vec<u8>), usize>,

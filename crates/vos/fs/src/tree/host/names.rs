@@ -494,6 +494,10 @@ impl HostTree {
             // Two names of one object: rename(2) does nothing.
             return Ok(Some(Renamed { moved: Some(source.id()), other: None }));
         }
+        let mut keys = target.iter().chain([&source]).filter_map(|it| it.upper);
+        if keys.any(|key| super::read(&self.unmovable).contains(&(key.device, key.inode))) {
+            return Err(libc::EBUSY);
+        }
         for file in target.iter().chain([&source]) {
             self.link_other_names(file)?;
         }

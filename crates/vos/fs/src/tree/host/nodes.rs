@@ -159,6 +159,12 @@ pub(super) struct New {
     pub(super) lower: Option<(Lower, Option<Arc<OwnedFd>>)>,
 }
 
+impl New {
+    fn keys(&self) -> [Option<Key>; 2] {
+        [self.upper.as_ref().map(|(key, _)| *key), self.lower.as_ref().map(|(lower, _)| lower.key)]
+    }
+}
+
 /// All known objects.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(super) struct Table {
@@ -242,12 +248,9 @@ impl Table {
         self.numbers.insert((region, key), number & NUMBERS);
     }
 
-    /// Adds an object, or learns a place of a known one. Answers its record.
-    pub(super) fn learn(&mut self, new: New) -> Result<&mut Record, i32> {
-        let keys = [
-            new.upper.as_ref().map(|(key, _)| *key),
-            new.lower.as_ref().map(|(lower, _)| lower.key),
-        ];
+    /// The known object that a file is taken for.
+    fn meant_by(&self, new: &New) -> Option<u64> {
+        let keys = new.keys();
         let known = keys.iter().flatten().find_map(|key| self.by_key.get(&(new.region, *key)));
         // By its number alone: a copy that a server made just before it died.
         let copy = || {
@@ -255,7 +258,32 @@ impl Table {
                 keys.iter().flatten().filter_map(|key| self.numbers.get(&(new.region, *key)));
             numbers.copied().find(|number| self.records.contains_key(number))
         };
-        let number = match known.copied().or_else(copy) {
+        known.copied().or_else(copy)
+    }
+
+    /// That object, if it has another name and only one of the two is a copy.
+    pub(super) fn other_side(&self, new: &New) -> Option<Record> {
+        let known = self.records.get(&self.meant_by(new)?)?;
+        (known.upper.is_some() != new.upper.is_some() && known.place != new.place)
+            .then(|| known.clone())
+    }
+
+    /// A copy and its original are two objects from now on; the one that is known keeps the number.
+    pub(super) fn part(&mut self, number: u64, copy: Key, original: Key) {
+        let Some(record) = self.records.get_mut(&number) else { return };
+        let other = (record.region, if record.upper.is_some() { original } else { copy });
+        if record.upper.is_some() {
+            (record.lower, record.lower_fd) = (None, None);
+        }
+        self.by_key.remove(&other);
+        self.numbers.remove(&other);
+        self.note(number);
+    }
+
+    /// Adds an object, or learns a place of a known one. Answers its record.
+    pub(super) fn learn(&mut self, new: New) -> Result<&mut Record, i32> {
+        let keys = new.keys();
+        let number = match self.meant_by(&new) {
             Some(number) => {
                 let side = if new.upper.is_some() { Side::Upper } else { Side::Lower };
                 match new.place {
@@ -293,11 +321,7 @@ impl Table {
     /// Adds the root of the tree or of a region.
     pub(super) fn add_root(&mut self, number: Option<u64>, new: New) -> Result<u64, i32> {
         if let Some(number) = number {
-            let keys = [
-                new.upper.as_ref().map(|(key, _)| *key),
-                new.lower.as_ref().map(|(lower, _)| lower.key),
-            ];
-            for key in keys.into_iter().flatten() {
+            for key in new.keys().into_iter().flatten() {
                 self.numbers.insert((new.region, key), number);
             }
         }

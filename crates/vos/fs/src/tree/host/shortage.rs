@@ -31,3 +31,9 @@ impl Shortage {
         }
     }
 }
+
+/// Whether a tree with so many open files must leave the last eighth of all descriptors to others; `any` is one.
+pub(super) fn is_greedy(open: usize, any: &OwnedFd) -> bool {
+    let is_spare = |fd: OwnedFd| u64::from(fd.as_raw_fd().unsigned_abs()) < *LIMIT - *LIMIT / 8;
+    open as u64 > *LIMIT / 16 && !any.try_clone().is_ok_and(is_spare)
+}

@@ -187,9 +187,10 @@ impl HostTree {
         }
     }
 
-    pub(super) fn note_mask(&self, lower: &Key, name: &[u8]) {
+    pub(super) fn note_mask(&self, region: usize, lower: &Key, name: &[u8]) {
         if let Some(journal) = self.journal() {
-            journal.put(hashed(MASK, lower, name), &(lower, name));
+            let key = hashed(MASK, lower, &[&region.to_le_bytes(), name].concat());
+            journal.put(key, &(lower, name, region));
         }
     }
 
@@ -324,8 +325,8 @@ impl HostTree {
         if let Some((_, places)) = journal.take::<SavedPlaces>(PLACES).pop() {
             self.places.recall(places);
         }
-        for (_, (lower, name)) in journal.take::<(Key, Vec<u8>)>(MASK) {
-            write(&self.masks).entry(lower).or_default().insert(name);
+        for (_, (lower, name, region)) in journal.take::<(Key, Vec<u8>, usize)>(MASK) {
+            write(&self.masks).entry((region, lower)).or_default().insert(name);
         }
         for (_, (upper, lower)) in journal.take::<(Key, SavedLower)>(PARTNER) {
             write(&self.partners).insert(upper, lower.into());

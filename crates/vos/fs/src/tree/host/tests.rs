@@ -12,6 +12,7 @@ mod moving;
 mod news;
 mod places;
 mod power;
+mod shifting;
 mod snapshots;
 mod twice;
 mod unions;
@@ -31,7 +32,7 @@ impl Folder {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Relaxed);
         let name = format!("dvs-fs-{}-{number}-{name}", std::process::id());
-        let path = std::env::temp_dir().join(name);
+        let path = std::env::temp_dir().canonicalize().expect("a folder").join(name);
         std::fs::create_dir(&path).expect("a new folder");
         Folder(path)
     }

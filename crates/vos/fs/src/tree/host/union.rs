@@ -44,6 +44,14 @@ impl Drop for Held<'_> {
     }
 }
 
+/// What was found in the lower part of a directory; nothing where the host has removed that, and the upper one is left.
+fn unless_gone<T: Default>(directory: &Record, found: Result<T>) -> Result<T> {
+    match found {
+        Err(libc::ENOENT | libc::ESTALE) if directory.upper.is_some() => Ok(T::default()),
+        found => found,
+    }
+}
+
 impl HostTree {
     pub(super) fn look_up(&self, parent: InodeId, name: &[u8]) -> Result<Looked> {
         let directory = self.directory(parent)?;
@@ -102,6 +110,11 @@ impl HostTree {
         Ok(Held { tree: self, record: record.clone(), kept: false })
     }
 
+    fn hold_new(&self, mut new: New) -> Result<Held<'_>> {
+        self.part_from_other_side(&mut new);
+        self.hold(self.table().learn(new)?)
+    }
+
     /// Gives references to an object back.
     pub(super) fn give_back(&self, number: u64, references: u64) {
         let mut table = self.table();
@@ -136,14 +149,14 @@ impl HostTree {
                     upper: Some((key, fd)),
                     lower: partner.map(|lower| (lower, None)),
                 };
-                return self.hold(self.table().learn(new)?).map(Some);
+                return self.hold_new(new).map(Some);
             }
         }
         let Some(visible) = self.visible_lower(directory, name)? else { return Ok(None) };
         let kind = visible.status.mode & libc::S_IFMT;
         let lower = Some((visible.lower, Some(visible.fd)));
         let new = New { region: directory.region, kind, place, upper: None, lower };
-        self.hold(self.table().learn(new)?).map(Some)
+        self.hold_new(new).map(Some)
     }
 
     /// A name of an upper directory. The daemon's own state is never seen.
@@ -178,7 +191,10 @@ impl HostTree {
     /// What a lower directory shows by a name.
     pub(super) fn visible_lower(&self, directory: &Record, name: &[u8]) -> Result<Option<Visible>> {
         let Some(lower) = directory.lower.as_ref() else { return Ok(None) };
-        if read(&self.masks).get(&lower.key).is_some_and(|masked| masked.contains(name)) {
+        if read(&self.masks)
+            .get(&(directory.region, lower.key))
+            .is_some_and(|masked| masked.contains(name))
+        {
             return Ok(None);
         }
         if let Some(place) = self.place_at(directory, name)
@@ -190,8 +206,11 @@ impl HostTree {
         if lower.empty {
             return Ok(None);
         }
-        let parent = self.descriptor_of(directory.number, Side::Lower)?;
-        self.below(directory.region, (lower, parent.as_fd()), name)
+        let parent = self.descriptor_of(directory.number, Side::Lower);
+        unless_gone(
+            directory,
+            parent.and_then(|fd| self.below(directory.region, (lower, fd.as_fd()), name)),
+        )
     }
 
     /// Whether a file of a kept upper layer is none to be seen.
@@ -206,7 +225,9 @@ impl HostTree {
     /// Whether a directory's lower layer has a name, shown or masked.
     pub(super) fn lower_has(&self, directory: &Record, name: &[u8]) -> bool {
         let masked = directory.lower.as_ref().is_some_and(|lower| {
-            read(&self.masks).get(&lower.key).is_some_and(|masked| masked.contains(name))
+            read(&self.masks)
+                .get(&(directory.region, lower.key))
+                .is_some_and(|masked| masked.contains(name))
         });
         masked || self.visible_lower(directory, name).is_ok_and(|lower| lower.is_some())
     }
@@ -214,9 +235,12 @@ impl HostTree {
     /// Hides a name of a directory's lower layer, now and for ever.
     pub(super) fn mask(&self, directory: &Record, name: &[u8]) {
         if let Some(lower) = &directory.lower
-            && write(&self.masks).entry(lower.key).or_default().insert(name.to_vec())
+            && write(&self.masks)
+                .entry((directory.region, lower.key))
+                .or_default()
+                .insert(name.to_vec())
         {
-            self.note_mask(&lower.key, name);
+            self.note_mask(directory.region, &lower.key, name);
         }
     }
 
@@ -245,7 +269,8 @@ impl HostTree {
                 listed.push((entry.name, number, status.mode & libc::S_IFMT));
             }
         }
-        let masked_by = |lower: &Lower| read(&self.masks).get(&lower.key).cloned();
+        let masked_by =
+            |lower: &Lower| read(&self.masks).get(&(directory.region, lower.key)).cloned();
         if let Some(lower) = directory.lower.as_ref().filter(|_| region == places::REGION) {
             let masked = masked_by(lower).unwrap_or_default();
             for (name, key, kind) in self.places.within(lower.path.as_bytes()) {
@@ -255,9 +280,10 @@ impl HostTree {
             }
         }
         if let Some(lower) = directory.lower.as_ref().filter(|lower| !lower.empty) {
-            let fd = self.descriptor_of(directory.number, Side::Lower)?;
+            let fd = self.descriptor_of(directory.number, Side::Lower);
+            let below = fd.and_then(|fd| self.all_below(region, (lower, fd.as_fd())));
             let masked = masked_by(lower).unwrap_or_default();
-            for (name, status) in self.all_below(region, (lower, fd.as_fd()))? {
+            for (name, status) in unless_gone(directory, below)? {
                 if !seen.contains(&name) && !masked.contains(&name) {
                     let number = self.table().number(region, Key::from(&status));
                     listed.push((name, number, status.mode & libc::S_IFMT));
@@ -308,7 +334,7 @@ impl HostTree {
         if directory.lower.is_none() {
             return Ok(false);
         }
-        let names = self.names(&only_lower)?;
+        let names = unless_gone(directory, self.names(&only_lower))?;
         if names.is_empty() || directory.upper.is_none() {
             return Ok(!names.is_empty());
         }
