@@ -88,10 +88,10 @@ pub const DENIALS: &[Denial] = &[
 pub const DENIED_TERMINAL_REQUESTS: &[u32] = &[0x5412, 0x541c];
 
 /// `ioctl` requests that are trapped where `ioctl` is: those that set a terminal's attributes
-/// (`TCSETS`, `TCSETSW`, `TCSETSF`, and the same with `termios2`) or ask for its foreground group
-/// (`TIOCGPGRP`).
+/// (`TCSETS`, `TCSETSW`, `TCSETSF`, and the same with `termios2`) or size (`TIOCSWINSZ`), drop what is in it
+/// (`TCFLSH`) or ask for its foreground group (`TIOCGPGRP`). So is `FIONBIO` of standard output and error.
 pub const TRAPPED_TERMINAL_REQUESTS: &[u32] =
-    &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d, 0x540f];
+    &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d, 0x5414, 0x540b, 0x540f];
 
 /// Operations of `prctl` that are trapped where `prctl` is; the others never are, because programs
 /// name their threads and memory with it all the time.
@@ -128,6 +128,7 @@ enum Rule {
     TrapChildrenUsage,
     TrapOwnCpus,
     TrapSocketLists,
+    TrapNonBlocking,
     Ioctl,
 }
 
@@ -145,6 +146,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_prctl => Rule::TrapPrctl,
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
+                libc::SYS_fcntl => Rule::TrapNonBlocking,
                 libc::SYS_socket => Rule::TrapSocketLists,
                 number => TRAPPED_FOR_OTHERS
                     .iter()
@@ -176,6 +178,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         cpus: program.label(),
         socket: program.label(),
         ioctl: program.label(),
+        fcntl: program.label(),
+        output: program.label(),
         native: program.label(),
     };
     program.load(seccomp::ARCHITECTURE);
@@ -195,7 +199,19 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         for request in TRAPPED_TERMINAL_REQUESTS {
             program.if_equal(*request, labels.trap);
         }
+        program.if_equal(libc::FIONBIO as u32, labels.output);
     }
+    program.answer(Action::Allow);
+    program.place(labels.fcntl);
+    program.load(seccomp::argument_low(1));
+    program.unless_equal(libc::F_SETFL as u32, labels.allow);
+    program.load(seccomp::argument_low(2));
+    program.if_any(libc::O_NONBLOCK as u32, labels.output);
+    program.answer(Action::Allow);
+    program.place(labels.output);
+    program.load(seccomp::argument_low(0));
+    program.if_equal(1, labels.trap);
+    program.if_equal(2, labels.trap);
     program.answer(Action::Allow);
     program.place(labels.prctl);
     program.load(seccomp::argument_low(0));
@@ -257,6 +273,8 @@ struct Labels {
     cpus: Label,
     socket: Label,
     ioctl: Label,
+    fcntl: Label,
+    output: Label,
     native: Label,
 }
 
@@ -273,6 +291,7 @@ impl Labels {
             Rule::TrapChildrenUsage => self.usage,
             Rule::TrapOwnCpus => self.cpus,
             Rule::TrapSocketLists => self.socket,
+            Rule::TrapNonBlocking => self.fcntl,
             Rule::Ioctl => self.ioctl,
         }
     }

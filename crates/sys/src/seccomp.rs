@@ -117,6 +117,11 @@ impl Program {
         self.steps.push(Step::Branch(libc::BPF_JGE as u16, value, Some(above), None));
     }
 
+    /// Goes to `set` when the accumulator has one of the bits, else on.
+    pub fn if_any(&mut self, bits: u32, set: Label) {
+        self.steps.push(Step::Branch(libc::BPF_JSET as u16, bits, Some(set), None));
+    }
+
     /// Goes to the label.
     pub fn jump(&mut self, label: Label) {
         self.steps.push(Step::Jump(label));
@@ -240,6 +245,7 @@ impl Filter {
             } else {
                 let yes = match code & 0xf0 {
                     libc::BPF_JEQ => accumulator == step.k,
+                    libc::BPF_JSET => accumulator & step.k != 0,
                     libc::BPF_JGE => accumulator >= step.k,
                     _ => return None,
                 };

@@ -150,6 +150,15 @@ pub fn has_input(slave: impl AsFd) -> Result<bool> {
     Ok(events & libc::POLLIN != 0)
 }
 
+/// Sends `SIGINT`, `SIGQUIT` or `SIGTSTP` as its key would (`TIOCSIG`).
+pub fn signal_foreground(master: impl AsFd, signal: i32) -> Result<()> {
+    // SAFETY: the request takes a plain number.
+    let result = unsafe {
+        libc::ioctl(master.as_fd().as_raw_fd(), libc::TIOCSIG, libc::c_long::from(signal))
+    };
+    check("ioctl(TIOCSIG)", i64::from(result)).map(drop)
+}
+
 /// Drops what was typed into a slave and not read (`tcflush(TCIFLUSH)`).
 pub fn drop_input(slave: impl AsFd) -> Result<()> {
     // SAFETY: tcflush takes a descriptor and a plain number.

@@ -15,7 +15,7 @@ mod output;
 mod simulation;
 
 pub use backlog::Backlog;
-pub use input::{INPUT_WINDOW, InputFeeder, InputSender, layout};
+pub use input::{INPUT_WINDOW, InputFeeder, InputSender, layout, would_merge};
 pub use keyboard::{Keyboard, KeyboardStep, MAX_PAUSE};
 pub use newlines::Newlines;
 pub use output::{MAX_SLOTS, MAX_WINDOW, OutputReceiver, OutputSender};

@@ -448,6 +448,12 @@ impl Engine {
             CarryMessage::DescriptionReady { description } => {
                 state.away_ready(from, description, effects);
             }
+            CarryMessage::StreamRest { stream, total, capacity } => {
+                state.home_rest(from, stream, (total, capacity as usize));
+            }
+            CarryMessage::TerminalOrder { stream, order } => {
+                state.home_terminal_order(from, stream, order, effects);
+            }
             CarryMessage::StreamRecall { stream } => state.away_recall(from, stream, effects),
             CarryMessage::StreamRecalled { stream, total } => {
                 state.home_recalled(from, stream, total, effects);
@@ -594,11 +600,12 @@ impl State {
     }
 }
 
-/// Reads a pipe without waiting. Where that cannot be asked for with the call, the descriptor is one
-/// of our own with `O_NONBLOCK` (see `exporter::own`).
+/// Reads a pipe without waiting.
 fn read_now(fd: &OwnedFd, buffer: &mut [u8]) -> dvs_sys::error::Result<usize> {
     match pipe::read_now(fd, buffer) {
-        Err(error) if error.errno == libc::EOPNOTSUPP => pipe::read(fd, buffer),
+        Err(error) if error.errno == libc::EOPNOTSUPP => {
+            without_waiting(fd, libc::O_RDONLY, |fd, _| pipe::read(fd, buffer))
+        }
         result => result,
     }
 }
@@ -606,8 +613,32 @@ fn read_now(fd: &OwnedFd, buffer: &mut [u8]) -> dvs_sys::error::Result<usize> {
 /// Writes into a pipe or terminal without waiting; as [`read_now`].
 fn write_now(fd: &OwnedFd, bytes: &[u8]) -> dvs_sys::error::Result<usize> {
     match pipe::write_now(fd, bytes) {
-        Err(error) if error.errno == libc::EOPNOTSUPP => pipe::write(fd, bytes),
+        Err(error) if error.errno == libc::EOPNOTSUPP => {
+            without_waiting(fd, libc::O_WRONLY, |fd, most| {
+                pipe::write(fd, bytes.get(..most).unwrap_or(bytes))
+            })
+        }
         result => result,
+    }
+}
+
+/// For where that cannot be asked for with the call. Mostly the descriptor is one of our own then (see `exporter::own`), but
+/// a program's loses the ability with its first splice(2). `call` is told how much it may write.
+fn without_waiting(
+    fd: &OwnedFd,
+    access: i32,
+    call: impl FnOnce(&OwnedFd, usize) -> dvs_sys::error::Result<usize>,
+) -> dvs_sys::error::Result<usize> {
+    if dvs_sys::descriptor::status_flags(fd.as_fd())? & libc::O_NONBLOCK != 0 {
+        return call(fd, usize::MAX);
+    }
+    if let Ok(own) = pipe::reopen(fd, access | libc::O_NONBLOCK) {
+        return call(&own, usize::MAX);
+    }
+    // Another user's.
+    match dvs_sys::poll::one(fd, libc::POLLIN | libc::POLLOUT, Some(std::time::Duration::ZERO))? {
+        0 => Err(SysError::new("poll", libc::EAGAIN)),
+        _ => call(fd, PAGE),
     }
 }
 

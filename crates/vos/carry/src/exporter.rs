@@ -424,13 +424,18 @@ fn find_duplicates(seen: &mut [Seen]) {
 fn same(left: &Seen, right: &Seen) -> bool {
     const TELLING: i32 = libc::O_ACCMODE | libc::O_NONBLOCK | libc::O_APPEND | libc::O_DIRECT;
     let (a, b) = (&left.examined, &right.examined);
+    // Opened again for output, as `/dev/stderr` is: two stand-ins would lose the order.
+    let again = b.class == Class::Terminal
+        && a.flags & libc::O_ACCMODE != libc::O_RDONLY
+        && b.flags & libc::O_ACCMODE == libc::O_WRONLY;
     if a.class != b.class
-        || (a.flags ^ b.flags) & TELLING != 0
+        || (a.flags ^ b.flags) & if again { libc::O_NONBLOCK } else { TELLING } != 0
         || (a.attributes.device, a.attributes.inode) != (b.attributes.device, b.attributes.inode)
     {
         return false;
     }
     matches!(a.class, Class::PipeReader | Class::PipeWriter | Class::FifoReader | Class::FifoWriter)
+        || again
         || a.class == Class::Unsupported(Kind::Socket)
         || pipe::same_description(&left.descriptor.fd, &right.descriptor.fd).unwrap_or(false)
 }

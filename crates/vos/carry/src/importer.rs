@@ -145,7 +145,7 @@ impl Importer {
                 Err(SysError::new("import", libc::EINVAL))
             }
             Carried::Output { stream, flags, credit, owner } => {
-                let (ours, theirs) = pipe::pair(PipeFlags { nonblocking: false, packet: true })?;
+                let (ours, theirs) = pipe::pair(PipeFlags::default())?;
                 self.prepare(&ours, &theirs, flags, owner)?;
                 Ok(match stream {
                     Some(stream) => {
@@ -267,6 +267,11 @@ impl Importer {
                     Made::Output { stream, ours, theirs, credit, terminal } => state
                         .away_output(from, program, stream, ours, credit, terminal)
                         .inspect(|()| effects.ask_for_credit(from, stream, credit))
+                        .inspect(|()| {
+                            if let Some(inode) = inode_if_nonblocking(&theirs) {
+                                state.away_keep_room(inode);
+                            }
+                        })
                         .map(|()| Local::Fd(theirs)),
                     Made::Input { stream, ours, theirs } => state
                         .away_input(from, program, stream, ours, effects)
@@ -342,6 +347,11 @@ impl Importer {
         self.with_sockets(program, move |relay| relay.discard(program));
         self.engine.locked(|state, effects| state.away_abort(program, effects));
     }
+}
+
+fn inode_if_nonblocking(fd: &OwnedFd) -> Option<u64> {
+    descriptor::status_flags(fd.as_fd()).ok().filter(|flags| flags & libc::O_NONBLOCK != 0)?;
+    dvs_sys::stat::fstat(fd).ok().map(|found| found.inode)
 }
 
 /// Flags for opening anew: what opening does once must not be done twice. A file that was made without

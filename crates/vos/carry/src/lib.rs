@@ -62,7 +62,7 @@ pub use importer::{ImportError, Importer};
 pub use messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes,
     MAX_MESSAGE, MAX_PAYLOAD, MAX_RECORD, MAX_RECORDS, MAX_STREAM_DATA, MessageError, PROTOCOL,
-    Position, ProgramKey, StreamId, TerminalAttributes, TerminalSize,
+    Position, ProgramKey, StreamId, TerminalAttributes, TerminalOrder, TerminalSize,
 };
 pub use reading::Wake;
 pub use sockets::{
@@ -175,6 +175,22 @@ impl Carrier {
     #[must_use]
     pub fn is_stand_in(&self, device: u64) -> bool {
         self.engine.is_stand_in(device)
+    }
+
+    /// Has something done to the real terminal, if the one with this device number is a stand-in.
+    pub fn order_terminal(&self, device: u64, order: TerminalOrder) {
+        self.engine.locked(|state, effects| state.away_order(device, order, effects));
+    }
+
+    /// Has a stand-in send the signal of a key to its foreground; whether it has.
+    #[must_use]
+    pub fn press_key(&self, device: u64, signal: i32) -> bool {
+        self.engine.locked(|state, _| state.away_press(device, signal))
+    }
+
+    /// A program will not wait when it writes into the pipe of this inode: a stand-in gets the room of a native one.
+    pub fn keep_room(&self, inode: u64) {
+        self.engine.locked(|state, _| state.away_keep_room(inode));
     }
 
     /// A program sets the attributes of its terminal, and drops what was typed if `flush`; errno.

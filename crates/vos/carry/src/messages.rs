@@ -9,7 +9,7 @@ use crate::sockets::{MAX_SOCKET_DATA, SocketNote};
 use serde::{Deserialize, Serialize};
 
 /// Version of this protocol; leads every encoded message.
-pub const PROTOCOL: u8 = 8;
+pub const PROTOCOL: u8 = 9;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Bytes of stream data that one message carries at most; small, so that streams take turns.
@@ -385,6 +385,31 @@ pub enum CarryMessage {
         /// What.
         note: SocketNote,
     },
+    /// Away to home: the body has ended, and there is no credit for all that it wrote.
+    StreamRest {
+        /// Its output.
+        stream: StreamId,
+        /// Bytes in all.
+        total: u64,
+        /// Bytes that its local pipe holds.
+        capacity: u32,
+    },
+    /// Away to home: this was done to a stand-in.
+    TerminalOrder {
+        /// The terminal's output.
+        stream: StreamId,
+        /// What.
+        order: TerminalOrder,
+    },
+}
+
+/// What a program does to a terminal beside setting its attributes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TerminalOrder {
+    /// `TIOCSWINSZ`.
+    Resize(TerminalSize),
+    /// `TCFLSH` of what was typed.
+    DropInput,
 }
 
 /// A message could not be decoded; the sender is broken or hostile.

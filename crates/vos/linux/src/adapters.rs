@@ -139,6 +139,18 @@ impl Carry for Carrier {
         Carrier::is_stand_in(self, device)
     }
 
+    fn order_terminal(&self, device: u64, order: dvs_carry::TerminalOrder) {
+        Carrier::order_terminal(self, device, order);
+    }
+
+    fn press_key(&self, device: u64, signal: i32) -> bool {
+        Carrier::press_key(self, device, signal)
+    }
+
+    fn keep_room(&self, inode: u64) {
+        Carrier::keep_room(self, inode);
+    }
+
     fn set_terminal(
         &self,
         device: u64,

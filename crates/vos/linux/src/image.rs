@@ -208,12 +208,16 @@ pub fn read(
         memory.words(exec.environment, MAX_STRINGS.saturating_sub(used)).map_err(unreadable)?;
     let handle = dvs_sys::process::pidfd_open(process).map_err(unreadable)?;
     let (open, descriptors_end) = task::descriptors(thread).map_err(unreadable)?;
-    if open.iter().any(|descriptor| descriptor.flags & libc::O_CLOEXEC as u32 != 0) {
-        return Err(Reason::Descriptors);
-    }
     let mut descriptors = Vec::with_capacity(open.len());
     for descriptor in open {
         let fd = task::duplicate_descriptor(&handle, descriptor.number).map_err(unreadable)?;
+        if descriptor.flags & libc::O_CLOEXEC as u32 != 0 {
+            // Unless the open file has that flag it is the descriptor's, as with the copy that a shell keeps of its terminal.
+            match dvs_sys::descriptor::status_flags(std::os::fd::AsFd::as_fd(&fd)) {
+                Ok(flags) if flags & libc::O_CLOEXEC == 0 => continue,
+                _ => return Err(Reason::Descriptors),
+            }
+        }
         // Its own name for it is at hand since its descriptors were listed; another thread could have
         // opened something else under the number meanwhile.
         let path = if dvs_carry::needs_no_path(&fd, descriptor.flags) {

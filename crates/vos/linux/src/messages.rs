@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 14;
+pub const VERSION: u16 = 15;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -300,6 +300,8 @@ pub enum Note {
         order: u32,
         /// False in an orphaned group: there the signal does nothing by default.
         stops: bool,
+        /// It is from its terminal, and for the whole foreground.
+        by_key: bool,
     },
     /// A signal goes to the ghost's process group at home: for the program's children that are in the
     /// group.

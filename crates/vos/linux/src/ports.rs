@@ -190,6 +190,12 @@ pub trait Carry: Send + Sync {
     fn terminal_changed(&self, program: ProgramKey);
     /// Away: whether the terminal with this device number stands in for one of another node.
     fn is_stand_in(&self, device: u64) -> bool;
+    /// Away: has something done to the real terminal, if the one with this device number is a stand-in.
+    fn order_terminal(&self, device: u64, order: dvs_carry::TerminalOrder);
+    /// Away: has a stand-in send the signal of a key to its foreground; whether it has.
+    fn press_key(&self, device: u64, signal: i32) -> bool;
+    /// Away: a program will not wait when it writes into the pipe of this inode: a stand-in gets the room of a native one.
+    fn keep_room(&self, inode: u64);
     /// Away: a program sets the attributes of a stand-in (and drops what was typed); errno. `None`: it
     /// is none.
     fn set_terminal(

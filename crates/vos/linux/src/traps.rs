@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 38] = [
+pub const TRAPS: [(i64, &str); 39] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -28,8 +28,9 @@ pub const TRAPS: [(i64, &str); 38] = [
         libc::SYS_prctl,
         "signals at a parent's end; secure bits and subreapers, which leave no trace",
     ),
-    // The container's filter traps changes of a terminal's attributes only.
+    // The container's filter traps changes of a terminal only, and what makes standard output or error non-blocking.
     (libc::SYS_ioctl, "terminals of placed programs"),
+    (libc::SYS_fcntl, "room in the pipes of placed programs that do not wait"),
     // The container's filter traps the usage of children only.
     (libc::SYS_getrusage, "what placed children used"),
     (libc::SYS_times, "what placed children used"),

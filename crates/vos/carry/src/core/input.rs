@@ -101,8 +101,9 @@ impl InputSender {
 /// it; the number of slots is a power of two, at most `most_slots`.
 ///
 /// A pipe starts a new slot for each write unless it fits into what is left of the last one. So full
-/// pages alternate with the parts between which the rest is divided; a rest too small for that (a few
-/// bytes) is left for later.
+/// pages alternate with the parts between which the rest is divided; with a rest too small for that (a few
+/// bytes) all parts are about half a page, and [`would_merge`]. Nothing that fits is left for later: a further node may
+/// have been sent it, and what that reads must be there to be taken out.
 #[must_use]
 pub fn layout(total: usize, most_slots: usize) -> Vec<usize> {
     let total = total.min(most_slots * MAX_RECORD);
@@ -113,7 +114,7 @@ pub fn layout(total: usize, most_slots: usize) -> Vec<usize> {
     let pairs = slots / 2;
     let rest = total - pairs * MAX_RECORD;
     if rest < pairs {
-        return vec![MAX_RECORD; pairs];
+        return (0..slots).map(|slot| total / slots + usize::from(slot < total % slots)).collect();
     }
     (0..pairs)
         .flat_map(|pair| {
@@ -121,6 +122,12 @@ pub fn layout(total: usize, most_slots: usize) -> Vec<usize> {
             [MAX_RECORD, part]
         })
         .collect()
+}
+
+/// Whether two writes of a [`layout`] would come into one slot, unless they are spliced.
+#[must_use]
+pub fn would_merge(writes: &[usize]) -> bool {
+    writes.windows(2).any(|pair| pair.iter().sum::<usize>() <= MAX_RECORD)
 }
 
 /// Away: puts the copies into the body's pipe.
@@ -313,13 +320,14 @@ mod tests {
             let writes = layout(total, 16);
             let sum: usize = writes.iter().sum();
             assert!(writes.len().is_power_of_two() && writes.len() <= 16, "{total}");
-            assert!(sum <= total && total.min(16 * MAX_RECORD) - sum < 8, "{total}: {sum}");
+            assert_eq!(sum, total.min(16 * MAX_RECORD));
+            let spliced = would_merge(&writes);
             // The rule of pipe_write: the odd part of a write joins the last slot if it fits there.
             let (mut slots, mut last) = (0, MAX_RECORD);
             for write in writes {
                 let odd = write % MAX_RECORD;
                 assert!(write <= MAX_RECORD && write > 0);
-                if odd == 0 || last + odd > MAX_RECORD {
+                if spliced || odd == 0 || last + odd > MAX_RECORD {
                     slots += 1;
                     last = write;
                 } else {

@@ -4,10 +4,11 @@
 //! ([`OutputSender::slots`]): so a body can run ahead of a slow reader by one page more than natively,
 //! and `seq 20000 | head -1` still dies of SIGPIPE, while a write of some pages into an empty pipe
 //! arrives as one. On a machine so busy that the local pipe is never found empty enough to be made
-//! smaller, it is a quarter of home's pipe.
+//! smaller, it is a quarter of home's pipe. A writer that does not wait would be refused what natively fits, so its
+//! pipe has the full size; and so stays one that its writer has made larger.
 //!
-//! Writes of at most `PIPE_BUF` bytes stay atomic: the local pipe is in packet mode, so each write is
-//! a record; records travel with the bytes and are never split at home.
+//! Writes of at most `PIPE_BUF` bytes stay atomic: the kernel never divides one among two buffers, and each
+//! buffer of the local pipe is a record; records travel with the bytes and are never split at home.
 
 use std::collections::VecDeque;
 
@@ -24,8 +25,6 @@ const WORTHWHILE: u64 = 8 << 10;
 const STALLED: u64 = MAX_RECORD as u64;
 /// Most slots of a local pipe: as a native pipe has.
 pub const MAX_SLOTS: usize = 16;
-/// Records that must have been seen before their size is judged.
-const JUDGED_RECORDS: usize = 8;
 /// Bytes after which a writer counts as one of bulk data.
 const BULK: u64 = 1 << 20;
 /// Room beyond a large write that must be free before it is written with one call; other writers
@@ -37,8 +36,6 @@ const MARGIN: usize = 4 * MAX_RECORD;
 pub struct OutputSender {
     credit: u64,
     taken: u64,
-    /// Records and bytes of late, to tell writers of small records.
-    recent: (usize, usize),
     ended: bool,
 }
 
@@ -46,7 +43,7 @@ impl OutputSender {
     /// With the credit that came with the descriptor.
     #[must_use]
     pub fn new(credit: u64) -> Self {
-        OutputSender { credit: credit.min(MAX_WINDOW), taken: 0, recent: (0, 0), ended: false }
+        OutputSender { credit: credit.min(MAX_WINDOW), taken: 0, ended: false }
     }
 
     /// Whether the receiver may have given more credit unasked, to a sender that did not exist yet.
@@ -64,10 +61,6 @@ impl OutputSender {
     /// A record was taken and will be sent.
     pub fn took(&mut self, length: usize) {
         self.taken += length as u64;
-        self.recent = (self.recent.0 + 1, self.recent.1 + length);
-        if self.recent.0 >= 4 * JUDGED_RECORDS {
-            self.recent = (self.recent.0 / 2, self.recent.1 / 2);
-        }
         debug_assert!(self.taken <= self.credit && length <= MAX_RECORD);
     }
 
@@ -111,7 +104,7 @@ impl OutputSender {
 
     /// [`OutputSender::slots`] when so many bytes more will have been taken.
     ///
-    /// What is in them shall be a quarter of the credit, judged by the size of the last records: the
+    /// What is in them shall be a quarter of the credit: the
     /// pipe can be made smaller only in a moment when little is in it, and so there are several such
     /// moments before the credit is used up. Bulk data get all of it: of a writer that has passed so
     /// much, hardly one ends within the last few pages.
@@ -119,10 +112,7 @@ impl OutputSender {
     pub fn after(&self, length: usize) -> usize {
         let pages = self.most().saturating_sub(length) / MAX_RECORD;
         let share = if self.taken >= BULK { pages } else { pages / 4 };
-        let (records, bytes) = self.recent;
-        let record = if records >= JUDGED_RECORDS { (bytes / records).max(1) } else { MAX_RECORD };
-        let slots = share.max(1) * MAX_RECORD / record;
-        1 << slots.min(pages).clamp(1, MAX_SLOTS).ilog2()
+        1 << share.clamp(1, MAX_SLOTS).ilog2()
     }
 }
 
@@ -292,6 +282,12 @@ impl OutputReceiver {
         self.received
     }
 
+    /// Bytes of a mark that are not written yet.
+    #[must_use]
+    pub fn short_of(&self, mark: u64) -> usize {
+        usize::try_from(mark.saturating_sub(self.written)).unwrap_or(usize::MAX)
+    }
+
     /// Whether all that a mark stands for has been written.
     #[must_use]
     pub fn passed(&self, mark: u64) -> bool {
@@ -365,18 +361,5 @@ mod tests {
             assert_eq!(sender.slots(), slots);
         }
         assert!(!sender.may_take());
-    }
-
-    #[test]
-    fn writers_of_small_records_get_more_slots() {
-        let mut sender = OutputSender::new(16 * STALLED + 200);
-        for _ in 0..JUDGED_RECORDS {
-            sender.took(20);
-        }
-        assert_eq!(sender.slots(), MAX_SLOTS);
-        for _ in 0..3 {
-            sender.took(MAX_RECORD);
-        }
-        assert_eq!(sender.slots(), 8, "fewer as they grow");
     }
 }

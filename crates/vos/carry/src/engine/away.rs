@@ -13,7 +13,7 @@ use super::offsets::OpenFile;
 use super::terminals::StandIn;
 use super::unread::Rests;
 use super::{Effects, IN, ONCE, OUT, State, Watched, no_reader};
-use crate::core::{InputFeeder, MAX_SLOTS, Newlines, OutputSender, layout};
+use crate::core::{InputFeeder, MAX_SLOTS, Newlines, OutputSender, layout, would_merge};
 use crate::description::SharedDescription;
 use crate::fifo::FifoId;
 use crate::messages::{
@@ -43,13 +43,12 @@ enum Kind {
 /// What an output stream is taken from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
-    /// A pipe of ours in packet mode: each write is a record.
+    /// A pipe of ours whose size follows the credit; its buffers are the records.
     Pipe,
     /// The master of a terminal.
     Terminal,
-    /// The writers' end of a FIFO: a pipe whose size is its writers' affair, and whose buffers are
-    /// the records.
-    Fifo,
+    /// A pipe whose size is its writers' affair, as that of the writers' end of a FIFO.
+    FixedPipe,
 }
 
 pub(super) struct Stream {
@@ -131,6 +130,19 @@ impl State {
         Ok(())
     }
 
+    /// Somebody is about to write without waiting into the pipe of this inode, which may be one that is emptied here.
+    pub(crate) fn away_keep_room(&mut self, inode: u64) {
+        for Stream { kind, fd, .. } in self.away.streams.values_mut() {
+            if let Kind::Output { source: source @ Source::Pipe, slots, .. } = kind
+                && dvs_sys::stat::fstat(&*fd).is_ok_and(|found| found.inode == inode)
+                && pipe::capacity(&*fd).is_ok_and(|size| size <= MAX_SLOTS * PAGE)
+            {
+                *source = Source::FixedPipe;
+                return resize(fd, slots, MAX_SLOTS);
+            }
+        }
+    }
+
     /// Starts to empty the writers' end of a FIFO, non-blocking; `over` is called when that ends.
     pub(super) fn away_fifo(
         &mut self,
@@ -142,7 +154,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<(), SysError> {
         let key = self.watch(&fd, IN | ONCE, Watched::Away(home, stream))?;
-        let (core, source) = (OutputSender::new(credit), Source::Fifo);
+        let (core, source) = (OutputSender::new(credit), Source::FixedPipe);
         let kind = Kind::Output { core, source, slots: MAX_SLOTS, mark: None };
         let fifo = Some(Fifo { id, over, rest: self.away.rests.take(id) });
         self.away_remove((home, stream));
@@ -285,22 +297,31 @@ impl State {
             self.away.streams.insert(name, found);
             return;
         };
+        if *source != Source::Terminal
+            && let Some(chosen) =
+                pipe::capacity(&found.fd).ok().filter(|size| *size != *slots * PAGE)
+        {
+            *slots = chosen / PAGE;
+            if *slots >= MAX_SLOTS {
+                *source = Source::FixedPipe;
+            }
+        }
         let source = *source;
         let structured = source != Source::Terminal;
         let mut batch = Batch { home, stream, structured, ..Batch::default() };
         let (mut ended, mut emptied) = (false, false);
         while core.may_take() {
             // All at once: the pipe has to shrink before its writer can fill it again.
-            let whole = source == Source::Pipe && *slots * PAGE <= core.most();
+            let whole = structured && found.fifo.is_none() && *slots * PAGE <= core.most();
             let taken = if whole {
-                pipe::splice(&found.fd, &self.scratch.1, core.most())
+                pipe::splice(&found.fd, &self.scratch.1, *slots * PAGE)
             } else if let Some(Fifo { rest, .. }) = &mut found.fifo
                 && !rest.is_empty()
             {
                 let Some(space) = self.buffer.get_mut(..MAX_RECORD) else { break };
                 Ok(std::io::Read::read(rest, space).unwrap_or(0))
-            } else if source == Source::Fifo {
-                self.take_buffer(&found.fd)
+            } else if structured {
+                take_buffer(&found.fd, &self.single, &mut self.buffer)
             } else {
                 let Some(space) = self.buffer.get_mut(..MAX_RECORD) else { break };
                 pipe::read(&found.fd, space)
@@ -311,14 +332,26 @@ impl State {
                     break;
                 }
                 Ok(length) if whole => {
-                    resize(&found.fd, slots, core.after(length));
+                    let all_full = length == *slots * PAGE;
+                    if source == Source::Pipe {
+                        resize(&found.fd, slots, core.after(length));
+                    }
                     let mut left = length;
                     while left > 0 {
-                        let Some(space) = self.buffer.get_mut(..MAX_RECORD) else { break };
-                        let Ok(record) = pipe::read(&self.scratch.0, space) else { break };
-                        core.took(record);
-                        batch.add(self.buffer.get(..record).unwrap_or_default(), effects);
-                        left = left.saturating_sub(record.max(1));
+                        // A read of less than all could end in the middle of a write.
+                        let taken = if all_full || left <= MAX_RECORD {
+                            pipe::read(&self.scratch.0, &mut self.buffer)
+                        } else {
+                            take_buffer(&self.scratch.0, &self.single, &mut self.buffer)
+                        };
+                        let Ok(taken @ 1..) = taken else { break };
+                        for record in
+                            self.buffer.get(..taken).unwrap_or_default().chunks(MAX_RECORD)
+                        {
+                            core.took(record.len());
+                            batch.add(record, effects);
+                        }
+                        left = left.saturating_sub(taken);
                     }
                 }
                 Ok(length) => {
@@ -498,11 +531,21 @@ impl State {
                 Kind::Input { .. } => {}
             }
             self.away_pump(name.0, name.1, effects);
-            if let Some(Stream { kind: Kind::Input { core, .. }, .. }) =
-                self.away.streams.get_mut(&name)
-                && let Some(total) = core.report()
-            {
-                effects.post(name.0, CarryMessage::Consumed { stream: name.1, total });
+            let (home, stream) = name;
+            match self.away.streams.get_mut(&name).map(|found| &mut found.kind) {
+                Some(Kind::Input { core, .. }) => {
+                    if let Some(total) = core.report() {
+                        effects.post(home, CarryMessage::Consumed { stream, total });
+                    }
+                }
+                Some(Kind::Output { core, slots, mark: Some(total), .. })
+                    if !core.passed(*total) =>
+                {
+                    let capacity = u32::try_from(*slots * PAGE).unwrap_or(u32::MAX);
+                    effects
+                        .post(home, CarryMessage::StreamRest { stream, total: *total, capacity });
+                }
+                _ => {}
             }
         }
         self.away_check_drain(program, effects);
@@ -602,6 +645,17 @@ fn newlines(away: &mut Away, name: Name) -> Option<&mut Newlines> {
     away.terminals.get_mut(&name)?.newlines.as_mut()
 }
 
+/// Takes one buffer out of a pipe, through a pipe of a `single` one. The kernel never divides a write of at most a page
+/// among two, so what must stay together does.
+fn take_buffer(
+    from: &OwnedFd,
+    single: &(OwnedFd, OwnedFd),
+    buffer: &mut [u8],
+) -> Result<usize, SysError> {
+    let length = pipe::splice(from, &single.1, MAX_RECORD)?;
+    if length == 0 { Ok(0) } else { pipe::read(&single.0, buffer) }
+}
+
 /// Takes what the body has not read out of its pipe, in one step.
 fn take_back(fd: &OwnedFd, core: &mut InputFeeder, buffer: &mut [u8]) {
     if pipe::available(fd).is_ok_and(|left| left > 0)
@@ -631,10 +685,18 @@ fn fill(fd: &OwnedFd, scratch: &(OwnedFd, OwnedFd), core: &mut InputFeeder, slot
         // Could not be made smaller: no event would come from a part of it.
         return;
     }
-    let mut length = 0;
+    let between =
+        would_merge(&writes).then(|| pipe::pair(pipe::PipeFlags::default()).ok()).flatten();
+    let put = |bytes| match &between {
+        Some((reader, writer)) => {
+            pipe::write(writer, bytes).and_then(|count| pipe::splice(reader, &scratch.1, count))
+        }
+        None => pipe::write(&scratch.1, bytes),
+    };
+    let (mut length, unfed) = (0, core.unfed());
     for write in writes {
-        let Some(bytes) = core.unfed().get(length..length + write) else { break };
-        match pipe::write(&scratch.1, bytes) {
+        let Some(bytes) = unfed.get(length..length + write) else { break };
+        match put(bytes) {
             Ok(count) if count == write => length += write,
             _ => break,
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use dvs_sys::descriptor::set_nonblocking;
 
-use super::{Engine, State};
+use super::Engine;
 use crate::classify::TREE_DEVICE;
 use crate::fifo::bridge::Bridge;
 use crate::fifo::{FifoEnd, FifoHost, FifoId, Opened, Opener};
@@ -142,15 +142,5 @@ impl Engine {
                     .away_fifo((reader, stream), nobody(reader), (fifo, end), credit, over, effects)
                     .is_ok()
         })
-    }
-}
-
-impl State {
-    /// Takes one record out of a writers' end: one buffer of its pipe. The kernel never divides a
-    /// write of at most a page among two, so what must stay together does.
-    pub(super) fn take_buffer(&mut self, from: &OwnedFd) -> dvs_sys::error::Result<usize> {
-        let length = dvs_sys::pipe::splice(from, &self.single.1, crate::messages::MAX_RECORD)?;
-        let space = self.buffer.get_mut(..length).unwrap_or_default();
-        if length == 0 { Ok(0) } else { dvs_sys::pipe::read(&self.single.0, space) }
     }
 }

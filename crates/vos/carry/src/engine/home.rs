@@ -14,11 +14,13 @@ use super::readers::{Pipe, Reader};
 use super::terminals::Typed;
 use super::unread::Cut;
 use super::{Effects, IN, ONCE, OUT, State, Watched, room};
-use crate::core::{InputSender, OutputReceiver};
+use crate::core::{InputSender, MAX_SLOTS, OutputReceiver};
 use crate::messages::{CarryMessage, DescriptionId, MAX_STREAM_DATA, ProgramKey, StreamId};
 
 /// Bytes that a terminal is trusted to take soon once it is writable.
 const TERMINAL_ROOM: usize = 16 << 10;
+/// The largest pipe that a program gets without privileges (`pipe-max-size`).
+const MAX_CHOSEN: usize = 1 << 20;
 
 /// How a drain ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,29 @@ pub(crate) struct Stream {
     unread: Option<Unread>,
     /// That was told; `fd` is not watched.
     paused: bool,
+    /// See [`State::home_rest`].
+    rest: Option<(u64, usize)>,
+}
+
+impl Stream {
+    /// Makes a full pipe larger if an ended body's output would natively have fitted: its parent may wait before it reads.
+    /// Our writes leave other gaps in pages than the body's, and it may have chosen a capacity.
+    fn make_room(&self) {
+        let (Kind::Output { core, terminal: false }, Some((mark, chosen)), fd) =
+            (&self.kind, self.rest, &self.fd)
+        else {
+            return;
+        };
+        if core.passed(mark) || room(fd) != Some(0) {
+            return;
+        }
+        let (Ok(capacity), Ok(used)) = (pipe::capacity(fd), pipe::available(fd)) else { return };
+        let native = capacity.min(MAX_SLOTS * pipe::PAGE).max(chosen).min(MAX_CHOSEN);
+        if used.saturating_add(core.short_of(mark)) <= native && capacity < 2 * native {
+            // Which wakes who waits for room.
+            let _ = pipe::set_capacity(fd, 2 * native).or_else(|_| pipe::set_capacity(fd, native));
+        }
+    }
 }
 
 #[derive(Default)]
@@ -145,7 +170,8 @@ impl State {
         let stream = StreamId(self.home.number());
         let key = self.watch(&fd, events, Watched::Home(stream))?;
         let kind = Kind::Output { core, terminal };
-        let new = Stream { to, program, fd, key, events, kind, unread: None, paused: false };
+        let new =
+            Stream { to, program, fd, key, events, kind, unread: None, paused: false, rest: None };
         self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
         Ok((stream, credit))
@@ -163,7 +189,17 @@ impl State {
         let key = self.watch(&fd, ONCE, Watched::Home(stream))?;
         let kind = Kind::Input { core: InputSender::new(), pipe, recalled: false };
         self.home.ahead.insert(pipe, stream);
-        let new = Stream { to, program, fd, key, events: ONCE, kind, unread: None, paused: false };
+        let new = Stream {
+            to,
+            program,
+            fd,
+            key,
+            events: ONCE,
+            kind,
+            unread: None,
+            paused: false,
+            rest: None,
+        };
         self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
         Ok(stream)
@@ -419,7 +455,9 @@ impl State {
         }
         let program = found.program;
         let events = if core.wants_writable() { OUT } else { 0 };
-        if core.finished() {
+        let finished = core.finished();
+        found.make_room();
+        if finished {
             self.home_remove(stream, effects);
         } else if events != found.events {
             found.events = events;
@@ -556,7 +594,7 @@ impl State {
         if placed.to != from || placed.marks.is_some() {
             return;
         }
-        let marks = placed
+        let marks: Vec<_> = placed
             .streams
             .iter()
             .filter_map(|id| match &self.home.streams.get(id)?.kind {
@@ -564,8 +602,19 @@ impl State {
                 Kind::Input { .. } => None,
             })
             .collect();
-        placed.marks = Some(marks);
+        placed.marks = Some(marks.clone());
+        for (stream, mark) in marks {
+            self.home_rest(from, stream, (mark, 0));
+        }
         self.home_check_drain(program, effects);
+    }
+
+    /// The body has ended after so many bytes; its pipe had a capacity.
+    pub(super) fn home_rest(&mut self, from: u16, stream: StreamId, rest: (u64, usize)) {
+        if let Some(found) = self.own(from, stream) {
+            found.rest.get_or_insert(rest);
+            found.make_room();
+        }
     }
 
     pub(super) fn home_check_drain(&mut self, program: ProgramKey, effects: &mut Effects) {

@@ -15,7 +15,7 @@ use dvs_sys::terminal;
 use super::{Effects, Engine, IN, ONCE, State, Watched};
 use crate::core::{Keyboard, KeyboardStep, Newlines};
 use crate::messages::{
-    CarryMessage, MAX_RECORD, ProgramKey, StreamId, TerminalAttributes, TerminalSize,
+    CarryMessage, MAX_RECORD, ProgramKey, StreamId, TerminalAttributes, TerminalOrder, TerminalSize,
 };
 
 /// A program that has asked for single keys, and is not seen to wait for one within this time, looks for them
@@ -369,6 +369,29 @@ impl State {
         }
     }
 
+    /// The program has done something else to its stand-in.
+    pub(super) fn home_terminal_order(
+        &mut self,
+        from: u16,
+        stream: StreamId,
+        order: TerminalOrder,
+        effects: &mut Effects,
+    ) {
+        let Some(fd) =
+            self.home_descriptor(stream).filter(|_| self.home_knows_output(from, stream))
+        else {
+            return;
+        };
+        // A terminal that is being closed takes none.
+        let _ = match order {
+            TerminalOrder::Resize(size) => terminal::set_window_size(fd, window_size(size)),
+            TerminalOrder::DropInput => terminal::drop_input(fd),
+        };
+        if let Ok(found) = fstat(fd) {
+            self.away_order(found.rdev, order, effects);
+        }
+    }
+
     /// Tells the other side what the program's terminals are like now.
     pub(crate) fn home_terminal_changed(&mut self, program: ProgramKey, effects: &mut Effects) {
         for (stream, to, fd) in self.home_terminals(program) {
@@ -387,6 +410,20 @@ impl State {
     fn away_terminal(&self, device: u64) -> Option<(u16, StreamId)> {
         let mut terminals = self.away.terminals.iter();
         terminals.find(|(_, stand_in)| stand_in.device == device).map(|(name, _)| *name)
+    }
+
+    /// Has something done to the real terminal, if this is a stand-in.
+    pub(crate) fn away_order(&mut self, device: u64, order: TerminalOrder, effects: &mut Effects) {
+        if let Some((home, stream)) = self.away_terminal(device) {
+            effects.post(home, CarryMessage::TerminalOrder { stream, order });
+        }
+    }
+
+    /// Has a stand-in send the signal of a key to its foreground; whether it has.
+    pub(crate) fn away_press(&self, device: u64, signal: i32) -> bool {
+        let master =
+            self.away_terminal(device).and_then(|(home, stream)| self.away_master(home, stream));
+        master.is_some_and(|master| terminal::signal_foreground(master, signal).is_ok())
     }
 
     /// Gives a stand-in new attributes, and the real terminal with it.

@@ -407,6 +407,11 @@ impl Personality {
                 let done = Box::new(move |_| done());
                 let _ = self.deliveries.run(move || launcher.signal_then(target, 0, None, done));
             }
+            libc::SIGINT | libc::SIGQUIT
+                if terminal && self.presses_for_others(process, signal) =>
+            {
+                done();
+            }
             _ if terminal => {
                 // Its own group here: the program and what it started in that group.
                 self.tell_branches(pid, signal, sender, false);
@@ -446,20 +451,25 @@ impl Personality {
     /// A stop signal of terminals is pending at the ghost: stops the program if it does not catch,
     /// ignore or block it, else gives it the signal. True if it stops. `stops`: see [`Note::StopAsked`].
     pub(crate) fn stop_asked(
-        &self,
+        self: &Arc<Self>,
         key: Key,
         signal: i32,
         sender: SignalSender,
         order: u32,
-        stops: bool,
+        (stops, by_key): (bool, bool),
     ) -> bool {
-        let Some(body) = self.bodies.lock().unwrap().by_key.get(&key).cloned() else {
-            return false;
-        };
+        let body = self.bodies.lock().unwrap().by_key.get(&key).cloned();
+        let spared =
+            by_key && body.as_ref().is_some_and(|it| self.presses_for_others(it.process, signal));
+        if by_key && !spared {
+            self.deliver_to_group(key, signal, sender, false);
+        }
+        let Some(body) = body else { return false };
         let Ok(status) = TaskStatus::read(body.process) else { return false };
         let signal = match stopping(&status, signal) {
             // The order counts nevertheless.
             libc::SIGSTOP if !stops => 0,
+            _ if spared => 0,
             signal => signal,
         };
         self.launcher.order(body.id, order, signal, sender);

@@ -378,20 +378,17 @@ impl Personality {
         let unexpected = |ghost: &mut Ghost| !std::mem::take(&mut ghost.expects_stop);
         let stops = self.can_be_suspended(call.pid);
         // One that no program has sent is its terminal's, and for its whole group.
-        if signal == libc::SIGTSTP
+        let by_key = signal == libc::SIGTSTP
             && self.ghosts.lock().unwrap().by_pid.get_mut(&pid).is_some_and(unexpected)
             && stops
-            && TaskStat::read(call.pid).is_ok_and(|stat| stat.terminal != 0)
-        {
-            self.post(node, &Note::GroupSignal { placement, signal, sender, whole: false });
-        }
+            && TaskStat::read(call.pid).is_ok_and(|stat| stat.terminal != 0);
         let mut ghosts = self.ghosts.lock().unwrap();
         if let Some(ghost) = ghosts.by_pid.get_mut(&pid)
             && ghost.finish.is_none()
         {
             ghost.waiting = Some(call.id);
             let order = ghost.next_order();
-            self.post(node, &Note::StopAsked { placement, signal, sender, order, stops });
+            self.post(node, &Note::StopAsked { placement, signal, sender, order, stops, by_key });
         } else {
             drop(ghosts);
             self.answer_ghost(call.id, pid);

@@ -163,9 +163,9 @@ impl Personality {
                     self.deliver(key(placement), taken);
                 }
             }
-            Note::StopAsked { placement, signal, sender, order, stops } => {
+            Note::StopAsked { placement, signal, sender, order, stops, by_key } => {
                 let stop = (1..=64).contains(&signal)
-                    && self.stop_asked(key(placement), signal, sender, order, stops);
+                    && self.stop_asked(key(placement), signal, sender, order, (stops, by_key));
                 self.post(from, &Note::StopAnswer { placement, stop });
             }
             Note::GroupSignal { placement, signal, sender, whole } => {

@@ -172,7 +172,7 @@ impl Personality {
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
             libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs => return false,
             libc::SYS_flock => self.flock(call),
-            libc::SYS_ioctl => return self.terminal_at_once(call),
+            libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
         }
         true
@@ -211,6 +211,7 @@ impl Personality {
             libc::SYS_socket => self.socket_for_lists(call),
             libc::SYS_sync | libc::SYS_syncfs => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),
+            libc::SYS_fcntl => self.stops_waiting(call),
             _ => self.shared(call),
         }
     }

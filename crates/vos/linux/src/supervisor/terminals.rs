@@ -7,7 +7,7 @@
 use super::Personality;
 use crate::files::Probe;
 use crate::image::Image;
-use dvs_carry::{InheritedDescriptor, TerminalAttributes};
+use dvs_carry::{InheritedDescriptor, TerminalAttributes, TerminalOrder, TerminalSize};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::stat::fstat;
 use dvs_sys::task::{TaskMemory, TaskStat, write_memory};
@@ -26,6 +26,10 @@ const OWN_TERMINAL: u64 = 5 << 8;
 const FLUSHING: [u32; 2] = [0x5404, 0x402c_542d];
 /// `TIOCGPGRP`.
 const GET_GROUP: u32 = 0x540f;
+/// `TIOCSWINSZ`.
+const RESIZE: u32 = 0x5414;
+/// `TCFLSH`.
+const FLUSH: u32 = 0x540b;
 /// Bytes of the kernel's `struct termios` that matter: four words, the discipline, 19 characters.
 const TERMIOS: usize = 36;
 
@@ -234,10 +238,18 @@ impl Personality {
     pub(crate) fn terminal(self: &Arc<Self>, call: &Notification) {
         let [descriptor, request, address, ..] = call.arguments;
         let request = request as u32;
+        if request == libc::FIONBIO as u32 {
+            return self.stops_waiting(call);
+        }
         let device = device_of(call.pid, descriptor & 0xffff_ffff);
         let answer = device.filter(|device| self.carry.is_stand_in(*device)).and_then(|device| {
             if request == GET_GROUP {
                 return self.foreground(call, address);
+            }
+            if matches!(request, RESIZE | FLUSH) {
+                // The kernel does it to the stand-in, or says what is wrong.
+                self.carry.order_terminal(device, order(call)?);
+                return None;
             }
             let bytes = match TaskMemory::new(call.pid).bytes(address, TERMIOS) {
                 Ok(bytes) => bytes,
@@ -250,6 +262,24 @@ impl Personality {
             Some(Ok(())) => self.listener.answer(call.id, 0).map(|_| ()),
             Some(Err(errno)) => self.listener.fail(call.id, errno).map(|_| ()),
         };
+    }
+
+    /// A program makes its output non-blocking.
+    pub(crate) fn stops_waiting(&self, call: &Notification) {
+        let found =
+            std::fs::metadata(format!("/proc/{}/fd/{}", call.pid, call.arguments[0] as u32));
+        if let Some(pipe) = found.ok().filter(|it| it.mode() & libc::S_IFMT == libc::S_IFIFO) {
+            self.carry.keep_room(pipe.ino());
+        }
+        let _ = self.listener.proceed(call.id);
+    }
+
+    /// A key was pressed at the home of a body (its pid outside). True: that has given its terminal to another group, as
+    /// a shell does, which has the signal now.
+    pub(super) fn presses_for_others(&self, process: u32, signal: i32) -> bool {
+        TaskStat::read(process).is_ok_and(|stat| {
+            stat.group != stat.foreground && self.carry.press_key(stat.terminal.into(), signal)
+        })
     }
 
     /// A placed program's group is in the foreground here under the program's own number; what it is
@@ -266,6 +296,22 @@ impl Personality {
         }
         Some(write_memory(call.pid, address, &group.to_ne_bytes()).map_err(|error| error.errno))
     }
+}
+
+fn order(call: &Notification) -> Option<TerminalOrder> {
+    let [_, request, argument, ..] = call.arguments;
+    if request as u32 == FLUSH {
+        return matches!(argument as i32, libc::TCIFLUSH | libc::TCIOFLUSH)
+            .then_some(TerminalOrder::DropInput);
+    }
+    let bytes = TaskMemory::new(call.pid).bytes(argument, 8).ok()?;
+    let half = |at: usize| bytes.get(at..)?.first_chunk().map(|it| u16::from_ne_bytes(*it));
+    Some(TerminalOrder::Resize(TerminalSize {
+        rows: half(0)?,
+        columns: half(2)?,
+        width: half(4)?,
+        height: half(6)?,
+    }))
 }
 
 fn attributes(bytes: &[u8]) -> Option<TerminalAttributes> {

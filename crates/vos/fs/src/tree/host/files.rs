@@ -425,14 +425,6 @@ impl HostTree {
         }
     }
 
-    /// Takes set-id bits away for changes of which a kernel does not say whether their maker may keep them.
-    pub(super) fn written_by(&self, caller: &Caller, file: FileToken) -> Result<()> {
-        if caller.credentials.uid == 0 {
-            return Ok(());
-        }
-        self.kill_privileges(self.for_writing(file)?.0.inode)
-    }
-
     pub(super) fn allocate_range(
         &self,
         file: FileToken,
@@ -442,6 +434,8 @@ impl HostTree {
     ) -> Result<()> {
         let (file, fd) = self.for_writing(file)?;
         let _change = self.change_content(file.inode)?;
+        // The kernel leaves it to us, and nobody in a user namespace may keep them.
+        self.kill_privileges(file.inode)?;
         hostfile::allocate(fd.as_fd(), mode, offset, length).map_err(errno)
     }
 
@@ -470,6 +464,7 @@ impl HostTree {
         }
         let source_fd = self.file_descriptor(&source)?;
         let (target, target_fd) = self.for_writing(to.0)?;
+        self.kill_privileges(target.inode)?;
         let length = usize::try_from(length.min(MOST)).unwrap_or(0);
         let (from_fd, to_fd) = (source_fd.as_fd(), target_fd.as_fd());
         if self.verifier(source.inode).is_none() {

@@ -309,13 +309,12 @@ impl Tree for HostTree {
 
     fn allocate(
         &self,
-        caller: &Caller,
+        _caller: &Caller,
         file: FileToken,
         offset: u64,
         length: u64,
         mode: u32,
     ) -> Result<()> {
-        self.written_by(caller, file)?;
         self.allocate_range(file, offset, length, mode)
     }
 
@@ -325,12 +324,11 @@ impl Tree for HostTree {
 
     fn copy_range(
         &self,
-        caller: &Caller,
+        _caller: &Caller,
         from: (FileToken, u64),
         to: (FileToken, u64),
         length: u64,
     ) -> Result<Wrote> {
-        self.written_by(caller, to.0)?;
         self.copy_between(from, to, length)
     }
 
