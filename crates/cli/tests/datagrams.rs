@@ -25,9 +25,10 @@ fn the_socket_of_the_system_log_is_reached_from_other_nodes() {
                 .sendto(sys.argv[1].encode(), '/dev/log')";
     fs::write(world.work().join("send.py"), send).unwrap();
     // Twice: the second one finds what the first has left.
+    // The senders' shell is placed, and they come back to the first node.
     let script = "for i in 1 2; do\n\
                   python3 inbox.py /dev/log & until [ -e ready ]; do :; done; rm ready\n\
-                  for word in one two three end; do python3 send.py $word; done; wait; done";
+                  sh -c 'for word in one two three end; do python3 send.py $word; done' || exit; wait; done";
     let ran = world.output(&[&TWO[..], &["--", "bash", "-c", script]].concat());
     assert_eq!((ran.code, ran.out.as_str()), (0, "one\ntwo\nthree\none\ntwo\nthree\n"), "{ran:?}");
     world.nothing_left();

@@ -360,8 +360,8 @@ pub enum SocketRequest {
         kind: i32,
         /// A path, or after a NUL an abstract name.
         name: Bytes,
-        /// Where a relative path begins.
-        directory: Bytes,
+        /// How the name is looked for.
+        standpoint: Standpoint,
         /// Whose it is.
         client: SocketOwner,
     },
@@ -403,6 +403,8 @@ pub enum SocketRequest {
     /// Several as `Tcp` makes one, in a network namespace where every address is local and no program is: that of the socket
     /// that is passed, or a new one.
     Apart(i32),
+    /// No socket, but what a path means below the root that is passed (`O_PATH`): the tree answers nobody outside.
+    Found(Bytes),
     /// Of netlink, in a protocol in which the kernel does not answer.
     Unanswered,
     /// A unix socket that listens, and shows a name by which no program finds it.
@@ -430,6 +432,21 @@ pub struct SocketOwner {
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
+}
+
+/// From where, and with which rights, a program finds a path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standpoint {
+    /// Its root; empty: the container's.
+    pub root: Bytes,
+    /// Where in that a relative path begins.
+    pub directory: Bytes,
+    /// Its user and group for files.
+    pub file_ids: (u32, u32),
+    /// Its effective ones in the container.
+    pub capabilities: u64,
+    /// What it finds, if it has mounts of its own.
+    pub inode: Option<u64>,
 }
 
 /// Whom a signal shows as its sender.

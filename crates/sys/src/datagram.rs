@@ -4,9 +4,8 @@ use crate::descriptor::{MAX_DESCRIPTORS, own};
 use crate::error::{Result, SysError, check};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-/// Most bytes of one message: what the kernel lets any process send (`SO_SNDBUF` with the usual
-/// `net.core.wmem_max`, which it doubles).
-pub const MAX_LENGTH: usize = 425_984;
+/// Most bytes of one message, where `net.core.wmem_max` allows as many.
+pub const MAX_LENGTH: usize = 1 << 20;
 /// Room for the control messages of descriptors and credentials.
 const CONTROL: usize = 16 + 4 * MAX_DESCRIPTORS + 12 + 32;
 

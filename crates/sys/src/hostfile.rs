@@ -171,9 +171,21 @@ pub fn open_beneath(directory: BorrowedFd<'_>, path: &CStr, flags: i32) -> Resul
 /// # Errors
 /// As `openat2(2)`.
 pub fn open_in_root(directory: BorrowedFd<'_>, path: &CStr) -> Result<OwnedFd> {
+    in_root(directory, path, libc::O_RDONLY | libc::O_NOCTTY | libc::O_NONBLOCK)
+}
+
+/// Names an object by such a path (`O_PATH`).
+///
+/// # Errors
+/// As `openat2(2)`.
+pub fn path_in_root(directory: BorrowedFd<'_>, path: &CStr) -> Result<OwnedFd> {
+    in_root(directory, path, libc::O_PATH)
+}
+
+fn in_root(directory: BorrowedFd<'_>, path: &CStr, flags: i32) -> Result<OwnedFd> {
     // SAFETY: an all-zero open_how is valid.
     let mut how: libc::open_how = unsafe { std::mem::zeroed() };
-    how.flags = (libc::O_RDONLY | libc::O_CLOEXEC | libc::O_NOCTTY | libc::O_NONBLOCK) as u64;
+    how.flags = (flags | libc::O_CLOEXEC) as u64;
     how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
     openat2(directory, path, &mut how)
 }

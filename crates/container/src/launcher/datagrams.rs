@@ -60,7 +60,8 @@ pub(super) fn stand_in(
     }
     let path = Path::new(std::ffi::OsStr::from_bytes(name));
     if let Err(error) = calls.bind(&socket, &address) {
-        let used = || calls.connect(&socket, &address).map_err(errno) != Err(libc::ECONNREFUSED);
+        // By another socket: the kernel would give this one a name of its own choice.
+        let used = || reach(alone, calls, name, None).err() != Some(libc::ECONNREFUSED);
         let is_socket = path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket());
         if error.errno != libc::EADDRINUSE || !is_socket || used() {
             return Err(error.errno);
@@ -113,7 +114,8 @@ pub(super) fn say(
     inside::run_as(alone, calls, pid, |_| {
         let mut bytes = vec![0; MAX_LENGTH];
         let said = datagram::receive(waiting, &mut bytes, false).and_then(|message| {
-            let bytes = bytes.get(..message.length).unwrap_or_default();
+            let bytes =
+                bytes.get(..message.length).ok_or(SysError::new("recvmsg", libc::EMSGSIZE))?;
             let descriptors: Vec<_> = message.descriptors.iter().map(AsFd::as_fd).collect();
             if hidden {
                 calls.change_root(folder)?;

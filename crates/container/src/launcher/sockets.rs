@@ -5,17 +5,17 @@
 //! exists in a file system of our own, for that moment.
 
 use super::{datagrams, inside};
-use crate::launch::{SocketOwner, SocketRequest};
+use crate::launch::{SocketOwner, SocketRequest, Standpoint};
 use dvs_sys::descriptor::{self, SocketKind};
 use dvs_sys::error::SysError;
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::netlink::{Netlink, route};
 use dvs_sys::process::{self, SingleThreaded};
 use dvs_sys::untrapped::Untrapped;
-use dvs_sys::{listener, mount, namespace};
+use dvs_sys::{capability, fsids, hostfile, listener, mount, namespace};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// Longest name of a unix socket.
@@ -56,6 +56,13 @@ impl Sockets {
             SocketRequest::Udp(family) => {
                 Ok(vec![inet::new_socket(*family, libc::SOCK_DGRAM).map_err(errno)?])
             }
+            SocketRequest::Found(path) => {
+                let root = passed.first().ok_or(libc::EBADF)?;
+                let path = std::ffi::CString::new(path.0.clone()).map_err(|_| libc::EINVAL)?;
+                made_by_child(alone, calls, 0, || {
+                    Ok(vec![hostfile::path_in_root(root.as_fd(), &path).map_err(errno)?])
+                })
+            }
             SocketRequest::Unanswered => {
                 let made =
                     inet::new_socket_of(libc::AF_NETLINK, libc::SOCK_RAW, libc::NETLINK_USERSOCK);
@@ -66,7 +73,7 @@ impl Sockets {
             SocketRequest::Enqueued(client) => {
                 enqueued(alone, calls, passed.first().ok_or(libc::EBADF)?, client)
             }
-            SocketRequest::Connected { kind, name, directory, client } => {
+            SocketRequest::Connected { kind, name, standpoint, client } => {
                 if name.0.is_empty() || name.0.len() > MAX_NAME {
                     return Err(libc::EINVAL);
                 }
@@ -75,10 +82,10 @@ impl Sockets {
                 let socket = inet::new_socket(libc::AF_UNIX, kind).map_err(errno)?;
                 let address = inet::unix_address(&name.0);
                 inside::run_as(alone, calls, client.pid, |_| {
-                    let connected = become_user(client).and_then(|()| {
-                        if !directory.0.is_empty() {
-                            std::env::set_current_dir(as_path(&directory.0))
-                                .map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))?;
+                    let connected = stand_at(calls, standpoint, client).and_then(|()| {
+                        let found = || as_path(&name.0).metadata().map(|found| found.ino()).ok();
+                        if standpoint.inode.is_some() && standpoint.inode != found() {
+                            return Err(libc::ENOENT);
                         }
                         calls.connect(&socket, &address).map_err(errno)
                     });
@@ -331,6 +338,27 @@ fn make_room(path: &Path) -> Result<(), i32> {
         std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o777)).map_err(failed)?;
     }
     Ok(())
+}
+
+/// Has this process find paths as a program does, and reach no more than it.
+fn stand_at(calls: Untrapped, standpoint: &Standpoint, owner: &SocketOwner) -> Result<(), i32> {
+    let failed = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
+    let Standpoint { root, directory, file_ids: (uid, gid), capabilities, .. } = standpoint;
+    if !root.0.is_empty() {
+        let root = std::fs::File::open(as_path(&root.0).join(".")).map_err(failed)?;
+        calls.change_root(&root).map_err(errno)?;
+    }
+    // It need not be able to get there itself.
+    if !directory.0.is_empty() {
+        std::env::set_current_dir(as_path(&directory.0)).map_err(failed)?;
+    }
+    let _ = process::set_groups(&owner.groups);
+    process::set_group_ids(owner.gid, owner.gid, *gid).map_err(errno)?;
+    process::set_user_ids(owner.uid, owner.uid, *uid).map_err(errno)?;
+    fsids::set_thread_file_ids(*uid, *gid).map_err(errno)?;
+    let mut sets = capability::get().map_err(errno)?;
+    sets.effective &= capabilities;
+    capability::set(sets, calls.cookie).map_err(errno)
 }
 
 /// Takes on the ids of whom the other end shall see. Groups cannot be changed everywhere, and need not

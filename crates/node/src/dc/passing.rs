@@ -371,6 +371,7 @@ impl Passing {
                     made.0.push((place, same));
                     return Ok(());
                 }
+                let is_tcp = matches!(looks, Looks::Tcp { .. });
                 let (program, end) = match looks {
                     Looks::Unix { kind, own, other: Other { name, owner } } => {
                         self.launcher.socket_pair(kind, (own, name), seen(&owner))?
@@ -379,7 +380,11 @@ impl Passing {
                 };
                 set_nonblocking(program.as_fd(), nonblocking).map_err(|error| error.errno)?;
                 let inode = stat::fstat(&program).map_err(|error| error.errno)?.inode;
-                borrowed.attach(end, 0)?;
+                if is_tcp {
+                    borrowed.attach_tcp(end, &program)?;
+                } else {
+                    borrowed.attach(end, 0)?;
+                }
                 self.received.note(streams, (from, cookie), stream, inode);
                 program
             }

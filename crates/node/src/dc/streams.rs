@@ -111,11 +111,11 @@ impl Doors for PartDoors {
                 let socket = member.ok_or(libc::EHOSTUNREACH)?.connect_neighbour(*dial)?;
                 Ok(Connected { socket, other: Other::default(), program: 0 })
             }
-            Target::Unix { kind, name, directory, client } => {
+            Target::Unix { kind, name, standpoint, client } => {
                 let request = SocketRequest::Connected {
                     kind: *kind,
                     name: Bytes::from(name.clone()),
-                    directory: Bytes::from(directory.clone()),
+                    standpoint: standpoint.clone(),
                     client: seen(client),
                 };
                 let socket = self.launcher.socket(request, None)?;
@@ -160,7 +160,7 @@ impl Connections for Outward {
     }
 
     fn connect(&self, node: u16, connecting: &Connecting<'_>) -> Result<(), i32> {
-        let Connecting { socket, kind, name, directory, program } = *connecting;
+        let Connecting { socket, kind, name, standpoint, program, joining } = *connecting;
         let groups = program.groups.iter().take(MAX_GROUPS);
         let client = Owner {
             pid: program.inner_process(),
@@ -168,13 +168,15 @@ impl Connections for Outward {
             gid: self.gids.inside(program.gids[1]),
             groups: groups.map(|group| self.gids.inside(*group)).collect(),
         };
-        let (name, directory) = (name.to_vec(), directory.to_vec());
-        let opening = self.streams.open(node, Target::Unix { kind, name, directory, client })?;
+        let (name, standpoint) = (name.to_vec(), standpoint.clone());
+        let opening = self.streams.open(node, Target::Unix { kind, name, standpoint, client })?;
         let request = SocketRequest::Joined {
             name: Bytes::from(opening.other.name.clone()),
             server: seen(&opening.other.owner),
         };
+        let joining = joining.lock();
         let end = self.launcher.socket(request, Some(socket.as_fd()))?;
+        drop(joining);
         opening.attach(end, program.process)
     }
 
@@ -183,6 +185,12 @@ impl Connections for Outward {
         // listener notices nothing.
         let request = SocketRequest::Reaching { to: Bytes::from(path.to_vec()), hidden: false };
         self.launcher.socket(request, None).is_err_and(|errno| errno == libc::EPROTOTYPE)
+    }
+
+    fn find(&self, thread: u32, path: &[u8]) -> Option<OwnedFd> {
+        let root = std::ffi::CString::new(format!("/proc/{thread}/root")).ok()?;
+        let root = dvs_sys::hostfile::open_path(&root).ok()?;
+        self.launcher.socket(SocketRequest::Found(path.to_vec().into()), Some(root.as_fd())).ok()
     }
 
     fn binds(&self, thread: u32, socket: &OwnedFd, name: &[u8]) -> Result<(), i32> {

@@ -34,8 +34,8 @@ const NAMESPACES: [&str; 10] = [
 pub struct Baseline {
     namespaces: Vec<Vec<u8>>,
     /// User and group ids.
-    users: IdMap,
-    groups: IdMap,
+    pub(crate) users: IdMap,
+    pub(crate) groups: IdMap,
     filters: u32,
     bounding: u64,
     cpus: u64,

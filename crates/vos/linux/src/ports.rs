@@ -219,8 +219,10 @@ pub struct Connecting<'a> {
     pub kind: i32,
     /// A path, or after a NUL an abstract name.
     pub name: &'a [u8],
-    /// Its working directory, for a relative path.
-    pub directory: &'a [u8],
+    /// How it finds a path.
+    pub standpoint: &'a dvs_container::launch::Standpoint,
+    /// To be held while the socket is connected here: for that moment the name has a listener that is no server.
+    pub joining: &'a std::sync::Mutex<()>,
     /// The program, in the host's ids.
     pub program: &'a TaskStatus,
 }
@@ -238,6 +240,8 @@ pub trait Connections: Send + Sync {
 
     /// Whether the file at an absolute path is that of a socket for connections on this node. May wait.
     fn leads_here(&self, path: &[u8]) -> bool;
+    /// What a path means from the root of a thread (its pid outside), as `O_PATH`.
+    fn find(&self, thread: u32, path: &[u8]) -> Option<OwnedFd>;
 
     /// A thread is about to bind a socket of datagrams to a path in the tree, by itself: programs of all nodes will
     /// find it when it has.

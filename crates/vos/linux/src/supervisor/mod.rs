@@ -31,9 +31,10 @@ pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod sockets;
+pub(crate) mod standpoint;
 pub(crate) mod stopwatch;
 mod syncing;
-pub(crate) mod terminals;
+mod terminals;
 pub(crate) mod unix;
 pub(crate) mod usage;
 pub(crate) mod watchers;
@@ -172,6 +173,10 @@ pub struct Personality {
     /// Threads that take the locks of directories, and how many of them wait.
     lockers: Pool,
     waiting_for_folders: AtomicUsize,
+    /// Threads that wait for room in the queues of unix sockets of other nodes.
+    queuers: Pool,
+    /// See [`crate::ports::Connecting::joining`].
+    joining: Mutex<()>,
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,
@@ -261,6 +266,8 @@ impl Personality {
             renames: Pool::new(Limits::new("linux-renames", 1, MAX_REQUESTS)),
             lockers: Pool::new(folder_locks::LOCKERS),
             waiting_for_folders: AtomicUsize::new(0),
+            queuers: Pool::new(unix::QUEUERS),
+            joining: Mutex::default(),
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
@@ -288,6 +295,7 @@ impl Personality {
         self.endings.stop();
         self.renames.stop();
         self.lockers.stop();
+        self.queuers.stop();
         self.view.wake();
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;

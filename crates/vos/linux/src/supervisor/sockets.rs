@@ -149,7 +149,7 @@ impl Personality {
     }
 
     /// Answers a bind, listen or connect if it is about a socket that reaches over nodes; false if not.
-    pub(crate) fn socket_call(&self, call: &Notification) -> bool {
+    pub(crate) fn socket_call(self: &std::sync::Arc<Self>, call: &Notification) -> bool {
         let Some(socket) = open(call) else { return false };
         if socket.1.family == libc::AF_UNIX {
             return self.unix_call(call, socket);

@@ -12,20 +12,24 @@ use super::Personality;
 use super::shared::tell;
 use crate::messages::Request;
 use crate::ports::{Connecting, Connections};
+use dvs_pool::Limits;
 use dvs_sys::descriptor::status_flags;
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskMemory, TaskStatus};
+use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a node may take to hear that there are sockets on another one.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a program waits for a server whose queue of clients is full.
 const QUEUE_LIMIT: Duration = Duration::from_secs(30);
-/// Between two looks at such a queue.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The first and the longest pause between two looks at such a queue.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(160));
+/// Who waits for it, so that the calls of other programs are still received.
+pub(super) const QUEUERS: Limits = Limits { queue: 4096, ..Limits::waiters("linux-connect", 64) };
 
 /// Which other nodes have names of sockets.
 #[derive(Debug, Default)]
@@ -54,7 +58,7 @@ impl Offers {
 impl Personality {
     /// Answers a bind, listen or connect of a unix socket, if it reaches over nodes.
     pub(crate) fn unix_call(
-        &self,
+        self: &Arc<Self>,
         call: &Notification,
         (socket, info, status): (OwnedFd, SocketInfo, TaskStatus),
     ) -> bool {
@@ -76,20 +80,55 @@ impl Personality {
             }
             libc::SYS_connect => {
                 match self.connect_elsewhere(connections, call, &socket, &info, &status) {
+                    Some(Err(libc::EAGAIN))
+                        if status_flags(socket.as_fd())
+                            .is_ok_and(|flags| flags & libc::O_NONBLOCK == 0) =>
+                    {
+                        self.connect_later(*call, (socket, info, status));
+                        return true;
+                    }
                     Some(result) => Outcome::Done(result.err().unwrap_or(0)),
                     None => Outcome::Proceed,
                 }
             }
             _ => Outcome::Proceed,
         };
+        self.conclude(call, socket, &outcome);
+        true
+    }
+
+    /// Answers a connect when the server has room in its queue.
+    fn connect_later(
+        self: &Arc<Self>,
+        call: Notification,
+        (socket, info, status): (OwnedFd, SocketInfo, TaskStatus),
+    ) {
+        let (personality, since) = (Arc::clone(self), Instant::now());
+        let job = move || {
+            let Some(connections) = personality.connections.as_deref() else { return };
+            let outcome = loop {
+                std::thread::sleep((since.elapsed() / 4).clamp(PAUSES.0, PAUSES.1));
+                match personality.connect_elsewhere(connections, &call, &socket, &info, &status) {
+                    Some(Err(libc::EAGAIN)) if since.elapsed() < QUEUE_LIMIT => {}
+                    Some(result) => break Outcome::Done(result.err().unwrap_or(0)),
+                    None => break Outcome::Proceed,
+                }
+            };
+            personality.conclude(&call, socket, &outcome);
+        };
+        if self.queuers.run(job).is_err() {
+            let _ = self.listener.fail(call.id, libc::EAGAIN);
+        }
+    }
+
+    fn conclude(&self, call: &Notification, socket: OwnedFd, outcome: &Outcome) {
         // Before the program goes on: when it closes its socket, the name is free.
         drop(socket);
-        let _ = match outcome {
+        let _ = match *outcome {
             Outcome::Proceed => self.listener.proceed(call.id),
             Outcome::Done(0) => self.listener.answer(call.id, 0),
             Outcome::Done(errno) => self.listener.fail(call.id, errno),
         };
-        true
     }
 
     /// The abstract name that a call binds a socket to, in a network that spans nodes.
@@ -127,8 +166,7 @@ impl Personality {
                 (connections.binds(call.pid, socket, &name), Outcome::Proceed)
             }
             Place::Devices => {
-                let path = String::from_utf8_lossy(&name);
-                if !may_make(status, &format!("/proc/{}/root{path}", status.process)) {
+                if !may_make(connections, status, &name) {
                     // The kernel says why.
                     return Some(Outcome::Proceed);
                 }
@@ -210,46 +248,33 @@ impl Personality {
             return (other == name).then_some(Err(libc::EISCONN));
         }
         // A listener keeps its name when its file is removed, and the path may be another one's by now.
-        let leads_here = || name.first() == Some(&0) || connections.leads_here(&name);
+        let leads_here = || {
+            if name.first() != Some(&0) {
+                return connections.leads_here(&name);
+            }
+            let _nobody_joins = self.joining.lock();
+            listens_here(call.pid, &name)
+        };
         if name.is_empty() || (listens_here(call.pid, &name) && leads_here()) {
             return None;
         }
-        let directory = match name.first() {
-            Some(b'/' | 0) => Vec::new(),
-            _ => task::link(call.pid, "cwd").ok()?,
-        };
-        let waits = status_flags(socket.as_fd()).is_ok_and(|flags| flags & libc::O_NONBLOCK == 0);
-        let since = Instant::now();
-        loop {
-            let mut full = false;
-            for node in &nodes {
-                let connecting = Connecting {
-                    socket,
-                    kind: info.kind,
-                    name: &name,
-                    directory: &directory,
-                    program: status,
-                };
-                if !self.listener.is_valid(call.id) {
-                    return None;
-                }
-                match connections.connect(*node, &connecting) {
-                    Ok(()) => return Some(Ok(())),
-                    Err(libc::EAGAIN) => full = true,
-                    Err(errno @ libc::EPROTOTYPE) => return Some(Err(errno)),
-                    Err(errno) => {
-                        log::debug!("a unix socket on node {node}: errno {errno}");
-                    }
-                }
-            }
-            if !full {
+        let standpoint = &self.standpoint(call.pid, status, &name)?;
+        let (kind, joining) = (info.kind, &self.joining);
+        let connecting =
+            Connecting { socket, kind, name: &name, standpoint, joining, program: status };
+        let mut full = false;
+        for node in nodes {
+            if !self.listener.is_valid(call.id) {
                 return None;
             }
-            if !waits || since.elapsed() > QUEUE_LIMIT {
-                return Some(Err(libc::EAGAIN));
+            match connections.connect(node, &connecting) {
+                Ok(()) => return Some(Ok(())),
+                Err(libc::EAGAIN) => full = true,
+                Err(errno @ libc::EPROTOTYPE) => return Some(Err(errno)),
+                Err(errno) => log::debug!("a unix socket on node {node}: errno {errno}"),
             }
-            std::thread::sleep(PAUSE);
         }
+        full.then_some(Err(libc::EAGAIN))
     }
 }
 
@@ -257,14 +282,13 @@ impl Personality {
 /// ones other nodes have.
 fn bind_to_any(connections: &dyn Connections, socket: &OwnedFd) -> Outcome {
     /// Five hexadecimal digits.
-    const NAMES: u32 = 1 << 20;
+    const NAMES: u64 = 1 << 20;
     const MAX_CHOICES: usize = 32;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
     if is_named(socket) {
         return Outcome::Done(0);
     }
     for _ in 0..MAX_CHOICES {
-        let number = NEXT.fetch_add(1, Ordering::Relaxed) % NAMES;
+        let number = RandomState::new().hash_one(()) % NAMES;
         let name = format!("\0{number:05x}").into_bytes();
         let bind = || inet::bind(socket, &inet::unix_address(&name)).map_err(|error| error.errno);
         match connections.bind_everywhere(socket, &name, &bind) {
@@ -313,13 +337,11 @@ fn place(name: &[u8]) -> Option<Place> {
     }
 }
 
-/// Whether a program can make something by this path, as far as one can tell without doing it.
-fn may_make(status: &TaskStatus, path: &str) -> bool {
-    let path = std::path::Path::new(path);
-    let folder = path.parent().and_then(|folder| folder.metadata().ok());
-    let owns =
-        folder.is_some_and(|folder| std::os::unix::fs::MetadataExt::uid(&folder) == status.uids[1]);
-    owns && path.symlink_metadata().is_err()
+/// Whether a program can make something by this path of `/dev`, as far as one can tell without doing it.
+fn may_make(connections: &dyn Connections, status: &TaskStatus, path: &[u8]) -> bool {
+    let find = |path| connections.find(status.process, path);
+    let folder = find(b"/dev").and_then(|folder| dvs_sys::hostfile::status(folder.as_fd()).ok());
+    folder.is_some_and(|folder| folder.uid == status.uids[3]) && find(path).is_none()
 }
 
 /// Whether a listener of this node was bound by the name; relative ones are not looked for, as they may

@@ -56,9 +56,8 @@ pub enum Target {
         /// A path, or after a NUL an abstract name.
         #[serde(with = "serde_bytes")]
         name: Vec<u8>,
-        /// Where a relative path begins.
-        #[serde(with = "serde_bytes")]
-        directory: Vec<u8>,
+        /// How the name is looked for.
+        standpoint: dvs_container::launch::Standpoint,
         /// Whom the program sees as its client.
         client: Owner,
     },

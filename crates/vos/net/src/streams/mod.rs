@@ -109,7 +109,7 @@ struct State {
     readable: bool,
     /// The program's end is closed.
     hung: bool,
-    /// It reads no more: what comes for it is dropped.
+    /// It reads no more, and the other end has been told.
     deaf: bool,
     /// A write has met a reset of TCP, which is passed on behind what can still be read.
     reset: bool,
@@ -121,6 +121,18 @@ struct State {
     /// Bytes that have come for it.
     heard: u64,
     passing: Passing,
+    /// Where its program was passed a socket of TCP: watches that without keeping it open.
+    borrower: Option<Epoll>,
+}
+
+impl State {
+    /// TCP does not tell a closing from a shutdown, which is for all who have the real socket. One that was only shut down
+    /// is still there, and counts as writable.
+    fn borrower_has_closed(&self) -> bool {
+        let mut events = Vec::new();
+        self.borrower.as_ref().is_some_and(|it| it.wait(&mut events, Some(Duration::ZERO)).is_ok())
+            && events.is_empty()
+    }
 }
 
 struct End {
@@ -288,7 +300,7 @@ impl Streams {
             Err(errno) => return Opened::No(errno),
         };
         // It speaks when the one who asked has its own end, and says so by granting room.
-        match self.enter(id, from, (socket, program), Flow::default()) {
+        match self.enter(id, from, (socket, program), State::default()) {
             Ok(end) => {
                 if matches!(target, Target::Neighbour(dial) if dial.protocol == Protocol::Tcp) {
                     end.lead_outward();
@@ -319,13 +331,17 @@ impl Streams {
         id: StreamId,
         peer: u16,
         (socket, program): (OwnedFd, u32),
-        flow: Flow,
+        state: State,
     ) -> Result<Arc<End>, i32> {
         self.begin_watching()?;
         let SocketInfo { kind, family, .. } =
             SocketInfo::of(&socket).map_err(|error| error.errno)?;
         let (records, passes) = (kind == libc::SOCK_SEQPACKET, family == libc::AF_UNIX);
-        let state = State { flow, readable: true, ..State::default() };
+        if records {
+            // A program may have raised its own limit.
+            dvs_sys::datagram::make_room(&socket).map_err(|error| error.errno)?;
+        }
+        let state = State { readable: true, ..state };
         let slot = self.next.fetch_add(1, Ordering::Relaxed);
         let since = Instant::now();
         let end = Arc::new(End {
@@ -464,7 +480,9 @@ impl Streams {
             return Ok(length);
         }
         // A closing is told after its last bytes. It shuts nothing down: a socket that was lent can have other holders.
-        if !std::mem::replace(&mut state.deaf, true) && !socket::is_hung_up(&end.socket) {
+        // But without room that would never be, if the other program only writes.
+        let is_told_later = state.flow.room() > 0 && socket::is_hung_up(&end.socket);
+        if !is_told_later && !std::mem::replace(&mut state.deaf, true) {
             self.post(end.peer, encode(end.id, Note::Deaf));
         }
         Ok(length)
@@ -583,7 +601,8 @@ impl Streams {
         if read.length == 0 && (!end.records || socket::is_at_end(&end.socket)) {
             state.flow.end();
             // With its end closed the program hears nothing any more either.
-            let closed = state.hung || socket::is_hung_up(&end.socket);
+            let closed =
+                state.hung || socket::is_hung_up(&end.socket) || state.borrower_has_closed();
             let note = if closed { Note::Over(false) } else { Note::End };
             self.post(end.peer, encode(end.id, note));
             if closed {

@@ -1,10 +1,11 @@
 //! A connection between the other node's side and this one's.
 
-use super::Streams;
-use super::flow::{Flow, WINDOW};
+use super::flow::WINDOW;
 use super::messages::{Note, Other, StreamId, encode};
+use super::{State, Streams};
 use crate::messages::Protocol;
 use dvs_sys::descriptor::{SocketKind, socket_pair};
+use dvs_sys::poll::Epoll;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -30,11 +31,24 @@ impl Opening {
     ///
     /// # Errors
     /// errno.
-    pub fn attach(mut self, socket: OwnedFd, program: u32) -> Result<(), i32> {
-        let mut flow = Flow::default();
+    pub fn attach(self, socket: OwnedFd, program: u32) -> Result<(), i32> {
+        self.begin(socket, program, State::default())
+    }
+
+    /// The same for a socket of TCP that was lent, of which a program gets `stand_in`.
+    ///
+    /// # Errors
+    /// errno.
+    pub fn attach_tcp(self, socket: OwnedFd, stand_in: &OwnedFd) -> Result<(), i32> {
+        let watch = Epoll::new().map_err(|error| error.errno)?;
+        watch.add(stand_in, libc::EPOLLOUT as u32, 0).map_err(|error| error.errno)?;
+        self.begin(socket, 0, State { borrower: Some(watch), ..State::default() })
+    }
+
+    fn begin(mut self, socket: OwnedFd, program: u32, mut state: State) -> Result<(), i32> {
         // The other end has its socket, and room for a window.
-        let _ = flow.granted(WINDOW);
-        let end = self.streams.enter(self.id, self.peer, (socket, program), flow)?;
+        let _ = state.flow.granted(WINDOW);
+        let end = self.streams.enter(self.id, self.peer, (socket, program), state)?;
         self.taken = true;
         if self.outward {
             end.lead_outward();

@@ -5,7 +5,7 @@
 //! system, which may wait for whoever brings its messages; so one thread of their own does it for all
 //! connections. What waits for it is bounded by the room of each connection ([`super::flow::DESCRIPTOR`]).
 
-use super::flow::{Flow, MAX_DESCRIPTORS, MAX_RECORD, PIECE};
+use super::flow::{MAX_DESCRIPTORS, MAX_RECORD, PIECE};
 use super::messages::{Note, Other, Parcel, StreamId, decode, encode};
 use super::{End, Opening, State, Streams};
 use dvs_sys::descriptor::{self, DONT_WAIT};
@@ -272,7 +272,7 @@ impl Streams {
         // Whoever had it may have used that, and we look ahead, too.
         socket::forget_looks(&socket);
         let id = self.new_id();
-        self.enter(id, to, (socket, program), Flow::default())?;
+        self.enter(id, to, (socket, program), State::default())?;
         Ok(id)
     }
 

@@ -98,7 +98,12 @@ fn two_nodes() -> (Nodes, Arc<Pairs>) {
 
 fn target() -> Target {
     let client = messages::Owner::default();
-    Target::Unix { kind: libc::SOCK_STREAM, name: b"/x".to_vec(), directory: Vec::new(), client }
+    Target::Unix {
+        kind: libc::SOCK_STREAM,
+        name: b"/x".to_vec(),
+        standpoint: dvs_container::launch::Standpoint::default(),
+        client,
+    }
 }
 
 /// A client on node 1 and a server on node 2.
