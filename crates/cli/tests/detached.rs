@@ -276,7 +276,7 @@ fn ended_ones_start_again_and_outlast_their_daemon() {
     assert_eq!((states("twice"), states("stopped")), ("exited".into(), "exited".into()));
     assert_eq!(
         (states("plain"), &cluster.inspect("plain")["exit_code"]),
-        ("exited".into(), &137.into())
+        ("exited".into(), &143.into())
     );
     cluster.until("lasting", "started with its daemon", |all| all["state"] == "running");
     assert_eq!(cluster.good(&["logs", "twice"]), "run\nrun\n");

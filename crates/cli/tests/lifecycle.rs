@@ -349,3 +349,82 @@ fn a_snapshot_says_that_its_container_was_removed() {
     }
     cluster.end();
 }
+
+#[test]
+fn a_node_that_stops_gives_its_containers_their_signal_and_starts_them_again() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let words = ["--nodes", "2", "--place", "spread", "--restart", "unless-stopped"];
+    cluster.keep(&words, "trap '/bin/echo saved >>notes; exit' TERM; up; sleep 1000 & wait");
+    cluster.good(&["node", "stop", "--all", "--force"]);
+    assert_eq!(cluster.read("notes"), "saved\n");
+    cluster.good(&["node", "start", "--count", "2"]);
+    eventually("it runs again", || cluster.inspect("it")["state"] == "running");
+    cluster.end_removing();
+}
+
+#[test]
+fn a_wish_to_stop_outlasts_the_daemon_and_a_paused_container_refuses_it() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(
+        &["--restart", "unless-stopped"],
+        "trap : TERM; up; until [ -e go ]; do sleep .02; done; rm go",
+    );
+    cluster.good(&["pause", "it"]);
+    cluster.complains(&["kill", "-s", "TERM", "it"], &["dvs unpause it"]);
+    cluster.good(&["unpause", "it"]);
+    cluster.good(&["kill", "-s", "TERM", "it"]);
+    cluster.good(&["node", "restart", "--all"]);
+    fs::write(cluster.0.work().join("go"), "").unwrap();
+    eventually("it stays ended", || cluster.inspect("it")["state"] == "exited");
+    cluster.end_removing();
+}
+
+#[test]
+fn logs_follow_their_container_when_another_has_taken_its_name() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep(&[], "up; until [ -e go ]; do sleep .02; done; echo first");
+    let mut logs = cluster.begin(&["logs", "-f", "it"]);
+    read_until(logs.stdout.as_mut().unwrap(), "up\n");
+    cluster.good(&["rename", "it", "old"]);
+    cluster.keep(&[], "up");
+    cluster.good(&["node", "restart", "--all"]);
+    fs::write(cluster.0.work().join("go"), "").unwrap();
+    assert_eq!(wait(logs).good(), "first\n");
+    cluster.good(&["rm", "-f", "old"]);
+    cluster.end_removing();
+}
+
+#[test]
+fn containers_are_listed_that_do_not_fit_one_message_together() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let (long, names) = ("x".repeat(100_000), ["a", "b", "c", "d", "e"]);
+    for name in names {
+        cluster.good(
+            &[&["run", "-d", "--name", name, "--", "true"][..], &[long.as_str(); 10]].concat(),
+        );
+    }
+    cluster.good(&[&["rm", "-f"][..], &names].concat());
+    cluster.end();
+}
+
+#[test]
+fn a_container_that_opens_all_it_can_leaves_descriptors_to_the_others() {
+    needs_containers!();
+    let cluster = Cluster(world::World::new());
+    let start = cluster.0.dvs(&[]);
+    let mut limited = std::process::Command::new("prlimit");
+    limited.envs(start.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    limited.arg("--nofile=2048").arg(start.get_program()).args(["node", "start"]);
+    world::finish(limited).good();
+    let hog = "mkfifo /tmp/never; exec 3<>/tmp/never; while exec {fd}>/tmp/f$((n++)); do :; done 2>&-; echo up; read <&3";
+    cluster.good(&["run", "-d", "--name", "other", "--", "sleep", "1000"]);
+    cluster.keep(&[], &format!("exec bash -c '{hog}'"));
+    let modest = "for n in {1..50}; do exec {fd}>/tmp/f$n || exit; done";
+    cluster.good(&["exec", "other", "bash", "-c", modest]);
+    cluster.good(&["rm", "-f", "other"]);
+    cluster.end_removing();
+}

@@ -220,6 +220,22 @@ impl Host {
         }
     }
 
+    /// Gives all detached containers their stop signal and their time, before the node ends.
+    pub(crate) fn wind_down(&self) {
+        std::thread::scope(|scope| {
+            for entry in self.detached().all() {
+                let Ok(home) = self.home(&entry.name()) else { continue };
+                let asked = entry.wind_down();
+                // Without a thread it ends with the node.
+                let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
+                    self.end_in_order(Some(&home), &entry.options().0, None, None, |patience| {
+                        entry.wait_ended(asked, patience)
+                    })
+                });
+            }
+        });
+    }
+
     /// Signal, wait, end by force, wait; false: it is still there.
     fn end_in_order(
         &self,
@@ -256,6 +272,12 @@ impl Host {
     pub(crate) fn kill_container(&self, name: &str, signal: i32) -> Result<(), Failure> {
         if !(1..=64).contains(&signal) {
             return Err(Failure::new(format!("{signal} is no signal; they are 1 to 64")));
+        }
+        // Who would send it is frozen, too.
+        if signal != libc::SIGKILL && self.home(name).is_ok_and(|home| home.is_frozen()) {
+            return Err(Failure::new(format!(
+                "container {name} is paused and takes no signal; first: dvs unpause {name}, or end it: dvs stop {name}"
+            )));
         }
         match self.find(name)? {
             Found::Detached(entry) if entry.phase() == Phase::Exited => {

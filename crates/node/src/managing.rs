@@ -262,6 +262,8 @@ pub enum ManageRequest {
     },
     /// Start one that has ended. Answer: `Done`.
     Start(String),
+    /// The node is about to stop: end the detached ones in order, without it counting as their user's wish. Answer: `Done`.
+    WindDown,
     /// End it in order: signal, wait, end by force. Answer: `Done`.
     Stop {
         /// Which.
@@ -370,7 +372,7 @@ impl ManageRequest {
             | Self::CheckFiles(name)
             | Self::Snapshot { container: name, .. } => Some(name),
             Self::Usage(name) => name.as_mut(),
-            Self::Run(..) | Self::List { .. } | Self::Events { .. } => None,
+            Self::Run(..) | Self::List { .. } | Self::WindDown | Self::Events { .. } => None,
         }
     }
 }
@@ -378,8 +380,8 @@ impl ManageRequest {
 /// Daemon to command line.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ManageResponse {
-    /// To `List`.
-    Details(Vec<ContainerDetails>),
+    /// To `List`, one for each container, since all might not fit a message; `Done` follows.
+    Details(Box<ContainerDetails>),
     /// To `Wait` and at the end of `Attach`: exit code as a shell's.
     Exit(u8),
     /// To `Output` and `Attach`.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 /// Version of these messages; different versions refuse each other with a sentence. Also that of the messages
 /// between a daemon and its shims.
-pub const PROTOCOL: u32 = 10;
+pub const PROTOCOL: u32 = 11;
 /// First field of a hello.
 pub const MAGIC: u32 = 0x6476_7321;
 /// Most bytes of a container's or node's name.

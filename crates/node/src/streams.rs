@@ -74,7 +74,16 @@ pub(crate) fn manage(
         ManageRequest::Run(options, program, detached) => {
             answer(host.run_detached(*options, *program, *detached))
         }
-        ManageRequest::List { all } => answer(Ok(told(ManageResponse::Details(host.details(all))))),
+        ManageRequest::List { all } => {
+            for details in host.details(all) {
+                answers.send(&told(ManageResponse::Details(Box::new(details))), &[])?;
+            }
+            done(Ok(()))
+        }
+        ManageRequest::WindDown => {
+            host.wind_down();
+            done(Ok(()))
+        }
         ManageRequest::Start(name) => done(host.start_again(&name)),
         ManageRequest::Stop { name, signal, seconds, restart } => {
             done(host.stop_container(&name, signal, seconds, restart))

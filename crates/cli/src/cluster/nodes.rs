@@ -245,7 +245,20 @@ fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
     }
     let wanted = |info: &NodeInfo| arguments.all || arguments.nodes.contains(&info.name);
     let mut stopped = Vec::new();
-    for (client, info) in reached.into_iter().filter(|(_, info)| wanted(info)) {
+    let mut ending: Vec<_> = reached.into_iter().filter(|(_, info)| wanted(info)).collect();
+    // On all of them first: a container may need each of its nodes to end well.
+    std::thread::scope(|scope| {
+        for (client, _) in
+            ending.iter_mut().filter(|(_, info)| arguments.force && info.containers > 0)
+        {
+            let request = dvs_node::managing::ManageRequest::WindDown;
+            // What is wrong with the node is told below.
+            scope.spawn(|| {
+                client.be_patient().and_then(|()| crate::containers::ask(client, request))
+            });
+        }
+    });
+    for (client, info) in ending {
         match stop_one(&client, &info, arguments.force) {
             Ok(()) => stopped.push(info.name),
             Err(failure) => failures.push(failure),

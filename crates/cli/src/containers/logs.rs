@@ -24,16 +24,15 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
         };
     let since = arguments.since.as_deref();
     let since = since.map(|word| times::moment("--since", word, clock::real())).transpose()?;
-    let name = &arguments.container;
-    let mut client = containers::home_of(name)?;
-    let ask = |client: &Client, since, tail| {
+    let (mut client, mut found) = containers::find(&arguments.container)?;
+    let ask = |client: &Client, name: &str, since, tail| {
         client.be_patient()?;
-        let (name, follow) = (name.clone(), arguments.follow);
+        let (name, follow) = (name.to_owned(), arguments.follow);
         let request = ManageRequest::Output { name, follow, since, tail };
         client.send(&Request::Manage(request), &[])
     };
     // A daemon that has ended is noticed by the first answer.
-    drop(ask(&client, since, tail));
+    drop(ask(&client, &found.info.name, since, tail));
     let mut form = Form::new(arguments.timestamps, arguments.list.json);
     // Time of the last piece: the next daemon goes on behind it.
     let mut told = None;
@@ -41,10 +40,10 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
         let response = match client.receive() {
             Ok((response, _)) => response,
             Err(failure) => {
-                client = containers::home_again(&client, name, failure)?;
+                client = containers::home_again(&client, &mut found, failure)?;
                 let asked = match told {
-                    Some(time) => ask(&client, Some(time + 1), None),
-                    None => ask(&client, since, tail),
+                    Some(time) => ask(&client, &found.info.name, Some(time + 1), None),
+                    None => ask(&client, &found.info.name, since, tail),
                 };
                 // That one may have ended, too: then the next answer says so.
                 drop(asked);

@@ -58,9 +58,14 @@ pub(crate) fn ask(
 /// # Errors
 /// The daemon's failure.
 pub(crate) fn of_node(client: &Client, all: bool) -> Result<Vec<ContainerDetails>, Failure> {
-    match ask(client, ManageRequest::List { all })? {
-        Some(ManageResponse::Details(list)) => Ok(list),
-        _ => Err(Failure::new("a node gave an answer that does not fit; are all of one version?")),
+    client.send(&Request::Manage(ManageRequest::List { all }), &[])?;
+    let mut list = Vec::new();
+    loop {
+        match client.receive()?.0 {
+            Response::Manage(ManageResponse::Details(details)) => list.push(*details),
+            Response::Done => return Ok(list),
+            other => return Err(client.unexpected(&other)),
+        }
     }
 }
 
@@ -169,18 +174,24 @@ pub(crate) fn home_of(container: &str) -> Result<Client, Failure> {
 }
 
 /// The daemon that a command waited at has ended. A detached container goes on with the next one, which comes
-/// within moments: a connection to that.
+/// within moments: a connection to that. `container` is brought up to date: another one may have its name by now.
 ///
 /// # Errors
 /// `failure`, when it is another one, or no daemon with this container has come.
 pub(crate) fn home_again(
     client: &Client,
-    container: &str,
+    container: &mut ContainerDetails,
     failure: Failure,
 ) -> Result<Client, Failure> {
     let until = Instant::now() + AGAIN;
     while client.is_gone() && Instant::now() < until {
-        if let Ok(next) = home_of(container) {
+        let known = &container.info;
+        // Each run has another number.
+        let is_it = |found: &ContainerDetails| found.info.id == known.id && !known.id.is_empty();
+        let runs_anew = |found: &ContainerDetails| found.info.name == known.name;
+        if let Ok((next, found)) = find_by(|found| is_it(found) || runs_anew(found)) {
+            let (next, found) = find_by(is_it).unwrap_or((next, found));
+            *container = found;
             return Ok(next);
         }
         std::thread::sleep(AGAIN_PAUSE);
@@ -196,8 +207,8 @@ pub(crate) fn question<T>(
     container: &str,
     ask: impl Fn(&Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let client = home_of(container)?;
-    ask(&client).or_else(|failure| ask(&home_again(&client, container, failure)?))
+    let (client, mut found) = find(container)?;
+    ask(&client).or_else(|failure| ask(&home_again(&client, &mut found, failure)?))
 }
 
 /// Does something with each of some containers: the names of those where it worked are printed, and
@@ -381,13 +392,13 @@ pub(crate) fn rename(from: &str, to: &str, list: &ListArguments) -> Result<u8, F
 pub(crate) fn wait(arguments: &NamesArguments) -> Result<u8, Failure> {
     let mut codes = Vec::new();
     for name in &arguments.containers {
-        let mut client = home_of(name)?;
+        let (mut client, mut found) = find(name)?;
         let code = loop {
             client.be_patient()?;
-            match ask(&client, ManageRequest::Wait(name.clone())) {
+            match ask(&client, ManageRequest::Wait(found.info.name.clone())) {
                 Ok(Some(ManageResponse::Exit(code))) => break code,
                 Ok(_) => return Err(Failure::new(format!("no exit status of {name}"))),
-                Err(failure) => client = home_again(&client, name, failure)?,
+                Err(failure) => client = home_again(&client, &mut found, failure)?,
             }
         };
         if !arguments.list.json {

@@ -75,6 +75,9 @@ fn answer(proc: BorrowedFd<'_>, Look { object, question, .. }: &Look) -> Result<
             }
             Ok(Seen::Bytes(content.into()))
         }
+        (Question::Write(value), Kind::Setting) if value.0.is_empty() => {
+            open(libc::O_WRONLY).map(|_| Seen::Done)
+        }
         (Question::Write(value), Kind::Setting) => {
             let written = File::from(open(libc::O_WRONLY)?).write(&value.0);
             written.map(|_| Seen::Done).map_err(|error| io_errno(&error))

@@ -76,6 +76,8 @@ struct State {
     input: Option<OwnedFd>,
     /// A user asked for its end.
     asked: bool,
+    /// See [`Entry::wind_down`].
+    node_stops: bool,
     /// See [`visit`].
     visited: bool,
     health: Health,
@@ -154,6 +156,12 @@ impl Entry {
         self.save(&state);
         self.changed.notify_all();
         Mark(state.begun)
+    }
+
+    /// This run is the last one of this daemon.
+    pub(crate) fn wind_down(&self) -> Mark {
+        self.lock().node_stops = true;
+        self.stir()
     }
 
     /// Lets its thread look again at what it waits for.
@@ -422,6 +430,7 @@ impl Entry {
                 pid: None,
                 input: None,
                 asked: false,
+                node_stops: false,
                 visited: false,
                 health: Health::None,
                 restarts: Restarts::default(),

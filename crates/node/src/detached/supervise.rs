@@ -47,7 +47,7 @@ impl Entry {
         }
         state.phase = Phase::Starting;
         state.begun += 1;
-        state.asked = false;
+        (state.asked, state.node_stops) = (false, false);
         state.record.stopped = false;
         state.restarts = super::Restarts::default();
         drop(state);
@@ -82,6 +82,7 @@ impl Entry {
                 return Ok(());
             }
             state.phase = Phase::Starting;
+            state.record.stopped = false;
             state.record.restarts = state.record.restarts.saturating_add(1);
         }
         self.spawn(host, None)
@@ -175,7 +176,11 @@ impl Entry {
                 let run = Run {
                     succeeded: exit.code == 0,
                     lasted: state.began.elapsed(),
-                    asked: state.asked || host.is_stopping(),
+                    // The wish may have been told to an earlier daemon.
+                    asked: state.asked
+                        || state.record.stopped
+                        || state.node_stops
+                        || host.is_stopping(),
                 };
                 let policy = state.record.detached.restart;
                 state.restarts.ended(policy, run)
@@ -194,7 +199,7 @@ impl Entry {
 
     /// Waits for the next start; false: somebody wants it ended meanwhile.
     fn pause(&self, host: &Host, pause: Duration) -> bool {
-        let waits = |state: &mut State| !state.asked && !host.is_stopping();
+        let waits = |state: &mut State| !state.asked && !state.node_stops && !host.is_stopping();
         let waited = self.changed.wait_timeout_while(self.lock(), pause, waits);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if !waits(&mut state) {

@@ -17,6 +17,8 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+/// A group that no process has: -1 of 16 bits.
+const NO_GROUP: u32 = 65535;
 /// Threads that ask, and requests that wait for them; more fail with `EAGAIN`.
 const ASKERS: Limits = Limits { idle: 1, ..Limits::new("linux-view", 8, 4096) };
 /// Most bytes that open files and folders hold together; beyond it, opening fails with `ENOMEM`.
@@ -65,7 +67,7 @@ enum Work {
     Attributes(Object),
     Access(Object),
     ReadLink,
-    Open { reads: bool },
+    Open { reads: bool, writes: bool },
     Read(ReadArguments),
     Write(Object, Vec<u8>),
 }
@@ -224,7 +226,10 @@ impl Server {
                 {
                     return Err(libc::EACCES);
                 }
-                return Ok(Step::Ask(Work::Open { reads: access != libc::O_WRONLY }));
+                return Ok(Step::Ask(Work::Open {
+                    reads: access != libc::O_WRONLY,
+                    writes: access != libc::O_RDONLY,
+                }));
             }
             (Operation::Write { data, .. }, Some(object)) => {
                 return Ok(Step::Ask(Work::Write(object, data.to_vec())));
@@ -288,7 +293,11 @@ impl Server {
             }
             Work::Access(object) => look(object, Question::Status).map(|_| Vec::new()),
             Work::ReadLink => content(),
-            Work::Open { reads } => {
+            Work::Open { reads, writes } => {
+                // Who writes later can be another one, with more rights.
+                if let (Node::Of(object), true) = (node, writes) {
+                    look(object, Question::Write(Vec::new().into()))?;
+                }
                 let content = if reads { content()? } else { Vec::new() };
                 let mut handles = self.handles.lock().unwrap();
                 handles.last += 1;
@@ -312,10 +321,14 @@ impl Server {
 
 fn asker(personality: &Personality, header: &Header, caller: Option<&TaskStatus>) -> Asker {
     // Only root's capabilities count, and not those in a nested user namespace.
-    let counts = header.uid == 0
-        && personality.baseline().is_some_and(|baseline| baseline.has_namespaces(header.pid));
+    let is_nested =
+        !personality.baseline().is_some_and(|baseline| baseline.has_namespaces(header.pid));
+    let counts = header.uid == 0 && !is_nested;
     let [_, _, effective, ..] = caller.filter(|_| counts).map_or([0; 5], |it| it.capabilities);
-    Asker { uid: header.uid, gid: header.gid, capabilities: effective }
+    // From there nobody may look into a process outside, and no more may who has another group (ptrace(2)). Root's lack of
+    // capabilities does the same.
+    let gid = if is_nested && header.uid != 0 { NO_GROUP } else { header.gid };
+    Asker { uid: header.uid, gid, capabilities: effective }
 }
 
 fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
