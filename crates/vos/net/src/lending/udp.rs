@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 const UNREAD: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
 /// So often it is looked whether a program has a twin.
 const REVIEW: Duration = Duration::from_secs(1);
+/// How long a busy node may take to hear that the way to a port has changed.
+const GRACE: Duration = Duration::from_millis(300);
 /// How long a socket is kept open for its twin to be made, milliseconds.
 const KEEP_LIMIT: u32 = 60_000;
 /// How long a rival for its port waits for that.
@@ -65,6 +67,20 @@ impl Twin {
         held.take().or_else(finder).and_then(|socket| held.insert(socket).try_clone().ok())
     }
 
+    /// If no program has it, sends on for a while what was on its way here; nobody waits for the port yet.
+    fn step_back(&self, member: &Member) {
+        let is_left =
+            |(held, finder): &mut (Option<OwnedFd>, Finder)| held.is_some() && finder().is_none();
+        if !is_left(&mut self.held()) || member.give_way(self.cookie).is_none() {
+            return;
+        }
+        let (since, mut patience) = (Instant::now(), Patience::default());
+        while since.elapsed() < GRACE && !member.is_stopped() {
+            std::thread::sleep(UNREAD.0);
+            self.look(member, &mut patience);
+        }
+    }
+
     /// Closes our copy if no program has one.
     fn review(&self, member: &Member) {
         let (held, finder) = &mut *self.held();
@@ -74,7 +90,8 @@ impl Twin {
         {
             // For those that have not heard of the new way yet.
             std::thread::sleep(UNREAD.0);
-            move_all(member, &last, node);
+            // The next one may have been closed at the same time.
+            move_all(member, &last, member.give_way(self.cookie).unwrap_or(node));
         }
     }
 
@@ -106,6 +123,7 @@ fn watch(twin: &Weak<Twin>, member: &Weak<Member>, arrivals: &Epoll) {
         }
         if reviewed.elapsed() >= REVIEW {
             reviewed = Instant::now();
+            twin.step_back(&member);
             twin.review(&member);
         }
         waits = twin.look(&member, &mut patience);
