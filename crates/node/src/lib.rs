@@ -41,5 +41,5 @@ pub mod wire;
 
 pub use dc::links::connect_files;
 pub use dc::movable_files::{FilesMoveError, FilesWelcome, MovableFiles, MovingFiles};
-pub use dc::part::missing_network;
+pub use dc::sandbox::missing_network;
 pub use detached::{Kept, kept};

@@ -13,7 +13,6 @@
 
 use crate::daemon::DaemonConfig;
 use crate::dc::ahead::Ahead;
-use crate::dc::part;
 use crate::protocol::NetworkOption;
 use dvs_container::{ContainerSpec, KeeperProgram, Network, Prepared, StartError, Zygote};
 use dvs_fs::messages::ClientId;
@@ -82,8 +81,9 @@ impl Warm {
     /// For a life of a node; nothing is prepared before [`Warm::fill`].
     pub(crate) fn of(config: &DaemonConfig, incarnation: u64, guess: Guess) -> Arc<Self> {
         let (client, folder) = (ClientId { node: config.id, incarnation }, config.state.clone());
-        let prepare: Prepare =
-            Box::new(move |keeper, guess| part::prepare(keeper, guess, (client, &folder)));
+        let prepare: Prepare = Box::new(move |keeper, guess| {
+            crate::dc::sandbox::prepare(keeper, guess, (client, &folder))
+        });
         let state = State {
             ready: VecDeque::new(),
             useless: Vec::new(),

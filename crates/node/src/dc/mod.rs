@@ -27,6 +27,7 @@ pub(crate) mod post;
 pub(crate) mod program;
 pub(crate) mod programs;
 mod rivals;
+pub(crate) mod sandbox;
 pub(crate) mod streams;
 pub(crate) mod usage;
 pub(crate) mod users;
