@@ -299,7 +299,7 @@ pub enum CarryMessage {
         /// Which.
         stream: StreamId,
         /// Size.
-        size: TerminalSize,
+        size: Option<TerminalSize>,
         /// Attributes.
         attributes: TerminalAttributes,
     },

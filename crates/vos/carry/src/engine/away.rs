@@ -101,6 +101,16 @@ pub(super) struct Away {
     pub(super) foreign: HashMap<(u16, DescriptionId), super::foreign::Foreign>,
 }
 
+impl Away {
+    /// Whether a pipe is one that is emptied here.
+    pub(super) fn empties(&self, pipe: &OwnedFd) -> bool {
+        let inode = |fd| dvs_sys::stat::fstat(fd).ok().map(|found| found.inode);
+        // The tree does not say it of a FIFO.
+        let Some(wanted) = inode(pipe) else { return true };
+        self.streams.values().any(|it| it.fifo.is_none() && inode(&it.fd) == Some(wanted))
+    }
+}
+
 impl State {
     /// Whether the node's tables have room for one program's descriptors.
     pub(crate) fn away_has_room(&self, descriptors: usize) -> bool {
@@ -312,9 +322,15 @@ impl State {
         let (mut ended, mut emptied) = (false, false);
         while core.may_take() {
             // All at once: the pipe has to shrink before its writer can fill it again.
-            let whole = structured && found.fifo.is_none() && *slots * PAGE <= core.most();
+            // By what is there and not by its size, which the writer may be changing: that ends where a write does.
+            let waiting =
+                (structured && found.fifo.is_none()).then(|| pipe::available(&found.fd).ok());
+            let waiting = waiting.flatten().unwrap_or(0);
+            let whole = (1..=core.most()).contains(&waiting);
+            let all_full =
+                whole && waiting == *slots * PAGE && pipe::capacity(&found.fd) == Ok(waiting);
             let taken = if whole {
-                pipe::splice(&found.fd, &self.scratch.1, *slots * PAGE)
+                pipe::splice(&found.fd, &self.scratch.1, waiting)
             } else if let Some(Fifo { rest, .. }) = &mut found.fifo
                 && !rest.is_empty()
             {
@@ -332,7 +348,6 @@ impl State {
                     break;
                 }
                 Ok(length) if whole => {
-                    let all_full = length == *slots * PAGE;
                     if source == Source::Pipe {
                         resize(&found.fd, slots, core.after(length));
                     }

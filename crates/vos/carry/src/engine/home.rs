@@ -61,6 +61,8 @@ pub(crate) struct Stream {
     paused: bool,
     /// See [`State::home_rest`].
     rest: Option<(u64, usize)>,
+    /// Whether its pipe stands in for one of a further node, once that matters.
+    goes_on: Option<bool>,
 }
 
 impl Stream {
@@ -108,6 +110,8 @@ pub(super) struct Home {
     pub(super) descriptions: HashMap<DescriptionId, Description>,
     /// What is typed into terminals, by their output's stream.
     pub(super) keyboards: HashMap<StreamId, Typed>,
+    /// The sizes that programs elsewhere have given their terminals last, likewise.
+    pub(super) sizes: HashMap<StreamId, crate::TerminalSize>,
     /// Pipes that are read on demand.
     pub(super) readers: HashMap<DescriptionId, Reader>,
     /// Requests for pipes of a third node, by asker: that node and the number there.
@@ -170,8 +174,18 @@ impl State {
         let stream = StreamId(self.home.number());
         let key = self.watch(&fd, events, Watched::Home(stream))?;
         let kind = Kind::Output { core, terminal };
-        let new =
-            Stream { to, program, fd, key, events, kind, unread: None, paused: false, rest: None };
+        let new = Stream {
+            to,
+            program,
+            fd,
+            key,
+            events,
+            kind,
+            unread: None,
+            paused: false,
+            rest: None,
+            goes_on: None,
+        };
         self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
         Ok((stream, credit))
@@ -199,6 +213,7 @@ impl State {
             unread: None,
             paused: false,
             rest: None,
+            goes_on: None,
         };
         self.home.streams.insert(stream, new);
         self.home.placed(program, to).streams.push(stream);
@@ -425,7 +440,11 @@ impl State {
         let mut broken = false;
         loop {
             // Looked at only where it matters: what seems to be one large write.
-            let free = if core.is_large() && !*terminal { room(&found.fd).unwrap_or(0) } else { 0 };
+            // The kernel puts the odd part of that first, so that its buffers, which a further node gets, are not the records.
+            let as_one = core.is_large()
+                && !*terminal
+                && !*found.goes_on.get_or_insert_with(|| self.away.empties(&found.fd));
+            let free = if as_one { whole_pages(&found.fd) } else { 0 };
             let Some(bytes) = core.next(free) else { break };
             match super::write_now(&found.fd, bytes) {
                 Ok(length) => core.wrote(length),
@@ -742,6 +761,12 @@ impl State {
             }
         }
     }
+}
+
+/// Bytes of a pipe's unused pages, at least: those in use may be half empty.
+fn whole_pages(fd: &OwnedFd) -> usize {
+    let free = |capacity: usize| Some(capacity.saturating_sub(2 * pipe::available(fd).ok()?));
+    pipe::capacity(fd).ok().and_then(free).unwrap_or(0)
 }
 
 /// Takes bytes out of a pipe: those that the body has read.

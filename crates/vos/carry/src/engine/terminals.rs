@@ -196,6 +196,7 @@ impl State {
 
     pub(super) fn home_keyboard_gone(&mut self, stream: StreamId, to: u16, effects: &mut Effects) {
         self.home_wanted_further(to, stream, 0, effects);
+        self.home.sizes.remove(&stream);
         if let Some(typed) = self.home.keyboards.remove(&stream) {
             self.watched.remove(&typed.key);
             let _ = self.epoll.remove(&typed.fd);
@@ -390,18 +391,28 @@ impl State {
         if let Ok(found) = fstat(fd) {
             self.away_order(found.rdev, order, effects);
         }
+        if let TerminalOrder::Resize(size) = order {
+            self.home.sizes.insert(stream, size);
+        }
     }
 
     /// Tells the other side what the program's terminals are like now.
     pub(crate) fn home_terminal_changed(&mut self, program: ProgramKey, effects: &mut Effects) {
+        let mut sizes = std::mem::take(&mut self.home.sizes);
         for (stream, to, fd) in self.home_terminals(program) {
             if let (Ok(size), Ok(attributes)) =
                 (terminal::window_size(fd), terminal::attributes(fd))
             {
                 let (size, attributes) = (terminal_size(size), carried(&attributes));
+                // Its own doing is no news, and it may have set another size since.
+                let size = (sizes.get(&stream) != Some(&size)).then_some(size);
+                if size.is_some() {
+                    sizes.remove(&stream);
+                }
                 effects.post(to, CarryMessage::TerminalChanged { stream, size, attributes });
             }
         }
+        self.home.sizes = sizes;
     }
 }
 
@@ -466,12 +477,12 @@ impl State {
         &mut self,
         home: u16,
         stream: StreamId,
-        size: TerminalSize,
+        size: Option<TerminalSize>,
         attributes: &TerminalAttributes,
     ) {
         if let Some(master) = self.away_master(home, stream) {
             // A terminal that is being closed has no size.
-            let _ = terminal::set_window_size(master, window_size(size));
+            let _ = size.map(|size| terminal::set_window_size(master, window_size(size)));
             let _ = self.away_show(home, stream, attributes);
         }
     }

@@ -84,7 +84,7 @@ impl Personality {
                         if status_flags(socket.as_fd())
                             .is_ok_and(|flags| flags & libc::O_NONBLOCK == 0) =>
                     {
-                        self.connect_later(*call, (socket, info, status));
+                        self.connect_later(*call, (socket, info, status), Instant::now());
                         return true;
                     }
                     Some(result) => Outcome::Done(result.err().unwrap_or(0)),
@@ -102,18 +102,21 @@ impl Personality {
         self: &Arc<Self>,
         call: Notification,
         (socket, info, status): (OwnedFd, SocketInfo, TaskStatus),
+        since: Instant,
     ) {
-        let (personality, since) = (Arc::clone(self), Instant::now());
+        let personality = Arc::clone(self);
         let job = move || {
             let Some(connections) = personality.connections.as_deref() else { return };
-            let outcome = loop {
-                std::thread::sleep((since.elapsed() / 4).clamp(PAUSES.0, PAUSES.1));
+            std::thread::sleep((since.elapsed() / 4).clamp(PAUSES.0, PAUSES.1));
+            let outcome =
                 match personality.connect_elsewhere(connections, &call, &socket, &info, &status) {
-                    Some(Err(libc::EAGAIN)) if since.elapsed() < QUEUE_LIMIT => {}
-                    Some(result) => break Outcome::Done(result.err().unwrap_or(0)),
-                    None => break Outcome::Proceed,
-                }
-            };
+                    // Behind the others, whose servers may have room.
+                    Some(Err(libc::EAGAIN)) if since.elapsed() < QUEUE_LIMIT => {
+                        return personality.connect_later(call, (socket, info, status), since);
+                    }
+                    Some(result) => Outcome::Done(result.err().unwrap_or(0)),
+                    None => Outcome::Proceed,
+                };
             personality.conclude(&call, socket, &outcome);
         };
         if self.queuers.run(job).is_err() {
