@@ -221,19 +221,24 @@ impl Host {
     }
 
     /// Gives all detached containers their stop signal and their time, before the node ends.
-    pub(crate) fn wind_down(&self) {
-        std::thread::scope(|scope| {
-            for entry in self.detached().all() {
-                let Ok(home) = self.home(&entry.name()) else { continue };
-                let asked = entry.wind_down();
-                // Without a thread it ends with the node.
-                let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
-                    self.end_in_order(Some(&home), &entry.options().0, None, None, |patience| {
-                        entry.wait_ended(asked, patience)
-                    })
+    pub(crate) fn wind_down(self: &Arc<Self>) {
+        let ((running, ended), mut longest) = (std::sync::mpsc::channel::<()>(), 0);
+        for entry in self.detached().all() {
+            let Ok(home) = self.home(&entry.name()) else { continue };
+            let (asked, (options, _)) = (entry.wind_down(), entry.options());
+            longest = options.stop_seconds.unwrap_or(STOP_SECONDS).clamp(longest, MAX_STOP_SECONDS);
+            let (host, running) = (Arc::clone(self), running.clone());
+            // Without a thread it ends with the node.
+            let _ = std::thread::Builder::new().spawn(move || {
+                host.end_in_order(Some(&home), &options, None, None, |patience| {
+                    entry.wait_ended(asked, patience)
                 });
-            }
-        });
+                drop(running);
+            });
+        }
+        drop(running);
+        // And so does one whose shim hangs.
+        let _ = ended.recv_timeout(Duration::from_secs(longest.into()));
     }
 
     /// Signal, wait, end by force, wait; false: it is still there.

@@ -263,6 +263,7 @@ pub enum ManageRequest {
     /// Start one that has ended. Answer: `Done`.
     Start(String),
     /// The node is about to stop: end the detached ones in order, without it counting as their user's wish. Answer: `Done`.
+    /// It stops at the end of this connection at the latest.
     WindDown,
     /// End it in order: signal, wait, end by force. Answer: `Done`.
     Stop {

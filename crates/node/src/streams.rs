@@ -81,8 +81,17 @@ pub(crate) fn manage(
             done(Ok(()))
         }
         ManageRequest::WindDown => {
-            host.wind_down();
-            done(Ok(()))
+            let host = Arc::clone(host);
+            stream(answers, None, move |watch, answers| {
+                host.wind_down();
+                let told = answers.send(&Response::Done, &[]);
+                // A command that is interrupted leaves no node half stopped.
+                while !watch.is_gone() && !host.is_stopping() {
+                    std::thread::sleep(LOOK);
+                }
+                host.stop();
+                told
+            })
         }
         ManageRequest::Start(name) => done(host.start_again(&name)),
         ManageRequest::Stop { name, signal, seconds, restart } => {

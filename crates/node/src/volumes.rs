@@ -12,7 +12,10 @@ use std::path::{Path, PathBuf};
 /// Where a volume is, or will be.
 #[must_use]
 pub fn folder(state: &Path, name: &str) -> PathBuf {
-    state.join("volumes").join(name)
+    // The same however the state folder is spelled, also before it exists.
+    let real =
+        |above: &Path| Some(above.canonicalize().ok()?.join(state.strip_prefix(above).ok()?));
+    state.ancestors().find_map(real).unwrap_or_else(|| state.to_owned()).join("volumes").join(name)
 }
 
 /// The names of all volumes.

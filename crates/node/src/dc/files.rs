@@ -279,9 +279,9 @@ impl FsTransport for LocalFiles {
 impl Files<'_> {
     fn shares(&self, state: &std::path::Path) -> Vec<Share> {
         // A tree follows no links. Those on the way to a volume are the user's own.
-        let volumes = crate::volumes::folder(state, "");
+        let volumes = [crate::volumes::folder(state, ""), state.join("volumes")];
         let real = |path: &PathBuf| {
-            let is_volume = path.parent() == Some(&volumes);
+            let is_volume = volumes.iter().any(|all| path.parent() == Some(all));
             is_volume.then(|| path.canonicalize().ok()).flatten().unwrap_or_else(|| path.clone())
         };
         let share = |share: &ShareOption| Share {

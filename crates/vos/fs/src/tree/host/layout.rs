@@ -18,7 +18,6 @@ use std::ffi::{CStr, CString};
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
@@ -251,6 +250,7 @@ impl HostTree {
             table: Mutex::new(Table::default()),
             masks: RwLock::default(),
             partners: RwLock::default(),
+            parted: RwLock::default(),
             overrides: RwLock::default(),
             mounts: RwLock::default(),
             room: Mutex::default(),
@@ -303,12 +303,7 @@ impl HostTree {
     /// Adds the shared folders of a configuration.
     pub(super) fn add_shares(&self, config: &TreeConfig, way: Way) -> Result<(), ConfigError> {
         let upper_folder = folder("state folder", &config.upper)?;
-        let guarded = config.shares.iter().filter(|share| share.mode != ShareMode::ReadWrite);
-        let guarded = guarded.map(|share| &share.host).chain(&config.hidden);
-        for path in guarded.filter_map(|path| path.canonicalize().ok()) {
-            let above = path.ancestors().skip(1).filter_map(|above| above.metadata().ok());
-            write(&self.unmovable).extend(above.map(|found| (found.dev(), found.ino())));
-        }
+        write(&self.unmovable).extend(super::unmovable::of(config));
         let mut shares: Vec<&Share> = config.shares.iter().collect();
         // Outer ones first: an inner one's place is made in the outer one.
         shares.sort_by_key(|share| share.path.components().count());

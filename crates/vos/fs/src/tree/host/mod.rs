@@ -49,6 +49,7 @@ mod syncing;
 pub(crate) mod tests;
 mod twice;
 mod union;
+mod unmovable;
 mod walk;
 mod watch;
 mod whiteouts;
@@ -109,7 +110,7 @@ pub struct HostTree {
     ids: IdMap,
     /// Directories that are shown empty (as device and inode).
     hidden: HashSet<(u64, u64)>,
-    /// Those above what is hidden or may not be written: under another path it would be neither at the next start.
+    /// See [`unmovable`].
     unmovable: RwLock<HashSet<(u64, u64)>>,
     /// The private upper layers are to outlive the server.
     kept: bool,
@@ -131,6 +132,8 @@ pub struct HostTree {
     places: places::Places,
     /// Upper directories that are merged with a lower one.
     partners: RwLock<HashMap<Key, Lower>>,
+    /// Those that were, until the host renamed it; see [`parting`].
+    parted: RwLock<HashMap<Key, Key>>,
     /// Ids and modes that the private upper layer cannot have (rootless).
     overrides: RwLock<HashMap<Key, Override>>,
     /// Regions by the directory and name that they cover.

@@ -322,7 +322,7 @@ impl HostTree {
         let check = |victim: &Record| match (victim.is_directory(), directory_wanted) {
             (true, false) => Err(libc::EISDIR),
             (false, true) => Err(libc::ENOTDIR),
-            _ if self.is_covered(parent, name) => Err(libc::EBUSY),
+            _ if self.is_covered(parent, name) || self.is_unmovable(victim) => Err(libc::EBUSY),
             (true, true) if self.lower_shows_names(victim)? => Err(libc::ENOTEMPTY),
             _ => Ok(()),
         };
@@ -494,8 +494,7 @@ impl HostTree {
             // Two names of one object: rename(2) does nothing.
             return Ok(Some(Renamed { moved: Some(source.id()), other: None }));
         }
-        let mut keys = target.iter().chain([&source]).filter_map(|it| it.upper);
-        if keys.any(|key| super::read(&self.unmovable).contains(&(key.device, key.inode))) {
+        if target.iter().chain([&source]).any(|it| self.is_unmovable(it)) {
             return Err(libc::EBUSY);
         }
         for file in target.iter().chain([&source]) {

@@ -2,9 +2,9 @@
 //!
 //! Then both are seen, each by its own name, and what is done to one must not happen to the other.
 
-use super::nodes::{Key, New, Place, Side};
+use super::nodes::{Key, Lower, New, Place, Record, Side};
 use super::resolve::c_name;
-use super::{HostTree, write};
+use super::{HostTree, read, write};
 use crate::messages::InodeId;
 use dvs_sys::hostfile;
 use std::os::fd::AsFd;
@@ -24,10 +24,24 @@ impl HostTree {
         self.table().part(known.number, copy, original.key);
         if write(&self.partners).remove(&copy).is_some() {
             self.note_partner(&copy, None);
+            write(&self.parted).insert(copy, original.key);
         }
         if new.upper.is_some() {
             new.lower = None;
         }
+    }
+
+    /// The lower directory that the copy by this name is merged with; also again, when the host has put it back.
+    pub(super) fn partner(&self, directory: &Record, name: &[u8], copy: Key) -> Option<Lower> {
+        let Some(original) = read(&self.parted).get(&copy).copied() else {
+            return read(&self.partners).get(&copy).cloned();
+        };
+        let lower =
+            self.visible_lower(directory, name).ok()?.filter(|it| it.lower.key == original)?.lower;
+        self.note_partner(&copy, Some(&lower));
+        write(&self.partners).insert(copy, lower.clone());
+        write(&self.parted).remove(&copy);
+        Some(lower)
     }
 
     /// Whether a name shows an object of a lower layer that has no other.

@@ -137,11 +137,8 @@ impl HostTree {
             if let Some((fd, status)) = self.upper_at(directory, fd.as_fd(), &name_c)? {
                 let key = Key::from(&status);
                 let kind = status.mode & libc::S_IFMT;
-                let partner = if kind == libc::S_IFDIR {
-                    read(&self.partners).get(&key).cloned()
-                } else {
-                    None
-                };
+                let partner =
+                    if kind == libc::S_IFDIR { self.partner(directory, name, key) } else { None };
                 let new = New {
                     region: directory.region,
                     kind,

@@ -26,10 +26,13 @@ fn what_is_hidden_or_read_only_is_not_moved_from_under_its_path() {
     ];
     let mut config =
         configuration(&folder, Image::Directory(folder.folder("image")), shares, own_ids());
-    config.hidden.push(folder.folder("w/local/state/dvs"));
-    folder.folder("w/free");
+    folder.folder("w/local/state/dvs");
+    std::os::unix::fs::symlink("local/state", folder.at("w/link")).unwrap();
+    config.hidden.push(folder.at("w/link/dvs"));
+    config.shares.push(share(&folder.folder("w/free/conf"), "/conf", ShareMode::ReadOnly));
     let tree = HostTree::open(&config).unwrap();
-    for path in ["/w/a", "/w/local", "/w/local/state"] {
+    assert_eq!(unlink(&tree, "/w/link"), Err(libc::EBUSY));
+    for path in ["/w/link", "/w/a", "/w/local", "/w/local/state"] {
         assert_eq!(rename(&tree, path, "/w/new", 0), Err(libc::EBUSY));
         assert_eq!(rename(&tree, "/w/free", path, libc::RENAME_EXCHANGE), Err(libc::EBUSY));
     }
@@ -73,6 +76,10 @@ fn own_files_outlast_the_hosts_folder() {
     folder.file("w/d/old", "");
     let tree = isolated(&folder);
     write(&tree, "/w/d/new", "mine").unwrap();
+    std::fs::rename(folder.at("w/d"), folder.at("w/away")).unwrap();
+    assert_eq!(list(&tree, "/w/away").unwrap(), ["old"]);
+    std::fs::rename(folder.at("w/away"), folder.at("w/d")).unwrap();
+    assert_eq!(list(&tree, "/w/d").unwrap(), ["new", "old"]);
     std::fs::remove_dir_all(folder.at("w/d")).unwrap();
     assert_eq!(list(&tree, "/w/d").unwrap(), ["new"]);
     let number = at(&tree, "/w/d").unwrap().attributes.inode.number;
