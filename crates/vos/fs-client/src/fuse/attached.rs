@@ -120,8 +120,8 @@ struct Table {
     /// kernel asks once more before it opens it.
     looked_up: HashMap<(u64, u32), (Waiting, Attributes)>,
     open: HashMap<u64, Arc<AttachedFile>>,
-    /// By node, each with that of its directory.
-    names: HashMap<u64, (u64, Vec<u8>)>,
+    /// By node.
+    names: HashMap<u64, Vec<u8>>,
     last: u64,
 }
 
@@ -268,8 +268,8 @@ impl AttachedTable {
         }
     }
 
-    /// The names, with their directories, of what is neither open nor about to be; each once.
-    pub(super) fn spent_names(&self) -> Vec<(u64, Vec<u8>)> {
+    /// The names of what is neither open nor about to be; each once.
+    pub(super) fn spent_names(&self) -> Vec<Vec<u8>> {
         let mut table = self.table.lock().unwrap();
         let open = table.open.values().map(|file| file.node);
         let used: std::collections::HashSet<u64> =
@@ -298,7 +298,7 @@ impl Session {
             over.description.closed();
         }
         let mut table = self.attached.table.lock().unwrap();
-        table.names.insert(node, (h.node, name.to_vec()));
+        table.names.insert(node, name.to_vec());
         if table.names.len().is_multiple_of(NAMES_AT_ONCE) {
             drop(table);
             // Not here: the kernel has the directory locked.

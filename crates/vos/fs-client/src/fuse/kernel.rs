@@ -75,8 +75,10 @@ impl Invalidator for Kernel {
 
     fn spent_names(&self) {
         let Some(session) = self.session.upgrade() else { return };
-        for (directory, name) in session.attached.spent_names() {
-            let _ = self.device.invalidate_entry(directory, &name);
+        for name in session.attached.spent_names() {
+            for root in [ROOT_ID, SECOND_ROOT_ID] {
+                let _ = self.device.invalidate_entry(root, &name);
+            }
         }
     }
 
