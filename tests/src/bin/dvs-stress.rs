@@ -605,9 +605,9 @@ exit 0
 "#;
 
 /// A build of forty files that repeats what a lost node took with it. Where that was make itself, nobody has
-/// removed the objects that were half written, as natively when make is killed.
+/// removed the objects that were half written, as natively when make is killed. Nor does gcc when its assembler is.
 const BUILD: &str = r##"
-{ echo 'p: $(foreach i,$(shell seq 40),f$i.o) m.o'; echo '	@gcc -o $@ $^'; echo '%.o: %.c'; echo '	@gcc -O1 -c $<'; } >Makefile
+{ echo 'p: $(foreach i,$(shell seq 40),f$i.o) m.o'; echo '	@gcc -o $@ $^'; echo '%.o: %.c'; echo '	@gcc -O1 -c $<'; echo .DELETE_ON_ERROR:; } >Makefile
 for i in $(seq 40); do echo "#include <stdio.h>
 #include <stdlib.h>
 int f$i(void) { return $i; }" >f$i.c; d="$d int f$i(void);"; s="$s+f$i()"; done
