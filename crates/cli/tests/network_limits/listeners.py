@@ -22,5 +22,8 @@ elif ROLE == 'receiver-dies':
     print([client.recv(1) for client in clients])
 else:
     listener, count = socket.create_server(('', 80)), 0
-    while socket.send_fds(line, [b'x'], [listener.fileno()]) and outcome(line.recv, 1, socket.MSG_PEEK) == 'ok' and line.recv(1): count += 1
+    # The line is cut at the bound, which shows as its end or as a reset.
+    try:
+        while socket.send_fds(line, [b'x'], [listener.fileno()]) and line.recv(1): count += 1
+    except ConnectionResetError: pass
     print(count)
