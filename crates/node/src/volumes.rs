@@ -50,7 +50,10 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
     names::check("volume", name)?;
     let path = folder(state, name);
     for crate::Kept { name: container, options, .. } in crate::kept(state)? {
-        if options.shares.iter().any(|share| share.host == path) {
+        // A record can have another spelling of the state folder.
+        let is_it =
+            |host: &Path| host == path || host.canonicalize().is_ok_and(|real| real == path);
+        if options.shares.iter().any(|share| is_it(&share.host)) {
             return Err(Failure::new(format!(
                 "volume {name} is shared with {container}, whose node is stopped; remove that first: dvs node start; dvs rm -f {container}"
             )));
