@@ -71,7 +71,7 @@ pub(super) struct Node {
     pub(super) listed: Until,
     /// What the kernel has of its attributes.
     pub(super) shown: Shown,
-    /// Whether it was ever shown with a set-id bit.
+    /// Whether it was ever shown with a set-id bit, or may have been by an earlier daemon.
     pub(super) had_set_id: bool,
     /// Where it may have pages.
     pub(super) paged: Paged,
@@ -125,7 +125,8 @@ impl Nodes {
         for (id, lookups) in known.filter(|(id, _)| *id != ROOT_ID) {
             let inode = InodeId { number: id, generation: 0 };
             let node = Node::new(Some(inode), Place::Elsewhere);
-            let node = Node { lookups, references: 1, shown: Shown::unknown(), ..node };
+            let node =
+                Node { lookups, references: 1, shown: Shown::unknown(), had_set_id: true, ..node };
             nodes.by_id.insert(id, node);
             nodes.by_inode.insert(inode, id);
         }
