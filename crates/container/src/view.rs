@@ -181,6 +181,7 @@ pub enum Question {
     /// The content of a file or the text of a link (`Bytes`), or the names of a folder (`Numbers`).
     Read,
     /// Gives a setting this value. Answer: `Done`.
+    /// Without bytes it only asks whether that is allowed.
     Write(Bytes),
 }
 

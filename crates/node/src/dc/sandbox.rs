@@ -3,7 +3,7 @@
 use super::adapters::TreeHooks;
 use super::ahead::Ahead;
 use super::files::part_usr;
-use super::lasting::{self};
+use super::lasting;
 use super::network::network_of;
 use super::part::{LastingSite, LateEvents, Ready, Site};
 use crate::protocol::Failure;

@@ -4,6 +4,7 @@
 //! STATE/cluster/     0700
 //!   identity         the node: number, name, certificate, key
 //!   roster           the members that it knows
+//!   signed           the last roster as it came, to be passed on
 //!   registrar        on the first node only: the authority's key, the tokens, the roster
 //! ```
 //! Every file is replaced as a whole (written beside it, synced, renamed), so that a power cut leaves

@@ -298,7 +298,7 @@ pub enum CarryMessage {
     TerminalChanged {
         /// Which.
         stream: StreamId,
-        /// Size.
+        /// Size; `None`: the one that the program has set itself.
         size: Option<TerminalSize>,
         /// Attributes.
         attributes: TerminalAttributes,

@@ -301,7 +301,7 @@ pub enum Note {
         /// False in an orphaned group: there the signal does nothing by default.
         stops: bool,
         /// It is from its terminal, and for the whole foreground.
-        by_key: bool,
+        from_keyboard: bool,
     },
     /// A signal goes to the ghost's process group at home: for the program's children that are in the
     /// group.

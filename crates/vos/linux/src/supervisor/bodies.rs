@@ -456,12 +456,12 @@ impl Personality {
         signal: i32,
         sender: SignalSender,
         order: u32,
-        (stops, by_key): (bool, bool),
+        (stops, from_keyboard): (bool, bool),
     ) -> bool {
         let body = self.bodies.lock().unwrap().by_key.get(&key).cloned();
-        let spared =
-            by_key && body.as_ref().is_some_and(|it| self.presses_for_others(it.process, signal));
-        if by_key && !spared {
+        let spared = from_keyboard
+            && body.as_ref().is_some_and(|it| self.presses_for_others(it.process, signal));
+        if from_keyboard && !spared {
             self.deliver_to_group(key, signal, sender, false);
         }
         let Some(body) = body else { return false };

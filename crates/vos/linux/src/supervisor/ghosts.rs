@@ -378,7 +378,7 @@ impl Personality {
         let unexpected = |ghost: &mut Ghost| !std::mem::take(&mut ghost.expects_stop);
         let stops = self.can_be_suspended(call.pid);
         // One that no program has sent is its terminal's, and for its whole group.
-        let by_key = signal == libc::SIGTSTP
+        let from_keyboard = signal == libc::SIGTSTP
             && self.ghosts.lock().unwrap().by_pid.get_mut(&pid).is_some_and(unexpected)
             && stops
             && TaskStat::read(call.pid).is_ok_and(|stat| stat.terminal != 0);
@@ -388,7 +388,10 @@ impl Personality {
         {
             ghost.waiting = Some(call.id);
             let order = ghost.next_order();
-            self.post(node, &Note::StopAsked { placement, signal, sender, order, stops, by_key });
+            self.post(
+                node,
+                &Note::StopAsked { placement, signal, sender, order, stops, from_keyboard },
+            );
         } else {
             drop(ghosts);
             self.answer_ghost(call.id, pid);

@@ -31,7 +31,7 @@ pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod signals;
 pub(crate) mod sockets;
-pub(crate) mod standpoint;
+mod standpoint;
 pub(crate) mod stopwatch;
 mod syncing;
 mod terminals;

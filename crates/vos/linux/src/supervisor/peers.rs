@@ -163,9 +163,15 @@ impl Personality {
                     self.deliver(key(placement), taken);
                 }
             }
-            Note::StopAsked { placement, signal, sender, order, stops, by_key } => {
+            Note::StopAsked { placement, signal, sender, order, stops, from_keyboard } => {
                 let stop = (1..=64).contains(&signal)
-                    && self.stop_asked(key(placement), signal, sender, order, (stops, by_key));
+                    && self.stop_asked(
+                        key(placement),
+                        signal,
+                        sender,
+                        order,
+                        (stops, from_keyboard),
+                    );
                 self.post(from, &Note::StopAnswer { placement, stop });
             }
             Note::GroupSignal { placement, signal, sender, whole } => {
