@@ -439,7 +439,7 @@ pub struct SocketOwner {
 pub struct Standpoint {
     /// Its root; empty: the container's.
     pub root: Bytes,
-    /// Where in that a relative path begins.
+    /// Where a relative path begins, from the container's root: it need not be below its own.
     pub directory: Bytes,
     /// Its user and group for files.
     pub file_ids: (u32, u32),

@@ -349,6 +349,25 @@ pub fn set_parent_death_signal(signal: i32) -> Result<()> {
     Ok(())
 }
 
+/// Makes an open folder the working directory.
+///
+/// # Errors
+/// What `fchdir` says.
+pub fn change_directory(folder: &impl std::os::fd::AsFd) -> Result<()> {
+    // SAFETY: integers only.
+    check("fchdir", i64::from(unsafe { libc::fchdir(folder.as_fd().as_raw_fd()) }))?;
+    Ok(())
+}
+
+/// This thread keeps its permitted capabilities when it stops being root.
+///
+/// # Errors
+/// What `PR_SET_KEEPCAPS` says.
+pub fn keep_capabilities() -> Result<()> {
+    prctl(libc::PR_SET_KEEPCAPS, 1, 0)?;
+    Ok(())
+}
+
 /// Orphans below this process become its children.
 ///
 /// # Errors

@@ -163,9 +163,7 @@ impl Untrapped {
     /// # Errors
     /// `EPERM` without `CAP_SYS_CHROOT`, `ENOTDIR`.
     pub fn change_root(self, folder: &impl AsFd) -> Result<()> {
-        // SAFETY: integers only.
-        let done = unsafe { libc::fchdir(folder.as_fd().as_raw_fd()) };
-        check("fchdir", i64::from(done))?;
+        crate::process::change_directory(folder)?;
         // SAFETY: the path is static and NUL-terminated.
         let done = unsafe {
             libc::syscall(libc::SYS_chroot, c".".as_ptr(), 0_u64, 0_u64, 0_u64, 0_u64, self.cookie)

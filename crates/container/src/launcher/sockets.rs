@@ -344,20 +344,26 @@ fn make_room(path: &Path) -> Result<(), i32> {
 fn stand_at(calls: Untrapped, standpoint: &Standpoint, owner: &SocketOwner) -> Result<(), i32> {
     let failed = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
     let Standpoint { root, directory, file_ids: (uid, gid), capabilities, .. } = standpoint;
-    if !root.0.is_empty() {
-        let root = std::fs::File::open(as_path(&root.0).join(".")).map_err(failed)?;
+    let open = |path: &[u8]| {
+        let open = || std::fs::File::open(as_path(path).join("."));
+        (!path.is_empty()).then(open).transpose().map_err(failed)
+    };
+    // It need not be able to get there itself.
+    let directory = open(&directory.0)?;
+    if let Some(root) = open(&root.0)? {
         calls.change_root(&root).map_err(errno)?;
     }
-    // It need not be able to get there itself.
-    if !directory.0.is_empty() {
-        std::env::set_current_dir(as_path(&directory.0)).map_err(failed)?;
+    if let Some(directory) = directory {
+        process::change_directory(&directory).map_err(errno)?;
     }
+    process::keep_capabilities().map_err(errno)?;
     let _ = process::set_groups(&owner.groups);
     process::set_group_ids(owner.gid, owner.gid, *gid).map_err(errno)?;
     process::set_user_ids(owner.uid, owner.uid, *uid).map_err(errno)?;
     fsids::set_thread_file_ids(*uid, *gid).map_err(errno)?;
     let mut sets = capability::get().map_err(errno)?;
-    sets.effective &= capabilities;
+    sets.permitted &= capabilities;
+    sets.effective = sets.permitted;
     capability::set(sets, calls.cookie).map_err(errno)
 }
 

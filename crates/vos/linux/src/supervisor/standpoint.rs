@@ -23,14 +23,15 @@ impl Personality {
         let root = root.strip_suffix(b"/").unwrap_or(&root);
         let mut directory = Vec::new();
         if name.first() != Some(&b'/') {
-            let whole = [task::link(thread, "cwd").ok()?, b"/".to_vec()].concat();
-            directory = whole.strip_prefix(root).filter(|rest| rest.starts_with(b"/"))?.to_vec();
+            directory = [task::link(thread, "cwd").ok()?, b"/".to_vec()].concat();
         }
         if baseline.has_namespaces(thread) {
             standpoint.capabilities = status.capabilities[2];
         } else {
             // Its mounts are not known elsewhere.
-            let found = self.connections.as_ref()?.find(thread, &[&directory, name].concat())?;
+            let below_root = || directory.strip_prefix(root).filter(|rest| rest.starts_with(b"/"));
+            let start = if directory.is_empty() { &[] } else { below_root()? };
+            let found = self.connections.as_ref()?.find(thread, &[start, name].concat())?;
             standpoint.inode = Some(dvs_carry::inode_number(&found).ok()?);
         }
         Some(Standpoint { root: root.to_vec().into(), directory: directory.into(), ..standpoint })
