@@ -708,16 +708,21 @@ pub fn named_by(task: u32, descriptor: u32) -> Option<u32> {
     lines.find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()
 }
 
+/// The threads of a process; none if it is gone.
+pub fn threads(process: u32) -> impl Iterator<Item = u32> {
+    let listed = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+    listed.map_while(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
+
 /// Some processes and all below them, the last one's first; each is told before its children are read. One that gets
 /// another parent meanwhile is found if that comes later.
 pub fn descendants(mut waiting: Vec<u32>) -> impl Iterator<Item = u32> {
     let mut told = None;
     std::iter::from_fn(move || {
         if let Some(process) = told {
-            let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
-            for thread in threads.map_while(std::io::Result::ok) {
-                let children =
-                    std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            for thread in threads(process) {
+                let path = format!("/proc/{process}/task/{thread}/children");
+                let children = std::fs::read_to_string(path).unwrap_or_default();
                 waiting
                     .extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
             }

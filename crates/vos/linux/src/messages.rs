@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 15;
+pub const VERSION: u16 = 16;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -144,6 +144,13 @@ pub enum Request {
     /// Whether anybody is left in the process group of a program that has ended there. Answer: `Done`, `ESRCH`
     /// if not.
     HasMembers(Placement),
+    /// Whether a ghost's job is in the background of its terminal. Answer: `Foreground`.
+    Background {
+        /// Whose ghost.
+        placement: Placement,
+        /// What the job is sent if so: `SIGTTIN`, `SIGTTOU`, or 0.
+        signal: i32,
+    },
     /// A signal for a process or group that is known there. Answer: `Done`.
     Signal {
         /// Process (above 0) or process group (below -1).
@@ -232,6 +239,8 @@ pub struct Setter {
 pub enum Answer {
     /// A nice value, or errno.
     Nice(Result<i32, i32>),
+    /// The group that has the terminal, if that is another one.
+    Foreground(Option<u32>),
     /// The program is held at its first instruction.
     Prepared,
     /// It cannot be executed; the errno of `execve`.
@@ -331,6 +340,8 @@ pub enum Note {
     },
     /// Nobody is left in the process group of a program that has ended.
     Emptied(Placement),
+    /// The program runs in the background of its terminal, and is to be stopped if it is reading that.
+    InBackground(Placement),
     /// The program stopped.
     Stopped {
         /// Which.

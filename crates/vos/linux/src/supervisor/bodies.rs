@@ -88,6 +88,10 @@ impl Bodies {
         self.by_key.get(self.by_pid.get(&pid)?)
     }
 
+    pub(crate) fn by_key(&self, key: Key) -> Option<&Body> {
+        self.by_key.get(&key)
+    }
+
     pub(crate) fn by_id(&self, id: LaunchId) -> Option<Key> {
         self.by_id.get(&id).copied()
     }

@@ -7,6 +7,7 @@
 //! to be closed and keeps the arguments for `ps`.
 
 use super::Personality;
+use super::interruption::let_go;
 use crate::image::ExecArguments;
 use dvs_sys::error::SysError;
 use dvs_sys::process::{self, WaitState};
@@ -60,16 +61,10 @@ impl Personality {
             self.listener.answer_with_descriptor(caller.call, self.ghost.as_fd(), true)
         });
         if prepared.is_err() {
-            // The call goes on natively; a seized thread can be let go only from a stop.
+            // The call goes on natively.
             let _ = ptrace::interrupt(caller.thread);
             let _ = self.listener.proceed(caller.call);
-            while let Ok(stop) = process::wait(-1, libc::__WALL | libc::__WNOTHREAD, 0) {
-                let Some(stop) = stop else { continue };
-                let over = matches!(stop.state, WaitState::Exited(_) | WaitState::Killed(..));
-                if over || ptrace::detach(stop.pid, 0).is_ok() {
-                    break;
-                }
-            }
+            let_go();
         }
         prepared
     }

@@ -208,7 +208,7 @@ impl Personality {
                 return;
             }
         };
-        if let Controlling::Open(number) = controlling {
+        if let Controlling::Open { number, .. } = controlling {
             spec.session = SessionSpec::New { terminal: Some(number) };
         }
         let future = GhostToBe {
@@ -220,6 +220,7 @@ impl Personality {
             handle: image.handle,
             path: spec.path.0.clone(),
             group: image.group,
+            in_background: matches!(controlling, Controlling::Open { in_background: true, .. }),
             descriptors_end: image.descriptors_end,
         };
         let prepare =

@@ -1,6 +1,7 @@
 //! `flock` on a directory, between nodes. The kernel asks a file system for the locks of its files only.
 
 use super::Personality;
+use super::interruption::ERESTARTSYS;
 use dvs_carry::InheritedDescriptor;
 use dvs_fs::messages::LockKind;
 use dvs_fs_client::OpenFolder;
@@ -21,8 +22,6 @@ pub(super) const LOCKERS: Limits =
     Limits { queue: 4096, ..Limits::waiters("linux-flock", MAX_WAITING + 16) };
 /// The first and the longest pause between two tries.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(16)];
-/// The kernel makes of it EINTR or the call once more, as the signal's handler wants (`linux/errno.h`).
-const ERESTARTSYS: i32 = 512;
 
 /// Asks no file system.
 fn is_directory(process: impl std::fmt::Display, number: i32) -> bool {
@@ -64,6 +63,7 @@ impl Personality {
             let _ = match done {
                 None => personality.listener.proceed(call.id),
                 Some(Ok(())) => personality.listener.answer(call.id, 0),
+                Some(Err(libc::EINTR)) => return personality.interrupt(&call),
                 Some(Err(errno)) => personality.listener.fail(call.id, errno),
             };
         };

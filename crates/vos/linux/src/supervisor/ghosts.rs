@@ -1,6 +1,7 @@
 //! The ghosts of this node: what they report, and how they are told to end.
 
 use super::Personality;
+use super::background::is_in_background;
 use super::groups::Group;
 use crate::core::home::{Command, Event};
 use crate::core::usage::Ancestor;
@@ -54,6 +55,8 @@ pub(crate) struct Ghost {
     group: Group,
     /// A program has sent it the `SIGTSTP` that it will report next.
     expects_stop: bool,
+    /// It was started or continued in the background of its terminal, and was last seen there.
+    pub(crate) in_background: bool,
     descriptors_end: u32,
     /// It has been seen to look like its program.
     looks_so: bool,
@@ -115,6 +118,10 @@ impl Ghosts {
         self.by_pid.iter().filter(|(_, ghost)| ghost.committed).map(|(pid, _)| *pid)
     }
 
+    pub(crate) fn in_background(&mut self) -> impl Iterator<Item = &mut Ghost> {
+        self.by_pid.values_mut().filter(|ghost| ghost.in_background)
+    }
+
     /// The pid of the ghost of a placement.
     pub(crate) fn pid(&self, placement: Placement) -> Option<u32> {
         self.pids.get(&placement).copied()
@@ -152,6 +159,7 @@ pub(crate) struct GhostToBe {
     pub(crate) handle: OwnedFd,
     pub(crate) path: Vec<u8>,
     pub(crate) group: Group,
+    pub(crate) in_background: bool,
     pub(crate) descriptors_end: u32,
 }
 
@@ -181,6 +189,7 @@ impl Personality {
             name: name_of(&future.path),
             group: future.group,
             expects_stop: false,
+            in_background: future.in_background,
             descriptors_end: future.descriptors_end,
             looks_so: false,
             committed: false,
@@ -197,6 +206,9 @@ impl Personality {
             // Its end was not seen yet, and its pid has a new owner.
             ghosts.pids.remove(&old.placement);
             let _ = self.watcher.remove(old.handle.as_fd());
+        }
+        if future.in_background {
+            self.want_ticks();
         }
         Ok(())
     }
@@ -322,6 +334,13 @@ impl Personality {
         let placement = self.home.lock().unwrap().ghost(pid).map(|(_, placement)| placement);
         if let (libc::SIGWINCH | libc::SIGCONT, Some(placement)) = (signal, placement) {
             self.carry.terminal_changed(self.key_of(placement));
+        }
+        if signal == libc::SIGCONT
+            && let Ok(stat) = TaskStat::read(call.pid)
+            && let Some(ghost) = self.ghosts.lock().unwrap().by_pid.get_mut(&pid)
+        {
+            ghost.in_background = is_in_background(&stat);
+            self.want_ticks();
         }
         let ours = sender.code == libc::SI_USER && sender.pid == 0;
         if !(ours && (signal == DOORBELL || signal == libc::SIGCONT)) {

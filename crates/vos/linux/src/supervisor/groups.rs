@@ -31,6 +31,11 @@ impl Group {
         let at = |level| status.ns_group.get(level).copied().unwrap_or(0);
         Group(at(0), at(1))
     }
+
+    /// Its number in the container.
+    pub(crate) fn inside(self) -> u32 {
+        self.1
+    }
 }
 
 /// What a node knows of branches, beside its ghosts and bodies.

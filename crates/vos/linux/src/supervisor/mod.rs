@@ -7,6 +7,7 @@
 //! detaching. The number of threads is bounded; when all are busy, calls wait in the kernel.
 
 pub(crate) mod abstract_names;
+mod background;
 pub(crate) mod binaries;
 pub(crate) mod bodies;
 pub(crate) mod convert;
@@ -18,6 +19,7 @@ pub(crate) mod folder_locks;
 pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
+mod interruption;
 pub(crate) mod lasting;
 pub(crate) mod loss;
 pub(crate) mod objects;
@@ -470,10 +472,12 @@ impl Personality {
             let now = self.now();
             self.release_streams(|holds| holds.expire(now));
             self.look_for_objects();
+            self.watch_background();
             let waits = || {
                 self.objects.lock().unwrap().may_exist()
                     || self.away.lock().unwrap().waits()
                     || self.home.lock().unwrap().waits()
+                    || self.ghosts.lock().unwrap().in_background().next().is_some()
                     || !self.holds.lock().unwrap().is_empty()
             };
             if !waits() && !self.is_stopped() {

@@ -85,6 +85,10 @@ impl Personality {
                     libc::ESRCH
                 })
             }
+            Request::Background { placement, signal } => {
+                let is_its = self.runs_on(placement, from);
+                Answer::Foreground(is_its.then(|| self.background(placement, signal)).flatten())
+            }
             Request::Clear(lost) => {
                 self.wait_until_clear(lost);
                 Answer::Done(0)
@@ -178,6 +182,11 @@ impl Personality {
                 if (1..=64).contains(&signal) {
                     self.deliver_to_group(key(placement), signal, sender, whole);
                 }
+            }
+            Note::InBackground(placement) => {
+                let personality = Arc::clone(self);
+                // Without room it is done when the note comes again.
+                let _ = self.pool.run(move || personality.stop_reader(key(placement)));
             }
             Note::Query(placement) => self.home_event(home::Event::Query { from, placement }),
             Note::Emptied(placement) => self.branches.lock().unwrap().ends(placement, from),

@@ -5,12 +5,13 @@
 //! programs that have the stand-in are looked at (`/proc/PID/syscall`).
 
 use super::Personality;
+use super::background::is_in_background;
 use crate::files::Probe;
 use crate::image::Image;
 use dvs_carry::{InheritedDescriptor, TerminalAttributes, TerminalOrder, TerminalSize};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::stat::fstat;
-use dvs_sys::task::{TaskMemory, TaskStat, write_memory};
+use dvs_sys::task::{self, TaskMemory, TaskStat, write_memory};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
@@ -72,22 +73,25 @@ pub(super) enum Controlling {
     /// It has none.
     None,
     /// It is open as this descriptor, whose stand-in takes its place.
-    Open(i32),
+    Open { number: i32, in_background: bool },
     /// No descriptor leads to it, so the program has none elsewhere.
     Closed,
 }
 
 impl Controlling {
     pub(super) fn of(image: &Image) -> Controlling {
-        let device = TaskStat::read(image.process).map_or(0, |stat| u64::from(stat.terminal));
-        if device == 0 {
+        let Some(stat) = TaskStat::read(image.process).ok().filter(|it| it.terminal != 0) else {
             return Controlling::None;
-        }
+        };
+        let (device, in_background) = (u64::from(stat.terminal), is_in_background(&stat));
         let is_it = |it: &&InheritedDescriptor| {
             it.path.starts_with(b"/dev/pts/") && fstat(&it.fd).is_ok_and(|it| it.rdev == device)
         };
         let open = image.descriptors.iter().find(is_it);
-        open.map_or(Controlling::Closed, |it| Controlling::Open(it.number))
+        open.map_or(Controlling::Closed, |it| Controlling::Open {
+            number: it.number,
+            in_background,
+        })
     }
 }
 
@@ -158,12 +162,20 @@ fn device_of(task: u32, descriptor: u64) -> Option<u64> {
     Some(found)
 }
 
+fn wait_of(thread: u32) -> Wait {
+    wait(&std::fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap_or_default())
+}
+
+/// Whether a thread is in a `read` of a terminal.
+pub(super) fn reads(thread: u32, device: u64) -> bool {
+    matches!(wait_of(thread), Wait::Read(descriptor, _) if device_of(thread, descriptor) == Some(device))
+}
+
 /// Bytes that a thread waits for from a terminal; 0: it does not.
 fn wanted(thread: u32, device: u64) -> u32 {
-    let Ok(line) = std::fs::read_to_string(format!("/proc/{thread}/syscall")) else { return 0 };
     let is_it = |descriptor: u64| device_of(thread, descriptor) == Some(device);
     let mut memory = TaskMemory::new(thread);
-    let any = match wait(&line) {
+    let any = match wait_of(thread) {
         Wait::Other => false,
         Wait::Read(descriptor, length) => return if is_it(descriptor) { length } else { 0 },
         Wait::Poll(address, count) => {
@@ -204,25 +216,9 @@ impl Personality {
         // terminal can be anybody's.
         let all: Vec<u32> = self.bodies.lock().unwrap().processes().collect();
         let controlled: Vec<u32> = all.iter().copied().filter(has).collect();
-        let mut left = if controlled.is_empty() { all } else { controlled };
-        for _ in 0..MAX_PROCESSES {
-            let Some(process) = left.pop() else { return 0 };
-            let threads = std::fs::read_dir(format!("/proc/{process}/task"));
-            for thread in threads.into_iter().flatten().flatten() {
-                let Some(number) = thread.file_name().to_str().and_then(|it| it.parse().ok())
-                else {
-                    continue;
-                };
-                let wanted = wanted(number, device);
-                if wanted > 0 {
-                    return wanted;
-                }
-                let children = std::fs::read_to_string(thread.path().join("children"));
-                let children = children.unwrap_or_default();
-                left.extend(children.split_whitespace().filter_map(|it| it.parse::<u32>().ok()));
-            }
-        }
-        0
+        let processes = task::descendants(if controlled.is_empty() { all } else { controlled });
+        let threads = processes.take(MAX_PROCESSES).flat_map(task::threads);
+        threads.map(|thread| wanted(thread, device)).find(|bytes| *bytes > 0).unwrap_or(0)
     }
 
     /// Lets the call go on, unless the caller may have a stand-in.
@@ -242,9 +238,19 @@ impl Personality {
             return self.stops_waiting(call);
         }
         let device = device_of(call.pid, descriptor & 0xffff_ffff);
-        let answer = device.filter(|device| self.carry.is_stand_in(*device)).and_then(|device| {
+        let device = device.filter(|device| self.carry.is_stand_in(*device));
+        let controlled = device.and_then(|device| {
+            TaskStat::read(call.pid).ok().filter(|stat| u64::from(stat.terminal) == device)
+        });
+        if !matches!(request, GET_GROUP | RESIZE)
+            && controlled.as_ref().is_some_and(|stat| self.stops_changer(call, stat))
+        {
+            return;
+        }
+        let answer = device.and_then(|device| {
             if request == GET_GROUP {
-                return self.foreground(call, address);
+                let group = self.foreground(call.pid, &controlled?)?.to_ne_bytes();
+                return Some(write_memory(call.pid, address, &group).map_err(|error| error.errno));
             }
             if matches!(request, RESIZE | FLUSH) {
                 // The kernel does it to the stand-in, or says what is wrong.
@@ -284,17 +290,12 @@ impl Personality {
 
     /// A placed program's group is in the foreground here under the program's own number; what it is
     /// told is the number at home, as `getpgrp` does.
-    fn foreground(&self, call: &Notification, address: u64) -> Option<Result<(), i32>> {
-        let (process, group) = {
-            let pid = self.body_of_thread(call.pid)?;
-            let bodies = self.bodies.lock().unwrap();
-            bodies.by_pid(pid).map(|body| (body.process, body.group))?
-        };
-        let stat = TaskStat::read(process).ok()?;
+    fn foreground(&self, thread: u32, stat: &TaskStat) -> Option<u32> {
         if stat.group != stat.foreground {
             return None;
         }
-        Some(write_memory(call.pid, address, &group.to_ne_bytes()).map_err(|error| error.errno))
+        let group = self.bodies.lock().unwrap().by_process(stat.group)?.group;
+        Some(self.ask_background(thread, 0).unwrap_or(group))
     }
 }
 
