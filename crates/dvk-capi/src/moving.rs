@@ -3,7 +3,7 @@
 use crate::cancel::cover;
 use crate::errors::{CANCELLED, Failure, INVALID, TIMED_OUT, TOO_LARGE};
 use crate::{borrow, bytes, free, give, put_handle, run, run_int, text, time};
-use dvs_dvk::{Attached, Cancellation, Endpoint};
+use dvs_dvk::{Attached, Cancellation, Endpoint, Welcomed};
 use std::collections::VecDeque;
 use std::ffi::{c_char, c_int};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,13 @@ const LOOK: Duration = Duration::from_millis(10);
 type Arrived = (Endpoint, Vec<u8>);
 
 /// What takes endpoints of a kind, `dvk_arrivals`.
-pub struct Arrivals(Arc<Come>);
+pub struct Arrivals(Arc<Come>, Welcomed);
+
+impl Drop for Arrivals {
+    fn drop(&mut self) {
+        self.1.withdraw();
+    }
+}
 
 /// Endpoints are taken while this is there.
 #[derive(Default)]
@@ -114,16 +120,15 @@ pub unsafe extern "C" fn dvk_welcome(
         let (dc, kind) = unsafe { (borrow(dc, "the container")?, text(kind, "the kind")?) };
         let come = Arc::new(Come::default());
         let open = Arc::downgrade(&come);
-        // SAFETY: handed on.
-        unsafe { put_handle(Arrivals(come), arrivals) }?;
-        dc.welcome(kind, move |state| {
+        let welcomed = dc.welcome(kind, move |state| {
             let come = open.upgrade().ok_or("its program does not take them any more")?;
             Ok(move |endpoint| {
                 come.lock().push_back((endpoint, state));
                 come.more.notify_all();
             })
-        });
-        Ok(())
+        })?;
+        // SAFETY: handed on.
+        unsafe { put_handle(Arrivals(come, welcomed), arrivals) }
     })
 }
 

@@ -91,7 +91,7 @@ pub use error::{CallError, ConnectError, MoveError, NameError, ReceiveError};
 pub use hosted::MAX_PROCESS_STATE;
 pub use ids::{Address, DcId, Lane, NodeId, Place};
 pub use message::{Message, ReplyTo};
-pub use moving::{MAX_STATE, Moving, Ticket};
+pub use moving::{MAX_STATE, Moving, Ticket, Welcomed};
 pub use node::{HostTimes, MAX_PEERS, Node, NodeConfig, NodeEvent};
 pub use pending::{Pending, PendingMessage};
 pub use region::{Access, Region, RegionAddress};

@@ -9,7 +9,7 @@ use crate::core::exchange::{Command, Key, SERVICE};
 use crate::core::inbox::{MessageKind, ReplyToken};
 use crate::core::life::is_process;
 use crate::core::mover::{Next, Offered, after_keep, after_offer};
-use crate::core::registry::{RegistryReply, RegistryRequest};
+use crate::core::registry::{MAX_NAME, RegistryReply, RegistryRequest};
 use crate::core::rights::Permissions;
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{Handler, Waiter, in_handler};
@@ -25,13 +25,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 /// Most bytes of the state that goes with an endpoint.
 pub const MAX_STATE: usize = 64 << 20;
 /// Most states that a container takes on one node at a time.
 const MAX_STATES: usize = 16;
+/// Most offers that a container weighs on one node at a time: each has a thread, also when its sender has given up.
+const MAX_OFFERS: usize = 64;
+const TOO_MANY: &str = "too many endpoints move to this node at a time";
 /// State goes in parts of so many bytes.
 const PART: usize = 1 << 20;
 /// The registry is asked again after this time.
@@ -52,6 +55,34 @@ pub(crate) struct Welcomes {
     states: Mutex<BTreeMap<(Place, Address), Vec<u8>>>,
     /// Services that an attached process has made, and whose endpoints its daemon will bring.
     starts: Mutex<BTreeMap<u64, Start>>,
+    /// Each offer that is not answered yet holds a clone.
+    offers: Arc<()>,
+}
+
+/// A welcome that holds, also when this is dropped.
+pub struct Welcomed {
+    dc: Dc,
+    kind: String,
+    take: Weak<Welcome>,
+}
+
+impl std::fmt::Debug for Welcomed {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "Welcomed({:?})", self.kind)
+    }
+}
+
+impl Welcomed {
+    /// Ends it, unless a later one has taken its place: endpoints go to whoever else on the node takes the kind.
+    pub fn withdraw(&self) {
+        let mut kinds = self.dc.dc.welcomes.kinds.lock().unwrap();
+        let holds = kinds.get(&self.kind).is_some_and(|it| Arc::downgrade(it).ptr_eq(&self.take));
+        let ended = holds.then(|| kinds.remove(&self.kind));
+        drop(kinds);
+        if ended.is_some() && self.dc.shared.hub.is_some() {
+            hosted::guest::withdraw(&self.dc, self.kind.clone());
+        }
+    }
 }
 
 /// Endpoints that have become still, or have arrived, and whose movers do not know yet.
@@ -155,24 +186,32 @@ impl Dc {
     /// ```
     /// # use dvs_dvk::{Dc, Endpoint};
     /// # fn serve(endpoint: Endpoint, count: u64) {}
-    /// # fn example(dc: &Dc) {
+    /// # fn example(dc: &Dc) -> Result<(), dvs_dvk::CallError> {
     /// dc.welcome("counter", |state| {
     ///     let count = state.try_into().map_err(|_| "the state of a counter has 8 bytes")?;
     ///     let count = u64::from_le_bytes(count);
     ///     Ok(move |endpoint| serve(endpoint, count))
-    /// });
-    /// # }
+    /// })?;
+    /// # Ok(()) }
     /// ```
+    ///
+    /// # Errors
+    /// In an attached process only: it takes 64 kinds already, the kind is longer than a name may be, or the daemon
+    /// is gone.
     pub fn welcome<S: FnOnce(Endpoint) + Send + 'static>(
         &self,
         kind: &str,
         take: impl Fn(Vec<u8>) -> Result<S, String> + Send + Sync + 'static,
-    ) {
-        let take = move |state| take(state).map(|start| Box::new(start) as Start);
-        self.dc.welcomes.kinds.lock().unwrap().insert(kind.into(), Arc::new(take));
+    ) -> Result<Welcomed, CallError> {
+        let take: Arc<Welcome> =
+            Arc::new(move |state| take(state).map(|start| Box::new(start) as Start));
+        let welcomed =
+            Welcomed { dc: self.clone(), kind: kind.into(), take: Arc::downgrade(&take) };
+        self.dc.welcomes.kinds.lock().unwrap().insert(kind.into(), take);
         if self.shared.hub.is_some() {
-            hosted::guest::welcome(self, kind);
+            hosted::guest::welcome(self, kind).inspect_err(|_| welcomed.withdraw())?;
         }
+        Ok(welcomed)
     }
 }
 
@@ -252,6 +291,10 @@ impl Moving<'_> {
         timeout: Duration,
     ) -> Result<(), MoveError> {
         let node = to.into();
+        if kind.len() > MAX_NAME {
+            let reason = format!("a kind has at most {MAX_NAME} bytes");
+            return Err(MoveError::Refused { node, reason });
+        }
         let port = match self.at {
             At::Here(port, _) => port,
             At::Daemon(hosted) => {
@@ -409,11 +452,16 @@ pub(crate) fn answer(
         MoveRequest::Part { endpoint, at, bytes } => {
             respond(reply, dc.welcomes.part((from, endpoint), at, &bytes));
         }
+        MoveRequest::Offer(_) if Arc::strong_count(&dc.welcomes.offers) > MAX_OFFERS => {
+            dc.welcomes.states.lock().unwrap().remove(&(from, endpoint));
+            respond(reply, Err(TOO_MANY.into()));
+        }
         MoveRequest::Offer(offer) => {
-            let dc = Dc::of(shared, dc);
+            let (counted, dc) = (Arc::clone(&dc.welcomes.offers), Dc::of(shared, dc));
             // On a thread of its own, because what takes the endpoint is the user's, and may block.
             shared.spawn("dvk-arrive", move |_| match dc.receive(from, offer) {
                 Ok((endpoint, start)) => {
+                    drop(counted);
                     respond(reply, Ok(()));
                     let _ = catch_unwind(AssertUnwindSafe(|| start(endpoint)));
                 }
@@ -429,7 +477,7 @@ impl Welcomes {
         if at == 0 {
             states.remove(&of);
             if states.len() >= MAX_STATES {
-                return Err("too many endpoints move to this node at a time".into());
+                return Err(TOO_MANY.into());
             }
         }
         let state = states.entry(of).or_default();

@@ -543,7 +543,11 @@ impl Shared {
                 }
                 Command::Still(key) => self.moving.still(key),
                 Command::Arrived(endpoint) => self.moving.arrived(endpoint),
+                Command::Lost(endpoint, node) => {
+                    self.processes.tell_gone(self, &endpoint, Some(node))
+                }
                 Command::Ended(endpoint) => {
+                    self.processes.tell_gone(self, &endpoint, None);
                     let dc = self.dcs.lock().unwrap().get(&endpoint.dc).cloned();
                     if let Some(dc) = dc {
                         dc.ended(self, &endpoint);

@@ -3,6 +3,7 @@
 
 use crate::core::exchange::{Key, Manage, SERVICE};
 use crate::core::inbox::MessageKind;
+use crate::core::life::is_process;
 use crate::core::rights::Rights;
 use crate::dc::DcShared;
 use crate::endpoint::{Endpoint, call};
@@ -15,6 +16,7 @@ use crate::moving::{self, MoveRequest};
 use crate::node::Shared;
 use crate::port::Port;
 use crate::region::{Access, RegionAddress, serve};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -41,6 +43,8 @@ pub(crate) enum ServiceRequest {
     Host(HostRequest),
     /// An attached process is to take one.
     Guest(GuestRequest),
+    /// The place of an endpoint; asked by attached processes, which are not told of moves.
+    Where(Address),
 }
 
 /// What the service answers.
@@ -56,6 +60,11 @@ pub(crate) fn answer(shared: &Weak<Shared>, dc: &Weak<DcShared>, mut message: Me
         ServiceRequest::Registry => {
             let registry = dc.registry(&shared);
             return reply.reply(postcard::to_stdvec(&registry).unwrap_or_default());
+        }
+        ServiceRequest::Where(endpoint) => {
+            let place =
+                shared.exchange.lock().unwrap().place_of(&Address { dc: dc.id(), ..endpoint });
+            return reply.reply(postcard::to_stdvec(&place).unwrap_or_default());
         }
         ServiceRequest::Copy(copy) => {
             return serve::Here { shared, dc }.copy(message.source, copy, reply);
@@ -103,10 +112,19 @@ pub(crate) fn ask(
     service: &Address,
     request: &ServiceRequest,
     timeout: Duration,
-) -> Result<(), CallError> {
+) -> ServiceReply {
+    ask_for(port, service, request, timeout)?
+}
+
+fn ask_for<T: DeserializeOwned>(
+    port: &Here,
+    service: &Address,
+    request: &ServiceRequest,
+    timeout: Duration,
+) -> Result<T, CallError> {
     let body = postcard::to_stdvec(request).map_err(|_| CallError::Malformed)?;
     let reply = call(port, MessageKind::Call, Lane::Small, service, body, timeout)?;
-    postcard::from_bytes::<ServiceReply>(&reply).map_err(|_| CallError::Malformed)?
+    postcard::from_bytes(&reply).map_err(|_| CallError::Malformed)
 }
 
 fn manage_here(
@@ -129,9 +147,7 @@ fn manage_here(
 
 /// Asks the daemon of an attached process for the address of the container's registry.
 pub(crate) fn registry(port: &Here, timeout: Duration) -> Result<Address, CallError> {
-    let body = postcard::to_stdvec(&ServiceRequest::Registry).map_err(|_| CallError::Malformed)?;
-    let reply = call(port, MessageKind::Call, Lane::Small, &port.service(), body, timeout)?;
-    postcard::from_bytes::<Result<Address, CallError>>(&reply).map_err(|_| CallError::Malformed)?
+    ask_for(port, &port.service(), &ServiceRequest::Registry, timeout)?
 }
 
 /// [`registry`] for async code.
@@ -156,7 +172,11 @@ pub(crate) fn manage(
     if of.dc != own.dc {
         return Err(CallError::OtherDc { from: own.dc, to: of.dc });
     }
-    let place = port.shared.exchange.lock().unwrap().place_of(of);
+    let place = if port.shared.hub.is_some() && !is_process(of.incarnation) {
+        ask_for(port, &port.service(), &ServiceRequest::Where(*of), timeout)?
+    } else {
+        port.shared.exchange.lock().unwrap().place_of(of)
+    };
     if (place.node, place.incarnation) == port.shared.life() {
         return manage_here(&port.shared, &port.dc, &own, of.number, what);
     }

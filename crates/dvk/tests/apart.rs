@@ -94,7 +94,7 @@ fn endpoints_do_not_move_into_another_container() {
     for programs in [false, true] {
         let own = Views::of(&cluster, programs);
         let other = Views::in_dc(&cluster, OTHER, programs);
-        other.dcs[1].welcome("server", |_| Ok(|_| panic!("it came to another container")));
+        other.dcs[1].welcome("server", |_| Ok(|_| panic!("it came to another container"))).unwrap();
         let server = own.dcs[0].movable(None).unwrap();
         let moved = server.move_to(2, "server", LONG, Vec::new);
         assert!(matches!(&moved, Err(MoveError::Refused { .. })), "{moved:?}");

@@ -56,9 +56,11 @@ fn a_state_arrives_whole_while_processes_end() {
     const STATE: usize = 3 << 20;
     let (cluster, (arrived, arrivals)) = (Cluster::new(2), channel());
     let [here, there] = [0, 1].map(|index| cluster.dc(index));
-    there.welcome("kind", move |state| {
-        arrived.send(state.len()).map(|()| drop).map_err(|it| it.to_string())
-    });
+    there
+        .welcome("kind", move |state| {
+            arrived.send(state.len()).map(|()| drop).map_err(|it| it.to_string())
+        })
+        .unwrap();
     let mover = thread::spawn(move || {
         for _ in 0..10 {
             here.endpoint().unwrap().move_to(2, "kind", LONG, || vec![1; STATE]).unwrap();

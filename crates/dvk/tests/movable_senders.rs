@@ -100,10 +100,12 @@ fn what_it_posts_keeps_its_order_over_moves_and_outlives_its_program() {
     let (sender, came) = std::sync::mpsc::channel();
     for program in &programs {
         let sender = sender.clone();
-        program.welcome("poster", move |_| {
-            let sender = sender.clone();
-            Ok(move |endpoint| sender.send(endpoint).unwrap())
-        });
+        program
+            .welcome("poster", move |_| {
+                let sender = sender.clone();
+                Ok(move |endpoint| sender.send(endpoint).unwrap())
+            })
+            .unwrap();
     }
     let (mut own, other) = (programs[0].movable(None).unwrap(), cluster.dc(1).endpoint().unwrap());
     let (source, to) = (own.address(), other.address());

@@ -28,7 +28,8 @@ fn welcome_echo(dc: &Dc, seat: &Seat) {
     dc.welcome("echo", move |_| {
         let seat = Arc::clone(&seat);
         Ok(move |endpoint| echo(endpoint, &seat))
-    });
+    })
+    .unwrap();
 }
 
 #[test]
@@ -162,7 +163,8 @@ fn move_counter(programs: bool) {
         dc.welcome("counter", move |state| {
             let (counter, served) = (Counter::from_bytes(&state)?, Arc::clone(&served));
             Ok(move |endpoint| count(endpoint, counter, &served))
-        });
+        })
+        .unwrap();
     }
     count(views.dcs[0].movable(Some("counter")).unwrap(), Counter::default(), &served);
     let to = cluster.dc(2).resolve("counter", LONG).unwrap();
@@ -238,7 +240,10 @@ fn a_move_that_is_refused_leaves_the_endpoint_where_it_was() {
     let error = server.move_to(2, "nothing", LONG, Vec::new).unwrap_err();
     assert!(matches!(&error, MoveError::Refused { .. }), "{error}");
     assert!(error.to_string().contains("takes a \"nothing\""), "{error}");
-    cluster.dc(1).welcome("bad", |_| Err::<fn(Endpoint), _>("the state is not mine".into()));
+    cluster
+        .dc(1)
+        .welcome("bad", |_| Err::<fn(Endpoint), _>("the state is not mine".into()))
+        .unwrap();
     let error = server.move_to(2, "bad", LONG, Vec::new).unwrap_err();
     assert!(error.to_string().contains("the state is not mine"), "{error}");
     let error = server.move_to(1, "bad", LONG, Vec::new).unwrap_err();
@@ -258,10 +263,13 @@ fn a_move_that_is_refused_leaves_the_endpoint_where_it_was() {
 fn names_rights_and_waiting_messages_go_along_and_the_old_node_may_end() {
     let mut cluster = Cluster::new(3);
     let (sender, came) = std::sync::mpsc::channel();
-    cluster.dc(2).welcome("server", move |state| {
-        let sender = sender.clone();
-        Ok(move |endpoint| sender.send((endpoint, state)).unwrap())
-    });
+    cluster
+        .dc(2)
+        .welcome("server", move |state| {
+            let sender = sender.clone();
+            Ok(move |endpoint| sender.send((endpoint, state)).unwrap())
+        })
+        .unwrap();
     let server = cluster.dc(1).bind("server").unwrap();
     let address = server.address();
     let client = cluster.dc(0).endpoint().unwrap();
@@ -310,10 +318,12 @@ fn an_endpoint_of_a_program_moves_to_another_one_and_ends_with_it() {
     let (sender, came) = std::sync::mpsc::channel();
     for program in &programs[1..] {
         let sender = sender.clone();
-        program.welcome("server", move |state| {
-            let sender = sender.clone();
-            Ok(move |endpoint| sender.send((endpoint, state)).unwrap())
-        });
+        program
+            .welcome("server", move |state| {
+                let sender = sender.clone();
+                Ok(move |endpoint| sender.send((endpoint, state)).unwrap())
+            })
+            .unwrap();
     }
     let server = programs[0].movable(Some("server")).unwrap();
     let (address, client) = (server.address(), cluster.dc(1).endpoint().unwrap());
@@ -367,7 +377,8 @@ fn a_program_does_nothing_with_endpoints_of_others() {
     two.welcome("server", move |_| {
         let sender = sender.clone();
         Ok(move |endpoint: Endpoint| sender.send(endpoint).unwrap())
-    });
+    })
+    .unwrap();
     let server = one.movable(None).unwrap();
     let receiver = server.clone();
     let waiting = thread::spawn(move || receiver.receive(LONG).map(|message| message.body));
@@ -389,10 +400,13 @@ fn a_program_does_nothing_with_endpoints_of_others() {
 fn programs_find_an_endpoint_whose_birthplace_is_gone() {
     let mut cluster = Cluster::new(3);
     let (sender, came) = std::sync::mpsc::channel();
-    cluster.dc(2).welcome("server", move |_| {
-        let sender = sender.clone();
-        Ok(move |endpoint: Endpoint| sender.send(endpoint).unwrap())
-    });
+    cluster
+        .dc(2)
+        .welcome("server", move |_| {
+            let sender = sender.clone();
+            Ok(move |endpoint: Endpoint| sender.send(endpoint).unwrap())
+        })
+        .unwrap();
     let server = cluster.dc(1).bind("server").unwrap();
     let address = server.address();
     server.move_to(3, "server", LONG, Vec::new).unwrap();

@@ -173,7 +173,8 @@ fn move_sum(programs: bool) {
                 let service = arrived.serve(2, add(&sum)).unwrap();
                 *served.lock().unwrap() = Some((arrived.endpoint, service, sum));
             })
-        });
+        })
+        .unwrap();
     }
     let (endpoint, sum) = (views.dcs[0].movable(None).unwrap(), Arc::default());
     let to = endpoint.address();

@@ -395,7 +395,7 @@ impl<A: Application> DvkNode<A> {
             Command::Received { .. } => unreachable!("all endpoints have handlers"),
             Command::Malformed(node) => panic!("node {node} sent what no node sends"),
             // One thread does everything here: nothing is sent late.
-            Command::Stale(_) | Command::Rerouted => {}
+            Command::Stale(_) | Command::Lost(..) | Command::Rerouted => {}
             Command::Settle(endpoint) => {
                 self.core.exchange.settle(endpoint, &mut self.core.commands);
             }

@@ -6,7 +6,7 @@ use super::protocol::Control;
 use super::watch::{self, Sleeper, Watched};
 use crate::batch;
 use crate::core::ends::{self, Ends};
-use crate::core::exchange::{Command, SERVICE};
+use crate::core::exchange::{Command, SERVICE, is_watch};
 use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE, Status};
 use crate::core::life::{belongs, is_process, of_process};
 use crate::core::relay::Relayed;
@@ -137,6 +137,16 @@ impl Processes {
                 process.direct.lock().unwrap().extract_if(.., |other| *other == life).count();
             // A ring comes by another way than this word.
             process.tell_end(shared, (node, life), rings == 0);
+        }
+    }
+
+    /// An endpoint that had moved is gone. Processes know only where it was made, and hear nothing from there.
+    pub(crate) fn tell_gone(&self, shared: &Shared, of: &Address, lost_with: Option<NodeId>) {
+        for process in self.all().iter().filter(|process| process.dc == of.dc) {
+            let word = shared.exchange.lock().unwrap().word_of_end(of, lost_with);
+            for (lane, frame) in word {
+                process.send(shared, (of.node, of.incarnation), lane, frame);
+            }
         }
     }
 
@@ -505,7 +515,8 @@ fn follow(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, frame: Frame
 /// for whoever is gone.
 fn absent(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, frame: &Frame) {
     let own = (shared.config.id, shared.config.incarnation);
-    let waits = matches!(frame.header.kind, Kind::Post | Kind::Call | Kind::Send | Kind::Notify);
+    let waits = matches!(frame.header.kind, Kind::Post | Kind::Call | Kind::Send | Kind::Notify)
+        || is_watch(&frame.header);
     // A process of this node also remembers how to reach the other one.
     let is_near = from != own && from.0 == own.0 && to.0 == own.0;
     if !waits && !is_near {

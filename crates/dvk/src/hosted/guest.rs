@@ -6,7 +6,7 @@ use crate::core::exchange::{EndpointStatistics, Manage, SERVICE};
 use crate::core::frame::{MAX_MESSAGE, Status};
 use crate::core::inbox::{From, MessageKind, ReplyToken, Taken};
 use crate::dc::{Dc, DcShared};
-use crate::deliver::{Callback, Handler, Slot, Task, Waiter};
+use crate::deliver::{Callback, Handler, Slot, Task, Waiter, in_handler};
 use crate::endpoint::{Endpoint, call};
 use crate::error::{CallError, MoveError, NameError, ReceiveError};
 use crate::here::Here;
@@ -21,23 +21,25 @@ use dvs_sys::memory::SharedMemory;
 use serde::de::DeserializeOwned;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The daemon has so long for what it can do at once, and for a name.
-pub(super) const ASK: Duration = Duration::from_secs(15);
-/// An answer may take so much longer than the wait that it was asked for, in nanoseconds.
-const GRACE: u64 = 5_000_000_000;
+const ASK: Duration = Duration::from_secs(15);
+/// Whether questions still wait for room is looked at this often.
+const LOOK: Duration = Duration::from_millis(1);
 
 /// The way to the daemon.
 pub(super) struct Daemon {
     pub(super) dc: Dc,
     pub(super) client: Here,
+    /// Questions that wait for room.
+    late: AtomicUsize,
 }
 
 impl Daemon {
     fn of(dc: &Dc) -> Result<Arc<Daemon>, CallError> {
-        Ok(Arc::new(Daemon { dc: dc.clone(), client: dc.client()? }))
+        Ok(Arc::new(Daemon { dc: dc.clone(), client: dc.client()?, late: AtomicUsize::new(0) }))
     }
 
     /// Asks, and waits for the answer.
@@ -51,14 +53,20 @@ impl Daemon {
         postcard::from_bytes(&answer).map_err(|_| CallError::Malformed)
     }
 
-    /// Asks without waiting. What has no room now is sent later.
+    /// Asks without waiting. What has no room now is sent later, and nothing that is told overtakes it.
     pub(super) fn tell(self: &Arc<Self>, request: HostRequest, deadline: u64, then: Callback) {
         let (to, body) = (self.client.service(), encode(&ServiceRequest::Host(request)));
         let (kind, lane) = (MessageKind::Call, Lane::Small);
         let outgoing = Outgoing { to, kind, lane, body, deadline };
         self.client.attend();
-        if let Err(refused) = self.client.begin(outgoing, Some(Waiter::Callback(then))) {
-            let late = Late { daemon: Arc::clone(self), refused: Some(refused) };
+        let waiter = Some(Waiter::Callback(then));
+        let begun = if self.late.load(Ordering::Acquire) == 0 {
+            self.client.begin(outgoing, waiter)
+        } else {
+            Err(Refused { error: CallError::Busy { address: to }, outgoing, waiter })
+        };
+        if let Err(refused) = begun {
+            let late = Late::new(self, refused);
             if matches!(&late.refused, Some(Refused { error: CallError::Busy { .. }, .. })) {
                 self.dc.shared.later(Task::Run(Box::new(move || late.send())));
             }
@@ -81,6 +89,14 @@ struct Late {
 }
 
 impl Late {
+    fn new(daemon: &Arc<Daemon>, refused: Refused) -> Late {
+        daemon.late.fetch_add(1, Ordering::AcqRel);
+        if let Some(hub) = &daemon.dc.shared.hub {
+            hub.owing.fetch_add(1, Ordering::AcqRel);
+        }
+        Late { daemon: Arc::clone(daemon), refused: Some(refused) }
+    }
+
     fn send(mut self) {
         while let Some(Refused { error, outgoing, waiter }) = self.refused.take() {
             if !matches!(error, CallError::Busy { .. }) {
@@ -95,6 +111,10 @@ impl Late {
 
 impl Drop for Late {
     fn drop(&mut self) {
+        self.daemon.late.fetch_sub(1, Ordering::AcqRel);
+        if let Some(hub) = &self.daemon.dc.shared.hub {
+            hub.owing.fetch_sub(1, Ordering::AcqRel);
+        }
         if let Some(Refused { error, waiter: Some(waiter), .. }) = self.refused.take() {
             waiter.finish(Err(error));
         }
@@ -126,12 +146,14 @@ pub(crate) async fn open_async(dc: &Dc, name: Option<&str>) -> Result<Endpoint, 
     std::future::poll_fn(|context| look(&slot, context)).await
 }
 
-/// Tells the daemon that this process takes endpoints of a kind. Without it none comes, and whoever
-/// wants to move one hears why.
-pub(crate) fn welcome(dc: &Dc, kind: &str) {
-    if let Ok(daemon) = Daemon::of(dc) {
-        let _: Result<(), CallError> = daemon.ask(HostRequest::Welcome { kind: kind.into() }, ASK);
-    }
+/// Tells the daemon that this process takes endpoints of a kind.
+pub(crate) fn welcome(dc: &Dc, kind: &str) -> Result<(), CallError> {
+    Daemon::of(dc)?.ask(HostRequest::Welcome { kind: kind.into() }, ASK)?
+}
+
+/// And that it takes them no more. If the daemon does not hear it, whoever moves one here is refused.
+pub(crate) fn withdraw(dc: &Dc, kind: String) {
+    let _ = Daemon::of(dc).and_then(|daemon| daemon.ask::<()>(HostRequest::Withdraw { kind }, ASK));
 }
 
 /// An endpoint that lives at the daemon.
@@ -175,6 +197,13 @@ impl Hosted {
     }
 
     fn ask_move(&self, request: HostRequest) -> Result<(), MoveError> {
+        // Answers that were given before would find the endpoint gone.
+        while self.daemon.late.load(Ordering::Acquire) > 0
+            && !in_handler()
+            && !self.daemon.dc.shared.is_closed()
+        {
+            std::thread::sleep(LOOK);
+        }
         // The daemon keeps to the time that it is told.
         match self.daemon.ask(request, Duration::MAX) {
             Ok(result) => result,
@@ -210,7 +239,7 @@ impl Hosted {
         state: Vec<u8>,
         timeout: Duration,
     ) -> Result<(), MoveError> {
-        if state.len() + kind.len() > MAX_PROCESS_STATE {
+        if state.len() > MAX_PROCESS_STATE {
             self.thaw();
             return Err(MoveError::TooLarge { size: state.len(), most: MAX_PROCESS_STATE });
         }
@@ -281,7 +310,8 @@ impl Port for Hosted {
         let one = |mut taken: Vec<Taken>| taken.pop().ok_or(ReceiveError::Closed);
         let then =
             Box::new(move |answer| waiter.received(received(answer).and_then(one), &answers));
-        self.daemon.tell(request, deadline.saturating_add(GRACE), then);
+        // The daemon keeps the time: a deadline here would drop a message that is on its way.
+        self.daemon.tell(request, u64::MAX, then);
         Some(number)
     }
 

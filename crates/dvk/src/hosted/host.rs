@@ -9,6 +9,7 @@ use crate::core::exchange::{Key, SERVICE};
 use crate::core::frame::Status;
 use crate::core::inbox::{From, ReplyToken, Taken};
 use crate::core::life::is_process;
+use crate::core::registry::MAX_NAME;
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{Slot, Waiter};
 use crate::endpoint::Endpoint;
@@ -160,9 +161,10 @@ impl Entry {
     }
 
     fn end(&self, shared: &Arc<Shared>) {
-        // A move that was only begun is taken back by this.
-        self.mover.lock().unwrap().take();
-        self.endpoint.close();
+        // A move that was only begun is taken back by this; its thread closes the endpoint unless that gets away.
+        if self.mover.lock().unwrap().take().is_none() {
+            self.endpoint.close();
+        }
         self.drop_unanswered(shared);
     }
 
@@ -255,9 +257,14 @@ impl Entry {
     ) {
         let until = Instant::now() + wait;
         // First of all the next move is possible, then this one's end is told.
-        let finish = |reply: ReplyTo, result: Result<(), MoveError>| {
-            self.mover.lock().unwrap().take();
-            reply.reply(encode(&result));
+        let conclude = |has_left: bool| {
+            if self.mover.lock().unwrap().take().is_none() && !has_left {
+                self.endpoint.close();
+            }
+        };
+        let finish = |reply: ReplyTo, moved: Result<(), MoveError>| {
+            conclude(moved.is_ok());
+            reply.reply(encode(&moved));
         };
         let moving = match self.endpoint.start_move(wait) {
             Ok(moving) => moving,
@@ -270,10 +277,14 @@ impl Entry {
         reply.reply(encode(&Ok::<(), MoveError>(())));
         match steps.recv() {
             // The process is gone.
-            Err(_) => drop(moving),
+            Err(_) => {
+                drop(moving);
+                conclude(false);
+            }
             Ok(Step::Thaw(reply)) => {
                 drop(moving);
-                finish(reply, Ok(()));
+                conclude(false);
+                reply.reply(encode(&Ok::<(), MoveError>(())));
             }
             Ok(Step::Depart { to, kind, state, wait, reply }) if to == shared.config.id => {
                 finish(reply, self.hand_over(shared, dc, moving, &kind, state, wait));
@@ -431,6 +442,13 @@ pub(crate) fn answer(
                 entry.end(shared);
             }
             reply.reply(Vec::new());
+        }
+        HostRequest::Withdraw { kind } => {
+            hosts.takers.lock().unwrap().retain(|taker| (taker.life, &taker.kind) != (life, &kind));
+            reply.reply(Vec::new());
+        }
+        HostRequest::Welcome { kind } if kind.len() > MAX_NAME => {
+            reply.reply(encode(&Err::<(), _>(CallError::TooLarge { size: kind.len() })));
         }
         HostRequest::Welcome { kind } => {
             let mut takers = hosts.takers.lock().unwrap();

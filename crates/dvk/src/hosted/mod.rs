@@ -59,6 +59,8 @@ pub(crate) enum HostRequest {
     Await { endpoint: Address, number: u64 },
     /// It sends something. The answer comes at once, and says whether that was taken.
     Send { endpoint: Address, to: Address, what: Sent },
+    /// The process takes endpoints of a kind no more.
+    Withdraw { kind: String },
 }
 
 /// What an endpoint sends.

@@ -4,11 +4,11 @@
 //! here, in a line for each destination, and a thread gives the daemon the first of each until it is taken: order is
 //! kept, and a receiver that stalls holds up its own line only.
 
-use super::guest::{ASK, Daemon};
+use super::guest::Daemon;
 use super::{Body, HostRequest, MAX_CALLS, Sent, encode};
 use crate::attach::hub::LINGER;
 use crate::core::inbox::{MessageKind, WINDOW_BYTES, WINDOW_MESSAGES};
-use crate::deliver::Waiter;
+use crate::deliver::{Waiter, in_handler};
 use crate::error::{CallError, MoveError};
 use crate::ids::{Address, Lane};
 use crate::port::{Outgoing, Port, Refused};
@@ -44,6 +44,8 @@ struct State {
     frozen: bool,
     /// When it was closed.
     closed: Option<Instant>,
+    /// The daemon was told of that.
+    ended: bool,
 }
 
 /// As long as a window of the exchange at most.
@@ -226,7 +228,8 @@ impl Outbox {
         self.state().frozen = false;
     }
 
-    /// The endpoint ends: its calls at once, and itself behind what it has posted.
+    /// The endpoint ends: its calls at once, and itself behind what it has posted. That is waited for, since the
+    /// process may exit next, or bind the name again.
     pub(super) fn close(&self) {
         let mut state = self.state();
         state.closed = Some(Instant::now());
@@ -238,11 +241,14 @@ impl Outbox {
         }
         if is_empty {
             self.tell_closed();
+        } else if !in_handler() {
+            drop(self.changed.wait_timeout_while(self.state(), LINGER, |it| !it.ended));
         }
     }
 
     fn tell_closed(&self) {
         self.daemon.tell(HostRequest::Close { endpoint: self.endpoint }, u64::MAX, Box::new(drop));
+        self.state().ended = true;
     }
 
     fn run(&self) {
@@ -296,7 +302,8 @@ impl Outbox {
         };
         drop(state);
         let request = HostRequest::Send { endpoint: self.endpoint, to: *to, what };
-        let result: Result<(), CallError> = self.daemon.ask(request, ASK).and_then(|taken| taken);
+        let result: Result<(), CallError> =
+            self.daemon.ask(request, Duration::MAX).and_then(|taken| taken);
         let mut state = self.state();
         let Some(line) = state.lines.get_mut(to) else { return true };
         if matches!(result, Err(CallError::Busy { .. })) {

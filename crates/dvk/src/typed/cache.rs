@@ -1,9 +1,10 @@
 //! Answers by client, so that no request is executed twice, and what goes with a service that moves.
 
+use super::QUEUED_REQUESTS;
 use crate::ids::Address;
 use crate::message::ReplyTo;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Answers that a server keeps of each client; a client repeats only its latest requests.
 pub const KEPT_ANSWERS: usize = 64;
@@ -22,11 +23,18 @@ pub(super) struct Client {
     requests: BTreeMap<u64, Known>,
     /// Everything up to this one is answered and forgotten.
     forgotten: u64,
+    /// Except these, which were not executed: the latest [`QUEUED_REQUESTS`] at most.
+    abandoned: BTreeSet<u64>,
     /// When it was last heard of or answered: its key in the order.
     used: u64,
 }
 
 impl Client {
+    /// Whether a request that is not known can be executed, once.
+    fn admits(&mut self, sequence: u64) -> bool {
+        self.abandoned.remove(&sequence) || sequence > self.forgotten
+    }
+
     fn is_idle(&self) -> bool {
         self.requests.values().all(|known| matches!(known, Known::Answered(_)))
     }
@@ -81,13 +89,14 @@ impl ReplyCache {
     ) -> (Begun, Option<Client>) {
         let evicted = self.make_room(client);
         let state = self.touch(client);
+        let is_new = state.admits(sequence);
         let begun = match state.requests.get_mut(&sequence) {
             Some(Known::Running(waiting)) => {
                 waiting.push(reply);
                 Begun::Waits
             }
             Some(Known::Answered(answer)) => Begun::Answer(reply, answer.clone()),
-            None if sequence <= state.forgotten => Begun::Drop(reply),
+            None if !is_new => Begun::Drop(reply),
             None => {
                 state.requests.insert(sequence, Known::Running(vec![reply]));
                 Begun::Execute
@@ -103,7 +112,7 @@ impl ReplyCache {
             // Only answered ones are forgotten, from the oldest on.
             match state.requests.first_key_value() {
                 Some((oldest, Known::Answered(_))) => {
-                    state.forgotten = *oldest;
+                    state.forgotten = state.forgotten.max(*oldest);
                     state.requests.pop_first();
                 }
                 _ => break,
@@ -118,7 +127,12 @@ impl ReplyCache {
     /// The request was not executed, or not to its end: it may come again.
     #[must_use]
     pub(super) fn abandon(&mut self, client: Address, sequence: u64) -> Option<Known> {
-        self.clients.get_mut(&client)?.requests.remove(&sequence)
+        let state = self.clients.get_mut(&client)?;
+        state.abandoned.insert(sequence);
+        if state.abandoned.len() > QUEUED_REQUESTS {
+            state.abandoned.pop_first();
+        }
+        state.requests.remove(&sequence)
     }
 
     /// Nothing is being worked on.
@@ -134,8 +148,13 @@ impl ReplyCache {
                 Known::Answered(answer) => Some((*sequence, answer.clone())),
                 Known::Running(_) => None,
             });
-            let answers = answers.collect();
-            Some(RememberedClient { address: *address, forgotten: client.forgotten, answers })
+            let (answers, abandoned) = (answers.collect(), client.abandoned.clone());
+            Some(RememberedClient {
+                address: *address,
+                forgotten: client.forgotten,
+                abandoned,
+                answers,
+            })
         };
         Remembered(self.order.values().filter_map(client).collect())
     }
@@ -143,9 +162,9 @@ impl ReplyCache {
     pub(super) fn recall(remembered: Remembered) -> ReplyCache {
         let mut cache = ReplyCache::default();
         for client in remembered.0.into_iter().take(KEPT_CLIENTS) {
-            let RememberedClient { address, forgotten, answers } = client;
+            let RememberedClient { address, forgotten, abandoned, answers } = client;
             let state = cache.touch(address);
-            state.forgotten = forgotten;
+            (state.forgotten, state.abandoned) = (forgotten, abandoned);
             for (sequence, answer) in answers {
                 cache.end(address, sequence, &answer);
             }
@@ -162,6 +181,7 @@ pub(super) struct Remembered(Vec<RememberedClient>);
 struct RememberedClient {
     address: Address,
     forgotten: u64,
+    abandoned: BTreeSet<u64>,
     answers: Vec<(u64, Vec<u8>)>,
 }
 
@@ -194,9 +214,23 @@ mod tests {
         let cache = ReplyCache::recall(Remembered(vec![RememberedClient {
             address: client(0),
             forgotten: 0,
+            abandoned: BTreeSet::new(),
             answers,
         }]));
         let state = &cache.clients[&client(0)];
         assert_eq!((state.forgotten, state.requests.len()), (5, KEPT_ANSWERS));
+    }
+
+    #[test]
+    fn a_refused_request_is_executed_once_however_late_it_comes_again() {
+        let (mut cache, late) = (ReplyCache::default(), QUEUED_REQUESTS as u64 + 2);
+        for sequence in late..=late + KEPT_ANSWERS as u64 {
+            cache.end(client(0), sequence, b"");
+        }
+        (1..late).for_each(|sequence| drop(cache.abandon(client(0), sequence)));
+        let mut cache = ReplyCache::recall(cache.remember());
+        assert_eq!([1, 2].map(|it| cache.touch(client(0)).admits(it)), [false, true]);
+        cache.end(client(0), 2, b"");
+        assert_eq!([2, late].map(|it| cache.touch(client(0)).admits(it)), [false, false]);
     }
 }

@@ -255,11 +255,14 @@ impl Arrived {
 }
 
 /// Says how services of a kind are received on this node, as [`Dc::welcome`] does for endpoints.
+///
+/// # Errors
+/// As there.
 pub fn welcome<S: FnOnce(Arrived) + Send + 'static>(
     dc: &Dc,
     kind: &str,
     take: impl Fn(Vec<u8>) -> Result<S, String> + Send + Sync + 'static,
-) {
+) -> Result<crate::Welcomed, CallError> {
     dc.welcome(kind, move |bytes| {
         let (answers, state): (Remembered, Vec<u8>) =
             postcard::from_bytes(&bytes).map_err(|_| "what came is no typed service")?;
@@ -267,7 +270,7 @@ pub fn welcome<S: FnOnce(Arrived) + Send + 'static>(
         let cache = Mutex::new(ReplyCache::recall(answers));
         let memory = Arc::new(Memory { cache, done: Condvar::new() });
         Ok(move |endpoint| start(Arrived { endpoint, memory }))
-    });
+    })
 }
 
 /// A client of a typed service. It has an endpoint of its own, whose address is its identity.

@@ -100,7 +100,8 @@ impl MovableFiles {
 
     /// The container's server may move to this node.
     pub fn welcome(dc: &Dc, welcome: Arc<dyn FilesWelcome>) {
-        dc.welcome(KIND, move |state| {
+        // Only an attached process can be refused.
+        let _ = dc.welcome(KIND, move |state| {
             let Luggage { server, clients: addresses, calls, notices } = decode(&state)?;
             let server = Arriving::read(&server, welcome.tree()).map_err(|it| it.to_string())?;
             let clients = Arc::<Clients>::default();

@@ -1,6 +1,6 @@
 //! What one endpoint may do with another one, beyond sending to it.
 
-use super::{Command, Exchange, Key, REGISTRY};
+use super::{Command, Endpoint, Exchange, Key, REGISTRY};
 use crate::core::life::is_process;
 use crate::core::rights::{Permit, Rights};
 use crate::error::CallError;
@@ -37,7 +37,7 @@ impl<W> Exchange<W> {
     /// Does something to an endpoint of this node, asked for by `source`.
     ///
     /// # Errors
-    /// When `source` has no right to, or there is no such endpoint.
+    /// When `source` has no right to, there is no such endpoint, or it is about to move.
     pub fn manage(
         &mut self,
         source: &Address,
@@ -46,6 +46,10 @@ impl<W> Exchange<W> {
         out: &mut Vec<Command<W>>,
     ) -> Result<(), CallError> {
         self.allows(source, key, Rights::MANAGE)?;
+        if self.endpoints.get(&key).is_some_and(Endpoint::is_frozen) {
+            // Its permissions may be on their way to its next place already.
+            return Err(CallError::Busy { address: self.address(key) });
+        }
         match what {
             Manage::Close => self.unbind(key, out),
             Manage::Permit(permit) => {

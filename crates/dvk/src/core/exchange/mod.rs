@@ -11,6 +11,7 @@
 mod answers;
 mod delivery;
 mod direct;
+mod endings;
 mod manage;
 mod moving;
 mod remote;
@@ -21,6 +22,7 @@ mod types;
 
 pub use answers::answer_elsewhere;
 pub use direct::Met;
+pub(crate) use endings::is_watch;
 pub use manage::Manage;
 pub use moving::{MAX_EXPECTED, MAX_LEFT};
 pub use routes::MAX_ROUTES;
@@ -57,6 +59,8 @@ struct Endpoint {
     phase: Phase,
     /// Nodes that it has sent something to, a bit for each of their numbers modulo 64.
     reached: u64,
+    /// Lives that have asked to hear of its end.
+    watchers: BTreeSet<Place>,
 }
 
 impl Endpoint {
@@ -118,6 +122,7 @@ pub struct Exchange<W> {
     moves: Moves,
     next_number: u64,
     next_request: u64,
+    endings: endings::Endings,
     statistics: ExchangeStatistics,
 }
 
@@ -142,6 +147,7 @@ impl<W> Exchange<W> {
             // Endpoints may outlive their node elsewhere: another life uses other numbers.
             next_number: (incarnation & 0xffff) << 32 | 1,
             next_request: 1,
+            endings: endings::Endings::default(),
             statistics: ExchangeStatistics::default(),
         }
     }
@@ -269,11 +275,14 @@ impl<W> Exchange<W> {
             self.tell_gone(address, out);
             return;
         }
+        for watcher in &endpoint.watchers {
+            self.tell_end(address, *watcher, out);
+        }
         let senders: Vec<(NodeId, u64)> = endpoint.inbox.senders().collect();
         for (node, incarnation) in senders {
             if (node, incarnation) == (self.node, self.incarnation) {
                 self.windows.remove(&address);
-            } else {
+            } else if !endpoint.watchers.contains(&Place { node, incarnation }) {
                 let frame = self.frame(Kind::Gone, key.dc, key.number, 0, 0, Vec::new());
                 out.push(Command::Transmit { node, incarnation, lane: Lane::Small, frame });
             }
@@ -469,6 +478,9 @@ impl<W> Exchange<W> {
         self.receivers.insert(id, Receiver { waiter, key, from, deadline });
         if let Some(endpoint) = self.endpoints.get_mut(&key) {
             endpoint.inbox.receivers.push_back((id, from));
+        }
+        if let From::One(source) = from {
+            self.watch(key, source, out);
         }
         Some(id)
     }

@@ -561,10 +561,8 @@ impl<W> Exchange<W> {
 
     /// An endpoint that has moved is gone: everybody hears so.
     pub(super) fn tell_gone(&mut self, endpoint: Address, out: &mut Vec<Command<W>>) {
-        let own = self.place();
-        for (node, incarnation) in &self.peers {
-            let peer = Place { node: *node, incarnation: *incarnation };
-            out.push(transmit(peer, Lane::Small, self.gone_frame(endpoint).wrap(own)));
+        for (&node, &incarnation) in &self.peers {
+            self.tell_end(endpoint, Place { node, incarnation }, out);
         }
         let key = Key { dc: endpoint.dc, number: endpoint.number };
         // Its number still says who it was, in answers to those who do not know yet.

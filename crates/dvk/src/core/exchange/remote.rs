@@ -1,7 +1,7 @@
 //! What comes from other nodes: their messages, their sessions' beginnings and ends.
 
 use super::moving::Moves;
-use super::{Call, Command, Exchange, Key, MAX_GONE};
+use super::{Call, Command, Exchange, Key, is_watch};
 use crate::core::frame::{Frame, Header, Kind, Status};
 use crate::core::inbox::{From, MessageKind, Waiting};
 use crate::core::life::{ends_with, is_process};
@@ -99,7 +99,9 @@ impl<W> Exchange<W> {
                 return;
             }
             Kind::Cancel => {
-                if let Some(endpoint) = self.endpoints.get_mut(&key) {
+                if is_watch(&header) && self.admits(dc, link.node) {
+                    self.watched(key, sender, out);
+                } else if let Some(endpoint) = self.endpoints.get_mut(&key) {
                     endpoint.inbox.cancel(source, request);
                 }
                 return;
@@ -109,21 +111,7 @@ impl<W> Exchange<W> {
                 return;
             }
             Kind::Gone => {
-                self.windows.remove(&source);
-                self.source_gone(source, out);
-                if self.moves.has_moved(&source) {
-                    out.push(Command::Ended(source));
-                }
-                self.forget(&source, out);
-                if is_process(incarnation) {
-                    self.closed.insert(source);
-                } else {
-                    if self.gone.len() >= MAX_GONE {
-                        self.gone.pop_front();
-                    }
-                    self.gone.push_back(source);
-                }
-                out.push(Command::Stale(source));
+                self.hear_end(source, lane, &header, out);
                 return;
             }
             Kind::Hello
@@ -230,7 +218,9 @@ impl<W> Exchange<W> {
         }
         self.gone.retain(|address| !is_its(&self.moves, address));
         self.windows.retain(|address, _| !is_its(&self.moves, address));
+        self.endings.watched.retain(|address| !is_its(&self.moves, address));
         for endpoint in self.endpoints.values_mut() {
+            endpoint.watchers.retain(|watcher| !gone(watcher.node, watcher.incarnation));
             endpoint.inbox.senders_gone(gone);
             endpoint.permissions.node_gone(|address| is_its(&self.moves, address));
         }

@@ -12,7 +12,7 @@ use crate::core::frame::{Frame, Kind, Status};
 use crate::core::inbox::{MessageKind, Waiting};
 use crate::core::passed::{Notice, Passed};
 use crate::error::CallError;
-use crate::ids::{Address, Lane, Place};
+use crate::ids::{Address, Lane, NodeId, Place};
 use std::collections::VecDeque;
 
 /// Most endpoints that have moved and whose way a node knows. Messages to others are passed on.
@@ -335,17 +335,18 @@ impl<W> Exchange<W> {
     fn way_lost(&mut self, endpoint: Address, place: Place, out: &mut Vec<Command<W>>) {
         let Some(route) = self.moves.routes.get(&endpoint) else { return };
         if route.place == place {
-            self.calls_lost(&endpoint, place, true, out);
+            self.calls_lost(&endpoint, place.node, true, out);
             self.windows.remove(&endpoint);
             self.source_gone(endpoint, out);
             self.forget(&endpoint, out);
             out.push(Command::Stale(endpoint));
+            out.push(Command::Lost(endpoint, place.node));
             return;
         }
         let Some(Hold { flush: Some(flush), .. }) = &route.hold else { return };
         let via = flush.via;
         if via == place {
-            self.calls_lost(&endpoint, place, false, out);
+            self.calls_lost(&endpoint, place.node, false, out);
             self.release(endpoint, out);
         } else {
             // The markers may have been on their way through that node.
@@ -353,12 +354,12 @@ impl<W> Exchange<W> {
         }
     }
 
-    /// Ends the calls to an endpoint that went by way of a place; `held`: also those that did not
+    /// Ends the calls to an endpoint that went by way of a node; `held`: also those that did not
     /// leave this node yet.
-    fn calls_lost(
+    pub(super) fn calls_lost(
         &mut self,
         endpoint: &Address,
-        place: Place,
+        node: NodeId,
         held: bool,
         out: &mut Vec<Command<W>>,
     ) {
@@ -376,7 +377,7 @@ impl<W> Exchange<W> {
         calls.retain(lost);
         calls.sort_unstable();
         for id in calls {
-            self.end_call(id, false, out, |_| Err(CallError::NodeGone { node: place.node }));
+            self.end_call(id, false, out, |_| Err(CallError::NodeGone { node }));
         }
     }
 

@@ -70,6 +70,8 @@ pub enum Command<W> {
     Malformed(NodeId),
     /// An endpoint that had moved is gone: the registry forgets its names.
     Ended(Address),
+    /// An endpoint is gone with the node that it had moved to.
+    Lost(Address, NodeId),
     /// An endpoint that has moved here has received all that waited for it.
     Arrived(Address),
 }

@@ -1,0 +1,118 @@
+//! How others hear that an endpoint has ended.
+//!
+//! Whoever has sent to it is told. Who only waits for its messages asks to be: by a *watch*, the cancellation of a
+//! request that never exists. Word to those must not overtake its last messages, so it goes on both lanes and the
+//! later one counts, as that of a life's end does (`core::ends`).
+
+use super::routes::transmit;
+use super::{Command, Exchange, Key, MAX_GONE};
+use crate::core::frame::{Frame, Header, Kind};
+use crate::core::life::is_process;
+use crate::core::passed::Passed;
+use crate::ids::{Address, Lane, NodeId, Place};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The request that a watch cancels.
+const WATCH: u64 = 0;
+/// Bits of the word's status, above those of a refusal: it is one of two.
+const PAIRED: u8 = 0x40;
+/// The endpoint had moved to the node in `request`, and was lost with it.
+const LOST: u8 = 0x80;
+/// Most entries of either table. Beyond them a watch is asked for again, and a first word counts.
+const MAX_KEPT: usize = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Endings {
+    /// Endpoints of others whose end will be told.
+    pub(super) watched: BTreeSet<Address>,
+    /// Those of whose end one lane has told.
+    halves: BTreeMap<Address, Lane>,
+}
+
+/// Whether a frame is a watch.
+pub(crate) fn is_watch(header: &Header) -> bool {
+    header.kind == Kind::Cancel && header.request == WATCH
+}
+
+impl<W> Exchange<W> {
+    /// An endpoint begins to wait for a message of another one.
+    pub(super) fn watch(&mut self, by: Key, of: Address, out: &mut Vec<Command<W>>) {
+        if self.endings.watched.len() >= MAX_KEPT {
+            self.endings.watched.clear();
+        }
+        if by.dc == of.dc && !self.is_present(&of) && self.endings.watched.insert(of) {
+            let frame = self.frame(Kind::Cancel, of.dc, by.number, of.number, WATCH, Vec::new());
+            let (source, sender) = (self.address(by).birthplace(), self.place());
+            self.pass(&of, Lane::Small, Passed { source, sender, frame }, out);
+        }
+    }
+
+    /// A watch has come.
+    pub(super) fn watched(&mut self, key: Key, by: Place, out: &mut Vec<Command<W>>) {
+        if by == self.place() {
+            return;
+        }
+        match self.endpoints.get_mut(&key) {
+            Some(endpoint) => _ = endpoint.watchers.insert(by),
+            None => self.tell_end(self.address(key), by, out),
+        }
+    }
+
+    /// The frames that tell of an end; `lost_with`: the node that the endpoint had moved to, if that has ended.
+    pub(crate) fn word_of_end(
+        &self,
+        of: &Address,
+        lost_with: Option<NodeId>,
+    ) -> [(Lane, Frame); 2] {
+        let (lost, node) = lost_with.map_or((0, 0), |node| (LOST, node.0.into()));
+        Lane::ALL.map(|lane| {
+            let mut frame = self.frame(Kind::Gone, of.dc, of.number, 0, node, Vec::new());
+            frame.header.status = PAIRED | lost;
+            (lane, frame)
+        })
+    }
+
+    pub(super) fn tell_end(&self, of: Address, to: Place, out: &mut Vec<Command<W>>) {
+        let (source, sender) = (of.birthplace(), self.place());
+        for (lane, frame) in self.word_of_end(&of, None) {
+            out.push(transmit(to, lane, Passed { source, sender, frame }.wrap(sender)));
+        }
+    }
+
+    /// A word of an end has come.
+    pub(super) fn hear_end(
+        &mut self,
+        of: Address,
+        lane: Lane,
+        word: &Header,
+        out: &mut Vec<Command<W>>,
+    ) {
+        let halves = &mut self.endings.halves;
+        if word.status & PAIRED != 0
+            && halves.remove(&of).is_none_or(|first| first == lane)
+            && halves.len() < MAX_KEPT
+        {
+            halves.insert(of, lane);
+            return;
+        }
+        if word.status & LOST != 0 {
+            self.calls_lost(&of, NodeId(word.request as u16), true, out);
+        }
+        self.endings.watched.remove(&of);
+        self.windows.remove(&of);
+        self.source_gone(of, out);
+        if self.moves.has_moved(&of) {
+            out.push(Command::Ended(of));
+        }
+        self.forget(&of, out);
+        if is_process(of.incarnation) {
+            self.closed.insert(of);
+        } else {
+            if self.gone.len() >= MAX_GONE {
+                self.gone.pop_front();
+            }
+            self.gone.push_back(of);
+        }
+        out.push(Command::Stale(of));
+    }
+}
