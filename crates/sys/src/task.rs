@@ -372,8 +372,19 @@ impl TaskStat {
     /// # Errors
     /// `ESRCH` when it is gone.
     pub fn read(task: u32) -> Result<TaskStat> {
-        with_small(&format!("/proc/{task}/stat"), TaskStat::parse)?
-            .ok_or(SysError::new("/proc/PID/stat", libc::EIO))
+        TaskStat::at(&format!("/proc/{task}/stat"))
+    }
+
+    /// The same with the times of one thread, not those of its whole process.
+    ///
+    /// # Errors
+    /// `ESRCH` when it is gone.
+    pub fn of_thread(thread: u32) -> Result<TaskStat> {
+        TaskStat::at(&format!("/proc/{thread}/task/{thread}/stat"))
+    }
+
+    fn at(path: &str) -> Result<TaskStat> {
+        with_small(path, TaskStat::parse)?.ok_or(SysError::new("/proc/PID/stat", libc::EIO))
     }
 
     /// Parses the line; the name in it may contain anything, so fields are counted from its last `)`.

@@ -187,6 +187,7 @@ impl FifoHost for FifoPort {
 
     fn is_opening(&self, opener: &Opener) -> bool {
         OpenCall::is_going_on(opener.thread, &opener.call)
+            && !OpenCall::has_gone_on(opener.thread, opener.used)
     }
 }
 
@@ -274,7 +275,8 @@ impl Hooks for TreeHooks {
         let shown = FileAttributes { mode, uid, gid, links: 1, ..FileAttributes::default() };
         let end = if opening.only_writes() { FifoEnd::Writers } else { FifoEnd::Real };
         let Opening { thread, call, flags } = opening.clone();
-        let opener = Opener { thread, call, writes: flags & libc::O_ACCMODE != libc::O_RDONLY };
+        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        let opener = Opener { thread, call, used: OpenCall::used_by(thread), writes };
         match carrier.fifo_opening(FifoId { number, generation }, end, opener, shown) {
             Ok(loan) => Ok(loan.map(|shared| {
                 Arc::new(Description { shared, foreign: true, known: Mutex::default() }) as _

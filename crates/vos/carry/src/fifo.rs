@@ -13,7 +13,7 @@
 //!
 //! | role | node | knows |
 //! |---|---|---|
-//! | registrar | the container's home | which node reads, who waits for a reader |
+//! | registrar | the container's home | which node reads, which ones write |
 //! | reader | where the real pipe is | its openers, the streams that come in |
 //! | borrower | every other node with a reader | whom it has asked |
 //! | writer | every node with a writer | its openers, its stream |
@@ -21,12 +21,15 @@
 //! Bytes of a pipe go to one reader only, and who it is cannot be decided before one of them really reads. So a
 //! reader of another node *borrows* an end of the real pipe, on which each of its reads is done.
 //!
-//! `core` is the protocol, `bridge` the thread that does what it wants.
+//! `core` is the protocol, with a file for each role, `bridge` the thread that does what it wants.
 
 pub(crate) mod bridge;
 pub(crate) mod core;
+mod reader;
+mod register;
 #[cfg(test)]
 mod simulation;
+mod writer;
 
 use serde::{Deserialize, Serialize};
 use std::os::fd::OwnedFd;
@@ -39,7 +42,9 @@ use crate::messages::{DescriptionId, StreamId};
 pub const MAX_FIFOS: usize = 16_384;
 
 /// A FIFO of the DC's tree: its inode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
 pub struct FifoId {
     /// Number.
     pub number: u64,
@@ -63,6 +68,8 @@ pub struct Opener {
     pub thread: u32,
     /// What tells the call from its other calls.
     pub call: String,
+    /// The CPU time that it had used by then, in the unit of the [`FifoHost`].
+    pub used: u64,
     /// It opens for writing, alone or too.
     pub writes: bool,
 }
@@ -114,9 +121,9 @@ pub enum FifoMessage {
     },
     /// To the registrar: a program here wants to write.
     Want,
-    /// Its answer: nobody reads; it will say when somebody does.
+    /// Its answer: nobody reads; who begins to will call.
     Waiting,
-    /// The other answer, or what follows later: this node reads.
+    /// The other answer: this node reads.
     Offer(u16),
     /// To the registrar: nobody wants to write any more.
     Withdraw,
@@ -131,4 +138,16 @@ pub enum FifoMessage {
     },
     /// The other answer: nobody reads here.
     NoReader,
+    /// Registrar to who claims, before the answer: this node may have writers.
+    Writes(u16),
+    /// Reader's node to such a one: a reader is about to open.
+    Call,
+    /// Its answer: the writers here are connected, or their stream has ended.
+    Settled,
+    /// Writer's node to the reader's: one more wants to write into this stream.
+    Check(StreamId),
+    /// Its answer, unless the stream is cut: somebody reads.
+    Confirmed(StreamId),
+    /// Nobody reads the stream. That says so itself, too, but can overtake its grant.
+    Cut(StreamId),
 }

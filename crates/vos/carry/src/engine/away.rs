@@ -282,6 +282,10 @@ impl State {
         }
     }
 
+    pub(super) fn away_knows(&self, home: u16, stream: StreamId) -> bool {
+        self.away.streams.contains_key(&(home, stream))
+    }
+
     /// The master of a stand-in.
     pub(super) fn away_master(&self, home: u16, stream: StreamId) -> Option<&OwnedFd> {
         let found = self.away.streams.get(&(home, stream))?;

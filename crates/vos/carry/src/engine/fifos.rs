@@ -16,7 +16,7 @@ use crate::messages::{CarryMessage, DescriptionId, FileAttributes, ProgramKey, S
 pub(super) type Over = Box<dyn FnOnce() + Send>;
 
 /// Called when nobody reads a stream's FIFO; likewise.
-pub(crate) type Unread = Box<dyn Fn(StreamId) + Send>;
+pub(crate) type Unread = Box<dyn Fn() + Send>;
 
 /// The bridge of FIFOs, where there is one.
 #[derive(Default)]
@@ -36,7 +36,7 @@ fn nobody(home: u16) -> ProgramKey {
 impl Engine {
     /// From now on FIFOs reach over nodes.
     pub(crate) fn bridge_fifos(&self, registrar: u16, host: Arc<dyn FifoHost>) {
-        let bridge = Bridge::new(self.config.node, registrar, host, self.weak());
+        let bridge = Bridge::new(registrar, host, self.weak());
         let _ = self.fifos.0.set(bridge);
     }
 
@@ -102,6 +102,24 @@ impl Engine {
             state.home_into_fifo(started?.0, unread);
             started
         })
+    }
+
+    /// Whether the FIFO of a stream has a reader; `None`: the stream is over.
+    pub(crate) fn is_fifo_read(&self, stream: StreamId) -> Option<bool> {
+        self.locked(|state, _| state.home_descriptor(stream).map(|fd| !super::no_reader(fd)))
+    }
+
+    /// Where the writers are: sends what can be sent now. Whether the stream goes on.
+    pub(crate) fn pump_fifo(&self, reader: u16, stream: StreamId) -> bool {
+        self.locked(|state, effects| {
+            state.away_pump(reader, stream, effects);
+            state.away_knows(reader, stream)
+        })
+    }
+
+    /// Where the writers are: ends a stream that was cut.
+    pub(crate) fn sever_fifo(&self, reader: u16, stream: StreamId) {
+        self.locked(|state, effects| state.away_broken(reader, stream, effects));
     }
 
     /// Lets a stream go on whose FIFO was without a reader.

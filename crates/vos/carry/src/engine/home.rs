@@ -520,7 +520,7 @@ impl State {
             Some(Stream { unread: Some(unread), paused, fd, .. }) => {
                 if !std::mem::replace(paused, true) {
                     let _ = self.epoll.remove(&*fd);
-                    unread(stream);
+                    unread();
                 }
             }
             _ => self.home_cut(stream, Vec::new(), effects),

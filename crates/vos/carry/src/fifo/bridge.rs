@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::core::{Core, Loan, World};
 use super::{FifoEnd, FifoHost, FifoId, FifoMessage, FifoRefusal, Opened, Opener};
@@ -26,11 +26,10 @@ const WRITE: i32 = libc::O_WRONLY | libc::O_NONBLOCK;
 const BOTH: i32 = libc::O_RDWR | libc::O_NONBLOCK;
 
 enum Event {
-    Reader(FifoId, Opener, u64),
-    Writer(FifoId, Opener, u64),
+    Opens(FifoId, FifoEnd, Opener, u64),
     Message(u16, FifoId, FifoMessage),
     Over(FifoId, u16, StreamId),
-    Unread(FifoId, StreamId),
+    Unread(FifoId),
     Gone(u16),
 }
 
@@ -46,7 +45,6 @@ struct Inbox {
 
 /// The FIFOs of one (node, DC).
 pub(crate) struct Bridge {
-    here: u16,
     registrar: u16,
     host: Arc<dyn FifoHost>,
     engine: Weak<Engine>,
@@ -56,13 +54,12 @@ pub(crate) struct Bridge {
 
 impl Bridge {
     pub(crate) fn new(
-        here: u16,
         registrar: u16,
         host: Arc<dyn FifoHost>,
         engine: Weak<Engine>,
     ) -> Arc<Bridge> {
         let (inbox, wake) = (Mutex::default(), Condvar::new());
-        Arc::new(Bridge { here, registrar, host, engine, inbox, wake })
+        Arc::new(Bridge { registrar, host, engine, inbox, wake })
     }
 
     /// Opens an end of a FIFO in the container.
@@ -89,10 +86,7 @@ impl Bridge {
             inbox.asks.insert(ask, (sender, attributes));
             ask
         };
-        self.push(match end {
-            FifoEnd::Real => Event::Reader(fifo, opener, ask),
-            FifoEnd::Writers => Event::Writer(fifo, opener, ask),
-        });
+        self.push(Event::Opens(fifo, end, opener, ask));
         let answer = receiver.recv_timeout(PATIENCE).unwrap_or(Err(FifoRefusal));
         self.inbox.lock().unwrap().asks.remove(&ask);
         answer
@@ -141,21 +135,20 @@ impl Bridge {
         if let Some(engine) = self.engine.upgrade() {
             engine.config.enter();
         }
-        let mut core = Core::new(self.here, self.registrar);
-        let mut doing = Doing { bridge: self, guards: HashMap::new() };
+        let mut core = Core::new(self.registrar);
+        let mut doing = Doing { bridge: self, guards: HashMap::new(), held: HashMap::new() };
         let mut interval = SOON;
-        let mut ticking = false;
+        let (mut ticking, mut ticked) = (false, Instant::now());
         while let Some(event) = self.next(ticking.then_some(interval)) {
-            match event {
-                Some(event) => {
-                    interval = SOON;
-                    doing.step(&mut core, event);
-                    ticking = true;
-                }
-                None => {
-                    interval = (2 * interval).min(LATE);
-                    ticking = core.tick(&mut doing);
-                }
+            // Events of one FIFO must not keep the threads of another from being looked at.
+            let is_due = event.is_none() || ticked.elapsed() > LATE;
+            interval = (2 * interval).min(LATE);
+            if let Some(event) = event {
+                doing.step(&mut core, event);
+                (interval, ticking) = (SOON, true);
+            }
+            if is_due {
+                (ticking, ticked) = (core.tick(&mut doing), Instant::now());
             }
         }
     }
@@ -188,16 +181,17 @@ struct Doing<'a> {
     bridge: &'a Arc<Bridge>,
     /// Writers' ends held open so that their stream does not end.
     guards: HashMap<FifoId, OwnedFd>,
+    /// Pipes held open for threads on their way into them.
+    held: HashMap<(FifoId, FifoEnd), OwnedFd>,
 }
 
 impl Doing<'_> {
     fn step(&mut self, core: &mut Core, event: Event) {
         match event {
-            Event::Reader(fifo, opener, ask) => core.reader_opens(self, fifo, opener, ask),
-            Event::Writer(fifo, opener, ask) => core.writer_opens(self, fifo, opener, ask),
+            Event::Opens(fifo, end, opener, ask) => core.opens(self, (fifo, end), opener, ask),
             Event::Message(from, fifo, what) => core.message(self, from, fifo, what),
             Event::Over(fifo, reader, stream) => core.stream_over(self, fifo, reader, stream),
-            Event::Unread(fifo, stream) => core.stream_unread(self, fifo, stream),
+            Event::Unread(fifo) => core.advance(self, fifo),
             Event::Gone(node) => core.node_gone(self, node),
         }
     }
@@ -239,7 +233,12 @@ impl World for Doing<'_> {
     }
 
     fn is_opening(&mut self, opener: &Opener) -> bool {
-        self.bridge.host.is_opening(opener)
+        // As one of the container's users this thread may not look at those of the others.
+        let (uid, gid) = dvs_sys::process::effective_ids();
+        let _ = dvs_sys::fsids::set_thread_file_ids(uid, gid);
+        let is_opening = self.bridge.host.is_opening(opener);
+        self.bridge.engine.upgrade().inspect(|engine| engine.config.enter());
+        is_opening
     }
 
     fn has_reader(&mut self, fifo: FifoId) -> bool {
@@ -256,7 +255,7 @@ impl World for Doing<'_> {
         let real = self.open(fifo, FifoEnd::Real, WRITE)?;
         let engine = self.bridge.engine.upgrade()?;
         let bridge = Arc::clone(self.bridge);
-        engine.fifo_output(writer, real, Box::new(move |it| bridge.push(Event::Unread(fifo, it))))
+        engine.fifo_output(writer, real, Box::new(move || bridge.push(Event::Unread(fifo))))
     }
 
     fn resume(&mut self, stream: StreamId) {
@@ -280,25 +279,37 @@ impl World for Doing<'_> {
     fn join(&mut self, fifo: FifoId, reader: u16, stream: StreamId, credit: u64) -> bool {
         let Some(engine) = self.bridge.engine.upgrade() else { return false };
         let Some(end) = self.open(fifo, FifoEnd::Writers, READ) else { return false };
-        let Some(guard) = self.open(fifo, FifoEnd::Writers, WRITE) else { return false };
-        self.guards.insert(fifo, guard);
         let bridge = Arc::clone(self.bridge);
         let over = Box::new(move || bridge.push(Event::Over(fifo, reader, stream)));
         engine.fifo_input((reader, stream), (fifo, end), credit, over)
     }
 
-    fn guard(&mut self, fifo: FifoId) -> bool {
+    fn is_read(&mut self, stream: StreamId) -> Option<bool> {
+        self.bridge.engine.upgrade()?.is_fifo_read(stream)
+    }
+
+    fn flows(&mut self, reader: u16, stream: StreamId) -> bool {
+        self.bridge.engine.upgrade().is_some_and(|engine| engine.pump_fifo(reader, stream))
+    }
+
+    fn sever(&mut self, reader: u16, stream: StreamId) {
+        self.bridge.engine.upgrade().inspect(|engine| engine.sever_fifo(reader, stream));
+    }
+
+    fn hold(&mut self, fifo: FifoId, end: FifoEnd) {
+        if !self.held.contains_key(&(fifo, end)) {
+            self.held.extend(self.open(fifo, end, BOTH).map(|open| ((fifo, end), open)));
+        }
+    }
+
+    fn release(&mut self, fifo: FifoId, end: FifoEnd) {
+        self.held.remove(&(fifo, end));
+    }
+
+    fn guard(&mut self, fifo: FifoId) {
         if !self.guards.contains_key(&fifo) {
-            let Some(guard) = self.open(fifo, FifoEnd::Writers, WRITE) else { return false };
-            self.guards.insert(fifo, guard);
+            self.guards.extend(self.open(fifo, FifoEnd::Writers, WRITE).map(|open| (fifo, open)));
         }
-        // The end of the stream closes its reading end before it is told of; and with a writer there
-        // it does not end for want of one.
-        let reads = self.guards.get(&fifo).is_some_and(|guard| !crate::engine::no_reader(guard));
-        if !reads {
-            self.guards.remove(&fifo);
-        }
-        reads
     }
 
     fn unguard(&mut self, fifo: FifoId) {

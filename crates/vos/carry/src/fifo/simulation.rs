@@ -4,19 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use super::core::{Core, Loan, MAX_CLAIMS, World};
-use super::{FifoId, FifoMessage, FifoRefusal, Opener};
+use super::core::{Core, Loan, MAX_CLAIMS, UNSWEPT, World};
+use super::{FifoEnd as End, FifoId, FifoMessage, FifoRefusal, Opener};
 use crate::messages::{DescriptionId, StreamId};
 use crate::test_random::Random;
 
 const NODES: u16 = 3;
 const FIFO: FifoId = FifoId { number: 7, generation: 1 };
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum End {
-    Real,
-    Writers,
-}
 
 /// Opens of one pipe by us; those of threads are counted from the threads.
 #[derive(Debug, Default, Clone)]
@@ -58,6 +52,7 @@ struct Model {
     threads: Vec<Thread>,
     ours: HashMap<(u16, End), Ours>,
     guards: Vec<u16>,
+    held: Vec<(u16, End)>,
     wires: BTreeMap<(u16, u16), VecDeque<Wire>>,
     /// Streams where they are read: writer's node.
     outgoing: BTreeMap<(u16, StreamId), u16>,
@@ -78,7 +73,8 @@ impl Model {
         };
         let threads = if end == End::Real { self.threads.iter().filter(theirs).count() } else { 0 };
         let loans = self.loans.iter().filter(|at| **at == node && end == End::Real).count();
-        threads + loans + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
+        let held = usize::from(self.held.contains(&(node, end)));
+        threads + loans + held + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
     }
 
     fn writers(&self, node: u16, end: End) -> usize {
@@ -88,7 +84,8 @@ impl Model {
         let writers = end == End::Writers;
         let threads = if writers { self.threads.iter().filter(theirs).count() } else { 0 };
         let guard = usize::from(writers && self.guards.contains(&node));
-        threads + guard + self.ours.get(&(node, end)).map_or(0, |ours| ours.writers)
+        let held = usize::from(self.held.contains(&(node, end)));
+        threads + guard + held + self.ours.get(&(node, end)).map_or(0, |ours| ours.writers)
     }
 
     /// Somebody opened an end of a pipe: those who waited for it go on.
@@ -228,19 +225,41 @@ impl World for At<'_> {
     fn join(&mut self, _: FifoId, reader: u16, stream: StreamId, _: u64) -> bool {
         self.model.ours.entry((self.node, End::Writers)).or_default().readers += 1;
         self.model.wake(self.node, End::Writers, true);
-        self.model.guards.push(self.node);
         self.model.incoming.push((self.node, reader, stream));
         true
     }
 
-    fn guard(&mut self, _: FifoId) -> bool {
-        if self.model.readers(self.node, End::Writers) == 0 {
-            return false;
+    fn is_read(&mut self, stream: StreamId) -> Option<bool> {
+        let exists = self.model.outgoing.contains_key(&(self.node, stream));
+        exists.then(|| self.model.readers(self.node, End::Real) > 0)
+    }
+
+    fn flows(&mut self, reader: u16, stream: StreamId) -> bool {
+        let name = (self.node, reader, stream);
+        if self.model.incoming.contains(&name) && self.model.writers(self.node, End::Writers) == 0 {
+            self.decline(reader, stream);
+            self.sever(reader, stream);
         }
-        if !self.model.guards.contains(&self.node) {
+        self.model.incoming.contains(&name)
+    }
+
+    fn sever(&mut self, reader: u16, stream: StreamId) {
+        self.model.end_incoming(self.node, reader, stream);
+    }
+
+    fn hold(&mut self, _: FifoId, end: End) {
+        self.model.held.push((self.node, end));
+        self.model.wake(self.node, end, end == End::Writers);
+    }
+
+    fn release(&mut self, _: FifoId, end: End) {
+        self.model.held.retain(|held| *held != (self.node, end));
+    }
+
+    fn guard(&mut self, _: FifoId) {
+        if self.model.readers(self.node, End::Writers) > 0 {
             self.model.guards.push(self.node);
         }
-        true
     }
 
     fn unguard(&mut self, _: FifoId) {
@@ -259,7 +278,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let cores = (1..=NODES).map(|node| Core::new(node, 1)).collect();
+        let cores = (1..=NODES).map(|_| Core::new(1)).collect();
         Cluster { model: Model::default(), cores }
     }
 
@@ -271,11 +290,9 @@ impl Cluster {
     fn opens(&mut self, node: u16, writes: bool, blocking: bool) {
         let index = self.model.threads.len();
         self.model.threads.push(Thread { node, writes, blocking, state: State::Asking });
-        let opener = Opener { thread: index as u32, call: String::new(), writes };
-        self.on(node, |core, world| match writes {
-            true => core.writer_opens(world, FIFO, opener, index as u64),
-            false => core.reader_opens(world, FIFO, opener, index as u64),
-        });
+        let opener = Opener { thread: index as u32, call: String::new(), used: 0, writes };
+        let end = if writes { End::Writers } else { End::Real };
+        self.on(node, |core, world| core.opens(world, (FIFO, end), opener, index as u64));
     }
 
     fn deliver(&mut self, pair: (u16, u16)) {
@@ -337,7 +354,7 @@ impl Cluster {
             2 => {
                 let (reader, stream) = broken[choice];
                 model.paused.push(stream);
-                self.on(reader, |core, world| core.stream_unread(world, FIFO, stream));
+                self.on(reader, |core, world| core.advance(world, FIFO));
             }
             3 => model.enter(entering[choice]),
             _ => {
@@ -356,7 +373,7 @@ impl Cluster {
     /// Until nothing happens any more.
     fn settle(&mut self, random: &mut Random) {
         let mut steps = 0;
-        for _ in 0..4 {
+        for _ in 0..8 {
             while self.work(random) {
                 steps += 1;
                 assert!(steps < 10_000, "it never comes to rest: {:?}", self.model.threads);
@@ -464,6 +481,76 @@ fn ends_on_any_nodes_find_each_other() {
         cluster.check();
         assert!(cluster.model.incoming.is_empty() && cluster.model.outgoing.is_empty());
         assert!(cluster.model.guards.is_empty() && cluster.model.loans.is_empty(), "seed {seed}");
+        assert!(cluster.model.held.is_empty(), "seed {seed}");
+    }
+}
+
+impl Cluster {
+    /// One step of any kind.
+    fn step(&mut self, random: &mut Random) {
+        if random.below(8) == 0 || !self.work(random) {
+            self.tick(1 + random.below(usize::from(NODES)) as u16);
+        }
+    }
+
+    /// Goes on until something is so, and no further.
+    fn until(&mut self, random: &mut Random, mut is_so: impl FnMut(&mut Model) -> bool) -> bool {
+        (0..2000).any(|_| {
+            self.step(random);
+            is_so(&mut self.model)
+        })
+    }
+}
+
+/// Nothing is left to settle between two calls: each begins when the last has returned.
+#[test]
+fn an_open_finds_just_the_other_ends_that_are_open() {
+    for seed in seeds() {
+        let (mut random, mut cluster) = (Random(seed), Cluster::new());
+        for index in 0..20 {
+            for thread in &mut cluster.model.threads {
+                if thread.state == State::Has && random.below(3) == 0 {
+                    thread.state = State::Gone;
+                }
+            }
+            let (writes, blocking) = (random.below(2) == 0, random.below(2) == 0);
+            let is_other = |it: &Thread| it.writes != writes && it.state != State::Gone;
+            let meets = cluster.model.threads.iter().any(is_other);
+            cluster.opens(1 + random.below(usize::from(NODES)) as u16, writes, blocking);
+            let is_in = |model: &mut Model| {
+                !matches!(model.threads[index].state, State::Asking | State::Entering)
+            };
+            assert!(cluster.until(&mut random, is_in), "seed {seed}");
+            let (model, Thread { node, state, .. }) =
+                (&cluster.model, &cluster.model.threads[index]);
+            let found =
+                if writes { *state == State::Has } else { model.writers(*node, End::Real) > 0 };
+            assert_eq!(found, meets, "seed {seed}: {:?}", model.threads);
+            for other in model.threads.iter().filter(|it| is_other(it)) {
+                let has_way = !other.writes || model.readers(other.node, End::Writers) > 0;
+                assert!(other.state == State::Has && has_way, "seed {seed}: {:?}", model.threads);
+            }
+        }
+    }
+}
+
+#[test]
+fn two_that_close_as_soon_as_they_are_in_meet_each_time() {
+    for seed in seeds() {
+        let (mut random, mut cluster) = (Random(seed), Cluster::new());
+        for _ in 0..10 {
+            let first = random.below(2) == 0;
+            for writes in [first, !first] {
+                (0..random.below(12)).for_each(|_| cluster.step(&mut random));
+                cluster.opens(1 + random.below(usize::from(NODES)) as u16, writes, true);
+            }
+            let have_met = cluster.until(&mut random, |model| {
+                let done = model.threads.iter_mut().filter(|it| it.state == State::Has);
+                done.for_each(|thread| thread.state = State::Gone);
+                model.threads.iter().all(|thread| thread.state == State::Gone)
+            });
+            assert!(have_met, "seed {seed}: {:?}", cluster.model.threads);
+        }
     }
 }
 
@@ -572,9 +659,16 @@ fn fifos_out_of_use_are_given_up() {
         fn join(&mut self, _: FifoId, _: u16, _: StreamId, _: u64) -> bool {
             false
         }
-        fn guard(&mut self, _: FifoId) -> bool {
+        fn is_read(&mut self, _: StreamId) -> Option<bool> {
+            None
+        }
+        fn flows(&mut self, _: u16, _: StreamId) -> bool {
             false
         }
+        fn sever(&mut self, _: u16, _: StreamId) {}
+        fn hold(&mut self, _: FifoId, _: End) {}
+        fn release(&mut self, _: FifoId, _: End) {}
+        fn guard(&mut self, _: FifoId) {}
         fn unguard(&mut self, _: FifoId) {}
         fn resume(&mut self, _: StreamId) {}
         fn cut(&mut self, _: FifoId, _: StreamId) {}
@@ -582,16 +676,16 @@ fn fifos_out_of_use_are_given_up() {
         fn decline(&mut self, _: u16, _: StreamId) {}
     }
     let mut world = Nothing(0);
-    let mut core = Core::new(2, 1);
+    let mut core = Core::new(1);
     let count = 3 * super::MAX_FIFOS as u64;
     for number in 1..=count {
         let fifo = FifoId { number, generation: 0 };
-        let opener = Opener { thread: 1, call: String::new(), writes: false };
-        core.reader_opens(&mut world, fifo, opener, number);
+        let opener = Opener { thread: 1, call: String::new(), used: 0, writes: false };
+        core.opens(&mut world, (fifo, End::Real), opener, number);
         core.message(&mut world, 1, fifo, FifoMessage::Claimed(Ok(())));
         core.tick(&mut world);
     }
-    assert!(core.known() <= 4, "{}", core.known());
+    assert!(core.known() <= UNSWEPT + 4, "{}", core.known());
     assert_eq!(world.0 as u64 + core.known() as u64, count, "all but those were given back");
 }
 

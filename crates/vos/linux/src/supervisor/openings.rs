@@ -5,7 +5,7 @@
 use super::Personality;
 use super::shared::tell;
 use dvs_pm::placement::Policy;
-use dvs_sys::task::{TaskMemory, TaskStatus};
+use dvs_sys::task::{TaskMemory, TaskStat, TaskStatus};
 use std::time::Duration;
 
 /// How often a thread that is about to wait is looked at until it does.
@@ -14,6 +14,8 @@ const MAX_LOOKS: u32 = 20_000;
 const PAUSE: Duration = Duration::from_micros(100);
 /// Looks without a pause.
 const QUICK_LOOKS: u32 = 100;
+/// Clock ticks of CPU time: far more than an open takes.
+const OPEN_TICKS: u64 = 3;
 
 /// A call that opens a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,6 +133,21 @@ impl OpenCall {
     #[must_use]
     pub fn is_going_on(thread: u32, call: &str) -> bool {
         line(thread).is_some_and(|now| now == call || place(&now) == Place::Running)
+    }
+
+    /// The CPU time that a thread has used, in clock ticks.
+    #[must_use]
+    pub fn used_by(thread: u32) -> u64 {
+        TaskStat::of_thread(thread).map_or(0, |stat| stat.cpu.0 + stat.cpu.1)
+    }
+
+    /// Whether a thread that had used so much in an open is behind it, although its line does not show that: it
+    /// computes, or was stopped on its way out.
+    #[must_use]
+    pub fn has_gone_on(thread: u32, used: u64) -> bool {
+        TaskStat::of_thread(thread).is_ok_and(|stat| {
+            matches!(stat.state, b'T' | b't') || stat.cpu.0 + stat.cpu.1 > used + OPEN_TICKS
+        })
     }
 }
 

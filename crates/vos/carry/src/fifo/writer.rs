@@ -1,0 +1,179 @@
+//! A FIFO on a node where it is written. Pure: see [`super::core`].
+//!
+//! No opening is answered by what was known before it began, since nothing tells when an end is closed: each waits for
+//! a question of its own, and one question is under way at a time.
+
+use super::core::{Ask, World};
+use super::{FifoEnd, FifoId, FifoMessage, Opener};
+use crate::messages::StreamId;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    /// There is no stream. Who begins to read will call.
+    #[default]
+    Loose,
+    /// The registrar was asked.
+    Wanted,
+    /// The reader's node was asked for a stream.
+    Connecting(u16),
+    Open(u16, StreamId),
+    /// It was asked whether the stream is still read.
+    Checking(u16, StreamId),
+}
+
+#[derive(Debug)]
+pub(super) struct Writer {
+    fifo: FifoId,
+    registrar: u16,
+    stage: Stage,
+    /// Openings that wait for the next question, and for the answer to the present one.
+    pub(super) asks: Vec<Ask>,
+    asked: Vec<Ask>,
+    /// Threads that were let go on, and may still be in their open.
+    pub(super) openers: Vec<Opener>,
+    /// They have met a reader, so the pipe is held open until they are in.
+    held: bool,
+    /// The node whose readers wait until these writers are connected, or known to be gone.
+    caller: Option<u16>,
+}
+
+impl Writer {
+    pub(super) fn new(fifo: FifoId, registrar: u16) -> Writer {
+        let (stage, asks, asked, openers) = Default::default();
+        Writer { fifo, registrar, stage, asks, asked, openers, held: false, caller: None }
+    }
+
+    /// Whether it waits for threads, of whose progress nobody tells.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.held || !self.openers.is_empty()
+    }
+
+    /// Does what is due. False: nobody writes here any more.
+    pub(super) fn advance(&mut self, world: &mut dyn World) -> bool {
+        let fifo = self.fifo;
+        self.openers.retain(|opener| world.is_opening(opener));
+        if self.held && !self.openers.is_empty() {
+            return true;
+        }
+        if matches!(self.stage, Stage::Open(..)) && !self.asks.is_empty() {
+            // An end of the file just now would make the reader leave while the next writer comes.
+            world.guard(fifo);
+        }
+        if std::mem::take(&mut self.held) {
+            world.release(fifo, FifoEnd::Writers);
+        }
+        match self.stage {
+            Stage::Open(reader, stream) if world.flows(reader, stream) => {
+                if self.asks.is_empty() {
+                    self.answer_call(world, reader);
+                } else {
+                    let check = FifoMessage::Check(stream);
+                    self.ask(world, reader, check, Stage::Checking(reader, stream));
+                }
+            }
+            Stage::Loose => return self.find_reader(world),
+            // An answer is to come, or the stream's end.
+            Stage::Wanted | Stage::Connecting(_) | Stage::Open(..) | Stage::Checking(..) => {}
+        }
+        true
+    }
+
+    fn find_reader(&mut self, world: &mut dyn World) -> bool {
+        // Not asked while a writer waits in its open: the look would wake it.
+        let is_open = !self.openers.is_empty() || world.has_writer(self.fifo);
+        let is_asked = !self.asks.is_empty() || !self.asked.is_empty();
+        if !is_open {
+            // A pipe that nobody has open is empty.
+            world.forget(self.fifo);
+        }
+        if !is_open && !is_asked {
+            world.post(self.registrar, self.fifo, FifoMessage::Withdraw);
+            if let Some(caller) = self.caller {
+                self.answer_call(world, caller);
+            }
+            return false;
+        }
+        if let Some(reader) = self.caller {
+            self.ask(world, reader, FifoMessage::Connect, Stage::Connecting(reader));
+        } else if is_asked {
+            self.ask(world, self.registrar, FifoMessage::Want, Stage::Wanted);
+        }
+        true
+    }
+
+    fn ask(&mut self, world: &mut dyn World, whom: u16, what: FifoMessage, stage: Stage) {
+        self.asked.append(&mut self.asks);
+        self.stage = stage;
+        world.post(whom, self.fifo, what);
+    }
+
+    fn answer_call(&mut self, world: &mut dyn World, reader: u16) {
+        if self.caller.take_if(|caller| *caller == reader).is_some() {
+            world.post(reader, self.fifo, FifoMessage::Settled);
+        }
+    }
+
+    /// Openings go on; without a reader the kernel lets them wait, or fail if they do not want to.
+    fn let_in(&mut self, world: &mut dyn World, stage: Stage) {
+        self.stage = stage;
+        for Ask { number, opener, .. } in self.asked.drain(..) {
+            world.answer(number, Ok(None));
+            self.openers.push(opener);
+        }
+    }
+
+    fn hold(&mut self, world: &mut dyn World) {
+        self.held = true;
+        world.hold(self.fifo, FifoEnd::Writers);
+        world.unguard(self.fifo);
+    }
+
+    pub(super) fn message(&mut self, world: &mut dyn World, from: u16, what: FifoMessage) {
+        match (what, self.stage) {
+            (FifoMessage::Call, _) => self.caller = Some(from),
+            (FifoMessage::Waiting, Stage::Wanted) => self.let_in(world, Stage::Loose),
+            (FifoMessage::Offer(reader), Stage::Wanted) => {
+                self.ask(world, reader, FifoMessage::Connect, Stage::Connecting(reader));
+            }
+            (FifoMessage::Granted { stream, credit }, Stage::Connecting(it)) if it == from => {
+                self.hold(world);
+                if world.join(self.fifo, from, stream, credit) {
+                    self.let_in(world, Stage::Open(from, stream));
+                } else {
+                    world.decline(from, stream);
+                    world.release(self.fifo, FifoEnd::Writers);
+                    self.held = false;
+                    self.let_in(world, Stage::Loose);
+                }
+                self.answer_call(world, from);
+            }
+            (FifoMessage::Granted { stream, .. }, _) => world.decline(from, stream),
+            (FifoMessage::Confirmed(stream), stage) if stage == Stage::Checking(from, stream) => {
+                self.hold(world);
+                self.let_in(world, Stage::Open(from, stream));
+                self.answer_call(world, from);
+            }
+            (FifoMessage::NoReader, Stage::Connecting(it)) if it == from => {
+                self.stage = Stage::Loose;
+                self.answer_call(world, from);
+            }
+            // An answer to no question.
+            _ => {}
+        }
+    }
+
+    /// A stream is over: nobody writes, or nobody reads.
+    pub(super) fn stream_over(&mut self, world: &mut dyn World, reader: u16, stream: StreamId) {
+        if [Stage::Open(reader, stream), Stage::Checking(reader, stream)].contains(&self.stage) {
+            world.unguard(self.fifo);
+            self.stage = Stage::Loose;
+        }
+    }
+
+    pub(super) fn node_gone(&mut self, node: u16) {
+        self.caller.take_if(|caller| *caller == node);
+        if self.stage == Stage::Connecting(node) {
+            self.stage = Stage::Loose;
+        }
+    }
+}
