@@ -117,3 +117,20 @@ fn a_ghost_has_nothing_that_its_guest_had_not() {
     assert_eq!(ran.good(), "held\n");
     world.nothing_left();
 }
+
+/// No case: natively it would end all programs of its user.
+#[test]
+fn a_signal_for_everybody_reaches_all_nodes_and_spares_its_sender() {
+    needs_containers!();
+    let world = World::new();
+    let script = r#"trap 'echo first' TERM
+        for i in 1 2 3; do
+            sh -c '(trap ": >got$0; exit" TERM; : >up$0; while :; do sleep 0.05; done) &' $i
+            until [ -e up$i ]; do sleep 0.02; done
+        done
+        sh -c 'kill -TERM -1; echo sender $?'
+        for i in 1 2 3; do until [ -e got$i ]; do sleep 0.02; done; done"#;
+    let ran = world.run(&["--nodes=3", "--place=spread", "sh", "-c", script]);
+    assert_eq!((ran.code, &*ran.out), (0, "sender 0\nfirst\n"), "{ran:?}");
+    world.nothing_left();
+}

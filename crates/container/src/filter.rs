@@ -129,6 +129,8 @@ enum Rule {
     TrapOwnCpus,
     TrapSocketLists,
     TrapNonBlocking,
+    /// Of `tkill` (0) and `tgkill` (1), the stop signals of terminals.
+    TrapStops(usize),
     Ioctl,
 }
 
@@ -147,6 +149,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
                 libc::SYS_fcntl => Rule::TrapNonBlocking,
+                libc::SYS_tkill => Rule::TrapStops(0),
+                libc::SYS_tgkill => Rule::TrapStops(1),
                 libc::SYS_socket => Rule::TrapSocketLists,
                 number => TRAPPED_FOR_OTHERS
                     .iter()
@@ -174,6 +178,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         execveat: program.label(),
         prctl: program.label(),
         others: [program.label(), program.label(), program.label()],
+        stops: [program.label(), program.label()],
         usage: program.label(),
         cpus: program.label(),
         socket: program.label(),
@@ -225,6 +230,14 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         program.if_equal(0, labels.allow);
         program.jump(labels.trap);
     }
+    for (argument, label) in (1..).zip(labels.stops) {
+        program.place(label);
+        program.load(seccomp::argument_low(argument));
+        for signal in [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU] {
+            program.if_equal(signal as u32, labels.trap);
+        }
+        program.answer(Action::Allow);
+    }
     program.place(labels.socket);
     program.load(seccomp::argument_low(0));
     program.unless_equal(libc::AF_NETLINK as u32, labels.allow);
@@ -269,6 +282,7 @@ struct Labels {
     execveat: Label,
     prctl: Label,
     others: [Label; TRAPPED_FOR_OTHERS.len()],
+    stops: [Label; 2],
     usage: Label,
     cpus: Label,
     socket: Label,
@@ -292,6 +306,7 @@ impl Labels {
             Rule::TrapOwnCpus => self.cpus,
             Rule::TrapSocketLists => self.socket,
             Rule::TrapNonBlocking => self.fcntl,
+            Rule::TrapStops(index) => self.stops.get(index).copied().unwrap_or(self.trap),
             Rule::Ioctl => self.ioctl,
         }
     }

@@ -153,7 +153,7 @@ pub enum Request {
     },
     /// A signal for a process or group that is known there. Answer: `Done`.
     Signal {
-        /// Process (above 0) or process group (below -1).
+        /// Process (above 0), process group (below -1), or all whose pids are that node's (-1).
         target: i32,
         /// Signal, 0 to test.
         signal: i32,

@@ -2,12 +2,15 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 39] = [
+pub const TRAPS: [(i64, &str); 41] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
     (libc::SYS_rt_sigqueueinfo, "signals across nodes"),
     (libc::SYS_pidfd_send_signal, "signals across nodes"),
+    // Of these two the container's filter traps the stop signals of terminals.
+    (libc::SYS_tkill, "placed programs that suspend themselves"),
+    (libc::SYS_tgkill, "placed programs that suspend themselves"),
     (libc::SYS_pidfd_open, "processes of other nodes"),
     (libc::SYS_getppid, "parents of placed programs"),
     (libc::SYS_getpgid, "process groups of placed programs"),

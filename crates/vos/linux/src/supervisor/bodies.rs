@@ -49,6 +49,8 @@ pub(crate) struct Body {
     /// Signals (bit n-1 for signal n) that it got with its whole group here; that its ghost takes
     /// each of them follows.
     got_with_group: u64,
+    /// The signal that its next stop stands for.
+    stops_by: Option<i32>,
 }
 
 /// All placed programs of the node.
@@ -109,6 +111,13 @@ impl Bodies {
         if let Some(body) = body {
             body.group = group;
             body.session = session.unwrap_or(body.session);
+        }
+    }
+
+    /// A process (its pid outside), if it is one, is about to get `SIGSTOP` in place of a signal.
+    pub(crate) fn stops_by(&mut self, process: u32, signal: i32) {
+        if let Some(body) = self.by_process.get(&process).and_then(|key| self.by_key.get_mut(key)) {
+            body.stops_by = Some(signal);
         }
     }
 
@@ -205,7 +214,16 @@ impl Personality {
         self.bodies.lock().unwrap().expected.insert(key, id);
         let personality = Arc::clone(self);
         let done = move |result| {
-            let body = Body { key, id, pid: 0, process: 0, group, session, got_with_group: 0 };
+            let body = Body {
+                key,
+                id,
+                pid: 0,
+                process: 0,
+                group,
+                session,
+                got_with_group: 0,
+                stops_by: None,
+            };
             answer(personality.launched(body, plain, result));
         };
         self.launcher.launch_then(id, spec, passed, Box::new(done));
@@ -360,7 +378,12 @@ impl Personality {
 
     /// A launched program stopped, or goes on (no signal), by itself or by somebody here.
     pub(crate) fn body_stopped(&self, id: LaunchId, signal: Option<i32>, order: u32) {
-        let Some(key) = self.bodies.lock().unwrap().by_id(id) else { return };
+        let mut bodies = self.bodies.lock().unwrap();
+        let Some(body) = bodies.by_id(id).and_then(|key| bodies.by_key.get_mut(&key)) else {
+            return;
+        };
+        let (key, signal) = (body.key, signal.map(|signal| body.stops_by.take().unwrap_or(signal)));
+        drop(bodies);
         let placement = key.placement;
         let note = match signal {
             Some(signal) => Note::Stopped { placement, signal, order },

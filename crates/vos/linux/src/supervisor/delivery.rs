@@ -41,7 +41,7 @@ pub(crate) struct Awaited {
 
 impl Awaited {
     /// Calls `post`, and waits until that signal is delivered. False: it was not within `limit`, or too many wait.
-    fn send(&self, signal: Sent, limit: Duration, post: impl FnOnce()) -> bool {
+    pub(super) fn send(&self, signal: Sent, limit: Duration, post: impl FnOnce()) -> bool {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let mut sent = self.sent.lock().unwrap();
         let has_room = sent.len() < MAX_AWAITED;
@@ -53,6 +53,10 @@ impl Awaited {
             self.delivered.wait_timeout_while(self.sent.lock().unwrap(), limit, waits).unwrap();
         sent.retain(|it| it.0 != number);
         has_room && !waited.timed_out()
+    }
+
+    pub(super) fn expects(&self, signal: Sent) -> bool {
+        self.sent.lock().unwrap().iter().any(|it| it.1 == signal)
     }
 
     /// A node's programs are gone, and their ghosts end.

@@ -3,13 +3,14 @@
 use super::Personality;
 use super::background::is_in_background;
 use super::groups::Group;
+use super::openings::may_be_in;
 use crate::core::home::{Command, Event};
 use crate::core::usage::Ancestor;
 use crate::core::{KILLED, Placement};
 use crate::messages::Note;
 use dvs_container::launch::SignalSender;
 use dvs_sys::error::SysError;
-use dvs_sys::ghost::{DOORBELL, Order, Report, first_registers, tell_end};
+use dvs_sys::ghost::{DOORBELL, Order, REPORT_CALL, Report, first_registers, tell_end};
 use dvs_sys::process::{WaitState, pidfd_send_signal};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStat, TaskStatus};
@@ -17,10 +18,12 @@ use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a ghost may take to carry out an order before the one who asked is told that it did not.
 const ORDER_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a `SIGSTOP` waits for a ghost that is busy.
+const CATCH_UP: Duration = Duration::from_millis(500);
 /// Most orders that wait for one ghost.
 const MAX_ORDERS: usize = 16;
 /// `si_code` of a signal that the kernel itself sends, a terminal's for one.
@@ -361,6 +364,33 @@ impl Personality {
         }
     }
 
+    /// Waits a moment for a ghost that is being made, or is reporting a signal: an order that is sent past it would be
+    /// lost, or overtake that.
+    pub(super) fn let_catch_up(&self, pid: u32) {
+        let until = Instant::now() + CATCH_UP;
+        // In this order: a signal is pending, then taken, then reported.
+        let reports = |process| {
+            TaskStatus::read(process).is_ok_and(|status| {
+                let is_continued = status.pending & 1 << (libc::SIGCONT - 1) != 0;
+                status.state != b'T' && (is_continued || may_be_in(process, &[REPORT_CALL.into()]))
+            })
+        };
+        let is_behind = || {
+            let ghost = self
+                .ghosts
+                .lock()
+                .unwrap()
+                .get(pid)
+                .map(|it| (it.committed, it.waiting, it.process));
+            ghost.is_some_and(|(committed, waiting, process)| {
+                !committed || waiting.is_none() && reports(process)
+            })
+        };
+        while is_behind() && Instant::now() < until {
+            std::thread::sleep(Duration::from_micros(100));
+        }
+    }
+
     /// Sends a signal after the placed program.
     pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
         self.note_told_to_end(pid, signal);
@@ -539,6 +569,8 @@ impl Personality {
     pub(crate) fn mirror(&self, placement: Placement, signal: i32, order: u32) {
         let pid = self.home.lock().unwrap().pid(placement);
         let Some(pid) = pid else { return };
+        let process = self.ghosts.lock().unwrap().get(pid).map(|ghost| ghost.process);
+        let heeds = !process.is_some_and(|process| self.seems_orphaned(process));
         let (handle, signal) = {
             let mut ghosts = self.ghosts.lock().unwrap();
             let Some(ghost) = ghosts.by_placement(placement, pid) else { return };
@@ -548,7 +580,7 @@ impl Personality {
             ghost.may_be_stopped = true;
             let signal = match signal {
                 libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU
-                    if ghost.orders.len() < MAX_ORDERS =>
+                    if heeds && ghost.orders.len() < MAX_ORDERS =>
                 {
                     ghost.orders.push((Order::StopBy(signal as u8), None));
                     DOORBELL

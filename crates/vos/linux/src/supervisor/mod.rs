@@ -24,6 +24,7 @@ pub(crate) mod lasting;
 pub(crate) mod loss;
 pub(crate) mod objects;
 pub(crate) mod openings;
+mod own_signals;
 pub(crate) mod peers;
 pub(crate) mod pids;
 pub(crate) mod programs;
@@ -143,6 +144,7 @@ pub struct Personality {
     pub(crate) away: Mutex<Away>,
     pub(crate) holds: Mutex<Holds>,
     pub(crate) awaited: delivery::Awaited,
+    returning: own_signals::Returning,
     pub(crate) accounts: Mutex<Accounts>,
     pub(crate) line: Mutex<Option<usage::Line>>,
     /// The `time` programs that are traced, by their pids outside.
@@ -244,6 +246,7 @@ impl Personality {
             away: Mutex::default(),
             holds: Mutex::default(),
             awaited: delivery::Awaited::default(),
+            returning: own_signals::Returning::default(),
             accounts: Mutex::default(),
             line: Mutex::default(),
             stopwatches: Mutex::default(),

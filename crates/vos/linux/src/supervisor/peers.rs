@@ -2,6 +2,7 @@
 
 use super::Personality;
 use super::bodies::{Answered, TakenSignal};
+use super::own_signals::Part;
 use crate::core::away::{self, Key};
 use crate::core::home;
 use crate::messages::{Answer, Note, Prepare, Request, decode, encode};
@@ -165,6 +166,7 @@ impl Personality {
                 if (1..=64).contains(&signal) {
                     let taken = TakenSignal { signal, sender, terminal, order, confirm, direct };
                     self.deliver(key(placement), taken);
+                    self.has_returned(key(placement), Part::Body, signal);
                 }
             }
             Note::StopAsked { placement, signal, sender, order, stops, from_keyboard } => {
@@ -177,10 +179,15 @@ impl Personality {
                         (stops, from_keyboard),
                     );
                 self.post(from, &Note::StopAnswer { placement, stop });
+                self.has_returned(key(placement), Part::Body, signal);
             }
             Note::GroupSignal { placement, signal, sender, whole } => {
                 if (1..=64).contains(&signal) {
                     self.deliver_to_group(key(placement), signal, sender, whole);
+                    self.has_returned(key(placement), Part::Forks, signal);
+                    if whole {
+                        self.has_returned(key(placement), Part::Body, signal);
+                    }
                 }
             }
             Note::InBackground(placement) => {

@@ -171,6 +171,7 @@ impl Personality {
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
             libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs => return false,
+            libc::SYS_tkill | libc::SYS_tgkill => self.raise(call),
             libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),

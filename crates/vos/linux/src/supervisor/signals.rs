@@ -12,6 +12,7 @@ use dvs_container::launch::SignalSender;
 use dvs_sys::ghost::Order;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskMemory, TaskStatus};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,16 +44,13 @@ impl Personality {
             1.. => {
                 let pid = target as u32;
                 let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
-                let is_body = self.bodies.lock().unwrap().by_pid(pid).is_some();
                 if is_ghost {
                     matches!(signal, libc::SIGSTOP | libc::SIGTSTP) || passes_ghost(signal)
-                } else if is_body {
-                    is_terminal_stop(signal)
                 } else {
-                    self.is_foreign(pid)
+                    is_terminal_stop(signal) || self.is_foreign(pid)
                 }
             }
-            -1 => false,
+            -1 => true,
             group => {
                 let alone = self.home.lock().unwrap().is_empty()
                     && self.bodies.lock().unwrap().is_empty()
@@ -93,11 +91,26 @@ impl Personality {
     /// What another node says; `None`: the call goes on here.
     fn kill_elsewhere(&self, status: &TaskStatus, target: i32, signal: i32) -> Option<i32> {
         let sender = self.sender_of(status);
+        if target == -1 {
+            // Landlock can forbid signals.
+            return (!self.is_pinned(status.process))
+                .then(|| self.signal_everybody(signal, sender));
+        }
+        if self.suspends_itself(status, target, signal) {
+            return Some(0);
+        }
         if target > 0 {
             let pid = target as u32;
-            if let Some((home, _)) = self.body_home(pid) {
+            let body = self.bodies.lock().unwrap().by_pid(pid).cloned();
+            if let Some(body) = body {
                 // Its ghost decides: it knows whether the group is orphaned.
-                return Some(self.ask_signal(home, target, signal, sender));
+                let send = || self.ask_signal(body.key.home, target, signal, sender);
+                let comes_back = is_terminal_stop(signal);
+                return Some(if comes_back {
+                    self.send_around(body.process, signal, send)
+                } else {
+                    send()
+                });
             }
             if let Some(owner) = self.foreign_owner(pid) {
                 return Some(self.ask_signal(owner, target, signal, sender));
@@ -109,16 +122,44 @@ impl Personality {
             return None;
         }
         let own = status.ns_group.last().copied().unwrap_or(0);
-        let branch_of = self.standing(own).map(|(group, _)| group).filter(|_| target == 0);
-        let group = branch_of.unwrap_or(if target == 0 { own } else { target.unsigned_abs() });
-        if let Some(owner) = self.foreign_owner(group) {
-            return Some(self.ask_signal(owner, -group.cast_signed(), signal, sender));
+        let branch_of = self.standing(own).map(|(group, _)| group);
+        let group = if target == 0 { branch_of.unwrap_or(own) } else { target.unsigned_abs() };
+        let owner = self.foreign_owner(group);
+        let send = || match owner {
+            Some(owner) => self.ask_signal(owner, -group.cast_signed(), signal, sender),
+            None => self.signal_request(-group.cast_signed(), signal, sender),
+        };
+        if branch_of == Some(group) {
+            return Some(self.send_around(status.process, signal, send));
         }
-        if branch_of.is_some() || self.lives_elsewhere_alone(group) {
-            return Some(self.signal_request(-group.cast_signed(), signal, sender));
+        if owner.is_some() || self.lives_elsewhere_alone(group) {
+            return Some(send());
         }
         self.tell_group(group, signal, sender);
         None
+    }
+
+    /// `kill(-1)`; errno.
+    fn signal_everybody(&self, signal: i32, sender: SignalSender) -> i32 {
+        let request = Request::Signal { target: -1, signal, sender };
+        let answers = self.ask_each(&self.other_nodes(), &request, DEADLINE);
+        let errno = self.signal_request(-1, signal, sender);
+        if answers.iter().any(|(_, answer)| *answer == Ok(Answer::Done(0))) { 0 } else { errno }
+    }
+
+    /// This node's part of that: those that have its pids, wherever they run, and parents mostly before their children.
+    /// As in the kernel, it is no error that some may not be signalled.
+    fn signal_all_here(&self, signal: i32, sender: SignalSender) -> i32 {
+        let is_meant =
+            |pid: &u32| ![1, sender.pid].contains(pid) && self.foreign_owner(*pid).is_none();
+        let all = self.launcher.processes().into_iter().map(|(_, pid)| pid).filter(is_meant);
+        let exists =
+            |pid: &u32| self.signal_request(pid.cast_signed(), signal, sender) != libc::ESRCH;
+        if BTreeSet::from_iter(all).into_iter().filter(exists).count() > 0 {
+            0
+        } else {
+            libc::ESRCH
+        }
     }
 
     /// Lets a signal with a value (`sigqueue`) go on if its target is on this node.
@@ -210,6 +251,8 @@ impl Personality {
             if elsewhere {
                 return 0;
             }
+        } else if target == -1 {
+            return self.signal_all_here(signal, sender);
         } else {
             return libc::EINVAL;
         }
@@ -268,6 +311,7 @@ impl Personality {
             return;
         }
         if signal == libc::SIGSTOP {
+            self.let_catch_up(pid);
             self.forward(pid, signal, sender, false);
         } else {
             self.ghosts.lock().unwrap().expect_stop(pid);
