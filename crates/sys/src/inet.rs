@@ -49,6 +49,15 @@ impl SocketInfo {
     }
 }
 
+/// A number that names the network namespace of a socket (`SO_NETNS_COOKIE`, since Linux 5.14).
+///
+/// # Errors
+/// `ENOTSOCK`, `ENOPROTOOPT`.
+pub fn network_of(socket: &impl AsFd) -> Result<u64> {
+    const SO_NETNS_COOKIE: i32 = 71;
+    get(socket, libc::SOL_SOCKET, SO_NETNS_COOKIE)
+}
+
 /// Family and protocol of a socket (`AF_*`, `IPPROTO_*`): less than [`SocketInfo`], and quicker.
 ///
 /// # Errors

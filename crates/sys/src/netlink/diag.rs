@@ -63,16 +63,30 @@ pub fn ends(netlink: &Netlink, mut gone: impl FnMut(Found)) -> Result<bool> {
 ///
 /// # Errors
 /// What the kernel answers.
-pub fn list(
+pub fn list(netlink: &Netlink, family: i32, protocol: i32, each: impl FnMut(Found)) -> Result<()> {
+    list_in(netlink, family, protocol, ALL_STATES, each)
+}
+
+/// As [`list`], for the sockets of TCP that listen.
+///
+/// # Errors
+/// As there.
+pub fn listeners(netlink: &Netlink, family: i32, each: impl FnMut(Found)) -> Result<()> {
+    const LISTEN: u32 = 1 << 10;
+    list_in(netlink, family, libc::IPPROTO_TCP, LISTEN, each)
+}
+
+fn list_in(
     netlink: &Netlink,
     family: i32,
     protocol: i32,
+    states: u32,
     mut each: impl FnMut(Found),
 ) -> Result<()> {
     let mut header = [0; 8 + ID];
     header[0] = family as u8;
     header[1] = protocol as u8;
-    header[4..8].copy_from_slice(&ALL_STATES.to_ne_bytes());
+    header[4..8].copy_from_slice(&states.to_ne_bytes());
     netlink.dump("SOCK_DIAG_BY_FAMILY", Request::new(BY_FAMILY, 0, &header), |kind, body| {
         if let Some(found) = (kind == BY_FAMILY).then(|| parse(body)).flatten() {
             each(found);

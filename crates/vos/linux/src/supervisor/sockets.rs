@@ -168,8 +168,9 @@ impl Personality {
         let user = self.baseline().map_or(OVERFLOW, |baseline| baseline.user(status.uids[1]));
         let socket = SocketCall { call, status, socket, info, protocol, user };
         let outcome = match i64::from(call.number) {
-            libc::SYS_bind => self.bind(network, &socket),
             libc::SYS_listen => self.listen(network, &socket),
+            _ if !network.has(&socket.socket) => Outcome::Proceed,
+            libc::SYS_bind => self.bind(network, &socket),
             _ => self.connect(network, &socket),
         };
         // Before the program goes on: when it closes its socket, nobody else may hold it open.
@@ -212,6 +213,9 @@ impl Personality {
         if let Some(real) = network.listen_elsewhere(socket.info.cookie, backlog) {
             let both = real.and_then(|()| listen().map_err(|error| error.errno));
             return Outcome::Done(both.err().unwrap_or(0));
+        }
+        if !network.has(&socket.socket) {
+            return Outcome::Proceed;
         }
         if address.port() == 0 {
             // The kernel chooses a port now; it is this node's own.
@@ -332,7 +336,8 @@ fn choose_port(
 /// The caller's socket, what it is, and its caller; `None` if it is no socket or the caller is gone.
 fn open(call: &Notification) -> Option<(OwnedFd, SocketInfo, TaskStatus)> {
     let status = TaskStatus::read(call.pid).ok()?;
-    let process = pidfd_open(status.process).ok()?;
+    // The first thread may have ended, and has no descriptors then.
+    let process = pidfd_open_thread(call.pid).or_else(|_| pidfd_open(status.process)).ok()?;
     let number = i32::try_from(call.arguments[0] as u32).ok()?;
     let socket = duplicate_descriptor(&process, number).ok()?;
     let info = SocketInfo::of(&socket).ok()?;

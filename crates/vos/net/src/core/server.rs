@@ -122,8 +122,8 @@ pub struct Server {
     tickets: BTreeMap<u64, Ticket>,
     next: u64,
     version: u64,
-    /// Counts clients from outside.
-    turn: usize,
+    /// Counts the clients that were spread, for each port of `by_port`.
+    turns: BTreeMap<(Protocol, u16), usize>,
     /// Until all members have registered with a restarted server.
     restart: Option<restart::Restart>,
 }
@@ -379,8 +379,9 @@ impl Server {
         let best = self.takers(protocol, target).map(|(fit, ..)| fit).max()?;
         let equals = self.takers(protocol, target).filter(|(fit, ..)| *fit == best);
         let nodes: BTreeSet<u16> = equals.map(|(_, node, _)| node).collect();
-        self.turn = self.turn.wrapping_add(1);
-        let next = self.turn.checked_rem(nodes.len())?;
+        let turn = self.turns.entry((protocol, target.port())).or_default();
+        *turn = turn.wrapping_add(1);
+        let next = turn.checked_rem(nodes.len())?;
         nodes.into_iter().nth(next)
     }
 
@@ -464,6 +465,7 @@ impl Server {
             sockets.remove(&key);
             if sockets.is_empty() {
                 self.by_port.remove(&port);
+                self.turns.remove(&port);
             }
         }
     }

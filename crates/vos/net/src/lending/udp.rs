@@ -164,13 +164,19 @@ impl Lending {
             binding,
             peer: inet::peer_address(&socket).ok(),
             settings: Settings::of(&socket).map_err(errno)?,
-            stream: self.keep_for(to, socket, address.port())?,
+            stream: self.keep_for(to, origin, socket, address.port())?,
         })
     }
 
     /// Keeps a socket open until a node gives this stream back, and then sends it what has waited there: the sender may
     /// have closed it.
-    fn keep_for(self: &Arc<Self>, to: u16, socket: OwnedFd, port: u16) -> Result<StreamId, i32> {
+    fn keep_for(
+        self: &Arc<Self>,
+        to: u16,
+        origin: Origin,
+        socket: OwnedFd,
+        port: u16,
+    ) -> Result<StreamId, i32> {
         let (ours, theirs) = socket_pair(SocketKind::Sequenced).map_err(errno)?;
         let mut tables = self.tables();
         if tables.kept.len() >= MAX_STAND_INS {
@@ -186,7 +192,14 @@ impl Lending {
             {
                 move_all(&member, &socket, to);
             }
+            let lending = Arc::clone(&kept.0);
             drop((socket, kept));
+            // Mostly its sender closes it at once; then datagrams must not come back here.
+            std::thread::sleep(UNREAD.0);
+            let twin = lending.tables().twins.get(&origin).cloned();
+            if let (Some(twin), Ok(member)) = (twin, lending.member()) {
+                twin.review(&member);
+            }
         })?;
         Ok(stream)
     }
@@ -255,13 +268,19 @@ impl Lending {
         });
         let arrivals = Epoll::new().map_err(errno)?;
         arrivals.add(socket, (libc::EPOLLIN | libc::EPOLLET).cast_unsigned(), 0).map_err(errno)?;
-        let mut tables = self.tables();
-        if let Ok(member) = self.member() {
+        // Some may be closed, and not reviewed yet.
+        let (member, end) = (self.member()?, Instant::now() + 2 * REVIEW);
+        let mut tables = loop {
+            let mut tables = self.tables();
             tables.twins.retain(|_, it| member.binding_of(it.cookie).is_some());
-        }
-        if tables.twins.len() >= MAX_STAND_INS {
-            return Err(libc::ETOOMANYREFS);
-        }
+            if tables.twins.len() < MAX_STAND_INS {
+                break tables;
+            } else if Instant::now() > end {
+                return Err(libc::ETOOMANYREFS);
+            }
+            drop(tables);
+            std::thread::sleep(UNREAD.0);
+        };
         let (watched, member) = (Arc::downgrade(&twin), self.member.clone());
         tables.twins.insert(origin, twin);
         drop(tables);

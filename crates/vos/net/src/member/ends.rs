@@ -113,6 +113,29 @@ impl Member {
         }
     }
 
+    /// Gives up the claims of listeners that share their port and were shut down, of which nothing tells: clients
+    /// would be refused here while other nodes listen.
+    pub(super) fn look_for_shut_down(&self) {
+        let netlink = self.sockets.lock().unwrap();
+        // Held throughout, so that none begins to listen again meanwhile.
+        let mut claims = self.claims.lock().unwrap();
+        let shares = |it: &Claim| it.listens && it.binding.reuse_port && it.settling == 0;
+        let sharing = claims.by_socket.iter().filter(|(_, claim)| shares(claim));
+        let mut silent: HashSet<u64> = sharing.map(|(socket, _)| *socket).collect();
+        // Twice: a list can miss one while others come and go.
+        for family in [libc::AF_INET, libc::AF_INET6].repeat(2) {
+            if silent.is_empty()
+                || diag::listeners(&netlink, family, |it| _ = silent.remove(&it.cookie)).is_err()
+            {
+                return;
+            }
+        }
+        for socket in silent {
+            claims.remove(socket);
+            self.transport.tell(&Ask::Release { socket });
+        }
+    }
+
     fn look_for_all(&self) {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             let mut sockets = self.settled_claims(protocol, |_| true);

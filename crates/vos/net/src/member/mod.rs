@@ -22,6 +22,7 @@ use crate::outside::udp::Datagrams;
 use dvs_container::network::{DcNetwork, Handles, ipv6, mark_of, vxlan};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::error::SysError;
+use dvs_sys::inet::network_of;
 use dvs_sys::netlink::Netlink;
 use dvs_sys::poll::EventFd;
 use std::collections::{HashMap, HashSet};
@@ -118,6 +119,8 @@ pub trait Sockets: Send + Sync {
     fn known(&self, protocol: Protocol, target: SocketAddr) -> Option<Way>;
     /// Who takes what is sent to this address? May wait.
     fn find(&self, protocol: Protocol, target: SocketAddr) -> Way;
+    /// Whether a socket is of this network, not of one that a program has made for itself.
+    fn has(&self, socket: &OwnedFd) -> bool;
     /// Whether an address is the DC's own.
     fn is_own(&self, address: IpAddr) -> bool;
     /// Whether this node's kernel lets `::1` pass to other nodes.
@@ -465,6 +468,7 @@ impl Member {
                 tidied = Instant::now();
                 self.run(Member::return_blocks);
                 self.run(Member::expire_flows);
+                self.run(Member::look_for_shut_down);
             }
             let [ended, answered, _, connected @ ..] = waits.map(|wait| wait.ready != 0);
             if ended {
@@ -577,6 +581,10 @@ impl Sockets for Member {
                 _ => Way::Here,
             }
         })
+    }
+
+    fn has(&self, socket: &OwnedFd) -> bool {
+        network_of(socket) == network_of(&self.ends)
     }
 
     fn carries_ipv6(&self) -> bool {
