@@ -544,7 +544,7 @@ impl Shared {
                 Command::Still(key) => self.moving.still(key),
                 Command::Arrived(endpoint) => self.moving.arrived(endpoint),
                 Command::Lost(endpoint, node) => {
-                    self.processes.tell_gone(self, &endpoint, Some(node))
+                    self.processes.tell_gone(self, &endpoint, Some(node));
                 }
                 Command::Ended(endpoint) => {
                     self.processes.tell_gone(self, &endpoint, None);

@@ -276,7 +276,13 @@ impl Hooks for TreeHooks {
         let end = if opening.only_writes() { FifoEnd::Writers } else { FifoEnd::Real };
         let Opening { thread, call, flags } = opening.clone();
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        let opener = Opener { thread, call, used: OpenCall::used_by(thread), writes };
+        let opener = Opener {
+            thread,
+            call,
+            used: OpenCall::used_by(thread),
+            writes,
+            waits: flags & libc::O_NONBLOCK == 0,
+        };
         match carrier.fifo_opening(FifoId { number, generation }, end, opener, shown) {
             Ok(loan) => Ok(loan.map(|shared| {
                 Arc::new(Description { shared, foreign: true, known: Mutex::default() }) as _

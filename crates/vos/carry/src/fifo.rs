@@ -72,6 +72,8 @@ pub struct Opener {
     pub used: u64,
     /// It opens for writing, alone or too.
     pub writes: bool,
+    /// It waits for its other end.
+    pub waits: bool,
 }
 
 /// A FIFO cannot be opened: over [`MAX_FIFOS`] or another bound, or the container is ending.

@@ -195,7 +195,9 @@ fn a_message_overtakes_nothing_on_its_way_to_a_receiver() {
     };
     // Who waits for node 3 alone leaves what node 2 sends for others, in its order.
     let waits = receive(&mut node, From::One(remote(3)));
-    assert!(matches!(&waits[..], [Command::Transmit { frame, .. }] if is_watch(&frame.header)));
+    assert!(
+        matches!(&waits[..], [Command::Transmit { frame, .. }] if super::is_watch(&frame.header))
+    );
     for request in 1..=2 {
         assert!(come(&mut node, 2, frame(Kind::Call, key, request)).is_empty());
     }

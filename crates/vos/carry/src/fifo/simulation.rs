@@ -290,7 +290,8 @@ impl Cluster {
     fn opens(&mut self, node: u16, writes: bool, blocking: bool) {
         let index = self.model.threads.len();
         self.model.threads.push(Thread { node, writes, blocking, state: State::Asking });
-        let opener = Opener { thread: index as u32, call: String::new(), used: 0, writes };
+        let opener =
+            Opener { thread: index as u32, call: String::new(), used: 0, writes, waits: blocking };
         let end = if writes { End::Writers } else { End::Real };
         self.on(node, |core, world| core.opens(world, (FIFO, end), opener, index as u64));
     }
@@ -680,7 +681,7 @@ fn fifos_out_of_use_are_given_up() {
     let count = 3 * super::MAX_FIFOS as u64;
     for number in 1..=count {
         let fifo = FifoId { number, generation: 0 };
-        let opener = Opener { thread: 1, call: String::new(), used: 0, writes: false };
+        let opener = Opener { thread: 1, call: String::new(), used: 0, writes: false, waits: true };
         core.opens(&mut world, (fifo, End::Real), opener, number);
         core.message(&mut world, 1, fifo, FifoMessage::Claimed(Ok(())));
         core.tick(&mut world);

@@ -118,7 +118,8 @@ impl Writer {
         self.stage = stage;
         for Ask { number, opener, .. } in self.asked.drain(..) {
             world.answer(number, Ok(None));
-            self.openers.push(opener);
+            // One that fails must not count as a writer while it cannot be seen to have left.
+            self.openers.extend((self.held || opener.waits).then_some(opener));
         }
     }
 
