@@ -123,3 +123,14 @@ fn what_it_posts_keeps_its_order_over_moves_and_outlives_its_program() {
         assert_eq!((message.source, message.body), (source, vec![number]));
     }
 }
+
+#[test]
+fn closing_it_waits_for_no_receiver() {
+    let cluster = Cluster::new(1);
+    let (program, late) = (process(&cluster, 0), cluster.dc(0).endpoint().unwrap());
+    let own = program.movable(None).unwrap();
+    // More than a window.
+    (0..1030).for_each(|_| own.post_within(Lane::Small, &late.address(), vec![], LONG).unwrap());
+    own.close();
+    (0..1030).for_each(|_| drop(late.receive(LONG).unwrap()));
+}

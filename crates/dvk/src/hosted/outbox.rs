@@ -44,8 +44,8 @@ struct State {
     frozen: bool,
     /// When it was closed.
     closed: Option<Instant>,
-    /// The daemon was told of that.
-    ended: bool,
+    /// The daemon was told of that, or what is left has no room: whoever closes waits no longer.
+    settled: bool,
 }
 
 /// As long as a window of the exchange at most.
@@ -242,13 +242,13 @@ impl Outbox {
         if is_empty {
             self.tell_closed();
         } else if !in_handler() {
-            drop(self.changed.wait_timeout_while(self.state(), LINGER, |it| !it.ended));
+            drop(self.changed.wait_timeout_while(self.state(), LINGER, |it| !it.settled));
         }
     }
 
     fn tell_closed(&self) {
         self.daemon.tell(HostRequest::Close { endpoint: self.endpoint }, u64::MAX, Box::new(drop));
-        self.state().ended = true;
+        self.state().settled = true;
     }
 
     fn run(&self) {
@@ -267,6 +267,7 @@ impl Outbox {
             let is_over = sent == 0 && state.closed.is_some_and(|at| at.elapsed() > LINGER);
             state.lines.retain(|_, it| !is_over && (it.bits.is_some() || !it.messages.is_empty()));
             let (is_empty, is_closed) = (state.lines.is_empty(), state.closed.is_some());
+            state.settled |= is_closed && !is_empty && sent == 0;
             drop(state);
             if is_empty {
                 if is_closed {
@@ -277,6 +278,7 @@ impl Outbox {
                 }
                 self.changed.notify_all();
             } else if sent == 0 {
+                self.changed.notify_all();
                 std::thread::sleep(AGAIN);
             }
         }
