@@ -68,8 +68,8 @@ pub struct Opener {
     pub thread: u32,
     /// What tells the call from its other calls.
     pub call: String,
-    /// The CPU time that it had used by then, in the unit of the [`FifoHost`].
-    pub used: u64,
+    /// The CPU time and the calls that it had used by then, as the [`FifoHost`] counts them.
+    pub used: (u64, u64),
     /// It opens for writing, alone or too.
     pub writes: bool,
     /// It waits for its other end.

@@ -493,3 +493,17 @@ fn room_that_appears_before_the_stand_in_exists_is_not_lost() {
     assert_eq!(soon(&collect(reader)), b"second\n");
     assert_eq!([wait(&mut witness), wait(&mut body)], [0, 0]);
 }
+
+#[test]
+fn a_body_hears_that_its_full_pipe_lost_its_reader_before_it_began() {
+    let (pair, program) = (Pair::new(Delivery::Inline), Pair::program());
+    let (read, write) = pipe();
+    pipes::write(&write, &vec![0; pipes::capacity(&write).unwrap()]).unwrap();
+    let carried = pair.home.exporter().export(AWAY, program, vec![inherited(1, write)]).unwrap();
+    let before = pair.home.counts();
+    drop(read);
+    until("the stream is cut", || pair.home.counts() != before);
+    let mut body = spawn("exec yes", pair.away.importer().import(HOME, program, carried).unwrap());
+    assert_eq!(wait(&mut body), 128 + libc::SIGPIPE);
+    assert_eq!(pair.end(program), DrainOutcome::Drained);
+}

@@ -300,7 +300,8 @@ impl State {
             Some(Kind::Output { core, .. }) => {
                 effects.post(from, CarryMessage::StreamCredit { stream, total: core.granted() });
             }
-            None => {}
+            // It broke before the other side had it, which has dropped that word.
+            None => effects.post(from, CarryMessage::StreamBroken { stream, consumed: 0 }),
         }
     }
 

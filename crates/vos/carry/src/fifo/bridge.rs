@@ -20,6 +20,8 @@ const SOON: Duration = Duration::from_millis(1);
 const LATE: Duration = Duration::from_millis(64);
 /// How long an opening waits for the protocol, before the kernel lets it wait for its other end.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// How long writers do not notice that their reader has gone.
+const LINGER: Duration = Duration::from_millis(30);
 
 const READ: i32 = libc::O_RDONLY | libc::O_NONBLOCK;
 const WRITE: i32 = libc::O_WRONLY | libc::O_NONBLOCK;
@@ -136,7 +138,12 @@ impl Bridge {
             engine.config.enter();
         }
         let mut core = Core::new(self.registrar);
-        let mut doing = Doing { bridge: self, guards: HashMap::new(), held: HashMap::new() };
+        let mut doing = Doing {
+            bridge: self,
+            guards: HashMap::new(),
+            held: HashMap::new(),
+            spares: HashMap::new(),
+        };
         let mut interval = SOON;
         let (mut ticking, mut ticked) = (false, Instant::now());
         while let Some(event) = self.next(ticking.then_some(interval)) {
@@ -183,6 +190,8 @@ struct Doing<'a> {
     guards: HashMap<FifoId, OwnedFd>,
     /// Pipes held open for threads on their way into them.
     held: HashMap<(FifoId, FifoEnd), OwnedFd>,
+    /// Copies of the reading ends of streams, and since when these are over.
+    spares: HashMap<FifoId, (OwnedFd, Option<Instant>)>,
 }
 
 impl Doing<'_> {
@@ -248,6 +257,10 @@ impl World for Doing<'_> {
     }
 
     fn has_writer(&mut self, fifo: FifoId) -> bool {
+        // That keeps the bytes of writers that are gone.
+        if let Some((spare, _)) = self.spares.get(&fifo) {
+            return dvs_sys::poll::one(spare, 0, Some(Duration::ZERO)) == Ok(0);
+        }
         self.open(fifo, FifoEnd::Writers, READ).is_some_and(|end| is_written(&end))
     }
 
@@ -281,7 +294,20 @@ impl World for Doing<'_> {
         let Some(end) = self.open(fifo, FifoEnd::Writers, READ) else { return false };
         let bridge = Arc::clone(self.bridge);
         let over = Box::new(move || bridge.push(Event::Over(fifo, reader, stream)));
-        engine.fifo_input((reader, stream), (fifo, end), credit, over)
+        let spare = end.try_clone().ok();
+        let joined = engine.fifo_input((reader, stream), (fifo, end), credit, over);
+        self.spares.remove(&fifo);
+        self.spares.extend(spare.filter(|_| joined).map(|spare| (fifo, (spare, None))));
+        joined
+    }
+
+    fn lingers(&mut self, fifo: FifoId, may: bool) -> bool {
+        let since = self.spares.get_mut(&fifo).map(|it| *it.1.get_or_insert_with(Instant::now));
+        let lingers = may && since.is_some_and(|since| since.elapsed() < LINGER);
+        if !lingers {
+            self.spares.remove(&fifo);
+        }
+        lingers
     }
 
     fn is_read(&mut self, stream: StreamId) -> Option<bool> {

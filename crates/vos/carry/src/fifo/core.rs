@@ -53,6 +53,8 @@ pub(crate) trait World {
     fn unguard(&mut self, fifo: FifoId);
     /// Sends what waits in the writers' end, and the stream's end if that is due; whether it goes on.
     fn flows(&mut self, reader: u16, stream: StreamId) -> bool;
+    /// The writers' end of a stream that is over keeps a reader for a moment, as long as it `may`; whether it still has.
+    fn lingers(&mut self, fifo: FifoId, may: bool) -> bool;
     /// Ends a stream from the writers' end that was cut.
     fn sever(&mut self, reader: u16, stream: StreamId);
     /// Keeps a pipe open for reading and writing, so that no open of it waits, until `release`.
@@ -78,6 +80,8 @@ pub(crate) struct Core {
     readers: BTreeMap<FifoId, Reader>,
     /// Where the last look for FIFOs out of use ended.
     swept: FifoId,
+    /// The same among those that are written.
+    swept_writers: FifoId,
     /// Openings for which a node was asked to lend, by that node and their number.
     borrowing: BTreeMap<(u16, u64), (FifoId, Ask)>,
     writers: BTreeMap<FifoId, Writer>,
@@ -86,15 +90,21 @@ pub(crate) struct Core {
     opening: BTreeSet<FifoId>,
 }
 
+/// All of a table, beginning behind the last one that was looked at.
+fn in_turn<T>(table: &BTreeMap<FifoId, T>, last: FifoId) -> impl Iterator<Item = (&FifoId, &T)> {
+    use std::ops::Bound::{Excluded, Unbounded};
+    table.range((Excluded(last), Unbounded)).chain(table.range(..=last))
+}
+
 impl Core {
     pub(crate) fn new(registrar: u16) -> Core {
         Core { registrar, ..Core::default() }
     }
 
-    /// FIFOs that are read here, as far as is known.
+    /// FIFOs that are read or written here, as far as is known.
     #[cfg(test)]
     pub(crate) fn known(&self) -> usize {
-        self.readers.len()
+        self.readers.len() + self.writers.len()
     }
 
     /// Does what is due for a FIFO; also called when a stream finds it without a reader.
@@ -130,6 +140,9 @@ impl Core {
                 openers.retain(|other| other.thread != opener.thread);
             }
         }
+        if end == FifoEnd::Writers && !self.writers.contains_key(&fifo) {
+            self.sweep_writers(world);
+        }
         let ask = Ask { number, opener, claims: 0 };
         if end == FifoEnd::Real {
             self.find_pipe(world, fifo, ask);
@@ -156,14 +169,21 @@ impl Core {
 
     /// Gives up some FIFOs that nobody reads any more: nothing tells when the last reader goes.
     fn sweep(&mut self, world: &mut dyn World) {
-        use std::ops::Bound::{Excluded, Unbounded};
         let is_crowded = self.readers.len() > UNSWEPT;
-        let behind = self.readers.range((Excluded(self.swept), Unbounded));
-        let all = behind.chain(self.readers.range(..=self.swept));
+        let all = in_turn(&self.readers, self.swept);
         let some = all.filter(|(_, reader)| is_crowded || reader.has_met_writer).take(SWEPT);
         for fifo in Vec::from_iter(some.map(|(fifo, _)| *fifo)) {
             self.swept = fifo;
             self.readers.entry(fifo).and_modify(|reader| reader.yield_if_unread(world));
+            self.advance(world, fifo);
+        }
+    }
+
+    /// Nor does anything tell when writers go that have outlived their reader.
+    fn sweep_writers(&mut self, world: &mut dyn World) {
+        let some = in_turn(&self.writers, self.swept_writers).take(SWEPT);
+        for fifo in Vec::from_iter(some.map(|(fifo, _)| *fifo)) {
+            self.swept_writers = fifo;
             self.advance(world, fifo);
         }
     }

@@ -53,6 +53,8 @@ struct Model {
     ours: HashMap<(u16, End), Ours>,
     guards: Vec<u16>,
     held: Vec<(u16, End)>,
+    /// Nodes that keep a reader of their writers' end, and for how many more looks.
+    spares: BTreeMap<u16, u8>,
     wires: BTreeMap<(u16, u16), VecDeque<Wire>>,
     /// Streams where they are read: writer's node.
     outgoing: BTreeMap<(u16, StreamId), u16>,
@@ -74,7 +76,8 @@ impl Model {
         let threads = if end == End::Real { self.threads.iter().filter(theirs).count() } else { 0 };
         let loans = self.loans.iter().filter(|at| **at == node && end == End::Real).count();
         let held = usize::from(self.held.contains(&(node, end)));
-        threads + loans + held + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
+        let spare = usize::from(end == End::Writers && self.spares.contains_key(&node));
+        threads + loans + spare + held + self.ours.get(&(node, end)).map_or(0, |ours| ours.readers)
     }
 
     fn writers(&self, node: u16, end: End) -> usize {
@@ -226,7 +229,14 @@ impl World for At<'_> {
         self.model.ours.entry((self.node, End::Writers)).or_default().readers += 1;
         self.model.wake(self.node, End::Writers, true);
         self.model.incoming.push((self.node, reader, stream));
+        self.model.spares.insert(self.node, 3);
         true
+    }
+
+    fn lingers(&mut self, _: FifoId, may: bool) -> bool {
+        let left = self.model.spares.remove(&self.node).filter(|left| may && *left > 0);
+        self.model.spares.extend(left.map(|left| (self.node, left - 1)));
+        left.is_some()
     }
 
     fn is_read(&mut self, stream: StreamId) -> Option<bool> {
@@ -290,8 +300,13 @@ impl Cluster {
     fn opens(&mut self, node: u16, writes: bool, blocking: bool) {
         let index = self.model.threads.len();
         self.model.threads.push(Thread { node, writes, blocking, state: State::Asking });
-        let opener =
-            Opener { thread: index as u32, call: String::new(), used: 0, writes, waits: blocking };
+        let opener = Opener {
+            thread: index as u32,
+            call: String::new(),
+            used: (0, 0),
+            writes,
+            waits: blocking,
+        };
         let end = if writes { End::Writers } else { End::Real };
         self.on(node, |core, world| core.opens(world, (FIFO, end), opener, index as u64));
     }
@@ -482,7 +497,7 @@ fn ends_on_any_nodes_find_each_other() {
         cluster.check();
         assert!(cluster.model.incoming.is_empty() && cluster.model.outgoing.is_empty());
         assert!(cluster.model.guards.is_empty() && cluster.model.loans.is_empty(), "seed {seed}");
-        assert!(cluster.model.held.is_empty(), "seed {seed}");
+        assert!(cluster.model.held.is_empty() && cluster.model.spares.is_empty(), "seed {seed}");
     }
 }
 
@@ -634,7 +649,7 @@ fn the_loss_of_the_reading_node_makes_room_for_another() {
 
 #[test]
 fn fifos_out_of_use_are_given_up() {
-    struct Nothing(usize);
+    struct Nothing(usize, u64);
     impl World for Nothing {
         fn post(&mut self, _: u16, _: FifoId, what: FifoMessage) {
             self.0 += usize::from(what == FifoMessage::Yielded(true));
@@ -651,8 +666,8 @@ fn fifos_out_of_use_are_given_up() {
         fn has_reader(&mut self, fifo: FifoId) -> bool {
             fifo.number == 3
         }
-        fn has_writer(&mut self, _: FifoId) -> bool {
-            false
+        fn has_writer(&mut self, fifo: FifoId) -> bool {
+            fifo.number == self.1
         }
         fn connect(&mut self, _: FifoId, _: u16) -> Option<(StreamId, u64)> {
             None
@@ -669,6 +684,9 @@ fn fifos_out_of_use_are_given_up() {
         fn sever(&mut self, _: u16, _: StreamId) {}
         fn hold(&mut self, _: FifoId, _: End) {}
         fn release(&mut self, _: FifoId, _: End) {}
+        fn lingers(&mut self, _: FifoId, _: bool) -> bool {
+            false
+        }
         fn guard(&mut self, _: FifoId) {}
         fn unguard(&mut self, _: FifoId) {}
         fn resume(&mut self, _: StreamId) {}
@@ -676,18 +694,29 @@ fn fifos_out_of_use_are_given_up() {
         fn forget(&mut self, _: FifoId) {}
         fn decline(&mut self, _: u16, _: StreamId) {}
     }
-    let mut world = Nothing(0);
+    let mut world = Nothing(0, 0);
     let mut core = Core::new(1);
     let count = 3 * super::MAX_FIFOS as u64;
     for number in 1..=count {
         let fifo = FifoId { number, generation: 0 };
-        let opener = Opener { thread: 1, call: String::new(), used: 0, writes: false, waits: true };
+        let opener =
+            Opener { thread: 1, call: String::new(), used: (0, 0), writes: false, waits: true };
         core.opens(&mut world, (fifo, End::Real), opener, number);
         core.message(&mut world, 1, fifo, FifoMessage::Claimed(Ok(())));
         core.tick(&mut world);
     }
     assert!(core.known() <= UNSWEPT + 4, "{}", core.known());
     assert_eq!(world.0 as u64 + core.known() as u64, count, "all but those were given back");
+    for number in 1..=count {
+        let fifo = FifoId { number, generation: 0 };
+        let opener =
+            Opener { thread: 1, call: String::new(), used: (0, 0), writes: true, waits: false };
+        // It is written for as long as it is the newest.
+        world.1 = number;
+        core.opens(&mut world, (fifo, End::Writers), opener, number);
+        core.message(&mut world, 1, fifo, FifoMessage::Waiting);
+    }
+    assert!(core.known() <= UNSWEPT + 5, "{}", core.known());
 }
 
 #[test]

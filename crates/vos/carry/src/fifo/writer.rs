@@ -33,6 +33,9 @@ pub(super) struct Writer {
     pub(super) openers: Vec<Opener>,
     /// They have met a reader, so the pipe is held open until they are in.
     held: bool,
+    /// The reader has gone, and writes still succeed: one that comes back at once is away for microseconds natively,
+    /// and for several messages here.
+    lingers: bool,
     /// The node whose readers wait until these writers are connected, or known to be gone.
     caller: Option<u16>,
 }
@@ -40,12 +43,22 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(fifo: FifoId, registrar: u16) -> Writer {
         let (stage, asks, asked, openers) = Default::default();
-        Writer { fifo, registrar, stage, asks, asked, openers, held: false, caller: None }
+        Writer {
+            fifo,
+            registrar,
+            stage,
+            asks,
+            asked,
+            openers,
+            held: false,
+            lingers: false,
+            caller: None,
+        }
     }
 
     /// Whether it waits for threads, of whose progress nobody tells.
     pub(super) fn needs_ticks(&self) -> bool {
-        self.held || !self.openers.is_empty()
+        self.held || self.lingers || !self.openers.is_empty()
     }
 
     /// Does what is due. False: nobody writes here any more.
@@ -82,6 +95,7 @@ impl Writer {
         // Not asked while a writer waits in its open: the look would wake it.
         let is_open = !self.openers.is_empty() || world.has_writer(self.fifo);
         let is_asked = !self.asks.is_empty() || !self.asked.is_empty();
+        self.lingers = world.lingers(self.fifo, is_open && (!is_asked || self.caller.is_some()));
         if !is_open {
             // A pipe that nobody has open is empty.
             world.forget(self.fifo);
@@ -124,7 +138,7 @@ impl Writer {
     }
 
     fn hold(&mut self, world: &mut dyn World) {
-        self.held = true;
+        (self.held, self.lingers) = (true, false);
         world.hold(self.fifo, FifoEnd::Writers);
         world.unguard(self.fifo);
     }

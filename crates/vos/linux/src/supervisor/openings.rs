@@ -128,6 +128,14 @@ pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
     Some(u64::from_ne_bytes(set))
 }
 
+/// `syscr` and `syscw` of proc_pid_io(5) together.
+fn transfers(thread: u32) -> u64 {
+    let text =
+        std::fs::read_to_string(format!("/proc/{thread}/task/{thread}/io")).unwrap_or_default();
+    let counts = text.lines().filter_map(|line| line.strip_prefix("sysc")?.split_once(' '));
+    counts.filter_map(|(_, count)| count.parse::<u64>().ok()).sum()
+}
+
 impl OpenCall {
     /// Whether the thread is still in it.
     #[must_use]
@@ -135,19 +143,20 @@ impl OpenCall {
         line(thread).is_some_and(|now| now == call || place(&now) == Place::Running)
     }
 
-    /// The CPU time that a thread has used, in clock ticks.
+    /// The CPU time that a thread has used, in clock ticks, and how often it has read or written, if that is counted.
     #[must_use]
-    pub fn used_by(thread: u32) -> u64 {
-        TaskStat::of_thread(thread).map_or(0, |stat| stat.cpu.0 + stat.cpu.1)
+    pub fn used_by(thread: u32) -> (u64, u64) {
+        (TaskStat::of_thread(thread).map_or(0, |stat| stat.cpu.0 + stat.cpu.1), transfers(thread))
     }
 
     /// Whether a thread that had used so much in an open is behind it, although its line does not show that: it
-    /// computes, or was stopped on its way out.
+    /// works, or was stopped on its way out.
     #[must_use]
-    pub fn has_gone_on(thread: u32, used: u64) -> bool {
-        TaskStat::of_thread(thread).is_ok_and(|stat| {
-            matches!(stat.state, b'T' | b't') || stat.cpu.0 + stat.cpu.1 > used + OPEN_TICKS
-        })
+    pub fn has_gone_on(thread: u32, (time, calls): (u64, u64)) -> bool {
+        transfers(thread) > calls
+            || TaskStat::of_thread(thread).is_ok_and(|stat| {
+                matches!(stat.state, b'T' | b't') || stat.cpu.0 + stat.cpu.1 > time + OPEN_TICKS
+            })
     }
 }
 
