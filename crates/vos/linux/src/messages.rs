@@ -144,6 +144,15 @@ pub enum Request {
     /// Whether anybody is left in the process group of a program that has ended there. Answer: `Done`, `ESRCH`
     /// if not.
     HasMembers(Placement),
+    /// Whether the group of a ghost is not orphaned. Answer: `Done`, `EIO` if it is.
+    HasShell(Placement),
+    /// A program of the asker calls `kill(-1)`. Answer: `Done`.
+    SignalAll {
+        /// The signal.
+        signal: i32,
+        /// Its sender.
+        sender: SignalSender,
+    },
     /// Whether a ghost's job is in the background of its terminal. Answer: `Foreground`.
     Background {
         /// Whose ghost.
@@ -153,7 +162,7 @@ pub enum Request {
     },
     /// A signal for a process or group that is known there. Answer: `Done`.
     Signal {
-        /// Process (above 0), process group (below -1), or all whose pids are that node's (-1).
+        /// Process (above 0) or process group (below -1).
         target: i32,
         /// Signal, 0 to test.
         signal: i32,

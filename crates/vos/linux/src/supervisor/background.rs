@@ -46,10 +46,8 @@ impl Personality {
 
     /// The answer to [`Request::Background`].
     pub(super) fn background(&self, placement: Placement, signal: i32) -> Option<u32> {
-        let (process, counts) = {
-            let ghosts = self.ghosts.lock().unwrap();
-            ghosts.get(ghosts.pid(placement)?).map(|ghost| (ghost.process, ghost.in_background))?
-        };
+        let (process, counts) =
+            self.ghosts.lock().unwrap().of(placement).map(|it| (it.process, it.in_background))?;
         let behind = || TaskStat::read(process).ok().filter(is_in_background);
         if !counts || behind().is_none() {
             return self.ask_background(process, signal);

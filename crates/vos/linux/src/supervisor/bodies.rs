@@ -456,6 +456,8 @@ impl Personality {
             _ if self.has_ghost(&sender) => {
                 let personality = Arc::clone(self);
                 let job = move || {
+                    // Behind the signals and stops that the launcher has yet to send.
+                    let _ = personality.launcher.signal(target, 0, None);
                     if personality.send_by_ghost(target, signal, sender) != Some(0) {
                         let _ = personality.launcher.signal(target, signal, Some(sender));
                     }

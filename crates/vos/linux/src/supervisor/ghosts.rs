@@ -125,6 +125,10 @@ impl Ghosts {
         self.by_pid.values_mut().filter(|ghost| ghost.in_background)
     }
 
+    pub(crate) fn of(&self, placement: Placement) -> Option<&Ghost> {
+        self.get(self.pid(placement)?)
+    }
+
     /// The pid of the ghost of a placement.
     pub(crate) fn pid(&self, placement: Placement) -> Option<u32> {
         self.pids.get(&placement).copied()

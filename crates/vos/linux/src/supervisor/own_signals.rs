@@ -8,6 +8,7 @@ use super::delivery::Awaited;
 use super::groups::is_terminal_stop;
 use crate::core::away::Key;
 use crate::core::holds::LONGEST;
+use crate::messages::{Answer, Request, encode};
 use dvs_sys::process::kill;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStat, TaskStatus};
@@ -60,13 +61,23 @@ impl Personality {
             .is_ok_and(|stat| stat.terminal != 0 && self.bodies.lock().unwrap().is_body(stat.group))
     }
 
-    /// Stops such a one if it sends itself a signal that should, as an editor does at `^Z`; also if that is blocked,
+    /// Whether somebody could continue its group, as the node knows on which that began.
+    pub(super) fn has_shell(&self, process: u32) -> bool {
+        let Ok(stat) = TaskStat::read(process) else { return false };
+        let branch = self.bodies.lock().unwrap().by_process(stat.group).map(|body| body.key);
+        let Some(Key { home, placement }) = branch else { return self.can_be_suspended(process) };
+        let ask = |bytes| self.ask(home, bytes, Duration::from_millis(LONGEST));
+        encode(&Request::HasShell(placement)).is_ok_and(|bytes| ask(bytes) == Ok(Answer::Done(0)))
+    }
+
+    /// Stops one that only seems orphaned if it sends itself a signal that should, as an editor does at `^Z`; also if that is blocked,
     /// which it is in its handler. False: nothing was done.
     pub(super) fn suspends_itself(&self, caller: &TaskStatus, target: i32, signal: i32) -> bool {
         let stops = is_terminal_stop(signal)
             && caller.ns_process.last() == Some(&target.cast_unsigned())
             && (caller.caught | caller.ignored) & 1 << (signal - 1) == 0
-            && self.seems_orphaned(caller.process);
+            && self.seems_orphaned(caller.process)
+            && self.has_shell(caller.process);
         if stops {
             self.bodies.lock().unwrap().stops_by(caller.process, signal);
             let _ = kill(caller.process.cast_signed(), libc::SIGSTOP);

@@ -90,6 +90,17 @@ impl Personality {
                 let is_its = self.runs_on(placement, from);
                 Answer::Foreground(is_its.then(|| self.background(placement, signal)).flatten())
             }
+            Request::HasShell(placement) => {
+                let process = self.ghosts.lock().unwrap().of(placement).map(|ghost| ghost.process);
+                Answer::Done(if process.is_some_and(|it| self.has_shell(it)) {
+                    0
+                } else {
+                    libc::EIO
+                })
+            }
+            Request::SignalAll { signal, sender } => {
+                Answer::Done(self.signal_all_for(from, signal, sender))
+            }
             Request::Clear(lost) => {
                 self.wait_until_clear(lost);
                 Answer::Done(0)
@@ -179,6 +190,10 @@ impl Personality {
                         (stops, from_keyboard),
                     );
                 self.post(from, &Note::StopAnswer { placement, stop });
+                if !stops {
+                    // To an orphaned group nothing else is sent.
+                    self.has_returned(key(placement), Part::Forks, signal);
+                }
                 self.has_returned(key(placement), Part::Body, signal);
             }
             Note::GroupSignal { placement, signal, sender, whole } => {

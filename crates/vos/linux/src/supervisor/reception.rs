@@ -171,7 +171,7 @@ impl Personality {
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
             libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs => return false,
-            libc::SYS_tkill | libc::SYS_tgkill => self.raise(call),
+            libc::SYS_tkill | libc::SYS_tgkill => return self.terminal_at_once(call),
             libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
@@ -194,6 +194,7 @@ impl Personality {
                 let _ = self.listener.proceed(call.id);
             }
             libc::SYS_kill => self.kill(call),
+            libc::SYS_tkill | libc::SYS_tgkill => self.raise(call),
             libc::SYS_pidfd_send_signal => self.pidfd_signal(call),
             libc::SYS_pidfd_open => self.pidfd_open(call),
             libc::SYS_rt_sigqueueinfo => self.queue(call),

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 /// How long another node may take to send a signal.
 const DEADLINE: Duration = Duration::from_secs(10);
+const CAP_KILL: u64 = 1 << 5;
 /// `si_code` of `tgkill`.
 pub(super) const SI_TKILL: i32 = -6;
 
@@ -92,9 +93,7 @@ impl Personality {
     fn kill_elsewhere(&self, status: &TaskStatus, target: i32, signal: i32) -> Option<i32> {
         let sender = self.sender_of(status);
         if target == -1 {
-            // Landlock can forbid signals.
-            return (!self.is_pinned(status.process))
-                .then(|| self.signal_everybody(signal, sender));
+            return self.signal_everybody(status, signal);
         }
         if self.suspends_itself(status, target, signal) {
             return Some(0);
@@ -139,19 +138,37 @@ impl Personality {
         None
     }
 
-    /// `kill(-1)`; errno.
-    fn signal_everybody(&self, signal: i32, sender: SignalSender) -> i32 {
-        let request = Request::Signal { target: -1, signal, sender };
+    /// What `kill(-1)` does on other nodes. Here the call goes on (`None`), unless it would find nobody.
+    fn signal_everybody(&self, caller: &TaskStatus, signal: i32) -> Option<i32> {
+        let sender = self.sender_of(caller);
+        // Other nodes go by the user alone, and know nothing of Landlock.
+        if sender.uid == 0 && caller.capabilities[2] & CAP_KILL == 0
+            || self.is_pinned(caller.process)
+        {
+            return None;
+        }
+        let ghosts = Vec::from_iter(self.ghosts.lock().unwrap().committed());
+        ghosts.into_iter().for_each(|pid| self.stop_after(pid, signal, sender));
+        let request = Request::SignalAll { signal, sender };
         let answers = self.ask_each(&self.other_nodes(), &request, DEADLINE);
-        let errno = self.signal_request(-1, signal, sender);
-        if answers.iter().any(|(_, answer)| *answer == Ok(Answer::Done(0))) { 0 } else { errno }
+        let is_alone =
+            self.launcher.processes().iter().all(|(_, pid)| [1, sender.pid].contains(pid));
+        (is_alone && answers.iter().any(|(_, answer)| *answer == Ok(Answer::Done(0)))).then_some(0)
     }
 
-    /// This node's part of that: those that have its pids, wherever they run, and parents mostly before their children.
-    /// As in the kernel, it is no error that some may not be signalled.
-    fn signal_all_here(&self, signal: i32, sender: SignalSender) -> i32 {
-        let is_meant =
-            |pid: &u32| ![1, sender.pid].contains(pid) && self.foreign_owner(*pid).is_none();
+    /// This node's part of another one's: those that have its pids, unless they run there; parents mostly before their
+    /// children. As in the kernel, it is no error that some may not be signalled.
+    pub(super) fn signal_all_for(&self, node: u16, signal: i32, sender: SignalSender) -> i32 {
+        let runs_there = |pid| {
+            self.ghosts
+                .lock()
+                .unwrap()
+                .get(pid)
+                .is_some_and(|it| it.node == node && it.is_committed())
+        };
+        let is_meant = |&pid: &u32| {
+            ![1, sender.pid].contains(&pid) && self.foreign_owner(pid).is_none() && !runs_there(pid)
+        };
         let all = self.launcher.processes().into_iter().map(|(_, pid)| pid).filter(is_meant);
         let exists =
             |pid: &u32| self.signal_request(pid.cast_signed(), signal, sender) != libc::ESRCH;
@@ -251,8 +268,6 @@ impl Personality {
             if elsewhere {
                 return 0;
             }
-        } else if target == -1 {
-            return self.signal_all_here(signal, sender);
         } else {
             return libc::EINVAL;
         }
