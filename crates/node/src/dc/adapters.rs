@@ -182,7 +182,10 @@ impl FifoHost for FifoPort {
     fn open(&self, fifo: FifoId, end: FifoEnd, flags: i32) -> Result<OwnedFd, i32> {
         let inode = InodeId { number: fifo.number, generation: fifo.generation };
         let open = |path: &[u8]| self.launcher.open(path, flags);
-        self.client.open_fifo(inode, end == FifoEnd::Writers, open)
+        let opened = self.client.open_fifo(inode, end == FifoEnd::Writers, open)?;
+        // The launcher's copy counts as an end, too. It is closed when the next request is answered.
+        let _ = open(b"");
+        Ok(opened)
     }
 
     fn is_opening(&self, opener: &Opener) -> bool {

@@ -188,6 +188,8 @@ impl World for At<'_> {
     }
 
     fn has_writer(&mut self, _: FifoId) -> bool {
+        let enters = |it: &Thread| it.node == self.node && it.writes && it.state == State::Entering;
+        assert!(!self.model.threads.iter().any(enters), "a writer takes the look for a reader");
         self.model.wake(self.node, End::Writers, true);
         self.model.writers(self.node, End::Writers) > 0
     }

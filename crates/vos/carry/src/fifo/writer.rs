@@ -84,6 +84,8 @@ impl Writer {
                     self.ask(world, reader, check, Stage::Checking(reader, stream));
                 }
             }
+            // One that is about to fail is no writer, and would succeed if the pipe were looked at just now.
+            Stage::Loose if self.openers.iter().any(|opener| !opener.waits) => {}
             Stage::Loose => return self.find_reader(world),
             // An answer is to come, or the stream's end.
             Stage::Wanted | Stage::Connecting(_) | Stage::Open(..) | Stage::Checking(..) => {}
@@ -132,8 +134,7 @@ impl Writer {
         self.stage = stage;
         for Ask { number, opener, .. } in self.asked.drain(..) {
             world.answer(number, Ok(None));
-            // One that fails must not count as a writer while it cannot be seen to have left.
-            self.openers.extend((self.held || opener.waits).then_some(opener));
+            self.openers.push(opener);
         }
     }
 
