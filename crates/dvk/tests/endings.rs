@@ -72,16 +72,26 @@ fn a_program_ends_an_endpoint_that_has_moved_and_hears_so() {
 
 #[test]
 fn a_programs_call_ends_with_the_node_that_its_server_has_moved_to() {
-    let mut cluster = Cluster::new(2);
-    let program = process(&cluster, 0);
-    let server = moved(&cluster.dc(0).endpoint().unwrap(), 2, &cluster.dc(1));
-    thread::scope(|scope| {
-        let call =
-            scope.spawn(|| program.endpoint().unwrap().call(&server.address(), vec![], LONG));
-        let _unanswered = server.receive(LONG).unwrap();
-        drop(cluster.nodes.pop());
-        assert_eq!(call.join().unwrap(), Err(CallError::NodeGone { node: 2.into() }));
-    });
+    for is_closed_first in [false, true] {
+        let mut cluster = Cluster::new(2);
+        let program = process(&cluster, 0);
+        let server = moved(&cluster.dc(0).endpoint().unwrap(), 2, &cluster.dc(1));
+        thread::scope(|scope| {
+            let call =
+                scope.spawn(|| program.endpoint().unwrap().call(&server.address(), vec![], LONG));
+            let _unanswered = server.receive(LONG).unwrap();
+            if is_closed_first {
+                server.close();
+                let (own, address) = (program.endpoint().unwrap(), server.address());
+                assert_eq!(
+                    own.receive_from(&address, LONG).err(),
+                    Some(ReceiveError::Gone { address })
+                );
+            }
+            drop(cluster.nodes.pop());
+            assert_eq!(call.join().unwrap(), Err(CallError::NodeGone { node: 2.into() }));
+        });
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::core::frame::{Frame, Header, Kind};
 use crate::core::life::is_process;
 use crate::core::passed::Passed;
 use crate::ids::{Address, Lane, NodeId, Place};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The request that a watch cancels.
 const WATCH: u64 = 0;
@@ -18,7 +18,8 @@ const WATCH: u64 = 0;
 const PAIRED: u8 = 0x40;
 /// The endpoint had moved to the node in `request`, and was lost with it.
 const LOST: u8 = 0x80;
-/// Most entries of either table. Beyond them a watch is asked for again, and a first word counts.
+/// Most entries of each table. Beyond them a watch is asked for again, a first word counts, and the oldest place is
+/// forgotten.
 const MAX_KEPT: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub(super) struct Endings {
     pub(super) watched: BTreeSet<Address>,
     /// Those of whose end one lane has told.
     halves: BTreeMap<Address, Lane>,
+    /// Where moved ones have ended: calls that they had received are still answered from there.
+    last_places: VecDeque<(Address, Place)>,
 }
 
 /// Whether a frame is a watch.
@@ -79,6 +82,17 @@ impl<W> Exchange<W> {
         }
     }
 
+    /// A life of a node is over, and answers no calls of the endpoints that had ended there.
+    pub(super) fn last_place_lost(&mut self, place: Place, out: &mut Vec<Command<W>>) {
+        let all = std::mem::take(&mut self.endings.last_places).into_iter();
+        let (lost, others) = all.partition(|(_, last)| *last == place);
+        self.endings.last_places = others;
+        for (endpoint, _) in lost {
+            self.calls_lost(&endpoint, place.node, true, out);
+            out.push(Command::Lost(endpoint, place.node));
+        }
+    }
+
     /// A word of an end has come.
     pub(super) fn hear_end(
         &mut self,
@@ -102,6 +116,10 @@ impl<W> Exchange<W> {
         self.windows.remove(&of);
         self.source_gone(of, out);
         if self.moves.has_moved(&of) {
+            if self.endings.last_places.len() >= MAX_KEPT {
+                self.endings.last_places.pop_front();
+            }
+            self.endings.last_places.push_back((of, self.moves.place_of(&of)));
             out.push(Command::Ended(of));
         }
         self.forget(&of, out);

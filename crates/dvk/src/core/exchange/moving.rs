@@ -593,6 +593,7 @@ impl<W> Exchange<W> {
             self.unbind(key, out);
         }
         self.ways_lost(place, out);
+        self.last_place_lost(place, out);
         self.check_still(out);
     }
 }
