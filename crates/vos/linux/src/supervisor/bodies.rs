@@ -487,7 +487,7 @@ impl Personality {
         order: u32,
         (stops, from_keyboard): (bool, bool),
     ) -> bool {
-        let body = self.bodies.lock().unwrap().by_key.get(&key).cloned();
+        let body = self.bodies.lock().unwrap().by_key(key).cloned();
         let spared = from_keyboard
             && body.as_ref().is_some_and(|it| self.presses_for_others(it.process, signal));
         if from_keyboard && !spared {

@@ -44,7 +44,7 @@ impl Personality {
     }
 
     /// All that gives a signal to a part of a branch is under way: who waits for it goes on behind that.
-    pub(super) fn has_returned(self: &Arc<Self>, key: Key, part: Part, signal: i32) {
+    pub(super) fn note_return(self: &Arc<Self>, key: Key, part: Part, signal: i32) {
         let sent = (key.home, key.placement, signal);
         if self.returning[part as usize].expects(sent) {
             let (personality, launcher) = (Arc::clone(self), Arc::clone(&self.launcher));

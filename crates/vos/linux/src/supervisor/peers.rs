@@ -163,7 +163,8 @@ impl Personality {
         Answer::Done(if node == Some(from) { self.order_group(pid, order) } else { libc::ESRCH })
     }
 
-    /// News from another node's personality, in the order in which it was posted. Does not wait.
+    /// News from another node's personality, in the order in which it was posted. Waits only to stop a group: see
+    /// `let_catch_up`.
     pub fn handle_post(self: &Arc<Self>, from: u16, bytes: &[u8]) {
         let Ok(note) = decode::<Note>(bytes) else { return };
         let key = move |placement| Key { home: from, placement };
@@ -177,7 +178,7 @@ impl Personality {
                 if (1..=64).contains(&signal) {
                     let taken = TakenSignal { signal, sender, terminal, order, confirm, direct };
                     self.deliver(key(placement), taken);
-                    self.has_returned(key(placement), Part::Body, signal);
+                    self.note_return(key(placement), Part::Body, signal);
                 }
             }
             Note::StopAsked { placement, signal, sender, order, stops, from_keyboard } => {
@@ -192,16 +193,16 @@ impl Personality {
                 self.post(from, &Note::StopAnswer { placement, stop });
                 if !stops {
                     // To an orphaned group nothing else is sent.
-                    self.has_returned(key(placement), Part::Forks, signal);
+                    self.note_return(key(placement), Part::Forks, signal);
                 }
-                self.has_returned(key(placement), Part::Body, signal);
+                self.note_return(key(placement), Part::Body, signal);
             }
             Note::GroupSignal { placement, signal, sender, whole } => {
                 if (1..=64).contains(&signal) {
                     self.deliver_to_group(key(placement), signal, sender, whole);
-                    self.has_returned(key(placement), Part::Forks, signal);
+                    self.note_return(key(placement), Part::Forks, signal);
                     if whole {
-                        self.has_returned(key(placement), Part::Body, signal);
+                        self.note_return(key(placement), Part::Body, signal);
                     }
                 }
             }

@@ -170,9 +170,10 @@ impl Personality {
             ![1, sender.pid].contains(&pid) && self.foreign_owner(pid).is_none() && !runs_there(pid)
         };
         let all = self.launcher.processes().into_iter().map(|(_, pid)| pid).filter(is_meant);
-        let exists =
+        // Counted, since `any` would stop sending at the first.
+        let reaches =
             |pid: &u32| self.signal_request(pid.cast_signed(), signal, sender) != libc::ESRCH;
-        if BTreeSet::from_iter(all).into_iter().filter(exists).count() > 0 {
+        if BTreeSet::from_iter(all).into_iter().filter(reaches).count() > 0 {
             0
         } else {
             libc::ESRCH
