@@ -361,6 +361,14 @@ impl Client {
                 });
             }
             Notice::TokenWanted(inode) => self.give_token_up(inode),
+            Notice::Orphans(orphans) => {
+                // Without a thread they are told of again.
+                self.in_background(move |client| {
+                    for kernel in client.invalidators() {
+                        orphans.iter().for_each(|inode| kernel.orphan(*inode));
+                    }
+                });
+            }
             Notice::Recall { .. } => {}
         }
     }

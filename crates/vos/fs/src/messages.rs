@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 9;
+pub const PROTOCOL: u32 = 10;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -819,4 +819,6 @@ pub enum Notice {
         /// Number, for `RecallDone`.
         number: u64,
     },
+    /// These objects have no name any more, and keep their room until the client forgets them. Nobody waits for that.
+    Orphans(Vec<InodeId>),
 }

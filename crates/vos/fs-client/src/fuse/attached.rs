@@ -122,6 +122,8 @@ struct Table {
     open: HashMap<u64, Arc<AttachedFile>>,
     /// By node.
     names: HashMap<u64, Vec<u8>>,
+    /// The one-time names of FIFOs that were looked up.
+    fifo_names: Vec<Vec<u8>>,
     last: u64,
 }
 
@@ -274,7 +276,9 @@ impl AttachedTable {
         let open = table.open.values().map(|file| file.node);
         let used: std::collections::HashSet<u64> =
             open.chain(table.looked_up.keys().map(|(node, _)| *node)).collect();
-        table.names.extract_if(|node, _| !used.contains(node)).map(|(_, name)| name).collect()
+        let mut spent = std::mem::take(&mut table.fifo_names);
+        spent.extend(table.names.extract_if(|node, _| !used.contains(node)).map(|(_, name)| name));
+        spent
     }
 
     fn call(&self) -> CallId {
@@ -301,12 +305,26 @@ impl Session {
         table.names.insert(node, name.to_vec());
         if table.names.len().is_multiple_of(NAMES_AT_ONCE) {
             drop(table);
-            // Not here: the kernel has the directory locked.
-            let kernels = self.client.invalidators();
-            let _ = self.waiters.run(move || kernels.iter().for_each(|it| it.spent_names()));
+            self.drop_spent_names();
         }
         body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
         Ok(Answer::Body)
+    }
+
+    /// The kernel gets a one-time name of a FIFO, by which it would keep that for ever.
+    pub(super) fn spend_fifo_name(&self, name: &[u8]) {
+        let mut table = self.attached.table.lock().unwrap();
+        table.fifo_names.push(name.to_vec());
+        if table.fifo_names.len().is_multiple_of(NAMES_AT_ONCE) {
+            drop(table);
+            self.drop_spent_names();
+        }
+    }
+
+    /// On another thread: the kernel has the directory locked for a lookup.
+    fn drop_spent_names(&self) {
+        let kernels = self.client.invalidators();
+        let _ = self.waiters.run(move || kernels.iter().for_each(|it| it.spent_names()));
     }
 
     /// What a description looks like until it is open: who has its name may open it, whoever may

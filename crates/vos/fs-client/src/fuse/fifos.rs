@@ -205,6 +205,7 @@ impl Session {
             if writers { nodes.enter_writers(fifo, false) } else { nodes.enter(fifo, place, false) }
         };
         let node = node.ok_or(libc::ENOENT)?;
+        self.spend_fifo_name(name);
         body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
         Ok(Answer::Body)
     }

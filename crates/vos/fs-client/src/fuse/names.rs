@@ -73,6 +73,7 @@ impl Session {
         mut entry: Entry,
         body: &mut Body,
     ) -> Served {
+        self.note_name(parent, name, self.inode(entry.node).ok());
         if !entry.name_valid.is_zero() {
             self.note_kept_names(h.node, found.name);
         }
@@ -169,6 +170,7 @@ impl Session {
         entry: &TreeEntry,
         (until, in_kernel, mark): (Until, bool, Mark),
     ) -> Duration {
+        self.note_name(parent, name, entry.attributes.map(|it| it.inode));
         let special = entry.attributes.is_none_or(|attributes| is_special(attributes.mode));
         if special || !in_kernel || until == Until::Never {
             return Duration::ZERO;
@@ -217,9 +219,15 @@ impl Session {
                 moved.extend(self.directory_named(h, to, new_name).map(|it| (it, from, name)));
             }
         }
-        let (name, new_name) = (name.to_vec(), new_name.to_vec());
-        let operation = Ask::Rename { parent: from, name, new_parent: to, new_name, flags };
+        let operation = Ask::Rename {
+            parent: from,
+            name: name.to_vec(),
+            new_parent: to,
+            new_name: new_name.to_vec(),
+            flags,
+        };
         let done = self.done(h, operation)?;
+        self.note_rename((from, name), (to, new_name), flags);
         for (directory, parent, name) in moved {
             self.hooks.directory_moved(directory, parent, name);
         }
@@ -388,6 +396,7 @@ impl Session {
             return Entry::default();
         };
         let _ = self.node(node, |node| node.directory = Some(directory));
+        self.note_name(directory, &listed.name, Some(attributes.inode));
         let until = Until::from_lease(entry.attributes_lease, sent);
         let (attr_valid, attr) = self.attr_shown(node, &attributes, (until, mark));
         // The kernel holds the directory's lock until it has taken the listing.

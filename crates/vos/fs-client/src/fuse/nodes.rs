@@ -5,7 +5,9 @@
 
 use super::borrowing::Lent;
 use super::bypass::Paged;
+use super::dentries::Dentries;
 use super::lasting::NODE;
+use super::orphans::Dropping;
 use super::pieces::Pieces;
 use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
@@ -93,6 +95,9 @@ pub(super) struct Nodes {
     attached: FxHashMap<InodeId, Vec<u64>>,
     /// Writers' ends of FIFOs.
     writers: FxHashMap<InodeId, u64>,
+    pub(super) dentries: Dentries,
+    /// At most one for each thread that obeys notices.
+    pub(super) dropping: Vec<Dropping>,
     last: u64,
     /// Where the kernel's references are counted for a successor.
     journal: Option<Arc<Journal>>,
@@ -112,6 +117,8 @@ impl Nodes {
             by_inode: FxHashMap::from_iter([(directory, ROOT_ID)]),
             attached: FxHashMap::default(),
             writers: FxHashMap::default(),
+            dentries: Dentries::default(),
+            dropping: Vec::new(),
             last: ROOT_ID,
             journal: None,
         }
@@ -270,6 +277,9 @@ impl Nodes {
         }
         let ids = if node.writers { &mut self.writers } else { &mut self.by_inode };
         ids.remove(&inode);
+        if !self.by_inode.contains_key(&inode) && !self.writers.contains_key(&inode) {
+            self.dentries.forget(inode);
+        }
         (node.references > 0).then_some((inode, node.references))
     }
 

@@ -58,6 +58,8 @@ impl Session {
         if let Operation::Lookup { name } = operation {
             let shown = job.as_mut()?.look_up(parent?, name)?;
             drop(job);
+            let object = if let Shown::Object(found) = &shown { Some(found.inode) } else { None };
+            self.note_name(parent?, name, object.filter(|it| self.client.is_known(*it)));
             return Some(self.show(h, shown, body));
         }
         // Without a job, as after a wait that was given up, nothing may be done either.
@@ -83,9 +85,14 @@ impl Session {
             Operation::Unlink { name } | Operation::RmDir { name } if is_one(parent, name) => {
                 Some(Ok(Answer::Body))
             }
-            Operation::Rename { name, new_parent, new_name, .. }
+            Operation::Rename { name, new_parent, new_name, flags }
                 if is_one(parent, name) && is_one(self.inode(*new_parent).ok(), new_name) =>
             {
+                self.note_rename(
+                    (parent?, name),
+                    (self.inode(*new_parent).ok()?, new_name),
+                    *flags,
+                );
                 Some(Ok(Answer::Body))
             }
             Operation::GetAttr { .. } | Operation::SetAttr(_) if instead.is_some() => {

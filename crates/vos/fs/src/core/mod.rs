@@ -34,6 +34,7 @@ mod delegations;
 mod directories;
 pub mod interest;
 pub mod locks;
+mod orphans;
 mod outside;
 mod requests;
 pub mod session;
@@ -56,6 +57,7 @@ use delegations::{Delegations, Held};
 use directories::Directories;
 use interest::{Instant, Interests, NEVER};
 use locks::Locks;
+use orphans::Orphans;
 use serde::{Deserialize, Serialize};
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -102,6 +104,8 @@ pub enum Event {
         directories: Vec<Found>,
         /// What it has changed, where [`Core::is_watched`].
         changes: Vec<Change>,
+        /// The object whose last name it has taken.
+        orphan: Option<InodeId>,
     },
     /// The client will not be heard of again.
     ClientGone(ClientId),
@@ -230,6 +234,7 @@ pub struct Core {
     /// By client and sequence number.
     commits: BTreeMap<(ClientId, u64), Commit>,
     watching: Watching,
+    orphans: Orphans,
     /// Operations that wait until a delegation is given back, before the tree does them.
     held: BTreeMap<Ticket, Held>,
     /// Requests that wait for a lock.
@@ -287,6 +292,7 @@ impl Core {
             directories: Directories::default(),
             commits: BTreeMap::new(),
             watching: Watching::default(),
+            orphans: Orphans::default(),
             held: BTreeMap::new(),
             blocked: BTreeMap::new(),
             next_recall: 0,
@@ -327,7 +333,10 @@ impl Core {
         let mut out = Vec::new();
         match event {
             Event::Request(request) => self.request(now, request, &mut out),
-            Event::Executed { ticket, result, directories, changes } => {
+            Event::Executed { ticket, result, directories, changes, orphan } => {
+                if let Some(inode) = orphan {
+                    self.note_orphan(now, inode);
+                }
                 self.executed(now, ticket, (result, directories, changes), &mut out);
             }
             Event::ClientGone(client) => self.end_client(now, client, &mut out),
@@ -335,6 +344,7 @@ impl Core {
             Event::Tick => self.tick(now, &mut out),
         }
         self.go_on_committing(now, &mut out);
+        self.sweep(now);
         // Also when nobody watches any more: what still waits would be due for ever.
         let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
         out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
@@ -347,7 +357,8 @@ impl Core {
         let recalls = self.recalls.values().map(|recall| recall.due);
         let circles = self.waiting.values().filter_map(|waiting| self.next_look(waiting));
         let told = self.watching.next_deadline(|number| !self.recalls.contains_key(&number));
-        recalls.chain(circles).chain(told).chain(self.tokens.next_deadline()).min()
+        let others = [told, self.tokens.next_deadline(), self.orphans.next_deadline()];
+        recalls.chain(circles).chain(others.into_iter().flatten()).min()
     }
 
     /// How much the core holds.
@@ -640,6 +651,11 @@ impl Core {
         }
         self.fence_holders(now, out);
         self.break_circles(now, out);
+        self.tell_of_orphans(now, out);
+    }
+
+    /// With any event: a busy server whose recalls are all answered in time gets no tick.
+    fn sweep(&mut self, now: Instant) {
         if now >= self.swept + SWEEP_EVERY {
             self.swept = now;
             self.interests.expire(now);

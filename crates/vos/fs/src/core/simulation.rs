@@ -338,6 +338,7 @@ impl World {
         }
         self.finished.push(Event::Executed {
             ticket: work.ticket,
+            orphan: result.as_ref().ok().and_then(|done| execute::orphan(&self.tree, done)),
             result,
             directories,
             changes: Vec::new(),

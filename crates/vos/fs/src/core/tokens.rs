@@ -196,7 +196,10 @@ mod tests {
         core.running.insert(1, Running { client: holder, sequence: 2, subject, stamp: 0 });
         assert_eq!(core.step(FENCE_AFTER, Event::Tick), []);
         let (result, directories, changes) = (Err(libc::EIO), Vec::new(), Vec::new());
-        core.step(FENCE_AFTER + 7, Event::Executed { ticket: 1, result, directories, changes });
+        core.step(
+            FENCE_AFTER + 7,
+            Event::Executed { ticket: 1, result, directories, changes, orphan: None },
+        );
         assert_eq!(core.next_deadline(), Some(2 * FENCE_AFTER + 7));
         let granted = Command::Reply(other, Reply::new(1, Ok(Outcome::Done)));
         assert_eq!(core.step(2 * FENCE_AFTER + 7, Event::Tick), [Command::Fenced(holder), granted]);

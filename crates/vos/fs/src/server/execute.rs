@@ -43,6 +43,16 @@ pub(crate) fn directories(tree: &dyn Tree, operation: &Operation) -> Vec<Found> 
     changed.into_iter().flatten().filter_map(|inode| tree.attributes(inode).ok()).collect()
 }
 
+/// The object whose last name a finished operation has taken.
+pub(crate) fn orphan(tree: &dyn Tree, done: &Done) -> Option<InodeId> {
+    let loser = match done {
+        Done::Removed(inode) => *inode,
+        Done::Renamed(renamed) => renamed.other,
+        _ => None,
+    };
+    loser.filter(|inode| tree.is_orphan(*inode))
+}
+
 /// A directory with its names, if a client can tell by itself what comes of changing them.
 fn list(tree: &dyn Tree, caller: &Caller, directory: InodeId) -> Result<Box<Leased>, i32> {
     let attributes = tree.attributes(directory)?.attributes;

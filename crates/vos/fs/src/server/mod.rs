@@ -314,7 +314,8 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
                         _ => Vec::new(),
                     };
                     tree.write_down();
-                    Event::Executed { ticket, result, directories, changes }
+                    let orphan = result.as_ref().ok().and_then(|done| execute::orphan(tree, done));
+                    Event::Executed { ticket, result, directories, changes, orphan }
                 };
                 if slow {
                     let (shared, further) = (Arc::clone(shared), pool.clone());

@@ -411,6 +411,10 @@ pub trait Tree: Send + Sync {
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
         false
     }
+    /// Whether an object has no name, and is there only for who refers to it.
+    fn is_orphan(&self, inode: InodeId) -> bool {
+        self.attributes(inode).is_ok_and(|found| found.attributes.links == 0)
+    }
     /// Whether only the server changes a directory, and what is made in it will succeed, with [`Caller::number`].
     fn can_lease(&self, _directory: InodeId) -> bool {
         false

@@ -167,6 +167,10 @@ impl HostTree {
 }
 
 impl Tree for HostTree {
+    fn is_orphan(&self, inode: InodeId) -> bool {
+        self.table().get_mut(inode.number).is_ok_and(|record| record.gone)
+    }
+
     fn can_lease(&self, directory: InodeId) -> bool {
         self.directory(directory).is_ok_and(|record| {
             let region = &self.regions[record.region];
