@@ -304,6 +304,9 @@ impl Streams {
             Ok(end) => {
                 if matches!(target, Target::Neighbour(dial) if dial.protocol == Protocol::Tcp) {
                     end.lead_outward();
+                } else if matches!(target, Target::Port { .. }) {
+                    // Only a probe tells a server that has closed from one that has ended its direction.
+                    socket::keep_alive(&end.socket);
                 }
                 Opened::Yes(other)
             }
@@ -386,7 +389,8 @@ impl Streams {
             let end = end.filter(|end| !end.state().closing);
             return end.map_or((), |end| self.explain(&end, "it cannot be made there"));
         }
-        let Some(end) = end else {
+        let locked = end.as_ref().map(|end| (end, end.state()));
+        let Some((end, mut state)) = locked.filter(|(_, state)| !state.over) else {
             if let Note::Passing(parcel, _) = note {
                 self.post(from, encode(id, Note::Returned(parcel)));
             }
@@ -396,11 +400,10 @@ impl Streams {
             }
             return;
         };
-        let mut state = end.state();
         let kept = match note {
-            Note::Data(data) => self.hear(&end, &mut state, data),
+            Note::Data(data) => self.hear(end, &mut state, data),
             Note::Passing(parcel, data) => {
-                self.hear_passing(&end, &mut state, (parcel, data), message)
+                self.hear_passing(end, &mut state, (parcel, data), message)
             }
             Note::Returned(_) => Ok(()),
             Note::Room(room) => state.flow.granted(room as usize).map_err(|_| libc::EPROTO),
@@ -433,10 +436,10 @@ impl Streams {
             Ok(()) if state.over => {
                 drop(state);
                 socket::reset_at_close(&end.socket);
-                self.remove(&end);
+                self.remove(end);
             }
-            Ok(()) => self.pump(&end, state),
-            Err(errno) => self.fail(&end, state, errno),
+            Ok(()) => self.pump(end, state),
+            Err(errno) => self.fail(end, state, errno),
         }
     }
 
@@ -547,7 +550,7 @@ impl Streams {
             return self.fail(end, state, libc::ECONNRESET);
         }
         // It had ended its direction, so that reading does not tell of the closing.
-        let has_closed = end.passes && state.hung && state.flow.has_ended() && !state.closing;
+        let has_closed = state.hung && state.flow.has_ended() && !state.closing;
         if has_closed && !state.flow.is_over() {
             self.post(end.peer, encode(end.id, Note::Over(false)));
         }

@@ -421,3 +421,21 @@ fn a_connection_is_lent_and_given_back() {
     assert_eq!(far.read(&mut heard).unwrap(), 0);
     assert_eq!(first.count(), 0);
 }
+
+#[test]
+fn a_reset_after_the_end_frees_a_connection_that_its_client_keeps() {
+    let (nodes, pairs) = two_nodes();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let there = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (mut server, _) = listener.accept().unwrap();
+    pairs.ends.lock().unwrap().push(there.into());
+    let (client, here) = UnixStream::pair().unwrap();
+    let first = Arc::clone(&nodes.lock().unwrap()[0]);
+    first.open(2, target()).unwrap().attach(here.into(), 9).unwrap();
+    server.write_all(b"all").unwrap();
+    server.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(std::io::read_to_string(&client).unwrap(), "all");
+    socket::reset_at_close(&server);
+    drop(server);
+    nothing_is_left(&nodes);
+}
