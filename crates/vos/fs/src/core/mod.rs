@@ -344,7 +344,6 @@ impl Core {
             Event::Tick => self.tick(now, &mut out),
         }
         self.go_on_committing(now, &mut out);
-        self.sweep(now);
         // Also when nobody watches any more: what still waits would be due for ever.
         let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
         out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
@@ -652,10 +651,6 @@ impl Core {
         self.fence_holders(now, out);
         self.break_circles(now, out);
         self.tell_of_orphans(now, out);
-    }
-
-    /// With any event: a busy server whose recalls are all answered in time gets no tick.
-    fn sweep(&mut self, now: Instant) {
         if now >= self.swept + SWEEP_EVERY {
             self.swept = now;
             self.interests.expire(now);

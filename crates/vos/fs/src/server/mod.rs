@@ -392,27 +392,24 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
 
 /// The timer's thread: gives the core its ticks when one is due.
 fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
-    /// Longest sleep; then what is over is swept out.
-    const IDLE: Duration = Duration::from_secs(60);
+    /// Every so many milliseconds what is over is swept out, and idle files are closed.
+    const TIDY_EVERY: u64 = 15_000;
+    let mut tidy = shared.clock.monotonic() + TIDY_EVERY;
     let mut timer = lock(&shared.timer);
     while !timer.ended {
         let now = shared.clock.monotonic();
-        let wait = timer.due.map_or(IDLE, |due| Duration::from_millis(due.saturating_sub(now)));
-        if wait.is_zero() {
-            drop(timer);
-            step_unasked(shared, pool, Event::Tick);
-            timer = lock(&shared.timer);
+        let due = timer.due.map_or(tidy, |due| due.min(tidy));
+        if due > now {
+            let waited = shared.timer_changed.wait_timeout(timer, Duration::from_millis(due - now));
+            timer = waited.unwrap_or_else(PoisonError::into_inner).0;
             continue;
         }
-        let (next, waited) = shared
-            .timer_changed
-            .wait_timeout(timer, wait.min(IDLE))
-            .unwrap_or_else(PoisonError::into_inner);
-        timer = next;
-        if waited.timed_out() && timer.due.is_none() && !timer.ended {
-            drop(timer);
-            step_unasked(shared, pool, Event::Tick);
-            timer = lock(&shared.timer);
+        drop(timer);
+        step_unasked(shared, pool, Event::Tick);
+        if tidy <= now {
+            tidy = now + TIDY_EVERY;
+            shared.tree.close_idle();
         }
+        timer = lock(&shared.timer);
     }
 }

@@ -411,6 +411,8 @@ pub trait Tree: Send + Sync {
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
         false
     }
+    /// Closes what was not used since the last call, and would keep its room if the host removed it.
+    fn close_idle(&self) {}
     /// Whether an object has no name, and is there only for who refers to it.
     fn is_orphan(&self, inode: InodeId) -> bool {
         self.attributes(inode).is_ok_and(|found| found.attributes.links == 0)

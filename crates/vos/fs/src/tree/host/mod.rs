@@ -167,6 +167,14 @@ impl HostTree {
 }
 
 impl Tree for HostTree {
+    fn close_idle(&self) {
+        let is_shared =
+            |region: usize| self.regions[region].upper_life == crate::tree::Life::Shared;
+        let idle = self.table().uncache_idle(is_shared);
+        // Freeing blocks takes too long for the table's lock.
+        drop(idle);
+    }
+
     fn is_orphan(&self, inode: InodeId) -> bool {
         self.table().get_mut(inode.number).is_ok_and(|record| record.gone)
     }

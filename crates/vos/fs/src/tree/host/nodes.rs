@@ -589,6 +589,20 @@ impl Table {
         }
     }
 
+    /// Gives up the descriptors of regular files in some regions that were not used since the last call.
+    pub(super) fn uncache_idle(&mut self, wanted: impl Fn(usize) -> bool) -> Vec<Arc<OwnedFd>> {
+        let mut idle = Vec::new();
+        self.cached.retain(|number| {
+            let Some(record) = self.records.get_mut(number) else { return false };
+            let is_free = record.kind == libc::S_IFREG && record.pinned == 0 && record.open == 0;
+            if is_free && wanted(record.region) && !std::mem::take(&mut record.used) {
+                idle.extend(record.upper_fd.take());
+            }
+            record.descriptors() > 0
+        });
+        idle
+    }
+
     /// Closes the descriptors of an object, unless it needs them.
     pub(super) fn uncache(&mut self, number: u64) {
         if let Some(record) = self.records.get_mut(&number).filter(|record| record.pinned == 0)

@@ -178,7 +178,8 @@ impl HostTree {
         }
         let watch = self.watches.kernel().ok_or(libc::ENOSYS).and_then(|kernel| {
             if self.watches.state().watched.len() >= kernel.most {
-                return Err(libc::ENOSPC);
+                // Not the system's limit: there is room again when a folder is removed.
+                return Err(libc::EMFILE);
             }
             let fd = self.descriptor_of(number, Side::Upper)?;
             // Of a network's file system the host is not told what others do.

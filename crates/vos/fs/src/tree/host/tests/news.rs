@@ -103,3 +103,18 @@ fn what_is_told_is_given_up_first() {
     assert_eq!(outside.written.first(), Some(&(new.inode, (&new).into())));
     assert!(outside.touched.iter().any(|it| it.inode == work));
 }
+
+#[test]
+fn what_the_host_has_removed_is_closed_when_it_is_idle_and_not_open() {
+    let folder = Folder::new("idle");
+    let paths = ["shared/idle", "shared/open"].map(|name| folder.file(name, "x"));
+    let tree = open(&folder, vec![share(&folder.at("shared"), "/work", ShareMode::ReadWrite)]);
+    let files = ["work/idle", "work/open"].map(|it| at(&tree, it).unwrap().attributes.inode);
+    assert_eq!(super::read(&tree, "work/idle").unwrap(), "x");
+    tree.open(&super::CALLER, files[1], 0).unwrap();
+    paths.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    for (calls, kept) in [(1, [true, true]), (2, [false, true])] {
+        (0..calls).for_each(|_| tree.close_idle());
+        assert_eq!(files.map(|it| tree.attributes(it).is_ok()), kept);
+    }
+}
