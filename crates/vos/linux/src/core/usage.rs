@@ -5,7 +5,7 @@
 //! used on the other node is kept here, with the ghost's ancestors: an ancestor is told of it when all
 //! between it and the ghost are gone, as the kernel would have passed it up by then.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 /// Most groups of programs with the same ancestors that are kept; beyond it what new ones use is lost.
 pub const MAX_LINES: usize = 4096;
@@ -13,7 +13,7 @@ pub const MAX_LINES: usize = 4096;
 pub const MAX_GENERATIONS: usize = 64;
 
 /// A process that cannot be taken for another one: its pid outside, and when it started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Ancestor {
     /// Pid outside.
     pub process: u32,
@@ -46,7 +46,7 @@ impl Usage {
 #[derive(Debug, Default)]
 pub struct Accounts {
     /// By the ghosts' ancestors, the parent first.
-    lines: BTreeMap<Vec<Ancestor>, Usage>,
+    lines: HashMap<Vec<Ancestor>, Usage>,
 }
 
 impl Accounts {
@@ -73,16 +73,37 @@ impl Accounts {
     }
 
     /// What a process has to be told of: what was used below it, by programs all of whose ancestors
-    /// between it and them are gone.
+    /// between it and them are gone. These become one line, so that the next question is quick.
     #[must_use]
-    pub fn below(&self, process: u32, lives: impl Fn(Ancestor) -> bool) -> Usage {
-        self.lines
-            .iter()
-            .filter(|(ancestors, _)| {
-                let place = ancestors.iter().position(|ancestor| ancestor.process == process);
-                place.is_some_and(|place| ancestors.iter().take(place).all(|one| !lives(*one)))
-            })
-            .fold(Usage::default(), |sum, (_, usage)| sum.and(*usage))
+    pub fn below(&mut self, process: Ancestor, lives: impl Fn(Ancestor) -> bool) -> Usage {
+        let is_due = |ancestors: &Vec<Ancestor>, _: &mut Usage| {
+            let place = ancestors.iter().position(|one| *one == process);
+            place.is_some_and(|place| !ancestors.iter().take(place).copied().any(&lives))
+        };
+        let mut sum = Usage::default();
+        for (ancestors, usage) in self.lines.extract_if(is_due).collect::<Vec<_>>() {
+            let left = ancestors.into_iter().skip_while(|one| *one != process).collect();
+            let line = self.lines.entry(left).or_default();
+            (*line, sum) = (line.and(usage), sum.and(usage));
+        }
+        sum
+    }
+
+    /// The same for a placed program that has ended, once: its pid will be another one's.
+    pub fn close(&mut self, process: u32, lives: impl Fn(Ancestor) -> bool) -> Usage {
+        let is_its = |ancestors: &Vec<Ancestor>, _: &mut Usage| {
+            ancestors.last().is_some_and(|one| one.process == process)
+        };
+        let mut sum = Usage::default();
+        for (mut ancestors, usage) in self.lines.extract_if(is_its).collect::<Vec<_>>() {
+            ancestors.pop();
+            if ancestors.iter().copied().any(&lives) {
+                self.add(ancestors, usage, &lives);
+            } else {
+                sum = sum.and(usage);
+            }
+        }
+        sum
     }
 
     /// Whether there is nothing to tell anybody.
@@ -126,12 +147,12 @@ mod tests {
         accounts.add(line(&[5, 4, 3]), used(10), |_| true);
         accounts.add(line(&[5, 4, 3]), used(7), |_| true);
         let sum = Usage { cpu: (17, 2), max_resident: 10 };
-        assert_eq!(accounts.below(5, |_| true), sum);
-        assert_eq!(accounts.below(4, |_| true), Usage::default());
-        assert_eq!(accounts.below(4, |one| one.process != 5), sum);
-        assert_eq!(accounts.below(3, |one| one.process != 5), Usage::default());
-        assert_eq!(accounts.below(3, |_| false), sum);
-        assert_eq!(accounts.below(9, |_| false), Usage::default());
+        assert_eq!(accounts.below(ancestor(5), |_| true), sum);
+        assert_eq!(accounts.below(ancestor(4), |_| true), Usage::default());
+        assert_eq!(accounts.below(ancestor(4), |one| one.process != 5), sum);
+        assert_eq!(accounts.below(ancestor(3), |one| one.process != 5), Usage::default());
+        assert_eq!(accounts.below(ancestor(3), |_| false), sum);
+        assert_eq!(accounts.below(ancestor(9), |_| false), Usage::default());
     }
 
     #[test]
@@ -144,10 +165,20 @@ mod tests {
         assert_eq!(accounts.lines.len(), MAX_LINES, "no room while all live");
         accounts.add(line(&[9, 2]), used(1), |one| one.process == 2);
         assert_eq!(accounts.lines.len(), 2);
-        let all = accounts.below(2, |_| false);
+        let all = accounts.below(ancestor(2), |_| false);
         assert_eq!(all.cpu.0, MAX_LINES as u64 + 1, "passed up, not lost");
         accounts.add(Vec::new(), used(1), |_| true);
         accounts.shorten(|_| false);
         assert!(accounts.is_empty());
+    }
+
+    #[test]
+    fn finished_jobs_become_one_line_which_no_later_process_of_that_pid_gets() {
+        let mut accounts = Accounts::default();
+        (10..20).for_each(|job| accounts.add(line(&[job, 2]), used(1), |_| true));
+        assert_eq!(accounts.below(Ancestor { process: 2, started: 99 }, |_| false).cpu.0, 0);
+        assert_eq!(accounts.below(ancestor(2), |_| false).cpu.0, 10);
+        assert_eq!(accounts.lines.len(), 1);
+        assert_eq!([2, 2].map(|process| accounts.close(process, |_| false).cpu.0), [10, 0]);
     }
 }

@@ -348,7 +348,7 @@ impl Personality {
             // Its pids may be used again from now on.
             let body = bodies.remove(key);
             // What its own children used on further nodes, this node's kernel does not know.
-            let elsewhere = body.as_ref().map(|body| self.used_elsewhere(body.process));
+            let elsewhere = body.as_ref().map(|body| self.close_account(body.process));
             body.into_iter().for_each(|body| self.keep_branch(body));
             bodies.used.insert(key, usage.and(elsewhere.unwrap_or_default()));
             key

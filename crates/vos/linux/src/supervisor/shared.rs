@@ -245,6 +245,14 @@ impl Personality {
         let mut pinned = self.pinned.lock().unwrap();
         let identity = TaskStatus::read(thread)
             .and_then(|status| Ok((status.process, TaskStat::read(status.process)?.started)));
+        // One is added below, so that orphans go on counting as pinned.
+        if identity.is_ok() && pinned.processes.len() >= MAX_PINNED && !pinned.everything {
+            let lives = |&(process, started): &(u32, u64)| match TaskStat::read(process) {
+                Ok(stat) => stat.started == started,
+                Err(error) => !matches!(error.errno, libc::ENOENT | libc::ESRCH),
+            };
+            pinned.processes.retain(lives);
+        }
         match identity {
             Ok(identity) if pinned.processes.len() < MAX_PINNED => {
                 pinned.processes.insert(identity);

@@ -88,8 +88,13 @@ impl Personality {
 
     /// What ended programs used that were placed from here and belong to this process.
     pub(crate) fn used_elsewhere(&self, process: u32) -> Usage {
-        let accounts = self.accounts.lock().unwrap();
-        if accounts.is_empty() { Usage::default() } else { accounts.below(process, lives) }
+        let Ok(TaskStat { started, .. }) = TaskStat::read(process) else { return Usage::default() };
+        self.accounts.lock().unwrap().below(Ancestor { process, started }, lives)
+    }
+
+    /// The same for a placed program that has ended.
+    pub(crate) fn close_account(&self, process: u32) -> Usage {
+        self.accounts.lock().unwrap().close(process, lives)
     }
 
     /// Lets the call go on if no child of anybody has run elsewhere.
