@@ -248,12 +248,19 @@ impl Launcher {
         self.ask_number(|request| LauncherRequest::AimPids { request, next: Some(next) })
     }
 
-    /// The pid that was given out last in the container (`ns_last_pid`).
+    /// The pid that was given out last in the container (`ns_last_pid`). Waits as long as the launcher is
+    /// frozen, so that the questions of who asks regularly do not pile up.
     ///
     /// # Errors
     /// errno, as [`Launcher::signal`].
     pub fn last_pid(&self) -> Result<u32, i32> {
-        self.ask_number(|request| LauncherRequest::AimPids { request, next: None })
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let reply = Box::new(move |result| drop(sender.send(result)));
+        self.ask_then(|request| LauncherRequest::AimPids { request, next: None }, &[], reply);
+        match receiver.recv().unwrap_or(Err(libc::ESHUTDOWN))? {
+            Answered::Number(number) => Ok(number),
+            _ => Err(libc::EPROTO),
+        }
     }
 
     /// Opens a file of the guest's tree with the rights of the container's root; `flags` are completed

@@ -1,6 +1,6 @@
 //! The process manager over a network that loses, doubles and reorders, with nodes that crash.
 
-use dvs_pm::blocks::BLOCK;
+use dvs_pm::blocks::{BLOCK, Block};
 use dvs_pm::core::{Command, Event as PmEvent, Manager};
 use dvs_pm::messages::{Answer, Ask, Client, Load, Notice, PROTOCOL, Refusal, Request};
 use dvs_sim::invariants::disjoint_blocks::DisjointBlocks;
@@ -8,11 +8,10 @@ use dvs_sim::seeds;
 use dvs_sim::world::{Actor, Context, Event, Faults, MILLISECOND, World};
 use rand::Rng;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 const NODES: u16 = 4;
-const LEASES: u64 = 12;
+const REPORTS: u64 = 12;
 const REPEAT: u64 = 15 * MILLISECOND;
 
 #[derive(Clone)]
@@ -36,7 +35,7 @@ struct Node {
     sequence: u64,
     asked: Option<Request>,
     blocks: Rc<RefCell<DisjointBlocks>>,
-    leased: BTreeSet<u32>,
+    leased: Option<Block>,
     over: bool,
 }
 
@@ -55,13 +54,15 @@ impl Node {
         }
         self.asked = None;
         match answer {
-            Answer::Joined { block, .. } | Answer::Block(block) => {
-                assert!(self.leased.insert(block.first), "each lease gives another block");
+            Answer::Joined { block, .. } => {
+                assert!(self.leased.replace(block).is_none(), "a life has one block");
                 self.blocks.borrow_mut().takes(block, self.client.node, self.client.incarnation);
-                if self.sequence <= LEASES {
-                    self.ask(Ask::LeaseBlock, context);
-                }
+                self.ask(Ask::Report(Load::default()), context);
             }
+            Answer::Done if self.sequence <= REPORTS => {
+                self.ask(Ask::Report(Load::default()), context);
+            }
+            Answer::Done => {}
             Answer::Refused(Refusal::NotAMember(node)) => {
                 assert_eq!(node, self.client.node);
                 self.over = true;
@@ -95,7 +96,8 @@ impl Actor for Party {
                 }
             }
             (Party::Node(node), Event::Start) => {
-                node.ask(Ask::Join { protocol: PROTOCOL, load: Load::default() }, context);
+                let pids = 10_000 * u32::from(node.client.node);
+                node.ask(Ask::Join { protocol: PROTOCOL, load: Load::default(), pids }, context);
                 context.timer(REPEAT, 0);
             }
             (Party::Node(node), Event::Timer(_)) => {
@@ -113,7 +115,7 @@ impl Actor for Party {
                 Event::Message { message: Message::Notice(Notice::Leased(block, to)), .. },
             ) => {
                 assert_eq!(block.first % BLOCK, 0);
-                let ours = node.leased.contains(&block.first);
+                let ours = node.leased.is_some_and(|it| it.contains(block.first));
                 assert!(!ours || to == node.client.node, "a block of ours went to node {to}");
             }
             _ => {}
@@ -127,7 +129,7 @@ fn node(number: u16, incarnation: u64, blocks: &Rc<RefCell<DisjointBlocks>>) -> 
         sequence: 0,
         asked: None,
         blocks: Rc::clone(blocks),
-        leased: BTreeSet::new(),
+        leased: None,
         over: false,
     })
 }
@@ -163,14 +165,13 @@ fn no_pid_belongs_to_two_nodes() {
         let Some(Party::Manager(manager)) = world.actor(0) else { panic!() };
         for number in 1..=NODES {
             let Some(Party::Node(node)) = world.actor(usize::from(number)) else { panic!() };
-            let held: BTreeSet<u32> =
-                manager.blocks().of_node(number).map(|block| block.first).collect();
+            let held = manager.blocks().of_node(number);
             if node.over {
                 continue; // A late word of the failure detector met the new life.
             }
             assert_eq!(node.leased, held, "node and manager agree in the end");
-            assert_eq!(held.len() as u64, LEASES + 1);
+            assert_eq!((node.sequence, node.asked.is_none()), (REPORTS + 1, true));
         }
-        assert!(blocks.borrow().len() as u64 > LEASES);
+        assert!(blocks.borrow().len() >= usize::from(NODES));
     });
 }

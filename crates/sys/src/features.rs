@@ -222,6 +222,13 @@ pub fn is_left_out(feature: &str) -> bool {
     std::env::var_os("DVS_WITHOUT").is_some_and(|name| name == feature)
 }
 
+/// One above the largest pid of a new pid namespace. Before Linux 6.14 all have the host's `pid_max`.
+#[must_use]
+pub fn pid_limit() -> u32 {
+    let hosts = || std::fs::read_to_string("/proc/sys/kernel/pid_max").ok()?.trim().parse().ok();
+    (version() < (6, 14)).then(hosts).flatten().unwrap_or(1 << 22)
+}
+
 fn version() -> (u32, u32) {
     parse_release(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default())
 }

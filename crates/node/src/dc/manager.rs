@@ -2,8 +2,7 @@
 
 use super::post::Poster;
 use dvs_dvk::{Address, Endpoint};
-use dvs_linux::ports::Pids;
-use dvs_pm::blocks::Block;
+use dvs_pm::blocks::{Block, share};
 use dvs_pm::core::{Command, Event, Manager};
 use dvs_pm::messages::{Answer, Ask, Client, Load, Member, Notice, PROTOCOL, Request};
 use std::collections::BTreeMap;
@@ -93,12 +92,16 @@ impl ManagerClient {
         ManagerClient { client: Client { node, incarnation }, sequence: Mutex::new(0), way }
     }
 
-    /// Joins; the first pid block.
+    /// Joins a container of so many nodes; this one's pid block, which is below `pid_limit`.
     ///
     /// # Errors
     /// A sentence.
-    pub(crate) fn join(&self, load: Load) -> Result<Block, String> {
-        match self.ask(Ask::Join { protocol: PROTOCOL, load })? {
+    pub(crate) fn join(&self, load: Load, nodes: usize, pid_limit: u32) -> Result<Block, String> {
+        match self.ask(Ask::Join { protocol: PROTOCOL, load, pids: share(pid_limit, nodes) })? {
+            Answer::Joined { block, .. } if nodes > 1 && block.end() > pid_limit => Err(format!(
+                "the host of node {} has only {pid_limit} pids; run there: sysctl kernel.pid_max=4194304",
+                self.client.node
+            )),
             Answer::Joined { block, .. } => Ok(block),
             Answer::NoBlock(error) => Err(error.to_string()),
             Answer::Refused(refusal) => Err(refusal.to_string()),
@@ -131,22 +134,6 @@ impl ManagerClient {
     }
 }
 
-impl Pids for ManagerClient {
-    fn lease(&self) -> Option<Block> {
-        match self.ask(Ask::LeaseBlock) {
-            Ok(Answer::Block(block)) => Some(block),
-            Ok(other) => {
-                log::warn!("no further pid block: {other:?}");
-                None
-            }
-            Err(error) => {
-                log::warn!("no further pid block: {error}");
-                None
-            }
-        }
-    }
-}
-
 /// A member elsewhere hears by messages.
 pub(crate) fn remote_listener(poster: Arc<Poster>, to: Address) -> Listener {
     Arc::new(move |notice| {
@@ -165,7 +152,7 @@ mod tests {
         let service = ManagerService::new();
         let client = |node| ManagerClient::new(node, 1, Way::Here(Arc::clone(&service)));
         let (first, second) = (client(1), client(2));
-        let blocks = [first.join(Load::default()).unwrap(), second.join(Load::default()).unwrap()];
+        let blocks = [&first, &second].map(|it| it.join(Load::default(), 2, 32_768).unwrap());
         assert_ne!(blocks[0], blocks[1]);
         let heard: Arc<Mutex<Vec<Notice>>> = Arc::default();
         let log = Arc::clone(&heard);
@@ -173,14 +160,21 @@ mod tests {
         let deaf: Listener = Arc::new(|_| {});
         service.begin(BTreeMap::from([(1, listener), (2, deaf)]));
         assert_eq!(heard.lock().unwrap().len(), 4, "two members, two blocks");
-        let block = second.lease().unwrap();
         let load = Load { runnable: 3, millicpus: 1000, rivals: 2, kernel: 7 };
         second.report(load);
         service.node_lost(2);
         let heard = heard.lock().unwrap();
-        assert_eq!(heard[4], Notice::Leased(block, 2));
-        assert_eq!(heard[5], Notice::Load(2, load));
-        assert_eq!(heard[6], Notice::Gone(Client { node: 2, incarnation: 1 }));
-        assert!(second.lease().is_none(), "a lost node gets nothing");
+        assert_eq!(heard[3], Notice::Leased(blocks[1], 2));
+        assert_eq!(heard[4], Notice::Load(2, load));
+        assert_eq!(heard[5], Notice::Gone(Client { node: 2, incarnation: 1 }));
+        assert!(second.join(load, 2, 32_768).is_err(), "a lost node gets nothing");
+    }
+
+    #[test]
+    fn a_host_with_too_few_pids_is_told_how_to_get_more() {
+        let service = ManagerService::new();
+        let client = |node| ManagerClient::new(node, 1, Way::Here(Arc::clone(&service)));
+        client(1).join(Load::default(), 2, 4_194_304).unwrap();
+        assert!(client(2).join(Load::default(), 2, 32_768).unwrap_err().contains("kernel.pid_max"));
     }
 }

@@ -194,7 +194,9 @@ impl Part {
         let mut rivals = (description.members.len() > 1).then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
-        let block = manager.join(load).map_err(|error| failed("joining it", &error))?;
+        let block = manager
+            .join(load, description.members.len(), dvs_sys::features::pid_limit())
+            .map_err(|error| failed("joining it", &error))?;
         let bind = |service: &str| {
             dc.bind(&format!("{service}@{node}")).map_err(|error| failed("its endpoints", &error))
         };
@@ -323,7 +325,6 @@ impl Part {
                 }),
                 carry: Arc::clone(&carrier) as Arc<dyn dvs_linux::ports::Carry>,
                 peers: Arc::new(LinuxLinks::new(linux.clone(), Arc::clone(&linux_directory))),
-                pids: Arc::clone(manager) as Arc<dyn dvs_linux::ports::Pids>,
                 files: Arc::new(dvs_linux::tree_files::TreeFiles::new(Arc::clone(client))),
                 network: network
                     .as_ref()

@@ -15,8 +15,11 @@ impl DisjointBlocks {
     /// # Panics
     /// When another one ever used it: in these runs no block comes back.
     pub fn takes(&mut self, block: Block, node: u16, incarnation: u64) {
-        let user = *self.users.entry(block).or_insert((node, incarnation));
-        assert_eq!(user, (node, incarnation), "two users of the pids from {}", block.first);
+        for (other, user) in &self.users {
+            let is_apart = other.end() <= block.first || block.end() <= other.first;
+            assert!(is_apart || *user == (node, incarnation), "two users of {block:?}");
+        }
+        self.users.insert(block, (node, incarnation));
     }
 
     /// Blocks in use.

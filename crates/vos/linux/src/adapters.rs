@@ -87,6 +87,10 @@ impl Launch for ContainerLauncher {
         self.launcher.order(id, number, signal, sender);
     }
 
+    fn last_pid(&self) -> Result<u32, i32> {
+        self.launcher.last_pid()
+    }
+
     fn aim_pids(&self, next: u32) -> Result<(), i32> {
         self.launcher.aim_pids(next).map(|_| ())
     }

@@ -7,7 +7,6 @@ use dvs_carry::{
 };
 use dvs_container::launch::{LaunchId, LaunchSpec, LaunchStep, SignalSender, SocketRequest};
 use dvs_container::view::{Seen, ViewRequest};
-use dvs_pm::blocks::Block;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -138,6 +137,12 @@ pub trait Launch: Send + Sync {
     /// # Errors
     /// errno.
     fn aim_pids(&self, next: u32) -> Result<(), i32>;
+
+    /// The pid that was given out last. Waits while the container is paused.
+    ///
+    /// # Errors
+    /// errno.
+    fn last_pid(&self) -> Result<u32, i32>;
 }
 
 /// Called when something is done, once.
@@ -271,10 +276,4 @@ pub trait Connections: Send + Sync {
     /// A program here has ended: returns when the datagrams that it has sent are there, and all nodes know which
     /// sockets have ended with it.
     fn settle(&self);
-}
-
-/// The lease of pid blocks.
-pub trait Pids: Send + Sync {
-    /// One more block for this node; may wait.
-    fn lease(&self) -> Option<Block>;
 }

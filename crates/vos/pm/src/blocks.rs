@@ -1,39 +1,36 @@
 //! Pid blocks: every pid of a DC belongs to the node that leases its block.
 //!
-//! A node gives the pids of its own blocks to the processes that it forks, so a pid means the same
-//! process on every node and `clone3(set_tid)` of another node's pid can never collide. The model's
-//! name for this is SLOTS (Pessolani, distributed allocation of process slots). Blocks are leased on
-//! demand, lowest number never used first; a dead node's blocks are not given out again while
-//! ghosts of its programs may live, that is until the pid space is used up and the node is forgotten.
+//! A node gives the pids of its own block to the processes that it forks, so a pid means the same
+//! process on every node and `clone3(set_tid)` of another node's pid does not collide. The model's
+//! name for this is SLOTS (Pessolani, distributed allocation of process slots). Forks are not seen, and no
+//! kernel stops at the end of a block: so each node has one large one, and goes round in it. A dead node's
+//! block is not given out again while ghosts of its programs may live, that is until the node is forgotten.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Pids of one block.
+/// Pids of the shortest block, and the first pid of the first: those below are pid 1 and numbers that programs
+/// treat specially.
 pub const BLOCK: u32 = 8192;
-/// One above the largest pid that a child pid namespace of Linux accepts.
+/// Pids of the longest block.
+const LONGEST: u32 = 64 * BLOCK;
+/// One above the largest pid that Linux can have.
 pub const PID_LIMIT: u32 = 4_194_304;
-/// Most blocks that one node may hold at a time.
-pub const MAX_BLOCKS_PER_NODE: usize = 32;
 
 /// A leased range of pids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Block {
     /// First pid of the block; a multiple of [`BLOCK`].
     pub first: u32,
+    /// Number of its pids; likewise.
+    pub length: u32,
 }
 
 impl Block {
-    /// The block that a pid lies in.
-    #[must_use]
-    pub fn of(pid: u32) -> Block {
-        Block { first: pid / BLOCK * BLOCK }
-    }
-
     /// One above the last pid.
     #[must_use]
     pub fn end(self) -> u32 {
-        self.first + BLOCK
+        self.first.saturating_add(self.length)
     }
 
     /// Whether a pid lies in it.
@@ -43,12 +40,15 @@ impl Block {
     }
 }
 
+/// The pids for each of so many nodes, where all are below `limit`.
+#[must_use]
+pub fn share(limit: u32, nodes: usize) -> u32 {
+    limit.saturating_sub(BLOCK) / u32::try_from(nodes.max(1)).unwrap_or(u32::MAX)
+}
+
 /// Why no block was leased.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum LeaseError {
-    /// The node holds [`MAX_BLOCKS_PER_NODE`] already.
-    #[error("node {0} holds {MAX_BLOCKS_PER_NODE} pid blocks already; end processes there")]
-    TooMany(u16),
     /// All pids of the DC are leased.
     #[error("all pid blocks of the container are leased; remove a node or end the container")]
     Exhausted,
@@ -59,57 +59,35 @@ pub enum LeaseError {
 pub struct PidBlocks {
     owners: BTreeMap<Block, u16>,
     lost: BTreeMap<Block, u16>,
-    next: u32,
 }
 
 impl PidBlocks {
-    /// No block leased. Block 0 is never given out: it holds pid 1 and numbers that programs treat
-    /// specially.
-    #[must_use]
-    pub fn new() -> Self {
-        PidBlocks { owners: BTreeMap::new(), lost: BTreeMap::new(), next: BLOCK }
-    }
-
-    /// Leases one more block to a node.
+    /// The block of a node; if it has none, the lowest free one of about so many pids.
     ///
     /// # Errors
-    /// When the node has its fill or no pid is left.
-    pub fn lease(&mut self, node: u16) -> Result<Block, LeaseError> {
-        if self.of_node(node).count() >= MAX_BLOCKS_PER_NODE {
-            return Err(LeaseError::TooMany(node));
+    /// When there is no room for it.
+    pub fn lease(&mut self, node: u16, pids: u32) -> Result<Block, LeaseError> {
+        if let Some(block) = self.of_node(node) {
+            return Ok(block);
         }
-        let block = if self.next < PID_LIMIT {
-            let block = Block { first: self.next };
-            self.next += BLOCK;
-            block
-        } else {
-            self.reusable().ok_or(LeaseError::Exhausted)?
-        };
-        self.lost.remove(&block);
+        let mut block = Block { first: BLOCK, length: pids.clamp(BLOCK, LONGEST) / BLOCK * BLOCK };
+        let mut taken: Vec<&Block> = self.owners.keys().chain(self.lost.keys()).collect();
+        taken.sort();
+        for other in taken {
+            if other.first < block.end() {
+                block.first = other.end();
+            }
+        }
+        if block.end() > PID_LIMIT {
+            return Err(LeaseError::Exhausted);
+        }
         self.owners.insert(block, node);
         Ok(block)
     }
 
-    fn reusable(&self) -> Option<Block> {
-        (1..PID_LIMIT / BLOCK)
-            .map(|index| Block { first: index * BLOCK })
-            .find(|block| !self.owners.contains_key(block) && !self.lost.contains_key(block))
-    }
-
-    /// Gives a block back: no process of it is alive anywhere. False if the node does not hold it.
-    pub fn give_back(&mut self, node: u16, block: Block) -> bool {
-        if self.owners.get(&block) == Some(&node) {
-            self.owners.remove(&block);
-            true
-        } else {
-            false
-        }
-    }
-
-    /// A node is lost: its blocks answer to nobody and are kept out of use.
+    /// A node is lost: its block answers to nobody and is kept out of use.
     pub fn node_lost(&mut self, node: u16) {
-        let blocks: Vec<Block> = self.of_node(node).collect();
-        for block in blocks {
+        if let Some(block) = self.of_node(node) {
             self.owners.remove(&block);
             self.lost.insert(block, node);
         }
@@ -123,12 +101,18 @@ impl PidBlocks {
     /// The node that a pid belongs to, if it is leased and its node alive.
     #[must_use]
     pub fn owner(&self, pid: u32) -> Option<u16> {
-        self.owners.get(&Block::of(pid)).copied()
+        self.leases().find_map(|(block, node)| block.contains(pid).then_some(node))
     }
 
-    /// The blocks of a node, lowest first.
-    pub fn of_node(&self, node: u16) -> impl Iterator<Item = Block> + '_ {
-        self.owners.iter().filter(move |(_, owner)| **owner == node).map(|(block, _)| *block)
+    /// The block of a node.
+    #[must_use]
+    pub fn of_node(&self, node: u16) -> Option<Block> {
+        self.leases().find_map(|(block, owner)| (owner == node).then_some(block))
+    }
+
+    /// Takes note of a lease, in a node's copy of the table.
+    pub fn note(&mut self, block: Block, node: u16) {
+        self.owners.insert(block, node);
     }
 
     /// All leases.
@@ -142,44 +126,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_disjoint_and_owned() {
-        let mut blocks = PidBlocks::new();
-        let a = blocks.lease(1).unwrap();
-        let b = blocks.lease(2).unwrap();
-        let c = blocks.lease(1).unwrap();
-        assert!(a != b && b != c && a != c);
-        assert_eq!(blocks.owner(a.first), Some(1));
-        assert_eq!(blocks.owner(a.end() - 1), Some(1));
-        assert_eq!(blocks.owner(b.first + 5), Some(2));
-        assert_eq!(blocks.owner(1), None);
-        assert_eq!(blocks.of_node(1).collect::<Vec<_>>(), vec![a, c]);
+    fn all_nodes_get_their_share_below_the_limit() {
+        for (limit, nodes) in (1..=256).map(|nodes| (PID_LIMIT, nodes)).chain([(32_768, 3)]) {
+            let (mut blocks, mut end) = (PidBlocks::default(), BLOCK);
+            for node in 1..=nodes {
+                let block = blocks.lease(node, share(limit, nodes.into())).unwrap();
+                assert_eq!(std::mem::replace(&mut end, block.end()), block.first);
+                assert_eq!([block.first, end - 1].map(|pid| blocks.owner(pid)), [Some(node); 2]);
+            }
+            assert!(end <= limit);
+            assert_eq!([1, end].map(|pid| blocks.owner(pid)), [None; 2]);
+        }
     }
 
     #[test]
     fn a_node_cannot_take_all() {
-        let mut blocks = PidBlocks::new();
-        for _ in 0..MAX_BLOCKS_PER_NODE {
-            blocks.lease(1).unwrap();
+        let mut blocks = PidBlocks::default();
+        for _ in 0..2 {
+            assert_eq!(blocks.lease(1, u32::MAX), Ok(Block { first: BLOCK, length: LONGEST }));
         }
-        assert_eq!(blocks.lease(1), Err(LeaseError::TooMany(1)));
-        assert!(blocks.lease(2).is_ok());
+        assert_eq!(blocks.lease(2, 0).unwrap().length, BLOCK);
     }
 
     #[test]
     fn exhaustion_is_an_error_and_ends_when_blocks_come_back() {
-        let mut blocks = PidBlocks::new();
-        let total = PID_LIMIT / BLOCK - 1;
-        for index in 0..total {
-            blocks.lease((index / 32) as u16).unwrap();
+        let mut blocks = PidBlocks::default();
+        for node in 0..PID_LIMIT / BLOCK - 1 {
+            blocks.lease(node as u16, BLOCK).unwrap();
         }
-        assert_eq!(blocks.lease(999), Err(LeaseError::Exhausted));
+        assert_eq!(blocks.lease(999, BLOCK), Err(LeaseError::Exhausted));
         blocks.node_lost(0);
-        assert_eq!(blocks.lease(999), Err(LeaseError::Exhausted), "lost blocks stay out of use");
+        assert_eq!(
+            blocks.lease(999, BLOCK),
+            Err(LeaseError::Exhausted),
+            "lost blocks stay out of use"
+        );
         assert_eq!(blocks.owner(BLOCK), None);
         blocks.forget(0);
-        assert_eq!(blocks.lease(999), Ok(Block { first: BLOCK }));
-        assert!(!blocks.give_back(1, Block { first: BLOCK }));
-        assert!(blocks.give_back(999, Block { first: BLOCK }));
-        assert_eq!(blocks.lease(998), Ok(Block { first: BLOCK }));
+        assert_eq!(blocks.lease(999, 2 * BLOCK), Err(LeaseError::Exhausted));
+        assert_eq!(blocks.lease(999, BLOCK), Ok(Block { first: BLOCK, length: BLOCK }));
     }
 }

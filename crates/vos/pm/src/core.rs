@@ -60,7 +60,7 @@ impl Manager {
     /// A DC without nodes.
     #[must_use]
     pub fn new() -> Self {
-        Manager { blocks: PidBlocks::new(), ..Manager::default() }
+        Manager::default()
     }
 
     /// One event; the commands are to be carried out in order.
@@ -125,15 +125,7 @@ impl Manager {
 
     fn execute(&mut self, client: Client, body: &Ask) -> (Answer, Vec<Notice>) {
         match body {
-            Ask::Join { protocol, load } => self.join(client, *protocol, *load),
-            Ask::LeaseBlock => match self.blocks.lease(client.node) {
-                Ok(block) => (Answer::Block(block), vec![Notice::Leased(block, client.node)]),
-                Err(error) => (Answer::NoBlock(error), Vec::new()),
-            },
-            Ask::GiveBack(block) => {
-                self.blocks.give_back(client.node, *block);
-                (Answer::Done, Vec::new())
-            }
+            Ask::Join { protocol, load, pids } => self.join(client, *protocol, *load, *pids),
             Ask::Report(load) => {
                 if let Some(node) = self.nodes.get_mut(&client.node) {
                     node.load = *load;
@@ -147,7 +139,13 @@ impl Manager {
         }
     }
 
-    fn join(&mut self, client: Client, protocol: u32, load: Load) -> (Answer, Vec<Notice>) {
+    fn join(
+        &mut self,
+        client: Client,
+        protocol: u32,
+        load: Load,
+        pids: u32,
+    ) -> (Answer, Vec<Notice>) {
         if protocol != PROTOCOL {
             let refusal = Refusal::Protocol { node: client.node, ours: PROTOCOL, theirs: protocol };
             return (Answer::Refused(refusal), Vec::new());
@@ -155,7 +153,7 @@ impl Manager {
         if self.nodes.len() >= MAX_MEMBERS && !self.nodes.contains_key(&client.node) {
             return (Answer::Refused(Refusal::TooManyMembers), Vec::new());
         }
-        let block = match self.blocks.lease(client.node) {
+        let block = match self.blocks.lease(client.node, pids) {
             Ok(block) => block,
             Err(error) => return (Answer::NoBlock(error), Vec::new()),
         };
@@ -203,7 +201,7 @@ fn member(node: u16, state: &Node) -> Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::blocks::Block;
+    use crate::blocks::BLOCK;
 
     fn client(node: u16) -> Client {
         Client { node, incarnation: 1 }
@@ -214,7 +212,11 @@ mod tests {
     }
 
     fn join(manager: &mut Manager, client: Client) -> Vec<Command> {
-        manager.step(ask(client, 1, Ask::Join { protocol: PROTOCOL, load: Load::default() }))
+        manager.step(ask(
+            client,
+            1,
+            Ask::Join { protocol: PROTOCOL, load: Load::default(), pids: BLOCK },
+        ))
     }
 
     fn answer(commands: &[Command]) -> &Answer {
@@ -231,11 +233,12 @@ mod tests {
     fn a_repeated_request_is_answered_and_not_done_again() {
         let mut manager = Manager::new();
         join(&mut manager, client(1));
-        let first = manager.step(ask(client(1), 2, Ask::LeaseBlock));
-        let again = manager.step(ask(client(1), 2, Ask::LeaseBlock));
+        join(&mut manager, client(2));
+        let mut report =
+            |sequence| manager.step(ask(client(1), sequence, Ask::Report(Load::default())));
+        let [first, again, old] = [2, 2, 1].map(&mut report);
         assert_eq!(answer(&first), answer(&again));
-        assert_eq!(manager.blocks().of_node(1).count(), 2, "join and one lease");
-        let old = manager.step(ask(client(1), 1, Ask::LeaseBlock));
+        assert_eq!((first.len(), again.len()), (2, 1), "the other node is told once");
         assert_eq!(answer(&old), &Answer::Refused(Refusal::Outdated(1)));
     }
 
@@ -263,11 +266,11 @@ mod tests {
         join(&mut manager, client(2));
         let commands = manager.step(Event::NodeLost(2));
         assert_eq!(commands, vec![Command::Tell { node: 1, notice: Notice::Gone(client(2)) }]);
-        let refused = manager.step(ask(client(2), 2, Ask::LeaseBlock));
+        let refused = manager.step(ask(client(2), 2, Ask::Leave));
         assert_eq!(answer(&refused), &Answer::Refused(Refusal::NotAMember(2)));
         let again = Client { node: 2, incarnation: 2 };
         assert!(matches!(answer(&join(&mut manager, again)), Answer::Joined { .. }));
-        assert!(manager.blocks().owner(Block { first: 8192 }.first) == Some(1));
+        assert!(manager.blocks().owner(BLOCK) == Some(1));
     }
 
     #[test]
@@ -284,8 +287,11 @@ mod tests {
     #[test]
     fn other_versions_are_refused_by_name() {
         let mut manager = Manager::new();
-        let commands =
-            manager.step(ask(client(1), 1, Ask::Join { protocol: 99, load: Load::default() }));
+        let commands = manager.step(ask(
+            client(1),
+            1,
+            Ask::Join { protocol: 99, load: Load::default(), pids: BLOCK },
+        ));
         assert!(matches!(answer(&commands), Answer::Refused(Refusal::Protocol { theirs: 99, .. })));
         assert_eq!(manager.members().count(), 0);
     }

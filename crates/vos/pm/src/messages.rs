@@ -4,7 +4,7 @@ use crate::blocks::{Block, LeaseError};
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL: u32 = 3;
 /// Most nodes of one DC.
 pub const MAX_MEMBERS: usize = 256;
 
@@ -37,11 +37,9 @@ pub enum Ask {
         protocol: u32,
         /// Its load before any program of the DC runs there.
         load: Load,
+        /// How many pids it wants, see [`crate::blocks::share`].
+        pids: u32,
     },
-    /// One more pid block. Answer: [`Answer::Block`].
-    LeaseBlock,
-    /// No process of the block is alive anywhere. Answer: [`Answer::Done`].
-    GiveBack(Block),
     /// Load of the node. Answer: [`Answer::Done`].
     Report(Load),
     /// End taking part. Answer: [`Answer::Done`].
@@ -77,15 +75,13 @@ pub enum Answer {
     Done,
     /// Taken in.
     Joined {
-        /// First pid block.
+        /// Its pid block.
         block: Block,
         /// All nodes of the DC, the new one included.
         members: Vec<Member>,
         /// Who leases which block.
         blocks: Vec<(Block, u16)>,
     },
-    /// A leased block.
-    Block(Block),
     /// No block.
     NoBlock(LeaseError),
     /// The request cannot be answered.

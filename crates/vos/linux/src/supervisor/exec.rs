@@ -19,7 +19,6 @@ use dvs_pm::placement::{Cause, Policy};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStat, TaskStatus};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How long another node may take to hold a program ready; then it runs at home.
@@ -28,8 +27,6 @@ const PREPARE_DEADLINE: Duration = Duration::from_secs(20);
 /// pause between two looks.
 const SETTLE_WAIT: Duration = Duration::from_millis(100);
 const SETTLE_PAUSE: Duration = Duration::from_micros(200);
-/// Every so many execs the pid block is looked at.
-const PIDS_EVERY: u32 = 32;
 
 /// Where a program goes, under which number, and its process group and session.
 struct Chosen {
@@ -50,9 +47,6 @@ fn is_dying(thread: u32) -> bool {
 impl Personality {
     /// Decides what can be decided without reading anything of the caller.
     pub(crate) fn exec_at_once(self: &Arc<Self>, call: &Notification) -> bool {
-        if self.execs.fetch_add(1, Ordering::Relaxed).is_multiple_of(PIDS_EVERY) {
-            self.check_pids(call.pid);
-        }
         if self.bodies.lock().unwrap().is_body(call.pid) {
             self.counters.stayed(call.pid, Reason::Placed);
             let _ = self.listener.proceed(call.id);

@@ -51,7 +51,7 @@ use crate::core::usage::Accounts;
 use crate::files::Files;
 use crate::image::Baseline;
 use crate::messages::{Note, encode};
-use crate::ports::{Carry, Connections, Launch, Peers, Pids};
+use crate::ports::{Carry, Connections, Launch, Peers};
 use crate::statistics::{Counters, Statistics};
 use dvs_carry::ProgramKey;
 use dvs_pm::messages::Load;
@@ -64,7 +64,7 @@ use dvs_sys::seccomp::Listener;
 use lasting::LastingCalls;
 use std::collections::HashSet;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -106,8 +106,6 @@ pub struct Parts {
     pub carry: Arc<dyn Carry>,
     /// The other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Pid blocks.
-    pub pids: Arc<dyn Pids>,
     /// The file tree.
     pub files: Arc<dyn Files>,
     /// The network over the DC's nodes, if it has one.
@@ -123,7 +121,6 @@ pub struct Personality {
     pub(crate) launcher: Arc<dyn Launch>,
     pub(crate) carry: Arc<dyn Carry>,
     pub(crate) peers: Arc<dyn Peers>,
-    pub(crate) lease: Arc<dyn Pids>,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) network: Option<Arc<dyn dvs_net::Sockets>>,
     pub(crate) connections: Option<Arc<dyn Connections>>,
@@ -155,7 +152,9 @@ pub struct Personality {
     pub(crate) branches: Mutex<groups::Branches>,
     pub(crate) programs: Mutex<programs::Programs>,
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
-    pub(crate) blocks: Mutex<pids::Blocks>,
+    pub(crate) blocks: Mutex<dvs_pm::blocks::PidBlocks>,
+    /// With `blocks`: a block is leased, or the personality stops.
+    blocks_changed: Condvar,
     pub(crate) sharing: Mutex<Sharing>,
     pub(crate) objects: Mutex<objects::Objects>,
     pub(crate) pinned: Mutex<shared::Pinned>,
@@ -184,7 +183,6 @@ pub struct Personality {
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,
-    pub(crate) execs: AtomicU32,
     started: Instant,
 }
 
@@ -232,7 +230,6 @@ impl Personality {
             launcher: parts.launcher,
             carry: parts.carry,
             peers: parts.peers,
-            lease: parts.pids,
             files: parts.files,
             network: parts.network,
             connections: parts.connections,
@@ -256,6 +253,7 @@ impl Personality {
             programs: Mutex::default(),
             placement: Mutex::new(placement),
             blocks: Mutex::default(),
+            blocks_changed: Condvar::new(),
             objects: Mutex::default(),
             pinned: Mutex::default(),
             watchers: watchers::Watchers::default(),
@@ -276,13 +274,13 @@ impl Personality {
             ticking: Mutex::new(false),
             tick_wanted: Condvar::new(),
             stopped: AtomicBool::new(false),
-            execs: AtomicU32::new(0),
             started: Instant::now(),
         });
         personality.thread("linux-watcher", Personality::watch)?;
         // Only placed programs have messages repeated.
         if personality.config.traps {
             personality.thread("linux-ticker", Personality::tick)?;
+            personality.thread("linux-pids", Personality::keep_pids)?;
             personality.begin_reception()?;
         } else {
             let once = (libc::EPOLLIN | libc::EPOLLONESHOT) as u32;
@@ -305,6 +303,8 @@ impl Personality {
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;
         self.tick_wanted.notify_all();
+        drop(self.blocks.lock().unwrap());
+        self.blocks_changed.notify_all();
         self.end_reception();
     }
 

@@ -1,76 +1,79 @@
-//! Pid blocks: which node a pid belongs to, and keeping this node's new pids in blocks of its own.
+//! Pid blocks: which node a pid belongs to, and keeping this node's new pids in its own block.
+//!
+//! Forks and new threads are not seen, so the kernel's counter is looked at now and then, and set back to the
+//! beginning of the block when it has passed the middle. The kernel skips the pids that are still in use.
 
 use super::Personality;
 use dvs_pm::blocks::Block;
-use dvs_sys::task::TaskStatus;
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-/// So many pids before its end a block counts as used up: what is forked before the next look must
-/// still fit.
-const MARGIN: u32 = 2048;
+/// Pids a millisecond that a node can use without leaving its block between two looks,
+const FASTEST: u32 = 200;
+/// unless the block is so short that these would follow each other sooner than this.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+/// Reading the counter takes a process in the container. So it is done when the host has made enough tasks, and after
+/// this time: forks that fail use pids up, too.
+const UNASKED: Duration = Duration::from_secs(30);
 
-/// The leases that this node knows.
-#[derive(Debug, Default)]
-pub(crate) struct Blocks {
-    owners: BTreeMap<Block, u16>,
-    leasing: bool,
-}
-
-impl Blocks {
-    pub(crate) fn node_lost(&mut self, node: u16) {
-        self.owners.retain(|_, owner| *owner != node);
-    }
+/// Tasks that the host has made since its boot (`proc_stat(5)`).
+fn tasks_made() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/stat").ok()?;
+    text.lines().find_map(|line| line.strip_prefix("processes "))?.parse().ok()
 }
 
 impl Personality {
     /// A block is leased to a node (this one or another).
     pub fn block_leased(&self, block: Block, node: u16) {
-        self.blocks.lock().unwrap().owners.insert(block, node);
+        self.blocks.lock().unwrap().note(block, node);
+        self.blocks_changed.notify_all();
     }
 
     /// The other node to which a pid is leased.
     pub(crate) fn foreign_owner(&self, pid: u32) -> Option<u16> {
-        let owner = self.blocks.lock().unwrap().owners.get(&Block::of(pid)).copied();
-        owner.filter(|node| *node != self.config.node)
+        self.blocks.lock().unwrap().owner(pid).filter(|node| *node != self.config.node)
     }
 
-    /// Looks at the pid of a process that executes something, which is mostly a new one, and moves on
-    /// to another block when it is near the end of this one, or outside all of ours.
-    pub(crate) fn check_pids(self: &Arc<Self>, thread: u32) {
-        let Ok(status) = TaskStatus::read(thread) else { return };
-        let pid = status.inner_process();
-        if self.bodies.lock().unwrap().is_body(status.process) {
-            return;
-        }
-        {
-            let mut blocks = self.blocks.lock().unwrap();
-            if blocks.owners.is_empty() || blocks.leasing {
-                return;
+    /// A thread's work until the personality stops.
+    pub(super) fn keep_pids(self: &Arc<Self>) {
+        let (mut asked, mut made_then) = (Instant::now(), tasks_made());
+        while let Some(block) = self.until_next_look() {
+            let made = tasks_made();
+            let is_few =
+                |(now, then): (u64, u64)| now.wrapping_sub(then) < (block.length / 8).into();
+            if made.zip(made_then).is_some_and(is_few) && asked.elapsed() < UNASKED {
+                continue;
             }
-            let block = Block::of(pid);
-            let ours = blocks.owners.get(&block) == Some(&self.config.node);
-            // A later block of ours is in use already.
-            let old = blocks
-                .owners
-                .iter()
-                .any(|(other, node)| *node == self.config.node && other.first > block.first);
-            if old || (ours && pid + MARGIN < block.end()) {
-                return;
+            // Where that fails the next look tries again.
+            if self.go_round(block).is_ok() {
+                (asked, made_then) = (Instant::now(), made);
             }
-            blocks.leasing = true;
         }
-        let personality = Arc::clone(self);
-        let started = self.pool.run(move || {
-            if let Some(block) = personality.lease.lease() {
-                personality.block_leased(block, personality.config.node);
-                // Where that fails the next look tries again.
-                let _ = personality.launcher.aim_pids(block.first);
-            }
-            personality.blocks.lock().unwrap().leasing = false;
-        });
-        if started.is_err() {
-            self.blocks.lock().unwrap().leasing = false;
+    }
+
+    /// Waits, and returns this node's block; `None`: the personality stops.
+    fn until_next_look(&self) -> Option<Block> {
+        let (here, changed) = (self.config.node, &self.blocks_changed);
+        let blocks = self.blocks.lock().unwrap();
+        let blocks = changed
+            .wait_while(blocks, |it| it.of_node(here).is_none() && !self.is_stopped())
+            .unwrap();
+        let block = blocks.of_node(here)?;
+        // Half of it may be used, and an eighth more unasked.
+        let pause = Duration::from_millis((block.length / 8 * 3 / FASTEST).into());
+        drop(changed.wait_timeout_while(blocks, pause.max(SHORTEST_PAUSE), |_| !self.is_stopped()));
+        (!self.is_stopped()).then_some(block)
+    }
+
+    fn go_round(&self, block: Block) -> Result<(), i32> {
+        let next = self.launcher.last_pid()?.saturating_add(1);
+        if !block.contains(next) {
+            log::error!(
+                "new pids have left {block:?}, up to {next}: signals to them can go astray"
+            );
+        } else if next - block.first < block.length / 2 {
+            return Ok(());
         }
+        self.launcher.aim_pids(block.first)
     }
 }

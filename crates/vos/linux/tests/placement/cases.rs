@@ -105,6 +105,7 @@ pub(crate) const CHECKS: &[(&str, Check)] = &[
     ("kills-around-exec", kills_around_exec),
     ("node-lost", node_lost),
     ("what-a-lost-node-placed-ends-first", what_a_lost_node_placed_ends_first),
+    ("pids-go-round", pids_go_round),
     ("figures", figures),
 ];
 
@@ -232,4 +233,24 @@ print("min %.0f median %.0f p90 %.0f us" % (times[0], times[100], times[180]))
         print!("round {round}: local exec {}", run(&home));
         print!("round {round}: placed {}", run(&spread));
     }
+}
+
+/// Threads alone use up more pids than a block has, with a rest before its end.
+fn pids_go_round() {
+    let script = r#"exec python3 -c '
+import threading, time
+def pid():
+    thread = threading.Thread(); thread.start(); thread.join()
+    return thread.native_id
+first = last = pid()
+rounds = 0
+while rounds < 3:
+    now = pid()
+    assert now // 8192 == first // 8192, now
+    rounds += now < last
+    last = now
+    if now % 8192 > 6000: time.sleep(0.02)
+print("round")'"#;
+    let outcome = Cluster::start(2, Policy::Home).run(script, crate::folder().path());
+    assert_eq!(outcome.output.0, "round\n", "{outcome:?}");
 }

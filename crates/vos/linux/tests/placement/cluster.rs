@@ -8,9 +8,9 @@ use dvs_container::launch::{
 use dvs_container::{Container, ContainerEvent, ContainerSpec, KeeperProgram, Launcher, RootSpec};
 use dvs_linux::adapters::ContainerLauncher;
 use dvs_linux::files::{Files, Probe, Verdict};
-use dvs_linux::ports::{PeerError, Peers, Pids};
+use dvs_linux::ports::{PeerError, Peers};
 use dvs_linux::{Config, Parts, Personality, ProgramRef, Statistics};
-use dvs_pm::blocks::{Block, PidBlocks};
+use dvs_pm::blocks::{BLOCK, PidBlocks};
 use dvs_pm::messages::Load;
 use dvs_pm::placement::Policy;
 use dvs_sys::seccomp::Listener;
@@ -104,26 +104,6 @@ impl Peers for Port {
     }
 }
 
-struct Leases {
-    node: u16,
-    blocks: Arc<Mutex<PidBlocks>>,
-    network: Arc<Network>,
-}
-
-impl Pids for Leases {
-    fn lease(&self) -> Option<Block> {
-        let block = self.blocks.lock().unwrap().lease(self.node).ok()?;
-        let others: Vec<_> = {
-            let nodes = self.network.nodes.lock().unwrap();
-            nodes.values().filter_map(|(node, _)| node.upgrade()).collect()
-        };
-        for other in others {
-            other.block_leased(block, self.node);
-        }
-        Some(block)
-    }
-}
-
 /// One node.
 pub(crate) struct Node {
     pub(crate) container: Container,
@@ -144,7 +124,7 @@ impl Cluster {
     pub(crate) fn start(count: u16, policy: Policy) -> Cluster {
         let network = Arc::new(Network::default());
         let carry = MemoryNetwork::new(Delivery::Threaded);
-        let blocks = Arc::new(Mutex::new(PidBlocks::new()));
+        let blocks = Arc::new(Mutex::new(PidBlocks::default()));
         let mut nodes = Vec::new();
         for number in 1..=count {
             nodes.push(start_node(number, policy, &network, &carry, &blocks));
@@ -153,7 +133,7 @@ impl Cluster {
             for other in 1..=count {
                 let load = Load { millicpus: 2000, ..Load::default() };
                 node.personality.node_load(other, load);
-                for block in blocks.lock().unwrap().of_node(other) {
+                if let Some(block) = blocks.lock().unwrap().of_node(other) {
                     node.personality.block_leased(block, other);
                 }
             }
@@ -259,7 +239,7 @@ fn start_node(
     carry: &Arc<MemoryNetwork>,
     blocks: &Arc<Mutex<PidBlocks>>,
 ) -> Node {
-    let block = blocks.lock().unwrap().lease(number).unwrap();
+    let block = blocks.lock().unwrap().lease(number, BLOCK).unwrap();
     let root = RootSpec::Bind { path: "/".into(), writable: true };
     let name = format!("linux-test-{}-{number}", std::process::id());
     let mut spec = ContainerSpec::new(&name, root).with_id_range(100_000);
@@ -308,11 +288,6 @@ fn start_node(
             }),
             carry: Arc::clone(&carrier) as Arc<dyn dvs_linux::ports::Carry>,
             peers: Arc::new(Port { node: number, network: Arc::clone(network) }),
-            pids: Arc::new(Leases {
-                node: number,
-                blocks: Arc::clone(blocks),
-                network: Arc::clone(network),
-            }),
             files: Arc::new(Watched {
                 launcher: container.launcher.clone(),
                 unsettled: AtomicBool::new(true),
