@@ -376,8 +376,10 @@ impl Peer {
         }
     }
 
-    pub(crate) fn tick(&self, shared: &Arc<Shared>, now: u64) {
+    /// `late`: by how long it comes after its time.
+    pub(crate) fn tick(&self, shared: &Arc<Shared>, now: u64, late: u64) {
         let mut state = self.lock();
+        state.link.stood_still(late, now);
         let mut after = After::default();
         let outputs = state.link.tick(now);
         self.apply(shared, &mut state, outputs, &mut after);

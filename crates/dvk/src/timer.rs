@@ -82,7 +82,7 @@ pub(crate) fn run(shared: &Arc<Shared>) {
     // An attached process has no links, and is left alone when nothing is due.
     let links = shared.hub.is_none();
     let tick = if links { u64::try_from(TICK.as_nanos()).unwrap_or(u64::MAX) } else { u64::MAX };
-    let mut next_tick = 0;
+    let mut next_tick = shared.now();
     while !shared.is_closed() {
         let now = shared.now();
         let mut commands = Vec::new();
@@ -94,9 +94,10 @@ pub(crate) fn run(shared: &Arc<Shared>) {
             next = next.min(dc.tick(now));
         }
         if now >= next_tick {
+            let late = (now - next_tick).saturating_sub(tick);
             next_tick = now.saturating_add(tick);
             for peer in shared.all_peers() {
-                peer.tick(shared, now);
+                peer.tick(shared, now, late);
             }
         }
         let timer = &shared.timer;

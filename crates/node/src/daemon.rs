@@ -6,7 +6,6 @@
 use crate::client::check_hello;
 use crate::control;
 use crate::folders::{Folders, Session, link_socket, reason};
-use crate::guard;
 use crate::host::Host;
 use crate::journal;
 use crate::place::Place;
@@ -115,6 +114,7 @@ fn live(
     mut uplink: Option<Uplink>,
     successor: bool,
 ) -> i32 {
+    let mut is_renewed = false;
     loop {
         match Ready::make(config.clone(), place.take()) {
             Ok(ready) => {
@@ -124,9 +124,10 @@ fn live(
                     log::error!("the stream to the command: {error}");
                     ready.host.stop();
                 }
-                if successor && !config.member {
-                    guard::link_again(&ready.host);
+                if (successor || is_renewed) && !config.member {
+                    crate::relinking::with_all(&ready.host);
                 }
+                is_renewed = true;
                 // A new life is like a new start, except that the command that made the first is gone.
                 if !ready.serve(control.take(), lifeline) {
                     return 0;
@@ -254,6 +255,11 @@ pub(crate) fn set_process_up(
     let signals = SignalFd::new(&ENDING).map_err(|error| what("signals", error))?;
     process::set_umask(0o077);
     dvs_sys::limits::raise_hard();
+    // It writes the files of all programs, which have limits of their own.
+    signals::ignore(libc::SIGXFSZ).map_err(|error| what("signals", error))?;
+    process::prlimit(0, libc::RLIMIT_FSIZE, None)
+        .and_then(|(_, most)| process::prlimit(0, libc::RLIMIT_FSIZE, Some((most, most))))
+        .map_err(|error| what("limits", error))?;
     // Before the process becomes undumpable: then its own /proc files belong to root.
     if clock_offset != 0 {
         shift_clocks(clock_offset).map_err(|error| what("shifting its clock", error))?;

@@ -4,18 +4,13 @@
 //! A daemon that ends in order, or that cannot start, is not started again. Whoever wants none of this
 //! (a service manager that restarts by itself) may kill the guard; the daemon does not notice.
 
-use crate::cluster;
 use crate::daemon::{self, DaemonConfig, Inherited};
-use crate::folders::Folders;
-use crate::host::Host;
 use crate::place::{self, Place};
-use crate::protocol::Peer;
 use dvs_sys::fork;
 use dvs_sys::process::{self, WaitState};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A life as long as this was one that worked.
@@ -109,28 +104,6 @@ fn live(
         if let Some(waited) = process::wait(pid.cast_signed(), libc::__WALL, 0)? {
             return Ok(waited.state);
         }
-    }
-}
-
-/// Links a daemon that has taken the place of another one to the others of this host, as the command did
-/// that had started the first. On a thread of its own: they may be busy.
-pub(crate) fn link_again(host: &Arc<Host>) {
-    let host = Arc::clone(host);
-    let spawned = std::thread::Builder::new().name("link-again".into()).spawn(move || {
-        let own = &host.config().folder;
-        let mut others = Folders::of_node(host.config()).live_nodes();
-        others.retain(|folder| folder != own);
-        let (reached, failures) = cluster::connect_folders(&others);
-        failures.iter().for_each(|failure| log::warn!("{failure}"));
-        for (_, info) in reached {
-            let peer = Peer { id: info.id, name: info.name, link: info.link };
-            if let Err(failure) = host.link(&[peer]) {
-                log::warn!("{failure}");
-            }
-        }
-    });
-    if let Err(error) = spawned {
-        log::error!("no thread to link to other nodes: {error}");
     }
 }
 

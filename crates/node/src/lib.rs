@@ -29,6 +29,7 @@ pub mod names;
 pub mod networks;
 mod place;
 pub mod protocol;
+mod relinking;
 mod removal;
 pub mod shim;
 pub mod snapshots;

@@ -89,11 +89,12 @@ impl Line {
     /// Sends a signal, or the order to end or to go on alone.
     ///
     /// # Errors
-    /// When the daemon is gone.
+    /// When it cannot be sent; that the daemon is gone is told by the next answer.
     pub(crate) fn signal(&mut self, request: Request) -> Result<(), Failure> {
         let sent = self.send(&request, &[]);
         self.unheard.push_back(request);
-        sent
+        // The program's end may still wait to be read, if this command was stopped.
+        if sent.is_err() && self.client.is_gone() { Ok(()) } else { sent }
     }
 
     /// Whether all of those were answered.

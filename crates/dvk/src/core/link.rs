@@ -324,6 +324,16 @@ impl Link {
         Some((connection, state.take_batch(now)))
     }
 
+    /// The own node has stood still for so long until `now`, which is no silence of the peer's.
+    pub fn stood_still(&mut self, time: u64, now: u64) {
+        let later = |since: u64| since.saturating_add(time).min(now).max(since);
+        for lane in Lane::ALL {
+            let state = self.lane_mut(lane);
+            state.last_heard = later(state.last_heard);
+            state.lost_since = state.lost_since.map(later);
+        }
+    }
+
     /// Time goes on.
     pub fn tick(&mut self, now: u64) -> Vec<Output> {
         if self.incarnation().is_none() {

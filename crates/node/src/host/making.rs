@@ -138,7 +138,13 @@ impl Host {
                     }
                     host.shims.compare(&host, node.0);
                 }
-                NodeEvent::NodeDown { node, .. } => host.node_lost(node.0),
+                NodeEvent::NodeDown { node, .. } => {
+                    host.node_lost(node.0);
+                    let stays = host.duty.is_none() && host.config.session.is_none();
+                    if stays && host.membership.is_none() && !host.is_stopping() {
+                        crate::relinking::with(&host, node.0);
+                    }
+                }
                 NodeEvent::Refused { .. } => {}
             }
             if let Some(membership) = &host.membership {

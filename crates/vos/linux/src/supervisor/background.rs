@@ -17,8 +17,6 @@ use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
 use std::time::Duration;
 
-/// How long a ghost's node may take to say where it is.
-const DEADLINE: Duration = Duration::from_secs(5);
 /// A call is made again when its `SIGTTOU` has come, or after so many looks, a millisecond apart.
 const MAX_LOOKS: usize = 200;
 
@@ -38,7 +36,11 @@ impl Personality {
     pub(super) fn ask_background(&self, task: u32, signal: i32) -> Option<u32> {
         let group = TaskStat::read(task).ok().filter(|stat| stat.terminal != 0)?.group;
         let Key { home, placement } = self.bodies.lock().unwrap().by_process(group)?.key;
-        match self.ask(home, encode(&Request::Background { placement, signal }).ok()?, DEADLINE) {
+        match self.ask(
+            home,
+            encode(&Request::Background { placement, signal }).ok()?,
+            super::DEADLINE,
+        ) {
             Ok(Answer::Foreground(group)) => group,
             _ => None,
         }

@@ -15,10 +15,7 @@ use dvs_sys::process::kill;
 use dvs_sys::task::{TaskStat, TaskStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long another node may take to say whether a branch has members.
-const DEADLINE: Duration = Duration::from_secs(10);
 /// So many branches without their programs are kept before the first look for empty ones.
 const FEW: usize = 16;
 
@@ -280,7 +277,7 @@ impl Personality {
         let branches = self.branches_of(group);
         let has_members = |(placement, node)| {
             let asked = encode(&Request::HasMembers(placement)).ok();
-            asked.is_some_and(|asked| self.ask(node, asked, DEADLINE) == Ok(Answer::Done(0)))
+            asked.is_some_and(|asked| self.ask(node, asked, super::DEADLINE) == Ok(Answer::Done(0)))
         };
         !branches.is_empty()
             && self.ghosts_of_group(group).is_empty()

@@ -10,10 +10,7 @@ use dvs_sys::ghost::Order;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::TaskStatus;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long another node may take to answer.
-const DEADLINE: Duration = Duration::from_secs(5);
 /// Most generations looked through for the program that a process descends from.
 const MAX_GENERATIONS: usize = 1024;
 
@@ -221,7 +218,7 @@ impl Personality {
 
     fn ask_identity(&self, node: u16, pid: u32) -> Result<Identity, i32> {
         let bytes = encode(&Request::Identity { pid }).map_err(|_| libc::EINVAL)?;
-        match self.ask(node, bytes, DEADLINE) {
+        match self.ask(node, bytes, super::DEADLINE) {
             Ok(Answer::Identity(identity)) => identity,
             _ => Err(libc::ESRCH),
         }
@@ -230,7 +227,7 @@ impl Personality {
     fn ask_home(&self, pid: u32, request: &Request) -> Result<(), i32> {
         let (home, _) = self.body_home(pid).ok_or(libc::ESRCH)?;
         let bytes = encode(request).map_err(|_| libc::EINVAL)?;
-        match self.ask(home, bytes, DEADLINE) {
+        match self.ask(home, bytes, super::DEADLINE) {
             Ok(Answer::Done(0)) => Ok(()),
             Ok(Answer::Done(errno)) => Err(errno),
             _ => Err(libc::EPERM),

@@ -72,6 +72,9 @@ use std::time::{Duration, Instant};
 const MAX_SERVERS: usize = 32;
 /// Most requests of other nodes that wait.
 const MAX_REQUESTS: usize = 4096;
+/// How long another node may take for an answer that no guess can replace: longer than it can be silent without
+/// being given up.
+const DEADLINE: Duration = Duration::from_secs(40);
 /// How often unanswered messages are repeated, while there are any.
 const TICK: Duration = Duration::from_millis(500);
 /// Epoll key that ends the watcher.

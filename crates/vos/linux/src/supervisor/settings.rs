@@ -13,10 +13,7 @@ use dvs_sys::process::{prlimit, set_nice};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskMemory, TaskStatus, scheduling};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long another node may take.
-const DEADLINE: Duration = Duration::from_secs(10);
 /// `RLIM_NLIMITS`.
 const RESOURCES: u32 = 16;
 const CAP_SYS_NICE: u64 = 1 << 23;
@@ -143,7 +140,7 @@ impl Personality {
             }
         };
         let bytes = encode(&request).ok()?;
-        Some(match self.ask(owner, bytes, DEADLINE) {
+        Some(match self.ask(owner, bytes, super::DEADLINE) {
             Ok(Answer::Nice(nice)) => nice.map(priority),
             Ok(Answer::Done(0)) => Ok(0),
             Ok(Answer::Done(errno)) => Err(errno),
@@ -186,7 +183,7 @@ impl Personality {
             && let Ok(bytes) = encode(&Request::Set { pid, setting, setter })
         {
             // A program that has ended meanwhile, or a setting that it may not have: the ghost's say.
-            let _: Result<Answer, _> = self.ask(node, bytes, DEADLINE);
+            let _: Result<Answer, _> = self.ask(node, bytes, super::DEADLINE);
         }
     }
 
@@ -205,7 +202,7 @@ impl Personality {
         let node = self.home.lock().unwrap().ghost(pid).map(|(node, _)| node);
         let answer = node.zip(encode(&Request::NiceOf { pid }).ok());
         if let Some(Ok(Answer::Nice(Ok(nice)))) =
-            answer.map(|(node, it)| self.ask(node, it, DEADLINE))
+            answer.map(|(node, it)| self.ask(node, it, super::DEADLINE))
         {
             return Ok(nice);
         }

@@ -14,10 +14,7 @@ use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskMemory, TaskStatus};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long another node may take to send a signal.
-const DEADLINE: Duration = Duration::from_secs(10);
 const CAP_KILL: u64 = 1 << 5;
 /// `si_code` of `tgkill`.
 pub(super) const SI_TKILL: i32 = -6;
@@ -150,7 +147,7 @@ impl Personality {
         let ghosts = Vec::from_iter(self.ghosts.lock().unwrap().committed());
         ghosts.into_iter().for_each(|pid| self.stop_after(pid, signal, sender));
         let request = Request::SignalAll { signal, sender };
-        let answers = self.ask_each(&self.other_nodes(), &request, DEADLINE);
+        let answers = self.ask_each(&self.other_nodes(), &request, super::DEADLINE);
         let is_alone =
             self.launcher.processes().iter().all(|(_, pid)| [1, sender.pid].contains(pid));
         (is_alone && answers.iter().any(|(_, answer)| *answer == Ok(Answer::Done(0)))).then_some(0)
@@ -239,7 +236,7 @@ impl Personality {
         let Ok(bytes) = encode(&Request::Signal { target, signal, sender }) else {
             return libc::EINVAL;
         };
-        match self.ask(node, bytes, DEADLINE) {
+        match self.ask(node, bytes, super::DEADLINE) {
             Ok(Answer::Done(errno)) => errno,
             // A lost node's processes are gone.
             _ => libc::ESRCH,
