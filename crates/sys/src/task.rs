@@ -719,6 +719,18 @@ pub fn named_by(task: u32, descriptor: u32) -> Option<u32> {
     lines.find_map(|line| line.strip_prefix("Pid:"))?.trim().parse().ok()
 }
 
+/// The mount's id and the inode's number behind a link such as `cwd`; its file system is not asked. Since Linux 5.14.
+#[must_use]
+pub fn behind_link(task: u32, name: &str) -> Option<(u64, u64)> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let path = format!("/proc/{task}/{name}");
+    let file = std::fs::File::options().read(true).custom_flags(libc::O_PATH).open(path).ok()?;
+    let info = text(std::process::id(), &format!("fdinfo/{}", file.as_raw_fd())).ok()?;
+    let info = str::from_utf8(&info).ok()?;
+    let value = |key| info.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok();
+    value("mnt_id:").zip(value("ino:"))
+}
+
 /// The threads of a process; none if it is gone.
 pub fn threads(process: u32) -> impl Iterator<Item = u32> {
     let listed = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();

@@ -603,6 +603,26 @@ impl Client {
         }
     }
 
+    /// Where a path without links and dots leads. No message while their names are kept.
+    ///
+    /// # Errors
+    /// errno, positive; an absent name is no error.
+    pub fn object_at(&self, path: &[u8]) -> Result<Option<InodeId>, i32> {
+        let (mut here, mut counted) = (Ok(Some(dvs_fs::messages::ROOT)), Vec::new());
+        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+            let Ok(Some(parent)) = here else { break };
+            let kept = self.cache().name(self.now(), parent, name);
+            here = match kept {
+                Some(kept) => Ok(kept.inode),
+                None => self.lookup_at_server(OWN, parent, name).map(|found| {
+                    found.attributes.map(|it| it.inode).inspect(|it| counted.push(*it))
+                }),
+            };
+        }
+        self.give_back(counted);
+        here
+    }
+
     /// What a name means, if that is in the cache, with the attributes.
     #[must_use]
     pub fn kept_name(&self, parent: InodeId, name: &[u8]) -> Option<Found> {

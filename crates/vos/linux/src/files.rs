@@ -52,6 +52,11 @@ pub trait Files: Send + Sync {
         false
     }
 
+    /// Whether a path without links is known not to lead to the directory with this number.
+    fn has_moved(&self, _directory: u64, _path: &[u8]) -> bool {
+        false
+    }
+
     /// Where a directory of the tree is now, by its number; `None`: not known.
     fn path_of(&self, directory: u64) -> Option<Vec<u8>> {
         let _ = directory;

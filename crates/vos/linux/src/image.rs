@@ -201,6 +201,13 @@ pub fn read(
         Verdict::Unknown | Verdict::Ordinary => {}
     }
     stays_by_surroundings(process, thread, status, baseline)?;
+    // No kernel hears that the host has renamed it. Paths into other mounts than the root are not the tree's to judge.
+    if let Some((mount, number)) = task::behind_link(thread, "cwd")
+        && files.has_moved(number, &directory)
+        && task::behind_link(thread, "root").is_some_and(|(root, _)| root == mount)
+    {
+        return Err(Reason::WorkingDirectory);
+    }
 
     let arguments = memory.words(exec.arguments, MAX_STRINGS).map_err(unreadable)?;
     let used = arguments.block().len() + 8 * arguments.len();

@@ -23,7 +23,7 @@ pub enum Reason {
     Filter,
     /// It is in namespaces of its own.
     Namespaces,
-    /// Its working directory has been deleted.
+    /// Its working directory has been deleted, or renamed by the host.
     WorkingDirectory,
     /// It executes an open file, not a path.
     OpenFile,
@@ -130,7 +130,7 @@ impl fmt::Display for Reason {
             Reason::Traced => "traced by a debugger",
             Reason::Filter => "has a seccomp filter of its own",
             Reason::Namespaces => "in namespaces of its own",
-            Reason::WorkingDirectory => "its working directory has been deleted",
+            Reason::WorkingDirectory => "its working directory has been deleted or has moved",
             Reason::OpenFile => "executes an open file, or one in /proc or /dev",
             Reason::NotFound => "no such program",
             Reason::Privileged => "set-user-id, set-group-id or file capabilities",

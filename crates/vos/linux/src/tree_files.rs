@@ -244,6 +244,10 @@ impl Files for TreeFiles {
         self.client.settle();
     }
 
+    fn has_moved(&self, directory: u64, path: &[u8]) -> bool {
+        self.client.object_at(path).is_ok_and(|found| found.map(|it| it.number) != Some(directory))
+    }
+
     fn is_known(&self, inode: InodeId) -> bool {
         self.client.is_known(inode)
     }

@@ -150,7 +150,7 @@ impl Client {
     }
 
     /// One reference to each. What a kernel uses stays in the cache.
-    pub(super) fn give_back(&self, objects: impl IntoIterator<Item = InodeId>) {
+    pub(crate) fn give_back(&self, objects: impl IntoIterator<Item = InodeId>) {
         let kernels = self.invalidators();
         let unused =
             objects.into_iter().filter(|it| !kernels.iter().any(|kernel| kernel.adopt(*it)));
