@@ -520,6 +520,12 @@ fn an_ordinary_user() {
     assert_eq!(ran.out, "one\ntwo\n", "{ran:?}");
     let statistics: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
     assert_eq!(statistics["placed"], 2, "{statistics}");
+    fs::write(world.work().join("script"), AS_ROOT).unwrap();
+    std::os::unix::fs::chown(world.work().join("made"), None, Some(2000)).unwrap();
+    assert_eq!(run("run -- sh -e script").good(), "555\n444\n111\nx\ny\n");
+    assert_eq!(fs::metadata(world.work().join("made")).unwrap().gid(), 2000);
+    let ran = run("run --nodes 2 --place spread --stats=json -- sh -c \"/bin/echo z; :\" >>made");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&ran.err).unwrap()["placed"], 1);
     assert!(run("run -u 5 -- true").err.contains("one user"));
     world.nothing_left();
 }
@@ -700,3 +706,9 @@ fn make_while_the_host_removes(script: &str) {
     wait(child).good();
     world.nothing_left();
 }
+
+/// What an ordinary user's root does to files of another group, and to those whose modes forbid it.
+const AS_ROOT: &str = "chmod 444 made; echo y >>made; chown 0:0 made
+    mkdir -m 555 closed out; cp -p made closed/a; ln closed/a closed/b; mv closed/b closed/c; rm closed/a
+    tar c --owner 7 closed | tar x -C out; install -m 111 /bin/cat run
+    stat -c %a out/closed made run; ./run out/closed/c; chmod 644 made";

@@ -27,7 +27,11 @@ pub(crate) fn launch_spec(
 ) -> Result<LaunchSpec, Failure> {
     let path = options.arguments.first().filter(|path| !path.0.is_empty());
     let path = path.ok_or_else(|| Failure::new("no program was given"))?;
-    let environment = environment(options, base, identity);
+    let mut environment = environment(options, base, identity);
+    // Root's `tar` gives files their owners, and fails where there is one user only.
+    if !groups && !environment.iter().any(|text| text.0.starts_with(b"TAR_OPTIONS=")) {
+        environment.push(Text(b"TAR_OPTIONS=--no-same-owner".to_vec()));
+    }
     let strings: usize =
         options.arguments.iter().chain(&environment).map(|text| text.0.len() + 1).sum();
     if strings > MAX_STRINGS {

@@ -48,6 +48,13 @@ impl IdMap {
             .unwrap_or(OVERFLOW_ID)
     }
 
+    /// The same for the owner of a file, which must exist there: else a kernel lets nobody write to it.
+    #[must_use]
+    pub fn owner_inside(&self, outside: u32) -> u32 {
+        let shown = self.inside(outside);
+        self.ranges.first().filter(|_| self.outside(shown).is_none()).map_or(shown, |it| it.inside)
+    }
+
     /// A container's id as the node has it; `None`: not mapped.
     #[must_use]
     pub fn outside(&self, inside: u32) -> Option<u32> {

@@ -110,8 +110,8 @@ impl CarrierConfig {
     /// Attributes with the owner as the container has it.
     fn inside(&self, found: FileAttributes) -> FileAttributes {
         FileAttributes {
-            uid: self.uids.inside(found.uid),
-            gid: self.gids.inside(found.gid),
+            uid: self.uids.owner_inside(found.uid),
+            gid: self.gids.owner_inside(found.gid),
             ..found
         }
     }

@@ -66,8 +66,8 @@ pub enum ShareMode {
 pub enum IdMap {
     /// The same numbers (the daemon is root).
     Identity,
-    /// Only the daemon's own user exists on the host (rootless). Other owners are shown as nobody, the
-    /// host's root as root.
+    /// Only the daemon's own user exists on the host (rootless). All owners and groups are shown as its own,
+    /// since a kernel lets nobody change a file whose ids are not mapped. The host still refuses what it must.
     Single {
         /// The daemon's user on the host.
         host_uid: u32,
@@ -82,9 +82,6 @@ pub enum IdMap {
 
 /// Users, and groups, that exist in the DC of a daemon that is root: those below this number.
 pub const IDS: u32 = 65_536;
-
-/// User and group of everything that has no owner in the DC.
-pub const NOBODY: u32 = 65534;
 
 impl IdMap {
     /// The map for a daemon that runs as these host ids and shows its user as the DC's root.
@@ -102,7 +99,7 @@ impl IdMap {
     pub fn uid_shown(&self, host: u32) -> u32 {
         match *self {
             IdMap::Identity => host,
-            IdMap::Single { host_uid, uid, .. } => shown(host, host_uid, uid),
+            IdMap::Single { uid, .. } => uid,
         }
     }
 
@@ -111,7 +108,7 @@ impl IdMap {
     pub fn gid_shown(&self, host: u32) -> u32 {
         match *self {
             IdMap::Identity => host,
-            IdMap::Single { host_gid, gid, .. } => shown(host, host_gid, gid),
+            IdMap::Single { gid, .. } => gid,
         }
     }
 
@@ -131,16 +128,6 @@ impl IdMap {
             IdMap::Identity => Some(dc),
             IdMap::Single { host_gid, gid, .. } => (dc == gid).then_some(host_gid),
         }
-    }
-}
-
-fn shown(host: u32, own: u32, own_shown: u32) -> u32 {
-    if host == own {
-        own_shown
-    } else if host == 0 {
-        0
-    } else {
-        NOBODY
     }
 }
 

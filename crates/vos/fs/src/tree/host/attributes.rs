@@ -262,7 +262,9 @@ impl HostTree {
             match open {
                 Some(open) => hostfile::set_length(open.as_fd(), size).map_err(errno)?,
                 None => {
-                    let open = hostfile::reopen(fd, libc::O_WRONLY).map_err(errno)?;
+                    let open = self.as_root(&[&record], || {
+                        hostfile::reopen(fd, libc::O_WRONLY).map_err(errno)
+                    })?;
                     hostfile::set_length(open.as_fd(), size).map_err(errno)?;
                 }
             }
@@ -292,6 +294,7 @@ impl HostTree {
         fd: BorrowedFd<'_>,
         changes: &AttributeChanges,
     ) -> Result<()> {
+        let _modes = self.hold_modes(record.region);
         let status = hostfile::status(fd).map_err(errno)?;
         let now = self.found_without_acls(record, &status).attributes;
         let uid = changes.uid.unwrap_or(now.uid);
@@ -315,6 +318,8 @@ impl HostTree {
             };
             let uid = on_host(changes.uid, &|id| self.ids.uid_on_host(id))?;
             let gid = on_host(changes.gid, &|id| self.ids.gid_on_host(id))?;
+            // With one id it is what was shown: `cp -p` must not take a file from its true group.
+            let [uid, gid] = [uid, gid].map(|id| id.filter(|_| self.ids == IdMap::Identity));
             hostfile::set_owner(fd, uid, gid).map_err(errno)?;
         }
         let is_link = record.kind == libc::S_IFLNK;
@@ -445,14 +450,16 @@ impl HostTree {
         let name = c_name(name)?;
         let again = self.begun() == Some(Begun::Xattr);
         self.begin(Begun::Xattr);
-        let changed = match value {
-            Some((value, flags)) => hostfile::set_xattr(fd.as_fd(), &name, value, flags),
-            None => hostfile::remove_xattr(fd.as_fd(), &name),
-        };
+        let changed = self.as_root(&[&record], || match value {
+            Some((value, flags)) => {
+                hostfile::set_xattr(fd.as_fd(), &name, value, flags).map_err(errno)
+            }
+            None => hostfile::remove_xattr(fd.as_fd(), &name).map_err(errno),
+        });
         match changed {
             // Done by a server that died before it could answer.
-            Err(error) if again && matches!(error.errno, libc::EEXIST | libc::ENODATA) => Ok(()),
-            other => other.map_err(errno),
+            Err(libc::EEXIST | libc::ENODATA) if again => Ok(()),
+            other => other,
         }
     }
 }

@@ -104,9 +104,19 @@ impl HostTree {
         if access != libc::O_RDONLY {
             record = self.copy_up(inode, truncates.then_some(0))?;
         }
+        // It may be mapped, and only a recall takes pages away: stale ones would be written over the host's changes.
+        if access == libc::O_RDWR
+            && self.can_be_watched(record.region)
+            && !record.permanent
+            && let Some((number, _)) = record.place
+            && let Ok(folder) = self.record(InodeId { number, generation: 0 })
+        {
+            self.use_folder(&folder, USES);
+        }
         let side = record.side();
         let path = self.descriptor_of(record.number, side)?;
-        let fd = self.open_content(&path, access | flags & KEPT_FLAGS)?;
+        let fd =
+            self.as_root(&[&record], || self.open_content(&path, access | flags & KEPT_FLAGS))?;
         let mut effects = Vec::new();
         if truncates {
             let _change = self.change_content(inode)?;

@@ -36,6 +36,7 @@ mod moving;
 mod names;
 mod news;
 mod nodes;
+mod owner;
 mod parting;
 mod places;
 pub mod recover;

@@ -126,7 +126,8 @@ impl HostTree {
         let flags = flags | libc::O_RDWR;
         if let Some(found) = self.made_before(caller, parent, name, mode)? {
             let path = self.descriptor_of(found.attributes.inode.number, Side::Upper)?;
-            return Ok((found, hostfile::reopen(path.as_fd(), flags).map_err(errno)?));
+            let open = || hostfile::reopen(path.as_fd(), flags).map_err(errno);
+            return Ok((found, self.as_root(&[&self.record(found.attributes.inode)?], open)?));
         }
         self.make_with(caller, parent, name, mode, |directory, name| {
             hostfile::create_at(directory, name, flags, 0o600).map_err(errno)
@@ -180,7 +181,7 @@ impl HostTree {
             self.place_new(&mut new, fd.as_fd(), &name_c)?;
             return self.learn_made(caller, (&directory, name), object, made);
         }
-        let made = make(fd.as_fd(), &name_c)?;
+        let made = self.as_root(&[&directory], || make(fd.as_fd(), &name_c))?;
         let is_directory = |mode: u32| mode & libc::S_IFMT == libc::S_IFDIR;
         let finish = || -> Result<OwnedFd> {
             let object = match made.object(fd.as_fd(), &name_c) {
@@ -282,7 +283,9 @@ impl HostTree {
             let mut new = Temporary { work, name: own, directory: false, moved: false };
             self.place_new(&mut new, directory_fd.as_fd(), &name_c)?;
         } else {
-            hostfile::link_descriptor(fd.as_fd(), directory_fd.as_fd(), &name_c).map_err(errno)?;
+            self.as_root(&[&directory], || {
+                hostfile::link_descriptor(fd.as_fd(), directory_fd.as_fd(), &name_c).map_err(errno)
+            })?;
         }
         let mut table = self.table();
         table.add_name(record.number, (directory.number, name.to_vec()), Side::Upper);
@@ -355,9 +358,9 @@ impl HostTree {
             (true, true) => {
                 self.remove_upper(directory_fd.as_fd(), &name, directory_wanted, uncovers)
             }
-            (true, false) => {
+            (true, false) => self.as_root(&[&directory], || {
                 hostfile::unlink_at(directory_fd.as_fd(), &name, directory_wanted).map_err(errno)
-            }
+            }),
             (false, true) => hostfile::make_whiteout_at(directory_fd.as_fd(), &name).map_err(errno),
             (false, false) => {
                 let now = SetTime::Now;
@@ -625,8 +628,10 @@ impl HostTree {
                 let new = (to_fd.as_fd(), new_name.as_c_str());
                 return self.move_upper(old, new, source, target, uncovers);
             }
-            hostfile::rename_at(from_fd.as_fd(), &name, to_fd.as_fd(), &new_name, flags)
-                .map_err(errno)
+            self.as_root(&[from, to, source], || {
+                hostfile::rename_at(from_fd.as_fd(), &name, to_fd.as_fd(), &new_name, flags)
+                    .map_err(errno)
+            })
         });
         if done.is_ok() {
             if let Some(target) = target {

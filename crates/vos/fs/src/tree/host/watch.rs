@@ -1,7 +1,8 @@
 //! Folders of the host whose changes the host tells (`inotify`): what is in them may be cached for long,
 //! where it could else be trusted for a second only.
 //!
-//! A folder is watched once it is listed, or something looked for in it for the third time. Attributes are told by the
+//! A folder is watched once it is listed, something looked for in it for the third time, or a file in it opened for
+//! reading and writing. Attributes are told by the
 //! folder that a file is in; so a file with several names, which can be changed through another one, is
 //! not covered, nor is what a program of the host writes to mapped memory before it closes the file. When the kernel
 //! loses events, everything known is given up.
