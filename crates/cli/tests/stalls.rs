@@ -65,7 +65,7 @@ fn nodes_that_stand_still_together_keep_each_other() {
 fn a_stopped_command_gets_its_programs_status() {
     needs_containers!();
     with_two_nodes(|world| {
-        let running = start(world, &[], "echo up; until test -e go; do sleep 1; done; exit 4");
+        let running = start(world, &[], "echo up; until sleep 1; test -e go; do :; done; exit 4");
         kill(running.id().cast_signed(), libc::SIGSTOP).unwrap();
         fs::write(world.work().join("go"), "").unwrap();
         eventually("its shim is gone", || {

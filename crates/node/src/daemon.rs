@@ -129,7 +129,8 @@ fn live(
                 }
                 is_renewed = true;
                 // A new life is like a new start, except that the command that made the first is gone.
-                if !ready.serve(control.take(), lifeline) {
+                place = ready.serve(control.take(), lifeline);
+                if place.is_none() {
                     return 0;
                 }
             }
@@ -183,8 +184,8 @@ impl Ready {
         Ok(Ready { host, place, signals })
     }
 
-    /// Serves until it is told to end. True: a new life is to begin.
-    fn serve(self, control: Option<UnixStream>, lifeline: Option<&OwnedFd>) -> bool {
+    /// Serves until it is told to end. Returns its place if a new life is to begin: commands wait there.
+    fn serve(self, control: Option<UnixStream>, lifeline: Option<&OwnedFd>) -> Option<Place> {
         let Ready { host, place: Place { folder, listener }, signals } = self;
         host.shims().adopt(&host, || host.adopt_all());
         log::info!("node {} serves at {}", host.config().name, folder.path.display());
@@ -224,14 +225,13 @@ impl Ready {
                 }
             }
         }
-        drop(listener);
+        let listener = host.is_renewing().then_some(listener);
         host.end();
         log::info!("node {} ends", host.config().name);
-        if !host.is_renewing() {
+        if listener.is_none() {
             journal::remove(&folder.path);
         }
-        drop(folder);
-        host.is_renewing()
+        listener.map(|listener| Place { folder, listener })
     }
 }
 

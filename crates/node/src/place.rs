@@ -88,7 +88,7 @@ impl Copy {
         Ok([self.lock.try_clone()?.into(), self.listener.try_clone()?.into()])
     }
 
-    /// Whether the place is still this one: a daemon may have begun a new life in another.
+    /// Whether the place is still this one: a daemon that panics removes its own.
     pub(crate) fn is_current(&self, config: &DaemonConfig) -> bool {
         folders::is_at(&self.lock, &config.folder.join("lock"))
     }
