@@ -58,9 +58,12 @@ fn removed_fifos_are_let_go_but_for_the_last_few() {
 #[test]
 fn a_new_directory_keeps_the_name_of_one_that_is_let_go() {
     needs_containers!();
-    let script = "for i in {1..30}; do
-        mkdir d; exec 3<d; rmdir d; mkdir d; cd d; sleep 0.11; test /proc/$$/cwd -ef ../d
-        python3 -Sc 'import os; os.getcwd()'; cd -Pe .; cd ..; rmdir d
-    done";
+    let script = r#"for job in {1..8}; do python3 -c 'import os, random, subprocess, time
+remover = subprocess.Popen(["perl", "-nle", "$| = 1; print rmdir"], stdin=-1, stdout=-1, bufsize=0)
+name = b"%d" % os.getpid()
+for _ in range(50):
+    os.mkdir(name); os.chdir(name); time.sleep(0.03); os.getcwd(); os.chdir("..")
+    remover.stdin.write(name + b"\n"); remover.stdout.readline(); time.sleep(random.uniform(0.04, 0.1))
+' & jobs+=" $!"; done; for job in $jobs; do wait $job; done"#;
     after(&World::new(), script, || ());
 }

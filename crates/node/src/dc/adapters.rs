@@ -330,6 +330,12 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.runs_elsewhere(inode.number))
     }
 
+    fn look_up(&self, path: &[u8]) {
+        if let Some(personality) = self.personality() {
+            personality.look_up(path);
+        }
+    }
+
     fn directory_moved(&self, directory: InodeId, parent: InodeId, name: &[u8]) {
         if let Some(personality) = self.personality() {
             personality.directory_moved(directory, parent.number, name);

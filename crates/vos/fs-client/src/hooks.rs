@@ -96,6 +96,9 @@ pub trait Hooks: Send + Sync {
         false
     }
 
+    /// Somebody who sees the mount is to look a path up, without following a link at its end; may wait for that.
+    fn look_up(&self, _path: &[u8]) {}
+
     /// A directory has been renamed and is there now. Called before the rename is answered; may wait
     /// for a bounded time.
     fn directory_moved(&self, directory: InodeId, parent: InodeId, name: &[u8]) {

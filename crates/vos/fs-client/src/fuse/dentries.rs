@@ -1,7 +1,7 @@
 //! The names by which the kernel may have each object, whether their leases last or not. Pure.
 //!
 //! Only this node knows them: others may have renamed an object since. They are for [`super::orphans`]. A name that the
-//! kernel has dropped does no harm here, as long as every answer that gives it a new meaning is noted.
+//! kernel has dropped costs a needless lookup at most.
 
 use dvs_fs::messages::InodeId;
 use rustc_hash::FxHashMap;
@@ -27,9 +27,6 @@ impl Dentries {
             Some(object) => self.objects.insert(name.clone(), object),
             None => self.objects.remove(&name),
         };
-        if before == object {
-            return before;
-        }
         if let Some(names) = before.and_then(|it| self.names.get_mut(&it)) {
             names.retain(|other| *other != name);
         }
@@ -52,11 +49,19 @@ impl Dentries {
         }
     }
 
-    /// Takes one name of an object out.
-    pub(super) fn take(&mut self, object: InodeId) -> Option<Name> {
-        let name = self.names.get_mut(&object)?.pop()?;
-        self.objects.remove(&name);
-        Some(name)
+    /// The paths of an object, relative to the mount's root.
+    pub(super) fn paths(&self, root: InodeId, object: InodeId) -> Vec<Vec<u8>> {
+        let path = |(parent, name): &Name| {
+            let (mut parent, mut path) = (*parent, name.to_vec());
+            // Stale names can lead in a circle.
+            while parent != root && path.len() < libc::PATH_MAX as usize {
+                // A kernel has a directory under one name only.
+                let (above, name) = self.names.get(&parent)?.last()?;
+                (parent, path) = (*above, [name, &b"/"[..], &path].concat());
+            }
+            (parent == root).then_some(path)
+        };
+        self.names.get(&object).into_iter().flatten().filter_map(path).collect()
     }
 
     /// The kernel has an object no more.
@@ -87,8 +92,8 @@ mod tests {
                 dentries.set(name(number), Some(object));
             }
             dentries.rename(name(2), name(1), exchange);
-            assert_eq!([dentries.take(OLD), dentries.take(OLD)], [exchange.then(|| name(2)), None]);
-            assert_eq!([dentries.take(NEW), dentries.take(NEW)], [Some(name(1)), None]);
+            assert_eq!(dentries.paths(ROOT, OLD), Vec::from_iter(exchange.then_some(b"2")));
+            assert_eq!(dentries.paths(ROOT, NEW), [b"1"]);
         }
     }
 
@@ -101,5 +106,17 @@ mod tests {
         assert_eq!(dentries.objects.len(), MAX_NAMES);
         dentries.forget(OLD);
         assert!(dentries.objects.is_empty() && dentries.names.is_empty());
+    }
+
+    #[test]
+    fn a_path_leads_through_the_latest_names_and_not_in_a_circle() {
+        let mut dentries = Dentries::default();
+        for number in [1, 2, 1] {
+            dentries.set(name(number), Some(OLD));
+        }
+        dentries.set((OLD, name(3).1), Some(NEW));
+        assert_eq!(dentries.paths(ROOT, NEW), [b"1/3"]);
+        dentries.set((NEW, name(4).1), Some(OLD));
+        assert!(dentries.paths(ROOT, NEW).is_empty());
     }
 }

@@ -32,16 +32,6 @@ impl Kernel {
         session.map_or_else(Vec::new, |session| session.nodes.lock().unwrap().ids(inode))
     }
 
-    /// Waits for the directory's lock.
-    fn drop_name(&self, parent: InodeId, name: &[u8]) {
-        for id in self.ids(parent) {
-            let _ = self.device.invalidate_entry(id, name);
-            if id == ROOT_ID {
-                let _ = self.device.invalidate_entry(SECOND_ROOT_ID, name);
-            }
-        }
-    }
-
     /// Makes an inode's attributes stale, and its pages from `offset` on (none if negative).
     ///
     /// The kernel does not have the inode while the answer that names it for the first time is on its
@@ -131,13 +121,18 @@ impl Invalidator for Kernel {
         let Some(session) = self.session.upgrade() else { return };
         let until = session.nodes.lock().unwrap().of(parent).map(|directory| directory.keeps_names);
         if until.is_some_and(|until| !session.client.remaining(until).is_zero()) {
-            self.drop_name(parent, name);
+            for id in self.ids(parent) {
+                let _ = self.device.invalidate_entry(id, name);
+                if id == ROOT_ID {
+                    let _ = self.device.invalidate_entry(SECOND_ROOT_ID, name);
+                }
+            }
         }
     }
 
     fn orphan(&self, inode: InodeId) {
         if let Some(session) = self.session.upgrade() {
-            session.let_go(inode, |parent, name| self.drop_name(parent, name));
+            session.let_go(inode);
         }
     }
 }

@@ -7,7 +7,6 @@ use super::borrowing::Lent;
 use super::bypass::Paged;
 use super::dentries::Dentries;
 use super::lasting::NODE;
-use super::orphans::Dropping;
 use super::pieces::Pieces;
 use super::second_root::SECOND_ROOT_ID;
 use super::shown::Shown;
@@ -96,8 +95,6 @@ pub(super) struct Nodes {
     /// Writers' ends of FIFOs.
     writers: FxHashMap<InodeId, u64>,
     pub(super) dentries: Dentries,
-    /// At most one for each thread that obeys notices.
-    pub(super) dropping: Vec<Dropping>,
     last: u64,
     /// Where the kernel's references are counted for a successor.
     journal: Option<Arc<Journal>>,
@@ -118,7 +115,6 @@ impl Nodes {
             attached: FxHashMap::default(),
             writers: FxHashMap::default(),
             dentries: Dentries::default(),
-            dropping: Vec::new(),
             last: ROOT_ID,
             journal: None,
         }

@@ -25,7 +25,7 @@ use dvs_sys::fuse::reply::{Attr, Body, StatFs};
 use dvs_sys::fuse::{Device, Header, Operation, Request};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// Most descriptors of a process that are looked at when it closes one.
@@ -67,8 +67,6 @@ pub(super) struct Session {
     pub(super) client: Arc<Client>,
     pub(super) hooks: Arc<dyn Hooks>,
     pub(super) nodes: Mutex<Nodes>,
-    /// The kernel has dropped a name of an orphan.
-    pub(super) dropped: Condvar,
     pub(super) interrupts: Interrupts,
     pub(super) waiters: Pool,
     pub(super) attached: AttachedTable,
@@ -104,7 +102,6 @@ impl Session {
             client,
             hooks,
             nodes: Mutex::new(nodes),
-            dropped: Condvar::new(),
             interrupts: Interrupts::default(),
             waiters: Pool::new(crate::WAITERS),
             attached: AttachedTable::default(),
@@ -347,7 +344,6 @@ impl Session {
                 self.make(h, name, body, |parent, name| Ask::MakeNode { parent, name, mode, rdev })
             }
             Operation::MkDir { name, mode } => {
-                self.give_way(h.node, name)?;
                 self.make(h, name, body, |parent, name| Ask::MakeDirectory { parent, name, mode })
             }
             Operation::Link { node, name } => {
@@ -363,14 +359,12 @@ impl Session {
                 self.done(h, Ask::RemoveDirectory { parent, name: name.to_vec() })
             }
             Operation::Rename { name, new_parent, new_name, flags } => {
-                self.give_way(new_parent, new_name)?;
                 self.rename(h, name, new_parent, new_name, flags)
             }
             Operation::Open { flags, open_flags } => {
                 self.open(device, h, (flags, open_flags), body)
             }
             Operation::Create { name, flags, mode, open_flags } => {
-                self.give_way(h.node, name)?;
                 self.create(h, name, (flags, mode, open_flags), body)
             }
             Operation::TmpFile { flags, mode } => self.create_unnamed(h, flags, mode, body),

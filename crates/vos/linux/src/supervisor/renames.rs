@@ -24,6 +24,11 @@ impl Personality {
         self.ask_each(&self.other_nodes(), &moved, DEADLINE);
     }
 
+    /// Makes this node's kernel find out what a path means now.
+    pub fn look_up(&self, path: &[u8]) {
+        let _ = self.launcher.open(path, libc::O_PATH | libc::O_NOFOLLOW);
+    }
+
     /// See [`Request::Moved`].
     pub(super) fn follow_directory(&self, directory: InodeId, parent: u64, name: Vec<u8>) {
         if !self.files.is_known(directory) {
