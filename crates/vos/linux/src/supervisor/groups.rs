@@ -61,6 +61,11 @@ impl Branches {
         self.elsewhere.insert(placement, (node, group));
     }
 
+    /// Forgets the branches of earlier groups that had this one's number.
+    fn supersede(&mut self, group: Group) {
+        self.elsewhere.retain(|_, (_, other)| other.inside() != group.inside() || *other == group);
+    }
+
     /// Its node says that the branch is empty.
     pub(crate) fn ends(&mut self, placement: Placement, node: u16) {
         if self.elsewhere.get(&placement).is_some_and(|branch| branch.0 == node) {
@@ -233,6 +238,18 @@ impl Personality {
         errnos.min().unwrap_or(libc::ESRCH)
     }
 
+    /// A thread's process may be about to lead a group. An earlier group of that number can live on elsewhere, which no
+    /// kernel here knows: it loses the number, or it would get the signals for the new one.
+    pub(super) fn may_lead(&self, thread: u32) {
+        if !self.branches.lock().unwrap().elsewhere.is_empty()
+            && let Ok(status) = TaskStatus::read(thread)
+            && let Some(&pid) = status.ns_process.get(1)
+            && self.foreign_owner(pid).is_none()
+        {
+            self.branches.lock().unwrap().supersede(Group(status.process, pid));
+        }
+    }
+
     /// Notes the group of a ghost anew: it has changed it, or its parent may have while it was being placed.
     pub(crate) fn note_group(&self, pid: u32) {
         let ghost =
@@ -394,5 +411,15 @@ mod tests {
         assert!(!branches.is_empty());
         branches.ends(Placement(1), 2);
         assert!(branches.is_empty());
+    }
+
+    #[test]
+    fn an_earlier_group_loses_its_number_to_a_new_one() {
+        let mut branches = Branches::default();
+        for (number, group) in [(1, Group(50, 7)), (2, Group(60, 7)), (3, Group(50, 8))] {
+            branches.begins(Placement(number), 2, group);
+        }
+        branches.supersede(Group(60, 7));
+        assert!(branches.elsewhere.into_keys().eq([2, 3].map(Placement)));
     }
 }

@@ -17,6 +17,9 @@ const MAX_GENERATIONS: usize = 1024;
 impl Personality {
     /// Answers the call if that needs no other node.
     pub(crate) fn identity_at_once(self: &Arc<Self>, call: &Notification) -> bool {
+        if matches!(i64::from(call.number), libc::SYS_setsid | libc::SYS_setpgid) {
+            self.may_lead(call.pid);
+        }
         let native = match i64::from(call.number) {
             // It may name a group of another node.
             libc::SYS_setpgid
