@@ -526,6 +526,8 @@ fn an_ordinary_user() {
     assert_eq!(fs::metadata(world.work().join("made")).unwrap().gid(), 2000);
     let ran = run("run --nodes 2 --place spread --stats=json -- sh -c \"/bin/echo z; :\" >>made");
     assert_eq!(serde_json::from_str::<serde_json::Value>(&ran.err).unwrap()["placed"], 1);
+    std::os::unix::fs::chown(world.work().join("made"), Some(2000), None).unwrap();
+    assert_eq!(run("run -- stat -c %u made").good(), "65534\n", "programs trust their own files");
     assert!(run("run -u 5 -- true").err.contains("one user"));
     world.nothing_left();
 }

@@ -66,8 +66,9 @@ pub enum ShareMode {
 pub enum IdMap {
     /// The same numbers (the daemon is root).
     Identity,
-    /// Only the daemon's own user exists on the host (rootless). All owners and groups are shown as its own,
-    /// since a kernel lets nobody change a file whose ids are not mapped. The host still refuses what it must.
+    /// Only the daemon's own user exists on the host (rootless). The host's root is shown as root, other
+    /// owners as nobody: git trusts what is its own. All groups are shown as the daemon's, since a kernel lets nobody
+    /// change a file whose ids are not mapped.
     Single {
         /// The daemon's user on the host.
         host_uid: u32,
@@ -82,6 +83,9 @@ pub enum IdMap {
 
 /// Users, and groups, that exist in the DC of a daemon that is root: those below this number.
 pub const IDS: u32 = 65_536;
+
+/// Owner of everything that has none in the DC.
+pub const NOBODY: u32 = 65534;
 
 impl IdMap {
     /// The map for a daemon that runs as these host ids and shows its user as the DC's root.
@@ -99,7 +103,9 @@ impl IdMap {
     pub fn uid_shown(&self, host: u32) -> u32 {
         match *self {
             IdMap::Identity => host,
-            IdMap::Single { uid, .. } => uid,
+            IdMap::Single { host_uid, uid, .. } if host == host_uid => uid,
+            IdMap::Single { .. } if host == 0 => 0,
+            IdMap::Single { .. } => NOBODY,
         }
     }
 

@@ -408,7 +408,9 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
         step_unasked(shared, pool, Event::Tick);
         if tidy <= now {
             tidy = now + TIDY_EVERY;
-            shared.tree.close_idle();
+            // Not here: a file system of the host may hang.
+            let tree = Arc::clone(&shared.tree);
+            let _ = pool.run(move || tree.close_idle());
         }
         timer = lock(&shared.timer);
     }

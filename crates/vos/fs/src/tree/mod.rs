@@ -411,7 +411,7 @@ pub trait Tree: Send + Sync {
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
         false
     }
-    /// Closes what was not used since the last call, and would keep its room if the host removed it.
+    /// Closes the files that the host has removed and nobody has open, so that their room is free.
     fn close_idle(&self) {}
     /// Whether an object has no name, and is there only for who refers to it.
     fn is_orphan(&self, inode: InodeId) -> bool {

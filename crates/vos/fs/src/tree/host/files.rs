@@ -104,14 +104,8 @@ impl HostTree {
         if access != libc::O_RDONLY {
             record = self.copy_up(inode, truncates.then_some(0))?;
         }
-        // It may be mapped, and only a recall takes pages away: stale ones would be written over the host's changes.
-        if access == libc::O_RDWR
-            && self.can_be_watched(record.region)
-            && !record.permanent
-            && let Some((number, _)) = record.place
-            && let Ok(folder) = self.record(InodeId { number, generation: 0 })
-        {
-            self.use_folder(&folder, USES);
+        if let Some((number, _)) = record.place.as_ref().filter(|_| !record.permanent) {
+            self.watch_for_mapping(InodeId { number: *number, generation: 0 }, flags);
         }
         let side = record.side();
         let path = self.descriptor_of(record.number, side)?;
@@ -146,6 +140,7 @@ impl HostTree {
         /// How often a file may vanish between being there and being opened.
         const TRIES: usize = 16;
         self.may_open_more()?;
+        self.watch_for_mapping(parent, flags as i32);
         let exclusive = flags as i32 & libc::O_EXCL != 0;
         for _ in 0..TRIES {
             match self.make_file(caller, parent, name, mode, flags as i32 & KEPT_FLAGS) {
@@ -168,6 +163,17 @@ impl HostTree {
         Err(libc::EBUSY)
     }
 
+    /// A file of a folder is opened. If it is mapped, only a recall takes its pages away, and stale ones would be
+    /// written over the host's changes.
+    fn watch_for_mapping(&self, folder: InodeId, flags: i32) {
+        if flags & libc::O_ACCMODE == libc::O_RDWR
+            && let Ok(folder) = self.record(folder)
+            && self.can_be_watched(folder.region)
+        {
+            self.use_folder(&folder, USES);
+        }
+    }
+
     pub(super) fn create_nameless(
         &self,
         caller: &Caller,
@@ -183,8 +189,10 @@ impl HostTree {
         let parent_attributes = self.found(&directory)?.attributes;
         let directory_fd = self.descriptor_of(directory.number, Side::Upper)?;
         let kept = flags as i32 & (libc::O_EXCL | KEPT_FLAGS);
-        let fd = hostfile::create_unnamed(directory_fd.as_fd(), libc::O_RDWR | kept, 0o600)
-            .map_err(errno)?;
+        let fd = self.as_root(&[&directory], || {
+            hostfile::create_unnamed(directory_fd.as_fd(), libc::O_RDWR | kept, 0o600)
+                .map_err(errno)
+        })?;
         let region = directory.region;
         self.set_new_attributes(&directory, fd.as_fd(), caller, mode, &parent_attributes)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;

@@ -171,9 +171,17 @@ impl Tree for HostTree {
     fn close_idle(&self) {
         let is_shared =
             |region: usize| self.regions[region].upper_life == crate::tree::Life::Shared;
-        let idle = self.table().uncache_idle(is_shared);
-        // Freeing blocks takes too long for the table's lock.
-        drop(idle);
+        let idle = self.table().idle_files(is_shared);
+        for (number, fd) in idle {
+            if dvs_sys::hostfile::status(std::os::fd::AsFd::as_fd(&fd))
+                .is_ok_and(|it| it.links == 0)
+            {
+                let mut table = self.table();
+                if !table.is_open(number) {
+                    table.uncache(number);
+                }
+            }
+        }
     }
 
     fn is_orphan(&self, inode: InodeId) -> bool {

@@ -589,18 +589,12 @@ impl Table {
         }
     }
 
-    /// Gives up the descriptors of regular files in some regions that were not used since the last call.
-    pub(super) fn uncache_idle(&mut self, wanted: impl Fn(usize) -> bool) -> Vec<Arc<OwnedFd>> {
-        let mut idle = Vec::new();
-        self.cached.retain(|number| {
-            let Some(record) = self.records.get_mut(number) else { return false };
-            let is_free = record.kind == libc::S_IFREG && record.pinned == 0 && record.open == 0;
-            if is_free && wanted(record.region) && !std::mem::take(&mut record.used) {
-                idle.extend(record.upper_fd.take());
-            }
-            record.descriptors() > 0
-        });
-        idle
+    /// The descriptors of regular files in some regions that are only cached.
+    pub(super) fn idle_files(&self, wanted: impl Fn(usize) -> bool) -> Vec<(u64, Arc<OwnedFd>)> {
+        let records = self.cached.iter().filter_map(|number| self.records.get(number));
+        let idle =
+            records.filter(|it| it.kind == libc::S_IFREG && it.open == 0 && wanted(it.region));
+        idle.filter_map(|it| Some((it.number, it.upper_fd.clone()?))).collect()
     }
 
     /// Closes the descriptors of an object, unless it needs them.

@@ -107,14 +107,14 @@ fn what_is_told_is_given_up_first() {
 #[test]
 fn what_the_host_has_removed_is_closed_when_it_is_idle_and_not_open() {
     let folder = Folder::new("idle");
-    let paths = ["shared/idle", "shared/open"].map(|name| folder.file(name, "x"));
+    let paths = ["shared/idle", "shared/open", "shared/moved"].map(|name| folder.file(name, "x"));
     let tree = open(&folder, vec![share(&folder.at("shared"), "/work", ShareMode::ReadWrite)]);
-    let files = ["work/idle", "work/open"].map(|it| at(&tree, it).unwrap().attributes.inode);
+    let files =
+        ["work/idle", "work/open", "work/moved"].map(|it| at(&tree, it).unwrap().attributes.inode);
     assert_eq!(super::read(&tree, "work/idle").unwrap(), "x");
     tree.open(&super::CALLER, files[1], 0).unwrap();
-    paths.iter().for_each(|path| std::fs::remove_file(path).unwrap());
-    for (calls, kept) in [(1, [true, true]), (2, [false, true])] {
-        (0..calls).for_each(|_| tree.close_idle());
-        assert_eq!(files.map(|it| tree.attributes(it).is_ok()), kept);
-    }
+    paths[..2].iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    std::fs::rename(&paths[2], folder.at("shared/elsewhere")).unwrap();
+    tree.close_idle();
+    assert_eq!(files.map(|it| tree.attributes(it).is_ok()), [false, true, true]);
 }
