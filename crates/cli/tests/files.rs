@@ -105,3 +105,23 @@ fn what_the_host_adds_is_soon_listed_however_often_the_folder_was_before() {
     }
     world.nothing_left();
 }
+
+#[test]
+fn an_unlock_gets_through_however_many_wait() {
+    needs_containers!();
+    let world = World::new();
+    let script = r#"ulimit -n 2048; python3 -c 'import errno, fcntl, queue, threading
+held, ends = open("lock", "w"), queue.Queue()
+fcntl.flock(held, fcntl.LOCK_EX)
+def wait(file):
+    with file:
+        try: ends.put(fcntl.flock(file, fcntl.LOCK_EX))
+        except OSError as error: ends.put(errno.errorcode[error.errno])
+for file in [open("lock") for _ in range(1025)]: threading.Thread(target=wait, args=[file]).start()
+print(ends.get())
+held.close()
+print({ends.get() for _ in range(1024)})'; exit"#;
+    let ran = world.run(&[&SPREAD[..], &["--", "sh", "-c", script]].concat());
+    assert_eq!(ran.good(), "ENOLCK\n{None}\n");
+    world.nothing_left();
+}

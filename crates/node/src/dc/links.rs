@@ -17,6 +17,9 @@ use std::time::Duration;
 /// wants; the end of the server's node ends the wait at once.
 const FILE_PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
+const _: () =
+    assert!(2 * dvs_fs_client::MAX_WAITING_LOCKS <= dvs_dvk::core::inbox::WINDOW_MESSAGES);
+
 /// Addresses of one service on the other nodes; known once all parts are there.
 #[derive(Debug, Default)]
 pub(crate) struct Directory(OnceLock<BTreeMap<u16, Address>>);

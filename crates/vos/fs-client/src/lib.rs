@@ -57,4 +57,9 @@ pub use watching::{Folder, Step, Watchers};
 /// Threads for what may wait without bound: locks, attached descriptions, and names and pages that the
 /// kernel gives up only when it is done with them. They are apart from those that read the device and obey
 /// other recalls, so that whatever waits never stops what does not.
-const WAITERS: dvs_pool::Limits = dvs_pool::Limits::waiters("fs-waiter", 1024);
+const WAITERS: dvs_pool::Limits = dvs_pool::Limits::waiters("fs-waiter", MAX_WAITING + 256);
+/// So many of them may wait for programs; the rest is for what ends these waits.
+const MAX_WAITING: usize = 1024;
+/// Most requests for locks that wait at the server; further ones ask again and again. A transport must take more
+/// unanswered requests than this, or the unlock does not get through.
+pub const MAX_WAITING_LOCKS: usize = 512;

@@ -61,11 +61,12 @@ impl Interrupts {
         let cancel = {
             let mut table = self.0.lock().unwrap();
             match table.requests.get_mut(&unique) {
-                Some(State::Waiting(cancel)) => Some(Arc::clone(cancel)),
-                Some(State::Entered { interrupted }) => {
-                    *interrupted = true;
-                    None
-                }
+                // Remembered, for who waits once more.
+                Some(state) => match std::mem::replace(state, State::Entered { interrupted: true })
+                {
+                    State::Waiting(cancel) => Some(cancel),
+                    State::Entered { .. } => None,
+                },
                 None => {
                     if table.early.len() == MAX_EARLY {
                         table.early.pop_front();
@@ -142,5 +143,14 @@ mod tests {
         assert!(interrupts.wait(0, Arc::clone(&cancel)), "the oldest was given up");
         interrupts.enter(1);
         assert!(!interrupts.wait(1, cancel));
+    }
+
+    #[test]
+    fn an_interrupt_between_two_waits_ends_the_second() {
+        let interrupts = Interrupts::default();
+        interrupts.enter(1);
+        assert!(interrupts.wait(1, counter().1));
+        interrupts.interrupt(1);
+        assert!(!interrupts.wait(1, counter().1));
     }
 }

@@ -15,6 +15,8 @@ use std::time::Duration;
 const CANCEL_PAUSE: Duration = Duration::from_millis(5);
 /// The pause grows up to this.
 const MAX_CANCEL_PAUSE: Duration = Duration::from_millis(500);
+/// Between two attempts of who may not wait at the server, see [`crate::MAX_WAITING_LOCKS`].
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 impl Session {
     pub(super) fn test_lock(&self, h: &Header, given: &LockArguments, body: &mut Body) -> Served {
@@ -78,6 +80,16 @@ impl Session {
         let credentials = convert::credentials(h);
         let unique = h.unique;
         self.later(device, h, libc::ENOLCK, move || {
+            let _place = loop {
+                if let Some(place) = session.waiting_locks.take() {
+                    break place;
+                }
+                let attempt = Ask::SetLock { inode, handle, owner, family, lock, wait: false };
+                match session.client.perform(credentials, attempt) {
+                    Err(libc::EAGAIN) => session.pause(unique)?,
+                    done => return done.map(|_| Vec::new()),
+                }
+            };
             let sequence = session.client.open_number();
             let cancellation = Arc::new(Cancellation::default());
             let cancel = {
@@ -95,6 +107,22 @@ impl Session {
         })
     }
 
+    /// Between two attempts of a request; `EINTR` if it is interrupted.
+    fn pause(&self, unique: u64) -> Result<(), i32> {
+        let (interrupt, interrupted) = std::sync::mpsc::channel();
+        let waits = self.interrupts.wait(
+            unique,
+            Arc::new(move || {
+                let _ = interrupt.send(());
+            }),
+        );
+        if waits && interrupted.recv_timeout(RETRY_PAUSE).is_err() {
+            Ok(())
+        } else {
+            Err(libc::EINTR)
+        }
+    }
+
     /// Does something that may wait, on a thread of its own, and answers there; with `refusal` when
     /// too much waits already.
     pub(super) fn later(
@@ -105,11 +133,13 @@ impl Session {
         work: impl FnOnce() -> Result<Vec<u8>, i32> + Send + 'static,
     ) -> Served {
         let (session, device, unique) = (Arc::clone(self), Arc::clone(device), h.unique);
+        let place = self.waiting.take().ok_or(refusal)?;
         self.interrupts.enter(unique);
         let taken = self.waiters.run(move || {
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
                 .unwrap_or(Err(libc::EIO));
             session.interrupts.leave(unique);
+            drop(place);
             // Fails only when nobody waits for the answer any more.
             let _ = match result {
                 Ok(data) => device.reply(unique, 0, &data),

@@ -25,6 +25,7 @@ mod owners;
 mod pieces;
 mod priming;
 mod processes;
+mod quota;
 mod readers;
 mod releases;
 mod repeating;

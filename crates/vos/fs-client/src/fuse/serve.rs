@@ -9,6 +9,7 @@ use super::lasting::Lasting;
 use super::nodes::{Node, Nodes};
 use super::owners::Owners;
 use super::priming::Priming;
+use super::quota::Quota;
 use super::releases::Releases;
 use super::second_root;
 use super::unopened::Unopened;
@@ -69,6 +70,8 @@ pub(super) struct Session {
     pub(super) nodes: Mutex<Nodes>,
     pub(super) interrupts: Interrupts,
     pub(super) waiters: Pool,
+    pub(super) waiting: Quota<{ crate::MAX_WAITING }>,
+    pub(super) waiting_locks: Quota<{ crate::MAX_WAITING_LOCKS }>,
     pub(super) attached: AttachedTable,
     pub(super) loans: Loans,
     pub(super) releases: Releases,
@@ -104,6 +107,8 @@ impl Session {
             nodes: Mutex::new(nodes),
             interrupts: Interrupts::default(),
             waiters: Pool::new(crate::WAITERS),
+            waiting: Quota::default(),
+            waiting_locks: Quota::default(),
             attached: AttachedTable::default(),
             loans: Loans::default(),
             releases: Releases::default(),

@@ -21,8 +21,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How often a port is chosen before the caller is told that there is none.
-const MAX_CHOICES: usize = 8;
+/// How often a port is chosen before the caller is told that there is none. A kernel prefers a quarter of its share,
+/// which is small where there are many nodes, and others may have bound most of that.
+const MAX_CHOICES: usize = 256;
 
 /// A call on a socket of the Internet's protocols.
 struct SocketCall<'a> {
@@ -319,15 +320,19 @@ fn choose_port(
         if address.port() == 0 {
             return Outcome::Done(0);
         }
-        if network.claim(socket.info.cookie, binding(socket, address), listens).is_ok() {
+        let Err(refusal) = network.claim(socket.info.cookie, binding(socket, address), listens)
+        else {
             network.settled(socket.info.cookie, true);
             return Outcome::Done(0);
-        }
+        };
         // TCP gives a port back only when a socket becomes closed, which one that is merely bound still is.
         let opened =
             if socket.protocol == Protocol::Tcp { inet::listen(&socket.socket, 0) } else { Ok(()) };
         if let Err(error) = opened.and_then(|()| inet::dissolve(&socket.socket)) {
             return Outcome::Done(error.errno);
+        }
+        if refusal != libc::EADDRINUSE {
+            return Outcome::Done(refusal);
         }
     }
     Outcome::Done(libc::EADDRINUSE)
