@@ -34,6 +34,7 @@ fn what_one_node_removes_no_other_keeps() {
     needs_containers!();
     let world = World::new();
     let script = "exec 3>open; rm open
+    mkdir held; : >held/f; { sleep 1.5; rm -r held 4<&-; sleep 0.3; } 4<held/f
     for i in {1..20}; do
         mkdir d$i; touch d$i/a; touch d$i/b; ls -l d$i d$i/absent &>/dev/null || true; rm -r d$i
         touch new$i; cat new$i; mv new$i taken$i; ln taken$i second$i; cat second$i; rm taken$i; rm second$i

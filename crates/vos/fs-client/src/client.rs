@@ -365,7 +365,7 @@ impl Client {
                 // Without a thread they are told of again.
                 self.in_background(move |client| {
                     for kernel in client.invalidators() {
-                        orphans.iter().for_each(|inode| kernel.orphan(*inode));
+                        kernel.orphans(&orphans);
                     }
                 });
             }

@@ -40,8 +40,8 @@ pub trait Invalidator: Send + Sync {
     fn content(&self, inode: InodeId);
     /// Drop a name.
     fn name(&self, parent: InodeId, name: &[u8]);
-    /// Drop all names of an object that has none any more. May wait for their directories.
-    fn orphan(&self, _inode: InodeId) {}
+    /// Drop all names of objects that have none any more. May wait for their directories.
+    fn orphans(&self, _orphans: &[InodeId]) {}
     /// Drop a hidden name of a socket, and what lies below it.
     fn hidden(&self, _name: &[u8]) {}
     /// The one-time names of attached descriptions that are closed, and of FIFOs.

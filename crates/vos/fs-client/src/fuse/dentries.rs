@@ -49,6 +49,10 @@ impl Dentries {
         }
     }
 
+    pub(super) fn names(&self, object: InodeId) -> &[Name] {
+        self.names.get(&object).map_or(&[], Vec::as_slice)
+    }
+
     /// The paths of an object, relative to the mount's root.
     pub(super) fn paths(&self, root: InodeId, object: InodeId) -> Vec<Vec<u8>> {
         let path = |(parent, name): &Name| {
@@ -61,7 +65,7 @@ impl Dentries {
             }
             (parent == root).then_some(path)
         };
-        self.names.get(&object).into_iter().flatten().filter_map(path).collect()
+        self.names(object).iter().filter_map(path).collect()
     }
 
     /// The kernel has an object no more.

@@ -130,9 +130,9 @@ impl Invalidator for Kernel {
         }
     }
 
-    fn orphan(&self, inode: InodeId) {
+    fn orphans(&self, orphans: &[InodeId]) {
         if let Some(session) = self.session.upgrade() {
-            session.let_go(inode);
+            session.let_go(&self.device, orphans);
         }
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Node {
     pub(super) room: Option<Room>,
     /// Whether it is a socket that programs here reach, if anybody can.
     pub(super) met: bool,
+    /// Whether the server has said that it has no name any more.
+    pub(super) is_orphan: bool,
     /// The kernel's references.
     pub(super) lookups: u64,
     /// The server's count of this client's references.
@@ -304,6 +306,7 @@ impl Node {
             stand_in: None,
             room: None,
             met: false,
+            is_orphan: false,
             lookups: 0,
             references: 0,
             place,

@@ -6,17 +6,41 @@
 
 use super::serve::Session;
 use dvs_fs::messages::InodeId;
+use dvs_sys::fuse::Device;
 use dvs_sys::fuse::abi::ROOT_ID;
+use std::sync::Arc;
 
 impl Session {
-    /// Has each name of an orphan looked up.
-    pub(super) fn let_go(&self, orphan: InodeId) {
+    /// Takes each name of these orphans from the kernel.
+    pub(super) fn let_go(&self, device: &Device, orphans: &[InodeId]) {
         let Ok(root) = self.inode(ROOT_ID) else { return };
         let mount = self.client.part.get().filter(|_| self.unopened.is_some()).unwrap_or(&"/");
-        let paths = self.nodes.lock().unwrap().dentries.paths(root, orphan);
-        for path in paths {
-            self.hooks.look_up(&[mount.as_bytes(), &path].concat());
+        for orphan in orphans {
+            if let Some(node) = self.nodes.lock().unwrap().of(*orphan) {
+                node.is_orphan = true;
+            }
         }
+        for orphan in orphans {
+            // No path leads into a removed directory, but nothing is made in there either.
+            for (directory, name) in self.names_in_orphans(*orphan) {
+                let _ = device.invalidate_entry(directory, &name);
+            }
+            let paths = self.nodes.lock().unwrap().dentries.paths(root, *orphan);
+            for path in paths {
+                self.hooks.look_up(&[mount.as_bytes(), &path].concat());
+            }
+        }
+    }
+
+    /// The names of an object in directories that are removed, with the ids of these.
+    fn names_in_orphans(&self, object: InodeId) -> Vec<(u64, Arc<[u8]>)> {
+        let mut nodes = self.nodes.lock().unwrap();
+        let mut names = nodes.dentries.names(object).to_vec();
+        names.retain(|(parent, _)| nodes.of(*parent).is_some_and(|it| it.is_orphan));
+        names
+            .into_iter()
+            .filter_map(|(parent, name)| Some((*nodes.ids(parent).first()?, name)))
+            .collect()
     }
 
     /// The kernel is about to be told what a name means.

@@ -394,6 +394,7 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
 fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
     /// Every so many milliseconds what is over is swept out, and idle files are closed.
     const TIDY_EVERY: u64 = 15_000;
+    let closer = Arc::new(Arc::clone(&shared.tree));
     let mut tidy = shared.clock.monotonic() + TIDY_EVERY;
     let mut timer = lock(&shared.timer);
     while !timer.ended {
@@ -408,9 +409,11 @@ fn keep_time(shared: &Arc<Shared>, pool: &Pool) {
         step_unasked(shared, pool, Event::Tick);
         if tidy <= now {
             tidy = now + TIDY_EVERY;
-            // Not here: a file system of the host may hang.
-            let tree = Arc::clone(&shared.tree);
-            let _ = pool.run(move || tree.close_idle());
+            // Not here, and one at a time: a file system of the host may hang.
+            if Arc::strong_count(&closer) == 1 {
+                let tree = Arc::clone(&closer);
+                let _ = pool.run(move || tree.close_idle());
+            }
         }
         timer = lock(&shared.timer);
     }

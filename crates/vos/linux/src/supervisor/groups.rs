@@ -238,12 +238,16 @@ impl Personality {
         errnos.min().unwrap_or(libc::ESRCH)
     }
 
-    /// A thread's process may be about to lead a group. An earlier group of that number can live on elsewhere, which no
-    /// kernel here knows: it loses the number, or it would get the signals for the new one.
-    pub(super) fn may_lead(&self, thread: u32) {
-        if !self.branches.lock().unwrap().elsewhere.is_empty()
-            && let Ok(status) = TaskStatus::read(thread)
+    /// A thread is about to put a process into a group, both named as for `setpgid`. If that is a new group, an earlier one
+    /// of its number can live on elsewhere, which no kernel here knows: it loses the number, or it would get the signals.
+    pub(super) fn may_lead(&self, thread: u32, target: u32, group: u32) {
+        if self.branches.lock().unwrap().elsewhere.is_empty() {
+            return;
+        }
+        let task = if target == 0 { Some(thread) } else { self.process_of(target).ok() };
+        if let Some(Ok(status)) = task.map(TaskStatus::read)
             && let Some(&pid) = status.ns_process.get(1)
+            && [0, pid].contains(&group)
             && self.foreign_owner(pid).is_none()
         {
             self.branches.lock().unwrap().supersede(Group(status.process, pid));

@@ -17,8 +17,10 @@ const MAX_GENERATIONS: usize = 1024;
 impl Personality {
     /// Answers the call if that needs no other node.
     pub(crate) fn identity_at_once(self: &Arc<Self>, call: &Notification) -> bool {
-        if matches!(i64::from(call.number), libc::SYS_setsid | libc::SYS_setpgid) {
-            self.may_lead(call.pid);
+        match (i64::from(call.number), call.arguments.map(|it| it as u32)) {
+            (libc::SYS_setsid, _) => self.may_lead(call.pid, 0, 0),
+            (libc::SYS_setpgid, [target, group, ..]) => self.may_lead(call.pid, target, group),
+            _ => {}
         }
         let native = match i64::from(call.number) {
             // It may name a group of another node.
