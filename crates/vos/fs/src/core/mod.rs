@@ -743,6 +743,7 @@ impl Core {
         if !self.sessions.values().any(|session| session.references.contains_key(&inode))
             && let Some(count) = self.tree_references.remove(&inode)
         {
+            self.orphans.forget(inode);
             out.push(Command::Forget(inode, count));
         }
     }

@@ -29,6 +29,16 @@ impl Orphans {
         }
     }
 
+    /// Nobody refers to an object any more, so nothing is due for it.
+    pub(super) fn forget(&mut self, inode: InodeId) {
+        for round in &mut self.0 {
+            round.retain(|_, waiting| {
+                waiting.remove(&inode);
+                !waiting.is_empty()
+            });
+        }
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.0.iter().filter_map(|round| round.keys().next().copied()).min()
     }
