@@ -58,7 +58,7 @@ impl Core {
         for round in 0..DELAYS.len() {
             let later = self.orphans.0[round].split_off(&(now + 1));
             let due = std::mem::replace(&mut self.orphans.0[round], later).into_values().flatten();
-            let due: Vec<_> = due.filter(|it| self.tree_references.contains_key(it)).collect();
+            let due: Vec<_> = due.collect();
             for (client, session) in &self.sessions {
                 let held: Vec<_> =
                     due.iter().copied().filter(|it| session.references.contains_key(it)).collect();
