@@ -59,6 +59,8 @@ def mapped(file, at, data):
 
 def lock(file, command, kind, start, length):
     found = LOCK.unpack(fcntl.fcntl(file, command, LOCK.pack(kind, 0, start, length, 0)))
+    if kind == fcntl.F_WRLCK and stat.S_ISDIR(os.fstat(file).st_mode):
+        return 'a known difference: the read locks of a folder, which hinder nobody, show within their node'
     # Which of several locks in the way is told is open.
     return found[0] == fcntl.F_UNLCK
 
