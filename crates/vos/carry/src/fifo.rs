@@ -25,6 +25,7 @@
 
 pub(crate) mod bridge;
 pub(crate) mod core;
+mod openers;
 mod reader;
 mod register;
 #[cfg(test)]

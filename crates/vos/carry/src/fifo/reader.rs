@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::core::{Ask, World};
-use super::{FifoEnd, FifoId, FifoMessage, Opener};
+use super::{FifoEnd, FifoId, FifoMessage, Opener, openers};
 use crate::messages::StreamId;
 
 /// Who wants to read.
@@ -63,7 +63,7 @@ impl Reader {
     /// Does what is due. False: there is nothing to remember.
     pub(super) fn advance(&mut self, world: &mut dyn World) -> bool {
         // Before the pipe is looked at, so that whoever has left its open is seen as a reader.
-        self.openers.retain(|opener| world.is_opening(opener));
+        openers::review(&mut self.openers, |opener| world.is_opening(opener));
         if self.stage == Stage::Calling {
             self.gather(world);
         }

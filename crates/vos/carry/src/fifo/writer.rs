@@ -4,7 +4,7 @@
 //! a question of its own, and one question is under way at a time.
 
 use super::core::{Ask, World};
-use super::{FifoEnd, FifoId, FifoMessage, Opener};
+use super::{FifoEnd, FifoId, FifoMessage, Opener, openers};
 use crate::messages::StreamId;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Writer {
     /// Does what is due. False: nobody writes here any more.
     pub(super) fn advance(&mut self, world: &mut dyn World) -> bool {
         let fifo = self.fifo;
-        self.openers.retain(|opener| world.is_opening(opener));
+        openers::review(&mut self.openers, |opener| world.is_opening(opener));
         if self.held && !self.openers.is_empty() {
             return true;
         }
