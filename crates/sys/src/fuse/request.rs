@@ -214,7 +214,9 @@ pub enum Operation<'a> {
     RemoveXattr {
         name: &'a [u8],
     },
-    Access,
+    Access {
+        mask: u32,
+    },
     Allocate {
         handle: u64,
         offset: u64,
@@ -394,7 +396,7 @@ fn decode<'a>(
         }
         opcode::LISTXATTR => O::ListXattr { size: c.u32()? },
         opcode::REMOVEXATTR => O::RemoveXattr { name: c.name()? },
-        opcode::ACCESS => O::Access,
+        opcode::ACCESS => O::Access { mask: c.u32()? },
         opcode::FALLOCATE => {
             O::Allocate { handle: c.u64()?, offset: c.u64()?, length: c.u64()?, mode: c.u32()? }
         }

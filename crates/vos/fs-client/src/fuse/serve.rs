@@ -450,7 +450,7 @@ impl Session {
             Operation::SetLockWait(arguments) => self.set_lock(device, h, &arguments, true),
             Operation::Poll(arguments) => self.poll(device, h, arguments, body),
             // The kernel checks permissions itself (`default_permissions`).
-            Operation::Access | Operation::Unknown => Err(libc::ENOSYS),
+            Operation::Access { .. } | Operation::Unknown => Err(libc::ENOSYS),
             Operation::Ioctl => Err(libc::ENOTTY),
         }
     }

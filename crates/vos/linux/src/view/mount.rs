@@ -65,7 +65,7 @@ impl Handles {
 enum Work {
     Lookup(Object),
     Attributes(Object),
-    Access(Object),
+    Access(Object, u32),
     ReadLink,
     Open { reads: bool, writes: bool },
     Read(ReadArguments),
@@ -209,7 +209,7 @@ impl Server {
                 self.handles.lock().unwrap().remove(*handle);
                 Vec::new()
             }
-            (Operation::Destroy, _) | (Operation::Access, None) => Vec::new(),
+            (Operation::Destroy, _) | (Operation::Access { .. }, None) => Vec::new(),
             (Operation::Read(read) | Operation::ReadDir(read), _) => {
                 match self.handles.lock().unwrap().content(read.handle, read.offset) {
                     Some(content) => piece(node, &content, *read),
@@ -219,7 +219,9 @@ impl Server {
             (Operation::ReadLink, None) => node.own_link().ok_or(libc::EINVAL)?.into(),
             (Operation::ReadLink, Some(_)) => return Ok(Step::Ask(Work::ReadLink)),
             (Operation::GetAttr { .. }, Some(it)) => return Ok(Step::Ask(Work::Attributes(it))),
-            (Operation::Access, Some(it)) => return Ok(Step::Ask(Work::Access(it))),
+            (Operation::Access { mask }, Some(it)) => {
+                return Ok(Step::Ask(Work::Access(it, *mask)));
+            }
             (Operation::Open { flags, .. } | Operation::OpenDir { flags }, _) => {
                 let access = flags.cast_signed() & libc::O_ACCMODE;
                 if access != libc::O_RDONLY && object.and_then(Object::kind) != Some(Kind::Setting)
@@ -291,7 +293,10 @@ impl Server {
                 let attributes = attributes(object, &look(object, Question::Status)?)?;
                 Ok(bytes(|body| body.attr_out(Duration::ZERO, &attributes)))
             }
-            Work::Access(object) => look(object, Question::Status).map(|_| Vec::new()),
+            Work::Access(object, mask) => {
+                let attributes = attributes(object, &look(object, Question::Status)?)?;
+                (mask & !rights(asker, &attributes) == 0).then(Vec::new).ok_or(libc::EACCES)
+            }
             Work::ReadLink => content(),
             Work::Open { reads, writes } => {
                 // Who writes later can be another one, with more rights.
@@ -334,6 +339,18 @@ fn asker(personality: &Personality, header: &Header, caller: Option<&TaskStatus>
 fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
     let all = [b".".to_vec(), b"..".to_vec()].into_iter().chain(names);
     all.flat_map(|name| name.into_iter().chain([0])).collect()
+}
+
+/// What access(2) grants, as `rwx`. No file of a process gives its group more than others.
+fn rights(asker: Asker, of: &Attr) -> u32 {
+    const CAP_DAC_OVERRIDE: u64 = 1 << 1;
+    if asker.uid == 0 && asker.capabilities & CAP_DAC_OVERRIDE != 0 {
+        0o6 | u32::from(of.mode & 0o111 != 0)
+    } else if asker.uid == of.uid {
+        of.mode >> 6 & 0o7
+    } else {
+        of.mode & 0o7
+    }
 }
 
 fn attributes(object: Object, seen: &Seen) -> Result<Attr, i32> {
