@@ -3,6 +3,7 @@
 mod world;
 
 use std::fs;
+use std::process::Stdio;
 use world::{World, finish};
 
 #[test]
@@ -186,5 +187,20 @@ fn a_daemon_of_root_does_not_speak_with_another_user_who_reaches_its_socket() {
     command.args(["-c", program]).arg(world.run_folder());
     assert_eq!(finish(command).good(), "b''\nopen\n");
     world.output(&["node", "stop", "--all"]).good();
+    world.nothing_left();
+}
+
+#[test]
+fn no_name_hides_a_process() {
+    needs_containers!();
+    let world = World::new();
+    // Linux cuts names after 15 bytes, here in the middle of a letter.
+    let script = "printf программа >/proc/self/comm; (echo ready; read -r line); true";
+    let mut command = world.dvs(&["run", "-i", "--", "sh", "-c", script]);
+    let mut running = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    world::read_until(running.stdout.as_mut().unwrap(), "ready\n");
+    assert_eq!(world.output(&["ps", "--json"]).json().as_array().unwrap().len(), 2);
+    drop(running.stdin.take());
+    world::wait(running).good();
     world.nothing_left();
 }

@@ -35,7 +35,7 @@ pub fn of_container(init: u32, launcher: u32) -> io::Result<Vec<(u32, u32)>> {
             continue;
         };
         // Gone between listing and reading: not there.
-        let Ok(status) = std::fs::read_to_string(entry.path().join("status")) else { continue };
+        let Ok(status) = dvs_sys::text::read(entry.path().join("status")) else { continue };
         if let Some(entry) = parse(&status) {
             table.insert(pid, entry);
         }
@@ -81,7 +81,7 @@ pub fn is_helper(process: u32) -> bool {
 /// # Errors
 /// What reading its status says; `InvalidData` for an odd one.
 pub fn pids_of(pid: u32) -> io::Result<Vec<u32>> {
-    let status = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("status"))?;
+    let status = dvs_sys::text::read(Path::new("/proc").join(pid.to_string()).join("status"))?;
     let entry = parse(&status).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     Ok(entry.pids)
 }

@@ -16,7 +16,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Looks.
     pub(crate) fn look() -> Self {
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+        let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         // available_parallelism knows the affinity mask and cgroup quotas, but rounds these to whole
         // CPUs; a half CPU makes a difference to placement.

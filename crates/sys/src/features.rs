@@ -72,7 +72,7 @@ impl Features {
     /// Probes afresh. Starts a short-lived child for the user namespace and ptrace.
     #[must_use]
     pub fn probe() -> Features {
-        let mountinfo = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mountinfo = crate::text::read("/proc/self/mountinfo").unwrap_or_default();
         let version = version();
         Features {
             wait_killable: seccomp::knows_flag(seccomp::WAIT_KILLABLE_RECV),

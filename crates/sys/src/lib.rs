@@ -47,5 +47,6 @@ pub mod stat;
 pub mod subvolume;
 pub mod task;
 pub mod terminal;
+pub mod text;
 pub mod untrapped;
 pub mod words;

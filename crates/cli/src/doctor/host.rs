@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Everything here.
 pub(crate) fn look(uid: u32) -> Vec<Line> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
     let present = |name: &str| {
         let folders = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&folders).any(|folder| folder.join(name).is_file())

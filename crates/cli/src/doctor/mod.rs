@@ -226,7 +226,7 @@ fn daemons(reached: &nodes::Reached) -> Line {
 }
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+    dvs_sys::text::read(path).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Cgroups {
         if *limits == Limits::default() {
             return Cgroups::default();
         }
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+        let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
         let mounts = parse_mountinfo(&read("/proc/self/mountinfo"));
         let name = format!("{name}.{}", std::process::id());
         let mut cgroups = Cgroups::default();
@@ -202,7 +202,7 @@ pub fn remove(paths: &[String]) -> Vec<String> {
 
 /// Removes the empty folders of keepers that no longer run (killed together with their daemon).
 pub fn sweep() {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
     let mounts = parse_mountinfo(&read("/proc/self/mountinfo"));
     let all = Limits { milli_cpus: Some(1), memory: Some(1), pids: Some(1) };
     for folder in plan(&mounts, &read("/proc/self/cgroup"), "x", &all) {

@@ -269,7 +269,7 @@ impl Context<'_> {
         let (minors, roots): (Vec<u32>, Vec<File>) = if devices.is_empty() {
             Default::default()
         } else {
-            let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+            let table = dvs_sys::text::read("/proc/self/mountinfo").unwrap_or_default();
             let stage = Path::new(OsStr::from_bytes(place.to_bytes()));
             let of = |name| {
                 let place = stage.join(name);

@@ -38,7 +38,7 @@ pub(super) fn index(address: IpAddr) -> Option<usize> {
 /// next with each attempt; `None` for another port of the name server.
 pub(super) fn real(to: SocketAddr, attempt: usize) -> Option<SocketAddr> {
     let Some(index) = index(to.ip()) else { return Some(to) };
-    let servers = servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+    let servers = servers(&dvs_sys::text::read("/etc/resolv.conf").unwrap_or_default());
     let listed = (index + attempt).checked_rem(servers.len()).map(|next| servers[next]);
     (to.port() == PORT).then(|| listed.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()))
 }
