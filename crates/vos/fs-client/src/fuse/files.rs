@@ -269,7 +269,8 @@ impl Session {
             return self.made_unopened(&made, (attributes.inode, handle), body);
         }
         let inode = entry.attributes.ok_or(libc::EIO)?.inode;
-        self.note_open(handle.0, inode, flags);
+        // `O_TMPFILE` includes `O_DIRECTORY`, with which a successor could not open the file.
+        self.note_open(handle.0, inode, flags & !libc::O_DIRECTORY.cast_unsigned());
         body.entry(&made);
         self.note_shared_memory(h, place, flags);
         body.open(check(handle)?, self.cache_mode((inode, handle), flags, content));
