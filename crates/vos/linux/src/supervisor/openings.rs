@@ -82,14 +82,14 @@ fn place(line: &str) -> Place {
     }
 }
 
-fn line(thread: u32) -> Option<String> {
-    std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()
+fn line(thread: u32) -> std::io::Result<String> {
+    std::fs::read_to_string(format!("/proc/{thread}/syscall"))
 }
 
 /// The line of a thread that is about to wait for the file system, once it does.
 fn line_of_waiting(thread: u32) -> Option<String> {
     for look in 0..MAX_LOOKS {
-        let line = line(thread)?;
+        let line = line(thread).ok()?;
         if place(&line) != Place::Running {
             return Some(line);
         }
@@ -117,12 +117,12 @@ pub fn names_offset(thread: u32, is_writing: bool) -> bool {
 /// Whether a thread is in one of these calls, or runs, so that the kernel does not say.
 pub(super) fn may_be_in(thread: u32, calls: &[i64]) -> bool {
     let number = |line: &str| line.split_ascii_whitespace().next()?.parse().ok();
-    line(thread).is_some_and(|line| number(&line).is_none_or(|number| calls.contains(&number)))
+    line(thread).is_ok_and(|line| number(&line).is_none_or(|number| calls.contains(&number)))
 }
 
 /// The signals that a thread waits for in sigwait(3). Meanwhile its status does not show them as blocked.
 pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
-    let (libc::SYS_rt_sigtimedwait, arguments) = call(&line(thread)?)? else { return None };
+    let (libc::SYS_rt_sigtimedwait, arguments) = call(&line(thread).ok()?)? else { return None };
     let mut set = [0; 8];
     dvs_sys::task::read_memory(thread, *arguments.first()?, &mut set).ok()?;
     Some(u64::from_ne_bytes(set))
@@ -140,7 +140,13 @@ impl OpenCall {
     /// Whether the thread is still in it.
     #[must_use]
     pub fn is_going_on(thread: u32, call: &str) -> bool {
-        line(thread).is_some_and(|now| now == call || place(&now) == Place::Running)
+        match line(thread) {
+            Ok(now) => now == call || place(&now) == Place::Running,
+            // A shortage of ours says nothing about the thread, which is looked at again.
+            Err(error) => {
+                matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
+            }
+        }
     }
 
     /// The CPU time that a thread has used, in clock ticks, and how often it has read or written, if that is counted.
@@ -226,7 +232,7 @@ mod tests {
         let status = std::process::Command::new("mkfifo").arg(&fifo).status().unwrap();
         assert!(status.success());
         let mut reader = std::process::Command::new("cat").arg(&fifo).spawn().unwrap();
-        let waits = || line(reader.id()).filter(|line| matches!(place(line), Place::Opens(_)));
+        let waits = || line(reader.id()).ok().filter(|line| matches!(place(line), Place::Opens(_)));
         let mut seen = None;
         for _ in 0..10_000 {
             // Its loader opens files too, and does not wait there.

@@ -495,9 +495,13 @@ impl Datagrams {
         };
         let Some((last, others)) = nodes.split_last() else { return Ok(()) };
         std::thread::scope(|scope| {
-            let others: Vec<_> = others.iter().map(|node| scope.spawn(|| ask(*node))).collect();
+            let aside = |node| std::thread::Builder::new().spawn_scoped(scope, move || ask(node));
+            let others: Vec<_> = others.iter().map(|node| (*node, aside(*node))).collect();
             let last = ask(*last);
-            let others = others.into_iter().map(|it| it.join().unwrap_or(Err(libc::EIO)));
+            let others = others.into_iter().map(|(node, thread)| match thread {
+                Ok(thread) => thread.join().unwrap_or(Err(libc::EIO)),
+                Err(_) => ask(node),
+            });
             others.fold(Ok(()), Result::and).and(last)
         })
     }
