@@ -343,8 +343,7 @@ fn listing(names: Vec<Vec<u8>>) -> Vec<u8> {
 
 /// What access(2) grants, as `rwx`. No file of a process gives its group more than others.
 fn rights(asker: Asker, of: &Attr) -> u32 {
-    const CAP_DAC_OVERRIDE: u64 = 1 << 1;
-    if asker.uid == 0 && asker.capabilities & CAP_DAC_OVERRIDE != 0 {
+    if asker.uid == 0 && asker.capabilities & 1 << dvs_sys::capability::DAC_OVERRIDE != 0 {
         0o6 | u32::from(of.mode & 0o111 != 0)
     } else if asker.uid == of.uid {
         of.mode >> 6 & 0o7
