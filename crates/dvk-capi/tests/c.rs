@@ -84,8 +84,17 @@ fn a_counter_moves_between_two_processes_while_it_is_used() {
 
 #[test]
 fn every_function_works_from_c_and_says_what_is_wrong() {
+    runs_to_its_end("tour.c");
+}
+
+#[test]
+fn a_server_may_fork_be_stopped_and_have_no_descriptors() {
+    runs_to_its_end("mishaps.c");
+}
+
+fn runs_to_its_end(source: &str) {
     let cluster = Cluster::new(1);
-    let program = build("tour.c", cluster.folder.path());
+    let program = build(source, cluster.folder.path());
     let socket = cluster.folder.path().join("attach");
     cluster.dc(0).listen(&socket, 0o600).unwrap();
     let output = Command::new(program).arg(&socket).output().unwrap();

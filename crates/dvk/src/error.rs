@@ -68,7 +68,7 @@ pub enum CallError {
         /// The server.
         address: Address,
     },
-    /// The server gave the request up without an answer.
+    /// The server gave the request up without an answer, or 63 MiB of its answers wait for this process already.
     #[error("{address} dropped the request without an answer")]
     Dropped {
         /// The server.

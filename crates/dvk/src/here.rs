@@ -253,7 +253,7 @@ impl Port for Here {
 
     fn grant(&self, region: &RegionAddress, to: &Address, access: Access) -> Result<(), CallError> {
         if self.shared.hub.is_none() {
-            return self.shared.regions.grant(region, *to, access);
+            return crate::region::table::grant(&self.shared, region, *to, access);
         }
         let request = ServiceRequest::Grant { region: *region, to: *to, access };
         service::ask(self, &self.service(), &request, GRANT)

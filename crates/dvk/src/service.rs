@@ -77,9 +77,8 @@ pub(crate) fn answer(shared: &Weak<Shared>, dc: &Weak<DcShared>, mut message: Me
             let key = Key { dc: dc.id(), number };
             shared.exchange.lock().unwrap().allows(&who, key, Rights::COPY)
         }
-        ServiceRequest::Grant { region, to, access } => {
-            owned(&message.source, &region).and_then(|()| shared.regions.grant(&region, to, access))
-        }
+        ServiceRequest::Grant { region, to, access } => owned(&message.source, &region)
+            .and_then(|()| crate::region::table::grant(&shared, &region, to, access)),
         ServiceRequest::Unshare { region } => owned(&message.source, &region)
             .map(|()| shared.processes.region_ended(shared.regions.remove(&region))),
         ServiceRequest::Manage { number, what } => {

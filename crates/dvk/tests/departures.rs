@@ -176,3 +176,23 @@ fn a_region_ends_also_after_its_endpoint() {
     drop(region);
     eventually("it is shared no more", || user.copy(&from, &own.address(), 8, LONG).is_err());
 }
+
+#[test]
+fn what_closed_endpoints_were_granted_makes_room() {
+    common::all_ways(|[own, other]| {
+        let (server, stays) = (own.endpoint().unwrap(), other.endpoint().unwrap());
+        let region = server.share(8).unwrap();
+        let grant = |to: Address| {
+            eventually("there is room", || {
+                region.grant(&to, Access::READ).and(server.grant(&to, Rights::MANAGE)).is_ok()
+            });
+        };
+        grant(stays.address());
+        for _ in 0..dvs_dvk::core::rights::MAX_GRANTS + 10 {
+            grant(other.endpoint().unwrap().address());
+        }
+        let copy = stays.share(8).unwrap();
+        stays.copy(&region.address(), &copy.address(), 8, LONG).unwrap();
+        stays.manage(&server.address(), dvs_dvk::Manage::Close).unwrap();
+    });
+}

@@ -170,3 +170,25 @@ fn offers_to_a_taker_that_hangs_are_bounded() {
         matches!(tried, Err(MoveError::Refused { reason, .. }) if reason.starts_with("too many"))
     });
 }
+
+#[test]
+fn a_programs_end_does_not_overtake_what_goes_by_way_of_a_birthplace() {
+    let cluster = Cluster::new(3);
+    let server = moved(&cluster.dc(0).endpoint().unwrap(), 2, &cluster.dc(1));
+    for round in 0..20 {
+        let program = process(&cluster, 1 + round % 2);
+        let own = program.endpoint().unwrap();
+        let address = own.address();
+        let next = |time| server.receive_from(&address, time).map(|message| message.body.len());
+        assert_eq!(next(Duration::from_millis(20)), Err(ReceiveError::TimedOut));
+        own.post_within(Lane::Bulk, &server.address(), vec![1; MAX_MESSAGE], LONG).unwrap();
+        if round < 10 {
+            own.close();
+        }
+        drop(program);
+        assert_eq!(
+            [next(LONG), next(LONG)],
+            [Ok(MAX_MESSAGE), Err(ReceiveError::Gone { address })]
+        );
+    }
+}

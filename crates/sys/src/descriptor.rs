@@ -6,6 +6,7 @@
 use crate::error::{Result, SysError, check};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::time::Duration;
 
 /// Most descriptors that one message can carry (`SCM_MAX_FD` of the kernel).
 pub const MAX_DESCRIPTORS: usize = 253;
@@ -328,6 +329,44 @@ pub fn receive(
     Ok(Received { length, descriptors, truncated })
 }
 
+/// How often [`receive_patiently`] looks whether there is room.
+const LOOK_FOR_ROOM: Duration = Duration::from_millis(20);
+
+/// [`receive`] for the only reader of a stream, which waits while this process has no room for the descriptors: the
+/// kernel would close them. They are truncated after all when `patience` is over, or the stream is shut down.
+///
+/// # Errors
+/// As [`receive`].
+pub fn receive_patiently(
+    socket: BorrowedFd<'_>,
+    buffer: &mut [u8],
+    limit: usize,
+    mut patience: Duration,
+) -> Result<Received> {
+    loop {
+        // A peek gives copies, and leaves the message where it is.
+        let peeked = receive(socket, buffer, limit, libc::MSG_PEEK)?;
+        let lacks_room = peeked.truncated && peeked.descriptors.len() < limit;
+        if !lacks_room || patience.is_zero() {
+            // A peek goes on to the next descriptors, though they may be those of later bytes.
+            if peeked.length > 0 && !receive(socket, &mut buffer[..peeked.length], 0, 0)?.truncated
+            {
+                return Ok(Received {
+                    length: peeked.length,
+                    descriptors: Vec::new(),
+                    truncated: false,
+                });
+            }
+            return Ok(peeked);
+        }
+        drop(peeked);
+        std::thread::sleep(LOOK_FOR_ROOM);
+        let ended = crate::poll::one(socket, libc::POLLRDHUP, Some(Duration::ZERO))
+            .is_ok_and(|bits| bits != 0);
+        patience = if ended { Duration::ZERO } else { patience.saturating_sub(LOOK_FOR_ROOM) };
+    }
+}
+
 /// Who is at the other end of a connected unix socket (`SO_PEERCRED`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerCredentials {
@@ -505,5 +544,16 @@ mod tests {
         assert!(!wait_readable(read.as_fd(), Some(1)).unwrap());
         drop(write);
         assert!(wait_readable(read.as_fd(), Some(60_000)).unwrap());
+    }
+
+    #[test]
+    fn patience_leaves_descriptors_with_their_own_bytes() {
+        let (left, right) = socket_pair(SocketKind::Stream).unwrap();
+        send(left.as_fd(), b"a", &[], 0).unwrap();
+        send(left.as_fd(), b"b", &[left.as_fd()], 0).unwrap();
+        let next = || {
+            receive_patiently(right.as_fd(), &mut [0], 1, Duration::MAX).unwrap().descriptors.len()
+        };
+        assert_eq!([next(), next()], [0, 1]);
     }
 }

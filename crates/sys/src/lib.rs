@@ -7,6 +7,7 @@ pub mod birth;
 pub mod busy_poll;
 pub mod capability;
 pub mod clock;
+pub mod close_on_fork;
 pub mod datagram;
 pub mod descriptor;
 pub mod errand;

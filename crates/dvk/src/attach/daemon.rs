@@ -2,6 +2,7 @@
 //! own exchange and other nodes.
 
 use super::channel::{Channel, Input, MEMORY, Party, Side};
+use super::detours::Detours;
 use super::protocol::Control;
 use super::watch::{self, Sleeper, Watched};
 use crate::batch;
@@ -20,6 +21,7 @@ use dvs_sys::descriptor::DONT_WAIT;
 use dvs_sys::memory::SharedMemory;
 use dvs_sys::poll::{Epoll, EventFd};
 use dvs_sys::ring::Patience;
+use dvs_sys::socket::wait_writable;
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
@@ -342,7 +344,11 @@ impl Process {
         if self.direct.lock().unwrap().contains(&life) {
             return;
         }
-        let full = |process: &Process| process.direct.lock().unwrap().len() >= MAX_DIRECT;
+        // One that is stopped must not be cut off for rings that others have wanted.
+        let full = |process: &Process| {
+            process.direct.lock().unwrap().len() >= MAX_DIRECT
+                || !matches!(wait_writable(&process.control, 0), Ok(true))
+        };
         let memory = SharedMemory::create(c"dvk", MEMORY);
         let Some((_, memory)) = memory.ok().filter(|_| !full(self) && !full(&other)) else {
             return self.tell(Control::NoRing { life }, None);
@@ -392,8 +398,9 @@ impl Process {
         let channel = Arc::clone(&self.channel);
         let mut watched = [Watched { party, channel, input }];
         let mut patience = Patience::default();
+        let mut detours = Detours::default();
         loop {
-            let busy = watched[0].flush() | self.take(shared, &mut watched[0]);
+            let busy = watched[0].flush() | self.take(shared, &mut watched[0], &mut detours);
             if self.channel.is_broken() {
                 shared.refuse_connection("an attached process broke the rules".into());
                 self.cut();
@@ -413,6 +420,7 @@ impl Process {
                 }
             }
         }
+        detours.settle(shared);
         shared.processes.table.write().unwrap().remove(&self.life);
         for ended in shared.regions.life_gone(shared.config.id, self.life) {
             shared.processes.region_ended(Some(ended));
@@ -432,7 +440,7 @@ impl Process {
     }
 
     /// Passes on what it has sent; what goes to other nodes is written together.
-    fn take(&self, shared: &Arc<Shared>, watched: &mut Watched) -> bool {
+    fn take(&self, shared: &Arc<Shared>, watched: &mut Watched, detours: &mut Detours) -> bool {
         let _batch = batch::Open::new();
         for taken in 0..BURST {
             let (to, lane, frame) = match watched.input.next() {
@@ -463,6 +471,7 @@ impl Process {
             {
                 shared.wait_for_room(u64::MAX);
             }
+            detours.before(shared, place, &frame.header);
             forward(shared, watched.party, to, lane, frame);
         }
         true

@@ -10,7 +10,7 @@ use super::role::Role;
 use super::watch::{self, Sleeper, Watched};
 use crate::core::Map;
 use crate::core::ends::{self, Ends};
-use crate::core::frame::{Frame, Header, Kind};
+use crate::core::frame::{Frame, Header, Kind, Status};
 use crate::core::life::is_process;
 use crate::deliver::{self, Slot};
 use crate::ids::{Address, Lane, NodeId, Place};
@@ -18,11 +18,11 @@ use crate::node::Shared;
 use crate::port::Completion;
 use crate::region::RegionAddress;
 use crate::region::mapped::Mapped;
+use dvs_sys::close_on_fork::CloseOnFork;
 use dvs_sys::memory::SharedMemory;
 use dvs_sys::ring::Patience;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::BorrowedFd;
-use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::Waker;
@@ -33,6 +33,8 @@ const MOST_WAITING: usize = 4 << 20;
 /// Bytes that may wait for a process that does not read; of one with more nothing is heard any more, nor
 /// does it hear from us.
 const MOST_UNREAD: usize = 64 << 20;
+/// Of those, the last are kept for frames without a body.
+const FOR_HEADERS: usize = 1 << 20;
 /// So many ended processes are remembered whose rings may still come.
 const MOST_ENDED: usize = 1024;
 /// Frames that are taken from one ring before the others are looked at.
@@ -97,7 +99,7 @@ pub(crate) struct Hub {
     addressed: AtomicU64,
     /// Much waits for room in the ring to another process, or did.
     crowded: AtomicBool,
-    control: UnixStream,
+    pub(super) control: CloseOnFork,
     /// Regions that the daemon was told of and has not answered for.
     shares: Mutex<HashMap<u64, Arc<Slot<bool>>>>,
     /// Who wants to map a region waits here, one at a time.
@@ -118,7 +120,7 @@ thread_local! {
 }
 
 impl Hub {
-    pub(super) fn new(daemon: Party, channel: (Channel, Input), control: UnixStream) -> Self {
+    pub(super) fn new(daemon: Party, channel: (Channel, Input), control: CloseOnFork) -> Self {
         let (uplink, input) = (Arc::new(channel.0), channel.1);
         let first = Watched { party: daemon, channel: Arc::clone(&uplink), input };
         let driver = Driver { watched: vec![first], ..Driver::default() };
@@ -206,7 +208,7 @@ impl Hub {
 
     /// Sends by the ring to another process, which may not read it.
     fn send_near(&self, ring: &Channel, party: Party, lane: Lane, frame: Frame) {
-        self.send_by(ring, party, lane, frame);
+        self.send_by(ring, party, lane, within_bounds(frame, ring.waiting()));
         let waiting = ring.waiting();
         if waiting >= MOST_WAITING {
             self.crowded.store(true, Ordering::Relaxed);
@@ -475,6 +477,17 @@ impl Hub {
         }
         self.got_memory(None);
     }
+}
+
+/// An answer that would bring what is `waiting` to its bound fails its call, rather than the ring.
+fn within_bounds(frame: Frame, waiting: usize) -> Frame {
+    if frame.header.kind != Kind::Reply
+        || frame.body.is_empty()
+        || waiting + frame.body.len() <= MOST_UNREAD - FOR_HEADERS
+    {
+        return frame;
+    }
+    Frame { header: Header { status: Status::Dropped as u8, ..frame.header }, body: Vec::new() }
 }
 
 /// Gives frames of one ring to the exchange, at most so many. Only the daemon tells of ends, and speaks

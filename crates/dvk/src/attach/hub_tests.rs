@@ -8,6 +8,7 @@ use crate::core::passed::{Notice, Passed};
 use crate::ids::{DcId, Place};
 use crate::node::{Node, NodeConfig};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 const DC: DcId = DcId(42);
@@ -189,4 +190,30 @@ fn a_call_for_a_receiver_that_gives_up_meanwhile_is_dropped() {
     let (_, _, Frame { header, .. }) = watched.input.next().unwrap().expect("an answer");
     assert_eq!((header.kind, header.request), (Kind::Reply, 7));
     assert_eq!(header.status, Status::Dropped as u8);
+}
+
+#[test]
+fn answers_beyond_the_bound_fail_their_calls_and_leave_the_ring() {
+    let (_node, process) = node_and_process();
+    let (mut watched, far) = ring(&process);
+    hub(&process).add_ring(watched.party.1, far);
+    let header =
+        Header { kind: Kind::Reply, ..post(&process.endpoint().unwrap().address()).header };
+    let count = MOST_UNREAD / MAX_MESSAGE + 5;
+    for _ in 0..count {
+        hub(&process).send(watched.party, Lane::Bulk, Frame { header, body: vec![0; MAX_MESSAGE] });
+    }
+    let mut answers = Vec::new();
+    eventually(&process, |_| {
+        answers.extend(
+            watched
+                .input
+                .next()
+                .unwrap()
+                .map(|(.., frame)| (Status::parse(frame.header.status), frame.body.len())),
+        );
+        answers.len() == count
+    });
+    answers.dedup();
+    assert_eq!(answers, [(Status::Done, MAX_MESSAGE), (Status::Dropped, 0)]);
 }

@@ -20,6 +20,7 @@
 
 pub(crate) mod channel;
 pub(crate) mod daemon;
+mod detours;
 pub(crate) mod hub;
 mod protocol;
 mod role;
@@ -29,7 +30,10 @@ use crate::dc::Dc;
 use crate::ids::Address;
 use crate::node::{Node, NodeConfig};
 use channel::Channel;
+use dvs_sys::close_on_fork::CloseOnFork;
+use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::memory::SharedMemory;
+use dvs_sys::poll::EventFd;
 use hub::Hub;
 use protocol::Control;
 use std::io::{Error, ErrorKind};
@@ -122,6 +126,8 @@ pub fn attach(to: impl Into<AttachPoint>) -> Result<Attached, AttachError> {
         AttachPoint::Path(path) => UnixStream::connect(&path)
             .map_err(|error| AttachError::Connect { path: path.display().to_string(), error })?,
     };
+    // Its end is that of this process, whatever children it leaves.
+    let control = CloseOnFork::from(control);
     let refused = AttachError::Refused;
     control.set_read_timeout(Some(WELCOME)).map_err(refused)?;
     let ended = || refused(Error::new(ErrorKind::UnexpectedEof, "it closed the connection"));
@@ -133,11 +139,11 @@ pub fn attach(to: impl Into<AttachPoint>) -> Result<Attached, AttachError> {
     let memory = memory.ok_or_else(broken)?;
     let channel = Channel::join(memory.as_fd()).ok_or_else(broken)?;
     control.set_read_timeout(None).map_err(refused)?;
-    let reader = control.try_clone().map_err(refused)?;
     let hub = Hub::new((node, node_life), channel, control);
     let node = Node::attached(NodeConfig::new(node, [0; 16], life), hub);
     let shared = node.shared();
-    shared.spawn("dvk-attached", move |shared| listen(shared, &reader));
+    let reserve = EventFd::new().ok();
+    shared.spawn("dvk-attached", move |shared| listen(shared, reserve));
     shared.spawn("dvk-drive", |shared| {
         if let Some(hub) = &shared.hub {
             hub.run_background(shared);
@@ -148,9 +154,16 @@ pub fn attach(to: impl Into<AttachPoint>) -> Result<Attached, AttachError> {
 }
 
 /// Takes rings to other processes, until the daemon is gone.
-fn listen(shared: &std::sync::Arc<crate::node::Shared>, control: &UnixStream) {
+fn listen(shared: &std::sync::Arc<crate::node::Shared>, mut reserve: Option<EventFd>) {
     let Some(hub) = &shared.hub else { return };
-    while let Ok(Some((message, memory))) = Control::receive(control, 0) {
+    // Memory is only mapped, so one free number does: it is kept for that while nothing comes.
+    let mut next = || {
+        let reserve = reserve.take().or_else(|| EventFd::new().ok());
+        while let Ok(0) = poll(&mut [Poll::readable(hub.control.as_fd())], None) {}
+        drop(reserve);
+        Control::receive_patiently(&hub.control)
+    };
+    while let Ok(Some((message, memory))) = next() {
         match (message, memory) {
             (Control::Ring { life }, Some(memory)) => {
                 match daemon::ring_side(life, shared.config.incarnation, memory.as_fd()) {

@@ -2,10 +2,11 @@
 //! by: messages of a fixed length, some with the memory of a ring.
 
 use crate::ids::{DcId, NodeId};
-use dvs_sys::descriptor::{DONT_WAIT, receive, send};
+use dvs_sys::descriptor::{DONT_WAIT, Received, receive, receive_patiently, send};
 use std::io::{Error, ErrorKind, Result};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 /// Bytes of a message.
 const LENGTH: usize = 48;
@@ -114,10 +115,24 @@ impl Control {
         flags: i32,
     ) -> Result<Option<(Control, Option<OwnedFd>)>> {
         let mut bytes = [0; LENGTH];
-        let mut received = receive(socket.as_fd(), &mut bytes, 1, flags)?;
+        Control::parse(receive(socket.as_fd(), &mut bytes, 1, flags)?, &bytes)
+    }
+
+    /// The same, as soon as this process has a free descriptor for it: another process may be writing to that ring already.
+    pub(super) fn receive_patiently(
+        socket: &UnixStream,
+    ) -> Result<Option<(Control, Option<OwnedFd>)>> {
+        let mut bytes = [0; LENGTH];
+        Control::parse(receive_patiently(socket.as_fd(), &mut bytes, 1, Duration::MAX)?, &bytes)
+    }
+
+    fn parse(
+        mut received: Received,
+        bytes: &[u8; LENGTH],
+    ) -> Result<Option<(Control, Option<OwnedFd>)>> {
         match received.length {
             0 => Ok(None),
-            LENGTH => Ok(Some((Control::decode(&bytes)?, received.descriptors.pop()))),
+            LENGTH => Ok(Some((Control::decode(bytes)?, received.descriptors.pop()))),
             // Both sides write whole messages.
             _ => Err(ErrorKind::InvalidData.into()),
         }

@@ -21,6 +21,10 @@ pub const MAX_WAITING: usize = 4096;
 /// Most endpoints that stand by for one name.
 pub const MAX_STANDBY: usize = 64;
 
+/// Nanoseconds for which a bind waits whose name another process has. That may be dead, and its successor quicker than
+/// word of it.
+const GRACE: u64 = 100_000_000;
+
 /// As what an endpoint is bound to a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Role {
@@ -115,6 +119,15 @@ struct Wait<W> {
     deadline: u64,
 }
 
+/// A bind that waits for its [`GRACE`].
+#[derive(Debug)]
+struct Claim<W> {
+    name: String,
+    /// None: it has ended meanwhile.
+    address: Option<Address>,
+    wait: Wait<W>,
+}
+
 /// The authority for the names of one container. `W` answers whoever waits.
 #[derive(Debug)]
 pub struct Authority<W> {
@@ -123,6 +136,7 @@ pub struct Authority<W> {
     promoted: Vec<Address>,
     waiting: BTreeMap<String, Vec<Wait<W>>>,
     waiters: usize,
+    claims: Vec<Claim<W>>,
     seats: Seats,
     closed: bool,
 }
@@ -134,6 +148,7 @@ impl<W> Default for Authority<W> {
             promoted: Vec::new(),
             waiting: BTreeMap::new(),
             waiters: 0,
+            claims: Vec::new(),
             seats: Seats::default(),
             closed: false,
         }
@@ -180,15 +195,14 @@ impl<W> Authority<W> {
             {
                 answers.push((waiter, Err(NameError::NotYours)));
             }
+            RegistryRequest::Bind { name, address, role: Role::Primary }
+                if self.may_claim(&name, asker) =>
+            {
+                let wait = Wait { waiter, deadline: now.saturating_add(GRACE) };
+                self.claims.push(Claim { name, address: Some(address), wait });
+            }
             RegistryRequest::Bind { name, address, role } => {
-                let answer = self.bind(name.clone(), address, role);
-                let bound = answer.is_ok();
-                answers.push((waiter, answer));
-                for wait in bound.then(|| self.waiting.remove(&name)).flatten().unwrap_or_default()
-                {
-                    self.waiters -= 1;
-                    answers.push((wait.waiter, Ok(Some(address))));
-                }
+                self.answer_bind(&name, address, role, waiter, answers);
             }
             RegistryRequest::Unbind { name, address } => {
                 self.remove(|other| *other == address, Some(&name));
@@ -208,6 +222,29 @@ impl<W> Authority<W> {
                     self.waiting.entry(name).or_default().push(Wait { waiter, deadline });
                 }
             },
+        }
+    }
+
+    fn may_claim(&self, name: &str, asker: Place) -> bool {
+        let holder = self.names.get(name).map(|holders| holders.primary.birthplace());
+        self.claims.len() < MAX_WAITING
+            && holder.is_some_and(|holder| is_process(holder.incarnation) && holder != asker)
+    }
+
+    fn answer_bind(
+        &mut self,
+        name: &str,
+        address: Address,
+        role: Role,
+        waiter: W,
+        answers: &mut Vec<(W, RegistryReply)>,
+    ) {
+        let answer = self.bind(name.to_owned(), address, role);
+        let bound = answer.is_ok();
+        answers.push((waiter, answer));
+        for wait in bound.then(|| self.waiting.remove(name)).flatten().unwrap_or_default() {
+            self.waiters -= 1;
+            answers.push((wait.waiter, Ok(Some(address))));
         }
     }
 
@@ -237,6 +274,9 @@ impl<W> Authority<W> {
     }
 
     fn remove(&mut self, goes: impl Fn(&Address) -> bool, name: Option<&str>) {
+        for claim in &mut self.claims {
+            claim.address.take_if(|address| goes(address));
+        }
         let mut promoted = Vec::new();
         let mut keep = |holders: &mut Holders| match holders.remove(&goes) {
             None => false,
@@ -287,6 +327,15 @@ impl<W> Authority<W> {
 
     /// Time goes on: waiting requests past their deadline are answered.
     pub fn tick(&mut self, now: u64, answers: &mut Vec<(W, RegistryReply)>) {
+        let due: Vec<_> = self.claims.extract_if(.., |claim| claim.wait.deadline <= now).collect();
+        for Claim { name, address, wait } in due {
+            match address {
+                Some(address) => {
+                    self.answer_bind(&name, address, Role::Primary, wait.waiter, answers);
+                }
+                None => answers.push((wait.waiter, Err(NameError::Registry(CallError::Closed)))),
+            }
+        }
         if self.waiters == 0 {
             return;
         }
@@ -313,7 +362,8 @@ impl<W> Authority<W> {
     /// When [`Authority::tick`] has something to do next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        self.waiting.values().flatten().map(|wait| wait.deadline).min()
+        let claims = self.claims.iter().map(|claim| &claim.wait);
+        self.waiting.values().flatten().chain(claims).map(|wait| wait.deadline).min()
     }
 
     /// The names and who has them.
@@ -325,7 +375,13 @@ impl<W> Authority<W> {
     pub fn close(&mut self) -> Vec<W> {
         self.closed = true;
         self.waiters = 0;
-        std::mem::take(&mut self.waiting).into_values().flatten().map(|wait| wait.waiter).collect()
+        let claims = self.claims.drain(..).map(|claim| claim.wait);
+        std::mem::take(&mut self.waiting)
+            .into_values()
+            .flatten()
+            .chain(claims)
+            .map(|wait| wait.waiter)
+            .collect()
     }
 }
 
@@ -526,5 +582,29 @@ mod tests {
         }
         assert_eq!(ask(&mut authority, 1, resolve("fs", 50), 7), [(7, Err(NameError::Full))]);
         assert_eq!(authority.close().len(), MAX_WAITING);
+    }
+
+    #[test]
+    fn a_successor_may_come_before_word_of_the_end() {
+        let [old, new] = [0, 1].map(|count| Address {
+            dc: DcId(1),
+            node: NodeId(1),
+            incarnation: crate::core::life::of_process(1, count),
+            number: 5,
+        });
+        for (ended, holder) in [(&[][..], Some(old)), (&[old], Some(new)), (&[old, new], None)] {
+            let (mut authority, mut answers) = (Authority::default(), Vec::new());
+            for address in [old, new] {
+                let bind = RegistryRequest::Bind { name: "s".into(), address, role: Role::Primary };
+                authority.request(0, address.node, address.incarnation, bind, (), &mut answers);
+            }
+            for address in ended {
+                authority.node_gone(address.node, address.incarnation);
+            }
+            assert_eq!((answers.len(), authority.next_deadline()), (1, Some(GRACE)));
+            authority.tick(GRACE, &mut answers);
+            assert_eq!(answers[1].1.is_ok(), holder == Some(new));
+            assert_eq!(authority.names().next().map(|(_, address)| *address), holder);
+        }
     }
 }

@@ -10,6 +10,21 @@ use std::collections::BTreeMap;
 /// Most endpoints that one endpoint names in its permissions.
 pub const MAX_GRANTS: usize = 4096;
 
+/// After so many grants, those of endpoints that have ended are looked for.
+const SWEEP_AFTER: usize = 128;
+
+/// Says when a table of grants is to be swept.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep(usize);
+
+impl Sweep {
+    /// Counts a change of a table that has so many entries, and may have `most`.
+    pub(crate) fn is_due(&mut self, entries: usize, most: usize) -> bool {
+        self.0 = (self.0 + 1) % SWEEP_AFTER;
+        self.0 == 0 && entries >= SWEEP_AFTER || entries >= most
+    }
+}
+
 /// A set of rights over one endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Rights(u8);
@@ -86,6 +101,10 @@ impl Permissions {
             }
         }
         true
+    }
+
+    pub(crate) fn named(&self) -> impl ExactSizeIterator<Item = Address> {
+        self.named.keys().copied()
     }
 
     /// The life of a node is over, and with it the rights of its endpoints.

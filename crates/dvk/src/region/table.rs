@@ -1,7 +1,9 @@
 //! The regions of one node: its own endpoints' and those of the processes attached to it.
 
 use super::{Access, RegionAddress};
+use crate::core::exchange::{Key, SERVICE};
 use crate::core::life::{ends_with, is_process};
+use crate::core::rights::Sweep;
 use crate::error::CallError;
 use crate::ids::{Address, NodeId};
 use dvs_sys::memory::SharedMemory;
@@ -27,6 +29,9 @@ pub(crate) struct Shared {
     grants: BTreeMap<Address, Access>,
     /// Endpoints whose processes have it.
     mapped: BTreeSet<Address>,
+    /// Those processes, which keep it beyond their endpoints' ends.
+    lives: BTreeSet<u64>,
+    sweep: Sweep,
 }
 
 /// A region that has ended, and the lives of the processes that have mapped it.
@@ -34,7 +39,7 @@ pub(crate) type Ended = (Address, u64, BTreeSet<u64>);
 
 impl Shared {
     fn ended(&self, endpoint: Address, region: u64) -> Ended {
-        (endpoint, region, self.mapped.iter().map(|user| user.incarnation).collect())
+        (endpoint, region, self.lives.clone())
     }
 }
 
@@ -70,17 +75,31 @@ impl Regions {
             return false;
         }
         let file = (files < MAX_FILES).then_some(file);
-        let (grants, mapped) = (BTreeMap::new(), BTreeSet::new());
-        table.insert((place.endpoint, place.region), Shared { memory, file, grants, mapped });
+        let (grants, mapped, lives, sweep) = Default::default();
+        table.insert(
+            (place.endpoint, place.region),
+            Shared { memory, file, grants, mapped, lives, sweep },
+        );
         true
     }
 
-    pub(crate) fn grant(
-        &self,
-        place: &RegionAddress,
-        to: Address,
-        access: Access,
-    ) -> Result<(), CallError> {
+    /// The grantees of a region, if it is time to look which have ended.
+    fn to_sweep(&self, place: &RegionAddress) -> Option<Vec<Address>> {
+        let mut table = self.table.write().unwrap();
+        let Shared { grants, sweep, .. } = table.get_mut(&(place.endpoint, place.region))?;
+        sweep.is_due(grants.len(), MAX_GRANTS).then(|| grants.keys().copied().collect())
+    }
+
+    fn forget(&self, place: &RegionAddress, ended: &[Address]) {
+        if let Some(region) = self.table.write().unwrap().get_mut(&(place.endpoint, place.region)) {
+            for grantee in ended {
+                region.grants.remove(grantee);
+                region.mapped.remove(grantee);
+            }
+        }
+    }
+
+    fn grant(&self, place: &RegionAddress, to: Address, access: Access) -> Result<(), CallError> {
         let address = place.endpoint;
         let mut table = self.table.write().unwrap();
         let region =
@@ -118,6 +137,7 @@ impl Regions {
         let file = access.includes(Access::MAPPED).then_some(region.file.as_ref())??;
         let file = file.try_clone().ok()?;
         region.mapped.insert(user);
+        region.lives.insert(user.incarnation);
         Some((file, region.memory.len()))
     }
 
@@ -132,6 +152,7 @@ impl Regions {
         let mut ended = Vec::new();
         self.table.write().unwrap().retain(|(endpoint, region), shared| {
             shared.mapped.retain(|user| user.incarnation != life);
+            shared.lives.remove(&life);
             let stays = (endpoint.node, endpoint.incarnation) != (node, life);
             if !stays {
                 ended.push(shared.ended(*endpoint, *region));
@@ -170,4 +191,20 @@ impl Regions {
         let granted = region.grants.get(who).is_some_and(|access| access.includes(wanted));
         Ok((Arc::clone(&region.memory), granted || *who == address))
     }
+}
+
+/// Grants a region of this node; what endpoints were granted that have ended makes room.
+pub(crate) fn grant(
+    node: &Arc<crate::node::Shared>,
+    place: &RegionAddress,
+    to: Address,
+    access: Access,
+) -> Result<(), CallError> {
+    if let Some(grantees) = node.regions.to_sweep(place) {
+        let (by, mut commands) = (Key { dc: place.endpoint.dc, number: SERVICE }, Vec::new());
+        let ended = node.exchange.lock().unwrap().ended_among(by, grantees, &mut commands);
+        node.run(commands);
+        node.regions.forget(place, &ended);
+    }
+    node.regions.grant(place, to, access)
 }

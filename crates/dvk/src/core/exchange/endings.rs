@@ -9,6 +9,7 @@ use super::{Command, Exchange, Key, MAX_GONE};
 use crate::core::frame::{Frame, Header, Kind};
 use crate::core::life::is_process;
 use crate::core::passed::Passed;
+use crate::error::ReceiveError;
 use crate::ids::{Address, Lane, NodeId, Place};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -48,6 +49,24 @@ impl<W> Exchange<W> {
             let (source, sender) = (self.address(by).birthplace(), self.place());
             self.pass(&of, Lane::Small, Passed { source, sender, frame }, out);
         }
+    }
+
+    /// Which of the endpoints that `by` has granted something have ended. The others are watched, so that it is known
+    /// the next time.
+    pub(crate) fn ended_among(
+        &mut self,
+        by: Key,
+        mut grantees: Vec<Address>,
+        out: &mut Vec<Command<W>>,
+    ) -> Vec<Address> {
+        grantees.retain(|grantee| {
+            let silence = self.cannot_send(grantee);
+            if silence.is_none() {
+                self.watch(by, *grantee, out);
+            }
+            matches!(silence, Some(ReceiveError::Gone { .. }))
+        });
+        grantees
     }
 
     /// A watch has come.

@@ -2,7 +2,7 @@
 
 use super::{Command, Endpoint, Exchange, Key, REGISTRY};
 use crate::core::life::is_process;
-use crate::core::rights::{Permit, Rights};
+use crate::core::rights::{MAX_GRANTS, Permit, Rights};
 use crate::error::CallError;
 use crate::ids::Address;
 use serde::{Deserialize, Serialize};
@@ -53,6 +53,7 @@ impl<W> Exchange<W> {
         match what {
             Manage::Close => self.unbind(key, out),
             Manage::Permit(permit) => {
+                self.sweep_permissions(key, out);
                 let address = self.address(key);
                 if let Some(endpoint) = self.endpoints.get_mut(&key)
                     && !endpoint.permissions.change(permit)
@@ -62,5 +63,20 @@ impl<W> Exchange<W> {
             }
         }
         Ok(())
+    }
+
+    fn sweep_permissions(&mut self, key: Key, out: &mut Vec<Command<W>>) {
+        let Some(Endpoint { permissions, sweep, .. }) = self.endpoints.get_mut(&key) else {
+            return;
+        };
+        if !sweep.is_due(permissions.named().len(), MAX_GRANTS) {
+            return;
+        }
+        let named = permissions.named().collect();
+        for ended in self.ended_among(key, named, out) {
+            if let Some(endpoint) = self.endpoints.get_mut(&key) {
+                endpoint.permissions.change(Permit::Forget(ended));
+            }
+        }
     }
 }

@@ -37,7 +37,7 @@ use super::inbox::{From, Inbox, MAX_RECEIVERS, Taken, WINDOW_BYTES, WINDOW_MESSA
 use super::life::{belongs, is_process};
 use super::passed::Passed;
 use super::recent::Recent;
-use super::rights::{Permissions, Rights};
+use super::rights::{Permissions, Rights, Sweep};
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, DcId, Lane, NodeId, Place};
 use moving::{Moves, Phase, frame_kind, reach};
@@ -56,6 +56,7 @@ struct Endpoint {
     draining: bool,
     statistics: EndpointStatistics,
     permissions: Permissions,
+    sweep: Sweep,
     phase: Phase,
     /// Nodes that it has sent something to, a bit for each of their numbers modulo 64.
     reached: u64,

@@ -192,6 +192,11 @@ impl<W> Exchange<W> {
         if frozen.probes.is_some() {
             return;
         }
+        // Answers to the markers of earlier moves count no more.
+        let Moves { asked, leaving, .. } = &mut self.moves;
+        asked.retain(
+            |_, asked| !matches!(asked, Asked::Still(of) if *of == key || !leaving.contains(of)),
+        );
         let token = self.moves.ask(Asked::Still(key));
         let notice = Notice::Flush { endpoint: None, token, asker: own };
         let mut probes = BTreeSet::new();

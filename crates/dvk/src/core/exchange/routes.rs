@@ -179,6 +179,11 @@ impl<W> Exchange<W> {
         }
     }
 
+    /// Whether messages for an endpoint wait here until markers have come to it.
+    pub(crate) fn is_holding(&self, endpoint: &Address) -> bool {
+        self.moves.routes.get(endpoint).is_some_and(|route| route.hold.is_some())
+    }
+
     /// Sends markers after what went by way of `via`.
     fn flush(&mut self, endpoint: Address, via: Place, out: &mut Vec<Command<W>>) {
         let own = self.place();

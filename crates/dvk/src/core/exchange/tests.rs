@@ -369,3 +369,13 @@ fn an_endpoint_leaves_while_messages_to_it_are_held() {
     node.freeze(other, &mut out).unwrap();
     assert!(is_still(&out, other), "nothing is held any more");
 }
+
+#[test]
+fn the_markers_of_earlier_moves_are_forgotten() {
+    let (mut node, _) = node();
+    for _ in 0..3 {
+        let key = node.bind(DC).unwrap();
+        node.freeze(key, &mut Vec::new()).unwrap();
+    }
+    assert_eq!(node.moves.asked.len(), 1);
+}
