@@ -68,3 +68,14 @@ for _ in range(50):
 ' & jobs+=" $!"; done; for job in $jobs; do wait $job; done"#;
     after(&World::new(), script, || ());
 }
+
+#[test]
+fn the_host_can_run_a_file_that_was_made_without_a_name() {
+    needs_containers!();
+    let world = World::new();
+    let script = r##"python3 -c 'import os
+fd = os.open(".", os.O_TMPFILE | os.O_WRONLY, 0o755); os.write(fd, b"#!/bin/sh")
+os.link(str(fd), "named", src_dir_fd=os.open("/proc/self/fd", 0))'"##;
+    let runs = || std::process::Command::new(world.work().join("named")).status().is_ok();
+    after(&world, script, || world::eventually("nobody has it open for writing", runs));
+}

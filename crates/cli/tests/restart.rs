@@ -360,3 +360,17 @@ fn what_ends_while_there_is_no_daemon_is_heard_of() {
     cluster.good(&["rm", "-f", "ends", "stays"]);
     cluster.end();
 }
+
+#[test]
+fn listings_and_files_without_names_outlast_their_daemon() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    cluster.keep("it", "echo up; exec sleep 1000");
+    let mut holder = cluster.begin(&["exec", "-i", "it", "python3", "-c", include_str!("held.py")]);
+    read_until(holder.stdout.as_mut().unwrap(), "held\n");
+    cluster.0.kill_daemon();
+    holder.stdin.take().unwrap().write_all(b"\n").unwrap();
+    wait(holder).good();
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}

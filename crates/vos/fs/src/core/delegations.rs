@@ -244,9 +244,10 @@ impl Core {
             // Not before: what is written back first would have to recall these pages, which are locked.
             self.interests.touch_content(running.client, *inode);
         }
-        let number = self.commits.get(&(running.client, running.sequence)).and_then(|it| it.number);
+        let commit = self.commits.get(&(running.client, running.sequence));
+        let (number, promised) = (commit.and_then(|it| it.number), commit.is_some());
         self.running.insert(ticket, running);
-        out.push(Command::Execute { ticket, credentials, operation, files, number });
+        out.push(Command::Execute { ticket, credentials, operation, files, number, promised });
     }
 }
 

@@ -163,6 +163,8 @@ pub enum Command {
         files: [Option<FileToken>; 2],
         /// The number of what it makes, where the client has chosen that.
         number: Option<u64>,
+        /// It is a step of a commit: a program has been told that it is done.
+        promised: bool,
     },
     /// Have the tree tell what others than this server change of these objects.
     Watch(Watched),

@@ -214,7 +214,7 @@ impl World {
                 Command::Notify(client, notice) => {
                     self.network.push(Message::Notice(client, notice));
                 }
-                Command::Execute { ticket, credentials, operation, files, number } => {
+                Command::Execute { ticket, credentials, operation, files, number, .. } => {
                     let Running { client, sequence, .. } = self.core.running[&ticket];
                     let is_step = self.core.commits.contains_key(&(client, sequence));
                     let work = Work {

@@ -7,6 +7,7 @@
 mod changes;
 pub(crate) mod execute;
 mod moving;
+mod promises;
 #[cfg(test)]
 mod tests;
 
@@ -80,6 +81,7 @@ struct Shared {
     watching: AtomicBool,
     /// A client is told of changes.
     watched: AtomicBool,
+    promises: promises::Promises,
     /// Whether it has moved away. Locked for writing while it is [`Still`].
     departed: RwLock<bool>,
 }
@@ -171,6 +173,7 @@ impl FileServer {
             timer_changed: Condvar::new(),
             watching: AtomicBool::new(false),
             watched: AtomicBool::new(false),
+            promises: promises::Promises::default(),
             departed: RwLock::default(),
         });
         let pool = Pool::new(WORKERS);
@@ -296,7 +299,7 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
                 shared.tree.forget(inode, references);
                 shared.tree.write_down();
             }
-            Command::Execute { ticket, credentials, operation, files, number } => {
+            Command::Execute { ticket, credentials, operation, files, number, promised } => {
                 let caller = Caller { credentials, now: shared.clock.real(), number };
                 let slow = is_slow(&*shared.tree, &operation);
                 let work = move |shared: &Shared| {
@@ -317,22 +320,29 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
                     let orphan = result.as_ref().ok().and_then(|done| execute::orphan(tree, done));
                     Event::Executed { ticket, result, directories, changes, orphan }
                 };
-                if slow {
-                    let (shared, further) = (Arc::clone(shared), pool.clone());
-                    let served = Journal::served();
-                    let job = move || {
-                        let event = Journal::serve(served, || work(&shared));
-                        step(&shared, &further, event);
-                    };
-                    // A full pool slows its callers down instead of growing.
-                    if let Err(job) = pool.run(job) {
-                        job();
-                    }
-                } else {
-                    let event = work(shared);
+                let is_final = move |shared: &Shared, event: &Event| {
+                    !promised || !shared.promises.must_wait(event)
+                };
+                if let Some(event) =
+                    (!slow).then(|| work(shared)).filter(|event| is_final(shared, event))
+                {
                     // Before anything that is watched is answered.
                     watch(shared, pool);
                     commands.extend(decide(shared, event));
+                    continue;
+                }
+                let (shared, further) = (Arc::clone(shared), pool.clone());
+                let served = Journal::served();
+                let job = move || loop {
+                    let event = Journal::serve(served, || work(&shared));
+                    if is_final(&shared, &event) {
+                        return step(&shared, &further, event);
+                    }
+                    std::thread::sleep(promises::AGAIN);
+                };
+                // A full pool slows its callers down instead of growing.
+                if let Err(job) = pool.run(job) {
+                    job();
                 }
             }
         }

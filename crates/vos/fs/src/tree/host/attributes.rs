@@ -102,7 +102,7 @@ impl HostTree {
             attributes.mode = status.mode & libc::S_IFMT | kept.mode;
         }
         let removed = record.place.is_none() && !record.permanent;
-        if removed && side == Side::Lower {
+        if removed && side == Side::Lower && !record.is_directory() {
             // The image still has the name that the DC has removed.
             attributes.links = attributes.links.saturating_sub(1);
         } else if record.is_directory() && record.lower.is_some() && !removed {

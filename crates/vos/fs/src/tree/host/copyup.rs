@@ -127,6 +127,7 @@ impl HostTree {
         }
         let Some((parent, name)) = record.place.clone() else {
             // Without a name, as its original: the descriptor keeps it.
+            self.keep_nameless(record.number, fd.as_fd());
             let mut table = self.table();
             table.set_upper(record.number, key, fd);
             table.leave_original(record.number);

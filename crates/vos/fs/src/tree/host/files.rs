@@ -15,7 +15,7 @@ use crate::tree::{
 use dvs_sys::hostfile;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// An open file.
 #[derive(Debug)]
@@ -26,11 +26,13 @@ pub(super) struct OpenFile {
     pub(super) content: Content,
     /// It was synced as a whole, after it was copied up.
     synced: AtomicBool,
+    /// Under which number the listing of a directory is in the journal.
+    reader: OnceLock<u64>,
 }
 
 impl OpenFile {
     pub(super) fn new(inode: InodeId, access: i32, content: Content) -> Self {
-        OpenFile { inode, access, content, synced: AtomicBool::new(false) }
+        OpenFile { inode, access, content, synced: AtomicBool::new(false), reader: OnceLock::new() }
     }
 }
 
@@ -47,6 +49,9 @@ impl Content {
         Content::File(Mutex::new(Some((fd.into(), side))))
     }
 }
+
+/// The low bits of a cookie, which are a place in a listing.
+const PLACE_BITS: u32 = 32;
 
 /// Flags that the host's file is opened with besides the access mode.
 pub(super) const KEPT_FLAGS: i32 = libc::O_SYNC | libc::O_DSYNC;
@@ -109,6 +114,9 @@ impl HostTree {
         }
         let side = record.side();
         let path = self.descriptor_of(record.number, side)?;
+        if record.gone && side == Side::Upper {
+            self.keep_nameless(record.number, path.as_fd());
+        }
         let fd =
             self.as_root(&[&record], || self.open_content(&path, access | flags & KEPT_FLAGS))?;
         let mut effects = Vec::new();
@@ -139,18 +147,22 @@ impl HostTree {
     ) -> Result<Opened> {
         /// How often a file may vanish between being there and being opened.
         const TRIES: usize = 16;
-        self.may_open_more()?;
+        // With a number its program has it already.
+        if caller.number.is_none() {
+            self.may_open_more()?;
+        }
         self.watch_for_mapping(parent, flags as i32);
         let exclusive = flags as i32 & libc::O_EXCL != 0;
         for _ in 0..TRIES {
             match self.make_file(caller, parent, name, mode, flags as i32 & KEPT_FLAGS) {
                 Ok((found, fd)) => {
+                    let is_short = Shortage::after(&fd) == Shortage::Readers;
                     let access = flags as i32 & libc::O_ACCMODE;
                     let content = Content::file(fd, Side::Upper);
                     let inode = found.attributes.inode;
                     let file = self.add_file(OpenFile::new(inode, access, content));
                     self.has_made(parent, name, inode);
-                    let roomy = self.has_room(parent);
+                    let roomy = !is_short && self.has_room(parent);
                     return Ok(Opened { file, found, effects: Vec::new(), new: true, roomy });
                 }
                 Err(libc::EEXIST) if !exclusive && check_name(name).is_ok() => {}
@@ -196,12 +208,13 @@ impl HostTree {
         let region = directory.region;
         self.set_new_attributes(&directory, fd.as_fd(), caller, mode, &parent_attributes)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let fd = Arc::new(fd);
+        // The object may get a name and outlast its writer, and could not be executed then.
+        let path = Arc::new(hostfile::path_of(fd.as_fd()).map_err(errno)?);
         let new = New {
             region,
             kind: libc::S_IFREG,
             place: None,
-            upper: Some((Key::from(&status), Arc::clone(&fd))),
+            upper: Some((Key::from(&status), Arc::clone(&path))),
             lower: None,
         };
         let mut table = self.table();
@@ -212,7 +225,7 @@ impl HostTree {
         record.gone = true;
         let record = record.clone();
         drop(table);
-        self.keep_nameless(record.number, fd.as_fd());
+        self.keep_nameless(record.number, path.as_fd());
         let access = flags as i32 & libc::O_ACCMODE;
         let found = self.found_with(&record, fd.as_fd(), &status);
         let content = Content::file(fd, Side::Upper);
@@ -237,6 +250,9 @@ impl HostTree {
 
     pub(super) fn close_file(&self, file: FileToken) {
         let Some(file) = write(&self.files).remove(&file.0) else { return };
+        if let Some(reader) = file.reader.get() {
+            self.note_listing((file.inode.number, *reader), None);
+        }
         let mut table = self.table();
         table.count_open(file.inode.number, false);
         let dead = table.take_dead();
@@ -506,7 +522,16 @@ impl HostTree {
     ) -> Result<Vec<DirectoryEntry>> {
         let file = self.file(file)?;
         let Content::Directory(listing) = &file.content else { return Err(libc::ENOTDIR) };
-        if cookie == 0 {
+        // A successor of this server has other handles; cookies tell it whose listing goes on.
+        let (earlier, place) = (cookie >> PLACE_BITS, cookie % (1 << PLACE_BITS));
+        let reader = *file.reader.get_or_init(|| {
+            let before = (cookie != 0).then(|| self.listing_before((file.inode.number, earlier)));
+            let Some(before) = before.flatten() else { return self.new_reader() };
+            *lock(listing) = Arc::new(before);
+            earlier
+        });
+        // A descriptor may begin where another one has stopped.
+        if cookie == 0 || lock(listing).is_empty() {
             let record = self.record(file.inode)?;
             let parent = record.place.as_ref().map_or(
                 if record.id() == ROOT { ROOT.number } else { record.number },
@@ -523,17 +548,13 @@ impl HostTree {
             if record.place.is_some() || record.permanent {
                 names.extend(self.names(&record)?);
             }
+            self.note_listing((file.inode.number, reader), Some(&names));
             *lock(listing) = Arc::new(names);
         }
-        let mut snapshot = Arc::clone(&lock(listing));
-        if snapshot.is_empty() {
-            // Begun before this server did.
-            snapshot = Arc::new(self.listing_before(file.inode.number));
-            *lock(listing) = Arc::clone(&snapshot);
-        }
-        let page = page(&snapshot, cookie, bytes, MAX_DIRECTORY_ENTRIES);
-        if cookie == 0 {
-            self.note_listing(file.inode.number, &snapshot, page.len());
+        let snapshot = Arc::clone(&lock(listing));
+        let mut page = page(&snapshot, place, bytes, MAX_DIRECTORY_ENTRIES);
+        for entry in &mut page {
+            entry.cookie |= reader << PLACE_BITS;
         }
         Ok(page)
     }

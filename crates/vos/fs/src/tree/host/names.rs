@@ -291,8 +291,12 @@ impl HostTree {
         table.add_name(record.number, (directory.number, name.to_vec()), Side::Upper);
         let known = table.get_mut(record.number)?;
         known.references += 1;
+        let was_nameless = std::mem::take(&mut known.gone);
         let record = known.clone();
         drop(table);
+        if was_nameless {
+            self.release_nameless(record.number);
+        }
         self.found(&record)
     }
 
@@ -401,9 +405,9 @@ impl HostTree {
     /// successor of this server, which would not find it even if it had other names.
     fn before_loss(&self, record: &Record) -> Result<()> {
         if self.heritage.is_some()
-            && record.kind == libc::S_IFREG
             && record.upper.is_some()
-            && self.table().is_open(record.number)
+            // Kernels open FIFOs by themselves.
+            && (record.kind == libc::S_IFIFO || record.kind == libc::S_IFREG && self.table().is_open(record.number))
         {
             let fd = self.descriptor_of(record.number, Side::Upper)?;
             self.keep_nameless(record.number, fd.as_fd());

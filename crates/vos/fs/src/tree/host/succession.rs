@@ -24,6 +24,7 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::CString;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 // Kinds of values in the journal.
@@ -54,14 +55,29 @@ pub struct Succession {
     pub predecessor: Option<Vec<(u64, OwnedFd)>>,
 }
 
+/// A directory's number, and that of one who reads it.
+type Reader = (u64, u64);
+/// The numbers of readers come round: they are the high half of cookies, which are positive.
+const READERS: u64 = 1 << 31;
+/// Most bytes of listings in the journal. Of further ones a successor makes new ones, which is right if nothing has changed.
+const MAX_LISTED: usize = 32 << 20;
+
+/// At most so many bytes a listing takes there.
+fn size(listing: &[Listed]) -> usize {
+    listing.iter().map(|(name, ..)| name.len() + 16).sum()
+}
+
 /// The part of it that a tree keeps.
 pub(super) struct Heritage {
     journal: Arc<Journal>,
     files: Arc<dyn KeepFiles>,
     /// Objects whose files are kept.
     nameless: Mutex<HashSet<u64>>,
-    /// Listings that the predecessor had not told to their ends.
-    listings: Mutex<HashMap<u64, Vec<Listed>>>,
+    /// Listings that the predecessor had begun, and nobody has read on in yet.
+    listings: Mutex<HashMap<Reader, Vec<Listed>>>,
+    next_reader: AtomicU64,
+    /// The bytes of each listing in the journal.
+    listed: Mutex<HashMap<Reader, usize>>,
 }
 
 impl std::fmt::Debug for Heritage {
@@ -147,8 +163,8 @@ impl HostTree {
     pub(super) fn set_succession(&mut self, succession: Succession) -> Option<Vec<(u64, OwnedFd)>> {
         let Succession { journal, files, predecessor } = succession;
         self.table().keep_account();
-        let (nameless, listings) = (Mutex::default(), Mutex::default());
-        self.heritage = Some(Heritage { journal, files, nameless, listings });
+        let (nameless, listings, next_reader, listed) = Default::default();
+        self.heritage = Some(Heritage { journal, files, nameless, listings, next_reader, listed });
         predecessor
     }
 
@@ -173,7 +189,11 @@ impl HostTree {
                 Ok(record) => heritage.journal.put(key, &Saved::from(record)),
                 Err(_) => {
                     heritage.journal.remove(key);
-                    heritage.journal.remove(store::Key::new(LISTING, number));
+                    for (reader, _) in
+                        lock(&heritage.listings).extract_if(|(of, _), _| *of == number)
+                    {
+                        self.note_listing(reader, None);
+                    }
                     released.push(number);
                 }
             }
@@ -226,22 +246,38 @@ impl HostTree {
         }
     }
 
-    /// A listing was begun, and `told` of its entries were answered.
-    pub(super) fn note_listing(&self, number: u64, listing: &[Listed], told: usize) {
-        let (Some(journal), key) = (self.journal(), store::Key::new(LISTING, number)) else {
-            return;
-        };
-        if told < listing.len() {
-            journal.put(key, &listing);
-        } else {
-            journal.remove(key);
+    /// A listing was begun, or its directory closed. What was answered need not have been read, so all is kept till then.
+    pub(super) fn note_listing(&self, (first, second): Reader, listing: Option<&[Listed]>) {
+        let Some(Heritage { journal, listed, .. }) = &self.heritage else { return };
+        let (key, mut listed) = (store::Key { kind: LISTING, first, second }, lock(listed));
+        listed.remove(&(first, second));
+        match listing.filter(|it| listed.values().sum::<usize>() + size(it) <= MAX_LISTED) {
+            Some(listing) => {
+                listed.insert((first, second), size(listing));
+                journal.put(key, &listing);
+            }
+            None => journal.remove(key),
         }
     }
 
-    /// A listing that a predecessor had begun; empty where it had told all.
-    pub(super) fn listing_before(&self, number: u64) -> Vec<Listed> {
-        let heritage = self.heritage.as_ref();
-        heritage.and_then(|it| lock(&it.listings).get(&number).cloned()).unwrap_or_default()
+    /// A number for one who begins a listing; 0 where there will be no successor.
+    pub(super) fn new_reader(&self) -> u64 {
+        self.heritage.as_ref().map_or(0, |it| it.next_reader.fetch_add(1, Relaxed) % READERS)
+    }
+
+    /// Takes a listing that a predecessor had begun.
+    pub(super) fn listing_before(&self, reader: Reader) -> Option<Vec<Listed>> {
+        lock(&self.heritage.as_ref()?.listings).remove(&reader)
+    }
+
+    /// An object that had no name has got one.
+    pub(super) fn release_nameless(&self, number: u64) {
+        if let Some(heritage) = &self.heritage {
+            self.write_down();
+            if lock(&heritage.nameless).remove(&number) {
+                heritage.files.release(number);
+            }
+        }
     }
 
     /// The object is about to lose the name at which it is known while it is open.
@@ -345,8 +381,12 @@ impl HostTree {
         let Some(heritage) = &self.heritage else { return };
         let objects = heritage.journal.take::<Saved>(OBJECT);
         let listings = heritage.journal.take::<Vec<Listed>>(LISTING);
+        let next = listings.iter().map(|(key, _)| key.second + 1).max();
+        heritage.next_reader.store(next.unwrap_or(0), Relaxed);
+        *lock(&heritage.listed) =
+            listings.iter().map(|(key, it)| ((key.first, key.second), size(it))).collect();
         *lock(&heritage.listings) =
-            listings.into_iter().map(|(key, listing)| (key.first, listing)).collect();
+            listings.into_iter().map(|(key, listing)| ((key.first, key.second), listing)).collect();
         let mut table = self.table();
         table.recall(objects.into_iter().map(|(key, saved)| (key.first, saved)).collect());
         for (key, others) in heritage.journal.take::<Vec<(Place, Side)>>(OTHER_NAMES) {
