@@ -168,6 +168,18 @@ fn unreadable(error: SysError) -> Stay {
     }
 }
 
+/// Whether a mount is the root, or the tree's own for `/usr`.
+fn shows_tree(thread: u32, mount: u64) -> bool {
+    let is_usr = |line: &str| {
+        line.starts_with(&format!("{mount} "))
+            && line.split(' ').nth(4) == Some("/usr")
+            && line.contains(" - fuse dvs ")
+    };
+    task::behind_link(thread, "root").is_some_and(|(root, _)| root == mount)
+        || dvs_sys::text::read(format!("/proc/{thread}/mountinfo"))
+            .is_ok_and(|mounts| mounts.lines().any(is_usr))
+}
+
 /// Reads the image of a program whose caller waits in `call`.
 ///
 /// # Errors
@@ -201,10 +213,10 @@ pub fn read(
         Verdict::Unknown | Verdict::Ordinary => {}
     }
     stays_by_surroundings(process, thread, status, baseline)?;
-    // No kernel hears that the host has renamed it. Paths into other mounts than the root are not the tree's to judge.
+    // No kernel hears that the host has renamed it. Paths into other mounts are not the tree's to judge.
     if let Some((mount, number)) = task::behind_link(thread, "cwd")
         && files.has_moved(number, &directory)
-        && task::behind_link(thread, "root").is_some_and(|(root, _)| root == mount)
+        && shows_tree(thread, mount)
     {
         return Err(Reason::WorkingDirectory);
     }
