@@ -30,16 +30,6 @@ impl Cluster {
     }
 }
 
-/// Skips a test where containers get no cgroups.
-macro_rules! needs_cgroups {
-    () => {
-        needs_containers!();
-        if process::effective_ids().0 != 0 {
-            return println!("SKIPPED: limits need root");
-        }
-    };
-}
-
 const FOREVER: &str = "up; exec sleep 1000";
 
 /// `without`: for `DVS_WITHOUT`.

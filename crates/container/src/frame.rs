@@ -108,12 +108,23 @@ fn send_body(
 pub fn receive<T: DeserializeOwned>(
     socket: BorrowedFd<'_>,
 ) -> Result<(T, Vec<OwnedFd>), FrameError> {
+    let (message, descriptors) = receive_anyway(socket)?;
+    Ok((message, descriptors.map_err(FrameError::TooMany)?))
+}
+
+/// The descriptors of a message, or how many there were if this process had no room for them.
+pub(crate) type Passed = Result<Vec<OwnedFd>, usize>;
+
+/// [`receive`], also of a message whose descriptors are lost: somebody may wait for an answer to it.
+pub(crate) fn receive_anyway<T: DeserializeOwned>(
+    socket: BorrowedFd<'_>,
+) -> Result<(T, Passed), FrameError> {
     let (body, descriptors) = receive_raw(socket)?;
     let message = postcard::from_bytes(&body).map_err(|_| FrameError::Malformed)?;
     Ok((message, descriptors))
 }
 
-fn receive_raw(socket: BorrowedFd<'_>) -> Result<(Vec<u8>, Vec<OwnedFd>), FrameError> {
+fn receive_raw(socket: BorrowedFd<'_>) -> Result<(Vec<u8>, Passed), FrameError> {
     let mut header = [0; HEADER];
     let descriptors = fill(socket, &mut header, MAX_DESCRIPTORS)?;
     let [a, b, c, d, e, f, g, h] = header;
@@ -131,10 +142,7 @@ fn receive_raw(socket: BorrowedFd<'_>) -> Result<(Vec<u8>, Vec<OwnedFd>), FrameE
     }
     let mut body = vec![0; length];
     fill(socket, &mut body, 0)?;
-    if descriptors.len() != count {
-        return Err(FrameError::TooMany(count));
-    }
-    Ok((body, descriptors))
+    Ok((body, if descriptors.len() == count { Ok(descriptors) } else { Err(count) }))
 }
 
 /// Fills the buffer; the descriptors that came with its bytes.

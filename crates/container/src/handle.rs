@@ -66,6 +66,8 @@ pub type EventSink = Box<dyn FnMut(ContainerEvent) + Send>;
 #[derive(Clone)]
 pub struct Launcher {
     shared: Arc<Shared>,
+    /// Pid 1 and the launcher, as they are called outside.
+    roots: (u32, u32),
 }
 
 impl std::fmt::Debug for Launcher {
@@ -98,6 +100,23 @@ impl Answered {
     }
 }
 
+/// A container at its limit of processes has no room for the one that would send a signal.
+fn or_from_outside(
+    sent: &Result<Answered, i32>,
+    (init, launcher): (u32, u32),
+    target: i32,
+    signal: i32,
+    sender: Option<SignalSender>,
+) -> Result<(), i32> {
+    // `sigqueue` may fail so, and does when its receiver's queue is full.
+    let is_queued = target > 0 && sender.is_some_and(|sender| sender.code == libc::SI_QUEUE);
+    match sent {
+        Ok(_) => Ok(()),
+        Err(libc::EAGAIN) if !is_queued => crate::pids::signal(init, launcher, target, signal),
+        Err(errno) => Err(*errno),
+    }
+}
+
 #[derive(Default)]
 struct Waiting {
     launches: HashMap<LaunchId, LaunchReply>,
@@ -111,6 +130,7 @@ impl Launcher {
     pub(crate) fn new(
         socket: OwnedFd,
         last: LaunchId,
+        roots: (u32, u32),
         mut events: EventSink,
     ) -> std::io::Result<(Launcher, std::thread::JoinHandle<()>)> {
         descriptor::set_send_timeout(socket.as_fd(), SEND_TIMEOUT)?;
@@ -124,7 +144,7 @@ impl Launcher {
         let thread = std::thread::Builder::new().name("launcher".to_owned()).spawn(move || {
             reader.read_events(&mut events);
         })?;
-        Ok((Launcher { shared }, thread))
+        Ok((Launcher { shared, roots }, thread))
     }
 
     /// A number for a program that will be launched with [`Launcher::launch_as`].
@@ -218,7 +238,8 @@ impl Launcher {
         signal: i32,
         sender: Option<SignalSender>,
     ) -> Result<(), i32> {
-        self.ask(|request| LauncherRequest::Signal { request, target, signal, sender }).map(|_| ())
+        let sent = self.ask(|request| LauncherRequest::Signal { request, target, signal, sender });
+        or_from_outside(&sent, self.roots, target, signal, sender)
     }
 
     /// The same without waiting; `done` is called once, by the reader thread or (when nothing can be
@@ -231,7 +252,12 @@ impl Launcher {
         done: impl FnOnce(Result<(), i32>) + Send + 'static,
     ) {
         let build = |request| LauncherRequest::Signal { request, target, signal, sender };
-        self.ask_then(build, &[], Box::new(|result| done(result.map(|_| ()))));
+        let roots = self.roots;
+        self.ask_then(
+            build,
+            &[],
+            Box::new(move |sent| done(or_from_outside(&sent, roots, target, signal, sender))),
+        );
     }
 
     /// Has a running program stop or go on without a report, see [`LauncherRequest::Order`].
@@ -471,8 +497,19 @@ impl Shared {
         loop {
             // Not in the receiving itself, which is woken by all that the launcher takes, too.
             let _ = descriptor::wait_readable(self.socket.as_fd(), None);
-            match frame::receive::<LauncherEvent>(self.socket.as_fd()) {
-                Ok((event, passed)) => self.dispatch(event, passed, events),
+            match frame::receive_anyway(self.socket.as_fd()) {
+                Ok((event, Ok(passed))) => self.dispatch(event, passed, events),
+                Ok((
+                    LauncherEvent::Opened { request, .. } | LauncherEvent::Viewed { request, .. },
+                    Err(_),
+                )) => {
+                    self.dispatch(
+                        LauncherEvent::Opened { request, errno: libc::EMFILE },
+                        Vec::new(),
+                        events,
+                    );
+                }
+                Ok(_) => {}
                 Err(error) if error.recoverable() => {}
                 Err(_) => break,
             }

@@ -4,7 +4,7 @@
 //! launcher, so the parents in `/proc` tell; links to namespaces, which ordinary users may not read
 //! of non-dumpable processes, are not needed.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 
@@ -28,6 +28,40 @@ struct Entry {
 /// # Errors
 /// What reading `/proc` says.
 pub fn of_container(init: u32, launcher: u32) -> io::Result<Vec<(u32, u32)>> {
+    Ok(select(&all()?, init, launcher))
+}
+
+/// `kill(2)` in that container's pids, but from outside: the sender shows as 0.
+pub(crate) fn signal(init: u32, launcher: u32, target: i32, signal: i32) -> Result<(), i32> {
+    // The kernel shields it from signals of its own namespace alone.
+    if target == 1 {
+        return Err(libc::EAGAIN);
+    }
+    let table = all().map_err(|_| libc::EAGAIN)?;
+    let sent = outside(&table, init, launcher, target)
+        .into_iter()
+        .map(|target| dvs_sys::process::kill(target, signal).map_err(|error| error.errno));
+    sent.reduce(Result::or).unwrap_or(Err(libc::ESRCH))
+}
+
+/// What a target of `kill(2)` is called outside.
+fn outside(table: &HashMap<u32, Entry>, init: u32, launcher: u32, target: i32) -> BTreeSet<i32> {
+    let translate = |(host_pid, pid): (u32, u32)| {
+        if target >= -1 {
+            return (pid != 1 && [-1, pid.cast_signed()].contains(&target))
+                .then_some(host_pid.cast_signed());
+        }
+        let groups = &table.get(&host_pid)?.groups;
+        let inner = *groups.get(table.get(&init)?.pids.len() - 1)?;
+        groups
+            .first()
+            .filter(|outer| inner == target.unsigned_abs() && **outer > 1)
+            .map(|outer| -outer.cast_signed())
+    };
+    select(table, init, launcher).into_iter().filter_map(translate).collect()
+}
+
+fn all() -> io::Result<HashMap<u32, Entry>> {
     let mut table = HashMap::new();
     for entry in std::fs::read_dir("/proc")? {
         let Ok(entry) = entry else { continue };
@@ -40,7 +74,7 @@ pub fn of_container(init: u32, launcher: u32) -> io::Result<Vec<(u32, u32)>> {
             table.insert(pid, entry);
         }
     }
-    Ok(select(&table, init, launcher))
+    Ok(table)
 }
 
 fn select(table: &HashMap<u32, Entry>, init: u32, launcher: u32) -> Vec<(u32, u32)> {
@@ -130,5 +164,10 @@ mod tests {
         assert_eq!(select(&table, 11, 10), expected);
         assert_eq!(select(&table, 21, 20), vec![(21, 1), (22, 50)]);
         assert_eq!(select(&table, 99, 98), vec![]);
+        for (target, meant) in
+            [(50, &[12][..]), (-50, &[-12]), (-1, &[12, 13, 14, 15]), (0, &[]), (1, &[]), (-9, &[])]
+        {
+            assert_eq!(Vec::from_iter(outside(&table, 11, 10, target)), meant, "{target}");
+        }
     }
 }

@@ -237,7 +237,8 @@ impl Prepared {
             return Err(error);
         }
         let (launcher, reader) =
-            Launcher::new(self.launcher, LaunchId(0), events).map_err(StartError::Keeper)?;
+            Launcher::new(self.launcher, LaunchId(0), (self.init, self.launcher_pid), events)
+                .map_err(StartError::Keeper)?;
         self.keeper.reader = Some(reader);
         Ok(Container {
             listener: self.listener.into(),

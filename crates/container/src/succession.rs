@@ -150,7 +150,8 @@ impl Orphan {
     /// When there is no thread.
     pub fn adopt(mut self, events: EventSink) -> Result<Container, StartError> {
         let (launcher, reader) =
-            Launcher::new(self.launcher, self.last, events).map_err(StartError::Keeper)?;
+            Launcher::new(self.launcher, self.last, (self.init, self.launcher_pid), events)
+                .map_err(StartError::Keeper)?;
         self.keeper.reader = Some(reader);
         if let Some(network) = &self.network {
             network.forget_answers().map_err(lost)?;

@@ -61,6 +61,13 @@ fn failures_tell_their_step_and_errno() {
         });
         assert_eq!(failed, (LaunchStep::Exec, libc::ENOENT));
     }
+    let limit = |new| {
+        dvs_sys::process::prlimit(running.container.launcher_pid, libc::RLIMIT_NOFILE, new).unwrap()
+    };
+    let before = limit(None);
+    limit(Some((3, before.1)));
+    assert_eq!(fail(&|_| ()), (LaunchStep::Request, libc::EMFILE));
+    limit(Some(before));
     // Nothing of the failed ones is left, and the next one works.
     assert_eq!(running.run(&["true"]).0, 0);
     assert_eq!(running.container.processes().unwrap().len(), 1, "pid 1 alone");

@@ -8,6 +8,7 @@ use crate::protocol::{Failure, LinkInfo, NodeInfo};
 use dvs_dvk::core::hello::HelloError;
 use dvs_dvk::tls::NodeKey;
 use dvs_dvk::{ConnectError, Lane, LaneStatistics, Node, NodeId};
+use dvs_pool::each;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,17 +48,11 @@ pub(crate) fn keep_linked(host: &Arc<Host>) -> Result<(), Failure> {
         let Some(dvk) = dvk else { return };
         while let Some(due) = membership.due(&dvk) {
             let Some(host) = host.upgrade() else { return };
-            std::thread::scope(|scope| {
-                for (node, name, address) in &due.dial {
-                    scope.spawn(|| dial(&host, *node, name, *address));
-                }
-                for (node, version) in &due.ask {
-                    scope.spawn(|| catch_up(&host, &membership, *node, *version));
-                }
-                for (node, life) in &due.tell {
-                    scope.spawn(|| tell(&host, &membership, *node, *life));
-                }
-            });
+            dvs_pool::all(&[
+                &|| drop(each(&due.dial, |(node, name, at)| dial(&host, *node, name, *at))),
+                &|| drop(each(&due.ask, |(node, at)| catch_up(&host, &membership, *node, *at))),
+                &|| drop(each(&due.tell, |(node, life)| tell(&host, &membership, *node, *life))),
+            ]);
             if due.renew
                 && let Err(failure) = replace_certificate(&host, &membership)
             {

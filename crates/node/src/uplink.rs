@@ -339,12 +339,8 @@ fn pass_on(host: &Weak<Host>, target: u16, stream: UnixStream) {
 /// # Errors
 /// When there is no link within a time.
 pub(crate) fn connect_all(host: &Arc<Host>, nodes: &[FarNode]) -> Result<(), Failure> {
-    std::thread::scope(|scope| {
-        let later = nodes.iter().filter(|node| node.id > host.node());
-        let threads: Vec<_> = later.map(|node| scope.spawn(|| connect(host, node))).collect();
-        let lost = |_| Err(Failure::new("linking to a host failed"));
-        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(lost))
-    })
+    let later: Vec<_> = nodes.iter().filter(|node| node.id > host.node()).collect();
+    dvs_pool::each(&later, |node| connect(host, node)).into_iter().collect()
 }
 
 fn connect(host: &Arc<Host>, far: &FarNode) -> Result<(), Failure> {

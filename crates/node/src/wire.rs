@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 /// Most bytes of a message: arguments and environment (2 MiB, Linux's own limit) with room to spare.
 pub const MAX_FRAME: usize = 4 << 20;
@@ -68,15 +69,34 @@ pub fn send<T: Serialize>(
 /// # Errors
 /// See [`WireError`]; [`WireError::Closed`] at the end of the stream.
 pub fn receive<T: DeserializeOwned>(stream: &UnixStream) -> Result<(T, Vec<OwnedFd>), WireError> {
+    receive_by(stream, |header| descriptor::receive(stream.as_fd(), header, MAX_DESCRIPTORS, 0))
+}
+
+/// The same where the connection must outlast a shortage of descriptors: the message waits so long for room.
+pub(crate) fn receive_patiently<T: DeserializeOwned>(
+    stream: &UnixStream,
+    patience: Duration,
+) -> Result<(T, Vec<OwnedFd>), WireError> {
+    receive_by(stream, |header| {
+        descriptor::receive_patiently(stream.as_fd(), header, MAX_DESCRIPTORS, patience)
+    })
+}
+
+fn receive_by<T: DeserializeOwned>(
+    stream: &UnixStream,
+    take: impl Fn(&mut [u8]) -> dvs_sys::error::Result<descriptor::Received>,
+) -> Result<(T, Vec<OwnedFd>), WireError> {
     let mut header = [0_u8; 4];
     let mut descriptors = Vec::new();
     let mut got = 0;
     while got < header.len() {
         let rest = header.get_mut(got..).unwrap_or_default();
-        let received = descriptor::receive(stream.as_fd(), rest, MAX_DESCRIPTORS, 0)
-            .map_err(|error| gone_is_closed(error.into()))?;
+        let received = take(rest).map_err(|error| gone_is_closed(error.into()))?;
         if received.length == 0 {
             return Err(WireError::Closed);
+        }
+        if received.truncated && received.descriptors.len() < MAX_DESCRIPTORS {
+            return Err(io::Error::from_raw_os_error(libc::EMFILE).into());
         }
         if received.truncated {
             return Err(WireError::TooManyDescriptors);

@@ -5,6 +5,9 @@
 
 #![forbid(unsafe_code)]
 
+mod each;
+
+pub use each::{all, each};
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;

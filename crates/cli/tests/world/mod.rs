@@ -395,3 +395,14 @@ macro_rules! needs_python {
         }
     };
 }
+
+/// Skips a test that sets limits, for an ordinary user.
+#[macro_export]
+macro_rules! needs_cgroups {
+    () => {
+        needs_containers!();
+        if dvs_sys::process::effective_ids().0 != 0 {
+            return println!("SKIPPED: limits need root");
+        }
+    };
+}

@@ -67,6 +67,20 @@ const MAX_ENDED: usize = 1024;
 /// The daemon has gone.
 struct Gone;
 
+/// The answer to a request for whose descriptors there was no room.
+fn without_descriptors(request: &LauncherRequest) -> LauncherEvent {
+    let errno = libc::EMFILE;
+    match *request {
+        LauncherRequest::Launch { id, .. } => {
+            LauncherEvent::Failed { id, errno, step: LaunchStep::Request }
+        }
+        LauncherRequest::Socket { request, .. }
+        | LauncherRequest::Say { request, .. }
+        | LauncherRequest::SenderOf { request } => LauncherEvent::Opened { request, errno },
+        _ => LauncherEvent::Rejected,
+    }
+}
+
 impl Launcher {
     /// A launcher that takes requests from `socket`. All signals must be blocked.
     ///
@@ -192,8 +206,9 @@ impl Launcher {
     }
 
     fn answer(&mut self) -> Result<(), Gone> {
-        let (request, passed) = match frame::receive::<LauncherRequest>(self.socket.as_fd()) {
-            Ok(received) => received,
+        let (request, passed) = match frame::receive_anyway(self.socket.as_fd()) {
+            Ok((request, Ok(passed))) => (request, passed),
+            Ok((request, Err(_))) => return self.report(&without_descriptors(&request)),
             Err(error) if error.recoverable() => return self.report(&LauncherEvent::Rejected),
             Err(_) => return Err(Gone),
         };

@@ -282,14 +282,9 @@ impl Host {
                 _ => None,
             })
             .collect();
-        std::thread::scope(|scope| {
-            for home in &homes {
-                scope.spawn(|| home.end());
-            }
-            for part in &parts {
-                scope.spawn(|| part.end());
-            }
-        });
+        let end_homes = || drop(dvs_pool::each(&homes, Served::end));
+        let end_parts = || drop(dvs_pool::each(&parts, |part| part.end()));
+        dvs_pool::all(&[&end_homes, &end_parts]);
         self.settle_detached(END_PATIENCE);
         self.shims.end();
         self.dvk.close();

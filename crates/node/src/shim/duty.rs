@@ -86,11 +86,7 @@ impl Duty {
                 ))
             })
         };
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = members.map(|member| scope.spawn(move || dial(member))).collect();
-            let panicked = |_| Err(Failure::new("a link to another node could not be made"));
-            threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(panicked))
-        })
+        dvs_pool::each(&members.collect::<Vec<_>>(), |member| dial(member)).into_iter().collect()
     }
 
     /// All parts are there.

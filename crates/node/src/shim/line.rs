@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// How long the other side may leave a full connection unread.
 const SEND_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a message waits for free descriptors; then the connection ends, so that nobody waits for ever.
+const SHORTAGE_PATIENCE: Duration = Duration::from_secs(60);
 
 /// See the module.
 pub(super) struct Line {
@@ -80,7 +82,8 @@ impl Line {
     pub(super) fn receive<T: DeserializeOwned>(
         &self,
     ) -> Result<(T, Vec<OwnedFd>, Reply), WireError> {
-        let ((is_call, message), mut descriptors) = wire::receive::<(bool, T)>(&self.stream)?;
+        let ((is_call, message), mut descriptors) =
+            wire::receive_patiently::<(bool, T)>(&self.stream, SHORTAGE_PATIENCE)?;
         let reply = descriptors.pop_if(|_| is_call).map(UnixStream::from);
         Ok((message, descriptors, Reply(reply)))
     }

@@ -40,11 +40,7 @@ impl Pool {
 
     /// Has all shims make their connections anew, and waits for it.
     pub(crate) fn relink(&self) {
-        std::thread::scope(|scope| {
-            for remote in self.linked() {
-                scope.spawn(move || remote.call::<()>(Action::Relink));
-            }
-        });
+        dvs_pool::each(&self.linked(), |remote| remote.call::<()>(Action::Relink));
     }
 
     /// A node is linked anew: asks which of the containers that both had are gone there, as after a reboot.

@@ -31,6 +31,10 @@ use std::time::{Duration, Instant};
 pub const MAX_PORTS: usize = 1024;
 /// Most clients of one port whose connections are being made, and of all; the next wait in the kernel.
 pub const MAX_CONNECTING: [usize; 2] = [64, 512];
+/// Milliseconds for which no client is taken after one could not be.
+const ACCEPT_AGAIN: u32 = 20;
+/// How often at most the log says that clients wait.
+const WARN_AGAIN: Duration = Duration::from_secs(60);
 /// Datagrams of one port that are taken before the others have their turn.
 const DATAGRAMS_AT_ONCE: usize = 64;
 /// Most clients whose datagrams are remembered; the one that was quiet longest makes room.
@@ -201,6 +205,14 @@ impl Reserved {
     pub fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.sockets.iter().map(|(_, socket)| socket.as_fd())
     }
+}
+
+/// Strangers must not use up the descriptors that the container's files and commands need.
+fn accept(listener: &TcpListener) -> std::io::Result<TcpStream> {
+    if !dvs_sys::limits::has_spare_descriptors(listener.as_fd()) {
+        return Err(std::io::Error::from_raw_os_error(libc::EMFILE));
+    }
+    Ok(listener.accept()?.0)
 }
 
 fn take(wanted: &Publish) -> Result<(Socket, Published), PublishError> {
@@ -384,9 +396,13 @@ impl Publisher {
     fn serve(self: &Arc<Self>) {
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
         let mut takers = HashMap::new();
+        let mut warned: Option<Instant> = None;
+        let mut failed: Option<Instant> = None;
         while !self.is_stopped() {
+            failed.take_if(|at| at.elapsed().as_millis() >= ACCEPT_AGAIN.into());
             let sockets = self.sockets.iter().map(|(port, socket)| {
-                let is_served = matches!(socket, Socket::Udp(_)) || self.has_room(*port);
+                let is_served =
+                    matches!(socket, Socket::Udp(_)) || failed.is_none() && self.has_room(*port);
                 Poll {
                     fd: socket.as_fd(),
                     wanted: if is_served { libc::POLLIN } else { 0 },
@@ -395,7 +411,7 @@ impl Publisher {
             });
             let mut waits: Vec<Poll<'_>> =
                 sockets.chain([Poll::readable(self.wake.as_fd())]).collect();
-            if poll(&mut waits, None).is_err() {
+            if poll(&mut waits, failed.map(|_| ACCEPT_AGAIN)).is_err() {
                 return;
             }
             if waits.last().is_some_and(|wake| wake.ready != 0) {
@@ -407,13 +423,16 @@ impl Publisher {
                 }
                 match socket {
                     Socket::Tcp(_) if !self.has_room(*port) => {}
-                    Socket::Tcp(listener) => match listener.accept() {
-                        Ok((client, _)) => self.greet(*port, client),
+                    Socket::Tcp(listener) => match accept(listener) {
+                        Ok(client) => self.greet(*port, client),
                         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                         Err(error) => {
+                            if warned.is_none_or(|last| last.elapsed() > WARN_AGAIN) {
+                                warned = Some(Instant::now());
+                                log::warn!("clients of port {port} wait: {error}");
+                            }
                             // Out of descriptors, mostly: it is no use to ask again at once.
-                            log::warn!("a client of port {port}: {error}");
-                            std::thread::sleep(Duration::from_millis(20));
+                            failed = Some(Instant::now());
                         }
                     },
                     Socket::Udp(socket) => {

@@ -493,17 +493,7 @@ impl Datagrams {
             Ok(Some(0)) | Err(_) => Ok(()),
             Ok(errno) => Err(errno.unwrap_or(libc::EPROTO)),
         };
-        let Some((last, others)) = nodes.split_last() else { return Ok(()) };
-        std::thread::scope(|scope| {
-            let aside = |node| std::thread::Builder::new().spawn_scoped(scope, move || ask(node));
-            let others: Vec<_> = others.iter().map(|node| (*node, aside(*node))).collect();
-            let last = ask(*last);
-            let others = others.into_iter().map(|(node, thread)| match thread {
-                Ok(thread) => thread.join().unwrap_or(Err(libc::EIO)),
-                Err(_) => ask(node),
-            });
-            others.fold(Ok(()), Result::and).and(last)
-        })
+        dvs_pool::each(nodes, |node| ask(*node)).into_iter().collect()
     }
 
     /// Another node's [`Ask`]; `reply` is called when it is answered, by another thread, or dropped when there is
