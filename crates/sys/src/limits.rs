@@ -38,13 +38,13 @@ pub fn attainable(wanted: &[(u32, u64, u64)]) -> Vec<(u32, u64, u64)> {
     below(wanted, own)
 }
 
-/// Whether more than a quarter of this process's descriptors may still be free; `any` is an open one. A new one has the
+/// Whether more than a tenth of this process's descriptors may still be free; `any` is an open one. A new one has the
 /// lowest free number (`open(2)`).
 #[must_use]
 pub fn has_spare_descriptors(any: BorrowedFd<'_>) -> bool {
     let limit = prlimit(0, libc::RLIMIT_NOFILE, None).map_or(u64::MAX, |(soft, _)| soft);
     any.try_clone_to_owned()
-        .is_ok_and(|next| u64::from(next.as_raw_fd().unsigned_abs()) < limit - limit / 4)
+        .is_ok_and(|next| u64::from(next.as_raw_fd().unsigned_abs()) < limit - limit / 10)
 }
 
 fn below(wanted: &[(u32, u64, u64)], own: &[u64]) -> Vec<(u32, u64, u64)> {

@@ -207,7 +207,8 @@ impl Reserved {
     }
 }
 
-/// Strangers must not use up the descriptors that the container's files and commands need.
+/// Strangers must not use up the descriptors that the container's files and commands need. What is left to those is less than the
+/// eighth that a tree leaves free, or the files of one container would close the ports of another.
 fn accept(listener: &TcpListener) -> std::io::Result<TcpStream> {
     if !dvs_sys::limits::has_spare_descriptors(listener.as_fd()) {
         return Err(std::io::Error::from_raw_os_error(libc::EMFILE));
