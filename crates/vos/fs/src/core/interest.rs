@@ -325,10 +325,11 @@ impl Interests {
                     if held.client == but || !held.cached || !kept {
                         continue;
                     }
-                    // Content covers the attributes.
-                    found.retain(|conflict| conflict.client != held.client);
                     // A closed file's pages are reached only through an opening that asks here.
                     let until = if held.opens > 0 { NEVER } else { held.until };
+                    // Content covers the attributes, whose lease may be the longer one.
+                    let covered = found.extract_if(.., |conflict| conflict.client == held.client);
+                    let until = covered.map(|conflict| conflict.until).fold(until, Instant::max);
                     let (client, stale) = (held.client, stale.clone());
                     found.push(Conflict { client, stale, until, needs_lock: true });
                 }
@@ -556,6 +557,21 @@ mod tests {
         assert!(
             matches!(&recalled[..], [Command::Notify(A, Notice::Recall { stale: it, .. })] if *it == stale),
             "{recalled:?}"
+        );
+    }
+
+    #[test]
+    fn a_recall_of_content_lasts_as_long_as_the_attributes_that_it_covers() {
+        let (mut interests, attributes) = (Interests::default(), with_mode(1));
+        let Attributes { inode, size, modified, changed, .. } = attributes;
+        interests.open_content(A, inode, 0, Version { size, modified, changed }, Life::Private);
+        interests.touch_content(A, inode);
+        interests.close_content(A, inode, 10);
+        interests.hold_attributes(A, &attributes, (5, 15), false);
+        let stale = Stale::Content(inode);
+        assert_eq!(
+            interests.conflicts(&stale, B, 6),
+            [Conflict { client: A, stale, until: 15, needs_lock: true }]
         );
     }
 }
