@@ -225,7 +225,7 @@ impl ByteStream {
         endpoint.set_handler(move |message| take(&state, &own, &to, message));
         // Never answered while the other end lives; whatever ends the call ends the stream.
         let state: Weak<Mutex<State>> = Arc::downgrade(&shared);
-        endpoint.call_soon(Lane::Bulk, to, WATCH.to_vec(), FOR_EVER, move |this| {
+        endpoint.call_soon(Lane::Bulk, to, WATCH.to_vec(), FOR_EVER, move |_, this| {
             // Behind the bytes that still wait for the handler.
             let is_queued = this.is_some_and(|this| this.post(&own, LOST.to_vec()).is_ok());
             if !is_queued && let Some(state) = state.upgrade() {

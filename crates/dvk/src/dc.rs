@@ -658,7 +658,7 @@ impl DcShared {
         let (Some(client), Ok(registry)) = (self.client, self.registry(shared)) else { return };
         let Ok(body) = postcard::to_stdvec(&request) else { return };
         // If it cannot be sent at all the node is gone, or will be: the registry forgets the name then.
-        self.borrow(shared, client).call_soon(Lane::Small, registry, body, BIND, drop);
+        self.borrow(shared, client).call_soon(Lane::Small, registry, body, BIND, |_, _| ());
     }
 
     pub(crate) fn stale(&self, address: &Address) {

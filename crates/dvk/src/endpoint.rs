@@ -230,23 +230,23 @@ impl Endpoint {
         }
     }
 
-    /// Calls now, or as soon as there is room, without waiting; `then` hears that the call is over, however,
-    /// and gets this endpoint if it is still held.
-    pub(crate) fn call_soon(
+    /// [`Endpoint::call_with`] that never says `Busy`: it calls as soon as there is room, and `timeout` counts from
+    /// then. Later messages may overtake it. `then` also gets this endpoint, if somebody still holds it.
+    pub fn call_soon(
         &self,
         lane: Lane,
         to: Address,
         body: Vec<u8>,
         timeout: Duration,
-        then: impl FnOnce(Option<Endpoint>) + Send + 'static,
+        then: impl FnOnce(Result<Vec<u8>, CallError>, Option<Endpoint>) + Send + 'static,
     ) {
         // A call that is never answered must not keep an endpoint from ending; a borrowed one has no other holder.
         let (this, borrowed) =
             (Arc::downgrade(&self.inner), (!self.inner.owned).then(|| self.clone()));
         self.call_with(lane, &to, body.clone(), timeout, move |answer| {
-            let (Err(CallError::Busy { .. }), Some(inner)) = (answer, this.upgrade()) else {
+            let (Err(CallError::Busy { .. }), Some(inner)) = (&answer, this.upgrade()) else {
                 drop(borrowed);
-                return then(this.upgrade().map(|inner| Endpoint { inner }));
+                return then(answer, this.upgrade().map(|inner| Endpoint { inner }));
             };
             let this = Endpoint { inner };
             let shared = Arc::clone(this.port().shared());
@@ -491,7 +491,7 @@ mod tests {
         let to = server.address();
         let posted = (0..).take_while(|_| client.post(&to, Vec::new()).is_ok()).count();
         let (over, heard) = std::sync::mpsc::channel();
-        client.call_soon(Lane::Small, to, vec![7], LONG, move |_| over.send(()).unwrap());
+        client.call_soon(Lane::Small, to, vec![7], LONG, move |_, _| over.send(()).unwrap());
         assert!(heard.try_recv().is_err());
         (0..posted).for_each(|_| drop(server.receive(LONG).unwrap()));
         assert_eq!(server.receive(LONG).unwrap().body, [7]);

@@ -269,7 +269,7 @@ impl Port for Here {
         let Ok(body) = postcard::to_stdvec(&request) else { return };
         // This endpoint may be closed. If it cannot be said at all the process ends, and its regions with it.
         if let Ok(client) = self.dc.client(&self.shared) {
-            client.call_soon(Lane::Small, self.service(), body, GRANT, drop);
+            client.call_soon(Lane::Small, self.service(), body, GRANT, |_, _| ());
         }
     }
 

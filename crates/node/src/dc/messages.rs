@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-const VERSION: u16 = 18;
+const VERSION: u16 = 19;
 /// In the place of the version: the message is in the form that all versions read, see [`encode_stable`].
 const STABLE: u16 = 0;
 /// Most processes of one node told in one answer.

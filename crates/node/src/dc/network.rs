@@ -162,12 +162,13 @@ impl NetService {
                     return;
                 };
                 let service = Arc::downgrade(self);
-                self.endpoint.call_with(
+                // The home's frames may have taken all room there.
+                self.endpoint.call_soon(
                     Lane::Small,
-                    address,
+                    *address,
                     encode(&notice),
                     NOTICE_PATIENCE,
-                    move |answer| confirmed(&service, ticket, answer),
+                    move |answer, _| confirmed(&service, ticket, answer),
                 );
             }
         }
@@ -221,12 +222,12 @@ impl Transport for Links {
 
     fn notify(&self, node: u16, notice: &Notice) {
         let Some(address) = self.directory.of(node) else { return };
-        self.endpoint.call_with(
+        self.endpoint.call_soon(
             Lane::Small,
-            &address,
+            address,
             encode(notice),
             NOTICE_PATIENCE,
-            move |answer| {
+            move |answer, _| {
                 if let Err(error) = answer {
                     log::debug!("a notice for node {node}: {error}");
                 }

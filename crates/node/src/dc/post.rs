@@ -2,35 +2,45 @@
 //!
 //! The DVK's `post` says `Busy` instead of blocking, and may not be waited for by a handler; the
 //! carriers and personalities post from handlers and need every message to arrive, in order. So a
-//! poster keeps what is too much and sends it from a thread of its own, which starts with the first
-//! such message and ends when there is none left.
+//! poster keeps what is too much and sends it from a thread, which starts with the first such message
+//! and ends when there is none left. Each destination has its own, so that a slow one delays no other.
 
 use dvs_dvk::{Address, CallError, Endpoint, Lane};
-use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Most messages that wait.
-pub(crate) const MAX_WAITING: usize = 16_384;
-/// How long one message may wait for room at its destination.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Most bytes that wait for one destination. Senders are held up by their own flow control long before: this is the
+/// windows of all the connections that a node can have.
+const MAX_WAITING: usize = dvs_net::streams::MAX_STREAMS * dvs_net::streams::flow::WINDOW;
+/// With so many waiting, what may be lost is.
+const MAX_OFFERED: usize = 4 << 20;
+/// Memory that a waiting message takes beside its bytes.
+const OVERHEAD: usize = 64;
 
 /// See the module.
 pub(crate) struct Poster {
     endpoint: Endpoint,
     lane: Lane,
     state: Mutex<State>,
-    /// The thread has ended.
+    /// A thread has ended.
     idle: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<(Address, Vec<u8>)>,
-    /// A thread sends what waits.
-    sending: bool,
+    /// Only of those for which something waits or is being sent.
+    queues: HashMap<Address, Queue>,
     /// See [`Hold`].
     held: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Vec<u8>>,
+    bytes: usize,
+    /// A thread sends what waits.
+    sending: bool,
 }
 
 /// While this lives nothing is sent, and what is posted waits: for an endpoint that may move.
@@ -46,13 +56,35 @@ impl Poster {
         &self.endpoint
     }
 
-    /// Posts after all that was posted before.
+    /// Posts after all that was posted before. It arrives unless one of the two endpoints ends.
     ///
     /// # Errors
-    /// The destination is gone, or [`MAX_WAITING`] messages wait.
-    pub(crate) fn post(self: &Arc<Self>, to: &Address, mut body: Vec<u8>) -> Result<(), CallError> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.waiting.is_empty() && !state.sending && !state.held {
+    /// The destination is gone, or [`MAX_WAITING`] bytes wait for it.
+    pub(crate) fn post(self: &Arc<Self>, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
+        self.post_below(MAX_WAITING, to, body).inspect_err(|error| {
+            if matches!(error, CallError::Busy { .. }) {
+                log::error!("a message to {to} is lost: {MAX_WAITING} bytes wait for it");
+            }
+        })
+    }
+
+    /// The same for what no flow control holds back, and may be lost.
+    ///
+    /// # Errors
+    /// The destination is gone, or [`MAX_OFFERED`] bytes wait for it.
+    pub(crate) fn offer(self: &Arc<Self>, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
+        self.post_below(MAX_OFFERED, to, body)
+    }
+
+    fn post_below(
+        self: &Arc<Self>,
+        limit: usize,
+        to: &Address,
+        mut body: Vec<u8>,
+    ) -> Result<(), CallError> {
+        let mut state = self.state();
+        let held = state.held;
+        if !held && !state.queues.contains_key(to) {
             // The lock is held, so that nobody overtakes.
             match self.endpoint.try_post_on(self.lane, to, body) {
                 Ok(()) => return Ok(()),
@@ -60,73 +92,151 @@ impl Poster {
                 Err((error, _)) => return Err(error),
             }
         }
-        if state.waiting.len() >= MAX_WAITING {
+        let queue = state.queues.entry(*to).or_default();
+        if !held {
+            self.start_sending(*to, queue);
+        }
+        if queue.bytes >= limit {
             return Err(CallError::Busy { address: *to });
         }
-        state.waiting.push_back((*to, body));
-        if self.start_sending(&mut state) { Ok(()) } else { Err(CallError::Busy { address: *to }) }
+        queue.bytes += body.len() + OVERHEAD;
+        queue.waiting.push_back(body);
+        Ok(())
     }
 
-    /// False: there is no thread for it.
-    fn start_sending(self: &Arc<Self>, state: &mut State) -> bool {
-        if state.sending || state.held || state.waiting.is_empty() {
-            return true;
+    fn start_sending(self: &Arc<Self>, to: Address, queue: &mut Queue) {
+        if queue.sending {
+            return;
         }
         let poster = Arc::clone(self);
-        let spawned =
-            std::thread::Builder::new().name("poster".into()).spawn(move || poster.send_waiting());
+        let spawned = std::thread::Builder::new()
+            .name("poster".into())
+            .spawn(move || poster.send_waiting(to));
         if let Err(error) = &spawned {
-            log::error!("no thread for waiting messages: {error}");
+            log::error!(
+                "messages to {to} wait for the next one, since there is no thread: {error}"
+            );
         }
-        state.sending = spawned.is_ok();
-        state.sending
+        queue.sending = spawned.is_ok();
     }
 
     /// `None`: a message did not find room in time, or there is a hold already.
     pub(crate) fn hold(self: &Arc<Self>, timeout: Duration) -> Option<Hold> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         if std::mem::replace(&mut state.held, true) {
             return None;
         }
-        let waited = self.idle.wait_timeout_while(state, timeout, |state| state.sending);
-        let is_idle = waited.is_ok_and(|(state, _)| !state.sending);
+        let is_sending = |state: &mut State| state.queues.values().any(|queue| queue.sending);
+        let waited = self.idle.wait_timeout_while(state, timeout, is_sending);
+        let is_idle = waited.is_ok_and(|(_, wait)| !wait.timed_out());
         // One that is not given out ends at once.
         Some(Hold(Arc::clone(self))).filter(|_| is_idle)
     }
 
-    fn send_waiting(&self) {
-        loop {
-            let next = {
-                let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-                let next = if state.held { None } else { state.waiting.pop_front() };
-                state.sending = next.is_some();
-                next
-            };
-            let Some((to, body)) = next else { return self.idle.notify_all() };
-            if let Err(error) = self.endpoint.post_within(self.lane, &to, body, PATIENCE) {
+    fn send_waiting(&self, to: Address) {
+        while let Some(body) = self.next(to) {
+            // A deadline would leave a gap. It is the links that give up a silent node.
+            if let Err(error) = self.endpoint.post_within(self.lane, &to, body, Duration::MAX) {
                 // The node is gone, which everybody concerned hears from the links.
                 log::debug!("a message to {to} was not sent: {error}");
             }
         }
+        self.idle.notify_all();
+    }
+
+    /// `None` ends the thread that asks.
+    fn next(&self, to: Address) -> Option<Vec<u8>> {
+        let mut state = self.state();
+        let held = state.held;
+        let queue = state.queues.get_mut(&to)?;
+        if queue.waiting.is_empty() {
+            state.queues.remove(&to);
+            return None;
+        }
+        if held {
+            queue.sending = false;
+            return None;
+        }
+        queue.waiting.pop_front().inspect(|body| queue.bytes -= body.len() + OVERHEAD)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Hold {
-    /// What waits, in order.
+    /// What waits, in order for each destination.
     pub(crate) fn waiting(&self) -> Vec<(Address, Vec<u8>)> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner).waiting.clone().into()
+        let state = self.0.state();
+        let queues = state.queues.iter();
+        queues
+            .flat_map(|(to, queue)| queue.waiting.iter().map(|body| (*to, body.clone())))
+            .collect()
     }
 
     /// That is sent from elsewhere.
     pub(crate) fn forget(self) {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner).waiting.clear();
+        self.0.state().queues.clear();
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state();
         state.held = false;
-        self.0.start_sending(&mut state);
+        for (to, queue) in &mut state.queues {
+            self.0.start_sending(*to, queue);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dvs_dvk::{DcId, Node, NodeConfig};
+
+    const LONG: Duration = Duration::from_secs(60);
+    const MANY: u32 = 50_000;
+
+    /// A poster with a long queue for the first of two endpoints.
+    fn congested() -> (Node, Arc<Poster>, [Endpoint; 2]) {
+        let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+        let dc = node.dc(DcId(4), 1);
+        let [own, slow, other] = [(); 3].map(|()| dc.endpoint().unwrap());
+        let poster = Poster::new(own, Lane::Bulk);
+        for number in 0..MANY {
+            poster.post(&slow.address(), number.to_le_bytes().into()).unwrap();
+        }
+        (node, poster, [slow, other])
+    }
+
+    #[test]
+    fn a_slow_destination_loses_nothing_and_delays_no_other() {
+        let (_node, poster, [slow, other]) = congested();
+        poster.post(&other.address(), vec![7]).unwrap();
+        assert_eq!(other.receive(LONG).unwrap().body, [7]);
+        for number in 0..MANY {
+            assert_eq!(slow.receive(LONG).unwrap().body, number.to_le_bytes());
+        }
+    }
+
+    #[test]
+    fn offers_are_refused_long_before_posts() {
+        let (_node, poster, [slow, _]) = congested();
+        poster.offer(&slow.address(), vec![0; MAX_OFFERED / 2]).unwrap();
+        assert!(matches!(poster.offer(&slow.address(), vec![0]), Err(CallError::Busy { .. })));
+        poster.post(&slow.address(), vec![0]).unwrap();
+    }
+
+    #[test]
+    fn the_end_of_either_endpoint_ends_the_waiting() {
+        for side in 0..2 {
+            let (_node, poster, [slow, _]) = congested();
+            [poster.endpoint(), &slow][side].close();
+            let waited =
+                poster.idle.wait_timeout_while(poster.state(), LONG, |it| !it.queues.is_empty());
+            assert!(!waited.unwrap().1.timed_out());
+        }
     }
 }

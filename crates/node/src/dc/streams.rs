@@ -326,9 +326,11 @@ impl OutsideDatagrams {
     }
 
     fn post(&self, node: u16, carried: &Carried<'_>) {
-        if let Some(links) = &self.links {
+        if let Some(links) = &self.links
+            && let Some(to) = links.directory.of(node)
+        {
             // Datagrams may be lost.
-            let _ = links.post(node, carried.encode());
+            let _ = links.poster.offer(&to, carried.encode());
         }
     }
 }

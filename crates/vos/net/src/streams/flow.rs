@@ -12,6 +12,8 @@ pub const WINDOW: usize = 1 << 20;
 pub const PIECE: usize = 128 << 10;
 /// Longest record. One is sent as a whole as soon as there is any room.
 pub const MAX_RECORD: usize = 1 << 20;
+/// Room that a piece takes beside its bytes, as in the kernel: or a million short ones could wait.
+pub const OVERHEAD: usize = 512;
 /// Room that a descriptor takes which is passed with the bytes: so those that wait are bounded, too.
 pub const DESCRIPTOR: usize = 4 << 10;
 /// Most descriptors of one message (`SCM_MAX_FD` of the kernel).
@@ -32,9 +34,9 @@ struct Piece {
     descriptors: usize,
 }
 
-/// Room that a piece takes. An empty record takes some, or any number of them could wait.
-fn room_of(bytes: usize, descriptors: usize) -> usize {
-    (bytes + descriptors * DESCRIPTOR).max(1)
+/// Room that a part of a piece takes; the overhead goes with the last.
+fn room_of(bytes: usize, descriptors: usize, is_last: bool) -> usize {
+    bytes + descriptors * DESCRIPTOR + if is_last { OVERHEAD } else { 0 }
 }
 
 /// One end.
@@ -67,7 +69,7 @@ impl Flow {
 
     /// So many were read and sent; a record may be longer than the room.
     pub fn sent(&mut self, bytes: usize, descriptors: usize) {
-        self.room = self.room.saturating_sub_unsigned(room_of(bytes, descriptors));
+        self.room = self.room.saturating_sub_unsigned(room_of(bytes, descriptors, true));
     }
 
     /// The socket has no more, and the other end has been told.
@@ -112,8 +114,8 @@ impl Flow {
 
     fn enter(&mut self, piece: Piece) -> Result<(), Overrun> {
         self.waiting_bytes +=
-            room_of(piece.bytes.len().saturating_sub(piece.from), piece.descriptors);
-        let most = WINDOW + MAX_RECORD + MAX_DESCRIPTORS * DESCRIPTOR;
+            room_of(piece.bytes.len().saturating_sub(piece.from), piece.descriptors, true);
+        let most = WINDOW + room_of(MAX_RECORD, MAX_DESCRIPTORS, true);
         if self.heard_end || self.waiting_bytes > most {
             return Err(Overrun);
         }
@@ -145,18 +147,23 @@ impl Flow {
         let mut room = bytes;
         if let Some(piece) = self.waiting.front_mut() {
             piece.from += bytes;
-            room = room_of(bytes, std::mem::take(&mut piece.descriptors));
-            if piece.from >= piece.bytes.len() {
+            let is_last = piece.from >= piece.bytes.len();
+            room = room_of(bytes, std::mem::take(&mut piece.descriptors), is_last);
+            if is_last {
                 self.waiting.pop_front();
             }
         }
         self.waiting_bytes = self.waiting_bytes.saturating_sub(room);
-        self.took_at_once(room)
+        self.give_back(room)
     }
 
-    /// The same for bytes that never waited.
-    pub fn took_at_once(&mut self, bytes: usize) -> Option<usize> {
-        self.taken += room_of(bytes, 0);
+    /// The same for so many bytes of a piece of `length` that has not waited.
+    pub fn took_at_once(&mut self, bytes: usize, length: usize) -> Option<usize> {
+        self.give_back(room_of(bytes, 0, bytes >= length))
+    }
+
+    fn give_back(&mut self, room: usize) -> Option<usize> {
+        self.taken += room;
         (self.taken >= WINDOW / 4).then(|| std::mem::take(&mut self.taken))
     }
 
@@ -263,7 +270,7 @@ mod tests {
                     }
                 }
             }
-            assert!(to.waiting_bytes <= WINDOW + MAX_DESCRIPTORS * DESCRIPTOR, "seed {seed}");
+            assert!(to.waiting_bytes <= WINDOW + room_of(0, MAX_DESCRIPTORS, true), "seed {seed}");
         }
         assert_eq!((sent, received, from.room()), (TOTAL, TOTAL, 0), "seed {seed}");
         assert!(!passed.is_empty() && got == passed, "seed {seed}");
@@ -286,7 +293,7 @@ mod tests {
         let mut flow = Flow::default();
         assert_eq!(flow.room(), 0);
         flow.heard(vec![0; MAX_RECORD], 0).unwrap();
-        flow.heard(vec![0; WINDOW], 0).unwrap();
+        flow.heard(vec![0; WINDOW - 2 * OVERHEAD], 0).unwrap();
         assert_eq!(flow.heard_with(vec![0], MAX_DESCRIPTORS + 1), Err(Overrun));
         assert_eq!(flow.heard_with(vec![0], MAX_DESCRIPTORS), Err(Overrun), "no room for the byte");
         assert_eq!(Flow::default().granted(WINDOW + 1), Err(Overrun));
@@ -299,7 +306,7 @@ mod tests {
     fn empty_records_take_room_and_give_it_back() {
         let (mut from, mut to) = (Flow::default(), Flow::default());
         from.granted(WINDOW / 4).unwrap();
-        for _ in 0..WINDOW / 4 {
+        for _ in 0..WINDOW / 4 / OVERHEAD {
             from.sent(0, 0);
             to.heard(Vec::new(), 0).unwrap();
         }
@@ -317,5 +324,16 @@ mod tests {
         assert_eq!(flow.next(), Some(&[][..]));
         flow.took(0);
         assert_eq!(flow.next(), None);
+    }
+
+    #[test]
+    fn a_piece_that_is_taken_in_parts_gives_back_the_room_that_it_took() {
+        let (mut from, mut to) = (Flow::default(), Flow::default());
+        from.sent(WINDOW / 4, 0);
+        assert_eq!(to.took_at_once(1, WINDOW / 4), None);
+        to.heard(vec![0; WINDOW / 4], 1).unwrap();
+        assert_eq!(to.took(1), None);
+        from.granted(to.took(WINDOW / 4 - 2).unwrap()).unwrap();
+        assert_eq!((from.room, to.waiting_bytes), (0, 0));
     }
 }

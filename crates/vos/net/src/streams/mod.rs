@@ -452,7 +452,7 @@ impl Streams {
             match self.or_dropped(end, state, written, data.len()) {
                 Ok(bytes) => {
                     taken = bytes;
-                    self.grant(end, state.flow.took_at_once(bytes));
+                    self.grant(end, state.flow.took_at_once(bytes, data.len()));
                     if taken >= data.len() {
                         return Ok(());
                     }
@@ -617,7 +617,8 @@ impl Streams {
             return Ok(false);
         }
         state.flow.sent(read.length, 0);
-        self.post(end.peer, message);
+        // Nothing may follow a gap.
+        self.transport.post(end.peer, message).map_err(|_| libc::EHOSTUNREACH)?;
         Ok(true)
     }
 

@@ -153,7 +153,7 @@ fn what_was_written_before_a_close_arrives_however_late_it_is_read() {
     let (nodes, pairs) = two_nodes();
     let (mut client, mut server) = connected(&nodes, &pairs);
     // All of it, and the end, may be sent before anything is read.
-    let length = WINDOW - 1;
+    let length = WINDOW - 128 * flow::OVERHEAD;
     server.write_all(&vec![7; length]).unwrap();
     drop(server);
     let second = Arc::clone(&nodes.lock().unwrap()[1]);
