@@ -6,10 +6,14 @@ pub(crate) struct Random(u64);
 impl Random {
     /// Seeded by `DVS_SEED`, or anew; the seed is printed for a failing test to show.
     pub(crate) fn from_environment(name: &str) -> Self {
+        Self::series(name).next().unwrap()
+    }
+
+    /// The same, and then with the seeds that follow.
+    pub(crate) fn series(name: &str) -> impl Iterator<Item = Self> {
         let seed = std::env::var("DVS_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| dvs_sys::clock::real() as u64);
-        println!("{name}: DVS_SEED={seed}");
-        Random::new(seed)
+        let first = seed.unwrap_or_else(|| dvs_sys::clock::real() as u64);
+        (first..).inspect(move |seed| println!("{name}: DVS_SEED={seed}")).map(Random::new)
     }
 
     /// With this seed.

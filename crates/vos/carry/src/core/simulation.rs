@@ -42,7 +42,7 @@ fn output_arrives_whole_in_order_and_within_the_window() {
         let body_end = random.below(total + 1);
         let (mut end_sent, mut finished, mut ends) = (false, false, 0);
         let mut steps = 0;
-        while !(finished && home.is_empty()) {
+        while !(finished && home.is_empty() && drained && up.is_empty()) {
             steps += 1;
             assert!(steps < 20_000_000, "seed {seed}: no progress");
             match random.below(6) {

@@ -107,7 +107,6 @@ impl Core {
                 || matches!(subject, Subject::Open(it, _) | Subject::Write(it) | Subject::Link(it, ..) if *it == inode)
         };
         let delegated = attributes.links <= 1
-            && self.interests.opens(client, inode) == 1
             && self.may_grant(waiting, &Stale::Attributes(inode))
             && !self.pending.contains_key(&Stale::Delegation(inode))
             && !self.under_way().any(|running| concerns(&running.subject))
@@ -120,7 +119,8 @@ impl Core {
 
     fn try_delegation(&mut self, now: Instant, client: ClientId, inode: InodeId) -> bool {
         let delegated = self.delegations.counts.get(&client).is_none_or(|count| *count < MAX_DELEGATIONS)
-            // Somebody may have been quick enough to find it.
+            // Somebody may have been quick enough to find it, also on the same node.
+            && self.interests.opens(client, inode) == 1
             && self.interests.conflicts(&Stale::Content(inode), client, now).is_empty();
         if delegated {
             self.note_delegation(client, inode);

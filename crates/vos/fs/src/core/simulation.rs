@@ -14,7 +14,8 @@
 //!   for ever.
 //! - *Nothing left*: when all clients are gone, nothing is held, at the core or at the tree.
 //!
-//! `DVS_SEED=n` replays a test, `DVS_SEEDS=k` runs `k` worlds in each.
+//! `DVS_SEED=n` begins with the world of that seed, `DVS_SEEDS=k` runs `k` in each test, and `DVS_TRACE=1` prints what
+//! happens in them.
 
 mod client;
 mod leases;
@@ -30,6 +31,7 @@ use crate::tree::memory::MemoryTree;
 use crate::tree::{Caller, FileToken, Life, Make, Tree};
 use client::{Asked, Client};
 use std::collections::{BTreeSet, HashMap};
+use std::sync::LazyLock;
 
 const CLIENTS: u16 = 4;
 const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
@@ -207,8 +209,10 @@ impl World {
     }
 
     fn step_core(&mut self, event: Event) {
+        trace(self.now, &event);
         let commands = self.core.step(self.now, event);
         for command in commands {
+            trace(self.now, &command);
             match command {
                 Command::Reply(client, reply) => self.network.push(Message::Reply(client, reply)),
                 Command::Notify(client, notice) => {
@@ -259,6 +263,7 @@ impl World {
     /// The tree does one piece of work, at some moment after it was asked and before it is told.
     fn do_work(&mut self, index: usize) {
         let work = self.work.swap_remove(index);
+        trace(self.now, &("done", work.ticket, &work.operation));
         let now = Time { seconds: self.now as i64, nanoseconds: 0 };
         let caller = Caller { credentials: work.credentials, now, number: work.number };
         let result = execute::run(&self.tree, caller, &work.operation, work.files);
@@ -402,6 +407,7 @@ impl World {
             self.network.push(message);
             return;
         }
+        trace(self.now, &("delivered", &message));
         match message {
             // Lost: the client asks again.
             Message::Request(Request { sequence, .. })
@@ -584,15 +590,25 @@ fn value_of(data: &[u8]) -> u64 {
     data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-fn worlds() -> usize {
-    std::env::var("DVS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(WORLDS)
+/// The chance of each world; the seed that is printed last is that of the one that failed.
+fn worlds(name: &str) -> impl Iterator<Item = Random> {
+    let count =
+        std::env::var("DVS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(WORLDS);
+    Random::series(name).take(count)
+}
+
+fn trace(now: u64, what: &dyn std::fmt::Debug) {
+    static WANTED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("DVS_TRACE").is_some());
+    if *WANTED {
+        println!("{now} {what:?}");
+    }
 }
 
 /// Runs worlds, each after `prepare`.
 fn run_with(name: &str, life: Life, faults: bool, prepare: impl Fn(&mut World)) -> Counts {
-    let (mut random, mut counts) = (Random::from_environment(name), Counts::default());
-    for _ in 0..worlds() {
-        let mut world = World { counts, ..World::new(Random::new(random.next()), life, false) };
+    let mut counts = Counts::default();
+    for random in worlds(name) {
+        let mut world = World { counts, ..World::new(random, life, false) };
         prepare(&mut world);
         // Much must come together for a lease, or for a token to move.
         let has_more = world.leases || world.mapped.is_some();
@@ -678,10 +694,8 @@ fn a_mapped_file_outlasts_holders_that_die_or_hang() {
 /// only checks that it comes to rest.)
 #[test]
 fn kernels_that_wait_for_each_other_come_free() {
-    let mut random = Random::from_environment("circles");
-    for _ in 0..worlds() {
-        let seed = Random::new(random.next());
-        let mut world = World::new(seed, Life::Image, true);
+    for random in worlds("circles") {
+        let mut world = World::new(random, Life::Image, true);
         for _ in 0..STEPS / 4 {
             world.step(false);
         }

@@ -290,11 +290,12 @@ impl World {
             (_, Ok(Done::Renamed(renamed))) if renamed.other != renamed.moved => renamed.other,
             // That is refused afterwards.
             (Operation::LeaseDirectory { .. }, _) => return,
-            // The opening of a directory shows nothing of it, and the other two fail.
+            // The opening of a directory shows nothing of it, and the others fail.
             (
                 Operation::Open { inode, .. }
                 | Operation::Read { inode, .. }
-                | Operation::Write { inode, .. },
+                | Operation::Write { inode, .. }
+                | Operation::Delegate { inode, .. },
                 _,
             ) if self.directories.iter().any(|it| it.0 == *inode) => return,
             _ => None,
@@ -303,7 +304,8 @@ impl World {
         for (at, client) in self.clients.iter_mut().enumerate() {
             let leasing = &mut client.leasing;
             if Some(at) == by {
-                // Its kernel knows what it has removed.
+                // Its kernel knows what it has removed, also if the lease of that is still on its way.
+                client.stale.extend(victim.map(Stale::Attributes));
                 victim
                     .filter(|it| leasing.subtrees.contains_key(it))
                     .inspect(|it| leasing.give_back_around(*it));
