@@ -1,8 +1,8 @@
 """The programs of floods.rs; the argument names a function."""
-import subprocess, sys, time
+import ctypes, signal, subprocess, sys, time
 from socket import AF_INET, AF_UNIX, SOCK_DGRAM, SOCK_SEQPACKET, socket
 
-CONNECTIONS, RECORDS = 16, 3000
+CONNECTIONS, RECORDS, SIGNALS = 16, 3000, 3000
 
 
 def elsewhere(function):
@@ -37,6 +37,22 @@ def receive_records():
     for number in range(RECORDS):
         for connection in connections:
             assert int(connection.recv(9)) == number
+
+
+def send_signals():
+    other = elsewhere(count_signals)
+    other.stdout.readline()
+    await_stall()
+    for _ in range(SIGNALS):
+        assert ctypes.CDLL(None).sigqueue(other.pid, signal.SIGRTMIN, None) == 0
+    assert other.wait() == 0
+
+
+def count_signals():
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])
+    print()
+    for number in range(SIGNALS):
+        assert signal.sigtimedwait([signal.SIGRTMIN], 30), number
 
 
 def bound(port):

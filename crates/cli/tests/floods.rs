@@ -46,3 +46,9 @@ fn a_port_that_is_bound_meanwhile_is_reached() {
     needs_containers!();
     flood("bind_behind_datagrams");
 }
+
+#[test]
+fn signals_go_on_when_there_is_room_again() {
+    needs_containers!();
+    flood("send_signals");
+}

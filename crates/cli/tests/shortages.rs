@@ -117,3 +117,31 @@ for _ in range(2):
     cluster.good(&["run", "--nodes=2", "--place=spread", "--pids=30", "python3", "-c", script]);
     cluster.end();
 }
+
+#[test]
+fn a_unix_datagram_waits_for_a_descriptor() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let script = r#"from socket import *; import subprocess, sys
+it = socket(AF_UNIX, SOCK_DGRAM); it.bind('/tmp/it'); it.settimeout(30)
+sender = "from socket import *; it = socket(AF_UNIX, SOCK_DGRAM); it.connect('/tmp/it'); print('up'); input(); it.send(b'x'); input()"
+subprocess.Popen([sys.executable, '-uc', sender])
+assert it.recv(1) == b'x'"#;
+    let mut running = cluster.begin(&[
+        "run",
+        "-i",
+        "--nodes=2",
+        "--place=spread",
+        "/usr/bin/python3",
+        "-c",
+        script,
+    ]);
+    read_until(running.stdout.as_mut().unwrap(), "up\n");
+    with_limit(&cluster, NONE_FREE, || {
+        go_on(&mut running);
+        std::thread::sleep(A_WHILE);
+    });
+    go_on(&mut running);
+    wait(running).good();
+    cluster.end();
+}

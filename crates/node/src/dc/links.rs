@@ -326,6 +326,13 @@ impl Peers for LinuxLinks {
         self.post_by(&self.poster, to, message)
     }
 
+    fn when_sent(&self, to: u16, then: Box<dyn FnOnce() + Send>) {
+        match self.directory.of(to) {
+            Some(address) => self.poster.when_sent(&address, then),
+            None => then(),
+        }
+    }
+
     fn post_with_output(&self, to: u16, message: Vec<u8>) -> Result<(), PeerError> {
         self.post_by(&self.with_output, to, message)
     }

@@ -10,9 +10,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Most bytes that wait for one destination. Senders are held up by their own flow control long before: this is the
-/// windows of all the connections that a node can have.
-const MAX_WAITING: usize = dvs_net::streams::MAX_STREAMS * dvs_net::streams::flow::WINDOW;
+/// Most bytes that wait for one destination on the bulk lane. Senders are held up by their own flow control long
+/// before: this is the windows of all the connections that a node can have.
+const MAX_BULK: usize = dvs_net::streams::MAX_STREAMS * dvs_net::streams::flow::WINDOW;
+/// The same on the small lane: about a million messages.
+const MAX_SMALL: usize = 128 << 20;
 /// With so many waiting, what may be lost is.
 const MAX_OFFERED: usize = 4 << 20;
 /// Memory that a waiting message takes beside its bytes.
@@ -35,9 +37,15 @@ struct State {
     held: bool,
 }
 
+struct Waiting {
+    body: Vec<u8>,
+    /// See [`Poster::when_sent`].
+    then: Vec<Box<dyn FnOnce() + Send>>,
+}
+
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<Vec<u8>>,
+    waiting: VecDeque<Waiting>,
     bytes: usize,
     /// A thread sends what waits.
     sending: bool,
@@ -59,11 +67,12 @@ impl Poster {
     /// Posts after all that was posted before. It arrives unless one of the two endpoints ends.
     ///
     /// # Errors
-    /// The destination is gone, or [`MAX_WAITING`] bytes wait for it.
+    /// The destination is gone, or [`MAX_BULK`] or [`MAX_SMALL`] bytes wait for it.
     pub(crate) fn post(self: &Arc<Self>, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
-        self.post_below(MAX_WAITING, to, body).inspect_err(|error| {
+        let limit = if self.lane == Lane::Bulk { MAX_BULK } else { MAX_SMALL };
+        self.post_below(limit, to, body).inspect_err(|error| {
             if matches!(error, CallError::Busy { .. }) {
-                log::error!("a message to {to} is lost: {MAX_WAITING} bytes wait for it");
+                log::error!("a message to {to} is lost: {limit} bytes wait for it");
             }
         })
     }
@@ -74,6 +83,14 @@ impl Poster {
     /// The destination is gone, or [`MAX_OFFERED`] bytes wait for it.
     pub(crate) fn offer(self: &Arc<Self>, to: &Address, body: Vec<u8>) -> Result<(), CallError> {
         self.post_below(MAX_OFFERED, to, body)
+    }
+
+    /// Does something when all that now waits for a destination has left the queue; at once if that is nothing.
+    pub(crate) fn when_sent(&self, to: &Address, then: Box<dyn FnOnce() + Send>) {
+        if let Some(last) = self.state().queues.get_mut(to).and_then(|it| it.waiting.back_mut()) {
+            return last.then.push(then);
+        }
+        then();
     }
 
     fn post_below(
@@ -100,7 +117,7 @@ impl Poster {
             return Err(CallError::Busy { address: *to });
         }
         queue.bytes += body.len() + OVERHEAD;
-        queue.waiting.push_back(body);
+        queue.waiting.push_back(Waiting { body, then: Vec::new() });
         Ok(())
     }
 
@@ -134,18 +151,21 @@ impl Poster {
     }
 
     fn send_waiting(&self, to: Address) {
-        while let Some(body) = self.next(to) {
+        while let Some(Waiting { body, then }) = self.next(to) {
             // A deadline would leave a gap. It is the links that give up a silent node.
             if let Err(error) = self.endpoint.post_within(self.lane, &to, body, Duration::MAX) {
                 // The node is gone, which everybody concerned hears from the links.
                 log::debug!("a message to {to} was not sent: {error}");
+            }
+            for work in then {
+                work();
             }
         }
         self.idle.notify_all();
     }
 
     /// `None` ends the thread that asks.
-    fn next(&self, to: Address) -> Option<Vec<u8>> {
+    fn next(&self, to: Address) -> Option<Waiting> {
         let mut state = self.state();
         let held = state.held;
         let queue = state.queues.get_mut(&to)?;
@@ -157,7 +177,7 @@ impl Poster {
             queue.sending = false;
             return None;
         }
-        queue.waiting.pop_front().inspect(|body| queue.bytes -= body.len() + OVERHEAD)
+        queue.waiting.pop_front().inspect(|it| queue.bytes -= it.body.len() + OVERHEAD)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -171,7 +191,7 @@ impl Hold {
         let state = self.0.state();
         let queues = state.queues.iter();
         queues
-            .flat_map(|(to, queue)| queue.waiting.iter().map(|body| (*to, body.clone())))
+            .flat_map(|(to, queue)| queue.waiting.iter().map(|it| (*to, it.body.clone())))
             .collect()
     }
 
@@ -216,9 +236,13 @@ mod tests {
         let (_node, poster, [slow, other]) = congested();
         poster.post(&other.address(), vec![7]).unwrap();
         assert_eq!(other.receive(LONG).unwrap().body, [7]);
+        let (tell, sent) = std::sync::mpsc::channel();
+        poster.when_sent(&slow.address(), Box::new(move || tell.send(()).unwrap()));
+        assert!(sent.try_recv().is_err());
         for number in 0..MANY {
             assert_eq!(slow.receive(LONG).unwrap().body, number.to_le_bytes());
         }
+        sent.recv_timeout(LONG).unwrap();
     }
 
     #[test]

@@ -37,6 +37,11 @@ pub trait Peers: Send + Sync {
     /// See [`PeerError`].
     fn post(&self, to: u16, message: Vec<u8>) -> Result<(), PeerError>;
 
+    /// Does something, maybe on another thread, when what was told by [`Peers::post`] no longer waits for room.
+    fn when_sent(&self, _to: u16, then: Box<dyn FnOnce() + Send>) {
+        then();
+    }
+
     /// Tells one something that follows what programs wrote, and goes with it: it arrives after all that
     /// [`Carry`] posted before. Its order to what [`Peers::post`] told is not known.
     ///

@@ -38,7 +38,7 @@ const STACK: usize = 1 << 20;
 /// Pages of the largest request.
 const MAX_PAGES: u16 = 256;
 /// Requests in the background (read-ahead, releases).
-const MAX_BACKGROUND: u16 = 64;
+pub(super) const MAX_BACKGROUND: u16 = 64;
 
 /// The readers of one mount.
 pub(super) struct Readers {
@@ -326,7 +326,6 @@ impl Readers {
             let Some(last) = self.taken(length.as_ref().map(|_| buffer.as_slice())) else { return };
             let request = (&buffer, length.unwrap_or(0));
             let served = self.serve(device, &reader, request, last, &mut body);
-            reader.enter(Phase::Other);
             let next = self.come_back();
             // A reply fails when its caller was killed meanwhile, or with the mount: nobody waits then.
             let _ = match served {
@@ -335,6 +334,7 @@ impl Readers {
                 Some((unique, Ok(Answer::Data(data)))) => device.reply(unique, 0, &data),
                 Some((unique, Err(errno))) => device.reply(unique, errno, &[]),
             };
+            self.session.releases.answered(&reader);
             if !self.go_on(next, device) {
                 return;
             }

@@ -4,8 +4,9 @@
 //! So a lock that is tried right after its holder's end could still find it. Who has to be sure waits here, first
 //! until the kernel's queue was empty, then for each reader that may have a RELEASE in its hands.
 //!
-//! Files are closed all the time and barriers are rare, so a reader only writes a word of its own.
+//! Files are closed all the time and barriers are rare, so a reader takes no lock for them.
 
+use super::readers::MAX_BACKGROUND;
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::fuse::Device;
 use dvs_sys::task::TaskStat;
@@ -62,35 +63,57 @@ impl Reader {
 
 /// The readers of one mount.
 #[derive(Debug, Default)]
-pub(super) struct Releases(Mutex<Vec<Weak<Reader>>>);
+pub(super) struct Releases {
+    readers: Mutex<Vec<Weak<Reader>>>,
+    /// Counts the releases.
+    answered: AtomicU64,
+}
 
 impl Releases {
     /// The calling thread reads the device, as long as it keeps the result.
     pub(super) fn reader(&self) -> Arc<Reader> {
         let thread = dvs_sys::process::thread_id();
         let reader = Arc::new(Reader { thread, word: AtomicU64::new(0) });
-        let mut readers = self.0.lock().unwrap();
+        let mut readers = self.readers.lock().unwrap();
         readers.retain(|other| other.strong_count() > 0);
         readers.push(Arc::downgrade(&reader));
         reader
     }
 
+    /// A reader has answered its request.
+    pub(super) fn answered(&self, reader: &Reader) {
+        if reader.word.load(SeqCst) % PHASES == Phase::Holding as u64 {
+            self.answered.fetch_add(1, SeqCst);
+        }
+        reader.enter(Phase::Other);
+    }
+
     /// Waits until the files that were closed before now are released, for [`WAIT`] at most.
     pub(super) fn settle(&self, device: &Device) {
         let end = Instant::now() + WAIT;
+        // Beyond `MAX_BACKGROUND` the kernel queues a request only when another is answered. Some of those may be reads.
+        wait_until(end, || self.settle_queued(device, end) < u64::from(MAX_BACKGROUND / 4));
+    }
+
+    /// Waits for those that the kernel shows; returns how many were answered since its queue was empty.
+    fn settle_queued(&self, device: &Device, end: Instant) -> u64 {
+        let mut before = 0;
         wait_until(end, || {
+            before = self.answered.load(SeqCst);
             let mut queue = [Poll::readable(device.as_fd())];
             poll(&mut queue, Some(0)).is_ok() && queue[0].ready & libc::POLLIN == 0
         });
-        let readers: Vec<_> = self.0.lock().unwrap().iter().filter_map(Weak::upgrade).collect();
+        let readers: Vec<_> =
+            self.readers.lock().unwrap().iter().filter_map(Weak::upgrade).collect();
         let reads: Vec<_> = readers.iter().map(|it| it.word.load(SeqCst) / PHASES).collect();
         for (reader, read) in readers.iter().zip(reads) {
             wait_until(end, || reader.is_past(read));
         }
+        self.answered.load(SeqCst) - before
     }
 }
 
-fn wait_until(end: Instant, done: impl Fn() -> bool) {
+fn wait_until(end: Instant, mut done: impl FnMut() -> bool) {
     while !done() && Instant::now() < end {
         std::thread::sleep(PAUSE);
     }

@@ -26,9 +26,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-/// Most changes that wait to be repeated, as many as the kernel keeps for a watcher by default. With more all of
-/// them are dropped, and everything that is watched is told to have changed its attributes.
-pub const MAX_CHANGES: usize = 16_384;
+/// Most changes that wait to be repeated. With more all of them are dropped, and everything that is watched is told
+/// to have changed its attributes.
+pub const MAX_CHANGES: usize = 131_072;
 /// So long after a new watch the server is told which there are.
 const QUIET: Duration = Duration::from_millis(200);
 /// How long a notice is awaited that a later one has overtaken.

@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 pub const GATHER: Instant = 5;
 /// Longest wait of a change until it was told, milliseconds.
 pub const TOLD_WITHIN: Instant = 1_000;
-/// Most changes that wait for one client, as many as `inotify` keeps by default. With more all of them are
-/// dropped, and the client hears that they were.
-pub const MAX_CHANGES: usize = 16_384;
+/// Most changes that wait for one client: eight times what `inotify` keeps by default, since to repeat a change takes
+/// longer than to make it. With more all of them are dropped, and the client hears that they were.
+pub const MAX_CHANGES: usize = 131_072;
 /// Most changes of one notice.
 pub const MAX_TOLD: usize = 256;
 /// Most files open for writing whose names are remembered.

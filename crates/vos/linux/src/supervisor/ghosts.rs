@@ -338,8 +338,8 @@ impl Personality {
     ) {
         // From outside the container: our own doorbell, or a SIGCONT with which we mirror the body. A
         // guest cannot send one that looks so.
-        let placement = self.home.lock().unwrap().ghost(pid).map(|(_, placement)| placement);
-        if let (libc::SIGWINCH | libc::SIGCONT, Some(placement)) = (signal, placement) {
+        let target = self.home.lock().unwrap().ghost(pid);
+        if let (libc::SIGWINCH | libc::SIGCONT, Some((_, placement))) = (signal, target) {
             self.carry.terminal_changed(self.key_of(placement));
         }
         if signal == libc::SIGCONT
@@ -356,6 +356,13 @@ impl Personality {
                 self.hold_rest_of_group(call.pid, pid, signal);
             }
             self.forward(pid, signal, sender, terminal);
+            if let Some((node, _)) = target {
+                // Meanwhile further signals wait in the kernel, which merges and limits them.
+                let (personality, call) = (Arc::clone(self), call.id);
+                return self
+                    .peers
+                    .when_sent(node, Box::new(move || personality.answer_ghost(call, pid)));
+            }
         }
         self.answer_ghost(call.id, pid);
     }

@@ -36,8 +36,8 @@ enum Delivered {
     Yes,
     /// The receiver's queue is full.
     Full,
-    /// The receiver may not have its name yet.
-    Early,
+    /// The receiver may not have its name yet, or descriptors are short.
+    NotYet,
 }
 
 impl State {
@@ -111,7 +111,7 @@ impl Datagrams {
                 self.post(from, &Note::Taken(number));
                 true
             }
-            Delivered::Early => {
+            Delivered::NotYet => {
                 if let Some(own) = self.state().own.get_mut(&number) {
                     own.incoming.put_back(from, waiting);
                     own.again = Some(Instant::now() + SOON);
@@ -174,7 +174,8 @@ impl Datagrams {
         match said {
             Ok(()) => Delivered::Yes,
             Err(libc::EAGAIN) => Delivered::Full,
-            Err(libc::ECONNREFUSED | libc::ENOENT) if early => Delivered::Early,
+            Err(libc::EMFILE | libc::ENFILE) => Delivered::NotYet,
+            Err(libc::ECONNREFUSED | libc::ENOENT) if early => Delivered::NotYet,
             Err(errno) => {
                 // Natively its sender would have heard it.
                 log::debug!("a datagram from node {from} was not delivered: errno {errno}");
