@@ -27,9 +27,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 /// How long the server may take to answer: it may wait for every node in turn.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a member may take to confirm a notice.
-const NOTICE_PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(90);
+/// How long a member may take to confirm a notice: longer than a node can be silent without being given up.
+const NOTICE_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The server, and what its successor would need.
 struct Core {

@@ -2,15 +2,11 @@
 //!
 //! Nothing is noted when a program starts: such files are rarely opened for writing, and then all nodes are asked.
 
-use super::Personality;
+use super::{DEADLINE, Personality};
 use crate::messages::{Answer, Request};
 use dvs_sys::task::descendants;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
-use std::time::Duration;
-
-/// A node that does not answer in this time is taken to run nothing.
-const DEADLINE: Duration = Duration::from_secs(2);
 
 impl Personality {
     /// Whether a program of another node runs from the file of the tree with this number.

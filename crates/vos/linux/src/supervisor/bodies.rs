@@ -454,7 +454,7 @@ impl Personality {
             }
             // A sender whose ghost is here has its number: so it is the ghost that sends.
             _ if self.has_ghost(&sender) => {
-                let personality = Arc::clone(self);
+                let (personality, done_instead) = (Arc::clone(self), done.clone());
                 let job = move || {
                     // Behind the signals and stops that the launcher has yet to send.
                     let _ = personality.launcher.signal(target, 0, None);
@@ -465,7 +465,8 @@ impl Personality {
                 };
                 // No room: rather without the exact code than not at all.
                 if self.deliveries.run(job).is_err() {
-                    self.launcher.signal_then(target, signal, Some(sender), Box::new(|_| ()));
+                    let done = Box::new(move |_| done_instead());
+                    self.launcher.signal_then(target, signal, Some(sender), done);
                 }
             }
             // Always from inside, so that the sender shows: whether anybody will look cannot be seen from

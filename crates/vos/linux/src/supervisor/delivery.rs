@@ -11,8 +11,7 @@ use super::Personality;
 use super::reception::MAX_RECEIVERS;
 use super::signals::{SI_TKILL, queued_by};
 use crate::core::Placement;
-use crate::core::holds::LONGEST;
-use crate::messages::Note;
+use crate::messages::{Note, encode};
 use dvs_container::launch::SignalSender;
 use dvs_sys::process::pidfd_send_signal;
 use dvs_sys::seccomp::Notification;
@@ -158,8 +157,8 @@ impl Personality {
             && !self.is_pinned(caller.process)
     }
 
-    /// Gives a signal to the placed program of a ghost, and returns when it has it; over a cut link after
-    /// [`LONGEST`], while the signal waits there. False: this is no such signal or program, and nothing was done.
+    /// Gives a signal to the placed program of a ghost, and returns when it has it or its node is given up.
+    /// False: this is no such signal or program, and nothing was done.
     pub(super) fn deliver_now(&self, pid: u32, signal: i32, sender: SignalSender) -> bool {
         let target = self.home.lock().unwrap().ghost(pid);
         let ghost = self.ghosts.lock().unwrap().get(pid).map(super::ghosts::Ghost::handle);
@@ -177,10 +176,14 @@ impl Personality {
             confirm: true,
             direct: true,
         };
-        let limit = Duration::from_millis(LONGEST);
-        let post = || self.post(node, &note);
-        if !self.awaited.send((node, placement, signal), limit, post) && signal == libc::SIGKILL {
-            // Its end does not wait for a link.
+        let sent = (node, placement, signal);
+        let post = || {
+            if !encode(&note).is_ok_and(|note| self.peers.post(node, note).is_ok()) {
+                // Its loss may have been told already.
+                self.awaited.delivered(sent);
+            }
+        };
+        if !self.awaited.send(sent, super::DEADLINE, post) && signal == libc::SIGKILL {
             let _ = pidfd_send_signal(ghost.as_fd(), signal);
         }
         true

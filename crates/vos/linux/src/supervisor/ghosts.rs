@@ -17,12 +17,14 @@ use dvs_sys::task::{TaskStat, TaskStatus};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 /// How long a ghost may take to carry out an order before the one who asked is told that it did not.
 const ORDER_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a `SIGSTOP` waits for a ghost that is busy.
+/// That time is counted in so many parts: where this process was held up itself, only one has passed.
+const ORDER_PARTS: u32 = 10;
+/// How long a `SIGSTOP`, or a signal to a group, waits for a ghost that is busy.
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// Most orders that wait for one ghost.
 const MAX_ORDERS: usize = 16;
@@ -402,6 +404,28 @@ impl Personality {
         }
     }
 
+    /// Waits a moment for the callers of a group that are becoming ghosts. Their parents go on before that is complete,
+    /// and a signal to the group would reach their programs, but not what these have forked by then.
+    pub(super) fn let_group_commit(&self, group: u32) {
+        let is_new = |ghost: &&Ghost| !ghost.committed && ghost.group.1 == group;
+        let newest =
+            self.ghosts.lock().unwrap().by_pid.values().filter(is_new).map(|it| it.placement).max();
+        let Some(newest) = newest else { return };
+        let is_behind = || {
+            self.ghosts
+                .lock()
+                .unwrap()
+                .by_pid
+                .values()
+                .filter(is_new)
+                .any(|it| it.placement <= newest)
+        };
+        let until = Instant::now() + CATCH_UP;
+        while is_behind() && Instant::now() < until {
+            std::thread::sleep(Duration::from_micros(100));
+        }
+    }
+
     /// Sends a signal after the placed program.
     pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
         self.note_told_to_end(pid, signal);
@@ -533,7 +557,19 @@ impl Personality {
             (Arc::clone(&ghost.handle), receiver)
         };
         pidfd_send_signal(handle.as_fd(), DOORBELL).map_err(|error| error.errno)?;
-        result.recv_timeout(ORDER_DEADLINE).map_err(|_| libc::ESRCH)
+        for _ in 0..ORDER_PARTS {
+            match result.recv_timeout(ORDER_DEADLINE / ORDER_PARTS) {
+                Err(RecvTimeoutError::Timeout) => {}
+                result => return result.map_err(|_| libc::ESRCH),
+            }
+        }
+        // Who has asked does it in another way now. Of equal orders the oldest is the first to be given up.
+        if let Some(ghost) = self.ghosts.lock().unwrap().by_pid.get_mut(&pid)
+            && let Some(at) = ghost.orders.iter().position(|(it, _)| *it == order)
+        {
+            ghost.orders.remove(at);
+        }
+        Err(libc::ESRCH)
     }
 
     /// The placed program ended: its ghost ends the same way.

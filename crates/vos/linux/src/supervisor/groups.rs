@@ -21,7 +21,7 @@ const FEW: usize = 16;
 
 /// A process group of this node: its numbers outside and in the container. Either alone may have been used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Group(u32, u32);
+pub(crate) struct Group(u32, pub(super) u32);
 
 impl Group {
     pub(crate) fn of(status: &TaskStatus) -> Group {
@@ -132,8 +132,20 @@ impl Personality {
     /// A signal is about to go to a group that began on this node: its branches have it before.
     pub(crate) fn tell_group(&self, group: u32, signal: i32, sender: SignalSender) {
         if signal != 0 && !(is_terminal_stop(signal) && self.is_orphaned(group)) {
+            self.wait_for_room(group);
             self.tell_branches(group, signal, sender, false);
         }
+    }
+
+    /// Holds up who signals a group faster than the nodes of its branches take it.
+    fn wait_for_room(&self, group: u32) {
+        let (waiting, all_sent) = std::sync::mpsc::sync_channel::<()>(0);
+        for (_, node) in self.branches_of(group) {
+            let waiting = waiting.clone();
+            self.peers.when_sent(node, Box::new(move || drop(waiting)));
+        }
+        drop(waiting);
+        let _ = all_sent.recv_timeout(super::DEADLINE);
     }
 
     /// `stops_ghosts`: a stop signal of terminals is not given to the ghosts, which follow their programs instead.
@@ -144,6 +156,7 @@ impl Personality {
         sender: SignalSender,
         stops_ghosts: bool,
     ) {
+        self.let_group_commit(group);
         let ghosts = self.ghosts_of_group(group);
         let may = |ghost: &Member| may_signal(sender.uid, self.users_of(&ghost.status));
         let at_once = is_for_all_at_once(signal);

@@ -1,4 +1,4 @@
-//! Programs flood a node that takes nothing for a while: what must arrive does.
+//! A node takes nothing for a while, but is not given up: nothing is lost, and nothing is guessed about it.
 
 mod world;
 
@@ -7,13 +7,13 @@ use std::time::Duration;
 use world::cluster::Cluster;
 use world::{read_until, serving_shims, wait};
 
-/// How long the node is stopped; after 10 s it would be given up.
-const STALL: Duration = Duration::from_secs(3);
+/// How long the node is stopped; after 15 s it would be given up.
+const STALL: Duration = Duration::from_secs(6);
 
-/// Runs a function of `floods.py` at home, and stops the other node when that has said "up".
-fn flood(function: &str) {
+/// Runs a function of `slow_nodes.py` at home, and stops the other node when that has said "up".
+fn stall(function: &str) {
     let cluster = Cluster::new("2");
-    std::fs::write(cluster.0.work().join("floods.py"), include_str!("floods.py")).unwrap();
+    std::fs::write(cluster.0.work().join("slow_nodes.py"), include_str!("slow_nodes.py")).unwrap();
     let run = [
         "run",
         "-i",
@@ -21,7 +21,7 @@ fn flood(function: &str) {
         "--place=spread",
         "/usr/bin/python3",
         "-u",
-        "floods.py",
+        "slow_nodes.py",
         function,
     ];
     let mut running = cluster.begin(&run);
@@ -38,17 +38,35 @@ fn flood(function: &str) {
 #[test]
 fn short_records_of_many_connections_all_arrive() {
     needs_containers!();
-    flood("send_records");
+    stall("send_records");
 }
 
 #[test]
 fn a_port_that_is_bound_meanwhile_is_reached() {
     needs_containers!();
-    flood("bind_behind_datagrams");
+    stall("bind_behind_datagrams");
 }
 
 #[test]
 fn signals_go_on_when_there_is_room_again() {
     needs_containers!();
-    flood("send_signals");
+    stall("send_signals");
+}
+
+#[test]
+fn a_killed_program_has_not_ended_while_it_runs() {
+    needs_containers!();
+    stall("kill_a_writer");
+}
+
+#[test]
+fn its_running_programs_are_not_overwritten() {
+    needs_containers!();
+    stall("write_to_a_binary");
+}
+
+#[test]
+fn who_floods_a_group_with_signals_is_held_up() {
+    needs_containers!();
+    stall("flood_a_group");
 }

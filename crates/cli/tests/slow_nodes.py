@@ -1,12 +1,12 @@
-"""The programs of floods.rs; the argument names a function."""
-import ctypes, signal, subprocess, sys, time
+"""The programs of slow_nodes.rs; the argument names a function."""
+import ctypes, errno, os, shutil, signal, subprocess, sys, time
 from socket import AF_INET, AF_UNIX, SOCK_DGRAM, SOCK_SEQPACKET, socket
 
 CONNECTIONS, RECORDS, SIGNALS = 16, 3000, 3000
 
 
-def elsewhere(function):
-    return subprocess.Popen([sys.executable, "-u", __file__, function.__name__], stdin=-1, stdout=-1)
+def elsewhere(function, **options):
+    return subprocess.Popen([sys.executable, "-u", __file__, function.__name__], stdin=-1, stdout=-1, **options)
 
 
 def await_stall():
@@ -79,6 +79,44 @@ def greet():
     print()
     input()
     sink.sendto(b"hello", ("127.0.0.1", 7002))
+
+
+def kill_a_writer():
+    other = elsewhere(tell_the_time)
+    other.stdout.readline()
+    await_stall()
+    other.kill()
+    other.wait()
+    ended = time.time()
+    assert all(float(line) < ended + 1 for line in other.stdout)
+
+
+def tell_the_time():
+    while True:
+        os.write(1, b"%f\n" % time.time())
+        time.sleep(1)
+
+
+def write_to_a_binary():
+    other = subprocess.Popen([shutil.copy("/bin/sh", "/tmp"), "-c", "echo; read x"], stdin=-1, stdout=-1)
+    other.stdout.readline()
+    await_stall()
+    try:
+        open("/tmp/sh", "w")
+        sys.exit("it is cut")
+    except OSError as error:
+        assert error.errno == errno.ETXTBSY
+
+
+def flood_a_group():
+    other = elsewhere(tell_the_time, preexec_fn=os.setpgrp)
+    other.stdout.readline()
+    await_stall()
+    until, sent = time.time() + 4, 0
+    while time.time() < until:
+        os.killpg(other.pid, signal.SIGURG)
+        sent += 1
+    assert sent < 2048, sent  # Twice the window of an endpoint.
 
 
 globals()[sys.argv[1]]()
