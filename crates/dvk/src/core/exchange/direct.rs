@@ -116,8 +116,10 @@ impl<W> Exchange<W> {
             _ => return Err(frame),
         };
         let key = Key { dc, number: destination };
-        let open =
-            self.reaches(node, incarnation) && self.admits(dc, node) && !self.moves.is_over(link);
+        let open = self.reaches(node, incarnation)
+            && self.admits(dc, node)
+            && !self.moves.is_over(link)
+            && self.moves.holding == 0;
         let receiver = self.endpoints.get_mut(&key).filter(|_| open).and_then(|endpoint| {
             let open = matches!(endpoint.phase, Phase::Active)
                 && endpoint.permissions.allow(&source, Rights::CALL);

@@ -28,7 +28,7 @@ pub const MAX_LEFT: usize = 64 << 10;
 pub const MAX_EXPECTED: usize = 256;
 
 /// Most messages that wait for an endpoint of which it is not decided where it is.
-const MAX_EARLY: usize = 64 << 10;
+pub(super) const MAX_EARLY: usize = 64 << 10;
 
 /// What an endpoint does at present.
 #[derive(Debug, Default)]
@@ -56,11 +56,16 @@ pub(super) struct Arriving {
     from: Place,
     /// Lanes whose waiting messages have all come.
     handed: [bool; Lane::ALL.len()],
-    /// What came by another way, and so is behind them.
+    /// What came later or by another way, and so is behind them.
     parked: Inbox,
 }
 
 impl Arriving {
+    /// What the old place sends later has no precedence: a sender that moves may have gone straight before.
+    fn is_handed_over(&self, link: Place, lane: Lane) -> bool {
+        self.from == link && !self.handed[lane.index()]
+    }
+
     pub(super) fn parked(&mut self) -> impl Iterator<Item = Waiting> + '_ {
         self.parked.drain()
     }
@@ -83,6 +88,8 @@ struct Left {
     stamp: u64,
     /// Who was told where it is now.
     told: BTreeSet<Place>,
+    /// Messages were passed on after it.
+    is_followed: bool,
 }
 
 /// What a node knows of endpoints that move.
@@ -124,6 +131,10 @@ impl Moves {
         self.born.get(&key).copied().or_else(left)
     }
 
+    pub(super) fn is_followed(&self, key: Key) -> bool {
+        self.left.get(&key).is_some_and(|left| left.is_followed)
+    }
+
     pub(super) fn is_taken(&self, key: Key) -> bool {
         self.left.contains_key(&key)
     }
@@ -132,7 +143,7 @@ impl Moves {
         self.born.remove(&key);
         self.next_token += 1;
         let stamp = self.next_token;
-        self.left.insert(key, Left { endpoint, stamp, told: BTreeSet::new() });
+        self.left.insert(key, Left { endpoint, stamp, told: BTreeSet::new(), is_followed: false });
         self.left_order.push_back((stamp, key));
         while self.left.len() > MAX_LEFT || self.left_order.len() > 2 * MAX_LEFT {
             let Some((stamp, key)) = self.left_order.pop_front() else { break };
@@ -212,6 +223,18 @@ impl<W> Exchange<W> {
         }
         frozen.probes = Some(probes);
         self.check_still(out);
+    }
+
+    /// Messages of an endpoint that were held have gone to a node now. If it is about to move, its markers were ahead of
+    /// them, and say nothing.
+    pub(super) fn sent_after_hold(&mut self, key: Key, to: NodeId, out: &mut Vec<Command<W>>) {
+        let Some(endpoint) = self.endpoints.get_mut(&key) else { return };
+        endpoint.reached |= reach(to);
+        if let Phase::Frozen(Frozen { probes, still: false, .. }) = &mut endpoint.phase
+            && probes.take().is_some()
+        {
+            self.quiet(key, out);
+        }
     }
 
     pub(super) fn probed(&mut self, key: Key, by: Place, lane: Lane, out: &mut Vec<Command<W>>) {
@@ -400,21 +423,21 @@ impl<W> Exchange<W> {
         out.push(Command::Settle(address));
     }
 
-    /// An endpoint is here from now on. False if nobody waited for it, and it is gone.
+    /// An endpoint is here from now on: what has come for it already. `None` if nobody waited for it, and it is gone.
     pub(super) fn settle_in(
         &mut self,
         endpoint: Address,
         epoch: u64,
         out: &mut Vec<Command<W>>,
-    ) -> bool {
+    ) -> Option<Vec<(Place, Lane, Passed)>> {
         let key = Key { dc: endpoint.dc, number: endpoint.number };
         let is_this =
             |expected: &Expected| expected.endpoint == endpoint && expected.epoch == epoch;
         if !self.moves.expected.get(&key).is_some_and(is_this) {
             self.tell_gone(endpoint, out);
-            return false;
+            return None;
         }
-        let Some(expected) = self.moves.expected.remove(&key) else { return false };
+        let expected = self.moves.expected.remove(&key)?;
         self.moves.left.remove(&key);
         if endpoint.birthplace() != self.place() {
             self.moves.born.insert(key, endpoint.birthplace());
@@ -425,19 +448,21 @@ impl<W> Exchange<W> {
         self.endpoints.insert(key, Endpoint { phase, permissions, ..Endpoint::default() });
         if self.moves.is_over(from) {
             self.unbind(key, out);
-            return false;
+            return None;
         }
-        for (link, lane, passed) in early {
-            self.arrive(link, lane, passed, out);
-        }
-        true
+        Some(early)
+    }
+
+    /// Whether what comes by a link has waited at an endpoint's old place.
+    pub(super) fn is_handed_over(&self, key: Key, link: Place, lane: Lane) -> bool {
+        matches!(self.endpoints.get(&key), Some(Endpoint { phase: Phase::Arriving(it), .. }) if it.is_handed_over(link, lane))
     }
 
     /// Whether a message has to wait apart: the endpoint has moved here, and others are before it.
     pub(super) fn park(&mut self, key: Key, link: Place, message: Waiting) -> Option<Waiting> {
         if let Some(Endpoint { phase: Phase::Arriving(arriving), .. }) =
             self.endpoints.get_mut(&key)
-            && arriving.from != link
+            && !arriving.is_handed_over(link, message.lane)
         {
             arriving.parked.push(message);
             return None;
@@ -546,6 +571,7 @@ impl<W> Exchange<W> {
         let key = Key { dc: header.dc, number: header.destination };
         let Some(left) = self.moves.left.get_mut(&key) else { return Some(passed) };
         let endpoint = left.endpoint;
+        left.is_followed = true;
         let Some(route) = self.moves.routes.get(&endpoint) else { return Some(passed) };
         // The one who sent it here does not know better, if it is not on its way already.
         let (place, epoch) = (route.place, route.epoch);

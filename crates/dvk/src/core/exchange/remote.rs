@@ -73,6 +73,9 @@ impl<W> Exchange<W> {
                 Some(back) => passed = back,
                 None => return,
             }
+        } else if addressed && self.moves.holding > 0 && self.admits(dc, link.node) {
+            let Some(back) = self.hold_behind_passed(link, lane, passed) else { return };
+            passed = back;
         }
         if kind == Kind::Notice {
             self.notice(link, lane, passed, out);

@@ -7,13 +7,14 @@
 //! message; the answer says how often the endpoint had moved when it came, and if that is not the
 //! newest move known here, another one is sent after it.
 
+use super::moving::MAX_EARLY;
 use super::{Command, Exchange, Key};
 use crate::core::frame::{Frame, Kind, Status};
 use crate::core::inbox::{MessageKind, Waiting};
 use crate::core::passed::{Notice, Passed};
 use crate::error::CallError;
 use crate::ids::{Address, Lane, NodeId, Place};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Most endpoints that have moved and whose way a node knows. Messages to others are passed on.
 pub const MAX_ROUTES: usize = 64 << 10;
@@ -37,6 +38,8 @@ struct Hold {
     flush: Option<Flush>,
     /// Places that something went by way of, too, and that need markers afterwards.
     then: Vec<Place>,
+    /// See [`Exchange::hold_behind_passed`].
+    for_all: bool,
 }
 
 #[derive(Debug)]
@@ -134,9 +137,10 @@ impl<W> Exchange<W> {
             self.depart(key, place, epoch, out);
             return;
         }
-        if !present && place == own && !self.settle_in(endpoint, epoch, out) {
-            return;
-        }
+        let comes = !present && place == own;
+        let is_followed = comes && self.moves.is_followed(key);
+        let early = if comes { self.settle_in(endpoint, epoch, out) } else { Some(Vec::new()) };
+        let Some(early) = early else { return };
         // Credit is outstanding for whatever has not been received.
         let sent = self.windows.get(&endpoint).is_some_and(|window| window.used);
         let route = self.moves.routes.entry(endpoint).or_insert(Route {
@@ -150,8 +154,35 @@ impl<W> Exchange<W> {
             route.used = false;
             self.flush_after(endpoint, before, out);
         }
+        if let Some(Route { hold: Some(hold), .. }) = self.moves.routes.get_mut(&endpoint) {
+            hold.for_all |= is_followed;
+        }
+        for (link, lane, passed) in early {
+            self.arrive(link, lane, passed, out);
+        }
         if self.moves.is_over(place) {
             self.way_lost(endpoint, place, out);
+        }
+    }
+
+    /// An endpoint has come back, and what was passed on after it may still be on its way round: holds what comes
+    /// straight from a sender meanwhile. Gives back anything else.
+    pub(super) fn hold_behind_passed(
+        &mut self,
+        link: Place,
+        lane: Lane,
+        passed: Passed,
+    ) -> Option<Passed> {
+        let key = passed.frame.key();
+        let is_straight = passed.sender == link && !self.is_handed_over(key, link, lane);
+        match self.moves.routes.get_mut(&self.address(key)) {
+            Some(Route { hold: Some(hold), .. })
+                if is_straight && hold.for_all && hold.queue.len() < MAX_EARLY =>
+            {
+                hold.queue.push_back((lane, passed));
+                None
+            }
+            _ => Some(passed),
         }
     }
 
@@ -260,10 +291,18 @@ impl<W> Exchange<W> {
         route.used = !queue.is_empty();
         let place = route.place;
         if place != own && !queue.is_empty() {
+            let sources: BTreeSet<_> = queue
+                .iter()
+                .filter(|(_, it)| it.sender == own)
+                .map(|(_, it)| it.frame.header.source)
+                .collect();
             // Other threads may send meanwhile: they are held until these are on their way.
             out.extend(
                 queue.into_iter().map(|(lane, passed)| transmit(place, lane, passed.wrap(own))),
             );
+            for number in sources {
+                self.sent_after_hold(Key { dc: endpoint.dc, number }, place.node, out);
+            }
             out.push(Command::Settle(endpoint));
             return;
         }

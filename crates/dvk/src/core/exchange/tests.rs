@@ -5,7 +5,7 @@ use crate::core::frame::{Frame, Header, Kind, Status};
 use crate::core::inbox::{
     From, MAX_NOTIFIERS, MAX_RECEIVERS, MessageKind, WINDOW_BYTES, WINDOW_MESSAGES,
 };
-use crate::core::passed::Notice;
+use crate::core::passed::{Notice, Passed};
 use crate::core::rights::Permissions;
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, DcId, Lane, NodeId, Place};
@@ -378,4 +378,91 @@ fn the_markers_of_earlier_moves_are_forgotten() {
         node.freeze(key, &mut Vec::new()).unwrap();
     }
     assert_eq!(node.moves.asked.len(), 1);
+}
+
+fn place(node: u16) -> Place {
+    remote(node).birthplace()
+}
+
+fn hear_moved(node: &mut Node, endpoint: Address, to: u16, epoch: u64) -> Commands {
+    come(node, 2, Notice::Moved { endpoint, place: place(to), epoch }.frame())
+}
+
+fn hear_handed(node: &mut Node, endpoint: Address, lane: Lane) {
+    let frame = Notice::Handed { endpoint, epoch: node.epoch(&endpoint) }.frame();
+    node.remote(NodeId(2), 1, lane, frame, &mut Vec::new());
+}
+
+/// A numbered post of node 3's endpoint comes by the link to a node.
+fn hear_post(node: &mut Node, key: Key, by: u16, number: u8) {
+    let frame = Frame { body: vec![number], ..frame(Kind::Post, key, 0) };
+    come(node, by, Passed { source: place(3), sender: place(3), frame }.wrap(place(by)));
+}
+
+fn answer_markers(node: &mut Node, sent: &Commands, by: u16, epoch: u64) -> Commands {
+    let mut out = Vec::new();
+    for command in sent {
+        if let Command::Transmit { frame, lane, .. } = command
+            && let Some(Notice::Flush { token, .. }) = Notice::parse(frame)
+        {
+            node.flushed(place(by), token, *lane, epoch, &mut out);
+        }
+    }
+    out
+}
+
+fn numbers(node: &mut Node, key: Key) -> Vec<u8> {
+    std::iter::from_fn(|| node.take_short(key, 1, &mut Vec::new())).map(|it| it.body[0]).collect()
+}
+
+#[test]
+fn only_what_has_waited_at_the_old_place_goes_first() {
+    let (mut node, endpoint, key) = (node().0, remote(2), Key { dc: DC, number: SOURCE });
+    node.expect(endpoint, place(2), 1, Permissions::default()).unwrap();
+    hear_moved(&mut node, endpoint, 1, 1);
+    hear_post(&mut node, key, 3, 1);
+    hear_post(&mut node, key, 2, 0);
+    hear_handed(&mut node, endpoint, Lane::Small);
+    hear_post(&mut node, key, 2, 2);
+    hear_handed(&mut node, endpoint, Lane::Bulk);
+    assert_eq!(numbers(&mut node, key), [0, 1, 2]);
+}
+
+#[test]
+fn an_endpoint_that_comes_back_first_gets_what_was_sent_after_it() {
+    let (mut node, key) = node();
+    let endpoint = node.address(key);
+    node.freeze(key, &mut Vec::new()).unwrap();
+    hear_moved(&mut node, endpoint, 2, 1);
+    node.settle(endpoint, &mut Vec::new());
+    hear_post(&mut node, key, 3, 0);
+    node.expect(endpoint, place(2), 2, Permissions::default()).unwrap();
+    hear_post(&mut node, key, 3, 1);
+    let markers = hear_moved(&mut node, endpoint, 1, 2);
+    for lane in Lane::ALL {
+        hear_handed(&mut node, endpoint, lane);
+    }
+    hear_post(&mut node, key, 3, 2);
+    hear_post(&mut node, key, 2, 0);
+    answer_markers(&mut node, &markers, 1, 2);
+    assert_eq!(numbers(&mut node, key), [0, 1, 2]);
+}
+
+#[test]
+fn an_endpoint_is_not_still_before_its_held_messages_have_arrived() {
+    let (mut node, key) = node();
+    let is_still = |out: &Commands| out.iter().any(|it| matches!(it, Command::Still(_)));
+    call(&mut node, key, remote(2));
+    let markers = hear_moved(&mut node, remote(2), 3, 1);
+    call(&mut node, key, remote(2));
+    let mut probes = Vec::new();
+    node.freeze(key, &mut probes).unwrap();
+    for by in [2, 3] {
+        answer_markers(&mut node, &probes, by, 0);
+    }
+    let mut released = answer_markers(&mut node, &markers, 3, 1);
+    node.settle(remote(2), &mut released);
+    assert!(!is_still(&released));
+    answer_markers(&mut node, &released, 2, 0);
+    assert!(is_still(&answer_markers(&mut node, &released, 3, 0)));
 }
