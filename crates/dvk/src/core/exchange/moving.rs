@@ -525,24 +525,17 @@ impl<W> Exchange<W> {
                 self.flushed(link, token, lane, epoch, out);
             }
             Some(Notice::Flush { endpoint, token, asker }) => {
-                let mut epoch = 0;
-                if let Some(endpoint) = endpoint {
+                if let Some(endpoint) = endpoint.filter(|it| !self.is_present(it)) {
+                    // In the same order as for a message, or the marker would overtake those that are kept.
+                    let Some(passed) = self.keep_early(link, lane, passed) else { return };
                     let key = Key { dc: endpoint.dc, number: endpoint.number };
-                    if self.is_present(&endpoint) {
-                        epoch = self.epoch(&endpoint);
-                    } else if self.moves.left.get(&key).is_some_and(|l| l.endpoint == endpoint)
-                        && self.moves.has_moved(&endpoint)
-                    {
-                        self.pass(&endpoint, lane, passed, out);
-                        return;
-                    } else if self.keep_early(link, lane, passed).is_some() {
-                        let gone = self.gone_frame(endpoint);
-                        self.answer_notice(asker, gone, out);
-                        return;
-                    } else {
-                        return;
+                    if self.left(key) == Some(endpoint) && self.moves.has_moved(&endpoint) {
+                        return self.pass(&endpoint, lane, passed, out);
                     }
+                    let gone = self.gone_frame(endpoint);
+                    return self.answer_notice(asker, gone, out);
                 }
+                let epoch = endpoint.map_or(0, |it| self.epoch(&it));
                 let answer = Notice::Flushed { token, lane, epoch }.frame();
                 let own = self.place();
                 self.answer_notice(asker, Passed { source: own, sender: own, frame: answer }, out);

@@ -438,6 +438,8 @@ fn an_endpoint_that_comes_back_first_gets_what_was_sent_after_it() {
     hear_post(&mut node, key, 3, 0);
     node.expect(endpoint, place(2), 2, Permissions::default()).unwrap();
     hear_post(&mut node, key, 3, 1);
+    let marker = Notice::Flush { endpoint: Some(endpoint), token: 1, asker: place(3) };
+    assert!(come(&mut node, 3, marker.frame()).is_empty(), "it waits behind the post");
     let markers = hear_moved(&mut node, endpoint, 1, 2);
     for lane in Lane::ALL {
         hear_handed(&mut node, endpoint, lane);
