@@ -9,7 +9,7 @@ use crate::core::life::{ends_with, is_process};
 use crate::error::{CallError, NameError};
 use crate::ids::{Address, NodeId, Place};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// Most bytes of a name.
 pub const MAX_NAME: usize = 255;
@@ -131,7 +131,7 @@ struct Claim<W> {
 /// The authority for the names of one container. `W` answers whoever waits.
 #[derive(Debug)]
 pub struct Authority<W> {
-    names: BTreeMap<String, Holders>,
+    names: HashMap<String, Holders>,
     /// Endpoints that got a name because another one is gone, and were not told yet.
     promoted: Vec<Address>,
     waiting: BTreeMap<String, Vec<Wait<W>>>,
@@ -144,7 +144,7 @@ pub struct Authority<W> {
 impl<W> Default for Authority<W> {
     fn default() -> Self {
         Authority {
-            names: BTreeMap::new(),
+            names: HashMap::new(),
             promoted: Vec::new(),
             waiting: BTreeMap::new(),
             waiters: 0,
@@ -295,6 +295,8 @@ impl<W> Authority<W> {
             }
             None => self.names.retain(|_, holders| keep(holders)),
         }
+        // The order of the names differs from run to run.
+        promoted.sort_unstable();
         self.promoted.extend(promoted);
     }
 
@@ -366,7 +368,7 @@ impl<W> Authority<W> {
         self.waiting.values().flatten().chain(claims).map(|wait| wait.deadline).min()
     }
 
-    /// The names and who has them.
+    /// The names and who has them, in no order.
     pub fn names(&self) -> impl Iterator<Item = (&str, &Address)> {
         self.names.iter().map(|(name, holders)| (name.as_str(), &holders.primary))
     }
@@ -388,7 +390,7 @@ impl<W> Authority<W> {
 /// What a node remembers of the names of one container.
 #[derive(Debug, Default)]
 pub struct Cache {
-    names: BTreeMap<String, Address>,
+    names: HashMap<String, Address>,
 }
 
 impl Cache {
