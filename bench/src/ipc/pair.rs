@@ -110,8 +110,9 @@ fn trips(server: &mut Server, endpoint: &Endpoint, to: &Address) -> Result<()> {
         server.ring.send(&message)?;
         server.ring.receive(&mut answer)
     })?;
+    // Both keep their buffers.
     timed("endpoints", || {
-        endpoint.call(to, message.to_vec(), LONG)?;
+        answer = endpoint.call(to, std::mem::take(&mut answer), LONG)?;
         Ok(())
     })?;
     let mut answer = [0; SMALL];
@@ -207,14 +208,14 @@ pub(crate) fn server(socket: &Path, path: &Path, name: &str, cpu: &str) -> Resul
     let dc = attach(socket)?;
     let endpoint = dc.bind(name)?;
     let mut regions: Vec<Region> = Vec::new();
-    while let Ok(message) = endpoint.receive(Duration::MAX) {
+    while let Ok(mut message) = endpoint.receive(Duration::MAX) {
         if let ([0xfe], Some(region)) = (&message.body[..], regions.last()) {
             region.grant(&message.source, Access::MAPPED)?;
             message.reply(Vec::new());
             continue;
         }
         if message.body.first() != Some(&0xff) {
-            let body = message.body.clone();
+            let body = std::mem::take(&mut message.body);
             message.reply(body);
             continue;
         }

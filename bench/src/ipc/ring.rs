@@ -44,7 +44,8 @@ impl Bare {
     pub(super) fn receive(&mut self, into: &mut Vec<u8>) -> Result<()> {
         while self.input.begin()?.is_none() {
             let Bare { input, patience, .. } = self;
-            if input.shares_cpu() || !patience.spin(|| input.ready()) {
+            let ready = || input.ready();
+            if !(if input.shares_cpu() { patience.give_way(ready) } else { patience.spin(ready) }) {
                 if input.sleep() {
                     futex::wait_any(&[(input.bell().word(), 1)], None)?;
                 }

@@ -79,6 +79,9 @@ pub(crate) fn postpone(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane) -> bo
 
 /// Writes what was put off.
 pub(crate) fn flush() {
+    if BATCH_OF_THREAD.with_borrow(|batch| batch.lanes.is_empty()) {
+        return;
+    }
     let lanes = BATCH_OF_THREAD.with_borrow_mut(|batch| {
         batch.messages = 0;
         std::mem::take(&mut batch.lanes)

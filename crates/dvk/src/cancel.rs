@@ -75,6 +75,7 @@ impl Cancellation {
 }
 
 /// Whether what this thread would wait for was cancelled.
+#[inline]
 pub(crate) fn requested() -> bool {
     COVER.with_borrow(|cover| cover.iter().any(Cancellation::is_cancelled))
 }

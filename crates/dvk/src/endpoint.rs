@@ -9,12 +9,14 @@ use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, Lane};
 use crate::message::Message;
 use crate::pending::{AGAIN, Pending, PendingMessage, with_room};
-use crate::port::{Answers, Outgoing, Port, begins, deadline};
+use crate::port::{Answers, Handoff, Outgoing, Port, begins, deadline};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Asking another node to manage an endpoint there takes at most so long.
 const MANAGE: Duration = Duration::from_secs(10);
+/// A handoff looks at no clock, so a wait that may take less than this does without.
+const LEAST_FOR_HANDOFF: Duration = Duration::from_millis(1);
 
 /// An endpoint of this process. Cheap to clone; it ends with its last clone, or by
 /// [`Endpoint::close`], and its name with it.
@@ -405,6 +407,11 @@ impl Endpoint {
         if in_handler() {
             return Err(ReceiveError::InHandler);
         }
+        if may_hand_off(timeout)
+            && let Some(message) = self.port().receive_directly(&from)
+        {
+            return Ok(message);
+        }
         let slot = Slot::new();
         let (deadline, later) = begins(self.port(), timeout);
         let waiter = Waiter::Receiver(Arc::clone(&slot));
@@ -414,15 +421,30 @@ impl Endpoint {
     }
 }
 
+#[inline]
+fn may_hand_off(timeout: Duration) -> bool {
+    timeout >= LEAST_FOR_HANDOFF && !in_handler() && !cancel::requested()
+}
+
 /// Sends a call or send, and waits for its end.
 pub(crate) fn call(
     port: &dyn Port,
     kind: MessageKind,
     lane: Lane,
     to: &Address,
-    body: Vec<u8>,
+    mut body: Vec<u8>,
     timeout: Duration,
 ) -> Result<Vec<u8>, CallError> {
+    if may_hand_off(timeout) {
+        match port.call_directly(kind, lane, to, &mut body) {
+            Handoff::Answered => return Ok(body),
+            Handoff::Waits(id, slot) => {
+                let cancelled = || Err(CallError::Cancelled { address: *to });
+                return cancel::wait(port, &slot, Some(id), Some(timeout), cancelled);
+            }
+            Handoff::Declined => {}
+        }
+    }
     call_noted(port, kind, lane, to, body, timeout, drop)
 }
 

@@ -4,20 +4,21 @@ use crate::core::exchange::{
     EndpointStatistics, Key, Manage, SERVICE, Submission, answer_elsewhere,
 };
 use crate::core::frame::{Frame, Status};
-use crate::core::inbox::{From, ReplyToken};
+use crate::core::inbox::{From, MessageKind, ReplyToken};
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{self, Handler, Waiter, in_handler};
 use crate::error::CallError;
 use crate::ids::{Address, Lane, Place};
 use crate::lead;
+use crate::message::Message;
 use crate::node::{NodeConfig, Shared};
-use crate::port::{Answers, Completion, Outgoing, Port, Refused};
+use crate::port::{Answers, Completion, Handoff, Outgoing, Port, Refused};
 use crate::region::{Access, RegionAddress};
 use crate::service::{self, ServiceRequest};
 use dvs_sys::memory::SharedMemory;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The daemon has so long to note a grant.
@@ -31,6 +32,9 @@ pub(crate) struct Here {
     pub(crate) name: Option<Arc<str>>,
     /// It has moved to another node.
     elsewhere: AtomicBool,
+    /// Messages that it has sent and received without the exchange, which counts all others.
+    sent: AtomicU64,
+    received: AtomicU64,
 }
 
 impl Here {
@@ -50,6 +54,8 @@ impl Here {
             address,
             name: name.map(Into::into),
             elsewhere: AtomicBool::new(false),
+            sent: AtomicU64::new(0),
+            received: AtomicU64::new(0),
         }
     }
 
@@ -137,6 +143,21 @@ impl Port for Here {
             let outgoing = Outgoing { to, kind, lane, body, deadline };
             Refused { error: rejected.error, outgoing, waiter: rejected.waiter }
         })
+    }
+
+    fn call_directly(
+        &self,
+        kind: MessageKind,
+        lane: Lane,
+        to: &Address,
+        body: &mut Vec<u8>,
+    ) -> Handoff {
+        let Some(hub) = &self.shared.hub else { return Handoff::Declined };
+        hub.call_directly(&self.shared, (self.key, to), (kind, lane), body, &self.sent)
+    }
+
+    fn receive_directly(&self, from: &From) -> Option<Message> {
+        self.shared.hub.as_ref()?.receive_directly(&self.shared, self.key, from, &self.received)
     }
 
     fn wait_for_room(&self, deadline: u64) {
@@ -286,7 +307,10 @@ impl Port for Here {
     }
 
     fn statistics(&self) -> Option<EndpointStatistics> {
-        self.shared.exchange.lock().unwrap().endpoint_statistics(self.key)
+        let mut figures = self.shared.exchange.lock().unwrap().endpoint_statistics(self.key)?;
+        figures.sent += self.sent.load(Ordering::Relaxed);
+        figures.received += self.received.load(Ordering::Relaxed);
+        Some(figures)
     }
 
     fn here(&self) -> Option<&Here> {

@@ -73,6 +73,7 @@ mod stream;
 mod timer;
 pub mod tls;
 pub mod typed;
+mod versioned;
 
 pub use crate::core::exchange::{EndpointStatistics, ExchangeStatistics, Manage};
 pub use crate::core::frame::MAX_MESSAGE;

@@ -29,6 +29,17 @@ impl Message {
         Message { source, kind, body, bits, reply }
     }
 
+    /// A call or send that no exchange has seen.
+    #[inline]
+    pub(crate) fn handed(
+        source: Address,
+        kind: MessageKind,
+        body: Vec<u8>,
+        reply: Option<ReplyTo>,
+    ) -> Self {
+        Message { source, kind, body, bits: 0, reply }
+    }
+
     /// Whether this says that the endpoint, which stood by for a name, has it from now on (see
     /// [`crate::Dc::stand_by`]). Nobody but the container's registry can send it.
     #[must_use]
@@ -39,9 +50,10 @@ impl Message {
     }
 
     /// Answers a call. Does nothing for other kinds, or when it was answered already.
+    #[inline]
     pub fn reply(mut self, body: Vec<u8>) {
-        if let Some(reply) = self.reply.take() {
-            reply.reply(body);
+        if let Some(reply) = &mut self.reply {
+            reply.answer(Ok(body));
         }
     }
 
@@ -83,6 +95,7 @@ impl ReplyTo {
         self.open.as_ref().map(|(_, token)| token.caller)
     }
 
+    #[inline]
     fn answer(&mut self, answer: Result<Vec<u8>, Status>) {
         if let Some((answers, token)) = self.open.take() {
             answers.answer(token, answer);
@@ -91,6 +104,7 @@ impl ReplyTo {
 }
 
 impl Drop for ReplyTo {
+    #[inline]
     fn drop(&mut self) {
         self.answer(Err(Status::Dropped));
     }

@@ -19,6 +19,7 @@ use crate::region::table::Regions;
 use crate::route::{Accepted, Router};
 use crate::timer::Timer;
 use crate::tls::{Credentials, CredentialsError, Fingerprint, Revoked, Tls, Visitor};
+use crate::versioned::Versioned;
 use crate::{attach, dial, listen};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -160,7 +161,7 @@ impl Drop for Handle {
 pub(crate) struct Shared {
     pub(crate) config: NodeConfig,
     start: Instant,
-    pub(crate) exchange: Mutex<Exchange<Waiter>>,
+    pub(crate) exchange: Versioned<Exchange<Waiter>>,
     pub(crate) handlers: RwLock<HashMap<Key, Arc<Handler>>>,
     pub(crate) dcs: Mutex<BTreeMap<DcId, Arc<DcShared>>>,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -207,7 +208,7 @@ impl Node {
     fn start(config: NodeConfig, hub: Option<Hub>) -> Self {
         let (tasks, queue) = channel();
         let shared = Arc::new(Shared {
-            exchange: Mutex::new(Exchange::new(config.id, config.incarnation)),
+            exchange: Versioned::new(Exchange::new(config.id, config.incarnation)),
             config,
             start: Instant::now(),
             handlers: RwLock::default(),

@@ -4,11 +4,12 @@
 use crate::core::exchange::{EndpointStatistics, Manage};
 use crate::core::frame::Status;
 use crate::core::inbox::{From, MessageKind, ReplyToken};
-use crate::deliver::{Handler, Waiter};
+use crate::deliver::{Handler, Slot, Waiter};
 use crate::error::CallError;
 use crate::here::Here;
 use crate::hosted::guest::Hosted;
 use crate::ids::{Address, Lane, NodeId};
+use crate::message::Message;
 use crate::node::Shared;
 use crate::region::{Access, RegionAddress};
 use dvs_sys::memory::SharedMemory;
@@ -32,6 +33,16 @@ pub(crate) struct Refused {
     pub(crate) error: CallError,
     pub(crate) outgoing: Outgoing,
     pub(crate) waiter: Option<Waiter>,
+}
+
+/// What came of [`Port::call_directly`].
+pub(crate) enum Handoff {
+    /// The answer is in the request's place.
+    Answered,
+    /// It was sent, and is a call of this number now that has no deadline yet.
+    Waits(u64, Arc<Slot<Result<Vec<u8>, CallError>>>),
+    /// Nothing was sent.
+    Declined,
 }
 
 /// Something that another thread completes.
@@ -60,6 +71,16 @@ pub(crate) trait Port: Send + Sync {
     /// Sends; never blocks. A number for [`Port::cancel`] if there is a waiter.
     #[allow(clippy::result_large_err)] // the message goes back to be tried again
     fn begin(&self, outgoing: Outgoing, waiter: Option<Waiter>) -> Result<u64, Refused>;
+
+    /// Sends a call or send by the shortest way, if there is one, and waits a moment for its end.
+    fn call_directly(&self, _: MessageKind, _: Lane, _: &Address, _body: &mut Vec<u8>) -> Handoff {
+        Handoff::Declined
+    }
+
+    /// Waits a moment for a call or send that comes by that way.
+    fn receive_directly(&self, _: &From) -> Option<Message> {
+        None
+    }
 
     /// Waits until a refused message may fit; returns early now and then.
     fn wait_for_room(&self, deadline: u64);

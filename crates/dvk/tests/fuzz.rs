@@ -15,7 +15,7 @@ use dvs_dvk::core::relay::Relayed;
 use dvs_dvk::core::rights::Permissions;
 use dvs_dvk::{Address, DcId, Lane, NodeId, Place};
 use dvs_sys::memory::SharedMemory;
-use dvs_sys::ring::{CAPACITY, Consumer, MAX_RECORD, Producer, SIZE};
+use dvs_sys::ring::{CAPACITY, Consumer, MAX_RECORD, MAX_SHORT, Producer, SIZE};
 use fuzz::{Seen, search};
 use std::mem::discriminant;
 use std::path::{Path, PathBuf};
@@ -207,7 +207,8 @@ fn frames() {
 fn script(input: &[u8], seen: &mut Seen) {
     let (memory, _fd) = SharedMemory::create(c"fuzz", SIZE).unwrap();
     let memory = Arc::new(memory);
-    let mut producer = Producer::new(Arc::clone(&memory), 0).unwrap();
+    // It is its own opposite direction, and so gets the receipts for its mailbox.
+    let mut producer = Producer::new(Arc::clone(&memory), 0).unwrap().answering(0).unwrap();
     let mut consumer = Consumer::new(Arc::clone(&memory), 0).unwrap();
     let (mut read, mut body) = (0u64, Vec::new());
     for step in input.chunks_exact(6).take(300) {
@@ -217,6 +218,18 @@ fn script(input: &[u8], seen: &mut Seen) {
             0 => assert!(memory.write(at % 128 * 4, &value.to_le_bytes())),
             // The lengths of records, most of all the first ones.
             1 => assert!(memory.write(512 + at * 8 % (CAPACITY - 8), &value.to_le_bytes())),
+            3 if step[1] % 2 == 1 => {
+                seen.note(("short", producer.push_short(&[3; 8], &vec![3; usize::from(step[3])])));
+            }
+            4 if step[1] % 2 == 1 => {
+                let peeked = consumer.peek_short::<8>();
+                seen.note(("peek", peeked.is_some()));
+                body.clear();
+                if let Some((_, rest)) = peeked {
+                    assert!(consumer.take_short::<8>(&mut body));
+                    assert!(body.len() == rest && 8 + rest <= MAX_SHORT);
+                }
+            }
             2 | 3 => {
                 let pushed = producer.push(&[&vec![step[0]; value as usize % (MAX_RECORD + 1)]]);
                 seen.note(("push", pushed.is_err(), pushed.unwrap_or(false)));
@@ -253,7 +266,9 @@ fn script(input: &[u8], seen: &mut Seen) {
 fn ring() {
     let push = |length: u32| [&[2, 0, 0], &length.to_le_bytes()[..3]].concat();
     let (take, wait) = ([4, 0, 0, 0, 0, 0], [5, 0, 0, 0, 0, 0]);
+    let (short, peek) = ([3, 1, 0, 64, 0, 0], [4, 1, 0, 0, 0, 0]);
     let good = [
+        [short, peek, [2, 0, 0, 1, 0, 0], take, short, take].concat(),
         [push(64), take.to_vec(), push(0), wait.to_vec(), take.to_vec()].concat(),
         [push(60_000), push(60_000), push(60_000), push(60_000), wait.to_vec()].concat(),
         [push(10), vec![0, 0, 0, 64, 0, 0], take.to_vec(), vec![0, 32, 0, 8, 0, 0], push(9)]

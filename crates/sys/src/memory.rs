@@ -8,8 +8,10 @@ use crate::descriptor::{add_seals, memory_file, seals};
 use crate::error::{Result, SysError};
 use crate::hostfile::set_length;
 use std::ffi::CStr;
+use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::ptr::NonNull;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 /// Bytes that the kernel maps around a page that is read (`fault_around_bytes`).
@@ -179,28 +181,6 @@ impl SharedMemory {
         }
     }
 
-    /// Asks the processor for the cache lines of a part that is about to be read, all at once instead of
-    /// one after the other. A hint: where the part does not lie inside, nothing happens.
-    #[inline]
-    pub fn will_read(&self, at: usize, length: usize) {
-        if let Some(start) = self.part(at, length) {
-            for line in 0..length.div_ceil(LINE) {
-                hint::read(start.wrapping_add(line * LINE));
-            }
-        }
-    }
-
-    /// [`SharedMemory::will_read`] for a part that is about to be written: takes the lines away from other
-    /// processors, which may have read them.
-    #[inline]
-    pub fn will_write(&self, at: usize, length: usize) {
-        if let Some(start) = self.part(at, length) {
-            for line in 0..length.div_ceil(LINE) {
-                hint::write(start.wrapping_add(line * LINE));
-            }
-        }
-    }
-
     /// Copies from one memory to another, or within one. False: a part does not lie inside.
     #[must_use]
     pub fn copy(&self, at: usize, to: &SharedMemory, to_at: usize, length: usize) -> bool {
@@ -210,6 +190,100 @@ impl SharedMemory {
         // SAFETY: both parts lie in live mappings; they may overlap, which `copy` allows.
         unsafe { std::ptr::copy(from, to, length) };
         true
+    }
+}
+
+/// `N` bytes of a mapping that were found to lie inside once: where offsets are constants, no check is left to make.
+#[derive(Debug, Clone)]
+pub struct Part<const N: usize> {
+    start: NonNull<u8>,
+    /// Keeps it mapped.
+    whole: Arc<SharedMemory>,
+}
+
+// SAFETY: as for the whole mapping.
+unsafe impl<const N: usize> Send for Part<N> {}
+// SAFETY: as above.
+unsafe impl<const N: usize> Sync for Part<N> {}
+
+impl<const N: usize> Part<N> {
+    /// `None`: it does not lie inside, or does not begin with a cache line.
+    #[must_use]
+    pub fn new(whole: Arc<SharedMemory>, at: usize) -> Option<Self> {
+        let start = NonNull::new(whole.part(at, N).filter(|_| at.is_multiple_of(LINE))?)?;
+        Some(Part { start, whole })
+    }
+
+    /// The mapping that it is a part of.
+    #[must_use]
+    pub fn whole(&self) -> &Arc<SharedMemory> {
+        &self.whole
+    }
+
+    /// Itself as a mapping, which is never unmapped.
+    #[inline(always)]
+    fn view(&self) -> ManuallyDrop<SharedMemory> {
+        ManuallyDrop::new(SharedMemory { start: self.start, length: N })
+    }
+
+    /// As [`SharedMemory::word`].
+    ///
+    /// # Panics
+    /// When it is not inside, or not aligned.
+    #[must_use]
+    #[inline(always)]
+    pub fn word(&self, at: usize) -> &AtomicU32 {
+        assert!(
+            at < N
+                && N - at >= size_of::<AtomicU32>()
+                && at.is_multiple_of(align_of::<AtomicU32>())
+        );
+        // SAFETY: inside the part, whose start is aligned and which `whole` keeps mapped as long as the reference
+        // lives; every bit pattern is valid, and an atomic may be changed by others.
+        unsafe { self.start.add(at).cast().as_ref() }
+    }
+
+    /// As [`SharedMemory::read`].
+    #[must_use]
+    #[inline(always)]
+    pub fn read(&self, at: usize, into: &mut [u8]) -> bool {
+        self.view().read(at, into)
+    }
+
+    /// As [`SharedMemory::append`].
+    #[must_use]
+    #[inline(always)]
+    pub fn append(&self, at: usize, length: usize, into: &mut Vec<u8>) -> bool {
+        self.view().append(at, length, into)
+    }
+
+    /// As [`SharedMemory::write`].
+    #[must_use]
+    #[inline(always)]
+    pub fn write(&self, at: usize, bytes: &[u8]) -> bool {
+        self.view().write(at, bytes)
+    }
+
+    /// Asks the processor for the cache lines of bytes that are about to be read, all at once instead of
+    /// one after the other. A hint: where they do not lie inside, nothing happens.
+    #[inline(always)]
+    pub fn will_read(&self, at: usize, length: usize) {
+        if let Some(start) = self.view().part(at, length) {
+            for line in 0..length.div_ceil(LINE) {
+                hint::read(start.wrapping_add(line * LINE));
+            }
+        }
+    }
+
+    /// [`Part::will_read`] for bytes that are about to be written: takes the lines away from other
+    /// processors, which may have read them.
+    #[inline(always)]
+    pub fn will_write(&self, at: usize, length: usize) {
+        if let Some(start) = self.view().part(at, length) {
+            for line in 0..length.div_ceil(LINE) {
+                hint::write(start.wrapping_add(line * LINE));
+            }
+        }
     }
 }
 
@@ -237,6 +311,19 @@ mod tests {
         assert!(one.copy(8188, &two, 1, 4) && !one.copy(8188, &two, 8190, 4));
         assert!(one.read(1, &mut read) && &read == b"abcd");
         assert!(one.word(8188).is_some() && one.word(8189).is_none() && one.word(8192).is_none());
+    }
+
+    #[test]
+    fn a_part_has_bounds_of_its_own() {
+        let whole = Arc::new(SharedMemory::create(c"test", 4096).unwrap().0);
+        let part = |at| Part::<128>::new(Arc::clone(&whole), at);
+        assert!(part(4032).is_none() && part(4).is_none() && part(usize::MAX - 63).is_none());
+        let part = part(64).unwrap();
+        assert!(part.write(124, &[1; 4]) && !part.write(125, &[1; 4]) && !part.read(128, &mut [0]));
+        assert!(std::ptr::eq(part.word(124), whole.word(188).unwrap()));
+        for at in [2, 128, usize::MAX - 3] {
+            assert!(std::panic::catch_unwind(|| _ = part.word(at)).is_err());
+        }
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Frames over a pair of shared rings: what a carrier between two processes is made of.
 //!
 //! ```text
-//! first record of a frame:  u8 flags  u8 kind  u16 node  u32 bytes of the body
-//!                           u64 life  u64 container  u64 source  u64 destination  u64 request
-//!                           u8 status  7 bytes of 0, then as much of the body as fits
+//! first record of a frame:  u8 flags  u8 kind  u16 node  u24 bytes of the body  u8 status
+//!                           u64 life  u64 container  u64 source  u64 destination  u64 request,
+//!                           then as much of the body as fits
 //! further ones:             the same first 8 bytes, then as much of the body as fits
 //! ```
-//! So a message of 64 bytes takes two cache lines. The node and the life say whom a frame is for, or
+//! So a message of 64 bytes fits into a ring's mailbox. The node and the life say whom a frame is for, or
 //! from whom it is, when the daemon is at the other end. Frames of the two lanes are cut up
 //! independently, so that a short one need not wait for a long one. What has no room waits in a queue
 //! of our own memory, so that sending never blocks.
@@ -23,7 +23,8 @@ use std::sync::{Arc, Mutex};
 /// Bytes of the memory of one channel.
 pub(crate) const MEMORY: usize = 2 * ring::SIZE;
 const HEAD: usize = 8;
-const FIRST: usize = 56;
+const FIRST: usize = 48;
+const _: () = assert!(FIRST + 64 <= ring::MAX_SHORT && 2 * MAX_MESSAGE < 1 << 24);
 /// Flags of a record.
 const BULK: u8 = 1;
 const BEGINS: u8 = 2;
@@ -64,19 +65,21 @@ struct Outgoing {
 }
 
 /// The beginning of a frame's first record.
-#[inline]
+#[inline(always)]
 fn encode((node, life): Party, lane: Lane, header: &Header, length: usize) -> [u8; FIRST] {
     let mut first = [0; FIRST];
-    first[0] = if lane == Lane::Bulk { BULK | BEGINS } else { BEGINS };
-    first[1] = header.kind as u8;
-    first[2..4].copy_from_slice(&node.0.to_le_bytes());
-    first[4..8].copy_from_slice(&(length as u32).to_le_bytes());
+    let flags = if lane == Lane::Bulk { BULK | BEGINS } else { BEGINS };
+    let head = u64::from(flags)
+        | (header.kind as u64) << 8
+        | u64::from(node.0) << 16
+        | (length as u64) << 32
+        | u64::from(header.status) << 56;
+    first[..8].copy_from_slice(&head.to_le_bytes());
     first[8..16].copy_from_slice(&life.to_le_bytes());
     first[16..24].copy_from_slice(&header.dc.0.to_le_bytes());
     first[24..32].copy_from_slice(&header.source.to_le_bytes());
     first[32..40].copy_from_slice(&header.destination.to_le_bytes());
     first[40..48].copy_from_slice(&header.request.to_le_bytes());
-    first[48] = header.status;
     first
 }
 
@@ -114,7 +117,7 @@ impl Channel {
             Side::First => (0, ring::SIZE),
             Side::Second => (ring::SIZE, 0),
         };
-        let producer = Producer::new(Arc::clone(&memory), out)?;
+        let producer = Producer::new(Arc::clone(&memory), out)?.answering(back)?;
         let consumer = Consumer::new(memory, back)?;
         let bell = producer.bell();
         let output = Mutex::new(Output { producer, queues: Default::default() });
@@ -160,6 +163,18 @@ impl Channel {
         self.waiting.fetch_add(outgoing.memory(), Ordering::Relaxed);
         output.queues[lane.index()].push_back(outgoing);
         Ok(!queued)
+    }
+
+    /// Sends a frame of one record, for which somebody probably waits right now, if nothing waits before it and there is
+    /// room. False: nothing was sent.
+    #[inline(always)]
+    pub(crate) fn send_now(&self, party: Party, lane: Lane, header: &Header, body: &[u8]) -> bool {
+        let producer = &mut self.output.lock().unwrap().producer;
+        if self.is_broken() || self.waiting() > 0 || body.len() > MAX_RECORD - FIRST {
+            return false;
+        }
+        let first = || encode(party, lane, header, body.len());
+        producer.push_short(&first(), body) || producer.push(&[&first(), body]) == Ok(true)
     }
 
     /// The other side has broken the rules. What waits for it is dropped.
@@ -222,9 +237,13 @@ impl Channel {
     }
 }
 
+fn lane_of(flags: u8) -> Lane {
+    if flags & BULK == 0 { Lane::Small } else { Lane::Bulk }
+}
+
 /// What the first record of a frame says: whom it is from or for, its header, the length of its body.
 /// `None`: no honest side writes that.
-#[inline]
+#[inline(always)]
 fn parse(head: &[u8; HEAD], rest: &[u8; FIRST - HEAD]) -> Option<(Party, Header, usize)> {
     let word = |at: usize| {
         let mut word = [0; 8];
@@ -232,14 +251,13 @@ fn parse(head: &[u8; HEAD], rest: &[u8; FIRST - HEAD]) -> Option<(Party, Header,
         u64::from_le_bytes(word)
     };
     let kind = Kind::parse(head[1]).filter(|kind| !kind.is_control())?;
-    let length = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
-    let status = u8::try_from(word(40)).ok()?;
+    let length = u32::from_le_bytes([head[4], head[5], head[6], 0]) as usize;
     if length > kind.most(ENVELOPE).min(MAX_MESSAGE + ENVELOPE) {
         return None;
     }
     let header = Header {
         kind,
-        status,
+        status: head[7],
         // Rings lose nothing, so frames need no number; one is part of every frame's form.
         sequence: 1,
         dc: DcId(word(8)),
@@ -259,6 +277,15 @@ struct Partial {
     body: Vec<u8>,
 }
 
+/// A frame of one record that is still in its ring.
+#[derive(Debug)]
+pub(crate) struct Short {
+    pub(crate) lane: Lane,
+    pub(crate) header: Header,
+    /// Of its body.
+    pub(crate) length: usize,
+}
+
 /// The receiving half, which one thread at a time has.
 #[derive(Debug)]
 pub(crate) struct Input {
@@ -268,6 +295,39 @@ pub(crate) struct Input {
 }
 
 impl Input {
+    /// The next frame, if it is one record and as it should be. It stays, unless [`Input::take`] is the next call.
+    #[inline(always)]
+    pub(crate) fn peek(&mut self) -> Option<Short> {
+        let (first, rest) = match self.consumer.peek_short::<FIRST>() {
+            Some(short) => short,
+            None => self.peek_in_queue()?,
+        };
+        let (_, header, length) = parse(first.first_chunk()?, first.last_chunk()?)?;
+        let lane = lane_of(first[0]);
+        let is_whole = first[0] & BEGINS != 0 && rest == length;
+        (is_whole && self.partial[lane.index()].is_none()).then_some(Short { lane, header, length })
+    }
+
+    #[inline(never)]
+    fn peek_in_queue(&mut self) -> Option<([u8; FIRST], usize)> {
+        let (record, mut first) = (self.consumer.begin().ok()??, [0; FIRST]);
+        self.consumer.read(&mut first).then(|| (first, record - FIRST))
+    }
+
+    /// Takes the frame that was peeked at, and appends its body.
+    #[inline(always)]
+    pub(crate) fn take(&mut self, body: &mut Vec<u8>) {
+        if !self.consumer.take_short::<FIRST>(body) {
+            self.take_from_queue(body);
+        }
+    }
+
+    #[inline(never)]
+    fn take_from_queue(&mut self, body: &mut Vec<u8>) {
+        self.consumer.append(body);
+        self.consumer.end();
+    }
+
     /// The next whole frame; `None` if there is none now. An error: the other side breaks the rules,
     /// and nothing that it says counts any more.
     pub(crate) fn next(&mut self) -> Result<Option<(Party, Lane, Frame)>, Broken> {
@@ -276,7 +336,7 @@ impl Input {
             if !self.consumer.read(&mut head) {
                 return Err(Broken);
             }
-            let lane = if head[0] & BULK == 0 { Lane::Small } else { Lane::Bulk };
+            let lane = lane_of(head[0]);
             let place = &mut self.partial[lane.index()];
             if head[0] & BEGINS != 0 {
                 let mut rest = [0; FIRST - HEAD];
@@ -287,8 +347,7 @@ impl Input {
                 let mut body = Vec::with_capacity(length - FIRST);
                 if length - FIRST == whole {
                     // Nearly all frames are one record.
-                    self.consumer.append(&mut body);
-                    self.consumer.end();
+                    self.take_from_queue(&mut body);
                     return Ok(Some((party, lane, Frame { header, body })));
                 }
                 *place = Some(Partial { party, header, length: whole, body });

@@ -396,10 +396,12 @@ impl Process {
     fn run(&self, shared: &Arc<Shared>, input: Input) {
         let party = (shared.config.id, self.life);
         let channel = Arc::clone(&self.channel);
-        let mut watched = [Watched { party, channel, input }];
+        let mut watched = [Watched::new(party, channel, input)];
         let mut patience = Patience::default();
         let mut detours = Detours::default();
         loop {
+            // Before the last look: what it has said before its end counts.
+            let leaves = self.leaving.load(Ordering::SeqCst);
             let busy = watched[0].flush() | self.take(shared, &mut watched[0], &mut detours);
             if self.channel.is_broken() {
                 shared.refuse_connection("an attached process broke the rules".into());
@@ -409,8 +411,7 @@ impl Process {
             if busy {
                 continue;
             }
-            // What it has said before its end counts.
-            if self.leaving.load(Ordering::SeqCst) {
+            if leaves {
                 break;
             }
             if !watch::spin(&mut patience, &watched, 0, || false, &mut || {}) {

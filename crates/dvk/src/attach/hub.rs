@@ -4,6 +4,8 @@
 //! other: one thread at a time *drives*, the others that wait sleep until it has brought what they
 //! want, or leaves and names one of them. A thread of our own drives while nobody else does.
 
+pub(super) mod handoff;
+
 use super::channel::{Channel, Input, Party};
 use super::protocol::Control;
 use super::role::Role;
@@ -68,6 +70,7 @@ struct Driver {
     ended: VecDeque<u64>,
     ends: Ends,
     patience: Patience,
+    handoff: handoff::State,
 }
 
 impl Driver {
@@ -122,7 +125,7 @@ thread_local! {
 impl Hub {
     pub(super) fn new(daemon: Party, channel: (Channel, Input), control: CloseOnFork) -> Self {
         let (uplink, input) = (Arc::new(channel.0), channel.1);
-        let first = Watched { party: daemon, channel: Arc::clone(&uplink), input };
+        let first = Watched::new(daemon, Arc::clone(&uplink), input);
         let driver = Driver { watched: vec![first], ..Driver::default() };
         Hub {
             daemon,
@@ -223,7 +226,7 @@ impl Hub {
     pub(super) fn add_ring(&self, life: u64, channel: (Channel, Input)) {
         let (channel, input) = (Arc::new(channel.0), channel.1);
         let party = (self.daemon.0, life);
-        let watched = Watched { party, channel: Arc::clone(&channel), input };
+        let watched = Watched::new(party, Arc::clone(&channel), input);
         let mut routes = self.routes.write().unwrap();
         let route = routes.entry(life).or_insert_with(|| Route::Asked(Vec::new()));
         // What was sent by the daemon must not be overtaken: that stays the way there.
@@ -358,10 +361,16 @@ impl Hub {
                 }
                 continue;
             }
-            let Driver { watched, patience, .. } = driver;
-            let addressed = self.addressed.load(Ordering::Relaxed);
-            let last = watched.iter().position(|watched| watched.party.1 == addressed);
-            if watch::spin(patience, watched, last.unwrap_or(0), || on.is_complete(), long) {
+            let Driver { watched, patience, handoff, .. } = driver;
+            if !std::mem::take(&mut handoff.has_spun)
+                && watch::spin(
+                    patience,
+                    watched,
+                    self.addressed(watched),
+                    || on.is_complete(),
+                    long,
+                )
+            {
                 continue;
             }
             long();
@@ -373,6 +382,12 @@ impl Hub {
             }
             self.role.sleeps(None);
         }
+    }
+
+    /// The ring by which something was sent last.
+    fn addressed(&self, watched: &[Watched]) -> usize {
+        let life = self.addressed.load(Ordering::Relaxed);
+        watched.iter().position(|watched| watched.party.1 == life).unwrap_or(0)
     }
 
     /// Takes what has come, and sends what waits. True if there was something.

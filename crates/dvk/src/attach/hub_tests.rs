@@ -34,7 +34,7 @@ fn ring(process: &Attached) -> (Watched, (Channel, Input)) {
     let (node, life) = process.node.shared().life();
     let (memory, other) = SharedMemory::create(c"hub", MEMORY).unwrap();
     let (channel, input) = Channel::open(memory, Side::First).unwrap();
-    let watched = Watched { party: (node, life + 100), channel: Arc::new(channel), input };
+    let watched = Watched::new((node, life + 100), Arc::new(channel), input);
     (watched, Channel::join(other.as_fd()).unwrap())
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Bytes of a message.
 const LENGTH: usize = 48;
 /// Changes when a process and a daemon of different builds would misunderstand each other.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Control {

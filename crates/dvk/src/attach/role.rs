@@ -52,6 +52,7 @@ impl<D> Role<D> {
     }
 
     /// Takes the role if it is free.
+    #[inline]
     pub(super) fn take(&self) -> Option<MutexGuard<'_, D>> {
         match self.driver.try_lock() {
             Ok(driver) => Some(driver),
@@ -100,12 +101,18 @@ impl<D> Role<D> {
     }
 
     /// Gives the role to whoever waits for it.
+    #[inline(always)]
     pub(super) fn leave(&self, driver: MutexGuard<'_, D>) {
         drop(driver);
         self.turns.fetch_add(1, Ordering::SeqCst);
         if self.is_wanted() {
-            self.offer(&mut self.queue.lock().unwrap());
+            self.pass_on();
         }
+    }
+
+    #[cold]
+    fn pass_on(&self) {
+        self.offer(&mut self.queue.lock().unwrap());
     }
 
     /// [`Role::leave`] for our own thread.
@@ -164,6 +171,42 @@ impl<D> Role<D> {
     /// Whoever drives looks at everything again: it is awake, or woken, or our own thread comes.
     pub(super) fn wake(&self) {
         self.queue.lock().unwrap().asleep.as_ref().unwrap_or(&self.background).ring();
+    }
+}
+
+/// The role, which is left when this is dropped.
+pub(super) struct Driving<'a, D>(&'a Role<D>, Option<MutexGuard<'a, D>>);
+
+impl<'a, D> Driving<'a, D> {
+    /// Takes the role if it is free.
+    #[inline(always)]
+    pub(super) fn new(role: &'a Role<D>) -> Option<Self> {
+        role.take().map(|driver| Driving(role, Some(driver)))
+    }
+}
+
+impl<D> std::ops::Deref for Driving<'_, D> {
+    type Target = D;
+
+    #[inline(always)]
+    fn deref(&self) -> &D {
+        self.1.as_ref().expect("it is there until the drop")
+    }
+}
+
+impl<D> std::ops::DerefMut for Driving<'_, D> {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut D {
+        self.1.as_mut().expect("it is there until the drop")
+    }
+}
+
+impl<D> Drop for Driving<'_, D> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if let Some(driver) = self.1.take() {
+            self.0.leave(driver);
+        }
     }
 }
 

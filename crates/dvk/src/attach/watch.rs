@@ -1,6 +1,7 @@
 //! Waiting for what comes by rings: spinning while that pays, then sleeping until one is rung.
 
 use super::channel::{Channel, Input, Party};
+use super::hub::handoff::{Permit, WayBack};
 use dvs_sys::futex;
 use dvs_sys::ring::{Bell, Patience};
 use std::sync::Arc;
@@ -59,9 +60,17 @@ pub(super) struct Watched {
     pub(super) party: Party,
     pub(super) channel: Arc<Channel>,
     pub(super) input: Input,
+    /// What was allowed last of calls that go there, and of those that come from there.
+    pub(super) may_call: Option<Permit>,
+    pub(super) may_take: Option<Permit>,
+    pub(super) way_back: Option<Arc<WayBack>>,
 }
 
 impl Watched {
+    pub(super) fn new(party: Party, channel: Arc<Channel>, input: Input) -> Self {
+        Watched { party, channel, input, may_call: None, may_take: None, way_back: None }
+    }
+
     /// Sends what waits for room. True if something went.
     pub(super) fn flush(&self) -> bool {
         self.channel.flush().unwrap_or_else(|_| {
@@ -70,7 +79,20 @@ impl Watched {
         })
     }
 
-    fn ready(&self) -> bool {
+    /// Looks at this ring alone, for as long as somebody on another CPU needs who answers at once.
+    #[inline(always)]
+    pub(super) fn comes_at_once(&self, patience: &mut Patience) -> bool {
+        let consumer = &self.input.consumer;
+        !self.channel.is_broken()
+            && !consumer.shares_cpu()
+            && patience.glance(|| {
+                consumer.expect();
+                consumer.ready()
+            })
+    }
+
+    #[inline]
+    pub(super) fn ready(&self) -> bool {
         !self.channel.is_broken() && self.input.consumer.ready()
     }
 }
@@ -87,11 +109,11 @@ pub(super) fn spin(
     mut done: impl FnMut() -> bool,
     long: &mut dyn FnMut(),
 ) -> bool {
-    if watched
-        .get(last)
-        .is_none_or(|last| last.channel.is_broken() || last.input.consumer.shares_cpu())
-    {
+    let Some(last) = watched.get(last).filter(|last| !last.channel.is_broken()) else {
         return false;
+    };
+    if last.input.consumer.shares_cpu() {
+        return patience.give_way(|| watched.iter().any(Watched::ready) || done());
     }
     let mut looks = 0u32;
     patience.spin(|| {
@@ -153,7 +175,7 @@ mod tests {
     fn a_ring_whose_other_side_broke_the_rules_keeps_nobody_awake() {
         let (memory, other) = SharedMemory::create(c"watch", MEMORY).unwrap();
         let (channel, input) = Channel::open(memory, Side::First).unwrap();
-        let watched = [Watched { party: (NodeId(1), 1), channel: Arc::new(channel), input }];
+        let watched = [Watched::new((NodeId(1), 1), Arc::new(channel), input)];
         assert_eq!(lie_down(&watched).map(|bells| bells.len()), Some(1));
         let other = Arc::new(SharedMemory::map(other.as_fd(), MEMORY).unwrap());
         assert!(Producer::new(other, SIZE).unwrap().push(&[&[0; 8]]).unwrap());

@@ -72,7 +72,7 @@ pub enum From {
 }
 
 impl From {
-    fn matches(self, source: &Address) -> bool {
+    pub(crate) fn matches(self, source: &Address) -> bool {
         match self {
             From::Any => true,
             From::One(wanted) => wanted == *source,
@@ -153,10 +153,19 @@ impl Inbox {
         if !next || !from.matches(source) {
             return None;
         }
-        let Place { node, incarnation } = sender;
-        self.shares.entry((node, incarnation)).or_default();
+        self.note(sender);
         self.receivers.pop_front();
         Some(id)
+    }
+
+    /// Counts somebody among the senders, who hear of the endpoint's end.
+    pub(crate) fn note(&mut self, Place { node, incarnation }: Place) {
+        self.shares.entry((node, incarnation)).or_default();
+    }
+
+    /// Whether nothing and nobody waits.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.messages.is_empty() && self.notifiers.is_empty() && self.receivers.is_empty()
     }
 
     /// False when too many sources are pending.

@@ -3,8 +3,11 @@
 //! ```text
 //!    0  u32 tail: bytes ever written       256  u32 the reader sleeps
 //!    4  u32 the writer's CPU               384  u32 the writer sleeps
-//!  128  u32 head: bytes ever read          512  `CAPACITY` bytes: records, each a u32 length and
-//!                                               as many bytes, filled up to whole cache lines
+//!    8  u32 label of the mailbox           512  `CAPACITY` bytes: records, each a u32 length and
+//!   12  u32 receipt for the opposite one        as many bytes, filled up to whole cache lines
+//!   16  the mailbox (`mailbox.rs`)
+//!  128  u32 head: bytes ever read
+//!  132  u32 label that was taken last
 //! ```
 //! What a message costs between two cores is mostly the cache lines that go from one to the other, so a
 //! record shares none with the next one, and both sides ask for them before they are needed.
@@ -13,14 +16,17 @@
 //! once for each decision and checked, positions of our own are kept outside, and a record is copied
 //! out before it is looked at: at worst we receive nonsense, or [`Broken`], or nothing.
 
+mod mailbox;
 mod patience;
 mod signal;
 
+pub use mailbox::MAX_SHORT;
 pub use patience::Patience;
 
 use crate::futex;
-use crate::memory::{LINE, SharedMemory};
+use crate::memory::{LINE, Part, SharedMemory};
 use crate::process::current_cpu;
+use mailbox::Label;
 use signal::Flag;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
@@ -39,9 +45,19 @@ const SHORT: usize = 2 * LINE;
 const HEADER: usize = 512;
 const TAIL: usize = 0;
 const WRITER_CPU: usize = 4;
+const LABEL: usize = 8;
+const RECEIPT: usize = 12;
+const MAILBOX: usize = 16;
 const HEAD: usize = 128;
+const TAKEN: usize = 132;
 const READER_SLEEPS: usize = 256;
 const WRITER_SLEEPS: usize = 384;
+
+/// Bytes of the queue that a record takes.
+#[inline]
+const fn room_for(length: usize) -> usize {
+    (4 + length + LINE - 1) & !(LINE - 1)
+}
 
 /// The other side wrote what no honest one does. The ring is of no use any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +82,7 @@ impl Flag for AtomicU32 {
 /// A word of the ring that a side sleeps on, while it is 1.
 #[derive(Debug, Clone)]
 pub struct Bell {
-    memory: Arc<SharedMemory>,
+    memory: Part<SIZE>,
     at: usize,
 }
 
@@ -74,15 +90,14 @@ impl Bell {
     /// For [`futex::wait_any`], with the value 1.
     #[must_use]
     pub fn word(&self) -> &AtomicU32 {
-        self.memory.word(self.at).expect("checked when the ring was made")
+        self.memory.word(self.at)
     }
 }
 
 /// What both sides have.
 #[derive(Debug)]
 struct Side {
-    memory: Arc<SharedMemory>,
-    at: usize,
+    memory: Part<SIZE>,
     /// The CPU that the other side was told.
     cpu: u32,
 }
@@ -90,19 +105,20 @@ struct Side {
 impl Side {
     /// `None`: the memory does not reach so far.
     fn new(memory: Arc<SharedMemory>, at: usize) -> Option<Side> {
-        let fits = at.checked_add(SIZE)? <= memory.len() && at.is_multiple_of(128);
-        fits.then_some(Side { memory, at, cpu: u32::MAX })
+        let memory = Part::new(memory, at).filter(|_| at.is_multiple_of(128))?;
+        Some(Side { memory, cpu: u32::MAX })
     }
 
-    #[inline]
+    #[inline(always)]
     fn word(&self, offset: usize) -> &AtomicU32 {
-        self.memory.word(self.at + offset).expect("checked when it was made")
+        self.memory.word(offset)
     }
 
     fn bell(&self, offset: usize) -> Bell {
-        Bell { memory: Arc::clone(&self.memory), at: self.at + offset }
+        Bell { memory: self.memory.clone(), at: offset }
     }
 
+    #[inline]
     fn tell_cpu(&mut self) {
         let cpu = current_cpu();
         if cpu != self.cpu {
@@ -111,6 +127,7 @@ impl Side {
         }
     }
 
+    #[inline]
     fn ring(&self, flag: usize) {
         let flag = self.word(flag);
         if signal::wanted(flag) {
@@ -121,7 +138,20 @@ impl Side {
     #[inline]
     fn data(&self, position: u32) -> (usize, usize) {
         let offset = position as usize % CAPACITY;
-        (self.at + HEADER + offset, CAPACITY - offset)
+        (HEADER + offset, CAPACITY - offset)
+    }
+
+    #[inline]
+    fn write(&self, position: u32, bytes: &[u8]) -> u32 {
+        let (at, rest) = self.data(position);
+        let written = if bytes.len() <= rest {
+            self.memory.write(at, bytes)
+        } else {
+            let (first, second) = bytes.split_at(rest);
+            self.memory.write(at, first) && self.memory.write(self.data(0).0, second)
+        };
+        debug_assert!(written, "positions are taken modulo the capacity");
+        position.wrapping_add(bytes.len() as u32)
     }
 }
 
@@ -132,6 +162,9 @@ pub struct Producer {
     tail: u32,
     /// Where the reader was when it was last looked at.
     head: u32,
+    /// The opposite direction, if the mailbox is used; and what was put into that last.
+    back: Option<Part<SIZE>>,
+    label: Label,
 }
 
 impl Producer {
@@ -139,9 +172,11 @@ impl Producer {
     /// not fit there.
     #[must_use]
     pub fn new(memory: Arc<SharedMemory>, at: usize) -> Option<Producer> {
-        Some(Producer { side: Side::new(memory, at)?, tail: 0, head: 0 })
+        let side = Side::new(memory, at)?;
+        Some(Producer { side, tail: 0, head: 0, back: None, label: Label::default() })
     }
 
+    #[inline]
     fn room(&mut self, wanted: usize) -> Result<bool, Broken> {
         let used = self.tail.wrapping_sub(self.head) as usize;
         if used + wanted <= CAPACITY {
@@ -168,35 +203,30 @@ impl Producer {
     pub fn push(&mut self, pieces: &[&[u8]]) -> Result<bool, Broken> {
         let length: usize = pieces.iter().map(|piece| piece.len()).sum();
         assert!(length <= MAX_RECORD, "a record of {length} bytes");
-        let whole = (4 + length).next_multiple_of(LINE);
+        let whole = room_for(length);
         if !self.room(whole)? {
             return Ok(false);
         }
-        let mut position = self.write(self.tail, &(length as u32).to_le_bytes());
+        let mut position = self.side.write(self.tail, &(length as u32).to_le_bytes());
         for piece in pieces {
-            position = self.write(position, piece);
+            position = self.side.write(position, piece);
         }
-        self.side.tell_cpu();
-        self.tail = self.tail.wrapping_add(whole as u32);
-        self.side.word(TAIL).store(self.tail, Ordering::Release);
-        self.side.ring(READER_SLEEPS);
+        self.drop_old_label();
+        self.publish(whole);
         // The reader has had these lines. They come back while it is at work.
         let (at, rest) = self.side.data(self.tail);
         self.side.memory.will_write(at, rest.min(SHORT));
         Ok(true)
     }
 
-    #[inline]
-    fn write(&self, position: u32, bytes: &[u8]) -> u32 {
-        let (at, rest) = self.side.data(position);
-        let written = if bytes.len() <= rest {
-            self.side.memory.write(at, bytes)
-        } else {
-            let (first, second) = bytes.split_at(rest);
-            self.side.memory.write(at, first) && self.side.memory.write(self.side.data(0).0, second)
-        };
-        debug_assert!(written, "positions are taken modulo the capacity");
-        position.wrapping_add(bytes.len() as u32)
+    /// Lets the reader see a record that takes so much of the queue.
+    #[inline(always)]
+    fn publish(&mut self, whole: usize) {
+        self.give_receipt();
+        self.tail = self.tail.wrapping_add(whole as u32);
+        self.side.word(TAIL).store(self.tail, Ordering::Release);
+        self.side.tell_cpu();
+        self.side.ring(READER_SLEEPS);
     }
 
     /// Says that we are going to sleep, on [`Producer::bell`], until there is room for any record.
@@ -227,6 +257,8 @@ pub struct Consumer {
     head: u32,
     /// Where the writer was when it was last looked at.
     tail: u32,
+    /// That of the mailbox then; it holds for all records before `tail`.
+    label: Label,
     /// Where we are in a record that is being read, and how much of it is left.
     position: u32,
     left: usize,
@@ -237,7 +269,7 @@ impl Consumer {
     #[must_use]
     pub fn new(memory: Arc<SharedMemory>, at: usize) -> Option<Consumer> {
         let side = Side::new(memory, at)?;
-        Some(Consumer { side, head: 0, tail: 0, position: 0, left: 0 })
+        Some(Consumer { side, head: 0, tail: 0, label: Label::default(), position: 0, left: 0 })
     }
 
     /// Whether a record waits. Cheap: one read of a word that only changes when one comes.
@@ -254,17 +286,11 @@ impl Consumer {
     /// The writer broke the ring.
     #[inline]
     pub fn begin(&mut self) -> Result<Option<usize>, Broken> {
-        if self.tail == self.head {
-            let tail = self.side.word(TAIL).load(Ordering::Acquire);
-            if tail == self.head {
-                return Ok(None);
-            }
-            if tail.wrapping_sub(self.head) as usize > CAPACITY
-                || !(tail as usize).is_multiple_of(LINE)
-            {
-                return Err(Broken);
-            }
-            self.tail = tail;
+        if !self.has_record()? {
+            return Ok(None);
+        }
+        if self.label.is_for(self.head) {
+            self.empty_mailbox()?;
         }
         let available = self.tail.wrapping_sub(self.head) as usize;
         self.position = self.head;
@@ -274,11 +300,29 @@ impl Consumer {
         let mut length = [0; 4];
         self.read(&mut length);
         let length = u32::from_le_bytes(length) as usize;
-        if length > MAX_RECORD || (4 + length).next_multiple_of(LINE) > available {
+        if length > MAX_RECORD || room_for(length) > available {
             return Err(Broken);
         }
         self.left = length;
         Ok(Some(length))
+    }
+
+    #[inline(always)]
+    fn has_record(&mut self) -> Result<bool, Broken> {
+        if self.tail == self.head {
+            let tail = self.side.word(TAIL).load(Ordering::Acquire);
+            if tail == self.head {
+                return Ok(false);
+            }
+            if tail.wrapping_sub(self.head) as usize > CAPACITY
+                || !(tail as usize).is_multiple_of(LINE)
+            {
+                return Err(Broken);
+            }
+            self.tail = tail;
+            self.label = Label(self.side.word(LABEL).load(Ordering::Relaxed));
+        }
+        Ok(true)
     }
 
     /// Copies the next bytes of the record out; false, and nothing, if it has fewer left.
@@ -320,9 +364,13 @@ impl Consumer {
     #[inline]
     pub fn end(&mut self) {
         let end = self.position.wrapping_add(self.left as u32);
-        let before = self.head;
         self.left = 0;
-        self.head = end.wrapping_add(LINE as u32 - 1) & !(LINE as u32 - 1);
+        self.go_to(end.wrapping_add(LINE as u32 - 1) & !(LINE as u32 - 1));
+    }
+
+    #[inline(always)]
+    fn go_to(&mut self, head: u32) {
+        let before = std::mem::replace(&mut self.head, head);
         self.side.word(HEAD).store(self.head, Ordering::Release);
         // To look whether it sleeps costs as much as a record, so that is done once in each part of the
         // ring. A writer goes to sleep when more than three parts are to be read, so the last look that
@@ -336,6 +384,7 @@ impl Consumer {
     /// Whether the writer was last seen on the CPU that we are on: then it cannot write while we
     /// spin.
     #[must_use]
+    #[inline]
     pub fn shares_cpu(&self) -> bool {
         self.side.word(WRITER_CPU).load(Ordering::Relaxed) == current_cpu()
     }

@@ -1,8 +1,9 @@
 //! How long to look for a record before sleeping.
 //!
 //! Between two CPUs to wake a sleeper costs a hundred times what a look costs, so a short wait is
-//! worth some spinning; on one CPU spinning only keeps the other side from working. Neither side
-//! yields or pins itself: both made it worse when it was measured.
+//! worth some spinning; on one CPU spinning only keeps the other side from working. There a side yields, which takes
+//! one system call where sleeping and being woken take two. But a yield can give a third task its whole time slice, so
+//! each one that does not pay ends the yielding for a while. Neither side pins itself: that made it worse.
 
 use crate::clock;
 use std::sync::OnceLock;
@@ -25,6 +26,17 @@ const LOOKS: u32 = 32;
 /// Looks before the first one: an answer of somebody who is awake mostly comes within them.
 const FIRST: u32 = 64;
 
+/// A yield has paid if what was waited for is there within so many nanoseconds.
+const QUICK: i64 = 200_000;
+/// One that has not paid is followed by a pause of so many times its length: at first, and at most. The factor grows
+/// fourfold each time, so that beside a busy task less than a hundredth of the time is lost.
+const LEAST_PAUSE: i64 = 2;
+const MOST_PAUSE: i64 = 128;
+/// Nanoseconds of the longest pause: the process may have been stopped.
+const LONGEST_PAUSE: i64 = 1_000_000_000;
+/// So many yields that pay, one after the other, save more than a time slice.
+const PAID: u32 = 2048;
+
 /// Threads of this process that spin now.
 static SPINNING: AtomicUsize = AtomicUsize::new(0);
 
@@ -40,15 +52,64 @@ pub struct Patience {
     budget: u64,
     /// Last waits in vain, without one between that ended in time.
     in_vain: u32,
+    /// When yielding is tried again, the factor of the next pause, and the yields that have paid since the last one.
+    yields_from: i64,
+    pause: i64,
+    paid: u32,
 }
 
 impl Default for Patience {
     fn default() -> Self {
-        Patience { budget: MOST, in_vain: 0 }
+        Patience { budget: MOST, in_vain: 0, yields_from: 0, pause: LEAST_PAUSE, paid: 0 }
     }
 }
 
 impl Patience {
+    /// Lets the other side run, which is on our CPU. False: it is not `ready`, and better to sleep.
+    pub fn give_way(&mut self, mut ready: impl FnMut() -> bool) -> bool {
+        if ready() {
+            return true;
+        }
+        let start = clock::monotonic();
+        if start < self.yields_from {
+            return false;
+        }
+        // The scheduler may choose us again at the first one, if the other side has run more.
+        let is_ready = (0..2).any(|_| {
+            std::thread::yield_now();
+            ready()
+        });
+        self.yielded(start, clock::monotonic(), is_ready);
+        is_ready
+    }
+
+    fn yielded(&mut self, start: i64, end: i64, is_ready: bool) {
+        if is_ready && end - start < QUICK {
+            self.paid = (self.paid + 1).min(PAID);
+            return;
+        }
+        if std::mem::take(&mut self.paid) == PAID {
+            self.pause = LEAST_PAUSE;
+        }
+        self.yields_from = end + (end - start).saturating_mul(self.pause).min(LONGEST_PAUSE);
+        self.pause = (4 * self.pause).min(MOST_PAUSE);
+    }
+
+    /// Spins for less than a microsecond, unless spinning was given up; whether it is `ready`.
+    #[inline(always)]
+    pub fn glance(&mut self, mut ready: impl FnMut() -> bool) -> bool {
+        if self.in_vain < GIVE_UP {
+            for _ in 0..LOOKS {
+                if ready() {
+                    self.in_vain = 0;
+                    return true;
+                }
+                std::hint::spin_loop();
+            }
+        }
+        false
+    }
+
     /// Spins until `ready`, or until it is better to sleep: false.
     pub fn spin(&mut self, mut ready: impl FnMut() -> bool) -> bool {
         let budget = if self.in_vain < GIVE_UP {
@@ -118,5 +179,21 @@ mod tests {
         assert_eq!(patience.in_vain, GIVE_UP);
         patience.learn(Some(u64::from(u32::MAX)));
         assert_eq!((patience.budget, patience.in_vain), (MOST, 0));
+    }
+
+    #[test]
+    fn yields_that_do_not_pay_become_rare_until_many_have() {
+        const SLICE: i64 = 4_000_000;
+        let mut patience = Patience::default();
+        let mut pause = |length, is_ready, good_ones| {
+            (0..good_ones).for_each(|_| patience.yielded(0, QUICK - 1, true));
+            patience.yielded(0, length, is_ready);
+            patience.yields_from - length
+        };
+        for factor in [2, 8, 32, 128, 128] {
+            assert_eq!(pause(SLICE, true, PAID - 1), factor * SLICE);
+        }
+        assert_eq!(pause(1000, false, PAID), 2000, "nobody else has run");
+        assert_eq!(pause(i64::from(u32::MAX), true, 0), LONGEST_PAUSE);
     }
 }

@@ -68,6 +68,71 @@ fn records_of_all_lengths_arrive_while_both_sides_sleep_and_wake() {
     });
 }
 
+/// Two sides that answer each other, each with the ring that it writes and the one that it reads.
+fn duplex() -> (Arc<SharedMemory>, [(Producer, Consumer); 2]) {
+    let memory = Arc::new(SharedMemory::create(c"ring", 2 * SIZE).unwrap().0);
+    let side = |out, back| {
+        let producer = Producer::new(Arc::clone(&memory), out).unwrap().answering(back).unwrap();
+        (producer, Consumer::new(Arc::clone(&memory), back).unwrap())
+    };
+    let sides = [side(0, SIZE), side(SIZE, 0)];
+    (memory, sides)
+}
+
+/// Takes a record of at least one byte from the mailbox.
+fn take_short(consumer: &mut Consumer) -> Option<Vec<u8>> {
+    let (head, rest) = consumer.peek_short::<1>()?;
+    let mut record = head.to_vec();
+    assert!(consumer.take_short::<1>(&mut record) && record.len() == 1 + rest);
+    Some(record)
+}
+
+#[test]
+fn the_mailbox_is_free_when_its_receipt_has_come_and_not_before() {
+    let (_, [(mut asks, mut hears), (mut answers, mut serves)]) = duplex();
+    assert!(!asks.push_short(&[1], &[0; MAX_SHORT]));
+    for number in 0..3 {
+        assert!(asks.push_short(&[number], &[0; MAX_SHORT - 1]));
+        assert!(!asks.push_short(&[9], &[]), "it was not read");
+        assert_eq!(take_short(&mut serves).unwrap()[0], number);
+        assert!(!asks.push_short(&[9], &[]), "nobody has said so");
+        assert!(answers.push_short(&[number], &[]));
+        assert_eq!(take(&mut hears), Ok(Some(vec![number])));
+    }
+    assert!(!pair().1.push_short(&[1], &[]), "no receipt would ever come");
+}
+
+#[test]
+fn records_of_mailbox_and_queue_keep_their_order_round_after_round() {
+    for seed in 0..12 {
+        let (_, mut sides) = duplex();
+        let mut sent = [0; 2].map(|_| std::collections::VecDeque::new());
+        let (mut random, mut shorts) = (seed, 0);
+        for step in 0..120_000u32 {
+            // For long stretches one side is silent, and an old label stays while the other one goes round.
+            let side = (next(&mut random) % 2 * u64::from(step / 30_000 % 2)) as usize;
+            if next(&mut random).is_multiple_of(2) {
+                let (head, producer) = ([step as u8], &mut sides[side].0);
+                let body = vec![(step >> 8) as u8; next(&mut random) as usize % 140];
+                let is_short =
+                    !next(&mut random).is_multiple_of(4) && producer.push_short(&head, &body);
+                shorts += u32::from(is_short);
+                if is_short || producer.push(&[&head, &body]).unwrap() {
+                    sent[side].push_back([&head[..], &body].concat());
+                }
+                continue;
+            }
+            let consumer = &mut sides[1 - side].1;
+            for _ in 0..2 {
+                let short = next(&mut random).is_multiple_of(2).then(|| take_short(consumer));
+                let record = short.flatten().or_else(|| take(consumer).unwrap());
+                assert_eq!(record, sent[side].pop_front(), "seed {seed}, step {step}");
+            }
+        }
+        assert!(shorts > 1000, "seed {seed}: {shorts}");
+    }
+}
+
 /// The reader looks only now and then whether the writer sleeps, but in time.
 #[test]
 fn a_writer_that_sleeps_is_woken_before_all_is_read() {

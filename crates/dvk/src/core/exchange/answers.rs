@@ -16,9 +16,11 @@ fn answer_with(token: &ReplyToken, answer: Result<Vec<u8>, Status>) -> (Status, 
     }
 }
 
-fn answer_frame(own: Place, token: &ReplyToken, status: Status, body: Vec<u8>) -> Frame {
+/// The header of an answer that is sent from where its server was made.
+#[inline]
+pub(crate) fn answer_header(token: &ReplyToken, status: Status) -> Header {
     let ReplyToken { caller, server, request, .. } = *token;
-    let header = Header {
+    Header {
         kind: Kind::Reply,
         status: status as u8,
         sequence: 0,
@@ -26,8 +28,11 @@ fn answer_frame(own: Place, token: &ReplyToken, status: Status, body: Vec<u8>) -
         source: server.number,
         destination: caller.number,
         request,
-    };
-    let frame = Frame { header, body };
+    }
+}
+
+fn answer_frame(own: Place, token: &ReplyToken, status: Status, body: Vec<u8>) -> Frame {
+    let (frame, server) = (Frame { header: answer_header(token, status), body }, token.server);
     if server.birthplace() == own {
         return frame;
     }

@@ -7,8 +7,9 @@
 use super::moving::{Phase, frame_kind, reach};
 use super::{Call, Command, Exchange, Key};
 use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE, Status};
-use crate::core::inbox::{MessageKind, Taken, WINDOW_BYTES, WINDOW_MESSAGES, Waiting};
+use crate::core::inbox::{MessageKind, Taken, Waiting};
 use crate::core::rights::Rights;
+use crate::error::CallError;
 use crate::ids::{Address, Lane, NodeId, Place};
 use std::collections::hash_map::Entry;
 
@@ -44,14 +45,7 @@ impl<W> Exchange<W> {
         deadline: u64,
         waiter: &mut Option<W>,
     ) -> Option<Header> {
-        let unmoved = self.moves.routes.is_empty() && self.moves.birthplace(source).is_none();
-        if source.dc != to.dc
-            || to.birthplace() == self.place()
-            || !unmoved
-            || length > MAX_MESSAGE
-            || !self.reaches(to.node, to.incarnation)
-            || self.known_end(to).is_some()
-        {
+        if length > MAX_MESSAGE || !self.is_straight(source, to) {
             return None;
         }
         let endpoint = self.endpoints.get_mut(&source)?;
@@ -59,12 +53,10 @@ impl<W> Exchange<W> {
             return None;
         }
         let window = self.windows.entry(*to).or_default();
-        if window.messages >= WINDOW_MESSAGES || window.bytes >= WINDOW_BYTES {
+        if window.is_full() {
             return None;
         }
-        window.used = true;
-        window.messages += 1;
-        window.bytes += length;
+        window.add(length);
         endpoint.statistics.sent += 1;
         endpoint.reached |= reach(to.node);
         let mut request = 0;
@@ -116,10 +108,7 @@ impl<W> Exchange<W> {
             _ => return Err(frame),
         };
         let key = Key { dc, number: destination };
-        let open = self.reaches(node, incarnation)
-            && self.admits(dc, node)
-            && !self.moves.is_over(link)
-            && self.moves.holding == 0;
+        let open = self.is_heard(&source);
         let receiver = self.endpoints.get_mut(&key).filter(|_| open).and_then(|endpoint| {
             let open = matches!(endpoint.phase, Phase::Active)
                 && endpoint.permissions.allow(&source, Rights::CALL);
@@ -128,6 +117,68 @@ impl<W> Exchange<W> {
         let Some(waiter) = receiver.and_then(|id| self.end_receiver(id)) else { return Err(frame) };
         let message = Waiting { source, sender: link, kind, body: frame.body, request, lane };
         Ok(Met::Message { waiter, taken: self.taken(key, message, 0, out) })
+    }
+
+    /// Whether messages from an endpoint here to one elsewhere go to where that was made, and nothing speaks
+    /// against them.
+    fn is_straight(&self, source: Key, to: &Address) -> bool {
+        source.dc == to.dc
+            && to.birthplace() != self.place()
+            && self.moves.routes.is_empty()
+            && self.moves.birthplace(source).is_none()
+            && self.reaches(to.node, to.incarnation)
+            && self.known_end(to).is_none()
+    }
+
+    /// Whether messages that an endpoint sends from where it was made are delivered as they come.
+    fn is_heard(&self, source: &Address) -> bool {
+        self.reaches(source.node, source.incarnation)
+            && self.admits(source.dc, source.node)
+            && !self.moves.is_over(source.birthplace())
+            && self.moves.holding == 0
+    }
+
+    /// Whether an endpoint may make one call that the exchange is not told of, unless it takes long
+    /// ([`Exchange::adopt_call`]).
+    pub(crate) fn may_call(&self, source: Key, to: &Address) -> bool {
+        self.is_straight(source, to)
+            && self.endpoints.get(&source).is_some_and(|endpoint| !endpoint.is_frozen())
+            && self.windows.get(to).is_none_or(|window| !window.is_full())
+    }
+
+    /// Such a call of so many bytes, under a number that the exchange does not use, is waited for from now on,
+    /// without a deadline yet.
+    pub(crate) fn adopt_call(
+        &mut self,
+        request: u64,
+        source: Key,
+        to: &Address,
+        bytes: usize,
+        waiter: W,
+        out: &mut Vec<Command<W>>,
+    ) {
+        self.windows.entry(*to).or_default().add(bytes);
+        self.calls.insert(request, Call { waiter, source, to: *to, deadline: u64::MAX, bytes });
+        if !self.endpoints.contains_key(&source) {
+            self.end_call(request, true, out, |_| Err(CallError::Closed));
+        }
+    }
+
+    /// Whether the next message for an endpoint would go to a receiver that comes now.
+    pub(crate) fn is_idle(&self, key: Key) -> bool {
+        self.endpoints.get(&key).is_some_and(|endpoint| {
+            matches!(endpoint.phase, Phase::Active) && !endpoint.handler && endpoint.inbox.is_idle()
+        })
+    }
+
+    /// Whether a receiver may take calls and sends of a source by itself. That source hears of the endpoint's end then.
+    pub(crate) fn may_take(&mut self, key: Key, source: &Address) -> bool {
+        let open = self.is_heard(source) && self.is_idle(key);
+        let endpoint = self.endpoints.get_mut(&key);
+        endpoint
+            .filter(|endpoint| open && endpoint.permissions.allow(source, Rights::CALL))
+            .map(|endpoint| endpoint.inbox.note(source.birthplace()))
+            .is_some()
     }
 
     /// A call was answered by an endpoint, which must be the one that was asked: who waits for it.

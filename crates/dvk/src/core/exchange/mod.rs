@@ -21,6 +21,7 @@ mod tests;
 mod types;
 
 pub use answers::answer_elsewhere;
+pub(crate) use answers::answer_header;
 pub use direct::Met;
 pub(crate) use endings::is_watch;
 pub use manage::Manage;
@@ -93,6 +94,18 @@ struct Window {
     used: bool,
     messages: usize,
     bytes: usize,
+}
+
+impl Window {
+    fn is_full(&self) -> bool {
+        self.messages >= WINDOW_MESSAGES || self.bytes >= WINDOW_BYTES
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.used = true;
+        self.messages += 1;
+        self.bytes += bytes;
+    }
 }
 
 /// So many endpoints for which nothing is under way are still counted for.
@@ -345,14 +358,12 @@ impl<W> Exchange<W> {
             return Err(Rejected { error, submission, waiter });
         }
         let window = self.windows.entry(submission.to).or_default();
-        if window.messages >= WINDOW_MESSAGES || window.bytes >= WINDOW_BYTES {
+        if window.is_full() {
             let error = CallError::Busy { address: submission.to };
             return Err(Rejected { error, submission, waiter });
         }
         let Submission { source, to, kind, lane, body, deadline } = submission;
-        window.used = true;
-        window.messages += 1;
-        window.bytes += body.len();
+        window.add(body.len());
         let place = self.moves.place_of(&to);
         if let Some(endpoint) = self.endpoints.get_mut(&source) {
             endpoint.statistics.sent += 1;
