@@ -205,13 +205,15 @@ impl Session {
         let (now, mut attr) = (self.client.now(), convert::attr(attributes));
         // There is no lease while a recall is outstanding.
         let is_awaited = || valid.is_zero() || self.writes.is_writing(id);
+        let is_ours = attributes.mode & libc::S_IFMT == libc::S_IFDIR
+            && self.client.has_leased(attributes.inode);
         let keeps = self.node(id, |node| {
             node.had_set_id |= attributes.mode & (libc::S_ISUID | libc::S_ISGID) != 0;
             attr.size = node.tail.show(attributes.size, is_awaited);
             let is_true = attr.size == attributes.size;
             let lease = if is_true { valid.as_millis() as u64 } else { 0 };
             let shown = Attributes { size: attr.size, ..*attributes };
-            let is_settled = self.alone || node.shown.answer_state(&shown, now, lease);
+            let is_settled = self.alone || node.shown.answer_state(&shown, now, (lease, is_ours));
             node.shown.answer(attributes, now, lease > 0 && is_settled)
         });
         // Now a recall is told to the kernel; one that came before this was not.

@@ -59,6 +59,8 @@ pub(super) struct Shown {
     state: Option<State>,
     /// Until then nobody else changes the object without a recall.
     leased_until: u64,
+    /// It is a directory that this node had leased then.
+    was_ours: bool,
     /// Before then it may have a state that another node has ended.
     settled_at: u64,
     /// How often it was to be told, and the last of these that it has heard.
@@ -97,10 +99,18 @@ impl Shown {
     }
 
     /// The kernel is about to be answered these attributes, under a lease of so many milliseconds. Whether it has
-    /// taken what other nodes have changed of them.
-    pub(super) fn answer_state(&mut self, attributes: &Attributes, now: u64, lease: u64) -> bool {
+    /// taken what other nodes have changed of them. `is_ours`: a directory that this node has leased, whose attributes
+    /// are dropped at each commit although nobody else changes them.
+    pub(super) fn answer_state(
+        &mut self,
+        attributes: &Attributes,
+        now: u64,
+        (lease, is_ours): (u64, bool),
+    ) -> bool {
         let new = state(attributes);
-        if self.state.replace(new).is_some_and(|old| old != new) && now >= self.leased_until {
+        let stays_ours = std::mem::replace(&mut self.was_ours, is_ours) && is_ours;
+        let may_be_foreign = now >= self.leased_until && !stays_ours;
+        if self.state.replace(new).is_some_and(|old| old != new) && may_be_foreign {
             // The first answers can be dropped, as those with another mode.
             self.settled_at = now + 2 * TAKEN_WITHIN;
         }
@@ -229,14 +239,37 @@ mod tests {
     #[test]
     fn a_size_must_settle_if_another_node_may_have_changed_it() {
         let (mut shown, of) = (Shown::default(), |size| Attributes { size, ..with(0o644) });
-        assert!(shown.answer_state(&of(1), 0, 1000));
-        assert!(shown.answer_state(&of(2), 1, 1000), "without a recall it is this node's change");
+        assert!(shown.answer_state(&of(1), 0, (1000, false)));
+        assert!(
+            shown.answer_state(&of(2), 1, (1000, false)),
+            "without a recall it is this node's change"
+        );
         shown.change(2);
-        assert!(shown.answer_state(&of(2), 3, 1000), "nothing has changed");
+        assert!(shown.answer_state(&of(2), 3, (1000, false)), "nothing has changed");
         shown.change(4);
-        assert!(!shown.answer_state(&of(3), 5, 1000) && !shown.answer_state(&of(3), 6, 1000));
-        assert!(shown.answer_state(&of(3), 100, 1000));
-        assert!(!shown.answer_state(&of(4), 1100, 1000), "the lease has run out");
+        assert!(
+            !shown.answer_state(&of(3), 5, (1000, false))
+                && !shown.answer_state(&of(3), 6, (1000, false))
+        );
+        assert!(shown.answer_state(&of(3), 100, (1000, false)));
+        assert!(!shown.answer_state(&of(4), 1100, (1000, false)), "the lease has run out");
+    }
+
+    #[test]
+    fn a_leased_directory_settles_once_however_often_it_is_committed() {
+        let (mut shown, of) = (Shown::default(), |size| Attributes { size, ..with(0o755) });
+        assert!(shown.answer_state(&of(1), 0, (0, false)));
+        for now in 1..100 {
+            shown.change(now);
+            let is_settled = shown.answer_state(&of(1 + now), now, (1000, true));
+            assert_eq!(
+                is_settled,
+                now > 2 * TAKEN_WITHIN,
+                "another node may have been there before"
+            );
+        }
+        shown.change(100);
+        assert!(!shown.answer_state(&of(1), 100, (1000, false)), "and afterwards");
     }
 
     #[test]

@@ -67,6 +67,11 @@ impl Leasing {
 }
 
 impl Client {
+    /// Whether nobody else changes a directory without asking for it here.
+    pub(crate) fn has_leased(&self, directory: InodeId) -> bool {
+        self.leasing.used.load(SeqCst) && self.leasing.table().is_leased(directory)
+    }
+
     /// Answers an operation for the server. `None`: it goes there, and what must be there before it is.
     pub(crate) fn answer_leased(
         &self,
