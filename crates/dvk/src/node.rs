@@ -423,17 +423,22 @@ impl Shared {
         name: &str,
         body: impl FnOnce(&Arc<Shared>) + Send + 'static,
     ) {
+        if let Err(error) = self.try_spawn(name, body) {
+            self.emit(NodeEvent::Refused { reason: format!("thread {name}: {error}") });
+        }
+    }
+
+    pub(crate) fn try_spawn(
+        self: &Arc<Self>,
+        name: &str,
+        body: impl FnOnce(&Arc<Shared>) + Send + 'static,
+    ) -> std::io::Result<()> {
         let shared = Arc::clone(self);
-        let thread = std::thread::Builder::new().name(name.into()).spawn(move || body(&shared));
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || body(&shared))?;
         let mut threads = self.threads.lock().unwrap();
         threads.retain(|thread| !thread.is_finished());
-        match thread {
-            Ok(thread) => threads.push(thread),
-            Err(error) => {
-                drop(threads);
-                self.emit(NodeEvent::Refused { reason: format!("thread {name}: {error}") });
-            }
-        }
+        threads.push(thread);
+        Ok(())
     }
 
     pub(crate) fn tls(&self) -> Option<Arc<Tls>> {
@@ -491,13 +496,8 @@ impl Shared {
         if peers.len() >= MAX_PEERS {
             return Err(ConnectError::TooManyPeers);
         }
-        let peer = Arc::new(Peer::new(self.link_config(range), id));
+        let peer = Peer::new(self.link_config(range), id);
         peers.insert(id, Arc::clone(&peer));
-        drop(peers);
-        for lane in Lane::ALL {
-            let peer = Arc::clone(&peer);
-            self.spawn("dvk-flush", move |shared| peer.run_flusher(shared, lane));
-        }
         Ok(peer)
     }
 

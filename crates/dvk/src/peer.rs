@@ -3,7 +3,7 @@
 //! Whoever has something to send writes it itself if nobody writes at the moment; otherwise the one
 //! who does takes it along, so that frames coalesce into one call under load. Writes never block: a
 //! full socket is left to the lane's flusher thread, so that readers and handlers are never held up
-//! by the other side's slowness.
+//! by the other side's slowness. Most links never fill up, so that thread begins when it is first needed.
 //!
 //! Locks, in this order: a lane's delivery, the peer's state, the exchange.
 
@@ -24,7 +24,7 @@ use crate::stream::{Stream, WOULD_BLOCK};
 use dvs_sys::socket;
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 /// The flusher looks this often whether its connection still matters, ms.
@@ -32,6 +32,7 @@ const FLUSH_WAIT: u32 = 200;
 
 pub(crate) struct Peer {
     id: NodeId,
+    own: Weak<Peer>,
     state: Mutex<State>,
     changed: Condvar,
     lanes: [LaneIo; Lane::ALL.len()],
@@ -59,8 +60,15 @@ struct LaneIo {
     packs: AtomicBool,
     /// Until then the network counts as slow.
     slow_until: AtomicU64,
-    flush: Mutex<bool>,
+    flush: Mutex<Flush>,
     flush_wanted: Condvar,
+}
+
+#[derive(Default)]
+struct Flush {
+    /// The lane's writing is the flusher's.
+    wanted: bool,
+    has_thread: bool,
 }
 
 /// A batch that is being written; its place is where `offset` bytes are gone already.
@@ -136,7 +144,7 @@ struct After {
 }
 
 impl Peer {
-    pub(crate) fn new(config: LinkConfig, id: NodeId) -> Self {
+    pub(crate) fn new(config: LinkConfig, id: NodeId) -> Arc<Self> {
         let state = State {
             link: Link::new(config, id),
             streams: Default::default(),
@@ -144,7 +152,14 @@ impl Peer {
             dialing: false,
             leaving: false,
         };
-        Peer { id, state: Mutex::new(state), changed: Condvar::new(), lanes: Default::default() }
+        let (state, changed) = (Mutex::new(state), Condvar::new());
+        Arc::new_cyclic(|own| Peer {
+            id,
+            own: own.clone(),
+            state,
+            changed,
+            lanes: Default::default(),
+        })
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -385,6 +400,13 @@ impl Peer {
         self.apply(shared, &mut state, outputs, &mut after);
         drop(state);
         self.finish(shared, after);
+        for lane in Lane::ALL {
+            let mut flush = self.lanes[lane.index()].flush.lock().unwrap();
+            if !flush.has_thread && std::mem::take(&mut flush.wanted) && !shared.is_closed() {
+                drop(flush);
+                self.write(shared, lane, false);
+            }
+        }
     }
 
     pub(crate) fn give_up(&self, shared: &Arc<Shared>, reason: DownReason) {
@@ -423,7 +445,7 @@ impl Peer {
         }
         drop(state);
         for lane in &self.lanes {
-            *lane.flush.lock().unwrap() = true;
+            lane.flush.lock().unwrap().wanted = true;
             lane.flush_wanted.notify_all();
         }
         self.changed.notify_all();
@@ -520,9 +542,10 @@ impl Peer {
             match wrote {
                 Wrote::All => {}
                 Wrote::Part if !may_wait => {
-                    *io.flush.lock().unwrap() = true;
+                    io.flush.lock().unwrap().wanted = true;
                     io.flush_wanted.notify_one();
-                    return;
+                    drop(writer);
+                    return self.start_flusher(shared, lane);
                 }
                 Wrote::Part => {
                     if let Some((_, stream)) = &writer.stream {
@@ -540,19 +563,32 @@ impl Peer {
         }
     }
 
+    /// Sees to it that there is a flusher if one is wanted. While no thread can be made, each tick writes what fits.
+    fn start_flusher(&self, shared: &Arc<Shared>, lane: Lane) {
+        let mut flush = self.lanes[lane.index()].flush.lock().unwrap();
+        if flush.wanted
+            && !flush.has_thread
+            && !shared.is_closed()
+            && let Some(own) = self.own.upgrade()
+        {
+            let flusher = move |shared: &Arc<Shared>| own.run_flusher(shared, lane);
+            flush.has_thread = shared.try_spawn("dvk-flush", flusher).is_ok();
+        }
+    }
+
     /// The thread that waits for a full socket.
-    pub(crate) fn run_flusher(&self, shared: &Arc<Shared>, lane: Lane) {
+    fn run_flusher(&self, shared: &Arc<Shared>, lane: Lane) {
         let io = &self.lanes[lane.index()];
         loop {
-            let mut wanted = io.flush.lock().unwrap();
-            while !*wanted && !shared.is_closed() {
-                wanted = io.flush_wanted.wait(wanted).unwrap();
+            let mut flush = io.flush.lock().unwrap();
+            while !flush.wanted && !shared.is_closed() {
+                flush = io.flush_wanted.wait(flush).unwrap();
             }
             if shared.is_closed() {
                 return;
             }
-            *wanted = false;
-            drop(wanted);
+            flush.wanted = false;
+            drop(flush);
             self.write(shared, lane, true);
         }
     }
