@@ -63,6 +63,16 @@ fn one_node_holds_ten_thousand_connections_to_another() {
 }
 
 #[test]
+fn each_of_sixteen_nodes_gets_more_ports_than_its_share() {
+    let Some(world) = with_scripts() else { return };
+    if !Command::new("sh").args(["-c", "ulimit -n 1400"]).status().unwrap().success() {
+        return println!("SKIPPED: needs 1,400 descriptors for a process (ulimit -Hn)");
+    }
+    world.output(&["run", "--nodes", "16", "--place", "spread", "--", "python3", "wide.py"]).good();
+    world.nothing_left();
+}
+
+#[test]
 fn ephemeral_ports_run_out_as_in_linux_and_come_back() {
     let Some(world) = with_scripts() else { return };
     if !Command::new("sh").args(["-c", "ulimit -n 19000"]).status().unwrap().success() {

@@ -15,9 +15,9 @@ use std::os::unix::fs::FileExt;
 /// Ports that the kernel chooses from, as Linux has them: first and last.
 pub const EPHEMERAL: (u16, u16) = (32_768, 60_999);
 /// Blocks in the pool.
-pub const BLOCKS: u8 = 8;
+pub const BLOCKS: u8 = 56;
 /// Ports in a block.
-pub const BLOCK: u16 = 1764;
+pub const BLOCK: u16 = 252;
 /// First port of the pool.
 const POOL: u16 = EPHEMERAL.1 + 1 - BLOCKS as u16 * BLOCK;
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 

@@ -1,11 +1,11 @@
 //! This node's ephemeral ports (see [`crate::core::ephemeral`]), and its ways to the ports of others.
 
-use super::Member;
+use super::{Member, Unreachable};
 use crate::core::Change;
-use crate::core::ephemeral::{Usage, choose};
+use crate::core::ephemeral::{Standing, Usage};
 use crate::messages::{Answer, Ask, Protocol, RouteKey};
 use dvs_container::network::DcNetwork;
-use dvs_container::network::ports::{self, BLOCKS, EPHEMERAL, Scope, Settings};
+use dvs_container::network::ports::{self, EPHEMERAL, Scope, Settings};
 use dvs_sys::error::SysError;
 use dvs_sys::netlink::route;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(super) struct Ports {
     settings: Settings,
-    share: (u16, u16),
+    standing: Standing,
     /// Calls that may take a port until the next look.
     budget: AtomicUsize,
     held: Mutex<Held>,
@@ -30,15 +30,15 @@ struct Held {
 
 impl Ports {
     pub(super) fn new(network: &DcNetwork, settings: Settings) -> Ports {
-        let share = ports::share_of(&network.members, network.node);
+        let standing = Standing::new(&network.members, network.node);
         let blocks = BTreeSet::new();
         let budget = match network.members.len() {
             // It has all ports.
             1 => usize::MAX,
-            _ => choose(share, &blocks, &Usage::default()).budget,
+            _ => standing.choose(&blocks, &Usage::default()).budget,
         };
-        let held = Mutex::new(Held { blocks, range: share });
-        Ports { settings, share, budget: budget.into(), held, reserved: Mutex::default() }
+        let held = Mutex::new(Held { blocks, range: standing.share });
+        Ports { settings, standing, budget: budget.into(), held, reserved: Mutex::default() }
     }
 
     /// Counts a call that may take a port; false if it is time for a look.
@@ -86,19 +86,36 @@ impl Member {
             }
             needed
         });
-        let mut choice = choose(self.ports.share, &held.blocks, &usage);
+        let standing = &self.ports.standing;
+        let mut choice = standing.choose(&held.blocks, &usage);
         if choice.crowded && !may_lease {
             // The budget runs out as planned, and that call leases.
             return Ok(());
         }
-        for block in 0..BLOCKS {
-            let free = self.routes.lock().unwrap().get(RouteKey::Block(block)).is_none();
-            if choice.crowded && free && self.ask(&Ask::Lease(block)) == Ok(Answer::Done) {
-                // The claim of a closed socket would keep the block.
-                self.listen_for_ends(Protocol::Tcp);
-                held.blocks.insert(block);
-                choice = choose(self.ports.share, &held.blocks, &usage);
+        // Each block is asked for once at most.
+        let mut asked = BTreeSet::new();
+        'leasing: while choice.crowded {
+            let routes = self.routes.lock().unwrap();
+            let is_free =
+                |block| !asked.contains(&block) && routes.get(RouteKey::Block(block)).is_none();
+            let wanted = standing.wanted(held.blocks.len(), is_free);
+            drop(routes);
+            if wanted.is_empty() {
+                break;
             }
+            for block in wanted {
+                asked.insert(block);
+                match self.ask(&Ask::Lease(block)) {
+                    Ok(Answer::Done) => {
+                        // The claim of a closed socket would keep the block.
+                        self.listen_for_ends(Protocol::Tcp);
+                        held.blocks.insert(block);
+                    }
+                    Ok(_) => {}
+                    Err(Unreachable) => break 'leasing,
+                }
+            }
+            choice = standing.choose(&held.blocks, &usage);
         }
         self.ports.settings.choose_from(choice.range)?;
         held.range = choice.range;
