@@ -24,6 +24,39 @@ fn by_default_work_that_keeps_the_home_busy_is_spread() {
     world.nothing_left();
 }
 
+/// Says on how many other nodes than its own the workers of a pool run, and what they start; then the same of a worker
+/// that gets no semaphore, and of a program that is started while there is a semaphore of another kind.
+const POOL: &str = r#"
+import ctypes, multiprocessing, os, subprocess, sys
+def node(): return os.readlink('/proc/self/ns/net')
+def started(): return subprocess.check_output(['/bin/readlink', '/proc/self/ns/net'], text=True).strip()
+def job(_): return node(), started()
+def alone(parent): sys.exit(int(node() != parent))
+if __name__ == '__main__':
+    context = multiprocessing.get_context(sys.argv[1])
+    first = context.Process(target=alone, args=[node()]); first.start(); first.join()
+    with context.Pool(3) as pool: workers, programs = zip(*pool.map(job, range(12)))
+    ctypes.CDLL(None).sem_open(b'/abcdef', os.O_CREAT, 0o600, 0)
+    print(*(len(set(some) - {node()}) for some in [workers, programs, [started()]]), first.exitcode)
+"#;
+
+#[test]
+fn workers_of_python_stay_with_their_semaphores_and_what_they_start_is_spread() {
+    needs_containers!();
+    if !std::path::Path::new("/usr/bin/python3").exists() {
+        return println!("SKIPPED: needs python3");
+    }
+    let world = World::new();
+    std::fs::write(world.work().join("pool.py"), POOL).unwrap();
+    for (way, said) in [("fork", "0 2 0 0\n"), ("spawn", "0 2 0 1\n"), ("forkserver", "0 2 0 0\n")]
+    {
+        let ran =
+            world.run(&["--nodes=3", "--place=spread", "/usr/bin/python3", "-B", "pool.py", way]);
+        assert_eq!(ran.good(), said, "{way}");
+    }
+    world.nothing_left();
+}
+
 #[test]
 fn the_cpus_that_programs_are_placed_by_follow_an_update() {
     needs_containers!();

@@ -379,9 +379,9 @@ impl Hooks for TreeHooks {
         });
     }
 
-    fn shared_memory_seen(&self, pid: u32, _writable: bool) {
+    fn shared_memory_seen(&self, pid: u32, name: &[u8], is_new: bool) {
         if let Some(personality) = self.personality() {
-            personality.shares_memory(pid);
+            personality.shares_memory(pid, name, is_new);
         }
     }
 }

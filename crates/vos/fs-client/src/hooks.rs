@@ -154,9 +154,9 @@ pub trait Hooks: Send + Sync {
         true
     }
 
-    /// A file below `/dev/shm` was opened or made.
-    fn shared_memory_seen(&self, pid: u32, writable: bool) {
-        let _ = (pid, writable);
+    /// A file below `/dev/shm` was made (`is_new`), opened or linked, by this name; empty where that is not known.
+    fn shared_memory_seen(&self, pid: u32, name: &[u8], is_new: bool) {
+        let _ = (pid, name, is_new);
     }
 }
 

@@ -175,7 +175,7 @@ fn special_files_and_shared_memory_are_announced() {
     struct Seen {
         fifos: AtomicU32,
         sockets: AtomicU32,
-        shared: Mutex<Vec<(u32, bool)>>,
+        shared: Mutex<Vec<(Vec<u8>, bool)>>,
     }
     impl Hooks for Seen {
         fn fifo_seen(&self, pid: u32) {
@@ -185,8 +185,8 @@ fn special_files_and_shared_memory_are_announced() {
         fn socket_seen(&self, _: u32) {
             self.sockets.fetch_add(1, Ordering::Relaxed);
         }
-        fn shared_memory_seen(&self, pid: u32, writable: bool) {
-            self.shared.lock().unwrap().push((pid, writable));
+        fn shared_memory_seen(&self, _: u32, name: &[u8], is_new: bool) {
+            self.shared.lock().unwrap().push((name.to_vec(), is_new));
         }
     }
     in_child("special_files_and_shared_memory_are_announced", || {
@@ -205,10 +205,10 @@ fn special_files_and_shared_memory_are_announced() {
         let _socket = std::os::unix::net::UnixListener::bind(node.at("s")).unwrap();
         fs::metadata(node.at("s")).unwrap();
         assert!(seen.sockets.load(Ordering::Relaxed) > 0);
-        node.shell("echo > dev/shm/segment; cat dev/shm/segment");
+        node.shell("echo > dev/shm/segment; cat dev/shm/segment; ln dev/shm/segment dev/shm/other");
         let shared = seen.shared.lock().unwrap().clone();
-        assert!(shared.iter().any(|(_, writable)| *writable), "{shared:?}");
-        assert!(shared.iter().any(|(_, writable)| !*writable), "{shared:?}");
+        let expected = [(&b"segment"[..], true), (b"segment", false), (b"other", false)];
+        assert_eq!(shared, expected.map(|(name, is_new)| (name.to_vec(), is_new)));
         // The kernel joins the two ends of a FIFO of one node.
         assert_eq!(node.shell("cat f & echo through > f; wait"), "through");
     });

@@ -31,6 +31,7 @@ pub mod files;
 pub mod ids;
 pub mod image;
 pub mod messages;
+mod multiprocessing;
 pub mod observers;
 pub mod ports;
 pub mod reason;

@@ -151,7 +151,7 @@ impl Session {
         if has(flags, libc::O_TRUNC) {
             self.node(h.node, |node| node.paged = Paged::default())?;
         }
-        self.note_shared_memory(h, place, flags);
+        self.note_shared_memory(h, (inode, place), false);
         let lasts = content.milliseconds == Lease::FOREVER.milliseconds;
         // Not where this process may be killed at any time: one that waits for a page of the kernel's does
         // not end before another thread has answered for that page, and there would be none.
@@ -272,14 +272,25 @@ impl Session {
         // `O_TMPFILE` includes `O_DIRECTORY`, with which a successor could not open the file.
         self.note_open(handle.0, inode, flags & !libc::O_DIRECTORY.cast_unsigned());
         body.entry(&made);
-        self.note_shared_memory(h, place, flags);
+        self.note_shared_memory(h, (inode, place), true);
         body.open(check(handle)?, self.cache_mode((inode, handle), flags, content));
         Ok(Answer::Body)
     }
 
-    fn note_shared_memory(&self, h: &Header, place: Place, flags: u32) {
+    /// A file is used by the name that the kernel has got last.
+    pub(super) fn note_shared_memory(
+        &self,
+        h: &Header,
+        (inode, place): (InodeId, Place),
+        is_new: bool,
+    ) {
         if place == Place::SharedMemory {
-            self.hooks.shared_memory_seen(h.pid, writes(flags));
+            let name = self.nodes.lock().unwrap().dentries.names(inode).last().cloned();
+            self.hooks.shared_memory_seen(
+                h.pid,
+                name.as_ref().map_or(&[], |(_, name)| name),
+                is_new,
+            );
         }
     }
 

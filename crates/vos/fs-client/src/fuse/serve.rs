@@ -355,7 +355,14 @@ impl Session {
             }
             Operation::Link { node, name } => {
                 let inode = self.inode(node)?;
-                self.make(h, name, body, |parent, name| Ask::Link { inode, parent, name })
+                let made =
+                    self.make(h, name, body, |parent, name| Ask::Link { inode, parent, name })?;
+                self.note_shared_memory(
+                    h,
+                    (inode, self.node(h.node, |folder| folder.place)?),
+                    false,
+                );
+                Ok(made)
             }
             Operation::Unlink { name } => {
                 let parent = self.inode(h.node)?;

@@ -25,10 +25,20 @@ pub fn keeps_to_itself(name: &[u8]) -> bool {
     matches!(name, b"postgres" | b"postmaster")
 }
 
-/// Whether a name below `/dev/shm` is of such a program.
+/// Whether a name below `/dev/shm` is of such a program, or a semaphore of Python's `multiprocessing`, whose workers
+/// are kept with their parent.
 #[must_use]
 pub fn is_own_file(name: &[u8]) -> bool {
-    name.starts_with(b"PostgreSQL.")
+    name.starts_with(b"PostgreSQL.") || name.starts_with(b"sem.mp-")
+}
+
+/// Whether the use of a file below `/dev/shm` gathers programs. glibc makes each semaphore under a passing name, and
+/// links it to the one that tells what it is.
+#[must_use]
+pub fn gathers(name: &[u8], is_new: bool) -> bool {
+    let is_passing =
+        is_new && name.strip_prefix(b"sem.").is_some_and(|rest| rest.len() == b"XXXXXX".len());
+    !is_passing && !name.starts_with(b"sem.mp-")
 }
 
 /// Something that programs share.
@@ -253,6 +263,12 @@ mod tests {
         assert_eq!(sharing.find(&Thing::Memory(7)), Found::Elsewhere(3), "the last one has it");
         sharing.node_lost(3);
         assert_eq!(sharing, Sharing::new(1));
+    }
+
+    #[test]
+    fn a_semaphore_gathers_by_its_true_name() {
+        assert!(!gathers(b"sem.Ab3dEf", true) && !gathers(b"sem.mp-x1y2z3w4", false));
+        assert!(gathers(b"sem.Ab3dEf", false) && gathers(b"sem.jobs", true) && gathers(b"", false));
     }
 
     #[test]

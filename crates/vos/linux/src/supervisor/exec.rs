@@ -11,6 +11,7 @@ use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
 use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
+use crate::multiprocessing::gets_semaphores;
 use crate::observers::{looks_at_processes, starts_daemons, tuned};
 use crate::ports::PeerError;
 use crate::reason::Reason;
@@ -174,6 +175,10 @@ impl Personality {
         if looks_at_processes(path, arguments) || tuned(path, arguments).any(runs_here) {
             self.let_settle(placement);
             stays(Reason::Observer, Event::Withdrawn(placement));
+            return;
+        }
+        if gets_semaphores(call.pid, arguments) {
+            stays(Reason::Sharing, Event::Withdrawn(placement));
             return;
         }
         if locks_for_caller(path, &image.descriptors) {

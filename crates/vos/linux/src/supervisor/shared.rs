@@ -1,7 +1,7 @@
 //! Calls by which programs begin to share something or leave the baseline without a trace.
 
 use super::Personality;
-use crate::core::sharing::{Found, MAX_NAME, Thing, keeps_to_itself};
+use crate::core::sharing::{Found, MAX_NAME, Thing, gathers, keeps_to_itself};
 use crate::messages::{Answer, Note, Request};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::fsids::set_thread_file_ids;
@@ -138,9 +138,9 @@ impl Personality {
         let _ = self.listener.proceed(call.id);
     }
 
-    /// A file-system hook: a thread here has opened a file below `/dev/shm`.
-    pub fn shares_memory(&self, thread: u32) {
-        if !is_among_its_own(thread) {
+    /// A file-system hook: a thread here has made (`is_new`), opened or linked a file below `/dev/shm`.
+    pub fn shares_memory(&self, thread: u32, name: &[u8], is_new: bool) {
+        if gathers(name, is_new) && !is_among_its_own(thread) {
             self.begin(&Thing::Unnamed, None);
         }
     }
