@@ -2,7 +2,7 @@
 
 use crate::attach::daemon::Processes;
 use crate::attach::hub::Hub;
-use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key};
+use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key, is_passed_answer};
 use crate::core::frame::Frame;
 use crate::core::life::is_process;
 use crate::core::link::{DownReason, LaneStatistics, LinkConfig};
@@ -584,6 +584,17 @@ impl Shared {
             attach::daemon::forward(self, own, (node, incarnation), lane, frame);
         } else if let Some(peer) = self.peer(node) {
             peer.send(self, incarnation, lane, frame);
+        } else {
+            self.unlinked(Place { node, incarnation }, lane, frame);
+        }
+    }
+
+    /// There is no session with the life that a frame is for.
+    pub(crate) fn unlinked(self: &Arc<Self>, to: Place, lane: Lane, frame: Frame) {
+        if is_passed_answer(&frame) && !self.is_closed() {
+            let mut commands = Vec::new();
+            self.exchange.lock().unwrap().unlinked(to, lane, frame, &mut commands);
+            self.run(commands);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::core::lane::Packet;
 use crate::core::link::{DownReason, LaneStatistics, Link, LinkConfig, LinkError, Output};
 use crate::core::packed::{self, Pace};
 use crate::deliver::Waiter;
-use crate::ids::{Lane, NodeId};
+use crate::ids::{Lane, NodeId, Place};
 use crate::lead::Turn;
 use crate::node::{NodeEvent, Shared};
 use crate::stream::{Stream, WOULD_BLOCK};
@@ -367,7 +367,8 @@ impl Peer {
         }
         let mut state = self.lock();
         if state.link.incarnation() != Some(incarnation) {
-            return;
+            drop(state);
+            return shared.unlinked(Place { node: self.id, incarnation }, lane, frame);
         }
         let write = state.link.send(lane, frame).unwrap_or(false);
         if !write || state.writing[lane.index()] || batch::postpone(shared, self, lane) {

@@ -452,3 +452,32 @@ fn a_program_can_begin_a_move_as_soon_as_it_has_taken_one_back() {
         server.start_move(LONG).unwrap().rollback();
     }
 }
+
+#[test]
+fn an_answer_waits_for_the_link_to_its_caller() {
+    let cluster = Cluster::new(2);
+    let late = Node::new(config(3));
+    let (seat, dc) = (Seat::default(), late.dc(DC, 1));
+    late.connect(1, cluster.path(0), LONG).unwrap();
+    let place = Arc::clone(&seat);
+    let welcome = move |_| {
+        let place = Arc::clone(&place);
+        Ok(move |endpoint| *place.lock().unwrap() = Some(endpoint))
+    };
+    dc.welcome("server", welcome).unwrap();
+    let (server, program) = (cluster.dc(0).endpoint().unwrap(), process(&cluster, 1));
+    let (answered, answers) = std::sync::mpsc::channel();
+    let clients = [cluster.dc(1).endpoint().unwrap(), program.endpoint().unwrap()];
+    for client in &clients {
+        let answered = answered.clone();
+        client.call_with(Lane::Small, &server.address(), vec![], LONG, move |it| {
+            answered.send(it).unwrap()
+        });
+    }
+    eventually("both calls wait", || server.statistics().unwrap().waiting == 2);
+    server.move_to(3, "server", LONG, Vec::new).unwrap();
+    let moved = taken(&seat);
+    (0..2).for_each(|_| moved.receive(LONG).unwrap().reply(vec![7]));
+    late.connect(2, cluster.path(1), LONG).unwrap();
+    assert!(answers.iter().take(2).eq([Ok(vec![7]), Ok(vec![7])]));
+}

@@ -365,10 +365,12 @@ impl<A: Application> DvkNode<A> {
     fn carry_out(&mut self, command: Command<u64>, context: &mut Context<'_, ()>) {
         match command {
             Command::Transmit { node, incarnation, lane, frame } => {
-                if let Some(link) = self.core.links.get_mut(&node)
-                    && link.incarnation() == Some(incarnation)
-                    && link.send(lane, frame).unwrap_or(false)
-                {
+                let link = self.core.links.get_mut(&node);
+                let Some(link) = link.filter(|link| link.incarnation() == Some(incarnation)) else {
+                    let to = dvs_dvk::Place { node, incarnation };
+                    return self.core.exchange.unlinked(to, lane, frame, &mut self.core.commands);
+                };
+                if link.send(lane, frame).unwrap_or(false) {
                     self.core.pump(node, lane, context);
                 }
             }

@@ -7,7 +7,7 @@ use super::protocol::Control;
 use super::watch::{self, Sleeper, Watched};
 use crate::batch;
 use crate::core::ends::{self, Ends};
-use crate::core::exchange::{Command, SERVICE, is_watch};
+use crate::core::exchange::{Command, SERVICE, is_passed_answer, is_watch};
 use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE, Status};
 use crate::core::life::{belongs, is_process, of_process};
 use crate::core::relay::Relayed;
@@ -501,6 +501,9 @@ pub(crate) fn forward(shared: &Arc<Shared>, from: Party, to: Party, lane: Lane, 
         Some((life, peer)) if life == to.1 || belongs(to.1, life) => {
             let relayed = Relayed { source: from.1, destination: to.1, frame };
             peer.send(shared, life, lane, relayed.wrap());
+        }
+        _ if from == own && is_passed_answer(&frame) => {
+            shared.unlinked(Place { node: to.0, incarnation: to.1 }, lane, frame);
         }
         _ => follow(shared, from, to, lane, frame),
     }

@@ -19,6 +19,7 @@ mod routes;
 #[cfg(test)]
 mod tests;
 mod types;
+mod unlinked;
 
 pub use answers::answer_elsewhere;
 pub(crate) use answers::answer_header;
@@ -31,6 +32,7 @@ pub use types::{
     Command, EndpointStatistics, ExchangeStatistics, Key, MAX_ENDPOINTS, MAX_GONE, REGISTRY,
     Rejected, SERVICE, Submission,
 };
+pub(crate) use unlinked::is_passed_answer;
 
 use super::Map;
 use super::frame::{ENVELOPE, Frame, Header, Kind, MAX_MESSAGE, Status};
@@ -134,6 +136,7 @@ pub struct Exchange<W> {
     closed: Recent<Address>,
     exited: Recent<Place>,
     moves: Moves,
+    unlinked: unlinked::Unlinked,
     next_number: u64,
     next_request: u64,
     endings: endings::Endings,
@@ -158,6 +161,7 @@ impl<W> Exchange<W> {
             closed: Recent::new(MAX_GONE),
             exited: Recent::new(MAX_GONE),
             moves: Moves::default(),
+            unlinked: unlinked::Unlinked::default(),
             // Endpoints may outlive their node elsewhere: another life uses other numbers.
             next_number: (incarnation & 0xffff) << 32 | 1,
             next_request: 1,

@@ -368,7 +368,7 @@ impl<W> Exchange<W> {
     }
 
     /// Tells a node that has come where the endpoints are that have moved and whose names are kept
-    /// here.
+    /// here, and what was answered to it before it came.
     pub fn introduce(&mut self, node: NodeId, incarnation: u64, out: &mut Vec<Command<W>>) {
         let peer = Place { node, incarnation };
         let mut known: Vec<Notice> = Vec::new();
@@ -379,6 +379,7 @@ impl<W> Exchange<W> {
             }
         }
         out.extend(known.iter().map(|notice| transmit(peer, Lane::Small, notice.frame())));
+        self.linked(peer, out);
     }
 
     /// A frozen endpoint is at another place from now on: all that waits is sent there.

@@ -29,7 +29,7 @@ pub struct Key {
 /// What the runtime has to do.
 #[derive(Debug)]
 pub enum Command<W> {
-    /// Send to another node. If there is no session with that life, drop it.
+    /// Send to another node. If there is no session with that life: [`super::Exchange::unlinked`].
     Transmit {
         /// The node.
         node: NodeId,
