@@ -12,7 +12,7 @@ use super::releases::{Phase, Reader};
 use super::serve::{Answer, Served, Session};
 use super::turns::{Call, LEAST_READY, Next, Turns};
 use dvs_fs::messages::MAX_IO;
-use dvs_sys::descriptor::wait_readable;
+use dvs_sys::descriptor::{set_nonblocking, wait_readable};
 use dvs_sys::error::SysError;
 use dvs_sys::fuse::abi::{self, init};
 use dvs_sys::fuse::reply::{Body, Init};
@@ -301,10 +301,7 @@ impl Readers {
     /// What the thread does after its reply. Whether it reads again.
     fn go_on(&self, next: Next, device: &Device) -> bool {
         if next == Next::Poll {
-            let end = Instant::now() + Duration::from_micros(GAP);
-            while wait_readable(device.as_fd(), Some(0)) == Ok(false) && Instant::now() < end {
-                std::thread::yield_now();
-            }
+            for_a_moment(|| (wait_readable(device.as_fd(), Some(0)) != Ok(false)).then_some(()));
         }
         next != Next::Rest || self.rest()
     }
@@ -314,19 +311,33 @@ impl Readers {
         let reader = self.session.releases.reader();
         let mut buffer = Arc::new(vec![0; BUFFER]);
         let mut body = Body::new();
+        // A descriptor whose reads do not wait: polling by these saves a system call for each request.
+        let mut hasty = None;
+        let mut next = Next::Read;
         loop {
             if Arc::get_mut(&mut buffer).is_none() {
                 // A write that is not done yet holds it.
                 buffer = Arc::new(vec![0; BUFFER]);
             }
             let room = Arc::get_mut(&mut buffer).map(Vec::as_mut_slice).unwrap_or_default();
-            reader.enter(Phase::Reading);
-            let length = device.read(room);
+            let mut read = |device: &Device| {
+                reader.enter(Phase::Reading);
+                device.read(room)
+            };
+            let polled =
+                hasty.as_ref().filter(|_| next == Next::Poll).and_then(|hasty: &Arc<Device>| {
+                    let is_empty = |length: &Result<_, SysError>| {
+                        length.as_ref().is_err_and(|it| it.errno == libc::EAGAIN)
+                    };
+                    for_a_moment(|| Some(read(hasty)).filter(|it| !is_empty(it)))
+                        .map(|length| (hasty, length))
+                });
+            let (device, length) = polled.unwrap_or_else(|| (device, read(device)));
             reader.enter(Phase::Holding);
             let Some(last) = self.taken(length.as_ref().map(|_| buffer.as_slice())) else { return };
             let request = (&buffer, length.unwrap_or(0));
             let served = self.serve(device, &reader, request, last, &mut body);
-            let next = self.come_back();
+            next = self.come_back();
             // A reply fails when its caller was killed meanwhile, or with the mount: nobody waits then.
             let _ = match served {
                 None | Some((_, Ok(Answer::Nothing | Answer::Later))) => Ok(()),
@@ -335,7 +346,11 @@ impl Readers {
                 Some((unique, Err(errno))) => device.reply(unique, errno, &[]),
             };
             self.session.releases.answered(&reader);
-            if !self.go_on(next, device) {
+            if next == Next::Poll && hasty.is_none() {
+                let clone = self.first.duplicate().ok();
+                hasty = clone.filter(|it| set_nonblocking(it.as_fd(), true).is_ok()).map(Arc::new);
+            }
+            if (next != Next::Poll || hasty.is_none()) && !self.go_on(next, &self.first) {
                 return;
             }
         }
@@ -409,6 +424,21 @@ impl Readers {
         let before = |request: &Request<'_>| self.before(request, last);
         let serve = || self.session.serve(device, (request, Some(buffer)), body, before);
         Some((unique, catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO))))
+    }
+}
+
+/// Looks for the next request of a burst until it is found, or late.
+fn for_a_moment<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let mut end = None;
+    loop {
+        let found = look();
+        if found.is_some()
+            || Instant::now()
+                >= *end.get_or_insert_with(|| Instant::now() + Duration::from_micros(GAP))
+        {
+            return found;
+        }
+        std::thread::yield_now();
     }
 }
 
