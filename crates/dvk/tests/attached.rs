@@ -368,3 +368,27 @@ fn a_process_hears_when_its_daemon_ends() {
     });
     assert!(process.endpoint().is_err());
 }
+
+#[test]
+fn a_process_that_is_busy_with_its_own_messages_still_hears_others() {
+    let cluster = Cluster::new(1);
+    let (busy, other) = (process(&cluster, 0), process(&cluster, 0));
+    let (server, worker) = (busy.endpoint().unwrap(), busy.endpoint().unwrap());
+    server.set_handler(|message| message.reply(vec![7]));
+    let (done, rounds) = (std::sync::atomic::AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        let _done = common::SetAtEnd(&done);
+        scope.spawn(|| {
+            // A wait takes the rings from the process's own thread; none of what follows looks at them.
+            worker.receive(SHORT).unwrap_err();
+            while !done.load(Ordering::Relaxed) {
+                worker.post(&worker.address(), vec![]).unwrap();
+                worker.receive(LONG).unwrap();
+                worker.call(&server.address(), vec![], LONG).unwrap();
+                rounds.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        eventually("it is busy", || rounds.load(Ordering::Relaxed) > 0);
+        assert_eq!(other.endpoint().unwrap().call(&server.address(), vec![], LONG), Ok(vec![7]));
+    });
+}

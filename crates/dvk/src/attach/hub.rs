@@ -353,6 +353,7 @@ impl Hub {
         (own, waker): (&Arc<Sleeper>, &Waker),
         long: &mut dyn FnMut(),
     ) {
+        let mut has_spun = std::mem::take(&mut driver.handoff.has_spun);
         while !on.is_complete() {
             if self.poll(shared, driver) {
                 if !on.is_complete() {
@@ -361,8 +362,8 @@ impl Hub {
                 }
                 continue;
             }
-            let Driver { watched, patience, handoff, .. } = driver;
-            if !std::mem::take(&mut handoff.has_spun)
+            let Driver { watched, patience, .. } = driver;
+            if !std::mem::take(&mut has_spun)
                 && watch::spin(
                     patience,
                     watched,

@@ -14,7 +14,7 @@ pub(super) struct Role<D> {
     driver: Mutex<D>,
     /// Somebody queues. Changed under the queue's lock.
     wanted: AtomicBool,
-    /// How often somebody left.
+    /// How often somebody has driven.
     turns: AtomicU64,
     queue: Mutex<Queue>,
     /// Our own thread, which drives while nobody else does.
@@ -101,10 +101,15 @@ impl<D> Role<D> {
     }
 
     /// Gives the role to whoever waits for it.
-    #[inline(always)]
     pub(super) fn leave(&self, driver: MutexGuard<'_, D>) {
+        self.leave_after(1, driver);
+    }
+
+    #[inline(always)]
+    fn leave_after(&self, turns: u64, driver: MutexGuard<'_, D>) {
         drop(driver);
-        self.turns.fetch_add(1, Ordering::SeqCst);
+        // Also for none: see `take_again`.
+        self.turns.fetch_add(turns, Ordering::SeqCst);
         if self.is_wanted() {
             self.pass_on();
         }
@@ -158,7 +163,7 @@ impl<D> Role<D> {
         self.wanted.load(Ordering::SeqCst)
     }
 
-    /// Changes whenever somebody leaves.
+    /// Changes whenever somebody leaves who has driven.
     pub(super) fn turns(&self) -> u64 {
         self.turns.load(Ordering::Relaxed)
     }
@@ -174,14 +179,19 @@ impl<D> Role<D> {
     }
 }
 
-/// The role, which is left when this is dropped.
-pub(super) struct Driving<'a, D>(&'a Role<D>, Option<MutexGuard<'a, D>>);
+/// The role, taken on the chance of a handoff. It is left when this is dropped.
+pub(super) struct Driving<'a, D> {
+    role: &'a Role<D>,
+    driver: Option<MutexGuard<'a, D>>,
+    /// All that had come was taken. Only then this counts as a turn, which keeps our own thread away.
+    pub(super) has_driven: bool,
+}
 
 impl<'a, D> Driving<'a, D> {
     /// Takes the role if it is free.
     #[inline(always)]
     pub(super) fn new(role: &'a Role<D>) -> Option<Self> {
-        role.take().map(|driver| Driving(role, Some(driver)))
+        role.take().map(|driver| Driving { role, driver: Some(driver), has_driven: false })
     }
 }
 
@@ -190,22 +200,22 @@ impl<D> std::ops::Deref for Driving<'_, D> {
 
     #[inline(always)]
     fn deref(&self) -> &D {
-        self.1.as_ref().expect("it is there until the drop")
+        self.driver.as_ref().expect("it is there until the drop")
     }
 }
 
 impl<D> std::ops::DerefMut for Driving<'_, D> {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut D {
-        self.1.as_mut().expect("it is there until the drop")
+        self.driver.as_mut().expect("it is there until the drop")
     }
 }
 
 impl<D> Drop for Driving<'_, D> {
     #[inline(always)]
     fn drop(&mut self) {
-        if let Some(driver) = self.1.take() {
-            self.0.leave(driver);
+        if let Some(driver) = self.driver.take() {
+            self.role.leave_after(u64::from(self.has_driven), driver);
         }
     }
 }

@@ -71,6 +71,7 @@ impl Hub {
         match call.inspect(|_| count(sent)) {
             None => Handoff::Declined,
             Some((ring, call)) if self.take_answer(&mut driver, ring, &call, body) => {
+                driver.has_driven = true;
                 Handoff::Answered
             }
             Some((_, call)) => {
@@ -206,7 +207,9 @@ impl Hub {
             way_back.send(&token, Ok(Vec::new()));
             None
         };
-        Some(Message::handed(source(), kind, body, reply))
+        let message = Message::handed(source(), kind, body, reply);
+        driver.has_driven = true;
+        Some(message)
     }
 
     /// `None`: it is the daemon's ring, or what goes there goes by the daemon and must not be overtaken.

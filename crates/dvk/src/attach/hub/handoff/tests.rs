@@ -224,3 +224,20 @@ fn what_has_gone_by_the_daemon_is_not_overtaken_by_a_ring() {
     other.tell(Kind::Call, 1, b"");
     assert!(process.receive().is_none());
 }
+
+/// Each turn keeps the process's own thread away from the rings for a moment.
+#[test]
+fn only_a_handoff_that_succeeds_counts_as_a_turn() {
+    let process = Process::new();
+    let (other, own) = (process.neighbour(1), process.endpoint.address());
+    let turns = process.hub().role.turns();
+    process.endpoint.post(&own, vec![]).unwrap();
+    process.endpoint.receive(LONG).unwrap();
+    assert!(matches!(process.call(&own, &mut vec![]), Handoff::Declined));
+    assert_eq!(process.hub().role.turns(), turns);
+    other.tell(Kind::Call, 1, b"");
+    other.tell(Kind::Reply, FIRST_REQUEST, b"");
+    assert!(process.receive().is_some());
+    assert!(matches!(process.call(&other.address, &mut vec![]), Handoff::Answered));
+    assert_eq!(process.hub().role.turns(), turns + 2);
+}
