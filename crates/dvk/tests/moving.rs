@@ -471,7 +471,7 @@ fn an_answer_waits_for_the_link_to_its_caller() {
     for client in &clients {
         let answered = answered.clone();
         client.call_with(Lane::Small, &server.address(), vec![], LONG, move |it| {
-            answered.send(it).unwrap()
+            answered.send(it).unwrap();
         });
     }
     eventually("both calls wait", || server.statistics().unwrap().waiting == 2);

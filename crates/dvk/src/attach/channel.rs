@@ -118,7 +118,7 @@ impl Channel {
             Side::Second => (ring::SIZE, 0),
         };
         let producer = Producer::new(Arc::clone(&memory), out)?.answering(back)?;
-        let consumer = Consumer::new(memory, back)?;
+        let consumer = Consumer::new(memory, back)?.answering(out)?;
         let bell = producer.bell();
         let output = Mutex::new(Output { producer, queues: Default::default() });
         let (waiting, broken) = (AtomicUsize::new(0), AtomicBool::new(false));

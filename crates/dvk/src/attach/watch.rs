@@ -82,13 +82,7 @@ impl Watched {
     /// Looks at this ring alone, for as long as somebody on another CPU needs who answers at once.
     #[inline(always)]
     pub(super) fn comes_at_once(&self, patience: &mut Patience) -> bool {
-        let consumer = &self.input.consumer;
-        !self.channel.is_broken()
-            && !consumer.shares_cpu()
-            && patience.glance(|| {
-                consumer.expect();
-                consumer.ready()
-            })
+        !self.channel.is_broken() && self.input.consumer.glance(patience)
     }
 
     #[inline]

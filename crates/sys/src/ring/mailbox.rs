@@ -6,8 +6,11 @@
 //! The mailbox is free again when the *receipt* for its record has come. That travels with the records of the opposite
 //! direction, as an acknowledgement of TCP does; so it serves questions and answers, and costs a one-way flow nothing.
 
-use super::{Broken, CAPACITY, Consumer, HEAD, LABEL, MAILBOX, Producer, RECEIPT, TAKEN, room_for};
+use super::{
+    Broken, CAPACITY, Consumer, HEAD, LABEL, MAILBOX, Patience, Producer, RECEIPT, TAKEN, room_for,
+};
 use crate::memory::{LINE, Part};
+use crate::process::current_cpu;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -92,10 +95,31 @@ impl Producer {
 }
 
 impl Consumer {
-    /// Asks for the rest of the mailbox, so that it comes together with the word that [`Consumer::ready`] looks at.
-    #[inline]
-    pub fn expect(&self) {
-        self.side.memory.will_read(LINE, LINE);
+    /// Tells it where the opposite direction is, as [`Producer::answering`] does.
+    #[must_use]
+    pub fn answering(self, back: usize) -> Option<Consumer> {
+        let back = Part::new(Arc::clone(self.side.memory.whole()), back)?;
+        Some(Consumer { back: Some(back), ..self })
+    }
+
+    /// Looks for a record for as long as a writer on another CPU needs who answers at once; whether one waits.
+    #[inline(always)]
+    pub fn glance(&self, patience: &mut Patience) -> bool {
+        // The writer's CPU as last seen: to read it anew would be a look that comes too early.
+        let is_ready = self.writer_cpu != current_cpu()
+            && patience.glance(
+                #[inline(always)]
+                || {
+                    // So the rest of the mailbox comes together with the word that tells of it.
+                    self.side.memory.will_read(LINE, LINE);
+                    self.ready()
+                },
+            );
+        if is_ready && let Some(back) = &self.back {
+            // The lines of the answer travel while the record is looked at.
+            back.will_write(0, HEAD);
+        }
+        is_ready
     }
 
     /// If the next record is in the mailbox: its first bytes, and how many more it has. It stays there.

@@ -259,6 +259,10 @@ pub struct Consumer {
     tail: u32,
     /// That of the mailbox then; it holds for all records before `tail`.
     label: Label,
+    /// And the writer's CPU.
+    writer_cpu: u32,
+    /// The opposite direction, if its mailbox is used.
+    back: Option<Part<SIZE>>,
     /// Where we are in a record that is being read, and how much of it is left.
     position: u32,
     left: usize,
@@ -269,7 +273,16 @@ impl Consumer {
     #[must_use]
     pub fn new(memory: Arc<SharedMemory>, at: usize) -> Option<Consumer> {
         let side = Side::new(memory, at)?;
-        Some(Consumer { side, head: 0, tail: 0, label: Label::default(), position: 0, left: 0 })
+        Some(Consumer {
+            side,
+            head: 0,
+            tail: 0,
+            label: Label::default(),
+            writer_cpu: u32::MAX,
+            back: None,
+            position: 0,
+            left: 0,
+        })
     }
 
     /// Whether a record waits. Cheap: one read of a word that only changes when one comes.
@@ -321,6 +334,7 @@ impl Consumer {
             }
             self.tail = tail;
             self.label = Label(self.side.word(LABEL).load(Ordering::Relaxed));
+            self.writer_cpu = self.side.word(WRITER_CPU).load(Ordering::Relaxed);
         }
         Ok(true)
     }

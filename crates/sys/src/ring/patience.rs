@@ -26,6 +26,12 @@ const LOOKS: u32 = 32;
 /// Looks before the first one: an answer of somebody who is awake mostly comes within them.
 const FIRST: u32 = 64;
 
+/// The delay of a glance, in eighths of a spin: what a first look adds that comes too early, what one takes off that
+/// does not, and the most. So it settles where one first look in five is too early.
+const TOO_EARLY: u32 = 4;
+const IN_TIME: u32 = 1;
+const MOST_DELAY: u32 = 128;
+
 /// A yield has paid if what was waited for is there within so many nanoseconds.
 const QUICK: i64 = 200_000;
 /// One that has not paid is followed by a pause of so many times its length: at first, and at most. The factor grows
@@ -56,11 +62,13 @@ pub struct Patience {
     yields_from: i64,
     pause: i64,
     paid: u32,
+    /// How long a glance waits before it looks, in eighths of a spin.
+    delay: u32,
 }
 
 impl Default for Patience {
     fn default() -> Self {
-        Patience { budget: MOST, in_vain: 0, yields_from: 0, pause: LEAST_PAUSE, paid: 0 }
+        Patience { budget: MOST, in_vain: 0, yields_from: 0, pause: LEAST_PAUSE, paid: 0, delay: 0 }
     }
 }
 
@@ -96,11 +104,21 @@ impl Patience {
     }
 
     /// Spins for less than a microsecond, unless spinning was given up; whether it is `ready`.
+    ///
+    /// A look that comes too early takes the cache line away from the side that is about to write it, and the line has to
+    /// cross twice more. So the first one is made when the answer has mostly been there.
     #[inline(always)]
-    pub fn glance(&mut self, mut ready: impl FnMut() -> bool) -> bool {
+    pub(super) fn glance(&mut self, mut ready: impl FnMut() -> bool) -> bool {
         if self.in_vain < GIVE_UP {
-            for _ in 0..LOOKS {
+            for _ in 0..self.delay / 8 {
+                std::hint::spin_loop();
+            }
+            for look in 0..LOOKS {
                 if ready() {
+                    self.delay = match look {
+                        0 => self.delay.saturating_sub(IN_TIME),
+                        _ => (self.delay + TOO_EARLY).min(MOST_DELAY),
+                    };
                     self.in_vain = 0;
                     return true;
                 }
@@ -179,6 +197,22 @@ mod tests {
         assert_eq!(patience.in_vain, GIVE_UP);
         patience.learn(Some(u64::from(u32::MAX)));
         assert_eq!((patience.budget, patience.in_vain), (MOST, 0));
+    }
+
+    #[test]
+    fn the_delay_of_a_glance_follows_the_answers_and_is_bounded() {
+        let mut patience = Patience::default();
+        let mut delay_after = |answered_at_look: u32| {
+            for _ in 0..1000 {
+                let mut looks = 1..;
+                let is_ready = patience.glance(|| looks.next() == Some(answered_at_look));
+                assert_eq!(is_ready, answered_at_look <= LOOKS);
+            }
+            patience.delay
+        };
+        assert_eq!(delay_after(LOOKS + 1), 0, "no delay would have caught these");
+        assert_eq!(delay_after(2), MOST_DELAY);
+        assert_eq!(delay_after(1), 0);
     }
 
     #[test]
