@@ -75,10 +75,11 @@ fn a_block_is_leased_when_ports_run_short_and_returned_when_it_is_empty() {
         member.expect_port(true);
         member.claim(port.into(), binding, false).unwrap();
     }
-    assert_eq!(block_of(chosen()), Some(0));
-    assert!(!rig.grants_block(3, 0));
+    // Seven are leased together, and the kernel chooses among all their ports.
+    assert!(matches!(block_of(chosen()), Some(0..7)));
+    assert!((0..7).all(|block| !rig.grants_block(3, block)));
     (first..=last).for_each(|port| member.settled(port.into(), false));
-    eventually("the block is returned", || rig.grants_block(3, 0));
+    (0..7).for_each(|block| eventually("the block is returned", || rig.grants_block(3, block)));
     assert!((first..=last).contains(&chosen()));
 }
 

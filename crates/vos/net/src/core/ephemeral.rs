@@ -8,8 +8,10 @@
 use dvs_container::network::ports::{BLOCK, BLOCKS, ports_of, share_of};
 use std::collections::BTreeSet;
 
-/// Fewest calls between two looks, each of which lists all sockets.
+/// Fewest calls between two looks of a crowded node, each of which lists all sockets.
 const MIN_BUDGET: usize = 32;
+/// A node with fewer free ports in its emptiest range leases beyond its part.
+const NEARLY_NONE: usize = 32;
 /// Most blocks that are leased together.
 const MOST_AT_ONCE: usize = 7;
 /// Up to so many nodes, one may lease the whole pool ahead of its need.
@@ -89,7 +91,7 @@ impl Standing {
             .max_by_key(|range| free(&usage.taken, *range) + free(&usage.live, *range));
         let range = best.unwrap_or(share);
         let left = free(&usage.taken, range);
-        if blocks.len() >= self.spare_blocks && left >= 2 * MIN_BUDGET {
+        if blocks.len() >= self.spare_blocks && left >= NEARLY_NONE {
             return Choice { range, budget: left / 2, crowded: false };
         }
         Choice { range, budget: (free(&usage.live, range) / 2).max(MIN_BUDGET), crowded: true }
