@@ -5,7 +5,8 @@
 //! and `seq 20000 | head -1` still dies of SIGPIPE, while a write of some pages into an empty pipe
 //! arrives as one. On a machine so busy that the local pipe is never found empty enough to be made
 //! smaller, it is a quarter of home's pipe. A writer that does not wait would be refused what natively fits, so its
-//! pipe has the full size; and so stays one that its writer has made larger.
+//! pipe has the full size; and so stays one that its writer has made larger. Home's pipe is doubled where it is
+//! full only by the gaps that short records have left in its pages.
 //!
 //! Writes of at most `PIPE_BUF` bytes stay atomic: the kernel never divides one among two buffers, and each
 //! buffer of the local pipe is a record; records travel with the bytes and are never split at home.
@@ -131,6 +132,7 @@ pub struct OutputReceiver {
     received: u64,
     written: u64,
     pending: VecDeque<Chunk>,
+    leaves_gaps: bool,
     ended: bool,
 }
 
@@ -143,6 +145,7 @@ impl OutputReceiver {
             received: 0,
             written: 0,
             pending: VecDeque::new(),
+            leaves_gaps: false,
             ended: false,
         }
     }
@@ -162,7 +165,7 @@ impl OutputReceiver {
             return Err(Violation("data over the credit"));
         }
         self.received += bytes.len() as u64;
-        let records = if records.is_empty() {
+        let records: VecDeque<u16> = if records.is_empty() {
             bytes
                 .chunks(MAX_RECORD)
                 .map(|record| u16::try_from(record.len()).unwrap_or(u16::MAX))
@@ -170,6 +173,7 @@ impl OutputReceiver {
         } else {
             records.into()
         };
+        self.leaves_gaps |= records.iter().any(|it| usize::from(*it) < MAX_RECORD);
         self.pending.push_back(Chunk { bytes, start: 0, records });
         Ok(())
     }
@@ -262,6 +266,12 @@ impl OutputReceiver {
     #[must_use]
     pub fn wants_writable(&self) -> bool {
         !self.pending.is_empty() || (!self.ended && self.granted - self.received < STALLED)
+    }
+
+    /// Whether its records can leave pages of the pipe emptier than their writer would have.
+    #[must_use]
+    pub fn leaves_gaps(&self) -> bool {
+        self.leaves_gaps
     }
 
     /// Whether nothing more comes.

@@ -66,20 +66,24 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Makes a full pipe larger if an ended body's output would natively have fitted: its parent may wait before it reads.
+    /// Makes a full pipe larger if a body's output would natively have fitted: its parent may wait before it reads.
     /// Our writes leave other gaps in pages than the body's, and it may have chosen a capacity.
     fn make_room(&self) {
-        let (Kind::Output { core, terminal: false }, Some((mark, chosen)), fd) =
-            (&self.kind, self.rest, &self.fd)
-        else {
-            return;
+        let (Kind::Output { core, terminal: false }, fd) = (&self.kind, &self.fd) else { return };
+        let (to_come, chosen) = match self.rest {
+            Some((mark, chosen)) if !core.passed(mark) => (core.short_of(mark), chosen),
+            // One that lives may be waiting to write its last byte.
+            None if core.wants_writable() && core.leaves_gaps() => {
+                (core.short_of(core.mark()) + 1, 0)
+            }
+            _ => return,
         };
-        if core.passed(mark) || room(fd) != Some(0) {
+        if room(fd) != Some(0) {
             return;
         }
         let (Ok(capacity), Ok(used)) = (pipe::capacity(fd), pipe::available(fd)) else { return };
         let native = capacity.min(MAX_SLOTS * pipe::PAGE).max(chosen).min(MAX_CHOSEN);
-        if used.saturating_add(core.short_of(mark)) <= native && capacity < 2 * native {
+        if used.saturating_add(to_come) <= native && capacity < 2 * native {
             // Which wakes who waits for room.
             let _ = pipe::set_capacity(fd, 2 * native).or_else(|_| pipe::set_capacity(fd, native));
         }
