@@ -304,6 +304,12 @@ impl Client {
         others.map(|(_, invalidator)| Arc::clone(invalidator)).collect()
     }
 
+    /// Who keeps things under this number.
+    pub(crate) fn invalidator(&self, number: u64) -> Option<Arc<dyn Invalidator>> {
+        let all = self.invalidators.read().unwrap();
+        all.iter().find(|(other, _)| *other == number).map(|(_, it)| Arc::clone(it))
+    }
+
     /// All who keep things.
     pub(crate) fn invalidators(&self) -> Vec<Arc<dyn Invalidator>> {
         let all = self.invalidators.read().unwrap();

@@ -19,8 +19,14 @@ impl Session {
         }
         let (mark, credentials) = (self.client.mark(), convert::credentials(h));
         // Also for their lease: under it a change of the list is recalled.
-        let (attributes, _) = self.client.attributes(credentials, inode)?;
+        let (attributes, until) = self.client.attributes(credentials, inode)?;
         self.note_acl(h, &attributes);
+        // Without one the next change is not recalled. A kernel that is told while it asks does not keep the answer.
+        if self.client.remaining(until).is_zero()
+            && let Some(kernel) = self.keeps.get().and_then(|own| self.client.invalidator(*own))
+        {
+            kernel.attributes(inode);
+        }
         if attributes.acls == 0 && !self.client.attributes_changed(mark, inode) {
             return Err(libc::ENODATA);
         }

@@ -90,7 +90,7 @@ pub(super) struct Session {
     pub(super) socket_folder: AtomicU64,
     agreed: OnceLock<u64>,
     /// Its number among those who keep things.
-    keeps: OnceLock<u64>,
+    pub(super) keeps: OnceLock<u64>,
 }
 
 impl Session {
