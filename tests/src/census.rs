@@ -202,7 +202,7 @@ fn namespace(process: &str, kind: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
     const HOST: u64 = 4_026_531_836;
 
@@ -239,7 +239,8 @@ mod tests {
         };
         // unshare(1) forks a child into a new pid namespace, which executes a shell: as a launcher.
         let mut child = match Command::new("unshare")
-            .args(["--pid", "--fork", "sh", "-c", "/bin/true; /bin/true; :"])
+            .args(["--pid", "--fork", "sh", "-c", "/bin/true; /bin/true; read _; :"])
+            .stdin(Stdio::piped())
             .spawn()
         {
             Ok(child) => child,
@@ -248,6 +249,13 @@ mod tests {
                 return;
             }
         };
+        // As a launcher, too, it is still there when the census looks at its namespaces. `wait` closes its input.
+        let (state, changed) = &*census.shared;
+        let is_unseen = |state: &mut State| {
+            let count = state.counts.get(&child.id());
+            !count.is_some_and(|(count, ended)| *ended || count.first.is_some())
+        };
+        drop(changed.wait_timeout_while(state.lock().unwrap(), Duration::from_secs(30), is_unseen));
         if !child.wait().expect("wait").success() {
             println!("SKIPPED: no pid namespaces here");
             return;

@@ -11,6 +11,12 @@ pub(crate) struct Versioned<T> {
     version: AtomicU64,
 }
 
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has changed a version, which timers do, too.
+    pub(crate) static CHANGES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 impl<T> Versioned<T> {
     pub(crate) fn new(value: T) -> Self {
         Versioned { value: Mutex::new(value), version: AtomicU64::new(0) }
@@ -18,6 +24,8 @@ impl<T> Versioned<T> {
 
     /// As [`Mutex::lock`]. The version has changed before the value can.
     pub(crate) fn lock(&self) -> LockResult<MutexGuard<'_, T>> {
+        #[cfg(test)]
+        CHANGES.set(CHANGES.get() + 1);
         let guard = self.value.lock();
         self.version.store(self.version() + 1, Ordering::Release);
         guard

@@ -183,18 +183,15 @@ fn move_counter(programs: bool) {
                 }
             }));
         }
+        let mut calling = Vec::new();
         for caller in &callers {
             let (done, answered) = (&done, &answered);
-            scope.spawn(move || {
+            calling.push(scope.spawn(move || {
                 while !done.load(Ordering::Relaxed) {
-                    match caller.call(&to, Vec::new(), Duration::from_secs(8)) {
-                        Ok(_) => answered.fetch_add(1, Ordering::Relaxed),
-                        // At the end the last ones wait for others that do not come.
-                        Err(CallError::TimedOut { .. }) if done.load(Ordering::Relaxed) => break,
-                        Err(error) => panic!("{error}"),
-                    };
+                    caller.call(&to, Vec::new(), LONG).unwrap();
+                    answered.fetch_add(1, Ordering::Relaxed);
                 }
-            });
+            }));
         }
         let mut last = None;
         {
@@ -223,10 +220,19 @@ fn move_counter(programs: bool) {
             });
             last.replace(served.lock().unwrap().take().unwrap());
         }
-        last.unwrap()
+        // The last ones wait for others that do not come.
+        let (endpoint, counter) = last.unwrap();
+        eventually("all callers are answered", || {
+            let waiting = std::mem::take(&mut counter.lock().unwrap().waiting);
+            for ticket in waiting {
+                endpoint.redeem(ticket).unwrap().reply(Vec::new());
+            }
+            calling.iter().all(thread::ScopedJoinHandle::is_finished)
+        });
+        counter
     });
-    let (calls, answered) = (counter.1.lock().unwrap().calls, answered.into_inner());
-    assert!(answered <= calls && calls <= answered + 9, "{calls} executed, {answered} answered");
+    let (calls, answered) = (counter.lock().unwrap().calls, answered.into_inner());
+    assert_eq!(calls, answered, "executed and answered");
     assert!(answered > 0);
 }
 

@@ -54,17 +54,28 @@ pub fn in_child(name: &str, body: impl FnOnce()) {
     let output = drain(child.stdout.take().unwrap(), child.stderr.take().unwrap());
     let by_hand = std::env::var_os("DVS_RUN").is_some();
     let status = wait_for(&mut child, if by_hand { WAIT * 30 } else { WAIT * 2 });
+    if status.is_none() {
+        abort_mounts(group);
+    }
     // The test's own processes, whatever became of it. None of them leaves its group.
     let _ = dvs_sys::process::kill(-i32::try_from(group).unwrap(), libc::SIGKILL);
+    assert!(wait_for(&mut child, WAIT).is_some(), "{name}: hangs, and cannot be killed");
     let text = output.join().unwrap();
     match status {
         Some(status) if status.success() => println!("{}", if by_hand { &text } else { "" }),
         Some(status) => panic!("{name}: {status}\n{text}"),
-        None => {
-            let _ = child.wait();
-            panic!("{name}: hangs\n{text}");
-        }
+        None => panic!("{name}: hangs\n{text}"),
     }
+}
+
+/// A test that waits for an answer of its own mount cannot be killed before the connection is aborted (fuse(4)).
+fn abort_mounts(test: u32) {
+    let script = format!(
+        "mount -t fusectl none /mnt
+         cat /proc/{test}/task/*/mountinfo | grep -F ' /mnt/' | grep -F ' - fuse' | cut -d' ' -f3 | sort -u |
+         while IFS=: read -r _ connection; do echo 1 >/mnt/$connection/abort; done"
+    );
+    let _ = Command::new("unshare").args(["--mount", "sh", "-c", &script]).output();
 }
 
 fn drain(out: ChildStdout, err: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {

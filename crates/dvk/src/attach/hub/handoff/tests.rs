@@ -6,6 +6,7 @@ use crate::attach::channel::{Input, MEMORY, Side};
 use crate::core::frame::Frame;
 use crate::core::life::of_process;
 use crate::ids::{DcId, NodeId};
+use crate::versioned::CHANGES;
 use crate::{CallError, Endpoint, Node, NodeConfig, Rights};
 use dvs_sys::memory::SharedMemory;
 use std::os::fd::AsFd;
@@ -95,7 +96,7 @@ impl Neighbour {
 fn calls_and_sends_of_all_short_lengths_pass_without_the_exchange() {
     let process = Process::new();
     let mut other = process.neighbour(1);
-    let version = process.node.shared().exchange.version();
+    let changes = CHANGES.get();
     for (number, length) in (0..).zip([0, 1, 64, 65, SPARE + 1, MOST_BYTES]) {
         let (question, answer) = (vec![1; length], vec![2; MOST_BYTES - length]);
         other.tell(Kind::Reply, FIRST_REQUEST + number, &answer);
@@ -115,7 +116,7 @@ fn calls_and_sends_of_all_short_lengths_pass_without_the_exchange() {
         assert_eq!(process.receive().unwrap().kind, MessageKind::Send);
         assert_eq!((other.hear(), other.hear()), (Some((Kind::Reply, 0, 8, Vec::new())), None));
     }
-    assert_eq!(process.node.shared().exchange.version(), version);
+    assert_eq!(CHANGES.get(), changes);
     let figures = process.endpoint.statistics().unwrap();
     assert_eq!((figures.sent, figures.received), (6, 12));
     assert!(matches!(
