@@ -144,10 +144,12 @@ fn copies(endpoint: &Endpoint, to: &Address) -> Result<()> {
         ours.write(at, &[1; 1 << 20]);
         endpoint.copy(&ours.address().at(at as u64), &theirs.at(at as u64), 1 << 20, LONG)?;
     }
-    let (from, mut into) = (vec![1u8; BLOCK], vec![0u8; BLOCK]);
+    // Whole pages apart, as regions are: a few bytes off, some CPUs take twenty times as long.
+    let mut both = vec![1u8; 2 * BLOCK];
+    let (from, into) = both.split_at_mut(BLOCK);
     timed("memcpy", || {
-        into.copy_from_slice(std::hint::black_box(&from));
-        std::hint::black_box(&mut into);
+        into.copy_from_slice(std::hint::black_box(from));
+        std::hint::black_box(&mut *into);
         Ok(())
     })?;
     for way in ["copy", "mapped copy"] {
