@@ -10,8 +10,8 @@ use crate::peer::Peer;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// A batch is written at the latest after so many messages.
-pub(crate) const BATCH: usize = 64;
+/// A batch is written at the latest after so many messages, so that the other side works on these while we make more.
+pub(crate) const BATCH: usize = 32;
 
 type Postponed = (Arc<Shared>, Arc<Peer>, Lane);
 

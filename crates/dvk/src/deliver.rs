@@ -5,6 +5,7 @@
 //! other handlers of this process runs after it, on the same thread, not inside it.
 
 use crate::core::exchange::{Command, Key, Met};
+use crate::core::frame::Status;
 use crate::core::inbox::Taken;
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Lane, NodeId};
@@ -215,12 +216,14 @@ pub(crate) fn hand(shared: &Arc<Shared>, met: Met<Waiter>) {
     match met {
         Met::Answer { waiter, body } => waiter.finish(Ok(body)),
         Met::Message { waiter, taken } => waiter.received(Ok(taken), shared),
+        Met::Handle(key, taken) => perform(Work::Drain(Arc::clone(shared), key, Some(taken))),
     }
 }
 
 /// Something that runs code of the node's user.
 pub(crate) enum Work {
-    Drain(Arc<Shared>, Key),
+    /// With the first message, if that was taken already.
+    Drain(Arc<Shared>, Key, Option<Taken>),
     Callback(Callback, Result<Vec<u8>, CallError>),
 }
 
@@ -287,21 +290,29 @@ fn run_work(work: Work) {
         Work::Callback(callback, result) => {
             let _ = catch_unwind(AssertUnwindSafe(|| callback(result)));
         }
-        Work::Drain(shared, key) => drain(&shared, key),
+        Work::Drain(shared, key, first) => drain(&shared, key, first),
     }
 }
 
-fn drain(shared: &Arc<Shared>, key: Key) {
+fn drain(shared: &Arc<Shared>, key: Key, first: Option<Taken>) {
     let handler = shared.handlers.read().unwrap().get(&key).cloned();
-    let Some(handler) = handler else { return };
+    let Some(handler) = handler else {
+        // The endpoint has ended, as if the message had still waited.
+        if let Some(token) = first.and_then(|taken| taken.reply) {
+            Arc::clone(shared).answer(token, Err(Status::NoEndpoint));
+        }
+        return;
+    };
+    let handle = |taken| guarded(shared, || handler(Message::new(Arc::clone(shared) as _, taken)));
+    if let Some(taken) = first {
+        handle(taken);
+    }
     for _ in 0..DRAIN {
         let mut commands = Vec::new();
         let taken = shared.exchange.lock().unwrap().next_for_handler(key, &mut commands);
         shared.run(commands);
         let Some(taken) = taken else { return };
-        let answers: Arc<dyn Answers> = Arc::clone(shared) as _;
-        let message = Message::new(answers, taken);
-        guarded(shared, || handler(message));
+        handle(taken);
     }
     shared.later(Task::Drain(key));
 }
@@ -316,9 +327,35 @@ fn guarded(shared: &Shared, body: impl FnOnce()) {
 pub(crate) fn run_tasks(shared: &Arc<Shared>, tasks: &Receiver<Task>) {
     while let Ok(task) = tasks.recv() {
         match task {
-            Task::Drain(key) => perform(Work::Drain(Arc::clone(shared), key)),
+            Task::Drain(key) => perform(Work::Drain(Arc::clone(shared), key, None)),
             Task::Run(run) => run(),
             Task::Event(event) => shared.observe(&event),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::DcId;
+    use crate::{Node, NodeConfig};
+    use std::time::Duration;
+
+    #[test]
+    fn a_call_for_a_handler_that_has_just_ended_has_found_no_endpoint() {
+        const LONG: Duration = Duration::from_secs(30);
+        let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+        let (dc, shared) = (node.dc(DcId(4), 1), node.shared());
+        let (server, client) = (dc.endpoint().unwrap(), dc.endpoint().unwrap());
+        let address = server.address();
+        let key = Key { dc: address.dc, number: address.number };
+        let (over, heard) = std::sync::mpsc::channel();
+        client.call_with(Lane::Small, &address, vec![], LONG, move |it| over.send(it).unwrap());
+        let from = crate::core::inbox::From::Any;
+        let taken = shared.exchange.lock().unwrap().take_waiting(key, from, &mut Vec::new());
+        server.set_handler(|_| panic!("it has ended"));
+        server.close();
+        hand(shared, Met::Handle(key, taken.unwrap()));
+        assert_eq!(heard.recv_timeout(LONG), Ok(Err(CallError::NoEndpoint { address })));
     }
 }

@@ -68,6 +68,16 @@ impl Here {
         Dc::of(&self.shared, &self.dc)
     }
 
+    /// A message that has come already needs no waiter.
+    #[inline(never)]
+    fn take_waiting(&self, from: &From) -> Option<Message> {
+        let mut commands = Vec::new();
+        let taken =
+            self.shared.exchange.lock().unwrap().take_waiting(self.key, *from, &mut commands);
+        self.shared.run(commands);
+        Some(Message::new(Arc::clone(&self.shared) as _, taken?))
+    }
+
     /// The endpoint is on another node now: the end of this handle is not its end.
     pub(crate) fn gone_elsewhere(&self) {
         self.elsewhere.store(true, Ordering::Release);
@@ -157,7 +167,9 @@ impl Port for Here {
     }
 
     fn receive_directly(&self, from: &From) -> Option<Message> {
-        self.shared.hub.as_ref()?.receive_directly(&self.shared, self.key, from, &self.received)
+        let hub = self.shared.hub.as_ref();
+        hub.and_then(|hub| hub.receive_directly(&self.shared, self.key, from, &self.received))
+            .or_else(|| self.take_waiting(from))
     }
 
     fn wait_for_room(&self, deadline: u64) {

@@ -29,7 +29,7 @@ impl Message {
         Message { source, kind, body, bits, reply }
     }
 
-    /// A call or send that no exchange has seen.
+    /// A message that no exchange has seen.
     #[inline]
     pub(crate) fn handed(
         source: Address,

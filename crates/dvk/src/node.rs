@@ -2,7 +2,8 @@
 
 use crate::attach::daemon::Processes;
 use crate::attach::hub::Hub;
-use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key, is_passed_answer};
+use crate::core::Map;
+use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key, Met, is_passed_answer};
 use crate::core::frame::Frame;
 use crate::core::life::is_process;
 use crate::core::link::{DownReason, LaneStatistics, LinkConfig};
@@ -21,7 +22,7 @@ use crate::timer::Timer;
 use crate::tls::{Credentials, CredentialsError, Fingerprint, Revoked, Tls, Visitor};
 use crate::versioned::Versioned;
 use crate::{attach, dial, listen};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -162,7 +163,7 @@ pub(crate) struct Shared {
     pub(crate) config: NodeConfig,
     start: Instant,
     pub(crate) exchange: Versioned<Exchange<Waiter>>,
-    pub(crate) handlers: RwLock<HashMap<Key, Arc<Handler>>>,
+    pub(crate) handlers: RwLock<Map<Key, Arc<Handler>>>,
     pub(crate) dcs: Mutex<BTreeMap<DcId, Arc<DcShared>>>,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(crate) timer: Timer,
@@ -502,7 +503,15 @@ impl Shared {
     }
 
     /// Carries the exchange's commands out. No lock may be held.
-    pub(crate) fn run(self: &Arc<Self>, mut commands: Vec<Command<Waiter>>) {
+    #[inline]
+    pub(crate) fn run(self: &Arc<Self>, commands: Vec<Command<Waiter>>) {
+        if commands.capacity() > 0 {
+            self.run_all(commands);
+        }
+        self.room_changed();
+    }
+
+    fn run_all(self: &Arc<Self>, mut commands: Vec<Command<Waiter>>) {
         let mut more = Vec::new();
         if !commands.is_empty() {
             self.run_some(&mut commands, &mut more);
@@ -511,7 +520,6 @@ impl Shared {
         while !more.is_empty() {
             self.run_some(&mut std::mem::take(&mut more), &mut more);
         }
-        self.room_changed();
     }
 
     fn run_some(
@@ -528,7 +536,8 @@ impl Shared {
                 Command::Received { waiter, result } => {
                     waiter.received(result, self);
                 }
-                Command::Drain(key) => deliver::perform(Work::Drain(Arc::clone(self), key)),
+                Command::Drain(key) => deliver::perform(Work::Drain(Arc::clone(self), key, None)),
+                Command::Handle(key, taken) => deliver::hand(self, Met::Handle(key, taken)),
                 Command::Stale(address) => self.stale(&address),
                 Command::Malformed(node) => {
                     if let Some(peer) = self.peer(node) {

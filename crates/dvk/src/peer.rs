@@ -9,14 +9,16 @@
 
 use crate::attach;
 use crate::batch;
-use crate::core::exchange::Command;
+use crate::core::exchange::{Command, Met};
 use crate::core::frame::{Frame, Kind};
 use crate::core::hello::Hello;
 use crate::core::hello::PACKS;
 use crate::core::lane::Packet;
-use crate::core::link::{DownReason, LaneStatistics, Link, LinkConfig, LinkError, Output};
+use crate::core::link::{
+    DownReason, LaneStatistics, Link, LinkConfig, LinkError, Output, Received,
+};
 use crate::core::packed::{self, Pace};
-use crate::deliver::Waiter;
+use crate::deliver::{self, Waiter};
 use crate::ids::{Lane, NodeId, Place};
 use crate::lead::Turn;
 use crate::node::{NodeEvent, Shared};
@@ -280,7 +282,7 @@ impl Peer {
 
     /// A frame that came by a connection.
     pub(crate) fn received(
-        &self,
+        self: &Arc<Self>,
         shared: &Arc<Shared>,
         lane: Lane,
         connection: u64,
@@ -289,52 +291,76 @@ impl Peer {
         let changes = matches!(frame.header.kind, Kind::Hello | Kind::Goodbye);
         let delivery = self.lanes[lane.index()].delivery.lock().unwrap();
         let mut state = self.lock();
-        let received = state.link.received(lane, connection, frame, shared.now())?;
+        let Received { frame, outputs } =
+            state.link.received(lane, connection, frame, shared.now())?;
         let incarnation = state.link.incarnation();
         if changes {
             self.agree(&state.link);
         }
-        let mut after = After::default();
-        self.apply(shared, &mut state, received.outputs, &mut after);
+        // An acknowledgement goes with the answers to what else was read.
+        let waits =
+            outputs == [Output::Write(lane)] && !changes && batch::postpone(shared, self, lane);
+        let after = (!outputs.is_empty() && !waits).then(|| {
+            let mut after = After::default();
+            self.apply(shared, &mut state, outputs, &mut after);
+            after
+        });
         drop(state);
         let mut commands = Vec::new();
-        let delivered = received.frame.is_some();
-        let mut ended = None;
-        let frame = match received.frame.map(packed::unpack) {
-            Some(None) => {
-                commands.push(Command::Malformed(self.id));
-                None
-            }
-            frame => frame.flatten(),
-        };
-        if let (Some(frame), Some(incarnation)) = (frame, incarnation) {
-            if matches!(frame.header.kind, Kind::Relay | Kind::Ended) {
-                let from = (self.id, incarnation);
+        let (mut met, mut ended) = (None, None);
+        match (frame.map(packed::unpack), incarnation) {
+            (Some(None), _) => commands.push(Command::Malformed(self.id)),
+            (Some(Some(frame)), Some(life))
+                if matches!(frame.header.kind, Kind::Relay | Kind::Ended) =>
+            {
+                let from = (self.id, life);
                 ended = attach::daemon::from_node(shared, from, lane, frame, &mut commands);
-            } else {
-                let ways = shared.ways.load(Ordering::Acquire);
-                let passes = frame.key();
-                let mut exchange = shared.exchange.lock().unwrap();
-                exchange.remote(self.id, incarnation, lane, frame, &mut commands);
-                drop(exchange);
-                if ways > 0 {
-                    commands = shared.pass_on(ways, passes, commands);
-                }
             }
+            (Some(Some(frame)), Some(life)) => {
+                met = self.deliver(shared, life, lane, frame, &mut commands);
+            }
+            (None, _) | (_, None) => {}
         }
         drop(delivery);
         if changes {
             self.changed.notify_all();
         }
-        self.finish(shared, after);
+        if let Some(after) = after {
+            self.finish(shared, after);
+        }
         shared.run(commands);
+        if let Some(met) = met {
+            deliver::hand(shared, met);
+        }
         if let Some(life) = ended {
             shared.node_gone(self.id, life);
         }
-        if !delivered {
-            shared.room_changed();
-        }
         Ok(())
+    }
+
+    /// Gives a frame of the peer's life to the exchange. What comes back is to be handed over after the commands.
+    #[inline]
+    fn deliver(
+        &self,
+        shared: &Arc<Shared>,
+        life: u64,
+        lane: Lane,
+        frame: Frame,
+        commands: &mut Vec<Command<Waiter>>,
+    ) -> Option<Met<Waiter>> {
+        let ways = shared.ways.load(Ordering::Acquire);
+        let mut exchange = shared.exchange.lock().unwrap();
+        let frame = match exchange.meet(self.id, life, lane, frame, commands) {
+            Ok(met) => return Some(met),
+            Err(frame) => frame,
+        };
+        let passes = frame.key();
+        exchange.remote_at_length(self.id, life, lane, frame, commands);
+        drop(exchange);
+        if ways > 0 {
+            *commands = shared.pass_on(ways, passes, std::mem::take(commands));
+        }
+        None
     }
 
     /// A connection ended.

@@ -77,7 +77,7 @@ pub(crate) trait Port: Send + Sync {
         Handoff::Declined
     }
 
-    /// Waits a moment for a call or send that comes by that way.
+    /// Takes a message that has come, or waits a moment for one that comes by that way.
     fn receive_directly(&self, _: &From) -> Option<Message> {
         None
     }

@@ -179,7 +179,9 @@ fn connection(input: &[u8], seen: &mut Seen) {
                 seen.note((kind, discriminant(&command)));
                 match command {
                     Command::Settle(endpoint) => node.settle(endpoint, &mut out),
-                    Command::Drain(key) => while node.next_for_handler(key, &mut out).is_some() {},
+                    Command::Drain(key) | Command::Handle(key, _) => {
+                        while node.next_for_handler(key, &mut out).is_some() {}
+                    }
                     Command::Transmit { frame, .. } => {
                         seen.note((kind, frame.header.kind as u8, frame.header.status));
                     }

@@ -190,7 +190,9 @@ fn an_exchange_survives_whatever_its_peers_say() {
             for command in std::mem::take(&mut out) {
                 match command {
                     Command::Settle(endpoint) => node.settle(endpoint, &mut out),
-                    Command::Drain(key) => while node.next_for_handler(key, &mut out).is_some() {},
+                    Command::Drain(key) | Command::Handle(key, _) => {
+                        while node.next_for_handler(key, &mut out).is_some() {}
+                    }
                     _ => {}
                 }
             }

@@ -362,6 +362,20 @@ impl<A: Application> DvkNode<A> {
         }
     }
 
+    fn drain(&mut self, key: Key, mut first: Option<Taken>, context: &mut Context<'_, ()>) {
+        while let Some(taken) = first
+            .take()
+            .or_else(|| self.core.exchange.next_for_handler(key, &mut self.core.commands))
+        {
+            if self.core.movers.is_own(key) {
+                self.core.asked(taken, context.now);
+                continue;
+            }
+            let mut port = Port { node: &mut self.core, context };
+            self.application.message(key, taken, &mut port);
+        }
+    }
+
     fn carry_out(&mut self, command: Command<u64>, context: &mut Context<'_, ()>) {
         match command {
             Command::Transmit { node, incarnation, lane, frame } => {
@@ -382,18 +396,8 @@ impl<A: Application> DvkNode<A> {
                 let mut port = Port { node: &mut self.core, context };
                 self.application.finished(waiter, result, &mut port);
             }
-            Command::Drain(key) => {
-                while let Some(taken) =
-                    self.core.exchange.next_for_handler(key, &mut self.core.commands)
-                {
-                    if self.core.movers.is_own(key) {
-                        self.core.asked(taken, context.now);
-                        continue;
-                    }
-                    let mut port = Port { node: &mut self.core, context };
-                    self.application.message(key, taken, &mut port);
-                }
-            }
+            Command::Drain(key) => self.drain(key, None, context),
+            Command::Handle(key, taken) => self.drain(key, Some(taken), context),
             Command::Received { .. } => unreachable!("all endpoints have handlers"),
             Command::Malformed(node) => panic!("node {node} sent what no node sends"),
             // One thread does everything here: nothing is sent late.

@@ -2,6 +2,8 @@
 
 use super::channel::{Channel, Input, Party};
 use super::hub::handoff::{Permit, WayBack};
+use crate::core::exchange::Key;
+use crate::core::inbox::Consumed;
 use dvs_sys::futex;
 use dvs_sys::ring::{Bell, Patience};
 use std::sync::Arc;
@@ -64,11 +66,21 @@ pub(super) struct Watched {
     pub(super) may_call: Option<Permit>,
     pub(super) may_take: Option<Permit>,
     pub(super) way_back: Option<Arc<WayBack>>,
+    /// Posts that an endpoint has taken from here, of which the exchange does not know yet.
+    pub(super) taken: Option<(Key, Consumed)>,
 }
 
 impl Watched {
     pub(super) fn new(party: Party, channel: Arc<Channel>, input: Input) -> Self {
-        Watched { party, channel, input, may_call: None, may_take: None, way_back: None }
+        Watched {
+            party,
+            channel,
+            input,
+            may_call: None,
+            may_take: None,
+            way_back: None,
+            taken: None,
+        }
     }
 
     /// Sends what waits for room. True if something went.

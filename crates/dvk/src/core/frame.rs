@@ -255,7 +255,20 @@ impl Decoder {
     ///
     /// # Errors
     /// When the bytes are no frame.
+    #[inline]
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Frame>, FrameError> {
+        if self.have == 0
+            && let Some((header, rest)) = input.split_first_chunk()
+            && let (header, length) = parse(header)?
+            && let Some((body, rest)) = rest.split_at_checked(length)
+        {
+            *input = rest;
+            return Ok(Some(Frame { header, body: body.to_vec() }));
+        }
+        self.next_in_pieces(input)
+    }
+
+    fn next_in_pieces(&mut self, input: &mut &[u8]) -> Result<Option<Frame>, FrameError> {
         if self.pending.is_none() {
             let take = input.len().min(HEADER - self.have);
             let (bytes, rest) = input.split_at(take);
@@ -287,6 +300,7 @@ impl Decoder {
 ///
 /// # Errors
 /// When it is none.
+#[inline]
 pub fn parse(bytes: &[u8; HEADER]) -> Result<(Header, usize), FrameError> {
     let word = |at: usize| {
         let mut word = [0; 8];

@@ -96,8 +96,26 @@ pub(crate) struct Waiting {
 struct Share {
     messages: usize,
     bytes: usize,
-    consumed_posts: usize,
-    consumed_bytes: usize,
+    consumed: Consumed,
+}
+
+/// Posts that were received, and for which their sender has had no credit yet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Consumed {
+    pub(crate) posts: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Consumed {
+    /// Adds more. All of them, if credit is due.
+    #[inline]
+    pub(crate) fn add(&mut self, more: Consumed) -> Option<Consumed> {
+        self.posts += more.posts;
+        self.bytes += more.bytes;
+        let is_due =
+            self.posts >= WINDOW_MESSAGES / CREDIT_PART || self.bytes >= WINDOW_BYTES / CREDIT_PART;
+        is_due.then(|| std::mem::take(self))
+    }
 }
 
 /// Credit that a sender's node gets back.
@@ -218,22 +236,12 @@ impl Inbox {
         share.bytes = share.bytes.saturating_sub(message.body.len());
     }
 
-    /// Counts a post as consumed; credit is due now and then.
-    pub(crate) fn consumed(&mut self, sender: Place, bytes: usize) -> Option<Credit> {
+    /// Counts posts as consumed; credit is due now and then.
+    pub(crate) fn consumed(&mut self, sender: Place, more: Consumed) -> Option<Credit> {
         let Place { node, incarnation } = sender;
         let share = self.shares.get_mut(&(node, incarnation))?;
-        share.consumed_posts += 1;
-        share.consumed_bytes += bytes;
-        if share.consumed_posts < WINDOW_MESSAGES / CREDIT_PART
-            && share.consumed_bytes < WINDOW_BYTES / CREDIT_PART
-        {
-            return None;
-        }
-        let credit =
-            Credit { node, incarnation, posts: share.consumed_posts, bytes: share.consumed_bytes };
-        share.consumed_posts = 0;
-        share.consumed_bytes = 0;
-        Some(credit)
+        let Consumed { posts, bytes } = share.consumed.add(more)?;
+        Some(Credit { node, incarnation, posts, bytes })
     }
 
     /// Takes back a call or send that its sender no longer waits for.
@@ -252,11 +260,10 @@ impl Inbox {
     pub(crate) fn credit_due(&mut self) -> Vec<Credit> {
         let mut due = Vec::new();
         for ((node, incarnation), share) in &mut self.shares {
-            let (posts, bytes) = (share.consumed_posts, share.consumed_bytes);
+            let Consumed { posts, bytes } = std::mem::take(&mut share.consumed);
             if posts > 0 {
                 due.push(Credit { node: *node, incarnation: *incarnation, posts, bytes });
             }
-            (share.consumed_posts, share.consumed_bytes) = (0, 0);
         }
         due
     }

@@ -201,6 +201,7 @@ impl Lane {
         Ok(())
     }
 
+    #[inline]
     pub(crate) fn accept(&mut self, frame: Frame, now: u64) -> Result<Accepted, LaneError> {
         self.last_heard = now;
         match frame.header.kind {

@@ -237,6 +237,7 @@ impl Link {
     ///
     /// # Errors
     /// When the connection must end; the runtime then calls [`Link::closed`].
+    #[inline]
     pub fn received(
         &mut self,
         lane: Lane,
@@ -244,9 +245,31 @@ impl Link {
         frame: Frame,
         now: u64,
     ) -> Result<Received, LinkError> {
-        if self.lane(lane).connection != Some(connection) {
+        let state = self.lane_mut(lane);
+        if state.connection != Some(connection) {
             return Err(LinkError::Superseded);
         }
+        if !state.open || frame.header.kind == Kind::Goodbye {
+            return self.greeting_or_goodbye(lane, &frame, now);
+        }
+        let owed = state.owes_ack();
+        let accepted = state.accept(frame, now)?;
+        // Only what this frame made due: other frames may be held back by a batch.
+        let outputs =
+            if state.owes_ack() && !owed { vec![Output::Write(lane)] } else { Vec::new() };
+        Ok(match accepted {
+            Accepted::Data(frame) => Received { frame: Some(frame), outputs },
+            Accepted::Nothing => Received { frame: None, outputs },
+        })
+    }
+
+    #[cold]
+    fn greeting_or_goodbye(
+        &mut self,
+        lane: Lane,
+        frame: &Frame,
+        now: u64,
+    ) -> Result<Received, LinkError> {
         if frame.header.kind == Kind::Goodbye {
             let (reason, error) = match frame.header.status {
                 status if status == Goodbye::Ended as u8 => {
@@ -265,29 +288,19 @@ impl Link {
                 _ => Ok(Received { frame: None, outputs }),
             };
         }
-        if !self.lane(lane).open {
-            let hello = Hello::parse(&frame)?;
-            hello.check(&self.config.cluster, self.config.node, &self.config.proof)?;
-            if hello.node != self.peer {
-                let error = HelloError::Node { expected: self.peer, found: hello.node };
-                return Err(error.into());
-            }
-            if hello.lane != lane {
-                return Err(HelloError::NotALink.into());
-            }
-            self.check_life(&hello)?;
-            let mut outputs = self.greeted(lane, &hello, now)?;
-            outputs.push(Output::Write(lane));
-            return Ok(Received { frame: None, outputs });
+        let hello = Hello::parse(frame)?;
+        hello.check(&self.config.cluster, self.config.node, &self.config.proof)?;
+        if hello.node != self.peer {
+            let error = HelloError::Node { expected: self.peer, found: hello.node };
+            return Err(error.into());
         }
-        let state = self.lane_mut(lane);
-        let accepted = state.accept(frame, now)?;
-        // Only what this frame made due: other frames may be held back by a batch.
-        let outputs = if state.owes_ack() { vec![Output::Write(lane)] } else { Vec::new() };
-        Ok(match accepted {
-            Accepted::Data(frame) => Received { frame: Some(frame), outputs },
-            Accepted::Nothing => Received { frame: None, outputs },
-        })
+        if hello.lane != lane {
+            return Err(HelloError::NotALink.into());
+        }
+        self.check_life(&hello)?;
+        let mut outputs = self.greeted(lane, &hello, now)?;
+        outputs.push(Output::Write(lane));
+        Ok(Received { frame: None, outputs })
     }
 
     /// A connection ended. True if it was the lane's current one, and the session goes on.

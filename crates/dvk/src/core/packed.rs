@@ -70,11 +70,12 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
 
 /// Makes a frame whole again; `None`: no node makes such a frame.
 #[must_use]
+#[inline]
 pub fn unpack(frame: Frame) -> Option<Frame> {
-    let Frame { header, mut body } = frame;
-    if header.kind != Kind::Packed {
-        return Some(Frame { header, body });
-    }
+    if frame.header.kind == Kind::Packed { expand(frame) } else { Some(frame) }
+}
+
+fn expand(Frame { header, mut body }: Frame) -> Option<Frame> {
     let at = body.len().checked_sub(TRAILER)?;
     let trailer: [u8; TRAILER] = body.get(at..)?.try_into().ok()?;
     body.truncate(at);

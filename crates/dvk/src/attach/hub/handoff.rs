@@ -1,4 +1,5 @@
-//! Handoff: a call and its answer pass from one process to another without their exchanges.
+//! Handoff: a call and its answer pass from one process to another without their exchanges, and a post without that of
+//! its receiver.
 //!
 //! Between two cores a message takes less time than it takes to note who waits for it. But while a thread drives,
 //! nobody else can take a frame; so a caller or receiver that drives notes nothing, and looks at the rings itself. If
@@ -14,10 +15,10 @@ use crate::attach::role::Driving;
 use crate::attach::watch::{self, Watched};
 use crate::core::exchange::{Key, answer_header};
 use crate::core::frame::{Header, Kind, Status};
-use crate::core::inbox::{From, MessageKind, ReplyToken};
+use crate::core::inbox::{Consumed, From, MessageKind, ReplyToken};
 use crate::core::life::is_process;
 use crate::deliver::{self, Slot, Waiter};
-use crate::ids::{Address, Lane};
+use crate::ids::{Address, Lane, Place};
 use crate::message::{Message, ReplyTo};
 use crate::node::Shared;
 use crate::port::{Answers, Handoff};
@@ -148,7 +149,7 @@ impl Hub {
         is_answer
     }
 
-    /// Takes a call or send of another process of the node that comes at once, if nothing waits before it.
+    /// Takes a message of another process of the node that comes at once, if nothing waits before it.
     #[inline(always)]
     pub(crate) fn receive_directly(
         &self,
@@ -180,6 +181,7 @@ impl Hub {
         let kind = match header.kind {
             Kind::Call => MessageKind::Call,
             Kind::Send => MessageKind::Send,
+            Kind::Post => MessageKind::Post,
             _ => return None,
         };
         let (dc, node) = (own.dc, *node);
@@ -197,6 +199,13 @@ impl Hub {
         let mut body = if fits { std::mem::take(&mut handoff.spare) } else { Vec::new() };
         input.take(&mut body);
         count(received);
+        if kind == MessageKind::Post {
+            let message = Message::handed(source(), kind, body, None);
+            count_post(shared, &mut watched[ring], own, length);
+            // Behind a long row of posts something may wait that is for others.
+            driver.has_driven = !driver.watched[ring].ready();
+            return Some(message);
+        }
         let server =
             Address { incarnation: shared.config.incarnation, number: own.number, ..source() };
         let at = source().birthplace();
@@ -275,6 +284,23 @@ impl WayBack {
 impl Answers for WayBack {
     fn answer(self: Arc<Self>, token: ReplyToken, answer: Result<Vec<u8>, Status>) {
         self.send(&token, answer);
+    }
+}
+
+/// Tells the exchange of posts as seldom as it gives credit for them.
+fn count_post(shared: &Arc<Shared>, ring: &mut Watched, own: Key, bytes: usize) {
+    let sender = Place { node: ring.party.0, incarnation: ring.party.1 };
+    let tell = |key, posts| {
+        let mut commands = Vec::new();
+        shared.exchange.lock().unwrap().took_posts(key, sender, posts, &mut commands);
+        shared.run(commands);
+    };
+    if let Some((other, posts)) = ring.taken.take_if(|(key, _)| *key != own) {
+        tell(other, posts);
+    }
+    let (_, taken) = ring.taken.get_or_insert((own, Consumed::default()));
+    if let Some(posts) = taken.add(Consumed { posts: 1, bytes }) {
+        tell(own, posts);
     }
 }
 

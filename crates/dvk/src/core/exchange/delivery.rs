@@ -4,7 +4,7 @@ use super::moving::{Phase, reach};
 use super::routes::transmit;
 use super::{Command, Exchange, Key};
 use crate::core::frame::{Kind, MAX_MESSAGE, Status};
-use crate::core::inbox::{Credit, From, MessageKind, ReplyToken, Taken, Waiting};
+use crate::core::inbox::{Consumed, Credit, From, MessageKind, ReplyToken, Taken, Waiting};
 use crate::core::passed::Passed;
 use crate::error::{CallError, ReceiveError};
 use crate::ids::{Address, Lane, Place};
@@ -122,7 +122,7 @@ impl<W> Exchange<W> {
             endpoint.statistics.received += 1;
             endpoint.reached |= reach(sender.node);
             if kind == MessageKind::Post && sender != own {
-                credit = endpoint.inbox.consumed(sender, body.len());
+                credit = endpoint.inbox.consumed(sender, Consumed { posts: 1, bytes: body.len() });
             }
         }
         let token = ReplyToken { caller: source, at: sender, server, request, lane };

@@ -7,7 +7,7 @@
 use super::moving::{Phase, frame_kind, reach};
 use super::{Call, Command, Exchange, Key};
 use crate::core::frame::{Frame, Header, Kind, MAX_MESSAGE, Status};
-use crate::core::inbox::{MessageKind, Taken, Waiting};
+use crate::core::inbox::{self, Consumed, MessageKind, Taken, Waiting};
 use crate::core::rights::Rights;
 use crate::error::CallError;
 use crate::ids::{Address, Lane, NodeId, Place};
@@ -30,6 +30,8 @@ pub enum Met<W> {
         /// The message.
         taken: Taken,
     },
+    /// A message for a handler: see [`Command::Handle`].
+    Handle(Key, Taken),
 }
 
 impl<W> Exchange<W> {
@@ -78,7 +80,7 @@ impl<W> Exchange<W> {
     }
 
     /// Takes a data frame from a life of another node if it brings an answer that is waited for, or a
-    /// message for a receiver that waits at an endpoint where nothing else does. Any other comes back,
+    /// message for a receiver or handler of an endpoint where nothing waits. Any other comes back,
     /// for [`Exchange::remote_at_length`].
     ///
     /// # Errors
@@ -109,14 +111,25 @@ impl<W> Exchange<W> {
         };
         let key = Key { dc, number: destination };
         let open = self.is_heard(&source);
-        let receiver = self.endpoints.get_mut(&key).filter(|_| open).and_then(|endpoint| {
-            let open = matches!(endpoint.phase, Phase::Active)
-                && endpoint.permissions.allow(&source, Rights::CALL);
-            open.then(|| endpoint.inbox.hand_over(&source, link)).flatten()
+        let endpoint = self.endpoints.get_mut(&key).filter(|endpoint| {
+            open && matches!(endpoint.phase, Phase::Active)
+                && endpoint.permissions.allow(&source, Rights::CALL)
         });
+        let Some(endpoint) = endpoint else { return Err(frame) };
+        let message = |body| Waiting { source, sender: link, kind, body, request, lane };
+        // A send would count as received, although the endpoint may end before its handler has it.
+        if endpoint.handler
+            && !endpoint.draining
+            && kind != MessageKind::Send
+            && endpoint.inbox.is_idle()
+        {
+            endpoint.draining = true;
+            endpoint.inbox.note(link);
+            return Ok(Met::Handle(key, self.taken(key, message(frame.body), 0, out)));
+        }
+        let receiver = endpoint.inbox.hand_over(&source, link);
         let Some(waiter) = receiver.and_then(|id| self.end_receiver(id)) else { return Err(frame) };
-        let message = Waiting { source, sender: link, kind, body: frame.body, request, lane };
-        Ok(Met::Message { waiter, taken: self.taken(key, message, 0, out) })
+        Ok(Met::Message { waiter, taken: self.taken(key, message(frame.body), 0, out) })
     }
 
     /// Whether messages from an endpoint here to one elsewhere go to where that was made, and nothing speaks
@@ -171,7 +184,7 @@ impl<W> Exchange<W> {
         })
     }
 
-    /// Whether a receiver may take calls and sends of a source by itself. That source hears of the endpoint's end then.
+    /// Whether a receiver may take messages of a source by itself. That source hears of the endpoint's end then.
     pub(crate) fn may_take(&mut self, key: Key, source: &Address) -> bool {
         let open = self.is_heard(source) && self.is_idle(key);
         let endpoint = self.endpoints.get_mut(&key);
@@ -179,6 +192,31 @@ impl<W> Exchange<W> {
             .filter(|endpoint| open && endpoint.permissions.allow(source, Rights::CALL))
             .map(|endpoint| endpoint.inbox.note(source.birthplace()))
             .is_some()
+    }
+
+    /// A receiver has taken posts of a sender by itself.
+    pub(crate) fn took_posts(
+        &mut self,
+        key: Key,
+        sender: Place,
+        posts: Consumed,
+        out: &mut Vec<Command<W>>,
+    ) {
+        let endpoint = self.endpoints.get_mut(&key);
+        if let Some(credit) = endpoint.and_then(|it| it.inbox.consumed(sender, posts)) {
+            self.send_credit(self.address(key), credit, out);
+        }
+    }
+
+    /// The next message of an endpoint without a handler, if one waits.
+    pub(crate) fn take_waiting(
+        &mut self,
+        key: Key,
+        from: inbox::From,
+        out: &mut Vec<Command<W>>,
+    ) -> Option<Taken> {
+        self.endpoints.get(&key).filter(|endpoint| !endpoint.handler)?;
+        self.take(key, from, out)
     }
 
     /// A call was answered by an endpoint, which must be the one that was asked: who waits for it.
@@ -199,6 +237,7 @@ impl<W> From<Met<W>> for Command<W> {
         match met {
             Met::Answer { waiter, body } => Command::Finish { waiter, result: Ok(body) },
             Met::Message { waiter, taken } => Command::Received { waiter, result: Ok(taken) },
+            Met::Handle(key, taken) => Command::Handle(key, taken),
         }
     }
 }

@@ -319,7 +319,15 @@ fn a_handler_is_told_once_and_gets_everything() {
     }
     assert!(node.next_for_handler(key, &mut Vec::new()).is_none());
     let out = come(&mut node, 2, frame(Kind::Post, key, 0));
-    assert!(matches!(&out[..], [Command::Drain(_)]));
+    assert!(matches!(&out[..], [Command::Handle(handled, _)] if *handled == key));
+    assert!(come(&mut node, 2, frame(Kind::Call, key, 1)).is_empty(), "it waits for that one");
+    assert_eq!(node.next_for_handler(key, &mut Vec::new()).unwrap().kind, MessageKind::Call);
+    assert!(node.next_for_handler(key, &mut Vec::new()).is_none());
+    let out = come(&mut node, 2, frame(Kind::Send, key, 2));
+    assert!(
+        matches!(&out[..], [Command::Drain(_)]),
+        "a send is not received before its handler runs"
+    );
 }
 
 /// A thread that has chosen the way before the endpoint came here says so only when it is about to leave again.

@@ -57,6 +57,8 @@ pub enum Command<W> {
     /// Messages wait at an endpoint with a handler: call [`Exchange::next_for_handler`] until it
     /// gives none.
     Drain(Key),
+    /// The same where nothing waited: the handler gets this message first.
+    Handle(Key, Taken),
     /// An address turned out to be void.
     Stale(Address),
     /// The way to an endpoint changes: whoever has sent by a way of before has to say so, see

@@ -4,6 +4,7 @@
 use super::*;
 use crate::attach::channel::{Input, MEMORY, Side};
 use crate::core::frame::Frame;
+use crate::core::inbox::{CREDIT_PART, WINDOW_MESSAGES};
 use crate::core::life::of_process;
 use crate::ids::{DcId, NodeId};
 use crate::versioned::CHANGES;
@@ -126,6 +127,39 @@ fn calls_and_sends_of_all_short_lengths_pass_without_the_exchange() {
 }
 
 #[test]
+fn posts_pass_without_the_exchange_until_credit_is_due() {
+    const DUE: usize = WINDOW_MESSAGES / CREDIT_PART;
+    let process = Process::new();
+    let mut other = process.neighbour(1);
+    let changes = CHANGES.get();
+    for number in 0..DUE {
+        assert_eq!((CHANGES.get(), other.hear()), (changes, None));
+        other.tell(Kind::Post, 0, &[number as u8; 3]);
+        let message = process.receive().unwrap();
+        assert_eq!((message.kind, &message.body[..]), (MessageKind::Post, &[number as u8; 3][..]));
+    }
+    assert_eq!(other.hear(), Some((Kind::Credit, 0, 3 * DUE as u64, Vec::new())));
+    assert_eq!(process.endpoint.statistics().unwrap().received, DUE as u64);
+
+    // Neither is credit lost where endpoints take turns, nor where some posts take the long way.
+    let second = process.node.dc(DC, NODE).endpoint().unwrap();
+    let to_second = Header { destination: second.address().number, ..other.header(Kind::Post, 0) };
+    for number in 0..DUE {
+        other.tell(Kind::Post, 0, b"12345");
+        if number % 2 == 0 {
+            process.drive();
+        }
+        assert!(process.receive().is_some());
+        if number > 0 {
+            other.say(to_second, b"");
+            assert!(second.port().receive_directly(&From::Any).is_some());
+        }
+    }
+    assert_eq!(other.hear(), Some((Kind::Credit, 0, 5 * DUE as u64, Vec::new())));
+    assert_eq!(other.hear(), None);
+}
+
+#[test]
 fn only_who_was_asked_answers_and_a_late_answer_is_waited_for() {
     let process = Process::new();
     let (asked, stranger) = (process.neighbour(1), process.neighbour(2));
@@ -196,7 +230,9 @@ fn nothing_is_overtaken_and_nothing_taken_that_is_for_others() {
     one.tell(Kind::Post, 0, b"first");
     process.drive();
     one.tell(Kind::Call, 1, b"second");
-    assert!(process.receive().is_none());
+    let (shared, own) = (process.node.shared(), process.endpoint.address());
+    let own = Key { dc: own.dc, number: own.number };
+    assert!(process.hub().receive_directly(shared, own, &From::Any, &AtomicU64::new(0)).is_none());
     assert_eq!([next(), next()], [&b"first"[..], b"second"]);
 
     // Where two have come, one that keeps calling must not be the only one that is heard.
@@ -241,4 +277,10 @@ fn only_a_handoff_that_succeeds_counts_as_a_turn() {
     assert!(process.receive().is_some());
     assert!(matches!(process.call(&other.address, &mut vec![]), Handoff::Answered));
     assert_eq!(process.hub().role.turns(), turns + 2);
+    other.tell(Kind::Post, 0, b"");
+    other.tell(Kind::Post, 0, b"");
+    for turns in [turns + 2, turns + 3] {
+        assert!(process.receive().is_some());
+        assert_eq!(process.hub().role.turns(), turns, "only the last post of a row counts");
+    }
 }
