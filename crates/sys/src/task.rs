@@ -4,6 +4,7 @@
 //! input and answer `None` or an error for what they do not understand.
 
 use crate::error::{Result, SysError, check};
+use crate::fsids::with_file_ids;
 use crate::words::Words;
 use std::fs::File;
 use std::io::Read;
@@ -167,14 +168,22 @@ pub fn read_memory(task: u32, start: u64, bytes: &mut [u8]) -> Result<()> {
     let remote = libc::iovec { iov_base: start as *mut libc::c_void, iov_len: bytes.len() };
     // SAFETY: the local vector is our own buffer, whole; the remote address is only interpreted by
     // the kernel, in the other task.
-    let count = check("process_vm_readv", unsafe {
+    transfer(task, "process_vm_readv", bytes.len(), || unsafe {
         libc::process_vm_readv(task as i32, &raw const local, 1, &raw const remote, 1, 0)
-    } as i64)?;
-    if count as usize == bytes.len() {
-        Ok(())
-    } else {
-        Err(SysError::new("process_vm_readv", libc::EFAULT))
-    }
+    })
+}
+
+/// Makes a call that is to move so many bytes of a task's memory.
+///
+/// A page of a mapped file that has yet to be read is asked for in the name of who touches it, and FUSE refuses users
+/// whom its namespace does not know. So after a fault the call is made once more, as the task's user.
+fn transfer(task: u32, name: &'static str, length: usize, call: impl Fn() -> isize) -> Result<()> {
+    let fault = SysError::new(name, libc::EFAULT);
+    let once = || (check(name, call() as i64)? as usize == length).then_some(()).ok_or(fault);
+    once().or_else(|error| {
+        let status = TaskStatus::read(task).ok().filter(|_| error == fault).ok_or(error)?;
+        with_file_ids(status.uids[3], status.gids[3], once).map_err(|_| fault)
+    })
 }
 
 /// Writes into the memory of a task: where it has asked a call of its own to write.
@@ -185,14 +194,9 @@ pub fn write_memory(task: u32, address: u64, bytes: &[u8]) -> Result<()> {
     let local = libc::iovec { iov_base: bytes.as_ptr() as *mut libc::c_void, iov_len: bytes.len() };
     let remote = libc::iovec { iov_base: address as *mut libc::c_void, iov_len: bytes.len() };
     // SAFETY: the local vector is only read, within its length; the remote one lies in another task.
-    let count = check("process_vm_writev", unsafe {
+    transfer(task, "process_vm_writev", bytes.len(), || unsafe {
         libc::process_vm_writev(task as i32, &raw const local, 1, &raw const remote, 1, 0)
-    } as i64)?;
-    if count as usize == bytes.len() {
-        Ok(())
-    } else {
-        Err(SysError::new("process_vm_writev", libc::EFAULT))
-    }
+    })
 }
 
 /// What `/proc/PID/status` says, in the pids and ids of the reader's namespaces unless said otherwise.
