@@ -33,6 +33,7 @@ pub mod image;
 pub mod messages;
 mod multiprocessing;
 pub mod observers;
+mod output_sync;
 pub mod ports;
 pub mod reason;
 pub mod statistics;

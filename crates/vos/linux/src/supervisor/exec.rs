@@ -13,6 +13,7 @@ use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
 use crate::multiprocessing::gets_semaphores;
 use crate::observers::{looks_at_processes, starts_daemons, tuned};
+use crate::output_sync::shares_output_lock;
 use crate::ports::PeerError;
 use crate::reason::Reason;
 use dvs_container::launch::SessionSpec;
@@ -181,7 +182,9 @@ impl Personality {
             stays(Reason::Sharing, Event::Withdrawn(placement));
             return;
         }
-        if locks_for_caller(path, &image.descriptors) {
+        if locks_for_caller(path, &image.descriptors)
+            || shares_output_lock(&image.spec.environment, &image.descriptors)
+        {
             stays(Reason::Descriptors, Event::Withdrawn(placement));
             return;
         }
