@@ -326,6 +326,12 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.runs_here(inode.number))
     }
 
+    fn pages_taken(&self) {
+        if let Some(personality) = self.personality() {
+            personality.pages_taken();
+        }
+    }
+
     fn runs_elsewhere(&self, inode: InodeId) -> bool {
         self.personality().is_some_and(|personality| personality.runs_elsewhere(inode.number))
     }

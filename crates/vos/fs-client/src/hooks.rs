@@ -96,6 +96,9 @@ pub trait Hooks: Send + Sync {
         false
     }
 
+    /// Another node has taken the pages of a file that programs here have mapped, and may change them.
+    fn pages_taken(&self) {}
+
     /// Somebody who sees the mount is to look a path up, without following a link at its end; may wait for that.
     fn look_up(&self, _path: &[u8]) {}
 

@@ -211,8 +211,12 @@ impl Client {
             }
         }
         mapped.set(&mut state, inode, Token::Returning);
+        let is_mapped = state.files.get(&inode).is_some_and(|file| !file.handles.is_empty());
         drop(state);
         self.return_token(inode);
+        if is_mapped {
+            self.invalidators().iter().for_each(|kernel| kernel.pages_taken());
+        }
     }
 
     fn return_token(&self, inode: InodeId) {

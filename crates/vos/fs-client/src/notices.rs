@@ -38,6 +38,8 @@ pub trait Invalidator: Send + Sync {
     fn attributes(&self, inode: InodeId);
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
+    /// The content of a file that is still mapped was dropped for another node's mapping.
+    fn pages_taken(&self) {}
     /// Drop a name.
     fn name(&self, parent: InodeId, name: &[u8]);
     /// Drop all names of objects that have none any more. May wait for their directories.

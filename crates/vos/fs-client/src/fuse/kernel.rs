@@ -116,6 +116,12 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn pages_taken(&self) {
+        if let Some(session) = self.session.upgrade() {
+            session.hooks.pages_taken();
+        }
+    }
+
     fn name(&self, parent: InodeId, name: &[u8]) {
         // Where the kernel keeps no names any more there is nothing to drop.
         let Some(session) = self.session.upgrade() else { return };

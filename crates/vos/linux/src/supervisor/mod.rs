@@ -16,6 +16,7 @@ pub(crate) mod delivery;
 pub(crate) mod exec;
 pub(crate) mod family;
 pub(crate) mod folder_locks;
+mod futexes;
 pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
@@ -133,6 +134,7 @@ pub struct Personality {
     claims: abstract_names::Claims,
     last_caller: sockets::LastCaller,
     marks: sockets::Marks,
+    pages_taken: futexes::PagesTaken,
     /// The container's pid namespace. An ordinary user's daemon may not look at pid 1, so it is learnt
     /// from the first program.
     namespace: OnceLock<PidNamespace>,
@@ -241,6 +243,7 @@ impl Personality {
             claims: abstract_names::Claims::default(),
             last_caller: sockets::LastCaller::default(),
             marks: sockets::Marks::default(),
+            pages_taken: futexes::PagesTaken::default(),
             init: parts.init,
             baseline: OnceLock::new(),
             away: Mutex::default(),

@@ -51,7 +51,12 @@ fn call(line: &str) -> Option<(i64, Vec<u64>)> {
     Some((number, words.map_while(argument).collect()))
 }
 
-/// The same of a thread (its pid outside) that is about to wait for the file system.
+/// The same of a thread, by its pid outside.
+pub(super) fn call_of(thread: u32) -> Option<(i64, Vec<u64>)> {
+    call(&line(thread).ok()?)
+}
+
+/// The same of one that is about to wait for the file system.
 pub(crate) fn call_of_waiting(thread: u32) -> Option<(i64, Vec<u64>)> {
     call(&line_of_waiting(thread)?)
 }
@@ -122,7 +127,7 @@ pub(super) fn may_be_in(thread: u32, calls: &[i64]) -> bool {
 
 /// The signals that a thread waits for in sigwait(3). Meanwhile its status does not show them as blocked.
 pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
-    let (libc::SYS_rt_sigtimedwait, arguments) = call(&line(thread).ok()?)? else { return None };
+    let (libc::SYS_rt_sigtimedwait, arguments) = call_of(thread)? else { return None };
     let mut set = [0; 8];
     dvs_sys::task::read_memory(thread, *arguments.first()?, &mut set).ok()?;
     Some(u64::from_ne_bytes(set))
