@@ -32,6 +32,11 @@ pub fn pack(frame: Frame, slow: bool) -> Frame {
     let used = length - trailing_zeros(&body);
     if slow && let Some(shorter) = compress(body.get(..used).unwrap_or_default()) {
         (body, how) = (shorter, LZ4);
+    } else if used < length / 2 {
+        // It is kept until it is acknowledged, and counts by its length.
+        let mut short = Vec::with_capacity(used + TRAILER);
+        short.extend_from_slice(&body[..used]);
+        body = short;
     } else if length - used > TRAILER {
         body.truncate(used);
     } else {
@@ -180,6 +185,7 @@ mod tests {
         ] {
             let packed = pack(frame(body.clone()), slow);
             assert!(packed.body.len() <= most, "{} bytes became {}", body.len(), packed.body.len());
+            assert!(slow || packed.body.capacity() <= 2 * most, "it holds more than it counts as");
             assert_eq!(unpack(packed), Some(frame(body)));
         }
     }
