@@ -20,6 +20,8 @@ const COLD: usize = 256 << 20;
 /// So long each thing is measured, in batches of [`BATCH`].
 const TIME: Duration = Duration::from_millis(60);
 const BATCH: u32 = 200;
+/// Before that both sides learn how long to wait: after other work they try spinning again only every 64 ms.
+const WARM_UP: Duration = Duration::from_millis(100);
 
 /// Puts this process on a CPU, before it has threads.
 fn pin(cpu: &str) -> Result<()> {
@@ -31,8 +33,8 @@ fn pin(cpu: &str) -> Result<()> {
 
 /// Prints the microseconds of one call.
 fn timed(name: &str, mut call: impl FnMut() -> Result<()>) -> Result<()> {
-    // The first ones meet cold code, and sides that have yet to learn how long to wait.
-    for _ in 0..BATCH {
+    let start = Instant::now();
+    while start.elapsed() < WARM_UP {
         call()?;
     }
     let start = Instant::now();
