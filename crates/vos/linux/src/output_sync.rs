@@ -3,18 +3,23 @@
 //! Before version 4.4 they take turns by a record lock on their standard output. A placed program has a pipe or
 //! terminal of its own for that, whose lock excludes nobody.
 
-use dvs_carry::InheritedDescriptor;
+use dvs_sys::task::{self, TaskStatus};
 use dvs_sys::words::Words;
 
-/// Whether a program is such a make, or a recipe that starts one: only these write to make's own output, and not
-/// into its temporary files.
-pub(crate) fn shares_output_lock(environment: &Words, descriptors: &[InheritedDescriptor]) -> bool {
-    let stream = |number| descriptors.iter().find(|it| it.number == number);
-    let is_file =
-        |it: &InheritedDescriptor| it.path.starts_with(b"/") && !it.path.starts_with(b"/dev/");
-    environment.iter().filter_map(|it| it.strip_prefix(b"MAKEFLAGS=")).any(locks_output)
-        && stream(libc::STDOUT_FILENO).is_some_and(|output| !is_file(output))
-        && stream(libc::STDERR_FILENO).is_none_or(|errors| !errors.path.ends_with(b" (deleted)"))
+/// Most shells and wrappers between two makes.
+const MAX_BETWEEN: usize = 8;
+
+/// Whether a process (its pid outside) executes such a make, or what starts one: only these write to the output of
+/// the make above them, and not into its temporary files.
+pub(crate) fn shares_output_lock(process: u32, environment: &Words) -> bool {
+    if !environment.iter().filter_map(|it| it.strip_prefix(b"MAKEFLAGS=")).any(locks_output) {
+        return false;
+    }
+    let output = |process| task::link(process, "fd/1").ok();
+    let parent = |of: &TaskStatus| TaskStatus::read(of.parent).ok();
+    let above = std::iter::successors(TaskStatus::read(process).ok(), parent).skip(1);
+    let make = above.take(MAX_BETWEEN + 1).find(|it| matches!(&it.name[..], b"make" | b"gmake"));
+    make.is_some_and(|make| output(make.process) == output(process))
 }
 
 fn locks_output(flags: &[u8]) -> bool {

@@ -183,7 +183,7 @@ impl Personality {
             return;
         }
         if locks_for_caller(path, &image.descriptors)
-            || shares_output_lock(&image.spec.environment, &image.descriptors)
+            || shares_output_lock(image.process, &image.spec.environment)
         {
             stays(Reason::Descriptors, Event::Withdrawn(placement));
             return;
