@@ -9,7 +9,7 @@ use super::Personality;
 use super::interruption::let_go;
 use super::openings::call_of;
 use dvs_sys::ptrace;
-use dvs_sys::task::{descendants, read_memory, threads};
+use dvs_sys::task::{TaskStat, descendants, read_memory, threads};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ const MOST_PAUSE: Duration = Duration::from_millis(64);
 const PAUSE_FACTOR: u32 = 8;
 /// So long after pages were taken the looks go on: a thread that was about to wait did not show it then.
 const LAST_LOOK: Duration = Duration::from_millis(250);
+/// How the names of shared mappings begin that no other node has.
+const MEMORY: [&str; 3] = ["/dev/zero", "/SYSV", "/memfd:"];
 
 /// When pages were taken last, as long as a thread looks.
 #[derive(Debug, Default)]
@@ -53,7 +55,10 @@ impl Wait {
         let mut word = [0; 4];
         let is_over = read_memory(thread, self.address, &mut word).is_ok()
             && u32::from_ne_bytes(word) != self.value
-            // A stop would end some other calls with `EINTR`.
+            // A stop would end some other calls with `EINTR`. One that is stopped begins anew by itself.
+            && dvs_sys::text::read(format!("/proc/{thread}/maps"))
+                .is_ok_and(|maps| is_in_shared_file(self.address, &maps))
+            && TaskStat::read(thread).is_ok_and(|stat| stat.state == b'S')
             && Wait::of_thread(thread) == Some(self)
             && ptrace::seize(thread, 0).is_ok();
         if is_over {
@@ -62,6 +67,19 @@ impl Wait {
         }
         is_over
     }
+}
+
+/// By the lines of proc_pid_maps(5).
+fn is_in_shared_file(address: u64, maps: &str) -> bool {
+    let has_it = |line: &str| {
+        let mut words = line.split_ascii_whitespace();
+        let (start, end) = words.next()?.split_once('-')?;
+        let [start, end] = [start, end].map(|it| u64::from_str_radix(it, 16).ok());
+        let (is_shared, path) = (words.next()?.ends_with('s'), words.nth(3)?);
+        let is_file = !MEMORY.iter().any(|name| path.starts_with(name));
+        Some((start?..end?).contains(&address) && is_shared && is_file)
+    };
+    maps.lines().any(|line| has_it(line) == Some(true))
 }
 
 fn next_pause(last: Duration, has_woken: bool, search: Duration) -> Duration {
@@ -114,6 +132,17 @@ mod tests {
         assert_eq!(of(libc::SYS_futex, libc::FUTEX_WAKE), None);
         assert_eq!(of(libc::SYS_read, libc::FUTEX_WAIT), None);
         assert_eq!(Wait::of(libc::SYS_futex, &[64]), None);
+    }
+
+    #[test]
+    fn only_words_in_shared_files_count() {
+        let maps = "1000-2000 rw-s 00000000 00:2e 8    /srv/a b\n\
+                    2000-3000 rw-p 00000000 00:2e 8    /srv/a b\n\
+                    3000-4000 rw-s 00000000 00:01 9    /dev/zero (deleted)\n\
+                    4000-5000 rw-p 00000000 00:00 0\n";
+        let found = [0xfff, 0x1000, 0x1ffc, 0x2000, 0x3000, 0x4000];
+        let found = found.map(|address| is_in_shared_file(address, maps));
+        assert_eq!(found, [false, true, true, false, false, false]);
     }
 
     #[test]
