@@ -69,10 +69,12 @@ pub fn in_child(name: &str, body: impl FnOnce()) {
 }
 
 /// A test that waits for an answer of its own mount cannot be killed before the connection is aborted (fuse(4)).
+/// Mounts that the host has, too, are left alone.
 fn abort_mounts(test: u32) {
     let script = format!(
         "mount -t fusectl none /mnt
-         cat /proc/{test}/task/*/mountinfo | grep -F ' /mnt/' | grep -F ' - fuse' | cut -d' ' -f3 | sort -u |
+         cat /proc/{test}/task/*/mountinfo | grep -F ' - fuse' | cut -d' ' -f3 | sort -u |
+         grep -vxF \"$(cut -d' ' -f3 /proc/self/mountinfo)\" |
          while IFS=: read -r _ connection; do echo 1 >/mnt/$connection/abort; done"
     );
     let _ = Command::new("unshare").args(["--mount", "sh", "-c", &script]).output();
