@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 pub const WINDOW_MESSAGES: usize = 1024;
 /// Above this many waiting bytes of one node no more are taken.
 pub const WINDOW_BYTES: usize = 8 << 20;
-/// A receiving node gives credit back after this part of the window.
+/// A receiving node gives credit back after this part of the window; a process, which counts handoffs apart, after two
+/// parts at the latest.
 pub const CREDIT_PART: usize = 4;
 /// Most sources whose notifications are pending at one endpoint.
 pub const MAX_NOTIFIERS: usize = 16 << 10;

@@ -22,7 +22,8 @@ impl Session {
         let (attributes, until) = self.client.attributes(credentials, inode)?;
         self.note_acl(h, &attributes);
         // Without one the next change is not recalled. A kernel that is told while it asks does not keep the answer.
-        if self.client.remaining(until).is_zero()
+        if attributes.acls != 0
+            && self.client.remaining(until).is_zero()
             && let Some(kernel) = self.keeps.get().and_then(|own| self.client.invalidator(*own))
         {
             kernel.attributes(inode);
