@@ -108,13 +108,16 @@ def checksums():
 
 def whole_tree():
     """What `syncfs` acknowledges is there, also of files that are still open, and of another node's."""
-    write = 'for i in $(seq 20); do echo $i >$i; done; exec 3>open; echo 21 >&3; sync -f /; echo synced; sleep infinity'
+    # The shell waits by itself. A placed program would have its daemon hold the open file, and one that is killed then
+    # together with its keeper never ends (docs/status.md), whereas a power cut takes the kernel, too.
+    write = 'for i in $(seq 20); do echo $i >$i; done; exec 3>open; echo 21 >&3; sync -f /; echo synced; read _'
+    pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     shared = DISK / 'shared'
     for place in ['-w', '/srv'], ['-v', f'{shared}:/srv', '-w', '/srv', '--nodes=2', '--place=spread']:
         shared.mkdir()
         run(DVS, 'node', 'start')
         run(DVS, 'run', '-d', '--name=box', *place, 'sleep', 'infinity')
-        with subprocess.Popen([DVS, 'exec', 'box', 'sh', '-c', 'sh -ec "$0"; exit', write], stdout=subprocess.PIPE) as inside:
+        with subprocess.Popen([DVS, 'exec', '-i', 'box', 'sh', '-c', 'sh -ec "$0"; exit', write], **pipes) as inside:
             assert inside.stdout.readline() == b'synced\n'
             crash(power=True)
         run(DVS, 'node', 'start')
