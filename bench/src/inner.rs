@@ -50,6 +50,13 @@ pub(crate) enum Inner {
         /// Where its certificate is.
         folder: std::path::PathBuf,
     },
+    /// The two processes that are attached to its nodes.
+    LinkClient {
+        socket: std::path::PathBuf,
+    },
+    LinkServer {
+        socket: std::path::PathBuf,
+    },
     /// Measures messages to a server that it starts, for `dvs-bench ipc`.
     IpcClient {
         /// Where to attach.
@@ -117,6 +124,8 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
             ExitCode::SUCCESS
         }
         Inner::LinkPeer { folder } => said(crate::link::peer(folder)),
+        Inner::LinkClient { socket } => said(crate::link::ours::attached_client(socket)),
+        Inner::LinkServer { socket } => said(crate::link::ours::attached_server(socket)),
         Inner::IpcClient { socket, what, cpu, servers_cpu } => {
             said(crate::ipc::client(socket, what, cpu, servers_cpu))
         }

@@ -21,21 +21,28 @@ pub(crate) fn program(what: &str, report: &mut Report) -> Option<PathBuf> {
 }
 
 /// A process that answers in lines, and ends with its input.
-struct Talking {
+pub(crate) struct Talking {
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl Talking {
-    fn start(command: &mut Command) -> Result<Talking> {
+    pub(crate) fn start(command: &mut Command) -> Result<Talking> {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = spawned.context("dvs-peers")?;
+        let mut child = spawned.with_context(|| format!("{command:?}"))?;
         let output = BufReader::new(child.stdout.take().context("its output")?);
         Ok(Talking { child, output })
     }
 
-    fn line(&mut self) -> Result<String> {
-        Ok((&mut self.output).lines().next().context("dvs-peers has ended")??)
+    pub(crate) fn line(&mut self) -> Result<String> {
+        Ok((&mut self.output).lines().next().context("the other process has ended")??)
+    }
+
+    /// The figure that it answers to a line.
+    pub(crate) fn ask(&mut self, line: &str) -> Result<f64> {
+        let input = self.child.stdin.as_mut().context("its input")?;
+        writeln!(input, "{line}").context("the other process has ended")?;
+        Ok(self.line()?.parse()?)
     }
 }
 
@@ -70,8 +77,6 @@ impl Grpc {
 
     /// Microseconds of each of so many calls of 64 bytes.
     pub(crate) fn calls(&mut self, count: usize, at_a_time: usize) -> Result<f64> {
-        let input = self.client.child.stdin.as_mut().context("its input")?;
-        writeln!(input, "{count} {at_a_time}").context("dvs-peers has ended")?;
-        Ok(self.client.line()?.parse()?)
+        self.client.ask(&format!("{count} {at_a_time}"))
     }
 }
