@@ -1,5 +1,6 @@
 //! Endpoints: the primitives.
 
+use crate::batch;
 use crate::cancel;
 use crate::core::exchange::{EndpointStatistics, Manage};
 use crate::core::inbox::{From, MessageKind, Taken};
@@ -458,6 +459,8 @@ pub(crate) fn call_noted(
     timeout: Duration,
     sent: impl FnOnce(u64),
 ) -> Result<Vec<u8>, CallError> {
+    // The request is written when this thread is ready to read the answer, see `lead`.
+    let _batch = (to.node != port.address().node).then(batch::Open::new);
     let slot = Slot::new();
     let (deadline, later) = begins(port, timeout);
     let outgoing = Outgoing { to: *to, kind, lane, body, deadline };

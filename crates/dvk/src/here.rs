@@ -215,6 +215,12 @@ impl Port for Here {
     }
 
     fn block(&self, on: &dyn Completion, long: &mut dyn FnMut()) {
+        // Reads the answer itself if it can.
+        if let Some((node, lane)) = on.comes_by()
+            && let Some(peer) = self.shared.peer(node)
+        {
+            lead::lead(&self.shared, &peer, lane, on);
+        }
         // What a batch of this thread holds back may be what is waited for. The exchange or the
         // registry, which owns the other end, completes everything at its deadline at the latest,
         // or when the node is closed.
@@ -223,12 +229,6 @@ impl Port for Here {
             Some(hub) => hub.block(&self.shared, on, long),
             None => {
                 long();
-                // Reads the answer itself if it can.
-                if let Some((node, lane)) = on.comes_by()
-                    && let Some(peer) = self.shared.peer(node)
-                {
-                    lead::lead(&self.shared, &peer, lane, on);
-                }
                 on.block();
             }
         }

@@ -86,7 +86,8 @@ pub(crate) fn lead(shared: &Arc<Shared>, peer: &Arc<Peer>, lane: Lane, on: &dyn 
     let Some(mut turn) = turn else { return };
     let stream = Arc::clone(turn.reader.stream());
     let idle = Arc::clone(&turn.idle);
-    // Should this fail, the other thread is woken in vain.
+    // Before the request is written: on one CPU the answer is there when that returns. Should this fail, the other
+    // thread is woken in vain.
     let _ = idle.modify(&*stream, ONE_SHOT, 0);
     let open = batch::Open::new();
     let mut looks = 0;

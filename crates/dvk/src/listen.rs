@@ -1,5 +1,6 @@
 //! Taking connections, and reading from them.
 
+use crate::attach::daemon::relief::Relief;
 use crate::batch;
 use crate::core::frame::{Decoder, Frame, Kind};
 use crate::core::hello::{Hello, HelloError};
@@ -15,7 +16,7 @@ use crate::route::Accepted;
 use crate::stream::Stream;
 use crate::tls::{self, JOIN, LINK, TlsStream};
 use dvs_sys::busy_poll::BusyPoll;
-use dvs_sys::descriptor::{Poll, peer_credentials, poll};
+use dvs_sys::descriptor::{Poll, peer_credentials, poll, wait_readable};
 use dvs_sys::process::effective_ids;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::ops::ControlFlow;
@@ -427,9 +428,12 @@ pub(crate) fn read(
     let mut lone = 0;
     let mut strays = 0;
     let mut enough = lead::LONE;
+    let mut relief = Relief::default();
     let result = loop {
         let answered = deliver::answered();
-        if let ControlFlow::Break(end) = handle(shared, peer, connection, lane, &mut reader) {
+        let handle = || (handle(shared, peer, connection, lane, &mut reader), reader.messages == 1);
+        let has_more = || wait_readable(stream.as_fd(), Some(0)) != Ok(false);
+        if let ControlFlow::Break(end) = relief.around(shared, handle, has_more) {
             break end;
         }
         match (std::mem::take(&mut reader.messages), deliver::answered().wrapping_sub(answered)) {

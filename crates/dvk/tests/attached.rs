@@ -72,6 +72,31 @@ fn calls_sends_posts_and_notifications_reach_processes_from_everywhere() {
     });
 }
 
+/// Between nodes these go by different threads of the daemons: calls that come one at a time, and all else.
+#[test]
+fn posts_keep_their_places_in_a_long_row_of_calls() {
+    const MESSAGES: u32 = 3000;
+    all_ways(|client, server| {
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in 0..MESSAGES {
+                    let message = server.receive(LONG).unwrap();
+                    assert_eq!(message.body, number.to_le_bytes());
+                    message.reply(vec![number as u8]);
+                }
+            });
+            for number in 0..MESSAGES {
+                let (to, body) = (server.address(), number.to_le_bytes().to_vec());
+                if number % 17 == 0 {
+                    client.post(&to, body).unwrap();
+                } else {
+                    assert_eq!(client.call(&to, body, LONG).unwrap(), [number as u8]);
+                }
+            }
+        });
+    });
+}
+
 #[test]
 fn long_messages_and_handlers() {
     all_ways(|server, client| {

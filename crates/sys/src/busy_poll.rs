@@ -7,6 +7,7 @@
 use crate::descriptor::{Poll, poll, wait_readable};
 use crate::errand::Taken;
 use std::os::fd::BorrowedFd;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// A wait is short up to this, and no longer is polled.
@@ -21,18 +22,26 @@ const LIVELY: u32 = 4;
 /// A thread sleeps so long at most with an errand, which it keeps alive; milliseconds.
 const ERRAND_SLEEP: u32 = 10;
 
+/// How many CPUs this process could keep busy when it first asked, by its affinity and its quota.
+pub(crate) fn cpus() -> usize {
+    static CPUS: OnceLock<usize> = OnceLock::new();
+    *CPUS.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
+}
+
 /// What was learned from the waits for one descriptor.
 #[derive(Debug)]
 pub struct BusyPoll {
     /// Short waits in a row.
     streak: u32,
     proof: u32,
+    /// With one CPU, whatever it waits for would have to run between its polls.
+    has_cpus: bool,
     errand: Option<Taken>,
 }
 
 impl Default for BusyPoll {
     fn default() -> Self {
-        BusyPoll { streak: 0, proof: LEAST_PROOF, errand: None }
+        BusyPoll { streak: 0, proof: LEAST_PROOF, has_cpus: cpus() > 1, errand: None }
     }
 }
 
@@ -96,7 +105,7 @@ impl BusyPoll {
     }
 
     fn polls(&self) -> bool {
-        self.streak >= self.proof
+        self.streak >= self.proof && self.has_cpus
     }
 
     fn learn(&mut self, waited: Duration) {
@@ -117,6 +126,7 @@ mod tests {
     /// Short waits until it polls.
     fn convince(poll: &mut BusyPoll) -> u32 {
         let mut waits = 0;
+        poll.has_cpus = true;
         while !poll.polls() {
             poll.learn(Duration::ZERO);
             waits += 1;
@@ -138,6 +148,13 @@ mod tests {
     }
 
     #[test]
+    fn nobody_polls_on_one_cpu() {
+        let mut poll = BusyPoll { has_cpus: false, ..BusyPoll::default() };
+        (0..MOST_PROOF).for_each(|_| poll.learn(Duration::ZERO));
+        assert!(!poll.polls());
+    }
+
+    #[test]
     fn polling_ends_when_nothing_comes() {
         let (mut poll, (silent, _writer)) = (BusyPoll::default(), std::io::pipe().unwrap());
         convince(&mut poll);
@@ -153,6 +170,7 @@ mod tests {
             crate::pipe::write(&input, b"x").unwrap();
             let look = |_| wait_readable(reader.as_fd(), Some(0)).unwrap();
             assert!(!poll.wait_helping(reader.as_fd(), || (), look), "it is not lively yet");
+            poll.has_cpus = true;
             poll.streak = if polling { LEAST_PROOF } else { LIVELY };
             let runs = std::cell::Cell::new(0);
             assert!(poll.wait_helping(reader.as_fd(), || runs.set(runs.get() + 1), look));

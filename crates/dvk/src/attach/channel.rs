@@ -280,6 +280,7 @@ struct Partial {
 /// A frame of one record that is still in its ring.
 #[derive(Debug)]
 pub(crate) struct Short {
+    pub(crate) party: Party,
     pub(crate) lane: Lane,
     pub(crate) header: Header,
     /// Of its body.
@@ -302,10 +303,15 @@ impl Input {
             Some(short) => short,
             None => self.peek_in_queue()?,
         };
-        let (_, header, length) = parse(first.first_chunk()?, first.last_chunk()?)?;
+        let (party, header, length) = parse(first.first_chunk()?, first.last_chunk()?)?;
         let lane = lane_of(first[0]);
         let is_whole = first[0] & BEGINS != 0 && rest == length;
-        (is_whole && self.partial[lane.index()].is_none()).then_some(Short { lane, header, length })
+        (is_whole && self.partial[lane.index()].is_none()).then_some(Short {
+            party,
+            lane,
+            header,
+            length,
+        })
     }
 
     #[inline(never)]

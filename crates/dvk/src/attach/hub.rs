@@ -364,13 +364,7 @@ impl Hub {
             }
             let Driver { watched, patience, .. } = driver;
             if !std::mem::take(&mut has_spun)
-                && watch::spin(
-                    patience,
-                    watched,
-                    self.addressed(watched),
-                    || on.is_complete(),
-                    long,
-                )
+                && self.wait_awake(patience, watched, || on.is_complete(), long)
             {
                 continue;
             }
@@ -385,10 +379,24 @@ impl Hub {
         }
     }
 
-    /// The ring by which something was sent last.
-    fn addressed(&self, watched: &[Watched]) -> usize {
+    /// The ring to whom something was sent last. `None`: that went by way of the daemon.
+    fn addressed(&self, watched: &[Watched]) -> Option<usize> {
         let life = self.addressed.load(Ordering::Relaxed);
-        watched.iter().position(|watched| watched.party.1 == life).unwrap_or(0)
+        watched.iter().position(|watched| watched.party.1 == life)
+    }
+
+    /// As [`watch::spin`], for the answer to what was sent last.
+    fn wait_awake(
+        &self,
+        patience: &mut Patience,
+        watched: &[Watched],
+        mut done: impl FnMut() -> bool,
+        long: &mut dyn FnMut(),
+    ) -> bool {
+        match self.addressed(watched) {
+            Some(ring) => watch::spin(patience, watched, ring, done, long),
+            None => patience.give_way_to_all(|| watched.iter().any(Watched::ready) || done()),
+        }
     }
 
     /// Takes what has come, and sends what waits. True if there was something.

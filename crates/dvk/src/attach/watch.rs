@@ -34,6 +34,14 @@ impl Sleeper {
         let _ = futex::wait_own(&[(&self.rung, 0)], timeout);
     }
 
+    /// Or until one of the bells of [`lie_down`] is.
+    pub(super) fn sleep_on<'a>(&self, bells: impl IntoIterator<Item = &'a Bell>) {
+        let mut words = vec![(&self.rung, 0)];
+        words.extend(bells.into_iter().map(|bell| (bell.word(), 1)));
+        // The number of rings is bounded so that all fit: see `MAX_DIRECT`.
+        let _ = futex::wait_own(&words, None);
+    }
+
     #[cfg(test)]
     pub(super) fn is_rung(&self) -> bool {
         self.rung.load(Ordering::SeqCst) != 0
@@ -135,11 +143,13 @@ pub(super) fn spin(
 /// rung. The caller has reset it, and looked for its reasons since.
 pub(super) fn sleep(watched: &[Watched], sleeper: &Sleeper) {
     if let Some(bells) = lie_down(watched) {
-        let mut words = vec![(&sleeper.rung, 0)];
-        words.extend(bells.iter().map(|bell| (bell.word(), 1)));
-        // The number of rings is bounded so that all fit: see `MAX_DIRECT`.
-        let _ = futex::wait_own(&words, None);
+        sleeper.sleep_on(bells);
     }
+    get_up(watched, sleeper);
+}
+
+/// Says that nobody needs to wake us.
+pub(super) fn get_up(watched: &[Watched], sleeper: &Sleeper) {
     sleeper.awake();
     for watched in watched {
         watched.input.consumer.awake();
@@ -148,7 +158,7 @@ pub(super) fn sleep(watched: &[Watched], sleeper: &Sleeper) {
 
 /// Says at all rings that we are going to sleep, and what is to wake us. `None`: there is something to
 /// do.
-fn lie_down(watched: &[Watched]) -> Option<Vec<&Bell>> {
+pub(super) fn lie_down(watched: &[Watched]) -> Option<Vec<&Bell>> {
     let mut bells = Vec::with_capacity(2 * watched.len());
     let mut stay = true;
     // Whoever broke the rules could keep us awake for ever.

@@ -6,7 +6,6 @@
 //! each one that does not pay ends the yielding for a while. Neither side pins itself: that made it worse.
 
 use crate::clock;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Nanoseconds that a wait may spin at least and at most, once waits were seen to end in time.
@@ -48,8 +47,7 @@ static SPINNING: AtomicUsize = AtomicUsize::new(0);
 
 /// Half of the CPUs may spin, and one always.
 fn most_spinners() -> usize {
-    static MOST: OnceLock<usize> = OnceLock::new();
-    *MOST.get_or_init(|| std::thread::available_parallelism().map_or(1, |n| (n.get() / 2).max(1)))
+    (crate::busy_poll::cpus() / 2).max(1)
 }
 
 /// What was learned from earlier waits.
@@ -74,7 +72,18 @@ impl Default for Patience {
 
 impl Patience {
     /// Lets the other side run, which is on our CPU. False: it is not `ready`, and better to sleep.
-    pub fn give_way(&mut self, mut ready: impl FnMut() -> bool) -> bool {
+    pub fn give_way(&mut self, ready: impl FnMut() -> bool) -> bool {
+        // The scheduler may choose us again at the first one, if the other side has run more.
+        self.yield_until(ready, 2)
+    }
+
+    /// Waits for what passes several threads first, any of which may need our CPU. False: as for
+    /// [`Patience::give_way`].
+    pub fn give_way_to_all(&mut self, ready: impl FnMut() -> bool) -> bool {
+        self.yield_until(ready, u32::MAX)
+    }
+
+    fn yield_until(&mut self, mut ready: impl FnMut() -> bool, mut yields: u32) -> bool {
         if ready() {
             return true;
         }
@@ -82,13 +91,15 @@ impl Patience {
         if start < self.yields_from {
             return false;
         }
-        // The scheduler may choose us again at the first one, if the other side has run more.
-        let is_ready = (0..2).any(|_| {
+        loop {
             std::thread::yield_now();
-            ready()
-        });
-        self.yielded(start, clock::monotonic(), is_ready);
-        is_ready
+            yields -= 1;
+            let (is_ready, now) = (ready(), clock::monotonic());
+            if is_ready || yields == 0 || now - start >= QUICK {
+                self.yielded(start, now, is_ready);
+                return is_ready;
+            }
+        }
     }
 
     fn yielded(&mut self, start: i64, end: i64, is_ready: bool) {

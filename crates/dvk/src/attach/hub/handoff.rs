@@ -12,7 +12,7 @@
 use super::{Driver, Hub, Route};
 use crate::attach::channel::{Channel, Short};
 use crate::attach::role::Driving;
-use crate::attach::watch::{self, Watched};
+use crate::attach::watch::Watched;
 use crate::core::exchange::{Key, answer_header};
 use crate::core::frame::{Header, Kind, Status};
 use crate::core::inbox::{Consumed, From, MessageKind, ReplyToken};
@@ -166,7 +166,7 @@ impl Hub {
             driver.handoff.idle = Some((own, version));
         }
         // What is done before the wait costs no time.
-        let last = self.addressed(&driver.watched);
+        let last = self.addressed(&driver.watched).unwrap_or(0);
         driver.handoff.spare.reserve(SPARE);
         let mut expected = driver.watched.get(last)?.way_back.clone();
         let ring = self.spin(&mut driver, last, || exchange.version() != version)?;
@@ -177,7 +177,7 @@ impl Hub {
         let Driver { watched, handoff, .. } = &mut *driver;
         let way_back = expected.or_else(|| self.find_way_back(shared, &mut watched[ring]))?;
         let Watched { party: (node, incarnation), input, may_take, .. } = &mut watched[ring];
-        let Short { lane, header, length } = input.peek()?;
+        let Short { lane, header, length, .. } = input.peek()?;
         let kind = match header.kind {
             Kind::Call => MessageKind::Call,
             Kind::Send => MessageKind::Send,
@@ -250,7 +250,7 @@ impl Hub {
         if watched.iter().any(|it| it.channel.waiting() > 0) {
             return None;
         }
-        let ended_early = watch::spin(patience, watched, last, done, &mut || {});
+        let ended_early = self.wait_awake(patience, watched, done, &mut || {});
         let mut ready = (0..watched.len()).filter(|ring| watched[*ring].ready());
         let first = ready.next();
         handoff.has_spun = !ended_early && first.is_none();

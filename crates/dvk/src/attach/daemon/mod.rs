@@ -1,6 +1,8 @@
 //! The daemon's side of attached processes: letting them in, and passing frames on between them, our
 //! own exchange and other nodes.
 
+pub(crate) mod relief;
+
 use super::channel::{Channel, Input, MEMORY, Party, Side};
 use super::detours::Detours;
 use super::protocol::Control;
@@ -20,7 +22,7 @@ use crate::region::table::{Ended, MAX_SHARED};
 use dvs_sys::descriptor::DONT_WAIT;
 use dvs_sys::memory::SharedMemory;
 use dvs_sys::poll::{Epoll, EventFd};
-use dvs_sys::ring::Patience;
+use dvs_sys::ring::{Bell, Patience};
 use dvs_sys::socket::wait_writable;
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -28,7 +30,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 /// Most processes attached to one container on one node.
@@ -54,6 +56,16 @@ struct Process {
     leaving: AtomicBool,
     /// Processes that it has a ring to.
     direct: Mutex<Vec<u64>>,
+    /// Its thread has this, unless it sleeps.
+    intake: Mutex<Intake>,
+    /// The reader of a link would like to have it, see [`relief`].
+    is_relieved: AtomicBool,
+}
+
+/// What comes from a process.
+struct Intake {
+    watched: [Watched; 1],
+    detours: Detours,
 }
 
 /// All processes attached to this node, and the sockets where more may come.
@@ -270,23 +282,14 @@ fn try_admit(
     let gate = processes.gate(shared)?;
     let node_life = shared.config.incarnation;
     let (memory, fd) = SharedMemory::create(c"dvk", MEMORY)?;
-    let (channel, input) =
-        Channel::open(memory, Side::First).ok_or(std::io::ErrorKind::InvalidInput)?;
+    let ring = Channel::open(memory, Side::First).ok_or(std::io::ErrorKind::InvalidInput)?;
     // In one step, or it would count as ended in between.
     let mut table = processes.table.write().unwrap();
     let life = of_process(node_life, processes.count.fetch_add(1, Ordering::SeqCst));
-    let process = Arc::new(Process {
-        life,
-        dc,
-        channel: Arc::new(channel),
-        sleeper: Arc::default(),
-        control,
-        leaving: AtomicBool::new(false),
-        direct: Mutex::default(),
-    });
+    let node = shared.config.id;
+    let process = Arc::new(Process::new((node, life), dc, ring, control));
     table.insert(life, Arc::clone(&process));
     drop(table);
-    let node = shared.config.id;
     let welcome = Control::Welcome { node, home, node_life, life, dc };
     let begun = welcome
         .send(&process.control, Some(fd.as_fd()))
@@ -294,11 +297,32 @@ fn try_admit(
     if begun.is_err() || shared.is_closed() {
         process.cut();
     }
-    shared.spawn("dvk-process", move |shared| process.run(shared, input));
+    shared.spawn("dvk-process", move |shared| process.run(shared));
     begun
 }
 
 impl Process {
+    fn new(
+        party: Party,
+        dc: DcId,
+        (channel, input): (Channel, Input),
+        control: UnixStream,
+    ) -> Self {
+        let channel = Arc::new(channel);
+        let watched = [Watched::new(party, Arc::clone(&channel), input)];
+        Process {
+            life: party.1,
+            dc,
+            channel,
+            sleeper: Arc::default(),
+            control,
+            leaving: AtomicBool::new(false),
+            direct: Mutex::default(),
+            intake: Mutex::new(Intake { watched, detours: Detours::default() }),
+            is_relieved: AtomicBool::new(false),
+        }
+    }
+
     /// The connection has something: a question, or its end.
     fn hear(&self, shared: &Arc<Shared>) {
         match Control::receive(&self.control, DONT_WAIT) {
@@ -393,16 +417,14 @@ impl Process {
         }
     }
 
-    fn run(&self, shared: &Arc<Shared>, input: Input) {
-        let party = (shared.config.id, self.life);
-        let channel = Arc::clone(&self.channel);
-        let mut watched = [Watched::new(party, channel, input)];
+    fn run(&self, shared: &Arc<Shared>) {
         let mut patience = Patience::default();
-        let mut detours = Detours::default();
+        let mut intake = self.intake.lock().unwrap();
         loop {
+            let Intake { watched, detours } = &mut *intake;
             // Before the last look: what it has said before its end counts.
             let leaves = self.leaving.load(Ordering::SeqCst);
-            let busy = watched[0].flush() | self.take(shared, &mut watched[0], &mut detours);
+            let busy = watched[0].flush() | self.take(shared, &mut watched[0], detours);
             if self.channel.is_broken() {
                 shared.refuse_connection("an attached process broke the rules".into());
                 self.cut();
@@ -414,14 +436,14 @@ impl Process {
             if leaves {
                 break;
             }
-            if !watch::spin(&mut patience, &watched, 0, || false, &mut || {}) {
-                self.sleeper.reset();
-                if !self.leaving.load(Ordering::SeqCst) {
-                    watch::sleep(&watched, &self.sleeper);
-                }
+            let is_relieved = self.is_relieved.load(Ordering::Relaxed)
+                && self.is_relieved.swap(false, Ordering::Relaxed);
+            if is_relieved || !watch::spin(&mut patience, watched, 0, || false, &mut || {}) {
+                intake = self.sleep(intake);
             }
         }
-        detours.settle(shared);
+        intake.detours.settle(shared);
+        drop(intake);
         shared.processes.table.write().unwrap().remove(&self.life);
         for ended in shared.regions.life_gone(shared.config.id, self.life) {
             shared.processes.region_ended(Some(ended));
@@ -438,6 +460,20 @@ impl Process {
                 }
             }
         }
+    }
+
+    fn sleep<'a>(&'a self, mut intake: MutexGuard<'a, Intake>) -> MutexGuard<'a, Intake> {
+        self.sleeper.reset();
+        if !self.leaving.load(Ordering::SeqCst)
+            && let Some(bells) = watch::lie_down(&intake.watched)
+        {
+            let bells: Vec<Bell> = bells.into_iter().cloned().collect();
+            drop(intake);
+            self.sleeper.sleep_on(&bells);
+            intake = self.intake.lock().unwrap();
+        }
+        watch::get_up(&intake.watched, &self.sleeper);
+        intake
     }
 
     /// Passes on what it has sent; what goes to other nodes is written together.
@@ -603,6 +639,7 @@ pub(crate) fn from_node(
         if destination == own.1 {
             shared.exchange.lock().unwrap().remote(node, source, lane, frame, commands);
         } else {
+            relief::note(destination, frame.header.kind);
             forward(shared, (node, source), (own.0, destination), lane, frame);
         }
     }
