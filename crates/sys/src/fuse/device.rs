@@ -95,12 +95,27 @@ impl Device {
     /// # Errors
     /// `ENOENT`: the kernel does not know the node; `ENOMEM`.
     pub fn store(&self, node: u64, offset: u64, data: &[u8]) -> Result<()> {
-        let mut body = [0; 24];
-        body[..8].copy_from_slice(&node.to_ne_bytes());
-        body[8..16].copy_from_slice(&offset.to_ne_bytes());
-        let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        body[16..20].copy_from_slice(&length.to_ne_bytes());
+        let body = store(node, offset, u32::try_from(data.len()).unwrap_or(u32::MAX));
         self.send(&header(0, -notify::STORE, body.len() + data.len()), &body, data)
+    }
+
+    /// Tells the kernel that a file has so many bytes at least. Then it waits for a read of the last page that is under
+    /// way.
+    ///
+    /// There is no notification for this. A store raises the size, unless it is empty; but a byte that is stored could
+    /// replace a newer one. So this offers one that cannot be read, which the kernel finds when it has taken the size
+    /// (`fuse_notify_store`).
+    ///
+    /// # Errors
+    /// `ENOENT`: the kernel does not know the node; `ENOMEM`.
+    pub fn lengthen(&self, node: u64, size: u64) -> Result<()> {
+        let Some(last) = size.checked_sub(1) else { return Ok(()) };
+        let (head, body) = (header(0, -notify::STORE, STORE + 1), store(node, last, 1));
+        let nothing = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 };
+        match self.write(&[part(&head), part(&body), nothing]) {
+            Err(SysError { errno: libc::EFAULT, .. }) => Ok(()),
+            other => other,
+        }
     }
 
     /// Tells the kernel that a name is stale. Waits for the directory's lock, which every
@@ -140,16 +155,30 @@ impl Device {
             check("write /dev/fuse", i64::try_from(result).unwrap_or(-1))?;
             return Ok(());
         }
-        let part = |bytes: &[u8]| libc::iovec {
-            iov_base: bytes.as_ptr().cast_mut().cast(),
-            iov_len: bytes.len(),
-        };
-        let parts = [part(head), part(body), part(rest)];
-        // SAFETY: the three parts describe live slices that the kernel only reads.
+        self.write(&[part(head), part(body), part(rest)])
+    }
+
+    fn write(&self, parts: &[libc::iovec; 3]) -> Result<()> {
+        // SAFETY: the array is live. The kernel only reads what it describes, and fails where that is no memory.
         let result = unsafe { libc::writev(self.0.as_raw_fd(), parts.as_ptr(), 3) };
         check("write /dev/fuse", i64::try_from(result).unwrap_or(-1))?;
         Ok(())
     }
+}
+
+fn part(bytes: &[u8]) -> libc::iovec {
+    libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
+}
+
+/// Bytes of `fuse_notify_store_out`.
+const STORE: usize = 24;
+
+fn store(node: u64, offset: u64, length: u32) -> [u8; STORE] {
+    let mut body = [0; STORE];
+    body[..8].copy_from_slice(&node.to_ne_bytes());
+    body[8..16].copy_from_slice(&offset.to_ne_bytes());
+    body[16..20].copy_from_slice(&length.to_ne_bytes());
+    body
 }
 
 /// Whether reading the device is over for good after this error.

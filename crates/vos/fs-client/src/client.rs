@@ -319,7 +319,9 @@ impl Client {
     /// Takes a notice of the server. Never blocks for long: what is stale is dropped from the cache
     /// at once; the kernel is told, and the server answered, by another thread.
     pub fn deliver(&self, notice: Notice) {
-        let Notice::Recall { number, stale, locked } = &notice else { return self.hear(notice) };
+        let Notice::Recall { number, stale, locked, grown } = &notice else {
+            return self.hear(notice);
+        };
         let delegations: Vec<InodeId> = stale
             .iter()
             .filter_map(|it| if let Stale::Delegation(inode) = it { Some(*inode) } else { None })
@@ -334,7 +336,7 @@ impl Client {
         if !delegations.is_empty() && self.recall_gathered(*number, delegations) {
             return;
         }
-        if locked.contains(&true) {
+        if locked.contains(&true) || !grown.is_empty() {
             let notice = notice.clone();
             if self.in_background(move |client| client.obey(notice)) {
                 return;
@@ -392,13 +394,13 @@ impl Client {
 
     /// Lets the kernel drop what is recalled, and tells the server.
     pub(crate) fn obey(&self, notice: Notice) {
-        let Notice::Recall { number, stale, locked } = notice else { return };
+        let Notice::Recall { number, stale, locked, grown } = notice else { return };
         for what in &stale {
             if let Stale::Attributes(inode) | Stale::Content(inode) = what {
                 self.watching.leave(*inode);
             }
         }
-        let has_pages = self.mapped.begin_recall(number, &stale);
+        let has_pages = self.mapped.begin_recall(number, &stale, &grown);
         for invalidator in self.invalidators() {
             for (what, locked) in stale.iter().zip(&locked) {
                 match what {
@@ -413,6 +415,11 @@ impl Client {
                     Stale::Name(..) | Stale::Delegation(_) => {}
                 }
             }
+        }
+        // Not before the old last page is gone, whose rest the kernel has filled with zeros.
+        for (inode, size) in grown {
+            self.unpark(inode);
+            self.lengthen(inode, size);
         }
         self.mapped.end_recall(number);
         self.tell(&Operation::RecallDone { notice: number });

@@ -14,6 +14,7 @@
 use crate::client::{Client, OWN};
 use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
 use std::collections::{HashMap, HashSet};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ const STAY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200
 const PAGES_PER_STAY: u32 = 8;
 /// How long a fault lets the first sweep go on; each further sweep gets as much more.
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
+/// In this time a kernel has noted a size that it is told: where it may well wait for the token, and else.
+const NOTED_WITHIN: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
 /// Most sweeps that faults may spoil; then these fail, and their programs get `SIGBUS`.
 const MAX_SWEEPS: u32 = 200;
 
@@ -53,8 +56,8 @@ struct File {
 #[derive(Debug, Default)]
 struct State {
     files: HashMap<InodeId, File>,
-    /// Recalls of pages that the kernel is busy with, by number.
-    recalls: HashMap<u64, InodeId>,
+    /// Recalls of pages that the kernel is busy with, by number; with the size that they tell of.
+    recalls: HashMap<u64, (InodeId, Option<u64>)>,
 }
 
 impl State {
@@ -85,12 +88,18 @@ impl Mapped {
     }
 
     /// A recall is about to be obeyed. False: it is about pages of which the kernel has none, and must not be asked.
-    pub(crate) fn begin_recall(&self, number: u64, stale: &[Stale]) -> bool {
+    pub(crate) fn begin_recall(
+        &self,
+        number: u64,
+        stale: &[Stale],
+        grown: &[(InodeId, u64)],
+    ) -> bool {
         let pages = |it: &Stale| if let Stale::Content(inode) = it { Some(*inode) } else { None };
         // What a client changes is one file's content.
         let [inode] = stale.iter().filter_map(pages).collect::<Vec<_>>()[..] else { return true };
         let mut state = self.lock();
-        state.recalls.insert(number, inode);
+        let size = grown.iter().find(|(of, _)| *of == inode).map(|(_, size)| *size);
+        state.recalls.insert(number, (inode, size));
         state.token(inode) != Token::Asked
     }
 
@@ -147,10 +156,11 @@ impl Client {
         read: impl FnOnce() -> Result<T, i32>,
     ) -> Result<T, i32> {
         self.mapped.set(&mut state, inode, Token::Asked);
-        let blocked: Vec<_> = state.recalls.extract_if(|_, of| *of == inode).collect();
+        let blocked: Vec<_> = state.recalls.extract_if(|_, (of, _)| *of == inode).collect();
         drop(state);
-        for (notice, _) in blocked {
+        for (notice, (_, size)) in blocked {
             self.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
+            size.into_iter().for_each(|size| self.lengthen(inode, size));
             self.tell(&Operation::RecallDone { notice });
         }
         // What is written back must reach the server before the token does.
@@ -165,6 +175,24 @@ impl Client {
         let stay = (asked.elapsed() * PAGES_PER_STAY).clamp(STAY[0], STAY[1]);
         self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now() + stay)));
         pages
+    }
+
+    /// Tells the kernel that a file is so long. It notes that first, and then waits for the last page. A fault may hold
+    /// that while it waits for the token, whose holder waits for this: so another thread tells it.
+    pub(crate) fn lengthen(&self, inode: InodeId, size: u64) {
+        let (begun, progress) = channel();
+        self.in_background(move |client| {
+            let _ = begun.send(());
+            client.invalidators().iter().for_each(|kernel| kernel.lengthen(inode, size));
+            drop(begun);
+        });
+        let _ = progress.recv();
+        let [first, longest] = NOTED_WITHIN;
+        if progress.recv_timeout(first) == Err(RecvTimeoutError::Timeout)
+            && self.mapped.lock().token(inode) != Token::Asked
+        {
+            let _ = progress.recv_timeout(longest);
+        }
     }
 
     /// An open file is released: with the last one that was mapped the token goes.

@@ -38,6 +38,8 @@ pub trait Invalidator: Send + Sync {
     fn attributes(&self, inode: InodeId);
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
+    /// A file is so long at least. May wait for its last page.
+    fn lengthen(&self, _inode: InodeId, _size: u64) {}
     /// The content of a file that is still mapped was dropped for another node's mapping.
     fn pages_taken(&self) {}
     /// Drop a name.

@@ -26,7 +26,7 @@ const QUICK: ClientOptions = ClientOptions {
 
 fn recall(number: u64, stale: Vec<Stale>) -> Notice {
     let locked = vec![false; stale.len()];
-    Notice::Recall { number, stale, locked }
+    Notice::Recall { number, stale, locked, grown: Vec::new() }
 }
 
 type Answerer = Box<dyn FnMut(&Request) -> Result<Reply, TransportError> + Send>;
@@ -622,6 +622,7 @@ fn the_kernel_is_told_on_another_thread_and_before_the_server() {
             Stale::Content(inode(3)),
         ],
         locked: vec![false, true, false, true],
+        grown: Vec::new(),
     });
     let done = told.recv_timeout(WAIT).unwrap();
     assert_eq!(done.operation, Operation::RecallDone { notice: 12 });

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// Version of this protocol.
-pub const PROTOCOL: u32 = 10;
+pub const PROTOCOL: u32 = 11;
 /// Most bytes of one read or write.
 pub const MAX_IO: usize = 1 << 20;
 /// Most bytes of one name.
@@ -798,6 +798,8 @@ pub enum Notice {
         /// For each, whether the client's kernel may have it and has to wait for a lock to give it up.
         /// What is not marked here must not be waited for.
         locked: Vec<bool>,
+        /// Files that the client has open for reading and that have more pages now, with their sizes.
+        grown: Vec<(InodeId, u64)>,
     },
     /// What others have changed, in order; all of it can be seen by the client. Only where that is wanted.
     Changed {

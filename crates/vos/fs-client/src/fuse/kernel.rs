@@ -116,6 +116,15 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn lengthen(&self, inode: InodeId, size: u64) {
+        let Some(session) = self.session.upgrade() else { return };
+        for id in self.ids(inode) {
+            if session.node(id, |node| node.attached) == Ok(false) {
+                let _ = self.device.lengthen(id, size);
+            }
+        }
+    }
+
     fn pages_taken(&self) {
         if let Some(session) = self.session.upgrade() {
             session.hooks.pages_taken();

@@ -217,7 +217,7 @@ impl Stub {
         drop(state);
         for (client, number) in others.iter().zip(&numbers) {
             let (stale, locked) = (stale.to_vec(), vec![false; stale.len()]);
-            client.deliver(Notice::Recall { number: *number, stale, locked });
+            client.deliver(Notice::Recall { number: *number, stale, locked, grown: Vec::new() });
         }
         let end = Instant::now() + Duration::from_secs(20);
         let mut state = self.state.lock().unwrap();

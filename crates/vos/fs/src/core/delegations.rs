@@ -121,6 +121,8 @@ impl Core {
         let delegated = self.delegations.counts.get(&client).is_none_or(|count| *count < MAX_DELEGATIONS)
             // Somebody may have been quick enough to find it, also on the same node.
             && self.interests.opens(client, inode) == 1
+            // Who has it mapped would not ask before it looks at what was appended.
+            && !self.readers.has_other(client, inode)
             && self.interests.conflicts(&Stale::Content(inode), client, now).is_empty();
         if delegated {
             self.note_delegation(client, inode);
@@ -200,7 +202,7 @@ impl Core {
             let items = vec![Stale::Delegation(inode)];
             let needs_lock = vec![false];
             let (number, stale, locked) = (self.next_recall, items.clone(), needs_lock.clone());
-            let notice = Notice::Recall { number, stale, locked };
+            let notice = Notice::Recall { number, stale, locked, grown: Vec::new() };
             *self.pending.entry(Stale::Delegation(inode)).or_default() += 1;
             let due = now + FENCE_AFTER;
             let recall = Recall { client, items, needs_lock, due, fence: true, ticket };

@@ -32,6 +32,7 @@ mod commits;
 pub mod contention;
 mod delegations;
 mod directories;
+mod growth;
 pub mod interest;
 pub mod locks;
 mod orphans;
@@ -55,6 +56,7 @@ use commits::Commit;
 use contention::Contention;
 use delegations::{Delegations, Held};
 use directories::Directories;
+use growth::Readers;
 use interest::{Instant, Interests, NEVER};
 use locks::Locks;
 use orphans::Orphans;
@@ -248,6 +250,7 @@ pub struct Core {
     changes: u64,
     /// Number of the last change of each thing, as far back as a running operation can need it.
     changed: HashMap<Stale, u64>,
+    readers: Readers,
     /// Clients that have a file open for writing.
     writers: HashMap<InodeId, BTreeMap<ClientId, u32>>,
     /// References that the tree has given for each object.
@@ -302,6 +305,7 @@ impl Core {
             pending: HashMap::new(),
             changes: 0,
             changed: HashMap::new(),
+            readers: Readers::default(),
             writers: HashMap::new(),
             tree_references: HashMap::new(),
             swept: 0,
@@ -417,7 +421,8 @@ impl Core {
         // Others keep nothing of a leased directory; a rename that waits for it only seems to.
         let is_step = self.commits.contains_key(&(running.client, running.sequence));
         stale.retain(|it| !is_step || !matches!(it, Stale::Name(..)));
-        let mut recalls = self.recall(now, ticket, running.client, &stale, out);
+        let size = result.as_ref().ok().and_then(|done| growth::resized(&running.subject, done));
+        let mut recalls = self.recall(now, ticket, running.client, (&stale, size.as_slice()), out);
         if self.watching.any() {
             // What is written back is not waited for: it could be asked for by who is told. Its closing is.
             let waits = !is_step && !matches!(running.subject, Subject::Change(_, true));
@@ -444,13 +449,13 @@ impl Core {
         }
     }
 
-    /// Asks every other client that may hold something of this to give it up.
+    /// Asks every other client that may hold something of this to give it up, and tells of the `sizes` of files.
     fn recall(
         &mut self,
         now: Instant,
         ticket: Ticket,
         by: ClientId,
-        stale: &[Stale],
+        (stale, sizes): (&[Stale], &[(InodeId, u64)]),
         out: &mut Vec<Command>,
     ) -> BTreeSet<u64> {
         let mut conflicts: BTreeMap<ClientId, (Vec<Stale>, Vec<bool>, Instant)> = BTreeMap::new();
@@ -462,17 +467,32 @@ impl Core {
                 *until = conflict.until.max(*until);
             }
         }
+        let mut growths: BTreeMap<ClientId, Vec<(InodeId, u64)>> = BTreeMap::new();
+        for &(inode, size) in sizes {
+            for client in self.readers.resize(by, (inode, size)) {
+                growths.entry(client).or_default().push((inode, size));
+                let (items, needs_lock, until) = conflicts.entry(client).or_default();
+                let attributes = Stale::Attributes(inode);
+                if !items.contains(&attributes) && !items.contains(&Stale::Content(inode)) {
+                    items.push(attributes);
+                    needs_lock.push(false);
+                }
+                *until = (now + Instant::from(PRIVATE_LEASE)).max(*until);
+            }
+        }
         let mut numbers = BTreeSet::new();
         for (client, (items, needs_lock, until)) in conflicts {
             self.next_recall += 1;
             let number = self.next_recall;
+            let grown = growths.remove(&client).unwrap_or_default();
+            grown.iter().for_each(|file| self.readers.tell(client, *file, number));
             for item in &items {
                 self.interests.recalled(client, item, number);
                 *self.pending.entry(item.clone()).or_default() += 1;
             }
             let last = now + FENCE_AFTER;
             let notice =
-                Notice::Recall { number, stale: items.clone(), locked: needs_lock.clone() };
+                Notice::Recall { number, stale: items.clone(), locked: needs_lock.clone(), grown };
             let (due, fence) = (until.min(last), until > last);
             let recall = Recall { client, items, needs_lock, due, fence, ticket };
             self.recalls.insert(number, recall);
@@ -487,9 +507,15 @@ impl Core {
         let Some(recall) = self.recalls.remove(&number) else { return };
         for item in &recall.items {
             self.interests.given_up(recall.client, item, number);
-            if let Stale::Delegation(inode) = item {
-                self.delegations.end(recall.client, *inode);
-                self.directories.end(recall.client, *inode);
+            match item {
+                Stale::Delegation(inode) => {
+                    self.delegations.end(recall.client, *inode);
+                    self.directories.end(recall.client, *inode);
+                }
+                Stale::Attributes(inode) | Stale::Content(inode) => {
+                    self.readers.heard(recall.client, *inode, number);
+                }
+                Stale::Name(..) => {}
             }
             if let Some(count) = self.pending.get_mut(item) {
                 *count -= 1;
@@ -724,6 +750,9 @@ impl Core {
     }
 
     fn close(&mut self, client: ClientId, open: &session::Open, out: &mut Vec<Command>) {
+        if open.reads {
+            self.readers.close(client, open.inode);
+        }
         if open.writes
             && let Some(writers) = self.writers.get_mut(&open.inode)
         {

@@ -435,7 +435,8 @@ impl Core {
                 files: c.files,
                 files_free: c.files_free,
             },
-            (_, Done::Nothing | Done::Removed(_) | Done::Renamed(_)) => Outcome::Done,
+            (_, Done::Nothing | Done::Removed(_) | Done::Renamed(_))
+            | (Subject::Write(_), Done::Found(_)) => Outcome::Done,
             // The edge answers each operation with its own kind of result.
             (_, _) => return Err(libc::EIO),
         })
@@ -478,12 +479,16 @@ impl Core {
         let writes = flags & libc::O_ACCMODE as u32 != libc::O_RDONLY as u32;
         let directory = attributes.mode & libc::S_IFMT == libc::S_IFDIR;
         let (inode, file) = (attributes.inode, opened.file);
-        let open = Open { inode, file, directory, writes: writes && !directory, life };
+        let reads = !directory && flags & libc::O_ACCMODE as u32 != libc::O_WRONLY as u32;
+        let open = Open { inode, file, directory, reads, writes: writes && !directory, life };
         let session = self.sessions.get_mut(&waiting.running.client).ok_or(libc::ESTALE)?;
         let Some(handle) = session.add_open(open, number.map(crate::batch::handle_of)) else {
             out.push(Command::Close(opened.file));
             return Err(libc::ENFILE);
         };
+        if reads {
+            self.readers.open(waiting.running.client, inode, attributes.size);
+        }
         let content = self.grant_content(now, waiting, &opened.found, open.writes);
         if opened.new || !opened.effects.is_empty() {
             self.interests.own_change(waiting.running.client, inode, (&attributes).into());

@@ -25,6 +25,8 @@ pub struct Open {
     pub file: FileToken,
     /// Whether it is a directory.
     pub directory: bool,
+    /// Whether it is a file that can be read.
+    pub reads: bool,
     /// Whether it can write.
     pub writes: bool,
     /// How the object can change.

@@ -41,6 +41,7 @@ impl Core {
         require(counts.all(|count| (1..MANY).contains(count)), "counts")?;
         require(self.tree_references.values().all(|count| *count < FAR), "references")?;
         require(self.interests.is_sound(), "leases")?;
+        require(self.readers.is_sound(), "readers")?;
         require(self.delegations.is_sound(), "delegations")?;
         require(self.directories.is_sound(), "leased directories")?;
         require(self.commits.values().all(super::Commit::is_sound), "commits")?;

@@ -197,10 +197,10 @@ pub(crate) fn run(
             tree.remove_xattr(*inode, name)?;
             Done::Nothing
         }
-        Operation::Allocate { offset, length, mode, .. } => {
-            let file = file()?;
-            tree.allocate(&caller, file, *offset, *length, *mode)?;
-            Done::Nothing
+        Operation::Allocate { inode, offset, length, mode, .. } => {
+            tree.allocate(&caller, file()?, *offset, *length, *mode)?;
+            // For its size.
+            tree.attributes(*inode).map_or(Done::Nothing, Done::Found)
         }
         Operation::Seek { offset, whence, .. } => {
             Done::Offset(tree.seek(file()?, *offset, *whence)?)

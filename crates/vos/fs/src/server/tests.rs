@@ -390,7 +390,9 @@ fn kernels_may_keep_names_where_one_client_changes_them() {
     // It is told that its kernel may have the name.
     let making = one.send(Operation::MakeDirectory { parent: ROOT, name: b"none".into(), mode: 0 });
     let notice = lock(&world.notices).recv_timeout(PATIENCE);
-    let Ok((to, Notice::Recall { number, stale, locked })) = notice else { panic!("no recall") };
+    let Ok((to, Notice::Recall { number, stale, locked, .. })) = notice else {
+        panic!("no recall")
+    };
     let name = Stale::Name(ROOT, b"none".to_vec());
     assert_eq!((to, stale.as_slice(), locked.as_slice()), (two.id, &[name][..], &[true][..]));
     assert_eq!(two.call(Operation::RecallDone { notice: number }), Ok(Outcome::Done));

@@ -1,0 +1,153 @@
+//! Who has a file open for reading is told when it grows by a page.
+//!
+//! Nearly all that a kernel does with a file begins with a look at its attributes, so it is enough to recall these. But a
+//! page fault, `sendfile` and `copy_file_range` go by the size that it had last, however stale: a mapping would get
+//! `SIGBUS` where another node has written, as every reader of LMDB does. A mapping cannot be seen from here, so all who
+//! could have one are told, whether they have a lease or not.
+
+use super::Done;
+use super::subject::Subject;
+use crate::messages::{ClientId, InodeId};
+use crate::state::MANY;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+
+/// The smallest page of any kernel.
+const PAGE: u64 = 4096;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Reader {
+    client: ClientId,
+    opens: u32,
+    /// Its kernel takes the file to be so long at least.
+    has: u64,
+    /// The last recall that tells it of more, and of how much.
+    told: Option<(u64, u64)>,
+}
+
+/// The files that are open for reading.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Readers(HashMap<InodeId, Vec<Reader>>);
+
+/// The file whose size a finished operation may have changed, and that size.
+pub(super) fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> {
+    let attributes = match (subject, done) {
+        (Subject::Write(inode), Done::Wrote(wrote)) => return Some((*inode, wrote.size)),
+        (Subject::Write(_) | Subject::Change(_, true), Done::Found(found)) => found.attributes,
+        (_, Done::Opened(opened)) if !opened.effects.is_empty() => opened.found.attributes,
+        _ => return None,
+    };
+    Some((attributes.inode, attributes.size))
+}
+
+impl Readers {
+    pub(super) fn open(&mut self, client: ClientId, inode: InodeId, size: u64) {
+        match self.of(client, inode) {
+            Some(reader) => reader.opens += 1,
+            None => {
+                let reader = Reader { client, opens: 1, has: size, told: None };
+                self.0.entry(inode).or_default().push(reader);
+            }
+        }
+    }
+
+    pub(super) fn close(&mut self, client: ClientId, inode: InodeId) {
+        let Some(readers) = self.0.get_mut(&inode) else { return };
+        readers.retain_mut(|reader| {
+            reader.opens = reader.opens.saturating_sub(u32::from(reader.client == client));
+            reader.opens > 0
+        });
+        if readers.is_empty() {
+            self.0.remove(&inode);
+        }
+    }
+
+    /// Whether anybody else has the file open for reading.
+    pub(super) fn has_other(&self, client: ClientId, inode: InodeId) -> bool {
+        self.0.get(&inode).into_iter().flatten().any(|reader| reader.client != client)
+    }
+
+    /// A client has given a file this size. Who else lacks a page of it.
+    pub(super) fn resize(&mut self, by: ClientId, (inode, size): (InodeId, u64)) -> Vec<ClientId> {
+        let mut behind = Vec::new();
+        for reader in self.0.get_mut(&inode).into_iter().flatten() {
+            // A kernel takes a smaller size at any time.
+            reader.has = reader.has.min(size);
+            reader.told = reader.told.map(|(recall, told)| (recall, told.min(size)));
+            if reader.client != by && reader.has.div_ceil(PAGE) < size.div_ceil(PAGE) {
+                behind.push(reader.client);
+            }
+        }
+        behind
+    }
+
+    /// A recall tells a client of a size.
+    pub(super) fn tell(&mut self, client: ClientId, (inode, size): (InodeId, u64), recall: u64) {
+        if let Some(reader) = self.of(client, inode) {
+            reader.told = Some((recall, size));
+        }
+    }
+
+    /// A recall is over. Until then others' changes tell again, so that none is acknowledged too early.
+    pub(super) fn heard(&mut self, client: ClientId, inode: InodeId, recall: u64) {
+        if let Some(reader) = self.of(client, inode)
+            && let Some((_, size)) = reader.told.take_if(|(last, _)| *last == recall)
+        {
+            reader.has = size;
+        }
+    }
+
+    fn of(&mut self, client: ClientId, inode: InodeId) -> Option<&mut Reader> {
+        self.0.get_mut(&inode)?.iter_mut().find(|reader| reader.client == client)
+    }
+
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self) -> bool {
+        self.0.values().flatten().all(|reader| reader.opens < MANY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const READER: ClientId = ClientId { node: 1, incarnation: 1 };
+    const WRITER: ClientId = ClientId { node: 2, incarnation: 1 };
+    const FILE: InodeId = InodeId { number: 5, generation: 0 };
+
+    #[test]
+    fn a_reader_is_told_of_each_new_page_until_it_has_heard() {
+        let mut readers = Readers::default();
+        readers.open(READER, FILE, 1);
+        readers.open(WRITER, FILE, 1);
+        assert_eq!(readers.resize(WRITER, (FILE, PAGE)), []);
+        for recall in [1, 2] {
+            assert_eq!(readers.resize(WRITER, (FILE, PAGE + recall)), [READER]);
+            readers.tell(READER, (FILE, PAGE + recall), recall);
+        }
+        readers.heard(READER, FILE, 2);
+        assert_eq!(readers.resize(WRITER, (FILE, 2 * PAGE)), []);
+    }
+
+    #[test]
+    fn what_was_cut_off_is_new_again_also_while_it_is_told() {
+        for is_told_first in [false, true] {
+            let mut readers = Readers::default();
+            readers.open(READER, FILE, if is_told_first { 0 } else { PAGE });
+            readers.tell(READER, (FILE, PAGE), 1);
+            assert_eq!(readers.resize(READER, (FILE, 0)), []);
+            readers.heard(READER, FILE, 1);
+            assert_eq!(readers.resize(WRITER, (FILE, PAGE)), [READER]);
+        }
+    }
+
+    #[test]
+    fn nothing_is_left_of_who_has_closed() {
+        let mut readers = Readers::default();
+        (0..2).for_each(|_| readers.open(READER, FILE, 0));
+        readers.close(READER, FILE);
+        assert!(readers.has_other(WRITER, FILE) && !readers.has_other(READER, FILE));
+        readers.close(READER, FILE);
+        assert!(readers.0.is_empty());
+    }
+}
