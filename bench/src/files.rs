@@ -39,11 +39,13 @@ struct Load {
     goals: [Option<&'static str>; 2],
 }
 
+const UNPACK: &str = "exec tar -xf tree.tar -C unpacked";
+
 const LOADS: [Load; 8] = [
     Load {
         title: "tar xf of 2,000 small files",
         prepare: "rm -rf unpacked; mkdir unpacked",
-        command: "exec tar -xf tree.tar -C unpacked",
+        command: UNPACK,
         warming: 0,
         goals: [Some("×3"), Some("×5")],
     },
@@ -161,8 +163,11 @@ pub(crate) fn measure(
         }
     }
     for load in loads {
-        let mut series: [Series; 3] = Default::default();
+        let (mut series, mut floor) = (<[Series; 3]>::default(), Series::default());
         for _ in 0..rounds {
+            if load.command == UNPACK {
+                floor.0.push(unpack_into_nothing(bench, &folder)?);
+            }
             for ((_, options), series) in SIDES.iter().zip(&mut series) {
                 let runs = (load.warming + 1).to_string();
                 let words = ["inner", "timed", load.prepare, load.command, &runs];
@@ -171,7 +176,11 @@ pub(crate) fn measure(
                 series.0.push(value.with_context(|| format!("{}: {text}", load.title))?);
             }
         }
-        group(report, load.title, "ms", series, load.goals);
+        let mut lines = lines(series, load.goals);
+        if !floor.0.is_empty() {
+            lines.push(("a FUSE server that stores nothing".to_owned(), floor, None));
+        }
+        report.group(load.title, "ms", Compare::Ratio, lines);
     }
     let _ = std::fs::remove_file(folder.join("large"));
     for name in ["repository", "unpacked", "tree", "project", "package"] {
@@ -194,22 +203,28 @@ fn calls(bench: &Bench, folder: &Path, rounds: u32, report: &mut Report) -> anyh
     }
     for (name, series) in all {
         let title = format!("{name} (least of batches)");
-        group(report, &title, "µs", series, goals_of_call(&name));
+        report.group(&title, "µs", Compare::Ratio, lines(series, goals_of_call(&name)));
     }
     Ok(())
 }
 
-fn group(
-    report: &mut Report,
-    title: &str,
-    unit: &'static str,
-    series: [Series; 3],
-    goals: [Option<&str>; 2],
-) {
+fn lines(series: [Series; 3], goals: [Option<&str>; 2]) -> Vec<(String, Series, Option<&str>)> {
     let goals = [None, goals[0], goals[1]];
     let lines = SIDES.iter().zip(series).zip(goals);
-    let lines = lines.map(|(((name, _), series), goal)| ((*name).to_owned(), series, goal));
-    report.group(title, unit, Compare::Ratio, lines.collect());
+    lines.map(|(((name, _), series), goal)| ((*name).to_owned(), series, goal)).collect()
+}
+
+/// Milliseconds of [`UNPACK`] with [`crate::floor`], whose server sleeps or polls, whichever is faster.
+fn unpack_into_nothing(bench: &Bench, folder: &Path) -> anyhow::Result<f64> {
+    let ways: &[&[&str]] = if bench.pin.is_some() { &[&[]] } else { &[&[], &["--polls"]] };
+    let mut least = f64::INFINITY;
+    for way in ways {
+        let mut command = bench.dvs.native("unshare");
+        command.args(["--map-root-user", "--mount", "./measure", "inner", "floor", UNPACK]);
+        command.args(*way).current_dir(folder);
+        least = least.min(output(bench, command)?.trim().parse()?);
+    }
+    Ok(least)
 }
 
 /// Runs the measuring program on one of the sides. `placed`: it is itself to be on the other node,
@@ -236,8 +251,12 @@ fn run(
         }
         command
     };
-    command.args(words).current_dir(folder).stdin(Stdio::null());
-    let output = bench.pinned(command).output()?;
+    command.args(words).current_dir(folder);
+    output(bench, command)
+}
+
+fn output(bench: &Bench, command: Command) -> anyhow::Result<String> {
+    let output = bench.pinned(command).stdin(Stdio::null()).output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "measuring failed: {}: {errors}", output.status);
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

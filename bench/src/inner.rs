@@ -50,11 +50,14 @@ pub(crate) enum Inner {
         /// Where its certificate is.
         folder: std::path::PathBuf,
     },
-    /// The two processes that are attached to its nodes.
+    /// The process that is attached to its first node, and calls.
     LinkClient {
+        /// Where to attach.
         socket: std::path::PathBuf,
     },
+    /// The one that is attached to the other node, and answers.
     LinkServer {
+        /// Where to attach.
         socket: std::path::PathBuf,
     },
     /// Measures messages to a server that it starts, for `dvs-bench ipc`.
@@ -89,6 +92,14 @@ pub(crate) enum Inner {
         /// Time `crun exec` of /bin/true in the running bundle instead.
         #[arg(long)]
         exec: bool,
+    },
+    /// Times a shell line beside a FUSE server that stores nothing; prints the milliseconds.
+    Floor {
+        /// Timed.
+        command: String,
+        /// The server never sleeps.
+        #[arg(long)]
+        polls: bool,
     },
     /// Runs a shell line, then times another one; prints the milliseconds.
     Timed {
@@ -132,6 +143,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::IpcServer { socket, path, name, cpu } => {
             said(crate::ipc::server(socket, path, name, cpu))
         }
+        Inner::Floor { command, polls } => said(crate::floor::timed(command, *polls)),
         Inner::Calls { filtered } => ended(calls(*filtered)),
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),

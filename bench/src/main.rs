@@ -10,6 +10,7 @@ mod farms;
 mod figures;
 mod file_peers;
 mod files;
+mod floor;
 mod idle;
 mod inner;
 mod ipc;
