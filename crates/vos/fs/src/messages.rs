@@ -798,7 +798,7 @@ pub enum Notice {
         /// For each, whether the client's kernel may have it and has to wait for a lock to give it up.
         /// What is not marked here must not be waited for.
         locked: Vec<bool>,
-        /// Files that the client has open for reading and that have more pages now, with their sizes.
+        /// Files that the client has open for reading and that are longer now, with their sizes.
         grown: Vec<(InodeId, u64)>,
     },
     /// What others have changed, in order; all of it can be seen by the client. Only where that is wanted.

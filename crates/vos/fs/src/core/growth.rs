@@ -1,9 +1,9 @@
-//! Who has a file open for reading is told when it grows by a page.
+//! Who has a file open for reading is told when it grows.
 //!
 //! Nearly all that a kernel does with a file begins with a look at its attributes, so it is enough to recall these. But a
 //! page fault, `sendfile` and `copy_file_range` go by the size that it had last, however stale: a mapping would get
-//! `SIGBUS` where another node has written, as every reader of LMDB does. A mapping cannot be seen from here, so all who
-//! could have one are told, whether they have a lease or not.
+//! `SIGBUS` where another node has written, as every reader of LMDB does, and a copy would end early. None of these can
+//! be seen from here, so all who could do them are told, whether they have a lease or not.
 
 use super::Done;
 use super::subject::Subject;
@@ -11,9 +11,6 @@ use crate::messages::{ClientId, InodeId};
 use crate::state::MANY;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-
-/// The smallest page of any kernel.
-const PAGE: u64 = 4096;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Reader {
@@ -67,14 +64,14 @@ impl Readers {
         self.0.get(&inode).into_iter().flatten().any(|reader| reader.client != client)
     }
 
-    /// A client has given a file this size. Who else lacks a page of it.
+    /// A client has given a file this size. Who else takes it for shorter.
     pub(super) fn resize(&mut self, by: ClientId, (inode, size): (InodeId, u64)) -> Vec<ClientId> {
         let mut behind = Vec::new();
         for reader in self.0.get_mut(&inode).into_iter().flatten() {
             // A kernel takes a smaller size at any time.
             reader.has = reader.has.min(size);
             reader.told = reader.told.map(|(recall, told)| (recall, told.min(size)));
-            if reader.client != by && reader.has.div_ceil(PAGE) < size.div_ceil(PAGE) {
+            if reader.client != by && reader.has < size {
                 behind.push(reader.client);
             }
         }
@@ -116,28 +113,28 @@ mod tests {
     const FILE: InodeId = InodeId { number: 5, generation: 0 };
 
     #[test]
-    fn a_reader_is_told_of_each_new_page_until_it_has_heard() {
+    fn a_reader_is_told_of_each_new_size_until_it_has_heard() {
         let mut readers = Readers::default();
-        readers.open(READER, FILE, 1);
-        readers.open(WRITER, FILE, 1);
-        assert_eq!(readers.resize(WRITER, (FILE, PAGE)), []);
+        readers.open(READER, FILE, 10);
+        readers.open(WRITER, FILE, 10);
+        assert_eq!(readers.resize(WRITER, (FILE, 10)), []);
         for recall in [1, 2] {
-            assert_eq!(readers.resize(WRITER, (FILE, PAGE + recall)), [READER]);
-            readers.tell(READER, (FILE, PAGE + recall), recall);
+            assert_eq!(readers.resize(WRITER, (FILE, 11)), [READER]);
+            readers.tell(READER, (FILE, 11), recall);
         }
         readers.heard(READER, FILE, 2);
-        assert_eq!(readers.resize(WRITER, (FILE, 2 * PAGE)), []);
+        assert_eq!(readers.resize(WRITER, (FILE, 11)), []);
     }
 
     #[test]
     fn what_was_cut_off_is_new_again_also_while_it_is_told() {
         for is_told_first in [false, true] {
             let mut readers = Readers::default();
-            readers.open(READER, FILE, if is_told_first { 0 } else { PAGE });
-            readers.tell(READER, (FILE, PAGE), 1);
+            readers.open(READER, FILE, if is_told_first { 0 } else { 10 });
+            readers.tell(READER, (FILE, 10), 1);
             assert_eq!(readers.resize(READER, (FILE, 0)), []);
             readers.heard(READER, FILE, 1);
-            assert_eq!(readers.resize(WRITER, (FILE, PAGE)), [READER]);
+            assert_eq!(readers.resize(WRITER, (FILE, 10)), [READER]);
         }
     }
 
