@@ -60,7 +60,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Reads so many bytes, or as many as there are.
+/// Reads so many bytes, or as many as there are. Never fewer because of an error: a kernel would take that for the end.
 pub(super) fn read_range(fd: BorrowedFd<'_>, offset: u64, length: usize) -> Result<Vec<u8>> {
     let mut data = Vec::with_capacity(length);
     while data.len() < length {
@@ -70,7 +70,6 @@ pub(super) fn read_range(fd: BorrowedFd<'_>, offset: u64, length: usize) -> Resu
             Ok(0) => break,
             Ok(_) => {}
             Err(error) if error.errno == libc::EINTR => {}
-            Err(_) if !data.is_empty() => break,
             Err(error) => return Err(error.errno),
         }
     }
@@ -330,16 +329,18 @@ impl HostTree {
         }
         let fd = self.file_descriptor(&file)?;
         let length = (length as usize).min(MAX_IO);
-        let Some(checksums) = self.verifier(file.inode) else {
-            return read_range(fd.as_fd(), offset, length);
+        let data = match self.verifier(file.inode) {
+            Some(checksums) => checksums.read(fd.as_fd(), offset, length),
+            None => read_range(fd.as_fd(), offset, length),
         };
-        checksums.read(fd.as_fd(), offset, length)?.ok_or_else(|| {
+        // Also what the host's file system has found, by checksums of its own.
+        if data == Err(libc::EIO) && self.kept_file(file.inode).is_some() {
             let count = self.damage_met.fetch_add(1, Relaxed) + 1;
             if count.is_power_of_two() {
                 log::error!("programs have met damaged files {count} times; see: dvs fs check");
             }
-            libc::EIO
-        })
+        }
+        data
     }
 
     /// An object's file, if that is one of a kept upper layer.

@@ -3,12 +3,12 @@
 //! A server reads an object's mark when it first meets the object, so it starts in the same time however many files
 //! there are. Only a check goes through all of them.
 
-use super::checksums::{CHUNK, Checksums};
+use super::checksums::CHUNK;
 use super::files::lock;
 use super::marks::{self, Mark};
 use super::nodes::{Key, Lower, Side};
 use super::resolve::{c_name, errno};
-use super::walk::{Child, MAX_DEPTH, children, open_quietly};
+use super::walk::{Child, MAX_DEPTH, children};
 use super::{HostTree, Override, places, write};
 use crate::tree::Result;
 use dvs_sys::hostfile::{self, Status};
@@ -38,7 +38,7 @@ pub enum Wrong {
     LowerGone,
     /// Not a kind of file that the server makes.
     Kind,
-    /// Chunks do not match their checksums.
+    /// Chunks do not match their checksums, or the disk does not give them.
     Content {
         /// Offset of the first.
         first: u64,
@@ -172,8 +172,11 @@ impl HostTree {
                 }
                 _ => continue,
             }
-            let verified = self.checksums().map(|checksums| {
-                let wrong = verify(checksums, fd.as_fd(), &status);
+            let is_file = status.mode & libc::S_IFMT == libc::S_IFREG;
+            let verified = self.checksums().filter(|_| is_file).map(|checksums| {
+                let damaged = checksums.scrub(fd.as_fd(), &status);
+                let wrong =
+                    damaged.map(|it| it.map(|(first, chunks)| Wrong::Content { first, chunks }));
                 // The server may have revoked them since they were read.
                 let is_stale = !matches!(wrong, Ok(None)) && !checksums.are_still_logged(&status);
                 if is_stale { Ok(None) } else { wrong }
@@ -245,21 +248,6 @@ impl HostTree {
         }
         Ok(Some(found.lower))
     }
-}
-
-/// What is wrong with a file's content.
-fn verify(checksums: &Checksums, fd: BorrowedFd<'_>, status: &Status) -> Result<Option<Wrong>> {
-    if checksums.of(status).is_none() {
-        return Ok(None);
-    }
-    let (file, mut first, mut chunks) = (open_quietly(fd)?, None, 0);
-    for offset in (0..status.size).step_by(CHUNK) {
-        if checksums.read(file.as_fd(), offset, CHUNK)?.is_none() {
-            first.get_or_insert(offset);
-            chunks += 1;
-        }
-    }
-    Ok(first.map(|first| Wrong::Content { first, chunks }))
 }
 
 /// Removes everything in a folder.

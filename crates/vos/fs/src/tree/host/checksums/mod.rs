@@ -6,6 +6,7 @@
 
 mod ledger;
 mod scanner;
+mod scrub;
 mod sums;
 
 #[cfg(test)]
@@ -103,22 +104,17 @@ impl Checksums {
         Checksums::open(&self.folder).map_or(true, |now| now.of(status) == self.of(status))
     }
 
-    /// Reads from a file, verified if it has checksums; `None` if that part is damaged.
-    pub(super) fn read(
-        &self,
-        file: BorrowedFd<'_>,
-        offset: u64,
-        length: usize,
-    ) -> Result<Option<Vec<u8>>> {
+    /// Reads from a file, verified if it has checksums; `EIO` if that part is damaged.
+    pub(super) fn read(&self, file: BorrowedFd<'_>, offset: u64, length: usize) -> Result<Vec<u8>> {
         let current = || hostfile::status(file).map(|status| self.of(&status)).map_err(errno);
         if let Some(sums) = current()? {
             let data = sums.read(file, offset, length)?;
             // Else it was written to while it was read.
             if data.is_some() || current()?.is_some_and(|now| Arc::ptr_eq(&now, &sums)) {
-                return Ok(data);
+                return data.ok_or(libc::EIO);
             }
         }
-        read_range(file, offset, length).map(Some)
+        read_range(file, offset, length)
     }
 
     /// Announces a change of a file's content. The first one after a rest waits for the disk.

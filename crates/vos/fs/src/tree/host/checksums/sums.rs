@@ -51,6 +51,11 @@ impl Sums {
         self.version == (status.size, status.modified)
     }
 
+    /// Whether the chunk at an offset is what it was.
+    pub(super) fn is_intact(&self, offset: u64, chunk: &[u8]) -> bool {
+        self.chunks.get(offset as usize / CHUNK) == Some(&crc32fast::hash(chunk))
+    }
+
     /// Reads a range; `None` if a chunk that it touches is not what it was.
     pub(super) fn read(
         &self,
