@@ -12,6 +12,7 @@ use crate::deferred::{self, DeferredTable};
 use crate::fifo::FifoNames;
 use crate::folder_locks::FolderLocks;
 use crate::gather::Gathering;
+use crate::growth::Growth;
 use crate::leasing::Leasing;
 use crate::lending::Lending;
 use crate::losses::Losses;
@@ -336,9 +337,9 @@ impl Client {
         if !delegations.is_empty() && self.recall_gathered(*number, delegations) {
             return;
         }
-        if locked.contains(&true) || !grown.is_empty() {
-            let notice = notice.clone();
-            if self.in_background(move |client| client.obey(notice)) {
+        if locked.contains(&true) || grown.is_some() {
+            let (notice, came) = (notice.clone(), self.mark());
+            if self.in_background(move |client| client.obey(notice, came)) {
                 return;
             }
         }
@@ -392,15 +393,16 @@ impl Client {
         self.invalidators().iter().any(|kernel| kernel.has_record_locks(object))
     }
 
-    /// Lets the kernel drop what is recalled, and tells the server.
-    pub(crate) fn obey(&self, notice: Notice) {
+    /// Lets the kernel drop what is recalled, and tells the server. `came`: when the notice did.
+    pub(crate) fn obey(&self, notice: Notice, came: Mark) {
         let Notice::Recall { number, stale, locked, grown } = notice else { return };
         for what in &stale {
             if let Stale::Attributes(inode) | Stale::Content(inode) = what {
                 self.watching.leave(*inode);
             }
         }
-        let has_pages = self.mapped.begin_recall(number, &stale, &grown);
+        let growth = grown.map(|(inode, size)| Growth { inode, size, known: came });
+        let has_pages = self.mapped.begin_recall(number, &stale, growth);
         for invalidator in self.invalidators() {
             for (what, locked) in stale.iter().zip(&locked) {
                 match what {
@@ -417,9 +419,9 @@ impl Client {
             }
         }
         // Not before the old last page is gone, whose rest the kernel has filled with zeros.
-        for (inode, size) in grown {
-            self.unpark(inode);
-            self.lengthen(inode, size);
+        if let Some(growth) = growth {
+            self.unpark(growth.inode);
+            self.lengthen(growth);
         }
         self.mapped.end_recall(number);
         self.tell(&Operation::RecallDone { notice: number });
@@ -475,7 +477,13 @@ impl Client {
         let (handle, content) = match reads.then(|| self.opened_ahead(inode)).flatten() {
             Some(opened) => opened,
             None => match self.perform(credentials, Operation::Open { inode, flags })?.outcome {
-                Outcome::Opened { handle, content } => (handle, content),
+                Outcome::Opened { handle, content, size } => {
+                    // It may have grown since the kernel looked, before anybody was to be told.
+                    if flags & libc::O_ACCMODE.cast_unsigned() != libc::O_WRONLY.cast_unsigned() {
+                        self.lengthen(Growth { inode, size, known: mark });
+                    }
+                    (handle, content)
+                }
                 _ => return Err(libc::EIO),
             },
         };

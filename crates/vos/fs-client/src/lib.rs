@@ -27,6 +27,7 @@ pub mod fifo;
 mod folder_locks;
 pub mod fuse;
 mod gather;
+mod growth;
 mod held;
 pub mod hooks;
 mod leasing;

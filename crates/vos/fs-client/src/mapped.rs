@@ -12,9 +12,9 @@
 //! Before Linux 6.6 a mapping cannot be told from `read` and `write`: there every file that is open for both counts as mapped.
 
 use crate::client::{Client, OWN};
+use crate::growth::Growth;
 use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
 use std::collections::{HashMap, HashSet};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,6 @@ const STAY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200
 const PAGES_PER_STAY: u32 = 8;
 /// How long a fault lets the first sweep go on; each further sweep gets as much more.
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
-/// In this time a kernel has noted a size that it is told: where it may well wait for the token, and else.
-const NOTED_WITHIN: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
 /// Most sweeps that faults may spoil; then these fail, and their programs get `SIGBUS`.
 const MAX_SWEEPS: u32 = 200;
 
@@ -56,8 +54,8 @@ struct File {
 #[derive(Debug, Default)]
 struct State {
     files: HashMap<InodeId, File>,
-    /// Recalls of pages that the kernel is busy with, by number; with the size that they tell of.
-    recalls: HashMap<u64, (InodeId, Option<u64>)>,
+    /// Recalls of pages that the kernel is busy with, by number; with the growth that they tell of.
+    recalls: HashMap<u64, (InodeId, Option<Growth>)>,
 }
 
 impl State {
@@ -92,15 +90,19 @@ impl Mapped {
         &self,
         number: u64,
         stale: &[Stale],
-        grown: &[(InodeId, u64)],
+        growth: Option<Growth>,
     ) -> bool {
         let pages = |it: &Stale| if let Stale::Content(inode) = it { Some(*inode) } else { None };
         // What a client changes is one file's content.
         let [inode] = stale.iter().filter_map(pages).collect::<Vec<_>>()[..] else { return true };
         let mut state = self.lock();
-        let size = grown.iter().find(|(of, _)| *of == inode).map(|(_, size)| *size);
-        state.recalls.insert(number, (inode, size));
+        state.recalls.insert(number, (inode, growth));
         state.token(inode) != Token::Asked
+    }
+
+    /// Whether a fault waits for the file's token, with its page locked.
+    pub(crate) fn is_asked(&self, inode: InodeId) -> bool {
+        self.lock().token(inode) == Token::Asked
     }
 
     pub(crate) fn end_recall(&self, number: u64) {
@@ -158,9 +160,9 @@ impl Client {
         self.mapped.set(&mut state, inode, Token::Asked);
         let blocked: Vec<_> = state.recalls.extract_if(|_, (of, _)| *of == inode).collect();
         drop(state);
-        for (notice, (_, size)) in blocked {
+        for (notice, (_, growth)) in blocked {
             self.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
-            size.into_iter().for_each(|size| self.lengthen(inode, size));
+            growth.into_iter().for_each(|growth| self.lengthen(growth));
             self.tell(&Operation::RecallDone { notice });
         }
         // What is written back must reach the server before the token does.
@@ -175,24 +177,6 @@ impl Client {
         let stay = (asked.elapsed() * PAGES_PER_STAY).clamp(STAY[0], STAY[1]);
         self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now() + stay)));
         pages
-    }
-
-    /// Tells the kernel that a file is so long. It notes that first, and then waits for the last page. A fault may hold
-    /// that while it waits for the token, whose holder waits for this: so another thread tells it.
-    pub(crate) fn lengthen(&self, inode: InodeId, size: u64) {
-        let (begun, progress) = channel();
-        self.in_background(move |client| {
-            let _ = begun.send(());
-            client.invalidators().iter().for_each(|kernel| kernel.lengthen(inode, size));
-            drop(begun);
-        });
-        let _ = progress.recv();
-        let [first, longest] = NOTED_WITHIN;
-        if progress.recv_timeout(first) == Err(RecvTimeoutError::Timeout)
-            && self.mapped.lock().token(inode) != Token::Asked
-        {
-            let _ = progress.recv_timeout(longest);
-        }
     }
 
     /// An open file is released: with the last one that was mapped the token goes.

@@ -38,6 +38,10 @@ pub trait Invalidator: Send + Sync {
     fn attributes(&self, inode: InodeId);
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
+    /// Whether it takes a file for shorter, and can be told the truth.
+    fn takes_for_shorter(&self, _inode: InodeId, _size: u64) -> bool {
+        false
+    }
     /// A file is so long at least. May wait for its last page.
     fn lengthen(&self, _inode: InodeId, _size: u64) {}
     /// The content of a file that is still mapped was dropped for another node's mapping.
@@ -191,7 +195,7 @@ fn run(client: &Weak<Client>, queue: &Queue) {
     while let Some(work) = queue.next() {
         let Some(client) = client.upgrade() else { return };
         match work {
-            Work::Notice(notice) => client.obey(notice),
+            Work::Notice(notice) => client.obey(notice, client.mark()),
             Work::Release(files, inodes) => {
                 for some in files.chunks(MAX_TOGETHER) {
                     // They are closed then, or the server is gone.

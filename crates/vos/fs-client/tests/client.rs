@@ -26,7 +26,7 @@ const QUICK: ClientOptions = ClientOptions {
 
 fn recall(number: u64, stale: Vec<Stale>) -> Notice {
     let locked = vec![false; stale.len()];
-    Notice::Recall { number, stale, locked, grown: Vec::new() }
+    Notice::Recall { number, stale, locked, grown: None }
 }
 
 type Answerer = Box<dyn FnMut(&Request) -> Result<Reply, TransportError> + Send>;
@@ -478,7 +478,7 @@ fn an_empty_file_is_kept_open_for_who_fills_it() {
     assert_eq!(last(), create(b"new"), "it is not closed");
     let flags = (libc::O_WRONLY | libc::O_TRUNC).cast_unsigned();
     assert_eq!(client.open(WHO, inode(9), flags).unwrap().0, Handle(1));
-    script.then(Outcome::Opened { handle: Handle(2), content: Lease::NONE });
+    script.then(Outcome::Opened { handle: Handle(2), content: Lease::NONE, size: 0 });
     assert_eq!(client.open(WHO, inode(9), flags).unwrap().0, Handle(2), "one gets it");
     script.then(Outcome::Done);
     client.perform(WHO, release()).unwrap();
@@ -622,7 +622,7 @@ fn the_kernel_is_told_on_another_thread_and_before_the_server() {
             Stale::Content(inode(3)),
         ],
         locked: vec![false, true, false, true],
-        grown: Vec::new(),
+        grown: None,
     });
     let done = told.recv_timeout(WAIT).unwrap();
     assert_eq!(done.operation, Operation::RecallDone { notice: 12 });
@@ -757,7 +757,7 @@ fn a_file_of_an_image_is_opened_again_without_a_message() {
     let script = Script::new();
     let client = Client::connect(script.clone(), ME, QUICK).unwrap();
     let inode = InodeId { number: 2, generation: 0 };
-    let opened = |handle, content| Outcome::Opened { handle: Handle(handle), content };
+    let opened = |handle, content| Outcome::Opened { handle: Handle(handle), content, size: 0 };
     let read = |handle| Operation::Read { inode, handle, offset: 0, length: 1 };
     let release = |handle| Operation::Release { inode, handle, owner: None };
 

@@ -677,6 +677,8 @@ pub enum Outcome {
         handle: Handle,
         /// Permission to keep cached content from earlier opens.
         content: Lease,
+        /// Bytes of the file then; of later growth who reads is told.
+        size: u64,
     },
     /// A new and open file.
     Created {
@@ -798,8 +800,8 @@ pub enum Notice {
         /// For each, whether the client's kernel may have it and has to wait for a lock to give it up.
         /// What is not marked here must not be waited for.
         locked: Vec<bool>,
-        /// Files that the client has open for reading and that are longer now, with their sizes.
-        grown: Vec<(InodeId, u64)>,
+        /// A file that the client has open for reading and that is longer now, with its size.
+        grown: Option<(InodeId, u64)>,
     },
     /// What others have changed, in order; all of it can be seen by the client. Only where that is wanted.
     Changed {

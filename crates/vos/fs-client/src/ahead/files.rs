@@ -60,7 +60,7 @@ impl Client {
         let (mut opened, mut unread) = (Vec::new(), Vec::new());
         for (before, reads) in files {
             let (opening, read) = (answers.next(), reads.then(|| answers.next()).flatten());
-            let Some(Ok(Answer { outcome: Outcome::Opened { handle, content }, .. })) = opening
+            let Some(Ok(Answer { outcome: Outcome::Opened { handle, content, .. }, .. })) = opening
             else {
                 continue;
             };

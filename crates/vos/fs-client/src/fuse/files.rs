@@ -347,7 +347,9 @@ impl Session {
         if arguments.direct {
             return self.data(h, operation, length as usize);
         }
-        let read = || self.read_pages(h, &operation, (offset, length as usize));
+        // Else the pages are a mapping's.
+        let by_read = !writes(arguments.flags) || self.writes_through_pages(arguments.flags);
+        let read = || self.read_pages(h, &operation, (offset, length as usize), by_read);
         if !self.has_tokens() {
             return read();
         }
@@ -356,7 +358,7 @@ impl Session {
     }
 
     /// Reads for the page cache: see [`super::bypass`] and [`super::tail`].
-    fn read_pages(&self, h: &Header, read: &Ask, (offset, length): (u64, usize)) -> Served {
+    fn read_pages(&self, h: &Header, read: &Ask, (offset, length): (u64, usize), by_read: bool) -> Served {
         let mut left = MAX_READS;
         loop {
             let began = self.node(h.node, |node| {
@@ -369,6 +371,9 @@ impl Session {
                 _ => return Ok(pages),
             };
             left -= 1;
+            if by_read {
+                self.node(h.node, |node| node.tail.read_by_call(began, end))?;
+            }
             if self.node(h.node, |node| node.tail.read_short(began, end))? || left == 0 {
                 return Ok(pages);
             }
@@ -446,6 +451,7 @@ impl Session {
                         self.drop_pages(inode, || ());
                     }
                 }
+                self.node(h.node, |node| node.tail.wrote(offset.saturating_add(length.into())))?;
                 let offset = if append { size.saturating_sub(length.into()) } else { offset };
                 let written = part(offset, length as usize);
                 let may_wait =

@@ -112,17 +112,25 @@ impl Invalidator for Kernel {
         let began = session.nodes.lock().unwrap().of(inode).map(|node| node.tail.begin());
         self.inode(inode, 0);
         if let (Some(began), Some(node)) = (began, session.nodes.lock().unwrap().of(inode)) {
-            node.tail.dropped(began);
+            node.tail.dropped_all(began, session.client.now());
         }
+    }
+
+    fn takes_for_shorter(&self, inode: InodeId, size: u64) -> bool {
+        let Some(session) = self.session.upgrade().filter(|it| !it.alone) else { return false };
+        let (now, mut nodes) = (session.client.now(), session.nodes.lock().unwrap());
+        nodes.of(inode).is_some_and(|node| node.tail.may_rise_to(size, now))
     }
 
     fn lengthen(&self, inode: InodeId, size: u64) {
         let Some(session) = self.session.upgrade() else { return };
-        for id in self.ids(inode) {
-            if session.node(id, |node| node.attached) == Ok(false) {
-                let _ = self.device.lengthen(id, size);
-            }
-        }
+        let Some(&id) = self.ids(inode).first() else { return };
+        let now = session.client.now();
+        // It drops attributes that are on their way, as when it is told of pages.
+        let Ok(telling) = session.node(id, |node| node.shown.tell(now)) else { return };
+        let _ = self.device.lengthen(id, size);
+        let _ = self.device.invalidate_inode(id, -1, 0);
+        let _ = session.node(id, |node| node.shown.heard(telling));
     }
 
     fn pages_taken(&self) {

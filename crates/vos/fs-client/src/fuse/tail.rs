@@ -4,9 +4,16 @@
 //! larger size just when another is about to copy from the page, that one reads zeros which were never written. So the size
 //! stays at the end of such a page while the write that has made the file longer waits for it to be dropped; and a page is
 //! read again if a larger size has overtaken it. Nothing here helps a reader that is descheduled while it has the old page.
+//!
+//! So the kernel is not told a larger size unasked ([`crate::growth`]) while `read` may have such a page.
 
 /// Most times that a page is read for one request.
 pub(super) const MAX_READS: usize = 8;
+
+/// The smallest page of any kernel.
+const PAGE: u64 = 4096;
+/// Milliseconds for which a reader may still have a page that was dropped.
+const IN_HAND: u64 = 1000;
 
 /// When something began, in the order of one file's events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +29,11 @@ pub(super) struct Tail {
     void: Began,
     /// The size that was answered last, and since when.
     shown: (Began, u64),
+    /// The end of the kernel's last write since.
+    written: u64,
+    /// The latest read of an incomplete page for `read`, while the kernel has that; and until when a reader may have one.
+    zeros: Option<Began>,
+    zeros_until: u64,
 }
 
 impl Tail {
@@ -41,6 +53,31 @@ impl Tail {
         self.void = self.void.max(began);
     }
 
+    /// Such a short read may have been for `read`, and not for a mapping.
+    pub(super) fn read_by_call(&mut self, began: Began, end: u64) {
+        if !end.is_multiple_of(PAGE) {
+            self.zeros = self.zeros.max(Some(began));
+        }
+    }
+
+    /// As [`Tail::dropped`], where none is left.
+    pub(super) fn dropped_all(&mut self, began: Began, now: u64) {
+        self.dropped(began);
+        if self.zeros.take_if(|read| *read < began).is_some() {
+            self.zeros_until = now + IN_HAND;
+        }
+    }
+
+    /// The kernel has written up to there.
+    pub(super) fn wrote(&mut self, end: u64) {
+        self.written = self.written.max(end);
+    }
+
+    /// Whether the kernel has a smaller size, and no reader can get zeros if it is told this one.
+    pub(super) fn may_rise_to(&self, size: u64, now: u64) -> bool {
+        self.shown.1.max(self.written) < size && self.zeros.is_none() && now >= self.zeros_until
+    }
+
     /// No change may wait for the pages that were read so far: the kernel has made one itself, or closed the file.
     pub(super) fn forget(&mut self) {
         self.void = self.begin();
@@ -55,6 +92,7 @@ impl Tail {
         {
             if is_awaited() { size = end } else { self.forget() }
         }
+        self.written = 0;
         if size != self.shown.1 {
             self.shown = (self.begin(), size);
         }
@@ -84,6 +122,20 @@ mod tests {
         assert_eq!(tail.show(174, || true), 137, "that page was read after the write");
         tail.forget();
         assert_eq!(tail.show(174, || true), 174);
+    }
+
+    #[test]
+    fn no_size_is_told_unasked_while_a_reader_may_have_an_incomplete_page() {
+        let mut tail = Tail::default();
+        let (whole, incomplete, dropping) = (tail.begin(), tail.begin(), tail.begin());
+        tail.read_by_call(whole, PAGE);
+        tail.wrote(100);
+        assert!(tail.may_rise_to(101, 0) && !tail.may_rise_to(100, 0));
+        tail.read_by_call(incomplete, 100);
+        tail.dropped_all(whole, 0);
+        assert!(!tail.may_rise_to(101, 2 * IN_HAND), "it was read after that began");
+        tail.dropped_all(dropping, 5);
+        assert!(!tail.may_rise_to(101, 4 + IN_HAND) && tail.may_rise_to(101, 5 + IN_HAND));
     }
 
     #[test]

@@ -217,7 +217,7 @@ impl Stub {
         drop(state);
         for (client, number) in others.iter().zip(&numbers) {
             let (stale, locked) = (stale.to_vec(), vec![false; stale.len()]);
-            client.deliver(Notice::Recall { number: *number, stale, locked, grown: Vec::new() });
+            client.deliver(Notice::Recall { number: *number, stale, locked, grown: None });
         }
         let end = Instant::now() + Duration::from_secs(20);
         let mut state = self.state.lock().unwrap();
@@ -539,7 +539,7 @@ impl State {
                 }
                 self.object(*inode)?;
                 let (handle, content) = self.opened(*inode);
-                Ok(Outcome::Opened { handle, content })
+                Ok(Outcome::Opened { handle, content, size: 0 })
             }
             Operation::Create { parent, name, mode, flags } => {
                 let number = match self.names(*parent)?.get(name) {

@@ -202,7 +202,7 @@ impl Core {
             let items = vec![Stale::Delegation(inode)];
             let needs_lock = vec![false];
             let (number, stale, locked) = (self.next_recall, items.clone(), needs_lock.clone());
-            let notice = Notice::Recall { number, stale, locked, grown: Vec::new() };
+            let notice = Notice::Recall { number, stale, locked, grown: None };
             *self.pending.entry(Stale::Delegation(inode)).or_default() += 1;
             let due = now + FENCE_AFTER;
             let recall = Recall { client, items, needs_lock, due, fence: true, ticket };

@@ -4,6 +4,9 @@
 //! page fault, `sendfile` and `copy_file_range` go by the size that it had last, however stale: a mapping would get
 //! `SIGBUS` where another node has written, as every reader of LMDB does, and a copy would end early. None of these can
 //! be seen from here, so all who could do them are told, whether they have a lease or not.
+//!
+//! All but one who only reads, and has read an incomplete last page. Its kernel has filled that with zeros, which a
+//! `read` could copy if the size rose under it (`fs-client/src/fuse/tail.rs`). So `tail -f` costs the writer nothing.
 
 use super::Done;
 use super::subject::Subject;
@@ -11,6 +14,9 @@ use crate::messages::{ClientId, InodeId};
 use crate::state::MANY;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+
+/// The smallest page of any kernel.
+const PAGE: usize = 4096;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Reader {
@@ -20,6 +26,8 @@ struct Reader {
     has: u64,
     /// The last recall that tells it of more, and of how much.
     told: Option<(u64, u64)>,
+    /// It has read an incomplete page, and does not write.
+    follows: bool,
 }
 
 /// The files that are open for reading.
@@ -38,11 +46,14 @@ pub(super) fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> 
 }
 
 impl Readers {
-    pub(super) fn open(&mut self, client: ClientId, inode: InodeId, size: u64) {
+    pub(super) fn open(&mut self, client: ClientId, inode: InodeId, size: u64, writes: bool) {
         match self.of(client, inode) {
-            Some(reader) => reader.opens += 1,
+            Some(reader) => {
+                reader.opens += 1;
+                reader.follows &= !writes;
+            }
             None => {
-                let reader = Reader { client, opens: 1, has: size, told: None };
+                let reader = Reader { client, opens: 1, has: size, told: None, follows: false };
                 self.0.entry(inode).or_default().push(reader);
             }
         }
@@ -59,9 +70,16 @@ impl Readers {
         }
     }
 
-    /// Whether anybody else has the file open for reading.
+    /// A client that has the file open for reading alone has read so many bytes of it.
+    pub(super) fn has_read(&mut self, client: ClientId, inode: InodeId, bytes: usize) {
+        if let Some(reader) = self.of(client, inode) {
+            reader.follows |= !bytes.is_multiple_of(PAGE);
+        }
+    }
+
+    /// Whether anybody else is to be told when the file grows.
     pub(super) fn has_other(&self, client: ClientId, inode: InodeId) -> bool {
-        self.0.get(&inode).into_iter().flatten().any(|reader| reader.client != client)
+        self.0.get(&inode).into_iter().flatten().any(|it| it.client != client && !it.follows)
     }
 
     /// A client has given a file this size. Who else takes it for shorter.
@@ -71,7 +89,7 @@ impl Readers {
             // A kernel takes a smaller size at any time.
             reader.has = reader.has.min(size);
             reader.told = reader.told.map(|(recall, told)| (recall, told.min(size)));
-            if reader.client != by && reader.has < size {
+            if reader.client != by && !reader.follows && reader.has < size {
                 behind.push(reader.client);
             }
         }
@@ -115,8 +133,8 @@ mod tests {
     #[test]
     fn a_reader_is_told_of_each_new_size_until_it_has_heard() {
         let mut readers = Readers::default();
-        readers.open(READER, FILE, 10);
-        readers.open(WRITER, FILE, 10);
+        readers.open(READER, FILE, 10, false);
+        readers.open(WRITER, FILE, 10, false);
         assert_eq!(readers.resize(WRITER, (FILE, 10)), []);
         for recall in [1, 2] {
             assert_eq!(readers.resize(WRITER, (FILE, 11)), [READER]);
@@ -130,7 +148,7 @@ mod tests {
     fn what_was_cut_off_is_new_again_also_while_it_is_told() {
         for is_told_first in [false, true] {
             let mut readers = Readers::default();
-            readers.open(READER, FILE, if is_told_first { 0 } else { 10 });
+            readers.open(READER, FILE, if is_told_first { 0 } else { 10 }, false);
             readers.tell(READER, (FILE, 10), 1);
             assert_eq!(readers.resize(READER, (FILE, 0)), []);
             readers.heard(READER, FILE, 1);
@@ -139,9 +157,22 @@ mod tests {
     }
 
     #[test]
+    fn who_has_read_an_incomplete_page_is_not_told_until_it_writes() {
+        let mut readers = Readers::default();
+        readers.open(READER, FILE, 0, false);
+        for (bytes, told) in [(2 * PAGE, &[READER][..]), (1, &[]), (PAGE, &[])] {
+            readers.has_read(READER, FILE, bytes);
+            assert_eq!(readers.resize(WRITER, (FILE, 1)), told);
+            assert_eq!(readers.has_other(WRITER, FILE), !told.is_empty());
+        }
+        readers.open(READER, FILE, 1, true);
+        assert_eq!(readers.resize(WRITER, (FILE, 2)), [READER]);
+    }
+
+    #[test]
     fn nothing_is_left_of_who_has_closed() {
         let mut readers = Readers::default();
-        (0..2).for_each(|_| readers.open(READER, FILE, 0));
+        (0..2).for_each(|_| readers.open(READER, FILE, 0, false));
         readers.close(READER, FILE);
         assert!(readers.has_other(WRITER, FILE) && !readers.has_other(READER, FILE));
         readers.close(READER, FILE);

@@ -422,7 +422,7 @@ impl Core {
         let is_step = self.commits.contains_key(&(running.client, running.sequence));
         stale.retain(|it| !is_step || !matches!(it, Stale::Name(..)));
         let size = result.as_ref().ok().and_then(|done| growth::resized(&running.subject, done));
-        let mut recalls = self.recall(now, ticket, running.client, (&stale, size.as_slice()), out);
+        let mut recalls = self.recall(now, ticket, running.client, (&stale, size), out);
         if self.watching.any() {
             // What is written back is not waited for: it could be asked for by who is told. Its closing is.
             let waits = !is_step && !matches!(running.subject, Subject::Change(_, true));
@@ -449,13 +449,13 @@ impl Core {
         }
     }
 
-    /// Asks every other client that may hold something of this to give it up, and tells of the `sizes` of files.
+    /// Asks every other client that may hold something of this to give it up, and tells of a file's new `size`.
     fn recall(
         &mut self,
         now: Instant,
         ticket: Ticket,
         by: ClientId,
-        (stale, sizes): (&[Stale], &[(InodeId, u64)]),
+        (stale, size): (&[Stale], Option<(InodeId, u64)>),
         out: &mut Vec<Command>,
     ) -> BTreeSet<u64> {
         let mut conflicts: BTreeMap<ClientId, (Vec<Stale>, Vec<bool>, Instant)> = BTreeMap::new();
@@ -467,25 +467,22 @@ impl Core {
                 *until = conflict.until.max(*until);
             }
         }
-        let mut growths: BTreeMap<ClientId, Vec<(InodeId, u64)>> = BTreeMap::new();
-        for &(inode, size) in sizes {
-            for client in self.readers.resize(by, (inode, size)) {
-                growths.entry(client).or_default().push((inode, size));
-                let (items, needs_lock, until) = conflicts.entry(client).or_default();
-                let attributes = Stale::Attributes(inode);
-                if !items.contains(&attributes) && !items.contains(&Stale::Content(inode)) {
-                    items.push(attributes);
-                    needs_lock.push(false);
-                }
-                *until = (now + Instant::from(PRIVATE_LEASE)).max(*until);
+        let behind = size.map_or_else(Vec::new, |size| self.readers.resize(by, size));
+        for (client, (inode, _)) in behind.iter().filter_map(|client| Some((*client, size?))) {
+            let (items, needs_lock, until) = conflicts.entry(client).or_default();
+            let attributes = Stale::Attributes(inode);
+            if !items.contains(&attributes) && !items.contains(&Stale::Content(inode)) {
+                items.push(attributes);
+                needs_lock.push(false);
             }
+            *until = (now + Instant::from(PRIVATE_LEASE)).max(*until);
         }
         let mut numbers = BTreeSet::new();
         for (client, (items, needs_lock, until)) in conflicts {
             self.next_recall += 1;
             let number = self.next_recall;
-            let grown = growths.remove(&client).unwrap_or_default();
-            grown.iter().for_each(|file| self.readers.tell(client, *file, number));
+            let grown = size.filter(|_| behind.contains(&client));
+            grown.into_iter().for_each(|size| self.readers.tell(client, size, number));
             for item in &items {
                 self.interests.recalled(client, item, number);
                 *self.pending.entry(item.clone()).or_default() += 1;

@@ -18,9 +18,8 @@ impl Core {
         let written = outside.written.into_iter();
         let foreign =
             written.filter(|(inode, version)| !self.interests.is_as_known(*inode, *version));
-        let sizes: Vec<_> = foreign.map(|(inode, version)| (inode, version.size)).collect();
         let mut stale = outside.stale;
-        stale.extend(sizes.iter().map(|(inode, _)| Stale::Content(*inode)));
+        stale.extend(foreign.map(|(inode, _)| Stale::Content(inode)));
         // A name that is right must stay: a kernel takes a recalled directory for removed (`getcwd`).
         for (parent, name, inode) in outside.found {
             let is_right = self.interests.mistaken(parent, &name, inode, now).next().is_none();
@@ -47,7 +46,8 @@ impl Core {
         self.note_changes(&stale);
         self.prune_changes();
         self.next_ticket += 1;
-        let recalls = self.recall(now, self.next_ticket, OUTSIDE, (&stale, &sizes), out);
+        // No size is told: it could be from before a truncation that a client has made since.
+        let recalls = self.recall(now, self.next_ticket, OUTSIDE, (&stale, None), out);
         self.tell(now, (self.next_ticket, false), OUTSIDE, outside.changes, &recalls);
     }
 

@@ -367,7 +367,7 @@ impl Core {
             (Subject::Open(_, flags), Done::Opened(opened)) => {
                 let (handle, content) =
                     self.add_open(now, waiting, &opened, (*flags, None), out)?;
-                Outcome::Opened { handle, content }
+                Outcome::Opened { handle, content, size: opened.found.attributes.size }
             }
             (Subject::Delegate(inode, handle), Done::Found(found)) => {
                 let open = self.check_open(client, *handle, *inode)?;
@@ -424,6 +424,12 @@ impl Core {
                 self.note_move(now, client, subject);
                 self.interests.name_means(client, *parent, name, renamed.moved);
                 Outcome::Done
+            }
+            (Subject::Read(inode), Done::Data(data)) => {
+                if self.writers.get(inode).is_none_or(|writers| !writers.contains_key(&client)) {
+                    self.readers.has_read(client, *inode, data.len());
+                }
+                Outcome::Data(data)
             }
             (_, Done::Data(data)) => Outcome::Data(data),
             (_, Done::Offset(offset)) => Outcome::Offset(offset),
@@ -487,7 +493,7 @@ impl Core {
             return Err(libc::ENFILE);
         };
         if reads {
-            self.readers.open(waiting.running.client, inode, attributes.size);
+            self.readers.open(waiting.running.client, inode, attributes.size, writes);
         }
         let content = self.grant_content(now, waiting, &opened.found, open.writes);
         if opened.new || !opened.effects.is_empty() {

@@ -139,7 +139,7 @@ impl Client<'_> {
 
     fn open(&mut self, inode: InodeId, flags: i32) -> (Handle, Lease) {
         match self.call(Operation::Open { inode, flags: flags as u32 }) {
-            Ok(Outcome::Opened { handle, content }) => (handle, content),
+            Ok(Outcome::Opened { handle, content, .. }) => (handle, content),
             other => panic!("{other:?}"),
         }
     }

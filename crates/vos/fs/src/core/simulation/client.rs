@@ -217,7 +217,7 @@ impl World {
             (Operation::SetAttributes { .. }, Ok(Outcome::Attributes(attributes, lease))) => {
                 learn(client, &attributes, lease);
             }
-            (Operation::Open { inode, .. }, Ok(Outcome::Opened { handle, content })) => {
+            (Operation::Open { inode, .. }, Ok(Outcome::Opened { handle, content, .. })) => {
                 client.open.push((handle, *inode));
                 if content.milliseconds == 0 {
                     client.pages.remove(inode);

@@ -31,7 +31,7 @@ fn a_promised_handle_is_that_of_the_own_opening_of_that_file() {
 }
 
 #[test]
-fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated_beside_an_own() {
+fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated_beside_a_reader() {
     for opener in 0..2 {
         let world = world();
         let mut both = [client(&world, 1), client(&world, 2)];
@@ -42,6 +42,11 @@ fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated
         assert!(second.try_recv().is_err(), "it waits for what is held back");
         world.answer_recalls();
         assert!(second.try_recv().is_ok());
+        assert!(both[0].call(Operation::Delegate { inode, handle }).is_err());
+        // One who follows the file's end asks before it reads on.
+        let reading = Handle::promised_by(both[opener].sequence);
+        let read = Operation::Read { inode, handle: reading, offset: 0, length: 9 };
+        both[opener].call(read).expect("read");
         assert_eq!(both[0].call(Operation::Delegate { inode, handle }).is_ok(), opener == 1);
     }
 }
