@@ -83,7 +83,7 @@ impl Client {
         let Outcome::Opened { handle, .. } = opened.outcome else { return Err(libc::EIO) };
         let (append, kill_privileges) = (false, false);
         let write = Operation::Write { inode, handle, offset, append, kill_privileges, data };
-        let wrote = self.perform(OWN, write);
+        let wrote = self.write_whole(OWN, write);
         self.perform(OWN, Operation::Release { inode, handle, owner: None })?;
         wrote.map(drop)
     }

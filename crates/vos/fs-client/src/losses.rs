@@ -14,6 +14,7 @@ const MAX_LOSSES: usize = 4096;
 struct Loss {
     errno: i32,
     told_by_write: bool,
+    is_after_close: bool,
 }
 
 /// The open files through which something was held back.
@@ -43,13 +44,34 @@ impl Losses {
     /// Whether it is the first one since the tree was synced.
     pub(crate) fn add(&mut self, inode: InodeId, errno: i32) -> bool {
         if self.of.len() < MAX_LOSSES || self.of.contains_key(&inode) {
-            self.of.entry(inode).or_insert(Loss { errno, told_by_write: false });
+            self.of.entry(inode).or_insert(Loss {
+                errno,
+                told_by_write: false,
+                is_after_close: false,
+            });
         } else {
             self.of_unknown = Some(errno);
         }
         let is_first = self.of_tree.is_none();
-        self.of_tree.get_or_insert(errno);
+        self.add_to_tree(errno);
         is_first
+    }
+
+    pub(crate) fn add_to_tree(&mut self, errno: i32) {
+        self.of_tree.get_or_insert(errno);
+    }
+
+    /// A file's loss is one that its writer may have closed it without hearing of.
+    pub(crate) fn after_close(&mut self, inode: InodeId) {
+        self.of.entry(inode).and_modify(|loss| loss.is_after_close = true);
+    }
+
+    /// Such a file must not take another one's place.
+    pub(crate) fn at_rename(&self, inode: InodeId) -> Result<(), i32> {
+        self.of
+            .get(&inode)
+            .filter(|loss| loss.is_after_close)
+            .map_or(Ok(()), |loss| Err(loss.errno))
     }
 
     /// Only once, so that a program can go on when there is room again.

@@ -99,6 +99,9 @@ pub trait Files: Send + Sync {
         Ok(())
     }
 
+    /// See [`dvs_fs_client::Client::keep_error`].
+    fn keep_error(&self, _errno: i32) {}
+
     /// See [`dvs_fs_client::Client::sync_tree`].
     ///
     /// # Errors

@@ -232,6 +232,10 @@ impl Files for TreeFiles {
         self.client.flush_tree()
     }
 
+    fn keep_error(&self, errno: i32) {
+        self.client.keep_error(errno);
+    }
+
     fn sync(&self) -> Result<(), i32> {
         self.client.sync_tree()
     }

@@ -1,8 +1,8 @@
 //! Syncing the tree, and noting what was [lost](crate::losses) before.
 
-use super::{Client, OWN};
+use super::{Answer, Client, OWN};
 use crate::losses::Losses;
-use dvs_fs::messages::{InodeId, Operation};
+use dvs_fs::messages::{Credentials, InodeId, Operation, Outcome};
 use std::sync::MutexGuard;
 
 impl Client {
@@ -16,6 +16,42 @@ impl Client {
             let error = std::io::Error::from_raw_os_error(errno);
             log::error!("a change of a file that programs take for done has failed: {error}");
         }
+    }
+
+    /// Does a write whose caller cannot take a short answer. The rest of one brings the error.
+    pub(crate) fn write_whole(&self, who: Credentials, write: Operation) -> Result<Answer, i32> {
+        let answer = self.perform(who, write.clone())?;
+        let (
+            Operation::Write { inode, handle, offset, data, .. },
+            &Outcome::Written { length, .. },
+        ) = (write, &answer.outcome)
+        else {
+            return Err(libc::EIO);
+        };
+        let rest = data.get(length as usize..).ok_or(libc::EIO)?;
+        if rest.is_empty() {
+            return Ok(answer);
+        }
+        let (offset, append, kill_privileges) = (offset + u64::from(length), false, false);
+        let again = Operation::Write {
+            inode,
+            handle,
+            offset,
+            append,
+            kill_privileges,
+            data: rest.to_vec().into(),
+        };
+        match self.perform(who, again)?.outcome {
+            Outcome::Written { length: more, size } if more as usize == rest.len() => {
+                Ok(Answer { outcome: Outcome::Written { length: length + more, size }, ..answer })
+            }
+            _ => Err(libc::ENOSPC),
+        }
+    }
+
+    /// An error of [`Client::flush_tree`] or [`Client::sync_tree`] was told to nobody, and is kept for the next one.
+    pub fn keep_error(&self, errno: i32) {
+        self.losses().add_to_tree(errno);
     }
 
     /// Gives the server all that was answered here.

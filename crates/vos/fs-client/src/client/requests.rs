@@ -150,7 +150,9 @@ impl Client {
             return Ok(Some(self.answer_here(Outcome::Done)));
         }
         let (mark, now) = (self.mark(), self.now());
-        let Some(reply) = self.answer_leased(credentials, operation) else { return Ok(None) };
+        let Some(reply) = self.answer_leased(credentials, operation) else {
+            return self.refuse_lost(operation).map(|()| None);
+        };
         let answer = settle(&mut self.cache(), mark, (now, self.now()), operation, reply)?;
         self.gather(credentials, operation, &answer.outcome, mark);
         Ok(Some(answer))

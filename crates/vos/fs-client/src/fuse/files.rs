@@ -7,6 +7,7 @@ use super::nodes::{Node, Place};
 use super::serve::{Answer, Served, Session, is_special};
 use super::tail::MAX_READS;
 use crate::cache::Until;
+use crate::client::Client;
 use crate::deferred::{is_deferred, only_reads};
 use dvs_fs::bytes::SharedBytes;
 use dvs_fs::messages::{
@@ -358,7 +359,13 @@ impl Session {
     }
 
     /// Reads for the page cache: see [`super::bypass`] and [`super::tail`].
-    fn read_pages(&self, h: &Header, read: &Ask, (offset, length): (u64, usize), by_read: bool) -> Served {
+    fn read_pages(
+        &self,
+        h: &Header,
+        read: &Ask,
+        (offset, length): (u64, usize),
+        by_read: bool,
+    ) -> Served {
         let mut left = MAX_READS;
         loop {
             let began = self.node(h.node, |node| {
@@ -431,7 +438,9 @@ impl Session {
             kill_privileges,
             data: shared,
         };
-        let write = || self.client.perform(convert::credentials(h), operation);
+        // Of a write-back the kernel looks at the error alone.
+        let write = if from_pages { Client::write_whole } else { Client::perform };
+        let write = || write(&self.client, convert::credentials(h), operation);
         let fills_pages = !from_pages && self.writes_through_pages(flags) && self.has_tokens();
         let answer = if fills_pages { self.client.fill_pages(inode, None, write) } else { write() };
         match answer?.outcome {

@@ -96,6 +96,14 @@ impl Client {
         None
     }
 
+    /// Fails the renaming of a file whose content the server has refused after its closing was answered here: who writes
+    /// a file anew and moves it over the old one must keep that.
+    pub(crate) fn refuse_lost(&self, operation: &Operation) -> Result<(), i32> {
+        let Operation::Rename { parent, name, .. } = operation else { return Ok(()) };
+        let moved = self.cache().last_known(*parent, name).flatten();
+        moved.map_or(Ok(()), |inode| self.losses().at_rename(inode))
+    }
+
     /// The server has done an operation. If names are made in one place, that is asked for.
     pub(crate) fn lease_after(&self, operation: &Operation) {
         let (Operation::Create { parent, .. } | Operation::MakeDirectory { parent, .. }) =
@@ -213,6 +221,9 @@ impl Client {
         let made = step.number.map(|number| InodeId { number, generation: 0 });
         for inode in step.operation.objects().into_iter().chain([made]).flatten() {
             self.lose(inode, errno);
+        }
+        if let Operation::WriteBack { inode, .. } = step.operation {
+            self.losses().after_close(inode);
         }
         if let Operation::Create { parent, name, .. }
         | Operation::MakeDirectory { parent, name, .. } = &step.operation

@@ -197,11 +197,24 @@ impl Table {
         if self.queue.len() + self.stamps.len() >= FULL_STEPS || self.bytes >= FULL_BYTES {
             return Way::Full;
         }
+        if self.replaces_by_uncommitted(operation) {
+            return Way::Full;
+        }
         if let Some(reply) = self.change(now, credentials, operation) {
             return Way::Here(Box::new(reply));
         }
         self.leave_to_server(now, operation);
         if self.is_committed() || self.is_apart(operation) { Way::Free } else { Way::Behind }
+    }
+
+    /// Whether a file is to take another one's place before the server has its content, which it may yet refuse.
+    fn replaces_by_uncommitted(&self, operation: &Operation) -> bool {
+        let Operation::Rename { parent, name, new_parent, new_name, .. } = operation else {
+            return false;
+        };
+        let means = |directory, name| self.directories.get(directory)?.names.get(name).copied();
+        means(new_parent, new_name).is_some()
+            && means(parent, name).flatten().is_some_and(|it| self.pending.contains_key(&it))
     }
 
     /// Answers what changes nothing.

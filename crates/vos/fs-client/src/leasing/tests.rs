@@ -34,10 +34,23 @@ struct World {
     /// The answer to every other commit is lost.
     lossy: AtomicBool,
     lost: AtomicBool,
+    /// What steps write lies beyond every limit.
+    refuses_content: AtomicBool,
 }
 
 impl FsTransport for World {
-    fn call(&self, request: Request) -> Result<Reply, TransportError> {
+    fn call(&self, mut request: Request) -> Result<Reply, TransportError> {
+        if let Operation::Commit { steps } = &mut request.operation
+            && self.refuses_content.load(SeqCst)
+        {
+            let mut all = batch::decode(steps).unwrap();
+            for step in &mut all {
+                if let Operation::WriteBack { ranges, .. } = &mut step.operation {
+                    ranges.iter_mut().for_each(|range| range.0 = u64::MAX / 2);
+                }
+            }
+            *steps = batch::encode(&all);
+        }
         let commits = matches!(request.operation, Operation::Commit { .. });
         self.asked.lock().unwrap().push(request.operation.clone());
         let (sender, receiver) = std::sync::mpsc::channel();
@@ -57,7 +70,14 @@ impl World {
         let (tree, clients) = (Arc::new(MemoryTree::new(life)), Arc::<Clients>::default());
         let server = FileServer::with_tree(tree, Arc::new(SystemClock), Arc::clone(&clients) as _);
         let (asked, lossy, lost) = Default::default();
-        Arc::new(World { server, clients, asked, lossy, lost })
+        Arc::new(World {
+            server,
+            clients,
+            asked,
+            lossy,
+            lost,
+            refuses_content: AtomicBool::default(),
+        })
     }
 
     fn join(self: &Arc<Self>, node: u16) -> Arc<Client> {
@@ -326,6 +346,20 @@ fn a_step_that_fails_is_told_by_fsync_and_ends_the_lease() {
     let sync = a.perform(OWN, Operation::Fsync { inode, handle, data_only: false });
     assert!(sync.is_err() && !a.leases(top));
     assert_eq!(a.find(top, "taken").unwrap().mode & libc::S_IFMT, libc::S_IFLNK);
+}
+
+#[test]
+fn a_file_whose_content_is_refused_replaces_no_other() {
+    let world = World::new(Life::Private);
+    let a = world.join(1);
+    let top = a.warm("top");
+    let good = a.put(top, "good", "old").unwrap();
+    a.commit();
+    world.refuses_content.store(true, SeqCst);
+    let renamed = a.put(top, "new", "new").and_then(|_| a.rename((top, "new"), (top, "good")));
+    assert_eq!(renamed, Err(libc::EFBIG));
+    assert_eq!(a.find(top, "good").map(|it| it.inode), Some(good));
+    assert_eq!(a.text(good), "old");
 }
 
 #[test]

@@ -25,7 +25,11 @@ impl Personality {
             Err(errno) if i64::from(call.number) == libc::SYS_syncfs => {
                 self.listener.fail(call.id, errno)
             }
-            _ => self.listener.proceed(call.id),
+            // sync(2) tells nothing.
+            done => {
+                done.err().into_iter().for_each(|errno| self.files.keep_error(errno));
+                self.listener.proceed(call.id)
+            }
         };
     }
 }

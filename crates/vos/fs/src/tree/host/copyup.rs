@@ -10,6 +10,7 @@ use super::resolve::{c_name, errno};
 use super::{HostTree, write};
 use crate::messages::InodeId;
 use crate::tree::Result;
+use dvs_sys::error::SysError;
 use dvs_sys::hostfile::{self, SetTime, Status};
 use std::ffi::{CStr, CString};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -123,7 +124,7 @@ impl HostTree {
         self.set_copied_attributes(fd.as_fd(), key, &status)?;
         if record.kind == libc::S_IFREG && status.mode & 0o111 != 0 {
             // A change of its owner has taken the capabilities away.
-            copy_xattrs(source.as_fd(), fd.as_fd());
+            copy_xattrs(source.as_fd(), fd.as_fd())?;
         }
         let Some((parent, name)) = record.place.clone() else {
             // Without a name, as its original: the descriptor keeps it.
@@ -240,7 +241,7 @@ impl HostTree {
         }
         let fd = Arc::new(hostfile::path_at(work, &temporary.name).map_err(errno)?);
         if matches!(kind, libc::S_IFREG | libc::S_IFDIR) {
-            copy_xattrs(source, fd.as_fd());
+            copy_xattrs(source, fd.as_fd())?;
         }
         Ok((temporary, fd))
     }
@@ -296,13 +297,20 @@ fn copy_part(from: BorrowedFd<'_>, to: BorrowedFd<'_>, offset: u64, part: usize)
     Ok(read)
 }
 
-/// Copies the extended attributes that a DC sees, as far as the upper file system keeps them.
-pub(super) fn copy_xattrs(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
-    let Ok(names) = hostfile::list_xattrs(from, MAX_XATTR) else { return };
-    for name in names.split(|byte| *byte == 0).filter(|name| super::xattr::is_shown(name)) {
-        let Ok(name) = c_name(name) else { continue };
-        if let Ok(value) = hostfile::get_xattr(from, &name, MAX_XATTR) {
-            let _ = hostfile::set_xattr(to, &name, &value, 0);
+/// Copies the extended attributes that a DC sees, as far as the upper file system has any and the daemon may.
+pub(super) fn copy_xattrs(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<()> {
+    fn if_possible<T>(done: std::result::Result<T, SysError>) -> Result<Option<T>> {
+        match done.map_err(errno) {
+            Err(libc::EOPNOTSUPP | libc::ENODATA | libc::EPERM | libc::EACCES) => Ok(None),
+            done => done.map(Some),
         }
     }
+    let names = if_possible(hostfile::list_xattrs(from, MAX_XATTR))?.unwrap_or_default();
+    for name in names.split(|byte| *byte == 0).filter(|name| super::xattr::is_shown(name)) {
+        let name = c_name(name)?;
+        if let Some(value) = if_possible(hostfile::get_xattr(from, &name, MAX_XATTR))? {
+            if_possible(hostfile::set_xattr(to, &name, &value, 0))?;
+        }
+    }
+    Ok(())
 }

@@ -445,7 +445,7 @@ impl HostTree {
                 hostfile::sync(fd.as_fd(), data_only && !may_be_lost).map_err(errno)?;
                 // What is only read can still be copied up.
                 file.synced.store(file.access != libc::O_RDONLY, Relaxed);
-                Ok(())
+                self.kept_file(file.inode).map_or(Ok(()), |(sums, file)| sums.tell_unsynced(file))
             }
             Content::Directory(_) => {
                 let record = self.record(file.inode)?;

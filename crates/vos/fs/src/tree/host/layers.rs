@@ -223,16 +223,16 @@ impl HostTree {
             let part = part.map(|part| part?.ok_or(libc::ESTALE)).transpose()?;
             let fd = part.as_ref().map_or(fd, |(fd, _)| fd.as_fd());
             let (has_marks, mut removed) = (layers.has_marks(layer), Vec::new());
-            for hostfile::RawEntry { name, .. } in self.raw_entries(fd)? {
-                if let Some(name) = name.strip_prefix(WHITEOUT).filter(|_| has_marks) {
+            for entry in self.raw_entries(fd)? {
+                if let Some(name) = entry.name.strip_prefix(WHITEOUT).filter(|_| has_marks) {
                     removed.push(name.to_vec());
-                } else if (!layers.is_stack() || decided.insert(name.clone()))
-                    && let Ok(status) = hostfile::status_at(fd, &c_name(&name)?)
+                } else if (!layers.is_stack() || decided.insert(entry.name.clone()))
+                    && let Some(status) = super::union::status_of(fd, &entry)?
                     && !(has_marks && marks::is_whiteout(&status))
                     // An empty directory is listed like another one.
                     && self.shown(layers, (layer, status.device), &status, None).is_some()
                 {
-                    all.push((name, status));
+                    all.push((entry.name, status));
                 }
             }
             // Only now: they remove nothing of their own layer.

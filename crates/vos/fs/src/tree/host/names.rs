@@ -348,8 +348,8 @@ impl HostTree {
         }
         check(&victim)?;
         let directory_fd = self.descriptor_of(directory.number, Side::Upper)?;
+        let uncovers = self.lower_has(&directory, name)?;
         let links = self.pin(&victim)?;
-        let uncovers = self.lower_has(&directory, name);
         self.will_remove(directory.number, name);
         let kept = self.keeps_marks(directory.region);
         self.begin(Begun::Remove(victim.number));
@@ -604,6 +604,7 @@ impl HostTree {
         }
         let from_fd = self.descriptor_of(from.number, Side::Upper)?;
         let to_fd = self.descriptor_of(to.number, Side::Upper)?;
+        let uncovers = !exchange && self.lower_has(from, name)?;
         self.pin(source)?;
         let links = match target.map(|target| self.pin(target)).transpose() {
             Ok(links) => links.unwrap_or(0),
@@ -612,7 +613,6 @@ impl HostTree {
                 return Err(errno);
             }
         };
-        let uncovers = !exchange && self.lower_has(from, name);
         if !exchange {
             self.will_remove(from.number, name);
         }

@@ -229,7 +229,7 @@ impl HostTree {
     /// Makes a name a place, if the directory is the image's or a place itself. `mode`: type and permissions. What the
     /// image has is not covered: it was removed or renamed, and may be merged with something elsewhere.
     pub(super) fn make_place(&self, directory: &Record, name: &[u8], mode: u32) -> bool {
-        let is_free = directory.region == REGION && !self.lower_has(directory, name);
+        let is_free = directory.region == REGION && self.lower_has(directory, name) == Ok(false);
         let lower = directory.lower.as_ref().filter(|_| is_free);
         if let Some(lower) = lower {
             self.places.insert(join(lower.path.as_bytes(), name), mode, Vec::new());

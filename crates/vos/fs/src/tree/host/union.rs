@@ -52,6 +52,23 @@ fn unless_gone<T: Default>(directory: &Record, found: Result<T>) -> Result<T> {
     }
 }
 
+/// What a listed name means, unless it is gone. What cannot be looked at, as a dead mount or a damaged inode, is listed
+/// all the same, by what its directory says: who looks it up gets the error, and no copy lacks it silently.
+pub(super) fn status_of(
+    directory: BorrowedFd<'_>,
+    entry: &hostfile::RawEntry,
+) -> Result<Option<Status>> {
+    match hostfile::status_at(directory, &c_name(&entry.name)?).map_err(errno) {
+        Err(libc::ENOENT) => Ok(None),
+        Err(_) => {
+            // `DTTOIF`
+            let (inode, mode) = (entry.inode, u32::from(entry.kind) << 12 | 0o777);
+            Ok(Some(Status { inode, mode, ..hostfile::status(directory).map_err(errno)? }))
+        }
+        status => status.map(Some),
+    }
+}
+
 impl HostTree {
     pub(super) fn look_up(&self, parent: InodeId, name: &[u8]) -> Result<Looked> {
         let directory = self.directory(parent)?;
@@ -220,13 +237,13 @@ impl HostTree {
     }
 
     /// Whether a directory's lower layer has a name, shown or masked.
-    pub(super) fn lower_has(&self, directory: &Record, name: &[u8]) -> bool {
+    pub(super) fn lower_has(&self, directory: &Record, name: &[u8]) -> Result<bool> {
         let masked = directory.lower.as_ref().is_some_and(|lower| {
             read(&self.masks)
                 .get(&(directory.region, lower.key))
                 .is_some_and(|masked| masked.contains(name))
         });
-        masked || self.visible_lower(directory, name).is_ok_and(|lower| lower.is_some())
+        Ok(masked || self.visible_lower(directory, name)?.is_some())
     }
 
     /// Hides a name of a directory's lower layer, now and for ever.
@@ -250,9 +267,7 @@ impl HostTree {
             let fd = self.descriptor_of(directory.number, Side::Upper)?;
             let host = self.regions[region].upper == Upper::Host;
             for entry in self.raw_entries(fd.as_fd())? {
-                let Some(status) =
-                    self.listed_upper(directory, fd.as_fd(), &c_name(&entry.name)?)?
-                else {
+                let Some(status) = self.listed_upper(directory, fd.as_fd(), &entry)? else {
                     continue;
                 };
                 if host && self.hidden.contains(&(status.device, status.inode)) {
@@ -304,14 +319,14 @@ impl HostTree {
         &self,
         directory: &Record,
         upper: BorrowedFd<'_>,
-        name: &CStr,
+        entry: &hostfile::RawEntry,
     ) -> Result<Option<Status>> {
-        let status = hostfile::status_at(upper, name).ok();
+        let status = status_of(upper, entry)?;
         if !status.is_some_and(|status| self.is_unread(directory.region, &status)) {
             return Ok(status);
         }
         let _names = self.directory_locks.lock(directory.number);
-        let fd = match hostfile::path_at(upper, name) {
+        let fd = match hostfile::path_at(upper, &c_name(&entry.name)?) {
             Err(error) if error.errno == libc::ENOENT => return Ok(None),
             fd => fd.map_err(errno)?,
         };

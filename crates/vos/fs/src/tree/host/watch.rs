@@ -5,7 +5,7 @@
 //! reading and writing. Attributes are told by the
 //! folder that a file is in; so a file with several names, which can be changed through another one, is
 //! not covered, nor is what a program of the host writes to mapped memory before it closes the file. When the kernel
-//! loses events, everything known is given up.
+//! loses events, or what one is about cannot be looked at, everything known is given up.
 
 use super::HostTree;
 use super::nodes::{Key, Record, Side};
@@ -287,18 +287,20 @@ impl HostTree {
                 return Some(outside);
             }
             changes.dedup_by(join);
-            for change in changes {
-                if change.mask & libc::IN_Q_OVERFLOW != 0 {
-                    let all = self.table().shown_of(|region| self.can_be_watched(region));
-                    outside.stale.extend(all);
-                    outside.unlisted = self.watches.folders();
-                    let mut state = self.watches.state();
-                    state.removed.clear();
-                    state.made.clear();
-                } else {
-                    // What cannot be looked at is gone, which was told, too.
-                    let _ = self.outside_change(&change, &mut outside, &mut touched);
-                }
+            // What is not found is gone, which was told, too.
+            let is_lost = |change: &Change| {
+                change.mask & libc::IN_Q_OVERFLOW != 0
+                    || self
+                        .outside_change(change, &mut outside, &mut touched)
+                        .is_err_and(|errno| !matches!(errno, libc::ENOENT | libc::ESTALE))
+            };
+            if changes.into_iter().filter(is_lost).count() > 0 {
+                let all = self.table().shown_of(|region| self.can_be_watched(region));
+                outside.stale.extend(all);
+                outside.unlisted = self.watches.folders();
+                let mut state = self.watches.state();
+                state.removed.clear();
+                state.made.clear();
             }
         }
     }
@@ -341,7 +343,10 @@ impl HostTree {
         let fd = self.descriptor_of(number, Side::Upper)?;
         // So that a name which is being made here is known.
         let _names = self.directory_locks.lock(number);
-        let status = hostfile::status_at(fd.as_fd(), &c_name(&change.name)?).ok();
+        let status = match hostfile::status_at(fd.as_fd(), &c_name(&change.name)?).map_err(errno) {
+            Err(libc::ENOENT) => None,
+            status => Some(status?),
+        };
         let known = status.and_then(|status| self.table().known(region, Key::from(&status)));
         if let (Some((inode, _)), Some(status)) = (&known, status) {
             if change.mask & CHANGED_CONTENT != 0 {

@@ -163,7 +163,7 @@ impl HostTree {
         hostfile::make_directory_at(work, &own, 0o700).map_err(errno)?;
         let temporary = Temporary { work, name: own, directory: true, moved: false };
         let new = hostfile::path_at(work, &temporary.name).map_err(errno)?;
-        copy_xattrs(old.as_fd(), new.as_fd());
+        copy_xattrs(old.as_fd(), new.as_fd())?;
         self.copy_acls(old.as_fd(), new.as_fd())?;
         copy_owner_and_mode(new.as_fd(), &status)?;
         let mark = Mark::read(old.as_fd())?;

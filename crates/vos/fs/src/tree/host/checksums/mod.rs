@@ -18,6 +18,7 @@ use super::resolve::errno;
 use crate::tree::Result;
 use dvs_sys::hostfile::{self, Status};
 use ledger::{Ledger, MAX_LOG};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::BorrowedFd;
@@ -27,6 +28,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 /// The log in a tree's folder; another format gets another name.
 pub(super) const LOG: &str = "checksums-1";
+
+/// Most files whose errors of write-back are kept apart.
+pub(super) const MAX_UNSYNCED: usize = 4096;
 
 /// See the module.
 #[derive(Debug)]
@@ -46,6 +50,9 @@ struct State {
     changing: Vec<FileId>,
     /// The file that the scanner reads, until something changes it.
     scanning: Option<FileId>,
+    /// Errors of the host's write-back that the scanner has met. The kernel tells each one once (`errseq_t`), so they are
+    /// passed on to the `fsync` that would have got them; `None`: of a file for which there was no room here.
+    unsynced: HashMap<Option<FileId>, i32>,
     /// The last scan has left nothing to do, and nothing has changed since.
     complete: bool,
     /// The folder may have another server by now.
@@ -126,6 +133,18 @@ impl Checksums {
         }
         state.changing.push(file);
         Ok(Change(self, file))
+    }
+
+    /// Syncing a file has failed, and no program knows.
+    pub(super) fn note_unsynced(&self, file: FileId, errno: i32) {
+        let unsynced = &mut self.state().unsynced;
+        unsynced.insert((unsynced.len() < MAX_UNSYNCED).then_some(file), errno);
+    }
+
+    /// A program syncs a file: what it has to be told.
+    pub(super) fn tell_unsynced(&self, file: FileId) -> Result<()> {
+        let unsynced = &mut self.state().unsynced;
+        unsynced.remove(&Some(file)).or_else(|| unsynced.get(&None).copied()).map_or(Ok(()), Err)
     }
 
     /// Gives a copy the checksums of its original, so that damage that was copied is still known.

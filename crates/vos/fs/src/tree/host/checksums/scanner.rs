@@ -99,8 +99,8 @@ impl Checksums {
     fn scan_file(&self, child: &Child) -> Result<()> {
         let id = FileId::from(&child.status);
         let mut state = self.state();
-        if state.ended || state.changing.contains(&id) || !state.ledger.has_room(child.status.size)
-        {
+        let is_in_doubt = state.changing.contains(&id) || state.unsynced.contains_key(&Some(id));
+        if state.ended || is_in_doubt || !state.ledger.has_room(child.status.size) {
             return Ok(());
         }
         state.scanning = Some(id);
@@ -110,7 +110,8 @@ impl Checksums {
         if hostfile::status(file.as_fd()).map_err(errno)?.size != child.status.size {
             return Ok(());
         }
-        hostfile::sync(file.as_fd(), true).map_err(errno)?;
+        let synced = hostfile::sync(file.as_fd(), true).map_err(errno);
+        synced.inspect_err(|errno| self.note_unsynced(id, *errno))?;
         let sums = Sums::compute(file.as_fd(), &child.status, || self.state().scanning.is_some())?;
         let mut state = self.state();
         match state.scanning.take() {

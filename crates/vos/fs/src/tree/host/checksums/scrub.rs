@@ -4,6 +4,7 @@
 
 use super::{CHUNK, Checksums};
 use crate::tree::Result;
+use crate::tree::host::files::read_range;
 use crate::tree::host::resolve::errno;
 use crate::tree::host::walk::open_quietly;
 use dvs_sys::hostfile::{self, Status};
@@ -23,7 +24,12 @@ impl Checksums {
         let chunk = &mut room[start..start + CHUNK];
         let (sums, mut offset, mut damaged) = (self.of(status), 0, None);
         while offset < status.size {
+            let wanted = (status.size - offset).min(CHUNK as u64) as usize;
             let is_intact = match hostfile::read_at(file.as_fd(), chunk, offset).map_err(errno) {
+                // Where the cache is used after all, a read ends before a bad page, and the next one fails.
+                Ok(length) if length < wanted && sums.is_none() => {
+                    read_range(open_quietly(fd)?.as_fd(), offset, wanted) != Err(libc::EIO)
+                }
                 Err(libc::EIO) => false,
                 Err(errno) => return Err(errno),
                 Ok(length) => sums.as_ref().is_none_or(|it| it.is_intact(offset, &chunk[..length])),

@@ -3,7 +3,7 @@
 use super::keeping::furnished;
 use super::*;
 use crate::messages::AttributeChanges;
-use crate::tree::host::checksums::CHUNK;
+use crate::tree::host::checksums::{CHUNK, MAX_UNSYNCED};
 use crate::tree::host::recover::Wrong;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -107,4 +107,24 @@ fn writes_during_scans_and_checks_are_no_damage() {
             assert_eq!(HostTree::check(&config).unwrap().findings, []);
         }
     });
+}
+
+#[test]
+fn an_error_that_the_scanner_has_met_is_told_by_the_next_sync() {
+    let (folder, config) = furnished("unsynced");
+    let tree = HostTree::open(&config).unwrap();
+    let [(_, file), (_, other)] = ["a", "dir/b"].map(|path| opened(&tree, path));
+    let backing = std::fs::File::open(folder.at("upper/root/a")).unwrap();
+    let status = dvs_sys::hostfile::status(std::os::fd::AsFd::as_fd(&backing)).unwrap();
+    let checksums = tree.checksums().unwrap();
+    checksums.note_unsynced((&status).into(), libc::ENOSPC);
+    scan(&tree);
+    assert!(checksums.of(&status).is_none(), "nobody knows what is in it");
+    let synced = [other, file, file].map(|file| tree.sync(file, true));
+    assert_eq!(synced, [Ok(()), Err(libc::ENOSPC), Ok(())]);
+    for inode in 0..=MAX_UNSYNCED as u64 {
+        let another = dvs_sys::hostfile::Status { inode, born: (0, 0), ..status };
+        checksums.note_unsynced((&another).into(), libc::EIO);
+    }
+    assert_eq!([other, other].map(|file| tree.sync(file, true)), [Err(libc::EIO); 2]);
 }
