@@ -212,7 +212,8 @@ fn processes_of_two_containers_do_not_reach_each_other() {
         assert_eq!(endpoint.notify(&to, 1), Err(other_dc));
         // Nor by an address that it made up.
         let guess = dvs_dvk::Address { dc: DcId(77), ..to };
-        assert!(endpoint.call(&guess, vec![], LONG).is_err());
+        let called = endpoint.call(&guess, vec![], LONG).unwrap_err();
+        assert!(matches!(called, CallError::NoEndpoint { .. } | CallError::ProcessGone { .. }));
     }
     assert_eq!(server.receive(SHORT).unwrap_err(), ReceiveError::TimedOut);
 }

@@ -531,17 +531,13 @@ fn take(
     let mut taken = 0;
     while taken < most && watched.input.consumer.ready() {
         let (party, lane, frame) = match watched.input.next() {
-            Ok(Some(next)) => next,
+            Ok(Some(next)) if is_daemon || !next.2.header.kind.is_of_nodes() => next,
             Ok(None) => break,
-            Err(_) => {
-                watched.channel.give_up();
+            _ => {
+                refuse(shared, watched);
                 break;
             }
         };
-        if !is_daemon && frame.header.kind.is_of_nodes() {
-            watched.channel.give_up();
-            break;
-        }
         taken += 1;
         let (node, life) = if is_daemon { party } else { watched.party };
         if frame.header.kind == Kind::Ended {
@@ -567,6 +563,13 @@ fn take(
     drop(exchange);
     shared.run(commands);
     taken > 0
+}
+
+/// Hears no more of one who has broken the rules of a ring.
+#[cold]
+fn refuse(shared: &Shared, watched: &Watched) {
+    watched.channel.give_up();
+    shared.refuse_connection(format!("process {} broke the rules of its ring", watched.party.1));
 }
 
 /// That our own thread is to drive no longer.

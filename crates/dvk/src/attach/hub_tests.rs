@@ -71,6 +71,35 @@ fn a_process_that_speaks_for_others_is_heard_no_more() {
         while take(shared, &mut watched, false, BURST, &mut ended) {}
         assert!(watched.channel.is_broken() && ended.is_empty());
         assert_eq!(waiting(), number + 1, "only what came before counts");
+        assert_eq!(process.node.refused_connections(), number as u64 + 1);
+    }
+}
+
+#[test]
+fn the_daemon_cuts_off_a_process_that_sends_what_it_may_not() {
+    let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+    let (own, foreign) = (node.dc(DC, 1), node.dc(DcId(77), 1));
+    let (own, foreign) = (own.endpoint().unwrap(), foreign.endpoint().unwrap());
+    let (to, good) = (own.address(), post(&own.address()));
+    let place = Place { node: to.node, incarnation: to.incarnation };
+    let across = post(&foreign.address());
+    let forbidden = [
+        Frame { header: Header { dc: DcId(77), ..across.header }, ..across },
+        Frame { body: vec![0; MAX_MESSAGE + 1], ..good.clone() },
+        Passed { source: Place { node: NodeId(2), ..place }, sender: place, frame: good.clone() }
+            .wrap(place),
+        Notice::Moved { endpoint: to, place, epoch: 9 }.frame(),
+    ];
+    for (number, frame) in forbidden.into_iter().enumerate() {
+        let process = attached(&node);
+        let life = process.node.shared().life().1;
+        for frame in [good.clone(), frame, good.clone()] {
+            hub(&process).send(node.shared().life(), Lane::Small, frame);
+        }
+        eventually(&process, |_| !node.shared().processes.is_attached(life));
+        assert_eq!(node.refused_connections(), number as u64 + 1);
+        assert_eq!(own.statistics().unwrap().waiting, number + 1, "only what came before counts");
+        assert_eq!(foreign.statistics().unwrap().waiting, 0);
     }
 }
 

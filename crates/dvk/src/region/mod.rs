@@ -132,7 +132,7 @@ impl Endpoint {
     /// Shares new memory of zeroes. Nobody else may use it before [`Region::grant`].
     ///
     /// # Errors
-    /// [`CallError::Busy`] when the process shares too much; when the endpoint is closed.
+    /// [`CallError::Busy`] when the process, or its container on this node, shares too much; when the endpoint is closed.
     pub fn share(&self, length: usize) -> Result<Region, CallError> {
         let (memory, place) = self.port().share(length)?;
         Ok(Region { memory, endpoint: self.clone(), place })

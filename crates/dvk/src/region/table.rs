@@ -20,6 +20,11 @@ pub(crate) const MAX_SHARED: usize = 4 << 30;
 const MAX_GRANTS: usize = 1024;
 /// Most regions of one process that others can map: each is a descriptor of ours.
 pub(crate) const MAX_FILES: usize = 32;
+/// Most regions of all processes of one container. Each is a mapping of ours, and the host allows a process some
+/// 65,000 (`vm.max_map_count`): those are for other containers, too.
+const MAX_CONTAINER_REGIONS: usize = 2 * MAX_REGIONS;
+/// Most of them that others can map.
+const MAX_CONTAINER_FILES: usize = 8 * MAX_FILES;
 
 /// Something that was shared.
 pub(crate) struct Shared {
@@ -43,6 +48,22 @@ impl Shared {
     }
 }
 
+/// What some regions take together.
+#[derive(Default)]
+struct Use {
+    regions: usize,
+    bytes: usize,
+    files: usize,
+}
+
+impl Use {
+    fn add(&mut self, region: &Shared) {
+        self.regions += 1;
+        self.bytes += region.memory.len();
+        self.files += usize::from(region.file.is_some());
+    }
+}
+
 /// Keys are the endpoint that shares a region, and its number.
 #[derive(Default)]
 pub(crate) struct Regions {
@@ -56,7 +77,7 @@ impl Regions {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// False: the endpoint's process shares as much as it may.
+    /// False: the endpoint's process, or its container, shares as much as it may.
     pub(crate) fn insert(
         &self,
         place: &RegionAddress,
@@ -64,17 +85,21 @@ impl Regions {
         file: OwnedFd,
     ) -> bool {
         let mut table = self.table.write().unwrap();
-        let life = place.endpoint.incarnation;
-        let (mut count, mut bytes, mut files) = (0, 0, 0);
-        for (_, one) in table.iter().filter(|((endpoint, _), _)| endpoint.incarnation == life) {
-            count += 1;
-            bytes += one.memory.len();
-            files += usize::from(one.file.is_some());
+        let (mut process, mut container) = (Use::default(), Use::default());
+        for ((endpoint, _), one) in table.iter().filter(|(key, _)| key.0.dc == place.endpoint.dc) {
+            container.add(one);
+            if endpoint.incarnation == place.endpoint.incarnation {
+                process.add(one);
+            }
         }
-        if count >= MAX_REGIONS || bytes + memory.len() > MAX_SHARED {
+        if process.regions >= MAX_REGIONS
+            || process.bytes + memory.len() > MAX_SHARED
+            || container.regions >= MAX_CONTAINER_REGIONS
+        {
             return false;
         }
-        let file = (files < MAX_FILES).then_some(file);
+        let file =
+            (process.files < MAX_FILES && container.files < MAX_CONTAINER_FILES).then_some(file);
         let (grants, mapped, lives, sweep) = Default::default();
         table.insert(
             (place.endpoint, place.region),
