@@ -4,16 +4,23 @@
  * done. Handles, addresses and buffers are chosen by number; some are null, and addresses may be any
  * bytes. Only what the header asks of every caller is kept: pointers are null or good, nothing is used
  * after it was freed. After each script comes a line with the steps and their results. */
+#define _POSIX_C_SOURCE 200809L
 #include <dvk.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
 enum { SOME = 4 }; /* handles of each kind; the last stays null */
-enum { STEPS = 28 };
+enum { STEPS = 41 };
 
 static dvk_endpoint *endpoints[SOME];
 static dvk_region *regions[SOME];
 static dvk_cancellation *cancellations[SOME];
+static dvk_stream *streams[SOME];
+static dvk_arrivals *arrivals[SOME];
+static dvk_dc *other; /* a second attachment, to which endpoints move */
 static dvk_message messages[SOME];
 static dvk_address addresses[SOME];
 static dvk_region_address places[SOME];
@@ -30,6 +37,10 @@ static void reset(void)
         dvk_free(&messages[i]);
         dvk_unshare(regions[i]);
         regions[i] = NULL;
+        dvk_stream_close(streams[i]);
+        streams[i] = NULL;
+        dvk_arrivals_free(arrivals[i]);
+        arrivals[i] = NULL;
     }
     for (i = 0; i < SOME; i++) {
         dvk_close(endpoints[i]);
@@ -37,6 +48,47 @@ static void reset(void)
     }
     memset(addresses, 0, sizeof addresses);
     memset(places, 0, sizeof places);
+}
+
+static void *accept_one(void *listener)
+{
+    dvk_stream_accept(other, listener, 1000, &streams[1]);
+    return NULL;
+}
+
+/* Makes the first two streams the ends of one. */
+static int join(dvk_dc *dc)
+{
+    dvk_endpoint *listener;
+    dvk_address address;
+    pthread_t thread;
+    int result;
+
+    if (streams[0] != NULL || streams[1] != NULL || dvk_open(other, NULL, &listener) < 0)
+        return 0;
+    dvk_address_of(listener, &address);
+    if ((result = pthread_create(&thread, NULL, accept_one, listener)) == 0) {
+        result = dvk_stream_connect(dc, &address, 1000, &streams[0]);
+        pthread_join(thread, NULL);
+    }
+    dvk_close(listener);
+    dvk_stream_timeout(streams[0], 1);
+    dvk_stream_timeout(streams[1], 1);
+    return result;
+}
+
+/* Attaches to something that says these bytes instead of a welcome. */
+static int attach_to(const unsigned char *bytes, size_t length)
+{
+    dvk_dc *dc = NULL;
+    int ends[2], result;
+
+    if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0 || write(ends[0], bytes, length) < 0)
+        return 0;
+    close(ends[0]);
+    result = dvk_attach_fd(ends[1], &dc);
+    dvk_detach(dc);
+    return result;
 }
 
 static long long step(dvk_dc *dc, const unsigned char *s)
@@ -47,6 +99,8 @@ static long long step(dvk_dc *dc, const unsigned char *s)
     dvk_address *who = c == SOME - 1 ? NULL : &addresses[c];
     size_t length = (size_t)(s[4] | s[5] << 8);
     const char *data = c == SOME - 1 ? NULL : buffer;
+    const char *kind = s[3] > 250 ? NULL : s[3] > 240 ? "\xff" : "kind";
+    dvk_endpoint **place = endpoint != NULL || a == SOME - 1 ? NULL : &endpoints[a];
 
     switch (s[0] % STEPS) {
     case 0:
@@ -106,8 +160,7 @@ static long long step(dvk_dc *dc, const unsigned char *s)
     case 22:
         return dvk_end(endpoint, to);
     case 23:
-        return dvk_open_as(dc, data ? &"name"[c * 2] : NULL, s[4] % 4,
-                           endpoint != NULL || a == SOME - 1 ? NULL : &endpoints[a], to);
+        return dvk_open_as(dc, data ? &"name"[c * 2] : NULL, s[4] % 4, place, to);
     case 24:
         if (cancellations[b] != NULL || b == SOME - 1)
             return dvk_cancellation_new(NULL);
@@ -117,10 +170,44 @@ static long long step(dvk_dc *dc, const unsigned char *s)
         return 0;
     case 26:
         return dvk_cancel(cancellations[b]);
-    default:
+    case 27:
         dvk_cancellation_free(cancellations[b]);
         cancellations[b] = NULL;
         return 0;
+    case 28:
+        return join(dc);
+    case 29:
+        return dvk_stream_accept(b ? dc : NULL, endpoint, 1, NULL);
+    case 30:
+        return dvk_stream_read(streams[a], c == SOME - 1 ? NULL : buffer, length);
+    case 31:
+        return dvk_stream_write(streams[a], data, length);
+    case 32:
+        return dvk_stream_timeout(streams[a], b);
+    case 33:
+        return dvk_stream_end(streams[a]);
+    case 34:
+        dvk_stream_close(streams[a]);
+        streams[a] = NULL;
+        return 0;
+    case 35:
+        return dvk_open_movable(dc, b ? &"moves"[b * 2 - 1] : NULL, place);
+    case 36:
+        return dvk_move(endpoint, (uint16_t)b, kind, data, length, 50);
+    case 37:
+        return dvk_welcome(other, kind, arrivals[b] != NULL || b == SOME - 1 ? NULL : &arrivals[b]);
+    case 38:
+        return dvk_arrive(arrivals[b], place, c == SOME - 1 ? NULL : buffer, length, 5);
+    case 39:
+        dvk_arrivals_free(arrivals[b]);
+        arrivals[b] = NULL;
+        return 0;
+    default: {
+        unsigned char welcome[64] = {0};
+
+        memcpy(welcome, s + 2, 4);
+        return s[1] > sizeof welcome ? dvk_attach_fd(-s[1], NULL) : attach_to(welcome, s[1]);
+    }
     }
 }
 
@@ -130,7 +217,7 @@ int main(int argc, char **argv)
     dvk_dc *dc;
     size_t length, at;
 
-    if (argc != 2 || dvk_attach(argv[1], &dc) < 0) {
+    if (argc != 2 || dvk_attach(argv[1], &dc) < 0 || dvk_attach(argv[1], &other) < 0) {
         fprintf(stderr, "fuzz: %s\n", dvk_error());
         return 2;
     }
@@ -146,6 +233,7 @@ int main(int argc, char **argv)
         puts("");
         fflush(stdout);
     }
+    dvk_detach(other);
     dvk_detach(dc);
     return 0;
 }

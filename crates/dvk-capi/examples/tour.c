@@ -227,6 +227,10 @@ static void streams(dvk_dc *one, dvk_endpoint *server, dvk_dc *two)
     EXPECT(DVK_CANCELLED, dvk_stream_read(stream, bytes, sizeof bytes));
     dvk_cover(NULL);
     dvk_cancellation_free(cancellation);
+    /* Nor does one that takes too long. */
+    EXPECT(0, dvk_stream_timeout(stream, 10));
+    EXPECT(DVK_TIMED_OUT, dvk_stream_read(stream, bytes, sizeof bytes));
+    EXPECT(0, dvk_stream_timeout(stream, -1));
     EXPECT(0, dvk_stream_write(stream, "stream", 6));
     EXPECT(0, dvk_stream_end(stream));
     EXPECT(DVK_BROKEN_PIPE, dvk_stream_write(stream, "x", 1));

@@ -148,6 +148,7 @@ int dvk_stream_accept(const dvk_dc *dc, const dvk_endpoint *endpoint, int64_t ti
                       dvk_stream **stream);
 int64_t dvk_stream_read(const dvk_stream *stream, void *data, size_t length); /* 0: the end */
 int dvk_stream_write(const dvk_stream *stream, const void *data, size_t length); /* all of it */
+int dvk_stream_timeout(const dvk_stream *stream, int64_t timeout); /* of reads and writes */
 int dvk_stream_end(const dvk_stream *stream); /* half-close: no more is written */
 void dvk_stream_close(dvk_stream *stream);
 

@@ -94,6 +94,19 @@ pub unsafe extern "C" fn dvk_stream_write(
     })
 }
 
+/// Lets reads and writes that wait for longer fail, as `SO_RCVTIMEO` and `SO_SNDTIMEO` of socket(7) do.
+///
+/// # Safety
+/// The crate's promise about pointers.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dvk_stream_timeout(stream: *const ByteStream, timeout: i64) -> c_int {
+    run_int(|| {
+        // SAFETY: handed on.
+        unsafe { borrow(stream, "the stream") }?.set_timeout((timeout >= 0).then(|| time(timeout)));
+        Ok(())
+    })
+}
+
 /// Writes no more: the other side reads the end.
 ///
 /// # Safety

@@ -26,18 +26,20 @@ fn build(source: &str, folder: &Path) -> PathBuf {
         let installed = Command::new(here.join("install")).arg(&prefix).arg(library()).status();
         assert!(installed.unwrap().success(), "install");
     }
-    let flags = std::fs::read_to_string(prefix.join("lib/pkgconfig/dvk.pc")).unwrap();
-    assert!(flags.contains("-ldvk") && !flags.contains('@'), "{flags}");
+    let flags = Command::new("pkg-config")
+        .args(["--cflags", "--libs", concat!("dvk = ", env!("CARGO_PKG_VERSION"))])
+        .env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig"))
+        .output()
+        .expect("pkg-config");
+    assert!(flags.status.success(), "{}", String::from_utf8_lossy(&flags.stderr));
     let program = folder.join(source.trim_end_matches(".c"));
     let built = Command::new("cc")
         .args(["-std=c99", "-Wall", "-Wextra", "-Werror", "-pedantic", "-o"])
         .arg(&program)
         .arg(here.join("examples").join(source))
-        .arg(format!("-I{}", prefix.join("include").display()))
-        .arg(format!("-L{}", prefix.join("lib").display()))
         // As DT_RPATH, which counts before cargo's LD_LIBRARY_PATH, where an older library may be.
         .arg(format!("-Wl,--disable-new-dtags,-rpath,{}", prefix.join("lib").display()))
-        .arg("-ldvk")
+        .args(String::from_utf8(flags.stdout).unwrap().split_whitespace())
         .status()
         .expect("a C compiler");
     assert!(built.success(), "{source} does not compile");
@@ -122,7 +124,13 @@ fn no_call_from_c_breaks_the_library() {
     let [primary, backup] = [0, 1].map(|role| [23, role, 0, 0, role, 0]);
     let (close, promoted) = ([17, 0, 0, 0, 0, 0], [8, 1, 0, 0, 0, 1]);
     let [new, cover, cancel, free] = [24, 25, 26, 27].map(|what| [what, 0, 0, 0, 0, 0]);
+    let [join, write, shut] = [28, 31, 33].map(|what| [what, 0, 0, 0, 5, 0]);
+    let [read, patience, hang_up] = [30, 32, 34].map(|what| [what, 1, 2, 0, 9, 0]);
+    let [movable, leave, welcome, withdraw] = [35, 36, 37, 39].map(|what| [what, 0, 1, 0, 5, 0]);
+    let (arrive, accept, attach) = ([38, 1, 1, 0, 9, 0], [29, 1, 1, 0, 0, 0], [40, 48, 4, 1, 1, 0]);
     let good = [
+        [join, patience, write, shut, read, read, hang_up, write].concat(),
+        [welcome, movable, address, leave, arrive, accept, withdraw, attach].concat(),
         [open, address, post, receive, reply, call, receive].concat(),
         [open, address, share, place, grant, copy].concat(),
         [open, address, permit, post, forget, end, post].concat(),
