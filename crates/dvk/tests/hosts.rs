@@ -76,18 +76,23 @@ fn nothing_is_lost(hosts: &Hosts, posts: u32, calls: u32, mut disturb: impl FnMu
 }
 
 #[test]
-fn cut_connections_between_hosts_lose_double_and_reorder_nothing() {
+fn a_thousand_cut_connections_between_hosts_lose_double_and_reorder_nothing() {
+    // Side by side, since a host pauses before it dials again.
+    thread::scope(|scope| (0..5).for_each(|_| drop(scope.spawn(|| cut_connections(200)))));
+}
+
+fn cut_connections(count: usize) {
     let hosts = Hosts::new(2);
     let network = Network::new(hosts.addresses[0]);
     hosts.nodes[1].connect(1, network.address, LONG).unwrap();
     // On a fast machine the traffic may end before it was disturbed enough.
-    while network.made() <= 8 {
-        nothing_is_lost(&hosts, 1500, 200, |turn| {
+    while network.made() < count + Lane::ALL.len() {
+        nothing_is_lost(&hosts, 1500, 20, |turn| {
             match turn % 3 {
                 0 => network.cut(),
                 node => hosts.nodes[node - 1].cut(3 - node as u16),
             }
-            thread::sleep(Duration::from_millis(40));
+            thread::sleep(Duration::from_millis(10));
         });
     }
     let statistics = hosts.nodes[1].link_statistics(1, Lane::Bulk).unwrap();

@@ -3,7 +3,7 @@
 mod common;
 
 use common::{Cluster, DC, LONG, Views, config, eventually, process, taken};
-use dvs_dvk::{Address, CallError, Dc, Endpoint, Lane, MoveError, Node, ReceiveError, Ticket};
+use dvs_dvk::{Address, CallError, Endpoint, Lane, MoveError, Node, ReceiveError, Ticket};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,23 +14,6 @@ const SHORT: Duration = Duration::from_millis(50);
 
 /// Where a service's endpoint is at present, for the one who moves it.
 type Seat = Arc<Mutex<Option<Endpoint>>>;
-
-fn echo(endpoint: Endpoint, seat: &Seat) {
-    endpoint.set_handler(|mut message| {
-        let body = std::mem::take(&mut message.body);
-        message.reply(body);
-    });
-    *seat.lock().unwrap() = Some(endpoint);
-}
-
-fn welcome_echo(dc: &Dc, seat: &Seat) {
-    let seat = Arc::clone(seat);
-    dc.welcome("echo", move |_| {
-        let seat = Arc::clone(&seat);
-        Ok(move |endpoint| echo(endpoint, &seat))
-    })
-    .unwrap();
-}
 
 #[test]
 fn an_echo_server_moves_a_thousand_times_under_busy_clients() {
@@ -48,10 +31,28 @@ fn move_echo(programs: bool) {
     let cluster = Cluster::new(3);
     let views = Views::of(&cluster, programs);
     let seat = Seat::default();
+    // Calls of each source that were executed, wherever. Who is given one twice answers the wrong number.
+    let executed = Arc::new(Mutex::new(HashMap::<Address, u64>::new()));
+    let serve = {
+        let (seat, executed) = (Arc::clone(&seat), Arc::clone(&executed));
+        move |endpoint: Endpoint| {
+            let executed = Arc::clone(&executed);
+            endpoint.set_handler(move |message| {
+                let mut executed = executed.lock().unwrap();
+                let next = executed.entry(message.source).or_default();
+                let answer = [&message.body[..], &next.to_le_bytes()].concat();
+                *next += 1;
+                drop(executed);
+                message.reply(answer);
+            });
+            *seat.lock().unwrap() = Some(endpoint);
+        }
+    };
     for dc in &views.dcs {
-        welcome_echo(dc, &seat);
+        let serve = serve.clone();
+        dc.welcome("echo", move |_| Ok(serve.clone())).unwrap();
     }
-    echo(views.dcs[1].movable(Some("echo")).unwrap(), &seat);
+    serve(views.dcs[1].movable(Some("echo")).unwrap());
     let to = cluster.dc(0).resolve("echo", LONG).unwrap();
     let done = AtomicBool::new(false);
     let longest = AtomicU64::new(0);
@@ -67,7 +68,7 @@ fn move_echo(programs: bool) {
                     let start = Instant::now();
                     let body = number.to_le_bytes().to_vec();
                     let lane = Lane::ALL[number as usize % 2];
-                    assert_eq!(endpoint.call_on(lane, &to, body.clone(), LONG), Ok(body));
+                    assert_eq!(endpoint.call_on(lane, &to, body.clone(), LONG), Ok(body.repeat(2)));
                     number += 1;
                     calls.fetch_add(1, Ordering::Relaxed);
                     longest.fetch_max(start.elapsed().as_micros() as u64, Ordering::Relaxed);
@@ -86,6 +87,7 @@ fn move_echo(programs: bool) {
     let (calls, longest) = (calls.into_inner(), longest.into_inner());
     println!("{calls} calls during {MOVES} moves, the longest took {longest} us");
     assert!(calls > 1000);
+    assert_eq!(executed.lock().unwrap().values().sum::<u64>(), calls);
 }
 
 /// Counts, and answers every tenth request later, from wherever it is by then.
