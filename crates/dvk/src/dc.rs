@@ -308,6 +308,10 @@ impl Dc {
         // A process is not told of every end, as a node is: it asks each time.
         if address.node != self.shared.config.id && self.shared.hub.is_none() {
             self.dc.cache.lock().unwrap().insert(name.into(), address);
+            // The registry may have answered before it heard of an end that is known here already.
+            if self.shared.exchange.lock().unwrap().check_address(&address).is_err() {
+                self.dc.stale(&address);
+            }
         }
         Ok(address)
     }

@@ -8,13 +8,15 @@ use dvs_dvk::core::frame::{Decoder, Frame, Kind};
 use dvs_dvk::core::hello::{Hello, HelloError};
 use dvs_dvk::core::inbox::Taken;
 use dvs_dvk::core::link::{DownReason, Goodbye, Link, LinkConfig, LinkError, Output};
-use dvs_dvk::{CallError, DcId, Lane, NodeId};
+use dvs_dvk::{Address, CallError, DcId, Lane, NodeId};
 use std::collections::BTreeMap;
 
 /// Links and deadlines are looked at this often.
 pub const TICK: Time = 20 * MILLISECOND;
 /// A cut connection is made again after this time.
 const AGAIN: Time = 5 * MILLISECOND;
+/// One that has brought nothing for so long is made anew.
+pub const STALE: Time = 400 * MILLISECOND;
 /// The container of the endpoints.
 pub const DC: DcId = DcId(1);
 /// Another one on the same nodes.
@@ -38,6 +40,8 @@ pub trait Application {
     fn finished(&mut self, call: u64, result: Result<Vec<u8>, CallError>, port: &mut Port<'_, '_>);
     /// A session with a life of another node began or (with a reason) ended.
     fn peer(&mut self, peer: NodeId, life: u64, down: Option<DownReason>, port: &mut Port<'_, '_>);
+    /// An address has turned out to be void.
+    fn stale(&mut self, _: &Address) {}
     /// An endpoint is about to leave: its state, to go with it.
     fn leaving(&mut self, _: Key, _: &mut Port<'_, '_>) -> Vec<u8> {
         Vec::new()
@@ -189,7 +193,7 @@ impl Core {
             incarnation: self.incarnation,
             proof: Vec::new(),
             heartbeat: 100 * MILLISECOND,
-            stale: u64::MAX,
+            stale: STALE,
             silence: self.reconnect,
             reconnect: self.reconnect,
         }
@@ -400,8 +404,9 @@ impl<A: Application> DvkNode<A> {
             Command::Handle(key, taken) => self.drain(key, Some(taken), context),
             Command::Received { .. } => unreachable!("all endpoints have handlers"),
             Command::Malformed(node) => panic!("node {node} sent what no node sends"),
+            Command::Stale(address) => self.application.stale(&address),
             // One thread does everything here: nothing is sent late.
-            Command::Stale(_) | Command::Lost(..) | Command::Rerouted => {}
+            Command::Lost(..) | Command::Rerouted => {}
             Command::Settle(endpoint) => {
                 self.core.exchange.settle(endpoint, &mut self.core.commands);
             }

@@ -1,7 +1,7 @@
 //! Virtual time, and a network that delays, loses, doubles, reorders and cuts.
 //!
 //! Two kinds of traffic: datagrams (any of these faults) and streams, which like TCP keep their
-//! order but may be cut at any byte. Actors crash with all their state and streams and are replaced
+//! order but may be cut at any byte, or fall silent. Actors crash with all their state and streams and are replaced
 //! by a new one, which finds what the [`Disk`] has kept.
 
 use crate::disk::Disk;
@@ -171,6 +171,11 @@ pub struct World<A: Actor> {
     next_stream: StreamId,
     streams: BTreeMap<StreamId, Stream>,
     separated: BTreeSet<(ActorId, ActorId)>,
+    silenced: BTreeSet<(ActorId, ActorId)>,
+    /// What has not come for a silence, by its place in the queue.
+    held: BTreeMap<(Time, u64), Entry<A::Message>>,
+    /// Streams that one end has closed in a silence.
+    half_open: BTreeSet<StreamId>,
     handled: u64,
     cuts: u64,
 }
@@ -190,6 +195,9 @@ impl<A: Actor> World<A> {
             next_stream: 1,
             streams: BTreeMap::new(),
             separated: BTreeSet::new(),
+            silenced: BTreeSet::new(),
+            held: BTreeMap::new(),
+            half_open: BTreeSet::new(),
             handled: 0,
             cuts: 0,
         }
@@ -305,9 +313,19 @@ impl<A: Actor> World<A> {
         }
     }
 
+    /// Separates two groups without a word to them: their streams stay open and bring nothing until it is healed.
+    /// Of one that is closed meanwhile the other end never hears.
+    pub fn silence(&mut self, ones: &[ActorId], others: &[ActorId]) {
+        for one in ones {
+            self.silenced.extend(others.iter().map(|other| (*one.min(other), *one.max(other))));
+        }
+    }
+
     /// Everything passes again.
     pub fn heal(&mut self) {
         self.separated.clear();
+        self.silenced.clear();
+        self.queue.append(&mut self.held);
     }
 
     /// Cuts one stream, drawn at random.
@@ -326,8 +344,14 @@ impl<A: Actor> World<A> {
     /// # Panics
     /// After [`MAX_EVENTS`].
     pub fn step(&mut self) -> bool {
-        let Some(((time, _), entry)) = self.queue.pop_first() else { return false };
-        self.now = time;
+        let Some((place, entry)) = self.queue.pop_first() else { return false };
+        self.now = self.now.max(place.0);
+        if let Event::Opened { stream, .. } | Event::Data { stream, .. } = &entry.event
+            && self.streams.get(stream).is_some_and(|stream| self.is_silent(stream.ends))
+        {
+            self.held.insert(place, entry);
+            return true;
+        }
         self.handled += 1;
         assert!(self.handled <= MAX_EVENTS, "the run does not come to an end");
         let Entry { to, life, event } = entry;
@@ -355,7 +379,11 @@ impl<A: Actor> World<A> {
     }
 
     fn is_separated(&self, one: ActorId, other: ActorId) -> bool {
-        self.separated.contains(&(one.min(other), one.max(other)))
+        self.separated.contains(&(one.min(other), one.max(other))) || self.is_silent([one, other])
+    }
+
+    fn is_silent(&self, [one, other]: [ActorId; 2]) -> bool {
+        self.silenced.contains(&(one.min(other), one.max(other)))
     }
 
     fn enqueue(&mut self, at: Time, to: ActorId, event: Event<A::Message>) {
@@ -403,8 +431,18 @@ impl<A: Actor> World<A> {
                 self.enqueue(at, to, ours(from, false));
             }
             Command::Write { stream, bytes } => self.write(from, stream, &bytes),
-            Command::Close { stream } => self.cut(stream),
+            Command::Close { stream } => self.close(from, stream),
         }
+    }
+
+    fn close(&mut self, by: ActorId, stream: StreamId) {
+        if self.streams.get(&stream).is_some_and(|stream| self.is_silent(stream.ends)) {
+            self.streams.remove(&stream);
+            self.half_open.insert(stream);
+        } else if !self.half_open.remove(&stream) {
+            return self.cut(stream);
+        }
+        self.enqueue(self.now, by, Event::Closed { stream });
     }
 
     fn write(&mut self, from: ActorId, id: StreamId, bytes: &[u8]) {

@@ -1,11 +1,11 @@
-//! Posts between endpoints of three nodes over links that are cut all the time.
+//! Posts between endpoints of three nodes over links that are cut all the time, or fall silent.
 
 use dvs_dvk::core::exchange::{Key, Submission};
 use dvs_dvk::core::inbox::{MessageKind, Taken};
 use dvs_dvk::core::link::DownReason;
 use dvs_dvk::{Address, CallError, Lane, NodeId};
 use dvs_sim::invariants::order::Order;
-use dvs_sim::node::{Application, DvkNode, Port};
+use dvs_sim::node::{Application, DvkNode, Port, STALE};
 use dvs_sim::seeds;
 use dvs_sim::world::{Faults, MILLISECOND, Time, World};
 use rand::Rng;
@@ -123,4 +123,35 @@ fn cut_links_lose_double_and_reorder_nothing() {
         cuts.set(cuts.get() + world.cuts());
     });
     println!("{} connections were cut", cuts.get());
+}
+
+#[test]
+fn links_that_fall_silent_lose_double_and_reorder_nothing() {
+    let (outlasted, made_anew) = (Cell::new(0), Cell::new(0));
+    seeds::run("links_that_fall_silent_lose_double_and_reorder_nothing", seeds::USUAL, |seed| {
+        let (mut world, shared) = world(seed, Faults::NONE);
+        for _ in 0..4 {
+            let fair = world.random().random_range(10..40) * MILLISECOND;
+            world.run_until(world.now() + fair);
+            let one = world.random().random_range(0..3);
+            world.silence(&[one], &[0, 1, 2]);
+            let silent = world.random().random_range(0..STALE + STALE / 4);
+            world.run_until(world.now() + silent);
+            world.heal();
+        }
+        world.run_until(world.now() + 3 * STALE);
+        let shared = shared.borrow();
+        shared.order.complete();
+        assert_eq!(shared.order.received(), u64::from(NODES) * u64::from(POSTS));
+        let link = world.actor(0).unwrap().core.link(NodeId(2)).unwrap();
+        let kind =
+            if link.statistics(Lane::Small).connections > 1 { &made_anew } else { &outlasted };
+        kind.set(kind.get() + 1);
+    });
+    println!(
+        "a connection outlasted {} runs, and was made anew in {}",
+        outlasted.get(),
+        made_anew.get()
+    );
+    assert!(made_anew.get() > 0 || outlasted.get() < 20, "silence is noticed");
 }

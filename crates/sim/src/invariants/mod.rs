@@ -5,5 +5,6 @@ pub mod disjoint_blocks;
 pub mod kept;
 pub mod once;
 pub mod one_container;
+pub mod one_holder;
 pub mod one_place;
 pub mod order;

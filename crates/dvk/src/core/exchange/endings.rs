@@ -29,7 +29,7 @@ pub(super) struct Endings {
     pub(super) watched: BTreeSet<Address>,
     /// Those of whose end one lane has told.
     halves: BTreeMap<Address, Lane>,
-    /// Where moved ones have ended: calls that they had received are still answered from there.
+    /// Where moved ones have ended, or were just before: calls are still answered or refused from there.
     last_places: VecDeque<(Address, Place)>,
 }
 
@@ -76,7 +76,7 @@ impl<W> Exchange<W> {
         }
         match self.endpoints.get_mut(&key) {
             Some(endpoint) => _ = endpoint.watchers.insert(by),
-            None => self.tell_end(self.address(key), by, out),
+            None => self.tell_end(self.address(key), None, by, out),
         }
     }
 
@@ -94,10 +94,27 @@ impl<W> Exchange<W> {
         })
     }
 
-    pub(super) fn tell_end(&self, of: Address, to: Place, out: &mut Vec<Command<W>>) {
+    pub(super) fn tell_end(
+        &self,
+        of: Address,
+        lost_with: Option<NodeId>,
+        to: Place,
+        out: &mut Vec<Command<W>>,
+    ) {
         let (source, sender) = (of.birthplace(), self.place());
-        for (lane, frame) in self.word_of_end(&of, None) {
+        for (lane, frame) in self.word_of_end(&of, lost_with) {
             out.push(transmit(to, lane, Passed { source, sender, frame }.wrap(sender)));
+        }
+    }
+
+    pub(super) fn tell_all(
+        &self,
+        of: Address,
+        lost_with: Option<NodeId>,
+        out: &mut Vec<Command<W>>,
+    ) {
+        for (&node, &incarnation) in &self.peers {
+            self.tell_end(of, lost_with, Place { node, incarnation }, out);
         }
     }
 
@@ -109,6 +126,29 @@ impl<W> Exchange<W> {
         for (endpoint, _) in lost {
             self.calls_lost(&endpoint, place.node, true, out);
             out.push(Command::Lost(endpoint, place.node));
+        }
+    }
+
+    /// An endpoint has ended: its open calls fail now if it was lost with a node, else with a node that may have them.
+    pub(super) fn ended_with(
+        &mut self,
+        of: Address,
+        lost_with: Option<NodeId>,
+        out: &mut Vec<Command<W>>,
+    ) {
+        if let Some(node) = lost_with {
+            // They may have heard so earlier, and sent here since.
+            for sender in self.moves.told(&of) {
+                self.tell_end(of, lost_with, sender, out);
+            }
+            self.calls_lost(&of, node, true, out);
+            return out.push(Command::Lost(of, node));
+        }
+        for place in self.moves.places_of(&of) {
+            if self.endings.last_places.len() >= MAX_KEPT {
+                self.endings.last_places.pop_front();
+            }
+            self.endings.last_places.push_back((of, place));
         }
     }
 
@@ -128,17 +168,11 @@ impl<W> Exchange<W> {
             halves.insert(of, lane);
             return;
         }
-        if word.status & LOST != 0 {
-            self.calls_lost(&of, NodeId(word.request as u16), true, out);
-        }
+        self.ended_with(of, (word.status & LOST != 0).then_some(NodeId(word.request as u16)), out);
         self.endings.watched.remove(&of);
         self.windows.remove(&of);
         self.source_gone(of, out);
         if self.moves.has_moved(&of) {
-            if self.endings.last_places.len() >= MAX_KEPT {
-                self.endings.last_places.pop_front();
-            }
-            self.endings.last_places.push_back((of, self.moves.place_of(&of)));
             out.push(Command::Ended(of));
         }
         self.forget(&of, out);

@@ -282,7 +282,9 @@ impl<W> Exchange<W> {
         }
         self.source_gone(address, out);
         let mut waiting: Vec<Waiting> = endpoint.inbox.drain().collect();
+        let mut lost_with = None;
         if let Phase::Arriving(mut arriving) = endpoint.phase {
+            lost_with = Some(arriving.from.node);
             waiting.extend(arriving.parked());
         }
         for message in waiting {
@@ -290,11 +292,11 @@ impl<W> Exchange<W> {
         }
         if self.moves.has_moved(&address) {
             self.windows.remove(&address);
-            self.tell_gone(address, out);
+            self.tell_gone(address, lost_with, out);
             return;
         }
         for watcher in &endpoint.watchers {
-            self.tell_end(address, *watcher, out);
+            self.tell_end(address, None, *watcher, out);
         }
         let senders: Vec<(NodeId, u64)> = endpoint.inbox.senders().collect();
         for (node, incarnation) in senders {
@@ -411,15 +413,23 @@ impl<W> Exchange<W> {
             return Err(CallError::OtherDc { from: source.dc, to: to.dc });
         }
         let endpoint = self.endpoints.get(&source).ok_or(CallError::Closed)?;
-        if let Some(result) = self.check_way(to) {
-            return result.map(|()| endpoint);
-        }
         if self.is_here(to) {
             let key = Key { dc: to.dc, number: to.number };
             return self.allows(&self.address(source), key, Rights::CALL).map(|()| endpoint);
         }
+        self.check_address(to).map(|()| endpoint)
+    }
+
+    /// Whether messages would leave for an endpoint that was made elsewhere, or has moved.
+    ///
+    /// # Errors
+    /// What they are refused with. No [`Command::Stale`] follows then, so such an address must not be cached.
+    pub fn check_address(&self, to: &Address) -> Result<(), CallError> {
+        if let Some(result) = self.check_way(to) {
+            return result;
+        }
         if self.reaches(to.node, to.incarnation) {
-            return self.known_end(to).map_or(Ok(endpoint), Err);
+            return self.known_end(to).map_or(Ok(()), Err);
         }
         if to.node == self.node {
             return Err(CallError::NoEndpoint { address: *to });

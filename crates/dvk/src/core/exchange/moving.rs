@@ -53,7 +53,7 @@ pub(super) struct Frozen {
 
 #[derive(Debug)]
 pub(super) struct Arriving {
-    from: Place,
+    pub(super) from: Place,
     /// Lanes whose waiting messages have all come.
     handed: [bool; Lane::ALL.len()],
     /// What came later or by another way, and so is behind them.
@@ -133,6 +133,12 @@ impl Moves {
 
     pub(super) fn is_followed(&self, key: Key) -> bool {
         self.left.get(&key).is_some_and(|left| left.is_followed)
+    }
+
+    /// Those whose messages were passed on after an endpoint, each once.
+    pub(super) fn told(&mut self, endpoint: &Address) -> impl Iterator<Item = Place> + use<> {
+        let left = self.left.get_mut(&Key { dc: endpoint.dc, number: endpoint.number });
+        left.map(|left| std::mem::take(&mut left.told)).into_iter().flatten()
     }
 
     pub(super) fn is_taken(&self, key: Key) -> bool {
@@ -435,7 +441,7 @@ impl<W> Exchange<W> {
         let is_this =
             |expected: &Expected| expected.endpoint == endpoint && expected.epoch == epoch;
         if !self.moves.expected.get(&key).is_some_and(is_this) {
-            self.tell_gone(endpoint, out);
+            self.tell_gone(endpoint, Some(self.node), out);
             return None;
         }
         let expected = self.moves.expected.remove(&key)?;
@@ -584,11 +590,16 @@ impl<W> Exchange<W> {
         Passed { source: endpoint.birthplace(), sender: self.place(), frame }
     }
 
-    /// An endpoint that has moved is gone: everybody hears so.
-    pub(super) fn tell_gone(&mut self, endpoint: Address, out: &mut Vec<Command<W>>) {
-        for (&node, &incarnation) in &self.peers {
-            self.tell_end(endpoint, Place { node, incarnation }, out);
-        }
+    /// An endpoint that has moved is gone: everybody hears so. `lost_with`: it has ended on its way, for want of that node,
+    /// and nobody will answer the calls that it had received.
+    pub(super) fn tell_gone(
+        &mut self,
+        endpoint: Address,
+        lost_with: Option<NodeId>,
+        out: &mut Vec<Command<W>>,
+    ) {
+        self.tell_all(endpoint, lost_with, out);
+        self.ended_with(endpoint, lost_with, out);
         let key = Key { dc: endpoint.dc, number: endpoint.number };
         // Its number still says who it was, in answers to those who do not know yet.
         self.moves.leave(key, endpoint);

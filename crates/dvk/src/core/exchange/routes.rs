@@ -135,6 +135,10 @@ impl<W> Exchange<W> {
         let present = self.is_present(&endpoint);
         if present && place != own {
             self.depart(key, place, epoch, out);
+            // Else this node would pass everything on to the dead for ever, also the markers that others wait for.
+            if self.moves.is_over(place) {
+                self.way_lost(endpoint, place, out);
+            }
             return;
         }
         let comes = !present && place == own;
@@ -379,6 +383,15 @@ impl<W> Exchange<W> {
     fn way_lost(&mut self, endpoint: Address, place: Place, out: &mut Vec<Command<W>>) {
         let Some(route) = self.moves.routes.get(&endpoint) else { return };
         if route.place == place {
+            // Who has heard of the death before this node has forgotten the way, and sent here again.
+            let notice = Notice::Moved { endpoint, place, epoch: route.epoch };
+            out.extend(
+                self.moves.told(&endpoint).map(|to| transmit(to, Lane::Small, notice.frame())),
+            );
+            // Who never had a session with that life cannot know. Only the registry's node is sure of the place.
+            if self.endpoints.contains_key(&Key { dc: endpoint.dc, number: super::REGISTRY }) {
+                self.tell_all(endpoint, Some(place.node), out);
+            }
             self.calls_lost(&endpoint, place.node, true, out);
             self.windows.remove(&endpoint);
             self.source_gone(endpoint, out);
@@ -387,10 +400,12 @@ impl<W> Exchange<W> {
             out.push(Command::Lost(endpoint, place.node));
             return;
         }
-        let Some(Hold { flush: Some(flush), .. }) = &route.hold else { return };
+        let Some(Hold { flush: Some(flush), then, .. }) = &route.hold else { return };
         let via = flush.via;
-        if via == place {
+        if via == place || then.contains(&place) {
             self.calls_lost(&endpoint, place.node, false, out);
+        }
+        if via == place {
             self.release(endpoint, out);
         } else {
             // The markers may have been on their way through that node.
@@ -460,6 +475,14 @@ impl super::moving::Moves {
             return endpoint.birthplace();
         }
         self.routes.get(endpoint).map_or_else(|| endpoint.birthplace(), |route| route.place)
+    }
+
+    /// Where an endpoint that has moved is, and where something for it may still be under way.
+    pub(super) fn places_of(&self, endpoint: &Address) -> Vec<Place> {
+        let Some(Route { place, hold, .. }) = self.routes.get(endpoint) else { return Vec::new() };
+        let before =
+            hold.iter().flat_map(|hold| hold.flush.iter().map(|it| &it.via).chain(&hold.then));
+        before.chain([place]).copied().collect()
     }
 
     fn hold(&mut self, endpoint: &Address) {

@@ -476,3 +476,18 @@ fn an_endpoint_is_not_still_before_its_held_messages_have_arrived() {
     answer_markers(&mut node, &released, 2, 0);
     assert!(is_still(&answer_markers(&mut node, &released, 3, 0)));
 }
+
+#[test]
+fn an_endpoint_that_leaves_for_a_node_that_has_died_is_lost_and_nothing_follows_it() {
+    let (mut exchange, mut out) = (Exchange::<u64>::new(NodeId(1), 1), Vec::new());
+    let dead = Place { node: NodeId(2), incarnation: 1 };
+    exchange.open_dc(DC);
+    exchange.peer_up(dead.node, dead.incarnation);
+    let key = exchange.bind(DC).unwrap();
+    let endpoint = exchange.address(key);
+    exchange.freeze(key, &mut out).unwrap();
+    exchange.peer_down(dead.node, dead.incarnation, &mut out);
+    exchange.announce(endpoint, dead, 1, &mut out);
+    assert!(matches!(out.last(), Some(Command::Lost(lost, NodeId(2))) if *lost == endpoint));
+    assert_eq!(exchange.place_of(&endpoint), endpoint.birthplace());
+}
