@@ -94,6 +94,10 @@ fn trips(report: &mut Report, title: &str, figures: &mut Figures, goal: &'static
         line("unix socket", None),
     ];
     let peers = [line("iceoryx2, polling", None), line("iceoryx2, events", None)];
+    // The first line is what the others are compared with.
+    if goal.ends_with("pipe") {
+        lines.swap(0, 2);
+    }
     lines.extend(peers.into_iter().filter(|(_, series, _)| !series.0.is_empty()));
     report.group(title, "us", Compare::Ratio, lines);
 }

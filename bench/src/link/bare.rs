@@ -1,7 +1,7 @@
 //! What links are compared with: a length and as many bytes, over tokio-rustls, blocking rustls and plain TCP.
 
 use super::certificates::{client_config, server_config};
-use super::{BLOCK, BLOCKS, SMALL, TRIPS, each};
+use super::{BLOCK, BLOCKS, CALLS, OUTSTANDING, SMALL, TRIPS, each};
 use anyhow::{Result, ensure};
 use rustls::{ClientConnection, ServerConnection, StreamOwned};
 use std::io::{Read, Write};
@@ -81,15 +81,25 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn trips(&mut self) -> Result<f64> {
-        let (message, mut answer) = (message(SMALL, 0)?, [0; SMALL]);
+        self.exchange(&message(SMALL, 0)?, &mut [0; SMALL], TRIPS)
+    }
+
+    /// Calls in bursts, each of which is one message there and one back: no protocol can do with less.
+    pub(super) fn calls(&mut self) -> Result<f64> {
+        let (burst, mut answers) = (message(OUTSTANDING * SMALL, 0)?, [0; OUTSTANDING * SMALL]);
+        let bursts = CALLS / OUTSTANDING;
+        Ok(self.exchange(&burst, &mut answers, bursts)? / OUTSTANDING as f64)
+    }
+
+    fn exchange(&mut self, message: &[u8], answer: &mut [u8], times: usize) -> Result<f64> {
         self.runtime.block_on(async {
             let start = Instant::now();
-            for _ in 0..TRIPS {
-                self.stream.write_all(&message).await?;
+            for _ in 0..times {
+                self.stream.write_all(message).await?;
                 self.stream.flush().await?;
-                self.stream.read_exact(&mut answer).await?;
+                self.stream.read_exact(answer).await?;
             }
-            Ok(each(start, TRIPS))
+            Ok(each(start, times))
         })
     }
 

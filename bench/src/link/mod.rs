@@ -5,6 +5,7 @@
 mod bare;
 mod certificates;
 pub(crate) mod ours;
+mod regions;
 
 use crate::Bench;
 use crate::figures::{Compare, Report, Series};
@@ -15,6 +16,7 @@ use certificates::{load, store};
 use dvs_dvk::tls::{Authority, node_name};
 use dvs_dvk::{DcId, Lane, Node, NodeConfig, NodeId};
 use ours::Ours;
+use regions::Regions;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -116,6 +118,7 @@ fn compare(
     let machine = Node::new(NodeConfig::new(3, CLUSTER, 1));
     machine.connect(2, folder.join("link"), LONG)?;
     let over_tls = Ours::new(&hosts.dc(DC, 2), "echo")?;
+    let regions = Regions::new(&hosts.dc(DC, 2))?;
     let mut attached = attach(&hosts, "link-client", folder)?;
     let over_unix = Ours::new(&machine.dc(DC, 2), "echo")?;
     let mut bare = [
@@ -138,7 +141,11 @@ fn compare(
         let block = |body| over_tls.many(Lane::Bulk, body, BLOCKS, BLOCKS_OUTSTANDING);
         blocks.add(OURS, Some("×1.25"), block(&noise)?);
         blocks.add("endpoints over TLS, only zeros", None, block(&zeros)?);
+        blocks.add("copy between regions, 16 MiB at a time", Some("×1.25"), regions.copies()?);
         let calls = |ours: &Ours| ours.many(Lane::Small, &small, CALLS, OUTSTANDING);
+        for (what, client) in &mut bare {
+            rate.add(what, None, client.calls()?);
+        }
         rate.add(OURS, Some("2 us: 500 k/s"), calls(&over_tls)?);
         rate.add(OVER_UNIX, None, calls(&over_unix)?);
         if let Some(grpc) = &mut grpc {
@@ -163,6 +170,7 @@ pub(crate) fn peer(folder: &Path) -> Result<()> {
         // Blocks go one way.
         message.reply(if body.len() == SMALL { body } else { Vec::new() });
     });
+    let _offered = regions::offer(&node.dc(DC, 2))?;
     let _attached = attach(&node, "link-server", folder)?;
     println!("{}", node.listen_tcp("127.0.0.1:0".parse()?)?);
     for way in Way::ALL {
