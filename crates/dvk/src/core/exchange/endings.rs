@@ -164,11 +164,15 @@ impl<W> Exchange<W> {
         if word.status & PAIRED != 0
             && halves.remove(&of).is_none_or(|first| first == lane)
             && halves.len() < MAX_KEPT
+            // Several may tell of one end, and the words of their lanes mix.
+            && !self.gone.contains(&of)
         {
             halves.insert(of, lane);
             return;
         }
-        self.ended_with(of, (word.status & LOST != 0).then_some(NodeId(word.request as u16)), out);
+        // Endpoints of processes do not move, and what one says must not make us tell others.
+        let is_lost = word.status & LOST != 0 && !is_process(of.incarnation);
+        self.ended_with(of, is_lost.then_some(NodeId(word.request as u16)), out);
         self.endings.watched.remove(&of);
         self.windows.remove(&of);
         self.source_gone(of, out);

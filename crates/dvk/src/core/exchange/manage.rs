@@ -1,5 +1,6 @@
 //! What one endpoint may do with another one, beyond sending to it.
 
+use super::moving::Phase;
 use super::{Command, Endpoint, Exchange, Key, REGISTRY};
 use crate::core::life::is_process;
 use crate::core::rights::{MAX_GRANTS, Permit, Rights};
@@ -37,7 +38,7 @@ impl<W> Exchange<W> {
     /// Does something to an endpoint of this node, asked for by `source`.
     ///
     /// # Errors
-    /// When `source` has no right to, there is no such endpoint, or it is about to move.
+    /// When `source` has no right to, there is no such endpoint, or it is moving.
     pub fn manage(
         &mut self,
         source: &Address,
@@ -46,8 +47,8 @@ impl<W> Exchange<W> {
         out: &mut Vec<Command<W>>,
     ) -> Result<(), CallError> {
         self.allows(source, key, Rights::MANAGE)?;
-        if self.endpoints.get(&key).is_some_and(Endpoint::is_frozen) {
-            // Its permissions may be on their way to its next place already.
+        if self.endpoints.get(&key).is_some_and(|it| !matches!(it.phase, Phase::Active)) {
+            // Its permissions may be on their way to its next place already, or its calls on theirs to here.
             return Err(CallError::Busy { address: self.address(key) });
         }
         match what {

@@ -138,6 +138,7 @@ impl Moves {
     /// Those whose messages were passed on after an endpoint, each once.
     pub(super) fn told(&mut self, endpoint: &Address) -> impl Iterator<Item = Place> + use<> {
         let left = self.left.get_mut(&Key { dc: endpoint.dc, number: endpoint.number });
+        let left = left.filter(|left| left.endpoint == *endpoint);
         left.map(|left| std::mem::take(&mut left.told)).into_iter().flatten()
     }
 

@@ -491,3 +491,18 @@ fn an_endpoint_that_leaves_for_a_node_that_has_died_is_lost_and_nothing_follows_
     assert!(matches!(out.last(), Some(Command::Lost(lost, NodeId(2))) if *lost == endpoint));
     assert_eq!(exchange.place_of(&endpoint), endpoint.birthplace());
 }
+
+#[test]
+fn words_of_one_loss_may_mix_and_those_of_a_process_are_not_passed_on() {
+    let (mut node, _) = node();
+    let process = Address { incarnation: crate::core::life::of_process(1, 0), ..remote(2) };
+    for (of, is_passed_on) in [(remote(2), true), (process, false)] {
+        let mut out = Vec::new();
+        for (lane, word) in node.word_of_end(&of, Some(NodeId(3))) {
+            (0..2).for_each(|_| node.hear_end(of, lane, &word.header, &mut out));
+        }
+        assert_eq!(out.iter().any(|it| matches!(it, Command::Lost(..))), is_passed_on);
+        let ends = out.iter().filter(|it| matches!(it, Command::Stale(_))).count();
+        assert!(ends == 2 || !is_passed_on, "no word is left waiting for another");
+    }
+}
