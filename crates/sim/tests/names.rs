@@ -247,7 +247,7 @@ fn a_name_has_one_holder_and_a_wrong_message_corrects_the_cache() {
             world.run_until(world.now() + 100 * MILLISECOND);
             for (at, name) in (1..usize::from(NODES)).flat_map(|at| NAMES.map(|name| (at, name))) {
                 world.with(at, |node, context| {
-                    node.act(context, |host, port| host.call_name(name, port))
+                    node.act(context, |host, port| host.call_name(name, port));
                 });
             }
         }
