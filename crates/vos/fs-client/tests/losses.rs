@@ -69,7 +69,7 @@ fn msync_tells_that_a_part_of_the_pages_had_no_room() {
     in_child("msync_tells_that_a_part_of_the_pages_had_no_room", || {
         let a = mount(&Real::sharing(), 1);
         a.shell("mount -o remount,size=1m /mnt; truncate -s 128k share/mapped");
-        a.shell("cat /dev/zero >/mnt/rest 2>/dev/null; truncate -s -64k /mnt/rest");
+        a.shell("! cat /dev/zero >/mnt/rest 2>/dev/null; truncate -s -64k /mnt/rest");
         let script = "import mmap, os
 pages = mmap.mmap(os.open('share/mapped', os.O_RDWR), 0)
 pages[:] = b'x' * len(pages)

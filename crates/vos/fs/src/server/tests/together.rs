@@ -41,12 +41,13 @@ fn a_file_that_was_asked_for_is_recalled_for_any_other_opening_and_not_delegated
         let second = both[opener].send(Operation::Open { inode, flags: 0 });
         assert!(second.try_recv().is_err(), "it waits for what is held back");
         world.answer_recalls();
-        assert!(second.try_recv().is_ok());
+        let opened = second.try_recv().expect("answered").result;
+        let Ok(Outcome::Opened { handle: reading, .. }) = opened else { panic!("{opened:?}") };
         assert!(both[0].call(Operation::Delegate { inode, handle }).is_err());
         // One who follows the file's end asks before it reads on.
-        let reading = Handle::promised_by(both[opener].sequence);
         let read = Operation::Read { inode, handle: reading, offset: 0, length: 9 };
         both[opener].call(read).expect("read");
+        both[0].call(write(inode, handle, b"takes its pages")).expect("written");
         assert_eq!(both[0].call(Operation::Delegate { inode, handle }).is_ok(), opener == 1);
     }
 }
