@@ -8,7 +8,7 @@ use dvs_sim::invariants::calls_end::CallsEnd;
 use dvs_sim::invariants::once::Once;
 use dvs_sim::invariants::one_place::OnePlace;
 use dvs_sim::invariants::order::Order;
-use dvs_sim::node::{Application, DvkNode, Port};
+use dvs_sim::node::{Application, DvkNode, Port, TICK};
 use dvs_sim::seeds;
 use dvs_sim::world::{Faults, MILLISECOND, Time, World};
 use rand::Rng;
@@ -20,6 +20,8 @@ use std::rc::Rc;
 const NODES: u16 = 4;
 const FOREVER: Time = u64::MAX / 4;
 const RECONNECT: Time = 200 * MILLISECOND;
+/// Beyond a run's end: such a sender is not released by its deadline.
+const PATIENT: Time = 100_000 * MILLISECOND;
 
 #[derive(Default)]
 struct Shared {
@@ -55,13 +57,12 @@ const TALK: u64 = 0;
 const MOVE: u64 = 1;
 
 impl Host {
-    fn call(&mut self, to: Address, lane: Lane, port: &mut Port<'_, '_>) {
+    fn call(&mut self, to: Address, lane: Lane, patience: Time, port: &mut Port<'_, '_>) {
         let mut shared = self.shared.borrow_mut();
         let Some(client) = self.client else { return };
         let number = self.next;
         self.next += 1;
-        // Beyond the run's end: no sender is released by its deadline.
-        let deadline = port.context.now + 100_000 * MILLISECOND;
+        let deadline = port.context.now + patience;
         let submission = Submission {
             source: client,
             to,
@@ -92,8 +93,9 @@ impl Host {
         let own = port.node.exchange.address(source);
         let lane = *Lane::ALL.choose(port.context.random).unwrap();
         if port.context.random.random_bool(0.4) {
+            let is_hasty = shared.deaths && self.next.is_multiple_of(8);
             drop(shared);
-            self.call(to, lane, port);
+            self.call(to, lane, if is_hasty { 500 * MILLISECOND } else { PATIENT }, port);
             return;
         }
         let flow = (own, to, lane);
@@ -322,6 +324,7 @@ fn an_endpoint_whose_nodes_die_is_at_one_place_or_gone() {
         };
         for _ in 0..15 {
             world.run_until(world.now() + 20 * MILLISECOND);
+            shared.borrow().ends.check(world.now(), TICK);
             match world.random().random_range(0..12) {
                 0 | 1 => {
                     // The home node keeps the names: without it there is no container.
@@ -346,6 +349,7 @@ fn an_endpoint_whose_nodes_die_is_at_one_place_or_gone() {
         let settle = |world: &mut World<DvkNode<Host>>, lives: &mut [u64]| {
             for _ in 0..30 {
                 world.run_until(world.now() + 20 * MILLISECOND);
+                shared.borrow().ends.check(world.now(), TICK);
                 let fenced = std::mem::take(&mut shared.borrow_mut().fenced);
                 for id in fenced {
                     restart(world, lives, usize::from(id.0) - 1);
@@ -367,7 +371,7 @@ fn an_endpoint_whose_nodes_die_is_at_one_place_or_gone() {
         for at in 0..usize::from(NODES) {
             for to in &servers {
                 world.with(at, |node, context| {
-                    node.act(context, |host, port| host.call(*to, Lane::Small, port));
+                    node.act(context, |host, port| host.call(*to, Lane::Small, PATIENT, port));
                 });
             }
         }
