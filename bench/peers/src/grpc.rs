@@ -1,4 +1,4 @@
-//! Unary calls by tonic over mutual TLS, with the certificates and the cipher of `bench/src/link.rs`.
+//! Unary calls by tonic over mutual TLS, with the certificates and the cipher of `bench/src/link`.
 //!
 //! Messages are plain bytes, so no protoc is needed, and gRPC is spared their encoding as the DVK is. Each
 //! side has one thread, which spares it the wake-ups between the workers of a runtime.

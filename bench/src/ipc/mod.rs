@@ -45,7 +45,7 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
             report,
             &format!("round trip of 64 bytes, {place}"),
             &mut figures,
-            "×1.2 of the ring",
+            ("bare ring", "×1.2 of the ring"),
         );
         let rendezvous = if client == server && client != "any" { "150 k/s" } else { "2 M/s" };
         report.group(
@@ -77,7 +77,12 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
         figures.take(run(&socket, "trips", "any", "any")?)?;
         beside(&mut figures, "events", ["any", "any"])?;
     }
-    trips(report, "round trip, a program burning each core", &mut figures, "×1.15 of the pipe");
+    trips(
+        report,
+        "round trip, a program burning each core",
+        &mut figures,
+        ("pipe", "×1.15 of the pipe"),
+    );
     crowd(&socket, rounds, report)?;
     if bench.pin.is_some() {
         report.note("--pin is not used here: the processes are pinned as the titles say.");
@@ -85,7 +90,12 @@ pub(crate) fn measure(bench: &Bench, rounds: u32, report: &mut Report) -> Result
     Ok(())
 }
 
-fn trips(report: &mut Report, title: &str, figures: &mut Figures, goal: &'static str) {
+fn trips(
+    report: &mut Report,
+    title: &str,
+    figures: &mut Figures,
+    (reference, goal): (&str, &'static str),
+) {
     let line = |name: &str, goal| (name.to_owned(), figures.series(name), goal);
     let mut lines = vec![
         line("bare ring", None),
@@ -95,9 +105,7 @@ fn trips(report: &mut Report, title: &str, figures: &mut Figures, goal: &'static
     ];
     let peers = [line("iceoryx2, polling", None), line("iceoryx2, events", None)];
     // The first line is what the others are compared with.
-    if goal.ends_with("pipe") {
-        lines.swap(0, 2);
-    }
+    lines.sort_by_key(|(name, ..)| name != reference);
     lines.extend(peers.into_iter().filter(|(_, series, _)| !series.0.is_empty()));
     report.group(title, "us", Compare::Ratio, lines);
 }
