@@ -34,6 +34,8 @@ pub(crate) struct FileService {
     upper: PathBuf,
     /// That stays when the container ends.
     is_kept: bool,
+    /// It outlives this process, by a journal.
+    is_lasting: bool,
 }
 
 /// What a container's files are made from.
@@ -60,6 +62,7 @@ impl FileService {
         lasting: Option<&Lasting>,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
+        let is_lasting = lasting.is_some();
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);
             let notifier = Arc::clone(&clients);
@@ -85,14 +88,20 @@ impl FileService {
                 Err(ConfigError::CannotKeep(_)) => {}
                 server => {
                     let server = Mutex::new(Some(Arc::new(server.map_err(failed)?)));
-                    return Ok(FileService { server, clients, upper: kept, is_kept: true });
+                    return Ok(FileService {
+                        server,
+                        clients,
+                        upper: kept,
+                        is_kept: true,
+                        is_lasting,
+                    });
                 }
             }
         }
         let upper = folder.join("upper");
         let is_clone = prepare(&upper, false)?;
         let server = Mutex::new(Some(Arc::new(open(&upper, is_clone).map_err(failed)?)));
-        Ok(FileService { server, clients, upper, is_kept: false })
+        Ok(FileService { server, clients, upper, is_kept: false, is_lasting })
     }
 
     /// Where what programs write stays when the container ends.
@@ -214,7 +223,9 @@ pub(crate) fn connect(
     clients: &Clients,
     id: ClientId,
 ) -> Result<Arc<Client>, ClientError> {
-    let client = Client::connect(files.local(), id, ClientOptions::default())?;
+    // Steps in leased directories are in no journal.
+    let options = ClientOptions { leases: !files.is_lasting, ..ClientOptions::default() };
+    let client = Client::connect(files.local(), id, options)?;
     // Weak: the client holds the server, which holds its clients.
     let deliver = Arc::downgrade(&client);
     let deliver = move |notice| {

@@ -46,8 +46,8 @@ pub struct ClientOptions {
     /// How long a file that was made here counts as new: only its maker's, as long as nobody asks for it.
     /// (The host's programs may write to it, too, which is seen after this time.)
     pub new_for: Duration,
-    /// Whether it asks for leases of directories, which pays where the server is on another node. One that is not used
-    /// for `new_for` is given back.
+    /// Whether it asks for leases of directories. These save round trips, and also on the server's node let programs go on
+    /// while another core makes their files. One that is not used for `new_for` is given back.
     pub leases: bool,
     /// How long names and files that were fetched before anybody asked wait for that. Zero: none are, and all requests go
     /// one by one, as is best without a network.
@@ -768,8 +768,9 @@ impl Client {
             }
         }
         inodes.iter().for_each(|(inode, _)| self.unpark(*inode));
-        if !inodes.is_empty() {
-            self.queue.forget(inodes);
+        let known: Vec<_> = inodes.iter().copied().filter(|it| !self.leave_out(*it)).collect();
+        if !known.is_empty() {
+            self.queue.forget(&known);
         }
     }
 

@@ -13,6 +13,7 @@
 mod table;
 #[cfg(test)]
 mod tests;
+mod transient;
 
 use crate::client::{Client, OWN};
 use dvs_fs::batch::{self, Step};
@@ -150,6 +151,11 @@ impl Client {
         }
     }
 
+    /// The last reference to an object is gone. Whether the server has none to be given back, and never will.
+    pub(crate) fn leave_out(&self, (inode, references): (InodeId, u64)) -> bool {
+        references == 1 && self.leasing.used.load(SeqCst) && self.leasing.table().leave_out(inode)
+    }
+
     /// The server wants a directory back, or a file.
     pub(crate) fn end_lease(&self, inode: InodeId) {
         if self.leasing.table().end(inode) {
@@ -191,7 +197,7 @@ impl Client {
             steps.get(*index as usize).into_iter().for_each(|step| self.step_failed(step, *errno));
         }
         let mut table = self.leasing.table();
-        table.done(steps.len());
+        table.done();
         if !roomy || !failed.is_empty() {
             table.give_back_unused(u64::MAX);
         }

@@ -80,8 +80,9 @@ pub(super) struct Table {
     /// The last time that was given.
     last: Time,
     bytes: usize,
-    /// Steps that were taken, and that the server has done.
+    /// Steps that were taken, sent, and done by the server; also those that were left out.
     taken: u64,
+    sent: u64,
     committed: u64,
     /// Objects of which the server does not know everything yet, each with the last step that changes it.
     pending: HashMap<InodeId, u64>,
@@ -148,10 +149,22 @@ impl Table {
         }
     }
 
+    /// The kernel has forgotten a file. Whether the server will never hear of it: see [`super::transient`].
+    pub(super) fn leave_out(&mut self, file: InodeId) -> bool {
+        let is_left_out =
+            self.pending.contains_key(&file) && super::transient::leave_out(&mut self.queue, file);
+        if is_left_out {
+            self.pending.remove(&file);
+            self.stamps.remove(&file);
+            self.bytes = self.queue.iter().map(|step| bytes_of(&step.operation)).sum();
+        }
+        is_left_out
+    }
+
     /// The steps that are to be sent now; [`Table::done`] follows.
     pub(super) fn steps(&mut self) -> Vec<Step> {
         self.take_stamps();
-        self.bytes = 0;
+        (self.bytes, self.sent) = (0, self.taken);
         std::mem::take(&mut self.queue)
     }
 
@@ -169,18 +182,13 @@ impl Table {
         self.last
     }
 
-    pub(super) fn done(&mut self, steps: usize) {
-        self.committed += steps as u64;
+    pub(super) fn done(&mut self) {
+        self.committed = self.sent;
         self.pending.retain(|_, step| *step > self.committed);
     }
 
     fn take(&mut self, credentials: Credentials, number: Option<u64>, operation: Operation) {
-        self.bytes += STEP_BYTES
-            + match &operation {
-                Operation::WriteBack { data, ranges, .. } => data.len() + size_of_val(&ranges[..]),
-                Operation::Forget { inodes } => size_of_val(&inodes[..]),
-                _ => 0,
-            };
+        self.bytes += bytes_of(&operation);
         self.taken += 1;
         let made = number.map(|number| InodeId { number, generation: 0 });
         for inode in operation.objects().into_iter().chain([made]).flatten() {
@@ -486,6 +494,16 @@ impl Table {
             self.give_back(subtree);
         }
     }
+}
+
+/// Bytes of a step, at most.
+fn bytes_of(operation: &Operation) -> usize {
+    STEP_BYTES
+        + match operation {
+            Operation::WriteBack { data, ranges, .. } => data.len() + size_of_val(&ranges[..]),
+            Operation::Forget { inodes } => size_of_val(&inodes[..]),
+            _ => 0,
+        }
 }
 
 fn later(time: Time, nanoseconds: u64) -> Time {

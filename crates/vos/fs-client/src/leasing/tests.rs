@@ -258,6 +258,56 @@ fn files_have_the_times_of_their_changes_not_of_the_commit() {
 }
 
 #[test]
+fn of_a_file_that_comes_and_goes_only_the_time_of_its_directory_is_left() {
+    let world = World::new(Life::Private);
+    let (a, b) = (world.join(1), world.join(2));
+    let top = a.warm("top");
+    a.commit();
+    let before = a.attributes(OWN, top).unwrap().0.modified;
+    let held = a.leasing.committing.lock().unwrap();
+    for _ in 0..2 * FULL_STEPS {
+        let file = a.put(top, "lock", "x").unwrap();
+        a.unlink(top, "lock").unwrap();
+        assert!(a.leave_out((file, 1)));
+    }
+    let shown = a.attributes(OWN, top).unwrap().0.modified;
+    world.questions();
+    drop(held);
+    let after = b.attributes(OWN, top).unwrap().0.modified;
+    assert!(before < after && after <= shown, "{before:?}, {after:?}, {shown:?}");
+    let asked = world.asked.lock().unwrap();
+    let steps = asked.iter().flat_map(|it| match it {
+        Operation::Commit { steps } => batch::decode(steps).unwrap(),
+        _ => Vec::new(),
+    });
+    let objects: Vec<_> = steps.map(|it| (it.operation.objects()[0], it.number)).collect();
+    assert_eq!(objects, [(Some(top), None); 2]);
+}
+
+#[test]
+fn a_file_is_left_out_only_with_its_whole_life() {
+    let world = World::new(Life::Private);
+    let (a, b) = (world.join(1), world.join(2));
+    let top = a.warm("top");
+    let known = a.put(top, "known", "x").unwrap();
+    a.commit();
+    let held = a.leasing.committing.lock().unwrap();
+    a.unlink(top, "known").unwrap();
+    let named = a.put(top, "named", "x").unwrap();
+    let open = a.create(top, "open", "x").unwrap().0;
+    a.unlink(top, "open").unwrap();
+    let moved = a.put(top, "first", "stays").unwrap();
+    a.rename((top, "first"), (top, "second")).unwrap();
+    a.put(top, "first", "goes").unwrap();
+    a.unlink(top, "first").unwrap();
+    for file in [known, named, open, moved] {
+        assert!(!a.leave_out((file, 1)));
+    }
+    drop(held);
+    assert_eq!(b.text(b.find(top, "second").unwrap().inode), "stays");
+}
+
+#[test]
 fn what_others_could_see_or_change_is_not_leased() {
     let shared = World::new(Life::Shared).join(1);
     assert!(!shared.leases(shared.warm("of the host")));
@@ -379,7 +429,7 @@ fn the_lease_of_a_client_that_is_gone_ends() {
 fn random_changes_are_as_on_one_machine() {
     let number = |name| std::env::var(name).ok().and_then(|it| it.parse::<u64>().ok());
     let seeds = number("DVS_SEED").map_or(0..number("DVS_SEEDS").unwrap_or(60), |it| it..it + 1);
-    let mut commits = 0;
+    let (mut commits, mut left_out) = (0, 0);
     for seed in seeds {
         let mut random = rand::rngs::StdRng::seed_from_u64(seed);
         let world = World::new(Life::Private);
@@ -388,7 +438,7 @@ fn random_changes_are_as_on_one_machine() {
         let mut client = &clients[0];
         let mut directories = vec![client.warm("top")];
         let mut files: BTreeMap<(InodeId, String), (InodeId, String)> = BTreeMap::new();
-        let mut open = Vec::new();
+        let mut open: Vec<(&Arc<Client>, (InodeId, Handle))> = Vec::new();
         for round in 0..400 {
             let here = format!("seed {seed}, round {round}");
             let mut place = || {
@@ -413,7 +463,9 @@ fn random_changes_are_as_on_one_machine() {
                 }
                 45..60 => {
                     assert_eq!(client.unlink(at.0, at.1).err(), absent, "{here}");
-                    files.remove(&one);
+                    let is_closed = |file: &InodeId| open.iter().all(|(_, (it, _))| it != file);
+                    let gone = files.remove(&one).map(|it| it.0).filter(is_closed);
+                    left_out += usize::from(gone.is_some_and(|it| client.leave_out((it, 1))));
                 }
                 60..75 if exists => {
                     client.rename(at, to).expect(&here);
@@ -442,4 +494,5 @@ fn random_changes_are_as_on_one_machine() {
         commits += asked.iter().filter(|it| matches!(it, Operation::Commit { .. })).count();
     }
     assert!(commits > 0, "nothing was done under a lease");
+    assert!(left_out > 0 || number("DVS_SEED").is_some(), "no file came and went");
 }
