@@ -18,7 +18,7 @@ const BUILD_FILES: u32 = 24;
 /// Files of the repository for `git status`.
 const REPOSITORY_FILES: u32 = 20_000;
 /// Bytes of the large file.
-const LARGE: u64 = 1 << 30;
+pub(crate) const LARGE: u64 = 1 << 30;
 
 /// Where a command runs.
 const SIDES: [(&str, &[&str]); 3] = [
@@ -37,9 +37,12 @@ struct Load {
     /// Runs before the one that counts: they fill the caches of whichever node gets that one.
     warming: u32,
     goals: [Option<&'static str>; 2],
+    /// The same work for [`crate::floor`].
+    floor: Option<&'static str>,
 }
 
 const UNPACK: &str = "exec tar -xf tree.tar -C unpacked";
+const FLOOR: &str = "a FUSE server that stores nothing";
 
 const LOADS: [Load; 8] = [
     Load {
@@ -48,6 +51,7 @@ const LOADS: [Load; 8] = [
         command: UNPACK,
         warming: 0,
         goals: [Some("×3"), Some("×5")],
+        floor: Some(UNPACK),
     },
     Load {
         title: "tar xf of the same into /tmp, where directories are leased",
@@ -55,6 +59,7 @@ const LOADS: [Load; 8] = [
         command: "exec tar -xf tree.tar -C ${TMPDIR:-/tmp}/unpacked",
         warming: 0,
         goals: [Some("×3"), Some("×5")],
+        floor: Some(UNPACK),
     },
     Load {
         title: "make -j2 of 24 C files, warm",
@@ -62,6 +67,7 @@ const LOADS: [Load; 8] = [
         command: "exec make -s -j2",
         warming: 4,
         goals: [Some("×1.15"), None],
+        floor: None,
     },
     Load {
         title: "git status of 20,000 files, the first in its container",
@@ -69,6 +75,7 @@ const LOADS: [Load; 8] = [
         command: "exec git --no-optional-locks -C repository status --porcelain",
         warming: 0,
         goals: [None, None],
+        floor: None,
     },
     Load {
         title: "git status of 20,000 files, warm",
@@ -76,6 +83,7 @@ const LOADS: [Load; 8] = [
         command: "exec git --no-optional-locks -C repository status --porcelain",
         warming: 8,
         goals: [Some("×2"), Some("×2")],
+        floor: None,
     },
     Load {
         title: "find of 20,000 files, warm",
@@ -83,6 +91,7 @@ const LOADS: [Load; 8] = [
         command: "exec find repository -newer tree.tar -name nothing",
         warming: 8,
         goals: [None, None],
+        floor: None,
     },
     Load {
         title: "sequential write of 1 GB",
@@ -90,6 +99,7 @@ const LOADS: [Load; 8] = [
         command: "exec dd if=/dev/zero of=large bs=1M count=1024 status=none",
         warming: 0,
         goals: [Some("×1.67"), None],
+        floor: None,
     },
     Load {
         title: "cached read of 1 GB",
@@ -97,6 +107,7 @@ const LOADS: [Load; 8] = [
         command: "exec dd if=large of=/dev/null bs=1M status=none",
         warming: 4,
         goals: [Some("×1.11"), None],
+        floor: Some("exec dd if=unpacked/large of=/dev/null bs=1M status=none"),
     },
 ];
 
@@ -112,6 +123,7 @@ const PROJECTS: [(&str, Load); 2] = [
             command: "cd project && CARGO_HOME=$PWD/home RUSTC=$PWD/bin/rustc exec bin/cargo build -q --offline",
             warming: 0,
             goals: [Some("×1.5"), Some("×2.5")],
+            floor: None,
         },
     ),
     (
@@ -123,6 +135,7 @@ const PROJECTS: [(&str, Load); 2] = [
             command: "cd package && exec npm ci --silent --offline --no-audit --no-update-notifier --cache cache",
             warming: 0,
             goals: [Some("×1.5"), Some("×2.5")],
+            floor: None,
         },
     ),
 ];
@@ -165,11 +178,12 @@ pub(crate) fn measure(
     for load in loads {
         let (mut series, mut floor) = (<[Series; 3]>::default(), Series::default());
         for _ in 0..rounds {
-            if load.command == UNPACK {
-                floor.0.push(unpack_into_nothing(bench, &folder)?);
+            let runs = (load.warming + 1).to_string();
+            if let Some(command) = load.floor {
+                let last = |text: &str| text.lines().last()?.parse().ok();
+                floor.0.push(on_nothing(bench, &folder, [command, &runs], last)?);
             }
             for ((_, options), series) in SIDES.iter().zip(&mut series) {
-                let runs = (load.warming + 1).to_string();
                 let words = ["inner", "timed", load.prepare, load.command, &runs];
                 let text = run(bench, &folder, options, false, &words)?;
                 let value = text.lines().last().and_then(|line| line.parse().ok());
@@ -178,7 +192,7 @@ pub(crate) fn measure(
         }
         let mut lines = lines(series, load.goals);
         if !floor.0.is_empty() {
-            lines.push(("a FUSE server that stores nothing".to_owned(), floor, None));
+            lines.push((FLOOR.to_owned(), floor, None));
         }
         report.group(load.title, "ms", Compare::Ratio, lines);
     }
@@ -191,7 +205,11 @@ pub(crate) fn measure(
 
 fn calls(bench: &Bench, folder: &Path, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
     let mut all: BTreeMap<String, [Series; 3]> = BTreeMap::new();
+    let mut floor = Series::default();
     for _ in 0..rounds {
+        let first = |text: &str| text.lines().next()?.split_once('\t')?.1.parse().ok();
+        let words = ["./measure inner transient unpacked/new", "1"];
+        floor.0.push(on_nothing(bench, folder, words, first)?);
         for (index, (_, options)) in SIDES.iter().enumerate() {
             for line in run(bench, folder, options, true, &["inner", "files"])?.lines() {
                 let Some((name, value)) = line.split_once('\t') else { continue };
@@ -203,7 +221,11 @@ fn calls(bench: &Bench, folder: &Path, rounds: u32, report: &mut Report) -> anyh
     }
     for (name, series) in all {
         let title = format!("{name} (least of batches)");
-        report.group(&title, "µs", Compare::Ratio, lines(series, goals_of_call(&name)));
+        let mut lines = lines(series, goals_of_call(&name));
+        if name == "create and unlink in /tmp" {
+            lines.push((FLOOR.to_owned(), std::mem::take(&mut floor), None));
+        }
+        report.group(&title, "µs", Compare::Ratio, lines);
     }
     Ok(())
 }
@@ -214,15 +236,21 @@ fn lines(series: [Series; 3], goals: [Option<&str>; 2]) -> Vec<(String, Series, 
     lines.map(|(((name, _), series), goal)| ((*name).to_owned(), series, goal)).collect()
 }
 
-/// Milliseconds of [`UNPACK`] with [`crate::floor`], whose server sleeps or polls, whichever is faster.
-fn unpack_into_nothing(bench: &Bench, folder: &Path) -> anyhow::Result<f64> {
+/// A `figure` of what [`crate::floor`] prints for a command and its runs. The server sleeps or polls, whichever is faster.
+fn on_nothing(
+    bench: &Bench,
+    folder: &Path,
+    words: [&str; 2],
+    figure: impl Fn(&str) -> Option<f64>,
+) -> anyhow::Result<f64> {
     let ways: &[&[&str]] = if bench.pin.is_some() { &[&[]] } else { &[&[], &["--polls"]] };
     let mut least = f64::INFINITY;
     for way in ways {
         let mut command = bench.dvs.native("unshare");
-        command.args(["--map-root-user", "--mount", "./measure", "inner", "floor", UNPACK]);
-        command.args(*way).current_dir(folder);
-        least = least.min(output(bench, command)?.trim().parse()?);
+        command.args(["--map-root-user", "--mount", "./measure", "inner", "floor"]);
+        command.args(words).args(*way).current_dir(folder);
+        let text = output(bench, command)?;
+        least = least.min(figure(&text).with_context(|| format!("{FLOOR}: {text}"))?);
     }
     Ok(least)
 }

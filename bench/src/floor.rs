@@ -1,4 +1,5 @@
-//! A FUSE server that stores nothing and answers at once: what `tar xf` costs before any work is done.
+//! A FUSE server that stores nothing and answers at once: what a load costs before any work is done. It has
+//! one file, `large`, which is all zeros.
 
 use anyhow::{Context, Result, ensure};
 use dvs_sys::descriptor::set_nonblocking;
@@ -12,9 +13,12 @@ use std::time::{Duration, Instant};
 
 const KEPT: Duration = Duration::from_secs(3600);
 const MAX_WRITE: u32 = 128 << 10;
+/// The node of `large`.
+const LARGE: u64 = 1 << 40;
 
-/// Mounts one on `unpacked`, which takes a mount namespace of its own, and prints the milliseconds of a line of shell.
-pub(crate) fn timed(command: &str, polls: bool) -> Result<()> {
+/// Mounts one on `unpacked`, which takes a mount namespace of its own, and prints the milliseconds of each run of a line
+/// of shell.
+pub(crate) fn timed(command: &str, runs: u32, polls: bool) -> Result<()> {
     let device = Device::open()?;
     set_nonblocking(device.as_fd(), polls)?;
     let fd = device.as_fd().as_raw_fd();
@@ -22,17 +26,20 @@ pub(crate) fn timed(command: &str, polls: bool) -> Result<()> {
     std::fs::create_dir_all("unpacked")?;
     dvs_sys::mount::mount(c"fuse", c"floor", c"unpacked", 0, &CString::new(options)?)?;
     std::thread::spawn(move || serve(&device));
-    let started = Instant::now();
-    let status = Command::new("sh").args(["-c", command]).status().context("sh")?;
-    ensure!(status.success(), "{command}: {status}");
-    println!("{:.2}", started.elapsed().as_secs_f64() * 1e3);
+    for _ in 0..runs {
+        let started = Instant::now();
+        let status = Command::new("sh").args(["-c", command]).status().context("sh")?;
+        ensure!(status.success(), "{command}: {status}");
+        println!("{:.2}", started.elapsed().as_secs_f64() * 1e3);
+    }
     Ok(())
 }
 
 /// Nodes with odd numbers are directories.
 fn attr(node: u64) -> Attr {
     let mode = if node % 2 == 1 { libc::S_IFDIR | 0o755 } else { libc::S_IFREG | 0o644 };
-    Attr { ino: node, mode, links: 1, ..Attr::default() }
+    let size = if node == LARGE { crate::files::LARGE } else { 0 };
+    Attr { ino: node, mode, links: 1, size, ..Attr::default() }
 }
 
 fn entry(node: u64) -> Entry {
@@ -41,6 +48,7 @@ fn entry(node: u64) -> Entry {
 
 fn serve(device: &Device) {
     let (mut buffer, mut body, mut next) = (vec![0; 2 * MAX_WRITE as usize], Body::new(), 0);
+    let zeros = vec![0; MAX_WRITE as usize];
     loop {
         let length = match device.read(&mut buffer) {
             Ok(length) => length,
@@ -57,9 +65,17 @@ fn serve(device: &Device) {
                 minor: minor.min(MAX_MINOR),
                 flags: init::BIG_WRITES | init::HANDLE_KILLPRIV_V2,
                 max_write: MAX_WRITE,
+                max_readahead: MAX_WRITE,
                 ..Init::default()
             })),
             Some(Operation::Forget { .. } | Operation::BatchForget { .. }) => continue,
+            Some(Operation::Lookup { name: b"large" }) => Ok(body.entry(&entry(LARGE))),
+            Some(Operation::Open { .. }) => Ok(body.open(0, open::KEEP_CACHE)),
+            Some(Operation::Read(read)) => {
+                let _ =
+                    device.reply(header.unique, 0, &zeros[..zeros.len().min(read.size as usize)]);
+                continue;
+            }
             Some(Operation::Lookup { .. }) => Err(libc::ENOENT),
             Some(Operation::GetAttr { .. } | Operation::SetAttr(_)) => {
                 Ok(body.attr_out(KEPT, &attr(header.node)))
@@ -67,7 +83,9 @@ fn serve(device: &Device) {
             Some(Operation::MkDir { .. }) => Ok(body.entry(&entry(next + 1))),
             Some(Operation::Create { .. }) => Ok(body.entry(&entry(next)).open(0, open::DIRECT_IO)),
             Some(Operation::Write { data, .. }) => Ok(body.size(data.len() as u32)),
-            Some(Operation::Flush { .. } | Operation::Release { .. }) => Ok(&mut body),
+            Some(
+                Operation::Flush { .. } | Operation::Release { .. } | Operation::Unlink { .. },
+            ) => Ok(&mut body),
             // After ENOSYS a kernel would not ask again, which no server that has such attributes can afford.
             Some(Operation::GetXattr { .. }) => Err(libc::ENODATA),
             _ => Err(libc::ENOSYS),

@@ -84,6 +84,11 @@ pub(crate) enum Inner {
     },
     /// Microseconds of calls on files in the working directory: the name and the least of some batches.
     Files,
+    /// The same of making and removing one file.
+    Transient {
+        /// Its path.
+        path: std::path::PathBuf,
+    },
     /// Runs a bundle once with crun, the host's root as its `rootfs`, in a mount namespace where only one
     /// version of control groups is mounted, for it refuses both at once; prints the milliseconds.
     Crun {
@@ -97,6 +102,8 @@ pub(crate) enum Inner {
     Floor {
         /// Timed.
         command: String,
+        /// How often; a line for each time.
+        runs: u32,
         /// The server never sleeps.
         #[arg(long)]
         polls: bool,
@@ -143,7 +150,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         Inner::IpcServer { socket, path, name, cpu } => {
             said(crate::ipc::server(socket, path, name, cpu))
         }
-        Inner::Floor { command, polls } => said(crate::floor::timed(command, *polls)),
+        Inner::Floor { command, runs, polls } => said(crate::floor::timed(command, *runs, *polls)),
         Inner::Calls { filtered } => ended(calls(*filtered)),
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),
@@ -151,6 +158,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
             ended(crate::cable::run(*from, *to, Duration::from_micros(*delay)))
         }
         Inner::Files => ended(files()),
+        Inner::Transient { path } => ended(transient("create and unlink", path)),
         Inner::Crun { bundle, exec } => ended(crun(bundle, *exec)),
         Inner::Timed { prepare, command, runs } => {
             ended((0..*runs).try_for_each(|_| timed(prepare, command)))
@@ -224,18 +232,10 @@ fn files() -> std::io::Result<()> {
         std::fs::File::open("/usr/bin/env").map(|_| ())
     })?;
     let number = std::process::id();
-    let name = format!("calls/below/new{number}");
-    least_of_files("create and unlink", || {
-        std::fs::File::create(&name)?;
-        std::fs::remove_file(&name)
-    })?;
+    transient("create and unlink", format!("calls/below/new{number}").as_ref())?;
     let private = std::env::temp_dir().join(format!("calls{number}"));
     std::fs::create_dir(&private)?;
-    let name = private.join("new");
-    least_of_files("create and unlink in /tmp", || {
-        std::fs::File::create(&name)?;
-        std::fs::remove_file(&name)
-    })?;
+    transient("create and unlink in /tmp", &private.join("new"))?;
     std::fs::remove_dir(&private)?;
     let written = std::fs::File::create(format!("calls/below/written{number}"))?;
     least_of_files("write 4 KiB", || written.write_all_at(&page, 0))?;
@@ -250,6 +250,13 @@ fn files() -> std::io::Result<()> {
     }
     println!("exec\t{least:.1}");
     std::fs::remove_dir_all("calls")
+}
+
+fn transient(name: &str, path: &Path) -> std::io::Result<()> {
+    least_of_files(name, || {
+        std::fs::File::create(path)?;
+        std::fs::remove_file(path)
+    })
 }
 
 fn least_of_files(
