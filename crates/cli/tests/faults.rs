@@ -99,6 +99,31 @@ fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_dae
 }
 
 #[test]
+fn the_next_command_frees_a_daemon_that_was_killed_with_its_keeper_and_has_files_of_its_tree() {
+    needs_containers!();
+    if process::effective_ids().0 != 0 {
+        return println!("SKIPPED: only root can cut a FUSE connection wherever it is");
+    }
+    let world = World::new();
+    let script = format!("{LOADED} 3>file 4</usr/bin/env; exit");
+    let (child, output) =
+        start(&world, &["--nodes", "2", "--place", "spread", "--", "sh", "-c", &script]);
+    let daemon = daemon(&world, "n1");
+    process::kill(daemon, libc::SIGSTOP).unwrap();
+    children(daemon, "dvs-keeper").into_iter().for_each(kill);
+    kill(daemon);
+    eventually("it waits for itself", || {
+        let tasks = std::fs::read_dir(format!("/proc/{daemon}/task")).unwrap().flatten();
+        let states = tasks.filter_map(|it| std::fs::read_to_string(it.path().join("stat")).ok());
+        let living: Vec<_> = states.filter(|it| !it.contains(") Z ")).collect();
+        matches!(&living[..], [last] if last.contains(") D "))
+    });
+    world.run(&["--", "true"]).good();
+    assert_eq!(ended(child, output).code, 125);
+    world.nothing_left();
+}
+
+#[test]
 fn the_home_of_three_is_killed() {
     needs_containers!();
     let world = World::new();

@@ -9,6 +9,7 @@ use crate::spec::ContainerSpec;
 use crate::zygote::Zygote;
 use dvs_sys::process;
 use dvs_sys::seccomp::Listener;
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -190,6 +191,14 @@ impl Container {
         let keeper = self.keeper.lock().unwrap();
         // A keeper that is gone has ended the container.
         let _ = frame::send(keeper.socket.as_fd(), &ToKeeper::HoldsFiles, &[]);
+    }
+
+    /// The FUSE connections of its tree, for [`crate::fuse::abort`]. They stay its own until its mounts are released.
+    #[must_use]
+    pub fn connections(&self) -> BTreeSet<u32> {
+        let table = std::fs::read(format!("/proc/{}/mountinfo", self.init)).unwrap_or_default();
+        let table = String::from_utf8_lossy(&table);
+        ["/", "/usr"].iter().filter_map(|it| crate::fuse::minor_of(&table, it.as_ref())).collect()
     }
 
     /// From now on the container outlives this daemon: when it has died the keeper waits so long at this

@@ -12,6 +12,7 @@ pub mod cgroup;
 mod container;
 pub mod filter;
 pub mod frame;
+pub mod fuse;
 mod handle;
 pub mod keeper;
 pub mod launch;

@@ -7,6 +7,7 @@
 //!   shims/NAME.ID/          one shim of that node: lock, number, control (for the next daemon), dc-ID (what it serves)
 //!   sessions/ID/            one `dvs run` with nothing running: lock
 //!     nodes/NAME/           its daemons
+//!   trees/PID.MINOR…/       one file tree that cannot end by itself if that process is killed: lock
 //! STATE/                    0700; /var/lib/dvs for root, else $XDG_STATE_HOME/dvs
 //!   dc-ID/                  files of one container: lock, upper
 //!   kept/NODE/ID/           a detached container, also ended: record, output
@@ -160,6 +161,16 @@ impl Folders {
         self.all_shims().any(|shim| container_folder(&shim, number).exists() && is_live(&shim))
     }
 
+    fn trees(&self) -> PathBuf {
+        self.run.join("trees")
+    }
+
+    /// Where any daemon or shim notes its trees: see [`crate::stuck`].
+    pub(crate) fn trees_of(config: &crate::daemon::DaemonConfig) -> PathBuf {
+        Folders::of_session(config.session.as_ref().unwrap_or(&config.folder), &config.state)
+            .trees()
+    }
+
     /// Folder of the sessions.
     #[must_use]
     pub fn sessions(&self) -> PathBuf {
@@ -196,7 +207,9 @@ impl Folders {
 
     /// Removes the folders that hold nothing, so that after the last command nothing is left.
     pub fn tidy(&self) {
-        for folder in [self.nodes(), self.shims(), self.sessions(), self.state.clone()] {
+        for folder in
+            [self.nodes(), self.shims(), self.sessions(), self.trees(), self.state.clone()]
+        {
             if folder.exists() {
                 tidy(&folder);
             }
@@ -209,7 +222,10 @@ impl Folders {
     /// Removes what crashed daemons, sessions and containers have left. Errors are logged only: the
     /// next command tries again.
     pub fn clean_stale(&self) {
-        let crashed = clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)))
+        let trees = std::fs::read_dir(self.trees()).into_iter().flatten().flatten();
+        crate::stuck::release(trees.map(|entry| entry.path()));
+        let crashed = clean_below(&self.trees(), |name| name != "guard")
+            | clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)))
             | clean_below(&self.shims(), |_| true)
             | clean_below(&self.sessions(), |_| true)
             | clean_below(&self.state, |name| name.starts_with("dc-"));
@@ -474,7 +490,7 @@ fn live(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Whether somebody holds the lock of a folder.
-fn is_live(folder: &Path) -> bool {
+pub(crate) fn is_live(folder: &Path) -> bool {
     open_lock(folder).is_ok_and(|lock| matches!(filelock::is_held(&lock), Ok(true)))
 }
 

@@ -35,6 +35,7 @@ pub mod shim;
 pub mod snapshots;
 mod standing;
 mod streams;
+mod stuck;
 pub mod uplink;
 pub mod volumes;
 mod warm;

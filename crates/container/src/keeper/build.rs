@@ -7,12 +7,12 @@
 //! Then the launcher drops capabilities, installs the filter, and waits for [`Finish`].
 
 use super::finish::Unfinished;
-use super::fuse::{Connection, minor_of};
 use super::root;
 use super::{BuildError, Prepared, Step};
 use crate::cgroup::Cgroups;
 use crate::filter::{self, Cookies};
 use crate::frame;
+use crate::fuse::{Connection, minor_of};
 use crate::launch::LAUNCHER_NAME;
 use crate::launcher::script::Base;
 use crate::messages::{Finish, Finished, ToPrepared};

@@ -20,13 +20,13 @@
 mod binds;
 mod build;
 mod finish;
-mod fuse;
 mod root;
 mod succession;
 
 use self::succession::Succession;
 use crate::cgroup::{self, Cgroups};
 use crate::frame::{self, FrameError};
+use crate::fuse::Connection;
 use crate::messages::{FromKeeper, ToKeeper};
 use crate::network::Handles;
 use crate::spec::ContainerSpec;
@@ -37,7 +37,6 @@ use dvs_sys::process::{self, SingleThreaded};
 use dvs_sys::signals::SignalFd;
 use dvs_sys::task::TaskStat;
 use dvs_sys::untrapped::Untrapped;
-use fuse::Connection;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -276,7 +275,7 @@ impl Keeper {
             let [socket, signals, init] = entries.map(|entry| entry.ready != 0);
             if self.looks_after.is_some_and(|pid| TaskStat::read(pid).is_ok_and(|it| it.exiting)) {
                 self.looks_after = None;
-                fuse::abort(self.alone, fuse);
+                abort_all(fuse);
             }
             if init || signals && self.launcher_has_ended(prepared) {
                 return Ok(());
@@ -349,7 +348,7 @@ impl Keeper {
             }
             if begin.elapsed() > ABORT_AFTER && !aborted {
                 aborted = true;
-                fuse::abort(self.alone, fuse);
+                abort_all(fuse);
             }
             if begin.elapsed() > END_LIMIT {
                 left.push(
@@ -364,6 +363,11 @@ impl Keeper {
         left.extend(cgroup::remove(&cgroups.paths()));
         left
     }
+}
+
+/// Where that cannot be done, [`END_LIMIT`] tells.
+fn abort_all(connections: &[Connection]) {
+    connections.iter().for_each(|it| _ = crate::fuse::abort(it.minor));
 }
 
 /// The children of this process.

@@ -285,6 +285,7 @@ impl Home {
                 net_service: net_server.clone(),
                 millicpus: host.millicpus(),
                 drain_marker: host.standings.marker.clone(),
+                trees: crate::folders::Folders::trees_of(host.config()),
                 warm: host.warm().cloned(),
                 own_clock_offset: host.own_clock_offset(),
                 behind_home: (0, 0),

@@ -62,6 +62,7 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
         net_service: None,
         millicpus: host.millicpus(),
         drain_marker: host.standings.marker.clone(),
+        trees: crate::folders::Folders::trees_of(host.config()),
         warm: host.warm().cloned(),
         own_clock_offset: host.own_clock_offset(),
         behind_home,

@@ -30,6 +30,7 @@ use super::rivals::Rivals;
 use super::sandbox::{id_map, sandbox};
 use super::streams::{OutsideDatagrams, Outward, PartDoors, StreamPart};
 use super::usage;
+use crate::folders::OwnedFolder;
 use crate::host::Host;
 use crate::managing::{NewLimits, Usage};
 use crate::protocol::{Failure, ProcessInfo};
@@ -77,6 +78,8 @@ pub(crate) struct Site {
     pub(crate) millicpus: u32,
     /// While this file exists the node takes no new programs.
     pub(crate) drain_marker: Option<PathBuf>,
+    /// See [`crate::stuck`].
+    pub(crate) trees: PathBuf,
     /// The prepared container of this node.
     pub(crate) warm: Option<Arc<Warm>>,
     /// What this daemon's own clocks are ahead of the host's, nanoseconds.
@@ -156,6 +159,8 @@ pub(crate) struct Part {
     node: u16,
     dc: Dc,
     programs: Arc<Programs>,
+    /// See [`crate::stuck`]; dropped before the container.
+    tree_note: Mutex<Option<OwnedFolder>>,
     container: Container,
     mount: MountHandle,
     meter: Option<Arc<LoadMeter>>,
@@ -205,9 +210,11 @@ impl Part {
         let late: Arc<LateEvents> = Arc::default();
         let (mut container, mount, spec) = sandbox(&site, block.first, ready, &hooks, &late)?;
         let exec_cookie = spec.exec_cookie;
+        let mut tree_note = None;
         if description.members.len() > 1 {
             // Those that placed programs have inherited.
             container.holds_files();
+            tree_note = crate::stuck::note(&site.trees, &container);
         }
         let attach = container.attach.take();
         let attach = match &site.lasting {
@@ -412,6 +419,7 @@ impl Part {
             ended: Mutex::new(None),
             clean: Mutex::new(false),
             description: Arc::clone(description),
+            tree_note: Mutex::new(tree_note),
             container,
         })
     }
@@ -611,6 +619,7 @@ impl Part {
         if std::mem::replace(&mut *clean, true) {
             return;
         }
+        self.tree_note.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.container.release_mounts();
         self.personality.container_gone();
         self.personality.stop();
