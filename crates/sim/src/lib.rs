@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 pub mod disk;
+pub mod flows;
 pub mod invariants;
 pub mod mover;
 pub mod node;

@@ -4,7 +4,7 @@ use dvs_dvk::core::exchange::{Key, Submission};
 use dvs_dvk::core::inbox::{MessageKind, Taken};
 use dvs_dvk::core::link::DownReason;
 use dvs_dvk::{Address, CallError, Lane, NodeId};
-use dvs_sim::invariants::order::Order;
+use dvs_sim::flows::Flows;
 use dvs_sim::node::{Application, DvkNode, Port, STALE};
 use dvs_sim::seeds;
 use dvs_sim::world::{Faults, MILLISECOND, Time, World};
@@ -19,7 +19,7 @@ const POSTS: u32 = 150;
 
 #[derive(Default)]
 struct Shared {
-    order: Order,
+    flows: Flows,
     ends: Vec<Address>,
 }
 
@@ -50,7 +50,7 @@ impl Application for Poster {
         let to = *shared.ends.choose(port.context.random).unwrap();
         let lane = *Lane::ALL.choose(port.context.random).unwrap();
         let flow = (port.node.exchange.address(source), to, lane);
-        let number = shared.order.send(flow);
+        let number = shared.flows.send(flow);
         let mut body = vec![lane.index() as u8];
         body.extend(number.to_le_bytes());
         body.resize(9 + port.context.random.random_range(0..3000), 0);
@@ -58,7 +58,7 @@ impl Application for Poster {
         match port.submit(Submission { source, to, kind, lane, body, deadline: 0 }, None) {
             Ok(()) => self.left -= 1,
             Err(CallError::NotConnected { .. } | CallError::Busy { .. }) => {
-                shared.order.unsend(flow);
+                shared.flows.unsend(flow);
             }
             Err(error) => panic!("{error}"),
         }
@@ -70,7 +70,7 @@ impl Application for Poster {
         let lane = Lane::at(usize::from(message.body[0])).unwrap();
         let number = u64::from_le_bytes(message.body[1..9].try_into().unwrap());
         let flow = (message.source, port.node.exchange.address(at), lane);
-        self.shared.borrow_mut().order.receive(flow, number);
+        self.shared.borrow_mut().flows.receive(flow, number);
     }
 
     fn finished(&mut self, _: u64, _: Result<Vec<u8>, CallError>, _: &mut Port<'_, '_>) {}
@@ -112,8 +112,8 @@ fn cut_links_lose_double_and_reorder_nothing() {
         world.faults.cut = 0.0;
         world.run_until(world.now() + 5000 * MILLISECOND);
         let shared = shared.borrow();
-        shared.order.complete();
-        assert_eq!(shared.order.received(), u64::from(NODES) * u64::from(POSTS));
+        shared.flows.complete();
+        assert_eq!(shared.flows.received(), u64::from(NODES) * u64::from(POSTS));
         let resent: u64 = (1..=NODES)
             .flat_map(|peer| Lane::ALL.map(|lane| (peer, lane)))
             .filter_map(|(peer, lane)| world.actor(0)?.core.link(NodeId(peer)).map(|l| (l, lane)))
@@ -141,8 +141,8 @@ fn links_that_fall_silent_lose_double_and_reorder_nothing() {
         }
         world.run_until(world.now() + 3 * STALE);
         let shared = shared.borrow();
-        shared.order.complete();
-        assert_eq!(shared.order.received(), u64::from(NODES) * u64::from(POSTS));
+        shared.flows.complete();
+        assert_eq!(shared.flows.received(), u64::from(NODES) * u64::from(POSTS));
         let link = world.actor(0).unwrap().core.link(NodeId(2)).unwrap();
         let kind =
             if link.statistics(Lane::Small).connections > 1 { &made_anew } else { &outlasted };

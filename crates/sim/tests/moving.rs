@@ -4,10 +4,10 @@ use dvs_dvk::core::exchange::{Key, Submission};
 use dvs_dvk::core::inbox::{MessageKind, ReplyToken, Taken};
 use dvs_dvk::core::link::DownReason;
 use dvs_dvk::{Address, CallError, Lane, NodeId};
+use dvs_sim::flows::Flows;
 use dvs_sim::invariants::calls_end::CallsEnd;
 use dvs_sim::invariants::once::Once;
 use dvs_sim::invariants::one_place::OnePlace;
-use dvs_sim::invariants::order::Order;
 use dvs_sim::node::{Application, DvkNode, Port, TICK};
 use dvs_sim::seeds;
 use dvs_sim::world::{Faults, MILLISECOND, Time, World};
@@ -25,7 +25,7 @@ const PATIENT: Time = 100_000 * MILLISECOND;
 
 #[derive(Default)]
 struct Shared {
-    order: Order,
+    flows: Flows,
     once: Once,
     ends: CallsEnd,
     place: OnePlace,
@@ -100,13 +100,13 @@ impl Host {
         }
         let flow = (own, to, lane);
         let mut body = vec![lane.index() as u8];
-        body.extend(shared.order.send(flow).to_le_bytes());
+        body.extend(shared.flows.send(flow).to_le_bytes());
         body.resize(9 + port.context.random.random_range(0..500), 0);
         let kind = MessageKind::Post;
         if let Err(error) =
             port.submit(Submission { source, to, kind, lane, body, deadline: 0 }, None)
         {
-            shared.order.unsend(flow);
+            shared.flows.unsend(flow);
             assert!(
                 shared.deaths
                     || matches!(error, CallError::NotConnected { .. } | CallError::Busy { .. }),
@@ -181,9 +181,9 @@ impl Application for Host {
             let number = u64::from_le_bytes(message.body[1..9].try_into().unwrap());
             let flow = (message.source, own, lane);
             if shared.deaths {
-                shared.order.receive_some(flow, number);
+                shared.flows.receive_some(flow, number);
             } else {
-                shared.order.receive(flow, number);
+                shared.flows.receive(flow, number);
             }
             return;
         };
@@ -281,7 +281,7 @@ fn endpoints_that_move_lose_double_and_reorder_nothing() {
         world.heal();
         world.faults.cut = 0.0;
         shared.borrow_mut().stop = true;
-        let quiet = || shared.borrow().order.is_complete() && shared.borrow().ends.open() == 0;
+        let quiet = || shared.borrow().flows.is_complete() && shared.borrow().ends.open() == 0;
         world.run_until(world.now() + 100 * MILLISECOND);
         for _ in 0..50 {
             if !quiet() {
@@ -289,7 +289,7 @@ fn endpoints_that_move_lose_double_and_reorder_nothing() {
             }
         }
         let shared = shared.borrow();
-        shared.order.complete();
+        shared.flows.complete();
         shared.ends.check(world.now(), 0);
         assert_eq!(shared.ends.open(), 0, "every call is answered");
         assert_eq!(shared.place.living().count(), 2 * usize::from(NODES));

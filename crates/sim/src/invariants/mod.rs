@@ -3,6 +3,8 @@
 pub mod calls_end;
 pub mod disjoint_blocks;
 pub mod kept;
+pub mod no_duplicate;
+pub mod no_loss;
 pub mod once;
 pub mod one_container;
 pub mod one_holder;
