@@ -22,6 +22,7 @@ use crate::deliver::{self, Waiter};
 use crate::ids::{Lane, NodeId, Place};
 use crate::lead::Turn;
 use crate::node::{NodeEvent, Shared};
+use crate::region::pull::Distance;
 use crate::stream::{Stream, WOULD_BLOCK};
 use dvs_sys::socket;
 use std::io::IoSlice;
@@ -38,6 +39,7 @@ pub(crate) struct Peer {
     state: Mutex<State>,
     changed: Condvar,
     lanes: [LaneIo; Lane::ALL.len()],
+    pub(crate) distance: Distance,
 }
 
 struct State {
@@ -161,6 +163,7 @@ impl Peer {
             state,
             changed,
             lanes: Default::default(),
+            distance: Distance::default(),
         })
     }
 

@@ -7,6 +7,7 @@
 //! was granted to map a region copies by itself ([`mapped`]).
 
 pub(crate) mod mapped;
+pub(crate) mod pull;
 pub(crate) mod serve;
 pub(crate) mod table;
 
@@ -204,7 +205,7 @@ fn copy_mapped(
     Some(done.then_some(()).ok_or(CallError::NoRegion { address: from.endpoint }))
 }
 
-/// Most bytes that are asked for at once. Between nodes a piece is a message.
+/// Most bytes that are asked for at once. Between nodes a piece fits into a message.
 fn piece(from: &RegionAddress, to: &RegionAddress) -> u64 {
     if from.endpoint.node == to.endpoint.node { PIECE * 16 } else { PIECE }
 }

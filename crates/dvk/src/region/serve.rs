@@ -1,9 +1,10 @@
 //! What the DVK's own endpoints do for copies.
 //!
 //! Who wants a copy asks its node. That passes the request on to the node of the destination, which
-//! copies within its own memory, or asks the source's node for the bytes. Nodes tell each other for
+//! copies within its own memory, or asks the source's node for the bytes ([`super::pull`]). Nodes tell each other for
 //! whom they ask, and trust each other; of an attached process the request says it by its source.
 
+use super::pull::Pull;
 use super::{Access, RegionAddress};
 use crate::core::exchange::{Key, SERVICE};
 use crate::core::life::is_process;
@@ -55,7 +56,7 @@ fn encode(request: &ServiceRequest) -> Vec<u8> {
     postcard::to_stdvec(request).unwrap_or_default()
 }
 
-fn answer(reply: ReplyTo, result: &ServiceReply) {
+pub(super) fn answer(reply: ReplyTo, result: &ServiceReply) {
     reply.reply(postcard::to_stdvec(result).unwrap_or_default());
 }
 
@@ -72,7 +73,7 @@ impl Here {
     }
 
     /// Asks the DVK's endpoint of a node, or of a process attached to this one.
-    fn ask(
+    pub(super) fn ask(
         &self,
         of: &Address,
         request: &ServiceRequest,
@@ -175,16 +176,7 @@ impl Here {
                     answer(reply, &result);
                 });
             }
-            let request = ServiceRequest::Read { from, length, asker: who };
-            here.ask(&from.endpoint, &request, move |bytes| {
-                let result = bytes.and_then(taken).and_then(|bytes| {
-                    if bytes.len() != size {
-                        return Err(CallError::Malformed);
-                    }
-                    copied(target.write(to_at, &bytes))
-                });
-                answer(reply, &result);
-            });
+            Pull { here, asker: who, from, to, length, target, reply }.go_on();
         });
     }
 
@@ -222,7 +214,7 @@ fn given(bytes: Result<Vec<u8>>) -> Vec<u8> {
     answer
 }
 
-fn taken(mut answer: Vec<u8>) -> Result<Vec<u8>> {
+pub(super) fn taken(mut answer: Vec<u8>) -> Result<Vec<u8>> {
     match answer.pop() {
         Some(1) => Ok(answer),
         Some(0) => Err(postcard::from_bytes(&answer).unwrap_or(CallError::Malformed)),

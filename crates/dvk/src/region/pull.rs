@@ -1,0 +1,102 @@
+//! Bringing a piece of a copy from another node, in *blocks* of which each is asked for when the last one has come.
+//!
+//! No more is under way than keeps the link busy. Over a short one that fits the processors' caches, so that bytes are
+//! still there when they are taken from the socket, decrypted and stored. The link's reader asks, so no other thread is
+//! woken for a block.
+
+use super::serve::{Here, PIECE, answer, taken};
+use super::{RegionAddress, UNDER_WAY};
+use crate::error::CallError;
+use crate::ids::Address;
+use crate::message::ReplyTo;
+use crate::service::ServiceRequest;
+use dvs_sys::memory::SharedMemory;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Bytes of the smallest block. With less, two nodes that share a core change places too often.
+const LEAST: u64 = 192 << 10;
+/// Bytes in a nanosecond that a link may be able to bring: more than one core decrypts and stores.
+const RATE: u64 = 2;
+
+/// How far away a node is: the least time in which a block has come from there, in nanoseconds; 0: none has.
+#[derive(Debug, Default)]
+pub(crate) struct Distance(AtomicU64);
+
+impl Distance {
+    fn learn(&self, time: u64) {
+        let is_less = |least| (least == 0 || time < least).then_some(time);
+        let _ = self.0.fetch_update(Relaxed, Relaxed, is_less);
+    }
+
+    /// Bytes of a block, so that those of all pieces are the product of bandwidth and delay (RFC 7323, 1.1).
+    fn block(&self) -> u64 {
+        (self.0.load(Relaxed).saturating_mul(RATE) / UNDER_WAY as u64).clamp(LEAST, PIECE)
+    }
+}
+
+/// What is left of a piece.
+pub(super) struct Pull {
+    pub(super) here: Here,
+    pub(super) asker: Address,
+    pub(super) from: RegionAddress,
+    pub(super) to: RegionAddress,
+    pub(super) length: u64,
+    /// The memory of `to`.
+    pub(super) target: Arc<SharedMemory>,
+    pub(super) reply: ReplyTo,
+}
+
+impl Pull {
+    /// Asks for the next block; answers after the last one, or the first that fails.
+    pub(super) fn go_on(self) {
+        let (here, from) = (self.here.clone(), self.from);
+        let peer = here.shared.peer(from.endpoint.node);
+        let length = self.length.min(peer.as_ref().map_or(LEAST, |it| it.distance.block()));
+        let (request, asked) =
+            (ServiceRequest::Read { from, length, asker: self.asker }, here.shared.now());
+        here.ask(&from.endpoint, &request, move |bytes| {
+            let bytes = bytes.and_then(taken);
+            if let (Some(peer), Ok(_)) = (peer, &bytes) {
+                peer.distance.learn(self.here.shared.now().saturating_sub(asked));
+            }
+            match bytes.and_then(|bytes| self.store(&bytes, length)) {
+                Ok(()) if length < self.length => {
+                    let (from, to) = (from.at(length), self.to.at(length));
+                    Pull { from, to, length: self.length - length, ..self }.go_on();
+                }
+                result => answer(self.reply, &result),
+            }
+        });
+    }
+
+    fn store(&self, bytes: &[u8], length: u64) -> Result<(), CallError> {
+        if bytes.len() as u64 != length {
+            return Err(CallError::Malformed);
+        }
+        let at = usize::try_from(self.to.offset).unwrap_or(usize::MAX);
+        let address = self.to.endpoint;
+        self.target.write(at, bytes).then_some(()).ok_or(CallError::NoRegion { address })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_follow_the_shortest_way_within_bounds() {
+        let distance = Distance::default();
+        assert_eq!(distance.block(), LEAST);
+        for (time, block) in [
+            (u64::MAX, PIECE),
+            (20_000_000, PIECE),
+            (400_000, 200_000),
+            (900_000, 200_000),
+            (1, LEAST),
+        ] {
+            distance.learn(time);
+            assert_eq!(distance.block(), block, "{time}");
+        }
+    }
+}
