@@ -719,3 +719,23 @@ impl DcShared {
         drop(gone);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::NodeId;
+    use crate::node::{Node, NodeConfig};
+
+    #[test]
+    fn an_answer_for_a_life_that_has_ended_meanwhile_is_not_cached() {
+        let node = Node::new(NodeConfig::new(1, [7; 16], 1));
+        let dc = node.dc(DcId(42), 1);
+        let address = Address { dc: DcId(42), node: NodeId(2), incarnation: 5, number: 9 };
+        let cached =
+            |name| dc.found(name, Some(address)).map(|_| dc.dc.cache.lock().unwrap().get(name));
+        dc.shared.exchange.lock().unwrap().peer_up(address.node, address.incarnation);
+        assert_eq!(cached("early").unwrap(), Some(address));
+        dc.shared.life_gone(address.node, address.incarnation);
+        assert_eq!(cached("late").unwrap(), None);
+    }
+}

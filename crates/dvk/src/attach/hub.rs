@@ -569,7 +569,10 @@ fn take(
 #[cold]
 fn refuse(shared: &Shared, watched: &Watched) {
     watched.channel.give_up();
-    shared.refuse_connection(format!("process {} broke the rules of its ring", watched.party.1));
+    let reason = format!("process {} broke the rules of its ring", watched.party.1);
+    // A program has no observer of its node's events, as a daemon has.
+    log::warn!("{reason}");
+    shared.refuse_connection(reason);
 }
 
 /// That our own thread is to drive no longer.
