@@ -42,6 +42,7 @@ struct Load {
 }
 
 const UNPACK: &str = "exec tar -xf tree.tar -C unpacked";
+const CARGO: &str = "cargo build with three libraries, the first in its container";
 const FLOOR: &str = "a FUSE server that stores nothing";
 
 const LOADS: [Load; 8] = [
@@ -118,7 +119,7 @@ const PROJECTS: [(&str, Load); 2] = [
          mkdir .cargo && cargo vendor --respect-source-config >vendored && mv vendored .cargo/config.toml && \
          cp -r \"$(rustc --print sysroot)\"/bin \"$(rustc --print sysroot)\"/lib .",
         Load {
-            title: "cargo build with three libraries",
+            title: CARGO,
             prepare: "rm -rf project/target",
             command: "cd project && CARGO_HOME=$PWD/home RUSTC=$PWD/bin/rustc exec bin/cargo build -q --offline",
             warming: 0,
@@ -175,7 +176,13 @@ pub(crate) fn measure(
             report.note(format!("no figure for {}: {}", load.title, errors.trim()));
         }
     }
-    for load in loads {
+    // Natively the compiler is in the page cache; a container reads it anew, but for its first build alone.
+    let again = loads.iter().find(|load| load.title == CARGO).map(|load| Load {
+        title: "cargo build with three libraries, warm",
+        warming: 3,
+        ..**load
+    });
+    for load in loads.into_iter().chain(&again) {
         let (mut series, mut floor) = (<[Series; 3]>::default(), Series::default());
         for _ in 0..rounds {
             let runs = (load.warming + 1).to_string();
