@@ -8,8 +8,8 @@
 //! All but one who only reads, and has read an incomplete last page. Its kernel has filled that with zeros, which a
 //! `read` could copy if the size rose under it (`fs-client/src/fuse/tail.rs`). So `tail -f` costs the writer nothing.
 
-use super::Done;
 use super::subject::Subject;
+use super::{Core, Done, Ticket};
 use crate::messages::{ClientId, InodeId};
 use crate::state::MANY;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ struct Reader {
 pub(super) struct Readers(HashMap<InodeId, Vec<Reader>>);
 
 /// The file whose size a finished operation may have changed, and that size.
-pub(super) fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> {
+fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> {
     let attributes = match (subject, done) {
         (Subject::Write(inode), Done::Wrote(wrote)) => return Some((*inode, wrote.size)),
         (Subject::Write(_) | Subject::Change(_, true), Done::Found(found)) => found.attributes,
@@ -43,6 +43,34 @@ pub(super) fn resized(subject: &Subject, done: &Done) -> Option<(InodeId, u64)> 
         _ => return None,
     };
     Some((attributes.inode, attributes.size))
+}
+
+impl Core {
+    /// The tree has done an operation; what is [`resized`]. Who is opening that file just now is no reader yet, and the
+    /// tree may have looked at it before: so that one's answer has the new size.
+    pub(super) fn note_size(
+        &mut self,
+        ticket: Ticket,
+        subject: &Subject,
+        result: &mut Result<Done, i32>,
+    ) -> Option<(InodeId, u64)> {
+        let meanwhile = self.resized_meanwhile.remove(&ticket);
+        let done = result.as_mut().ok()?;
+        if let (Done::Opened(opened), Some(size)) = (&mut *done, meanwhile)
+            && opened.effects.is_empty()
+        {
+            opened.found.attributes.size = size.max(opened.found.attributes.size);
+        }
+        let (inode, size) = resized(subject, done)?;
+        for (opening, running) in &self.running {
+            if matches!(running.subject, Subject::Open(it, _) if it == inode) {
+                let known = self.resized_meanwhile.entry(*opening).or_default();
+                // Writes can be reported in another order than they were done.
+                *known = if matches!(subject, Subject::Write(_)) { size.max(*known) } else { size };
+            }
+        }
+        Some((inode, size))
+    }
 }
 
 impl Readers {
@@ -125,6 +153,11 @@ impl Readers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::{Command, Event};
+    use crate::messages::{Credentials, Operation, Outcome, PROTOCOL, ROOT, Request, Time};
+    use crate::server::execute;
+    use crate::tree::memory::MemoryTree;
+    use crate::tree::{Caller, Life};
 
     const READER: ClientId = ClientId { node: 1, incarnation: 1 };
     const WRITER: ClientId = ClientId { node: 2, incarnation: 1 };
@@ -167,6 +200,50 @@ mod tests {
         }
         readers.open(READER, FILE, 1, true);
         assert_eq!(readers.resize(WRITER, (FILE, 2)), [READER]);
+    }
+
+    #[test]
+    fn who_opens_a_file_while_it_grows_is_answered_the_new_size() {
+        let (tree, mut core) = (MemoryTree::new(Life::Private), Core::new(1, None));
+        let credentials = Credentials { uid: 0, gid: 0, pid: 0, umask: 0 };
+        let mut sequence = 0;
+        // What the tree has done, which the core has yet to hear.
+        let mut begin = |core: &mut Core, client, operation| {
+            sequence += 1;
+            let request = Request { client, sequence, answered: 0, credentials, operation };
+            let command = core.step(0, Event::Request(request)).pop();
+            let Some(Command::Execute { ticket, operation, files, .. }) = command else {
+                panic!("{command:?}")
+            };
+            let caller = Caller { credentials, now: Time::default(), number: None };
+            let result = execute::run(&tree, caller, &operation, files);
+            let (directories, changes) = (Vec::new(), Vec::new());
+            Event::Executed { ticket, result, directories, changes, orphan: None }
+        };
+        let end = |core: &mut Core, done| match core.step(0, done).pop() {
+            Some(Command::Reply(_, reply)) => reply.result.unwrap(),
+            other => panic!("{other:?}"),
+        };
+        for client in [READER, WRITER] {
+            let done = begin(&mut core, client, Operation::Hello { protocol: PROTOCOL });
+            end(&mut core, done);
+        }
+        let flags = libc::O_WRONLY.cast_unsigned();
+        let unnamed = Operation::CreateUnnamed { parent: ROOT, mode: 0o600, flags };
+        let done = begin(&mut core, WRITER, unnamed);
+        let Outcome::Created { entry, handle, .. } = end(&mut core, done) else { panic!() };
+        let inode = entry.attributes.unwrap().inode;
+
+        let opened = begin(&mut core, READER, Operation::Open { inode, flags: 0 });
+        let [first, second] = [0, 5].map(|offset| {
+            let (data, append, kill_privileges) = (b"bytes".to_vec().into(), false, false);
+            let write = Operation::Write { inode, handle, offset, append, kill_privileges, data };
+            begin(&mut core, WRITER, write)
+        });
+        end(&mut core, second);
+        end(&mut core, first);
+        assert!(matches!(end(&mut core, opened), Outcome::Opened { size: 10, .. }));
+        assert!(core.resized_meanwhile.is_empty());
     }
 
     #[test]

@@ -251,6 +251,9 @@ pub struct Core {
     /// Number of the last change of each thing, as far back as a running operation can need it.
     changed: HashMap<Stale, u64>,
     readers: Readers,
+    /// See [`Core::note_size`]. Empty when the tree does nothing, as when the server moves.
+    #[serde(skip)]
+    resized_meanwhile: BTreeMap<Ticket, u64>,
     /// Clients that have a file open for writing.
     writers: HashMap<InodeId, BTreeMap<ClientId, u32>>,
     /// References that the tree has given for each object.
@@ -306,6 +309,7 @@ impl Core {
             changes: 0,
             changed: HashMap::new(),
             readers: Readers::default(),
+            resized_meanwhile: BTreeMap::new(),
             writers: HashMap::new(),
             tree_references: HashMap::new(),
             swept: 0,
@@ -384,7 +388,7 @@ impl Core {
         &mut self,
         now: Instant,
         ticket: Ticket,
-        (result, directories, changes): (Result<Done, i32>, Vec<Found>, Vec<Change>),
+        (mut result, directories, changes): (Result<Done, i32>, Vec<Found>, Vec<Change>),
         out: &mut Vec<Command>,
     ) {
         let Some(mut running) = self.running.remove(&ticket) else { return };
@@ -421,7 +425,7 @@ impl Core {
         // Others keep nothing of a leased directory; a rename that waits for it only seems to.
         let is_step = self.commits.contains_key(&(running.client, running.sequence));
         stale.retain(|it| !is_step || !matches!(it, Stale::Name(..)));
-        let size = result.as_ref().ok().and_then(|done| growth::resized(&running.subject, done));
+        let size = self.note_size(ticket, &running.subject, &mut result);
         let mut recalls = self.recall(now, ticket, running.client, (&stale, size), out);
         if self.watching.any() {
             // What is written back is not waited for: it could be asked for by who is told. Its closing is.
