@@ -7,19 +7,20 @@
 use super::serve::{Here, PIECE, answer, taken};
 use super::{RegionAddress, UNDER_WAY};
 use crate::error::CallError;
-use crate::ids::Address;
+use crate::ids::{Address, Lane};
 use crate::message::ReplyTo;
 use crate::service::ServiceRequest;
 use dvs_sys::memory::SharedMemory;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 /// Bytes of the smallest block. With less, two nodes that share a core change places too often.
 const LEAST: u64 = 192 << 10;
 /// Bytes in a nanosecond that a link may be able to bring: more than one core decrypts and stores.
 const RATE: u64 = 2;
 
-/// How far away a node is: the least time in which a block has come from there, in nanoseconds; 0: none has.
+/// How far away a node is: the least time of a round trip, in nanoseconds; 0: none was made.
 #[derive(Debug, Default)]
 pub(crate) struct Distance(AtomicU64);
 
@@ -27,6 +28,12 @@ impl Distance {
     fn learn(&self, time: u64) {
         let is_less = |least| (least == 0 || time < least).then_some(time);
         let _ = self.0.fetch_update(Relaxed, Relaxed, is_less);
+    }
+
+    /// Blocks tell nothing, since they queue behind each other. So unless the node is known to be near, an empty one is
+    /// asked for on the other lane.
+    fn wants_probe(&self) -> bool {
+        self.0.load(Relaxed) == 0 || self.block() > LEAST
     }
 
     /// Bytes of a block, so that those of all pieces are the product of bandwidth and delay (RFC 7323, 1.1).
@@ -48,22 +55,31 @@ pub(super) struct Pull {
 }
 
 impl Pull {
-    /// Asks for the next block; answers after the last one, or the first that fails.
-    pub(super) fn go_on(self) {
-        let (here, from) = (self.here.clone(), self.from);
+    /// Answers after the last block, or the first that fails.
+    pub(super) fn start(self) {
+        let (here, from) = (&self.here, self.from);
         let peer = here.shared.peer(from.endpoint.node);
-        let length = self.length.min(peer.as_ref().map_or(LEAST, |it| it.distance.block()));
-        let (request, asked) =
-            (ServiceRequest::Read { from, length, asker: self.asker }, here.shared.now());
-        here.ask(&from.endpoint, &request, move |bytes| {
-            let bytes = bytes.and_then(taken);
-            if let (Some(peer), Ok(_)) = (peer, &bytes) {
-                peer.distance.learn(self.here.shared.now().saturating_sub(asked));
-            }
-            match bytes.and_then(|bytes| self.store(&bytes, length)) {
+        let block = peer.as_ref().map_or(LEAST, |it| it.distance.block());
+        if let Some(peer) = peer.filter(|it| self.length > LEAST && it.distance.wants_probe()) {
+            let probe = ServiceRequest::Read { from, length: 0, asker: self.asker };
+            let asked = Instant::now();
+            here.ask(Lane::Small, &from.endpoint, &probe, move |answer| {
+                if answer.is_ok() {
+                    peer.distance.learn(asked.elapsed().as_nanos().try_into().unwrap_or(u64::MAX));
+                }
+            });
+        }
+        self.go_on(block);
+    }
+
+    fn go_on(self, block: u64) {
+        let (here, from, length) = (self.here.clone(), self.from, self.length.min(block));
+        let request = ServiceRequest::Read { from, length, asker: self.asker };
+        here.ask(Lane::Bulk, &from.endpoint, &request, move |bytes| {
+            match bytes.and_then(taken).and_then(|bytes| self.store(&bytes, length)) {
                 Ok(()) if length < self.length => {
                     let (from, to) = (from.at(length), self.to.at(length));
-                    Pull { from, to, length: self.length - length, ..self }.go_on();
+                    Pull { from, to, length: self.length - length, ..self }.go_on(block);
                 }
                 result => answer(self.reply, &result),
             }
@@ -87,7 +103,7 @@ mod tests {
     #[test]
     fn blocks_follow_the_shortest_way_within_bounds() {
         let distance = Distance::default();
-        assert_eq!(distance.block(), LEAST);
+        assert_eq!((distance.block(), distance.wants_probe()), (LEAST, true));
         for (time, block) in [
             (u64::MAX, PIECE),
             (20_000_000, PIECE),
@@ -96,7 +112,7 @@ mod tests {
             (1, LEAST),
         ] {
             distance.learn(time);
-            assert_eq!(distance.block(), block, "{time}");
+            assert_eq!((distance.block(), distance.wants_probe()), (block, time > 1), "{time}");
         }
     }
 }

@@ -75,6 +75,7 @@ impl Here {
     /// Asks the DVK's endpoint of a node, or of a process attached to this one.
     pub(super) fn ask(
         &self,
+        lane: Lane,
         of: &Address,
         request: &ServiceRequest,
         then: impl FnOnce(Result<Vec<u8>>) + Send + 'static,
@@ -89,7 +90,7 @@ impl Here {
             return then(Err(CallError::NotConnected { node: of.node }));
         };
         let service = Address { incarnation, number: SERVICE, ..*of };
-        client.call_with(Lane::Bulk, &service, encode(request), PART, then);
+        client.call_with(lane, &service, encode(request), PART, then);
     }
 
     /// Gives the memory of a part of a region if `who` may do with it what it wants.
@@ -118,7 +119,7 @@ impl Here {
         }
         // The process itself knows who has which right over its endpoints.
         let request = ServiceRequest::MayCopy { number: endpoint.number, who };
-        self.ask(&endpoint, &request, move |answer| {
+        self.ask(Lane::Bulk, &endpoint, &request, move |answer| {
             then(answer.and_then(|answer| done(&answer)).map(|()| memory));
         });
     }
@@ -147,7 +148,7 @@ impl Here {
         }
         if !self.is_own(&to.endpoint) {
             let request = ServiceRequest::Copy(Copy { asker: Some(who), ..copy });
-            return self.ask(&to.endpoint, &request, move |result| match result {
+            return self.ask(Lane::Bulk, &to.endpoint, &request, move |result| match result {
                 Ok(result) => reply.reply(result),
                 Err(error) => answer(reply, &Err(error)),
             });
@@ -176,7 +177,7 @@ impl Here {
                     answer(reply, &result);
                 });
             }
-            Pull { here, asker: who, from, to, length, target, reply }.go_on();
+            Pull { here, asker: who, from, to, length, target, reply }.start();
         });
     }
 
