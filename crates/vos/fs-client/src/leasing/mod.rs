@@ -8,7 +8,7 @@
 //! - when the lease is recalled, and before a program's end is shown;
 //! - when there are many, and within 10 ms in any case.
 //!
-//! What could fail by itself goes to the server as ever.
+//! What could fail by itself goes to the server as ever. Files that come and go in between are left out (`transient`).
 
 mod table;
 #[cfg(test)]
