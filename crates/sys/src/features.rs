@@ -4,8 +4,9 @@
 //! given, and tests hand in one with bits switched off to walk the slower ways.
 
 use crate::mount::parse_mountinfo;
-use crate::{process, seccomp};
+use crate::{capability, seccomp};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 
 /// Which cgroup hierarchies are mounted.
@@ -81,8 +82,7 @@ impl Features {
             direct_mmap: direct_mmap(),
             whole_view: whole_view(),
             pagemap_scan: knows_pagemap_scan(),
-            // Needs privilege in the initial user namespace besides the version.
-            fuse_passthrough: version >= (6, 9) && process::effective_ids().0 == 0,
+            fuse_passthrough: fuse_passthrough(),
             user_namespaces: probe_child("unshare", libc::CLONE_NEWUSER),
             fuse: std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse").is_ok(),
             time_namespaces: std::path::Path::new("/proc/self/ns/time_for_children").exists(),
@@ -192,7 +192,7 @@ impl Features {
                 "FUSE passthrough",
                 self.fuse_passthrough,
                 false,
-                "Large files can be read past the file server.",
+                "Files of shared folders can be read and written past the file server.",
                 "FUSE passthrough needs Linux 6.9 and root: file contents go through the file server.",
             ),
         ]
@@ -205,6 +205,23 @@ impl Features {
 pub fn direct_mmap() -> bool {
     static PRESENT: OnceLock<bool> = OnceLock::new();
     *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("direct-mmap"))
+}
+
+/// Whether FUSE files can be passed through to those of the host: Linux 6.9, and `CAP_SYS_ADMIN` in the first user
+/// namespace. `DVS_WITHOUT=passthrough` has root do without, for tests.
+#[must_use]
+pub fn fuse_passthrough() -> bool {
+    /// `PROC_USER_INIT_INO`.
+    const FIRST: u64 = 0xEFFF_FFFD;
+    static PRESENT: OnceLock<bool> = OnceLock::new();
+    *PRESENT.get_or_init(|| {
+        let may = |sets: capability::Sets| sets.effective & 1 << capability::SYS_ADMIN != 0;
+        version() >= (6, 9)
+            && direct_mmap()
+            && !is_left_out("passthrough")
+            && capability::get().is_ok_and(may)
+            && std::fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() == FIRST)
+    })
 }
 
 /// Whether a mount on a FUSE directory stays when a program is killed while that name is looked up again (surely since

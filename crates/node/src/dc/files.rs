@@ -11,7 +11,8 @@ use dvs_container::Prepared;
 use dvs_container::messages::Bind;
 use dvs_container::network::NAME_SERVER;
 use dvs_dvk::Endpoint;
-use dvs_fs::messages::{Attributes, ClientId, Credentials, InodeId, ROOT, Reply, Request};
+use dvs_fs::messages::{Attributes, ClientId, Credentials, Handle, InodeId, ROOT, Reply, Request};
+use dvs_fs::tree::HostFile;
 use dvs_fs::{ConfigError, FileServer, IdMap, Image, Share, SystemClock, TreeConfig};
 use dvs_fs_client::{
     Client, ClientError, ClientOptions, FsTransport, Mount, MountHandle, MountOptions, ServeError,
@@ -284,6 +285,10 @@ impl FsTransport for LocalFiles {
         if let Some(server) = &self.0 {
             server.handle(request, Box::new(|_| {}));
         }
+    }
+
+    fn host_file(&self, client: ClientId, handle: Handle) -> Option<HostFile> {
+        self.0.as_ref()?.host_file(client, handle)
     }
 }
 

@@ -55,6 +55,8 @@ pub mod init {
     pub const INIT_EXT: u64 = 1 << 30;
     /// Files opened for direct I/O may be mapped shared (Linux 6.6).
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
+    /// Open files may be passed through to files of the host (Linux 6.9).
+    pub const PASSTHROUGH: u64 = 1 << 37;
 }
 
 /// Flags of the reply to OPEN.
@@ -71,6 +73,8 @@ pub mod open {
     pub const STREAM: u32 = 1 << 4;
     /// Closing a descriptor need not be told (Linux 5.16; older kernels tell it all the same).
     pub const NOFLUSH: u32 = 1 << 5;
+    /// Read, written and mapped in a backing file. Of the others only `NOFLUSH` goes with it.
+    pub const PASSTHROUGH: u32 = 1 << 7;
     /// In the request: clear set-uid and set-gid.
     pub const KILL_SUIDGID: u32 = 1;
 }

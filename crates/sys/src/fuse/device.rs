@@ -2,11 +2,16 @@
 
 use super::abi::{REPLY_HEADER, notify};
 use super::reply::header;
+use crate::capability::{self, Sets};
 use crate::error::{Result, SysError, check};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 /// `FUSE_DEV_IOC_CLONE`: `_IOR(229, 0, uint32_t)`.
 const CLONE: libc::Ioctl = 0x8004_e500_u32 as libc::Ioctl;
+/// `FUSE_DEV_IOC_BACKING_OPEN`: `_IOW(229, 1, struct fuse_backing_map)`.
+const BACKING_OPEN: libc::Ioctl = 0x4010_e501;
+/// `FUSE_DEV_IOC_BACKING_CLOSE`: `_IOW(229, 2, uint32_t)`.
+const BACKING_CLOSE: libc::Ioctl = 0x4004_e502;
 
 /// Longest answer that is written in one part.
 const SHORT: usize = 256;
@@ -14,6 +19,10 @@ const SHORT: usize = 256;
 /// One descriptor of `/dev/fuse`. A reply must go to the descriptor its request was read from.
 #[derive(Debug)]
 pub struct Device(OwnedFd);
+
+/// The number under which a mount knows a file of the host, to which its own are passed through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backing(pub u32);
 
 impl From<OwnedFd> for Device {
     fn from(fd: OwnedFd) -> Device {
@@ -51,6 +60,37 @@ impl Device {
         let result = unsafe { libc::ioctl(device.0.as_raw_fd(), CLONE, &raw mut source) };
         check("ioctl FUSE_DEV_IOC_CLONE", i64::from(result))?;
         Ok(device)
+    }
+
+    /// Makes a file known to the mount, which holds it until [`Device::close_backing`], also beyond this process. It is
+    /// opened anew for each open file that is passed through, and used with this thread's rights less `CAP_FSETID`: so
+    /// a write takes set-id bits away, whoever does it.
+    ///
+    /// # Errors
+    /// `EPERM`: not agreed on, or no `CAP_SYS_ADMIN` in the first user namespace. `ELOOP`: its file system lies over another.
+    pub fn open_backing(&self, file: BorrowedFd<'_>) -> Result<Backing> {
+        let sets = capability::get()?;
+        capability::set(
+            Sets { effective: sets.effective & !(1 << capability::FSETID), ..sets },
+            0,
+        )?;
+        let map = [file.as_raw_fd(), 0, 0, 0];
+        // SAFETY: the kernel reads the 16 bytes of `map`, which lives across the call.
+        let result = unsafe { libc::ioctl(self.0.as_raw_fd(), BACKING_OPEN, map.as_ptr()) };
+        let opened = check("ioctl FUSE_DEV_IOC_BACKING_OPEN", i64::from(result));
+        capability::set(sets, 0)?;
+        opened.map(|_| Backing(result.cast_unsigned()))
+    }
+
+    /// Frees the number. Files that are open by it stay so.
+    ///
+    /// # Errors
+    /// `ENOENT`: there is no such number.
+    pub fn close_backing(&self, backing: Backing) -> Result<()> {
+        // SAFETY: the kernel reads one number from `backing`, which lives across the call.
+        let result =
+            unsafe { libc::ioctl(self.0.as_raw_fd(), BACKING_CLOSE, &raw const backing.0) };
+        check("ioctl FUSE_DEV_IOC_BACKING_CLOSE", i64::from(result)).map(drop)
     }
 
     /// Reads one request; blocks until there is one. Returns its bytes' number.

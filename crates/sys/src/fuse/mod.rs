@@ -9,7 +9,7 @@ pub mod device;
 pub mod reply;
 pub mod request;
 
-pub use device::Device;
+pub use device::{Backing, Device};
 pub use request::{Header, Operation, Request};
 
 /// The name by which the root of a container's mount is found in itself, as an ordinary node; see

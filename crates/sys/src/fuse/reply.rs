@@ -163,6 +163,11 @@ impl Body {
         self.u64(handle).u32(flags).u32(0)
     }
 
+    /// `struct fuse_open_out`, of a file that is passed through.
+    pub fn open_backed(&mut self, handle: u64, flags: u32, backing: super::Backing) -> &mut Self {
+        self.u64(handle).u32(flags | super::abi::open::PASSTHROUGH).u32(backing.0)
+    }
+
     /// `struct fuse_write_out`, `fuse_getxattr_out`: a number and padding.
     pub fn size(&mut self, value: u32) -> &mut Self {
         self.u32(value).u32(0)
@@ -188,7 +193,8 @@ impl Body {
         self.u32(super::abi::MAJOR).u32(i.minor).u32(i.max_readahead).u32(low);
         self.u16(i.max_background).u16(i.congestion_threshold).u32(i.max_write).u32(1);
         self.u16(i.max_pages).u16(0).u32(high);
-        self.raw(&[0; 28])
+        // Backing files are of file systems that lie over no other. So one overlayfs can still lie over this.
+        self.u32(u32::from(i.flags & super::abi::init::PASSTHROUGH != 0)).raw(&[0; 24])
     }
 
     /// `struct fuse_dirent`, with the entry of READDIRPLUS before it where there is one. False: the

@@ -100,6 +100,8 @@ pub struct Cache {
     name_count: usize,
     attributes: HashMap<InodeId, KeptAttributes>,
     contents: HashSet<InodeId>,
+    /// Open files that are written past this client.
+    written_past: HashSet<InodeId>,
     pub(crate) listings: Listings,
     pub(crate) absent: Absent,
     log: VecDeque<Logged>,
@@ -283,11 +285,12 @@ impl Cache {
     /// Whether the attributes of `inode` became stale since the mark.
     #[must_use]
     pub fn attributes_are_stale(&self, mark: Mark, inode: InodeId) -> bool {
-        self.since(mark, |logged| match logged {
-            Logged::One(Stale::Attributes(which) | Stale::Content(which)) => *which == inode,
-            Logged::One(Stale::Name(..) | Stale::Delegation(_)) => false,
-            Logged::AllAttributes => true,
-        })
+        self.written_past.contains(&inode)
+            || self.since(mark, |logged| match logged {
+                Logged::One(Stale::Attributes(which) | Stale::Content(which)) => *which == inode,
+                Logged::One(Stale::Name(..) | Stale::Delegation(_)) => false,
+                Logged::AllAttributes => true,
+            })
     }
 
     /// Whether the delegation of a file was recalled since the mark.
@@ -316,6 +319,16 @@ impl Cache {
         }
         self.contents.remove(&inode);
         self.push(Logged::One(Stale::Attributes(inode)));
+    }
+
+    /// A file begins or ceases to be written past this client. Meanwhile its attributes are stale at once.
+    pub fn set_written_past(&mut self, inode: InodeId, is_written: bool) {
+        if is_written {
+            self.written_past.insert(inode);
+        } else {
+            self.written_past.remove(&inode);
+        }
+        self.stale(Stale::Content(inode));
     }
 
     /// The attributes of an object that is not known here are stale.

@@ -448,6 +448,10 @@ impl Client {
         !self.options.ahead_for.is_zero()
     }
 
+    pub(crate) fn host_file(&self, handle: Handle) -> Option<dvs_fs::tree::HostFile> {
+        self.transport.host_file(self.id, handle)
+    }
+
     pub(crate) fn itself(&self) -> Weak<Client> {
         Weak::clone(&self.itself)
     }

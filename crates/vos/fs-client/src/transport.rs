@@ -1,6 +1,7 @@
 //! How requests reach the server; the node implements it over DVK endpoints.
 
-use dvs_fs::messages::{Reply, Request};
+use dvs_fs::messages::{ClientId, Handle, Reply, Request};
+use dvs_fs::tree::HostFile;
 
 /// Why a request got no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -31,4 +32,9 @@ pub trait FsTransport: Send + Sync {
     /// Sends a request whose reply nobody waits for. Never blocks for long; the request may be lost
     /// with the link. Posts keep their order.
     fn post(&self, request: Request);
+
+    /// The file of the host behind an open one, where the server is in this process and gives it out.
+    fn host_file(&self, _client: ClientId, _handle: Handle) -> Option<HostFile> {
+        None
+    }
 }

@@ -164,7 +164,25 @@ impl Session {
         let quiet = self.flush_mode(flags, is_deferred(handle) && !locked);
         let doubts = self.node(h.node, |node| std::mem::take(&mut node.doubts))?;
         let content = if doubts == 0 { content } else { Lease::NONE };
-        body.open(check(handle)?, self.cache_mode((inode, handle), flags, content) | quiet);
+        self.answer_open(device, (h.node, inode), (handle, flags), (content, quiet), body)
+    }
+
+    /// Gives the kernel an open file of the server. `quiet`: see [`Session::flush_mode`].
+    fn answer_open(
+        &self,
+        device: &Device,
+        (node, inode): (u64, InodeId),
+        (handle, flags): (Handle, u32),
+        (content, quiet): (Lease, u32),
+        body: &mut Body,
+    ) -> Served {
+        let number = check(handle)?;
+        match self.pass_through(device, (node, inode), (handle, flags)) {
+            // Nothing is held back that a closing would have to write.
+            Some(backing) if self.alone => body.open_backed(number, open::NOFLUSH, backing),
+            Some(backing) => body.open_backed(number, quiet, backing),
+            None => body.open(number, self.cache_mode((inode, handle), flags, content) | quiet),
+        };
         Ok(Answer::Body)
     }
 
@@ -182,18 +200,27 @@ impl Session {
 
     /// Opens a file of an image whose content is granted for ever, or a parked one. It waits for nothing, so nobody else
     /// has to read the device meanwhile. `None`: it is no such file.
-    pub(super) fn open_at_once(&self, h: &Header, flags: u32, body: &mut Body) -> Option<Answer> {
+    pub(super) fn open_at_once(
+        &self,
+        device: &Device,
+        h: &Header,
+        flags: u32,
+        body: &mut Body,
+    ) -> Option<Answer> {
         let plain = |node: &mut Node| {
             let plain = !node.attached && !node.writers && node.place != Place::SharedMemory;
             (node.inode.filter(|_| plain), node.locked)
         };
         let (inode, locked) = self.node(h.node, plain).ok()?;
-        let inode = inode?;
+        let inode = inode.filter(|_| only_reads(flags) && self.open_unpassed(h.node, true))?;
         if let Some(handle) = self.client.open_parked(inode, flags) {
             body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, false));
             return Some(Answer::Body);
         }
-        let handle = self.client.open_here(convert::credentials(h), inode, flags)?;
+        let Some(handle) = self.client.open_here(convert::credentials(h), inode, flags) else {
+            self.count_released(device, h.node);
+            return None;
+        };
         self.note_open(handle.0, inode, flags);
         body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, !locked));
         Some(Answer::Body)
@@ -201,6 +228,7 @@ impl Session {
 
     pub(super) fn create(
         &self,
+        device: &Device,
         h: &Header,
         name: &[u8],
         (flags, mode, open_flags): (u32, u32, u32),
@@ -229,6 +257,7 @@ impl Session {
             until = Until::Never;
         }
         self.opened(
+            device,
             h,
             (&entry, name_valid, until),
             place.below(name),
@@ -239,9 +268,9 @@ impl Session {
 
     pub(super) fn create_unnamed(
         &self,
+        device: &Device,
         h: &Header,
-        flags: u32,
-        mode: u32,
+        (flags, mode): (u32, u32),
         body: &mut Body,
     ) -> Served {
         let (parent, place) = self.node(h.node, |node| (node.inode, node.place))?;
@@ -252,12 +281,13 @@ impl Session {
             return Err(libc::EIO);
         };
         let entry = (&entry, Duration::ZERO, answer.attributes);
-        self.opened(h, entry, place.below(b"unnamed"), (handle, content, flags), body)
+        self.opened(device, h, entry, place.below(b"unnamed"), (handle, content, flags), body)
     }
 
     /// The answer to CREATE and TMPFILE: an entry and an open file.
     fn opened(
         &self,
+        device: &Device,
         h: &Header,
         (entry, name_valid, until): (&dvs_fs::messages::Entry, Duration, Until),
         place: Place,
@@ -272,10 +302,13 @@ impl Session {
         let inode = entry.attributes.ok_or(libc::EIO)?.inode;
         // `O_TMPFILE` includes `O_DIRECTORY`, with which a successor could not open the file.
         self.note_open(handle.0, inode, flags & !libc::O_DIRECTORY.cast_unsigned());
+        if made.attr.mode & (libc::S_ISUID | libc::S_ISGID) != 0 {
+            // A write that is passed through takes these away without a word.
+            made.attr_valid = Duration::ZERO;
+        }
         body.entry(&made);
         self.note_shared_memory(h, (inode, place), true);
-        body.open(check(handle)?, self.cache_mode((inode, handle), flags, content));
-        Ok(Answer::Body)
+        self.answer_open(device, (made.node, inode), (handle, flags), (content, 0), body)
     }
 
     /// A file is used by the name that the kernel has got last.
@@ -487,7 +520,7 @@ impl Session {
     }
 
     /// After a write a kernel asks for the size again, but would go on executing the file by its old mode.
-    fn may_have_lost_set_id(&self, node: u64, inode: InodeId) {
+    pub(super) fn may_have_lost_set_id(&self, node: u64, inode: InodeId) {
         if self.node(node, |node| node.had_set_id) == Ok(true) {
             self.client.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
         }

@@ -7,6 +7,7 @@
 //! then serves on. Locks are the kernel's own, since no other node can ask for them.
 
 use super::nodes::Nodes;
+use super::passthrough::Passed;
 use super::readers::Readers;
 use super::serve::{Answer, Served, Session};
 use super::{MountHandle, MountOptions, ServeError};
@@ -28,6 +29,7 @@ use std::sync::Arc;
 pub(super) const NODE: u32 = 16;
 const FILE: u32 = 17;
 const AGREED: u32 = 18;
+pub(super) const PASSED: u32 = 20;
 
 /// Most threads that serve such a mount. No request waits for another one, so few are enough.
 pub const MAX_SEATS: usize = 16;
@@ -63,6 +65,7 @@ struct OpenFile {
 pub struct Estate {
     nodes: Vec<(u64, u64)>,
     files: Vec<(u64, OpenFile)>,
+    passed: Vec<(u64, Passed)>,
     agreed: u64,
     held: Left,
     desks: Vec<Desk>,
@@ -107,7 +110,8 @@ impl Estate {
         }
         let nodes = journal.take::<u64>(NODE).into_iter().map(numbered).collect();
         let held = Left::take(journal, &begun);
-        Ok(Estate { nodes, files, agreed, held, desks })
+        let passed = journal.take(PASSED).into_iter().map(|(key, it)| (key.first, it)).collect();
+        Ok(Estate { nodes, files, passed, agreed, held, desks })
     }
 
     /// The objects that the kernel knows, by their numbers in the tree.
@@ -151,6 +155,7 @@ impl Estate {
         let nodes = Nodes::lasting(Arc::clone(&journal), nodes.into_iter());
         let session = Session::new(client, hooks, options.alone, Some(lasting), nodes);
         session.agree(self.agreed);
+        session.adopt_passed(self.files.iter().map(|(_, file)| file.inode), self.passed);
         let session = Arc::new(session);
         let mut desks = self.desks;
         for desk in &mut desks {

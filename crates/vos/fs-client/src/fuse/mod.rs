@@ -22,6 +22,7 @@ mod names;
 mod nodes;
 mod orphans;
 mod owners;
+mod passthrough;
 mod pieces;
 mod priming;
 mod processes;

@@ -105,6 +105,10 @@ impl Session {
                 return Some(self.as_it_is(inode?, body));
             }
             Operation::Open { .. } if instead.is_some() || is_object(inode) => {
+                if !self.open_unpassed(h.node, false) {
+                    // Passed through, its closing would be the host's news, and repeated without end.
+                    return Some(Err(libc::EBUSY));
+                }
                 body.open(REPEATED, open::DIRECT_IO | open::KEEP_CACHE | open::NOFLUSH);
                 Some(Ok(Answer::Body))
             }

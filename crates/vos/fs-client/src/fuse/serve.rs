@@ -8,6 +8,7 @@ use super::interrupts::Interrupts;
 use super::lasting::Lasting;
 use super::nodes::{Node, Nodes};
 use super::owners::Owners;
+use super::passthrough::Passthrough;
 use super::priming::Priming;
 use super::quota::Quota;
 use super::releases::Releases;
@@ -76,6 +77,7 @@ pub(super) struct Session {
     pub(super) loans: Loans,
     pub(super) releases: Releases,
     pub(super) priming: Priming,
+    pub(super) passthrough: Passthrough,
     pub(super) owners: Owners,
     pub(super) writes: Arc<Writes>,
     /// The open directories whose whole listing is here.
@@ -113,6 +115,7 @@ impl Session {
             loans: Loans::default(),
             releases: Releases::default(),
             priming: Priming::default(),
+            passthrough: Passthrough::default(),
             owners: Owners::default(),
             writes: Arc::default(),
             listed: Mutex::default(),
@@ -139,7 +142,7 @@ impl Session {
         let _ = self.agreed.set(flags);
     }
 
-    fn has(&self, flag: u64) -> bool {
+    pub(super) fn has(&self, flag: u64) -> bool {
         self.agreed.get().is_some_and(|flags| flags & flag != 0)
     }
 
@@ -255,7 +258,12 @@ impl Session {
 
     /// Does what comes most often and what this node knows by itself, without waiting for anything: opening
     /// and closing the files of an image, names and attributes that are kept. `None`: it is something else.
-    fn serve_at_once(&self, request: &Request<'_>, body: &mut Body) -> Option<Served> {
+    fn serve_at_once(
+        &self,
+        device: &Device,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Option<Served> {
         let h = &request.header;
         if let Some(Operation::ReleaseDir { handle }) = request.operation {
             self.listed.lock().unwrap().remove(&handle);
@@ -265,7 +273,7 @@ impl Session {
             Operation::ReadDirPlus(arguments) => {
                 self.read_kept_dir(h, *arguments, true, body).map(Ok)
             }
-            Operation::Open { flags, .. } => self.open_at_once(h, *flags, body).map(Ok),
+            Operation::Open { flags, .. } => self.open_at_once(device, h, *flags, body).map(Ok),
             Operation::Release { handle, .. } | Operation::ReleaseDir { handle }
                 if self.client.close_here(Handle(*handle)) =>
             {
@@ -303,8 +311,11 @@ impl Session {
             before(&request);
             return self.lookup_proc(device, &request.header, body);
         }
+        if let Some(Operation::Release { .. }) = request.operation {
+            self.count_released(device, request.header.node);
+        }
         let served = self.repeated(&request, body).or_else(|| self.leave_to_kernel(&request));
-        if let Some(served) = served.or_else(|| self.serve_at_once(&request, body)) {
+        if let Some(served) = served.or_else(|| self.serve_at_once(device, &request, body)) {
             return served;
         }
         before(&request);
@@ -379,9 +390,11 @@ impl Session {
                 self.open(device, h, (flags, open_flags), body)
             }
             Operation::Create { name, flags, mode, open_flags } => {
-                self.create(h, name, (flags, mode, open_flags), body)
+                self.create(device, h, name, (flags, mode, open_flags), body)
             }
-            Operation::TmpFile { flags, mode } => self.create_unnamed(h, flags, mode, body),
+            Operation::TmpFile { flags, mode } => {
+                self.create_unnamed(device, h, (flags, mode), body)
+            }
             Operation::Read(arguments) => self.read(device, h, arguments),
             Operation::Write { handle, offset, write_flags, flags, data } => {
                 let data = (data, whole);
@@ -480,9 +493,9 @@ impl Session {
         let gone: Vec<_> = {
             let mut table = self.nodes.lock().unwrap();
             let gone = nodes.iter().filter_map(|(id, count)| table.forget(*id, *count)).collect();
-            if let Some(files) = &self.unopened {
-                let ids = nodes.iter().map(|(id, _)| *id);
-                ids.filter(|id| table.get(*id).is_none()).for_each(|id| files.forget(id));
+            for (id, _) in nodes.iter().filter(|(id, _)| table.get(*id).is_none()) {
+                self.unopened.iter().for_each(|files| files.forget(*id));
+                self.forget_passed(*id);
             }
             gone
         };

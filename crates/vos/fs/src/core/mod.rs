@@ -338,6 +338,12 @@ impl Core {
         }
     }
 
+    /// What the tree calls an open file of a client.
+    #[must_use]
+    pub fn open_file(&self, client: ClientId, handle: Handle) -> Option<FileToken> {
+        Some(self.sessions.get(&client)?.open.get(&handle)?.file)
+    }
+
     /// Takes an event; `now` never goes back.
     pub fn step(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();

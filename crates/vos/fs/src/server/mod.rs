@@ -15,10 +15,10 @@ pub use moving::{Arriving, Still};
 
 use crate::config::{ConfigError, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
-use crate::messages::{ClientId, InodeId, Notice, Operation, Reply, Request, Time};
+use crate::messages::{ClientId, Handle, InodeId, Notice, Operation, Reply, Request, Time};
 use crate::tree::host::checksums::Checksums;
 use crate::tree::host::{HostTree, Succession};
-use crate::tree::{Caller, Tree};
+use crate::tree::{Caller, HostFile, Tree};
 use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
@@ -225,6 +225,13 @@ impl FileServer {
         let key = (request.client, request.sequence);
         lock(&self.shared.sinks).insert(key, reply);
         step(&self.shared, &self.pool, Event::Request(request));
+    }
+
+    /// An open file of a client in this process, if its kernel may use that past the server.
+    #[must_use]
+    pub fn host_file(&self, client: ClientId, handle: Handle) -> Option<HostFile> {
+        let file = lock(&self.shared.core).open_file(client, handle)?;
+        self.shared.tree.host_file(file)
     }
 
     /// The client will not be heard of again: its open files, locks and leases end.

@@ -74,6 +74,15 @@ pub enum Make<'a> {
     Link(&'a [u8]),
 }
 
+/// A file of the host that a kernel may use in place of an open file of the tree.
+#[derive(Debug)]
+pub struct HostFile {
+    /// Open for reading.
+    pub fd: std::sync::Arc<std::os::fd::OwnedFd>,
+    /// No client can change it.
+    pub is_read_only: bool,
+}
+
 /// Result of opening.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
@@ -410,6 +419,10 @@ pub trait Tree: Send + Sync {
     /// belongs on a thread that may wait.
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
         false
+    }
+    /// The host's own file behind an open one, if it may be read and written past the tree.
+    fn host_file(&self, _file: FileToken) -> Option<HostFile> {
+        None
     }
     /// Closes the files that the host has removed and nobody has open, so that their room is free.
     fn close_idle(&self) {}

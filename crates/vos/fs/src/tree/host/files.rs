@@ -259,12 +259,12 @@ impl HostTree {
         self.bury(dead);
     }
 
-    fn file(&self, file: FileToken) -> Result<Arc<OpenFile>> {
+    pub(super) fn file(&self, file: FileToken) -> Result<Arc<OpenFile>> {
         read(&self.files).get(&file.0).cloned().ok_or(libc::EBADF)
     }
 
     /// The descriptor to read from or write to.
-    fn file_descriptor(&self, file: &OpenFile) -> Result<Arc<OwnedFd>> {
+    pub(super) fn file_descriptor(&self, file: &OpenFile) -> Result<Arc<OwnedFd>> {
         let Content::File(content) = &file.content else { return Err(libc::EISDIR) };
         let open = lock(content).clone();
         if let Some((fd, Side::Upper)) = open {

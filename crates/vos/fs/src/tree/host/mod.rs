@@ -38,6 +38,7 @@ mod news;
 mod nodes;
 mod owner;
 mod parting;
+mod passthrough;
 mod places;
 pub mod recover;
 mod regions;
@@ -431,6 +432,10 @@ impl Tree for HostTree {
 
     fn pack(&self) -> std::result::Result<PackedTree, StateError> {
         self.to_bytes().map(PackedTree::Host)
+    }
+
+    fn host_file(&self, file: FileToken) -> Option<super::HostFile> {
+        self.shared_file(file)
     }
 
     fn is_slow_to_change(&self, inode: InodeId) -> bool {

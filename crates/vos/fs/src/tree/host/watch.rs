@@ -33,7 +33,7 @@ const MAX_OWN: usize = 4096;
 const GATHER: Duration = Duration::from_millis(2);
 
 /// File systems that only this host changes: ext2 to 4, XFS, Btrfs, F2FS, ZFS, tmpfs, overlayfs.
-const LOCAL: [u64; 7] =
+pub(super) const LOCAL: [u64; 7] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 const CHANGED_NAMES: u32 =

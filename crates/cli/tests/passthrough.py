@@ -1,0 +1,134 @@
+"""The guest's side of passthrough.rs: `passthrough.py CHECK`, in a shared folder."""
+import concurrent.futures, ctypes, mmap, os, subprocess, sys, time
+
+libc = ctypes.CDLL(None, use_errno=True)
+libc.mmap.restype = ctypes.c_void_p
+libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t] + [ctypes.c_int] * 3 + [ctypes.c_long]
+
+
+def mapped(name, flags=os.O_RDWR):
+    """A mapping whose file is closed; that of the module `mmap` would keep a descriptor."""
+    fd = os.open(name, flags)
+    protection = mmap.PROT_READ | (mmap.PROT_WRITE if flags == os.O_RDWR else 0)
+    address = libc.mmap(None, 4096, protection, mmap.MAP_SHARED, fd, 0)
+    os.close(fd)
+    return (ctypes.c_char * 4096).from_address(address)
+
+
+def step(name):
+    """Says how far it is, and waits for the host's word."""
+    print(name, flush=True)
+    while name not in os.listdir("words"):
+        time.sleep(0.01)
+
+
+def shares_pages():
+    """Counts in turns with the host, with no system call on the file."""
+    page = mapped("large")
+    print("mapped", flush=True)
+    for turn in range(1, 200, 2):
+        while page[0][0] != turn:
+            time.sleep(0.0001)
+        page[0] = turn + 1
+
+
+def outlives_its_file():
+    with open("small", "wb") as file:
+        file.write(bytes(4096))
+    page = mapped("small")
+    for turn in range(1, 50):
+        time.sleep(0.002)
+        page[0] = turn
+        with open("small", "rb") as file:
+            assert file.read(1)[0] == turn
+        with open("small", "r+b") as file:
+            file.write(b"." + bytes([turn]))
+        assert page[1][0] == turn
+
+
+def sizes():
+    fd = os.open("grows", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+    os.link("grows", "other")
+    for size in range(1, 200):
+        os.write(fd, b"x")
+        listed = [entry.stat().st_size for entry in os.scandir() if entry.name == "grows"]
+        assert {os.fstat(fd).st_size, os.stat("other").st_size, *listed} == {size}
+    os.write(fd, b"x")
+    os.close(fd)
+    assert os.stat("grows").st_size == 200 and open("grows").read() == "x" * 200
+
+
+def both_ways():
+    """Openers that would each choose another way never meet a refusal, or old content."""
+    def rewrite(place):
+        fd = os.open(name, os.O_WRONLY)
+        os.pwrite(fd, b"x", place)
+        os.close(fd)
+        with open(name, "rb") as file:
+            return file.read()[place]
+
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        # New ones, since a file that was once read while passed through stays so.
+        for name in map(str, range(500)):
+            with open(name, "wb") as file:
+                file.write(bytes(8))
+            assert list(pool.map(rewrite, range(8))) == list(b"xxxxxxxx")
+
+
+def set_id():
+    """Another user writes to a program of root's, which then must not run as root."""
+    os.chmod(".", 0o755)
+    for is_set_before in (True, False):
+        subprocess.run(["cp", "/usr/bin/id", "program"], check=True)
+        os.chmod("program", 0o4777 if is_set_before else 0o777)
+        as_other = lambda: subprocess.check_output(["./program", "-u"], user=1000)
+        assert as_other() == (b"0\n" if is_set_before else b"1000\n")
+        time.sleep(0.05)
+        fd = os.open("program", os.O_WRONLY | os.O_APPEND)
+        os.chmod("program", 0o4777) if not is_set_before else os.stat("program")
+        subprocess.run(["/bin/echo"], stdout=fd, user=1000, check=True)
+        os.close(fd)
+        assert as_other() == b"1000\n" and os.stat("program").st_mode & 0o7777 == 0o777
+        os.unlink("program")
+
+
+def keeps_reading():
+    """Has a program open for reading that it has just written."""
+    with open("program", "wb") as writer, open("/bin/true", "rb") as source:
+        writer.write(source.read())
+        reader = open("program", "rb")
+    os.chmod("program", 0o755)
+    step("written")
+    reader.close()
+
+
+def reads_only():
+    page = mapped("/data/large", os.O_RDONLY)
+    step("mapped")
+    assert page[:3] == b"new"
+    # The child is placed, and shares the offset.
+    with open("/data/large", "rb", buffering=0) as file:
+        assert subprocess.check_output(["head", "-c", "2"], stdin=file) == b"ne"
+        assert file.read(1) == b"w"
+
+
+def restarts():
+    with open("small", "w") as file:
+        file.write("old")
+    time.sleep(0.05)
+    unpassed, passed, page = open("small"), open("log", "ab", buffering=0), mapped("large")
+    for size in range(1, 4):
+        step(f"open{size}")
+        with open("small", "w") as file:
+            file.write(str(size))
+        assert os.pread(unpassed.fileno(), 9, 0) == b"%d" % size
+        os.stat("log")
+        passed.write(b"x")
+        assert os.stat("log").st_size == size == len(open("log").read())
+        with open("large", "r+b") as file:
+            file.write(bytes([size]))
+        assert page[0][0] == size
+
+
+globals()[sys.argv[1]]()
+print("good")

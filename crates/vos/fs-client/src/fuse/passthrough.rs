@@ -1,0 +1,288 @@
+//! Files that the kernel reads, writes and maps in the host's file system, without a request and without pages of
+//! their own (FUSE passthrough: Linux 6.9, and a daemon of root).
+//!
+//! That cannot be recalled, so it is for files that no other node can change or see changed: those of shared folders
+//! where the container has one node, and those of `:ro` ones at the home of any. It is chosen for who writes, and for who
+//! reads a large file. Small ones are opened and read faster from the kernel's own pages, and made faster, where many
+//! are in a row, by [gathering](crate::gather).
+//!
+//! A kernel wants all open files of an object to go one way, and by one *backing* number; so they are counted. A mapping
+//! outlives its open file without a word, so an object that may have one is passed through until it is forgotten.
+
+use super::lasting::PASSED;
+use super::serve::Session;
+use dvs_fs::messages::{Handle, InodeId};
+use dvs_fs::tree::HostFile;
+use dvs_journal::store::Key;
+use dvs_sys::fuse::abi::init;
+use dvs_sys::fuse::{Backing, Device};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+use std::os::fd::AsFd;
+use std::sync::{Mutex, MutexGuard};
+
+/// Least bytes of a file that is passed through to be read.
+const MIN_READ: u64 = 256 << 10;
+/// New files are not passed through after so many, each within so many milliseconds of the last.
+const STREAK: (u32, u64) = (8, 10);
+
+/// How an object is passed through.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Passed {
+    /// While it is open so.
+    backing: Option<u32>,
+    /// One of these open files can write, or could.
+    is_written: bool,
+    may_be_mapped: bool,
+}
+
+/// The open files of one object. Pure.
+#[derive(Debug, Default)]
+struct Opens {
+    count: u32,
+    passed: Passed,
+}
+
+impl Opens {
+    /// Whether the next open file, which is worth passing through or not, is the first one that is.
+    fn wants_backing(&self, is_worth: bool) -> bool {
+        self.passed.backing.is_none() && (self.passed.may_be_mapped || is_worth && self.count == 0)
+    }
+
+    /// One more; `can_change`: the file, through this mount.
+    fn open(&mut self, access: i32, can_change: bool) {
+        self.count += 1;
+        if self.passed.backing.is_some() {
+            self.passed.is_written |= access != libc::O_RDONLY;
+            self.passed.may_be_mapped |= access != libc::O_WRONLY && can_change;
+        }
+    }
+
+    /// Ends the passing through, if nothing is open. What it was before.
+    fn end_if_unused(&mut self) -> Passed {
+        let before = self.passed;
+        if self.count == 0 {
+            self.passed = Passed { may_be_mapped: before.may_be_mapped, ..Passed::default() };
+        }
+        before
+    }
+}
+
+/// Files that are made in a row. Pure.
+#[derive(Debug, Default)]
+struct Streak {
+    length: u32,
+    last: u64,
+}
+
+impl Streak {
+    /// One more. Whether it is long.
+    fn add(&mut self, now: u64) -> bool {
+        let goes_on = now <= std::mem::replace(&mut self.last, now) + STREAK.1;
+        self.length = if goes_on { self.length.saturating_add(1) } else { 1 };
+        self.length > STREAK.0
+    }
+}
+
+/// Of one mount.
+#[derive(Debug, Default)]
+pub(super) struct Passthrough {
+    /// By the kernel's numbers: objects that are open, or may be mapped.
+    table: Mutex<FxHashMap<u64, Opens>>,
+    streak: Mutex<Streak>,
+}
+
+impl Passthrough {
+    fn table(&self) -> MutexGuard<'_, FxHashMap<u64, Opens>> {
+        self.table.lock().unwrap()
+    }
+}
+
+impl Session {
+    /// Whether to ask the kernel for it.
+    pub(super) fn wants_passthrough(&self) -> bool {
+        self.unopened.is_none() && !self.client.is_remote() && dvs_sys::features::fuse_passthrough()
+    }
+
+    /// The kernel is about to get an open file of the server. If it is to pass that through: by which number.
+    pub(super) fn pass_through(
+        &self,
+        device: &Device,
+        (node, inode): (u64, InodeId),
+        (handle, flags): (Handle, u32),
+    ) -> Option<Backing> {
+        if !self.has(init::PASSTHROUGH) || self.node(node, |node| node.attached) != Ok(false) {
+            return None;
+        }
+        let access = flags.cast_signed() & libc::O_ACCMODE;
+        // The kernel leaves this flag in the requests that make a file, and in no others.
+        let is_one_of_many = flags.cast_signed() & libc::O_CREAT != 0
+            && self.passthrough.streak.lock().unwrap().add(self.client.now());
+        let mut is_worth = !is_one_of_many && self.may_be_worth_passing(inode, access);
+        let mut table = self.passthrough.table();
+        let mut file = None;
+        if table.entry(node).or_default().wants_backing(is_worth) {
+            // The host's file system may hang.
+            drop(table);
+            file = self.client.host_file(handle).filter(|file| self.alone || file.is_read_only);
+            is_worth &= access != libc::O_RDONLY || file.as_ref().is_some_and(is_large);
+            table = self.passthrough.table();
+        }
+        let opens = table.entry(node).or_default();
+        let before = opens.passed;
+        if opens.wants_backing(is_worth) {
+            // Refused for a file of overlayfs, and in a user namespace.
+            let backing = file.as_ref().and_then(|file| device.open_backing(file.fd.as_fd()).ok());
+            opens.passed.backing = backing.map(|backing| backing.0);
+            if backing.is_none() && std::mem::take(&mut opens.passed.may_be_mapped) {
+                log::warn!("{inode:?} is no longer passed through; an old mapping may miss writes");
+            }
+        }
+        opens.open(access, self.alone);
+        let passed = opens.passed;
+        self.note_passed((node, inode), before, passed);
+        drop(table);
+        let backing = Backing(passed.backing?);
+        self.client.end_gathering_of(inode);
+        // Pages that `posix_fadvise` fetches meanwhile are not kept up to date.
+        let _ = self.node(node, |node| node.doubts = node.doubts.max(1));
+        if access != libc::O_RDONLY {
+            self.may_have_lost_set_id(node, inode);
+        }
+        Some(backing)
+    }
+
+    fn may_be_worth_passing(&self, inode: InodeId, access: i32) -> bool {
+        let is_small = || self.client.cache().last_size(inode).is_some_and(|size| size < MIN_READ);
+        // The server would take what is written for the host's doing, and tell watchers of it once more.
+        (access != libc::O_RDONLY || !is_small()) && !(self.alone && self.client.is_watching())
+    }
+
+    /// The kernel is about to get an open file that is not passed through. False: it must be.
+    pub(super) fn open_unpassed(&self, node: u64, has_pages: bool) -> bool {
+        if !self.has(init::PASSTHROUGH) {
+            return true;
+        }
+        let mut table = self.passthrough.table();
+        let opens = table.entry(node).or_default();
+        let is_free = opens.passed.backing.is_none() && !(has_pages && opens.passed.may_be_mapped);
+        opens.count += u32::from(is_free);
+        is_free
+    }
+
+    /// The kernel has released an open file, or will not get it after all.
+    pub(super) fn count_released(&self, device: &Device, node: u64) {
+        if !self.has(init::PASSTHROUGH) {
+            return;
+        }
+        let inode = self.inode(node);
+        let mut table = self.passthrough.table();
+        let Some(opens) = table.get_mut(&node) else { return };
+        opens.count = opens.count.saturating_sub(1);
+        let (before, passed) = (opens.end_if_unused(), opens.passed);
+        if opens.count == 0 && !passed.may_be_mapped {
+            table.remove(&node);
+        }
+        if let Ok(inode) = inode {
+            self.note_passed((node, inode), before, passed);
+        }
+        drop(table);
+        // Only after the journal has it: a number that is left costs a little memory, one that is missing an error.
+        if let (Some(backing), None) = (before.backing, passed.backing) {
+            let _ = device.close_backing(Backing(backing));
+        }
+    }
+
+    /// The kernel has dropped an object, so nothing maps it.
+    pub(super) fn forget_passed(&self, node: u64) {
+        let gone = self.has(init::PASSTHROUGH).then(|| self.passthrough.table().remove(&node));
+        if let (Some(Some(_)), Some(lasting)) = (gone, &self.lasting) {
+            lasting.journal.remove(Key::new(PASSED, node));
+        }
+    }
+
+    /// Goes on where a process has died, before any request is served. `open`: the object of each open file.
+    pub(super) fn adopt_passed(&self, open: impl Iterator<Item = u64>, all: Vec<(u64, Passed)>) {
+        if !self.has(init::PASSTHROUGH) {
+            return;
+        }
+        let mut table = self.passthrough.table();
+        open.for_each(|node| table.entry(node).or_default().count += 1);
+        for (node, passed) in all {
+            table.entry(node).or_default().passed = passed;
+            let inode = InodeId { number: node, generation: 0 };
+            self.client.cache().set_written_past(inode, passed.is_written);
+        }
+    }
+
+    fn note_passed(&self, (node, inode): (u64, InodeId), before: Passed, passed: Passed) {
+        if before.is_written != passed.is_written {
+            self.client.cache().set_written_past(inode, passed.is_written);
+        }
+        match self.lasting.as_ref().filter(|_| before != passed) {
+            Some(it) if passed == Passed::default() => it.journal.remove(Key::new(PASSED, node)),
+            Some(it) => it.journal.put(Key::new(PASSED, node), &passed),
+            None => {}
+        }
+    }
+}
+
+fn is_large(file: &HostFile) -> bool {
+    dvs_sys::hostfile::status(file.fd.as_fd()).is_ok_and(|status| status.size >= MIN_READ)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Opens {
+        /// Whether it is passed through.
+        fn ask(&mut self, access: i32, is_worth: bool) -> bool {
+            if self.wants_backing(is_worth) {
+                self.passed.backing = Some(7);
+            }
+            self.open(access, true);
+            self.passed.backing.is_some()
+        }
+
+        fn release(&mut self) {
+            self.count -= 1;
+            self.end_if_unused();
+        }
+    }
+
+    #[test]
+    fn all_open_files_go_the_way_of_the_first() {
+        let mut opens = Opens::default();
+        assert!(!opens.ask(libc::O_RDONLY, false) && !opens.ask(libc::O_WRONLY, true));
+        opens.release();
+        opens.release();
+        assert!(opens.ask(libc::O_WRONLY, true) && opens.ask(libc::O_WRONLY, false));
+        opens.release();
+        assert!(opens.passed.is_written && opens.passed.backing.is_some());
+        opens.release();
+        assert_eq!(opens.passed, Passed::default(), "who only writes cannot map");
+    }
+
+    #[test]
+    fn a_pause_ends_a_streak() {
+        let mut streak = Streak::default();
+        let times = (1..=u64::from(STREAK.0)).map(|number| number * STREAK.1);
+        assert!(times.clone().all(|now| !streak.add(now)));
+        let last = times.max().unwrap();
+        assert!(streak.add(last) && !streak.add(last + STREAK.1 + 1));
+    }
+
+    #[test]
+    fn what_may_be_mapped_stays_passed_through_unless_nothing_can_change_it() {
+        let mut opens = Opens::default();
+        assert!(opens.ask(libc::O_RDONLY, true));
+        opens.release();
+        assert!(opens.passed.backing.is_none() && opens.ask(libc::O_RDONLY, false));
+        let mut opens = Opens::default();
+        opens.passed.backing = Some(7);
+        opens.open(libc::O_RDONLY, false);
+        opens.release();
+        assert!(!opens.wants_backing(false));
+    }
+}
