@@ -1,5 +1,5 @@
 """The guest's side of passthrough.rs: `passthrough.py CHECK`, in a shared folder."""
-import concurrent.futures, ctypes, mmap, os, subprocess, sys, time
+import concurrent.futures, ctypes, fcntl, mmap, os, subprocess, sys, time
 
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_void_p
@@ -38,16 +38,17 @@ def outlives_its_file():
     page = mapped("small")
     for turn in range(1, 50):
         time.sleep(0.002)
-        page[0] = turn
-        with open("small", "rb") as file:
-            assert file.read(1)[0] == turn
+        with open("small", "rb", buffering=0) as file:
+            file.read(1)
+            page[0] = turn
+            assert os.pread(file.fileno(), 1, 0)[0] == turn
         with open("small", "r+b") as file:
             file.write(b"." + bytes([turn]))
         assert page[1][0] == turn
 
 
 def sizes():
-    fd = os.open("grows", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+    fd = os.open("grows", os.O_CREAT | os.O_WRONLY)
     os.link("grows", "other")
     for size in range(1, 200):
         os.write(fd, b"x")
@@ -75,6 +76,20 @@ def both_ways():
             assert list(pool.map(rewrite, range(8))) == list(b"xxxxxxxx")
 
 
+def flags():
+    """Flags that are cleared, of a file that is passed through and of one that is not."""
+    for name, first in (("passed", os.O_RDWR), ("unpassed", os.O_RDWR | os.O_APPEND)):
+        other = os.open(name, os.O_CREAT | first)
+        os.write(other, b"abc")
+        for place, flag in enumerate((os.O_APPEND, os.O_DIRECT)):
+            fd = os.open(name, os.O_RDWR | flag)
+            fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+            os.pwrite(fd, b"X", place)
+            assert os.pread(fd, 9, 0) == os.pread(other, 9, 0) == (b"Xbc", b"XXc")[place]
+        os.write(os.open(name, os.O_WRONLY | os.O_APPEND), b"d")
+        assert os.pread(other, 9, 0) == b"XXcd" and os.fstat(other).st_size == 4
+
+
 def set_id():
     """Another user writes to a program of root's, which then must not run as root."""
     os.chmod(".", 0o755)
@@ -84,7 +99,8 @@ def set_id():
         as_other = lambda: subprocess.check_output(["./program", "-u"], user=1000)
         assert as_other() == (b"0\n" if is_set_before else b"1000\n")
         time.sleep(0.05)
-        fd = os.open("program", os.O_WRONLY | os.O_APPEND)
+        fd = os.open("program", os.O_WRONLY)
+        os.lseek(fd, 0, os.SEEK_END)
         os.chmod("program", 0o4777) if not is_set_before else os.stat("program")
         subprocess.run(["/bin/echo"], stdout=fd, user=1000, check=True)
         os.close(fd)
@@ -104,6 +120,7 @@ def keeps_reading():
 
 def reads_only():
     page = mapped("/data/large", os.O_RDONLY)
+    assert page[:3] == bytes(3)
     step("mapped")
     assert page[:3] == b"new"
     # The child is placed, and shares the offset.
@@ -116,7 +133,7 @@ def restarts():
     with open("small", "w") as file:
         file.write("old")
     time.sleep(0.05)
-    unpassed, passed, page = open("small"), open("log", "ab", buffering=0), mapped("large")
+    unpassed, passed, page = open("small"), open("log", "wb", buffering=0), mapped("large")
     for size in range(1, 4):
         step(f"open{size}")
         with open("small", "w") as file:

@@ -81,6 +81,12 @@ fn openers_of_both_kinds_get_along() {
 }
 
 #[test]
+fn a_flag_that_is_cleared_holds_no_longer() {
+    needs_passthrough!();
+    holds("flags");
+}
+
+#[test]
 fn a_write_takes_the_set_id_bits_away() {
     needs_passthrough!();
     holds("set_id");

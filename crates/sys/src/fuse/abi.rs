@@ -73,7 +73,7 @@ pub mod open {
     pub const STREAM: u32 = 1 << 4;
     /// Closing a descriptor need not be told (Linux 5.16; older kernels tell it all the same).
     pub const NOFLUSH: u32 = 1 << 5;
-    /// Read, written and mapped in a backing file. Of the others only `NOFLUSH` goes with it.
+    /// Read, written and mapped in a backing file. With `DIRECT_IO` only mapped there. Never with `KEEP_CACHE`.
     pub const PASSTHROUGH: u32 = 1 << 7;
     /// In the request: clear set-uid and set-gid.
     pub const KILL_SUIDGID: u32 = 1;

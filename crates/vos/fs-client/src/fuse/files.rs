@@ -178,9 +178,11 @@ impl Session {
     ) -> Served {
         let number = check(handle)?;
         match self.pass_through(device, (node, inode), (handle, flags)) {
-            // Nothing is held back that a closing would have to write.
-            Some(backing) if self.alone => body.open_backed(number, open::NOFLUSH, backing),
-            Some(backing) => body.open_backed(number, quiet, backing),
+            Some((backing, way)) => {
+                // Nothing is held back that a closing would have to write.
+                let quiet = if self.alone { open::NOFLUSH } else { quiet };
+                body.open_backed(number, way | quiet, backing)
+            }
             None => body.open(number, self.cache_mode((inode, handle), flags, content) | quiet),
         };
         Ok(Answer::Body)

@@ -14,7 +14,7 @@ use super::serve::Session;
 use dvs_fs::messages::{Handle, InodeId};
 use dvs_fs::tree::HostFile;
 use dvs_journal::store::Key;
-use dvs_sys::fuse::abi::init;
+use dvs_sys::fuse::abi::{init, open};
 use dvs_sys::fuse::{Backing, Device};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -104,13 +104,14 @@ impl Session {
         self.unopened.is_none() && !self.client.is_remote() && dvs_sys::features::fuse_passthrough()
     }
 
-    /// The kernel is about to get an open file of the server. If it is to pass that through: by which number.
+    /// The kernel is about to get an open file of the server. If it is to pass that through: by which number, and with
+    /// which flags.
     pub(super) fn pass_through(
         &self,
         device: &Device,
         (node, inode): (u64, InodeId),
         (handle, flags): (Handle, u32),
-    ) -> Option<Backing> {
+    ) -> Option<(Backing, u32)> {
         if !self.has(init::PASSTHROUGH) || self.node(node, |node| node.attached) != Ok(false) {
             return None;
         }
@@ -118,7 +119,9 @@ impl Session {
         // The kernel leaves this flag in the requests that make a file, and in no others.
         let is_one_of_many = flags.cast_signed() & libc::O_CREAT != 0
             && self.passthrough.streak.lock().unwrap().add(self.client.now());
-        let mut is_worth = !is_one_of_many && self.may_be_worth_passing(inode, access);
+        let may_change = has_changing_flags(flags.cast_signed());
+        let mut is_worth =
+            !is_one_of_many && !may_change && self.may_be_worth_passing(inode, access);
         let mut table = self.passthrough.table();
         let mut file = None;
         if table.entry(node).or_default().wants_backing(is_worth) {
@@ -149,7 +152,7 @@ impl Session {
         if access != libc::O_RDONLY {
             self.may_have_lost_set_id(node, inode);
         }
-        Some(backing)
+        Some((backing, if may_change { open::DIRECT_IO } else { 0 }))
     }
 
     fn may_be_worth_passing(&self, inode: InodeId, access: i32) -> bool {
@@ -225,6 +228,13 @@ impl Session {
             None => {}
         }
     }
+}
+
+/// Whether a file is opened with flags that `fcntl` can clear, as `dd` does before its last block. The host's file would
+/// keep them; so where such a one must be passed through, that is for mappings alone.
+fn has_changing_flags(flags: i32) -> bool {
+    flags & libc::O_DIRECT != 0
+        || flags & libc::O_APPEND != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
 fn is_large(file: &HostFile) -> bool {
