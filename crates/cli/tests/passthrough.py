@@ -90,6 +90,17 @@ def flags():
         assert os.pread(other, 9, 0) == b"XXcd" and os.fstat(other).st_size == 4
 
 
+def buffers():
+    """Memory that is a page of the tree which nobody has read yet."""
+    fd = os.open("passed", os.O_CREAT | os.O_RDWR)
+    for call, name in ((os.pwritev, "/tmp/source"), (os.preadv, "/tmp/target")):
+        with open(name, "wb") as file:
+            file.write(name.encode())
+        with open(name, "rb") as file:
+            memory = mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE)
+        assert call(fd, [memory], 0) == len(name) and memory[:] == os.pread(fd, 99, 0) == b"/tmp/source"
+
+
 def set_id():
     """Another user writes to a program of root's, which then must not run as root."""
     os.chmod(".", 0o755)

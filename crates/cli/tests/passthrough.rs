@@ -87,6 +87,12 @@ fn a_flag_that_is_cleared_holds_no_longer() {
 }
 
 #[test]
+fn a_buffer_can_be_a_mapping_of_the_tree() {
+    needs_passthrough!();
+    holds("buffers");
+}
+
+#[test]
 fn a_write_takes_the_set_id_bits_away() {
     needs_passthrough!();
     holds("set_id");

@@ -242,15 +242,26 @@ pub(crate) struct TreeHooks {
     pub(crate) personality: OnceLock<Weak<Personality>>,
     pub(crate) carrier: OnceLock<Weak<Carrier>>,
     pub(crate) datagrams: OnceLock<Weak<Datagrams>>,
+    user: OnceLock<Option<(u32, u32)>>,
 }
 
 impl TreeHooks {
+    /// The tree is that of this container.
+    pub(super) fn serve(&self, spec: &dvs_container::ContainerSpec) {
+        let first = |map: &[dvs_container::IdMapping]| map.first().map(|range| range.outside);
+        let _ = self.user.set(first(&spec.users).zip(first(&spec.groups)));
+    }
+
     fn personality(&self) -> Option<Arc<Personality>> {
         self.personality.get()?.upgrade()
     }
 }
 
 impl Hooks for TreeHooks {
+    fn any_user(&self) -> Option<(u32, u32)> {
+        *self.user.get()?
+    }
+
     fn bridges_fifos(&self) -> bool {
         self.personality().is_some_and(|personality| personality.is_spread())
     }

@@ -46,6 +46,7 @@ pub(super) fn sandbox(
         && let Some((orphan, seats)) = lasting.take_over()
     {
         let spec = orphan.spec.clone();
+        hooks.serve(&spec);
         let (container, estate) = lasting::adopt(orphan, seats, &lasting.journal, events)
             .map_err(|error| failed("taking it over", &error))?;
         let known = files.adopt(client.id(), &estate.objects(), estate.last_handle());
@@ -72,6 +73,7 @@ pub(super) fn sandbox(
             (prepared, spec, None, usr)
         }
     };
+    hooks.serve(&spec);
     if let Some(LastingSite { lasting, lock, .. }) = &site.lasting {
         let store = prepared.store().map_err(|error| failed("its keeper", &error))?;
         lasting.begin(store, lock.as_fd());

@@ -4,6 +4,7 @@ use super::abi::{REPLY_HEADER, notify};
 use super::reply::header;
 use crate::capability::{self, Sets};
 use crate::error::{Result, SysError, check};
+use crate::fsids::with_file_ids;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 /// `FUSE_DEV_IOC_CLONE`: `_IOR(229, 0, uint32_t)`.
@@ -63,23 +64,30 @@ impl Device {
     }
 
     /// Makes a file known to the mount, which holds it until [`Device::close_backing`], also beyond this process. It is
-    /// opened anew for each open file that is passed through, and used with this thread's rights less `CAP_FSETID`: so
-    /// a write takes set-id bits away, whoever does it.
+    /// opened anew for each open file that is passed through.
+    ///
+    /// Programs read and write it with this thread's credentials, but for two changes. They lack `CAP_FSETID`, so a write
+    /// takes set-id bits away. And they have the file-system ids `user`, which the mount's user namespace must map: a
+    /// buffer can be a page of the mount that has yet to be read, and a kernel sends no request for a stranger.
     ///
     /// # Errors
     /// `EPERM`: not agreed on, or no `CAP_SYS_ADMIN` in the first user namespace. `ELOOP`: its file system lies over another.
-    pub fn open_backing(&self, file: BorrowedFd<'_>) -> Result<Backing> {
-        let sets = capability::get()?;
-        capability::set(
-            Sets { effective: sets.effective & !(1 << capability::FSETID), ..sets },
-            0,
-        )?;
-        let map = [file.as_raw_fd(), 0, 0, 0];
-        // SAFETY: the kernel reads the 16 bytes of `map`, which lives across the call.
-        let result = unsafe { libc::ioctl(self.0.as_raw_fd(), BACKING_OPEN, map.as_ptr()) };
-        let opened = check("ioctl FUSE_DEV_IOC_BACKING_OPEN", i64::from(result));
-        capability::set(sets, 0)?;
-        opened.map(|_| Backing(result.cast_unsigned()))
+    pub fn open_backing(&self, file: BorrowedFd<'_>, user: (u32, u32)) -> Result<Backing> {
+        let own = capability::get()?;
+        let opened = with_file_ids(user.0, user.1, || {
+            // Other ids than root's take it away, unless securebits say otherwise.
+            let sets = capability::get()?;
+            let effective = sets.effective & !(1 << capability::FSETID);
+            if effective != sets.effective {
+                capability::set(Sets { effective, ..sets }, 0)?;
+            }
+            let map = [file.as_raw_fd(), 0, 0, 0];
+            // SAFETY: the kernel reads the 16 bytes of `map`, which lives across the call.
+            let result = unsafe { libc::ioctl(self.0.as_raw_fd(), BACKING_OPEN, map.as_ptr()) };
+            check("ioctl FUSE_DEV_IOC_BACKING_OPEN", i64::from(result))?;
+            Ok(Backing(result.cast_unsigned()))
+        });
+        capability::set(own, 0).and(opened)
     }
 
     /// Frees the number. Files that are open by it stay so.

@@ -29,6 +29,11 @@ impl Opening {
 /// caller's thread id in the pid namespace of who mounted (a container's keeper), 0 where it is
 /// outside it.
 pub trait Hooks: Send + Sync {
+    /// A user and a group of the container, by their ids on the host. Without them no file is passed through.
+    fn any_user(&self) -> Option<(u32, u32)> {
+        None
+    }
+
     /// A FIFO's name was looked up.
     fn fifo_seen(&self, pid: u32) {
         let _ = pid;

@@ -134,8 +134,9 @@ impl Session {
         let opens = table.entry(node).or_default();
         let before = opens.passed;
         if opens.wants_backing(is_worth) {
-            // Refused for a file of overlayfs, and in a user namespace.
-            let backing = file.as_ref().and_then(|file| device.open_backing(file.fd.as_fd()).ok());
+            // Refused for a file of overlayfs.
+            let backing = (file.as_ref().zip(self.hooks.any_user()))
+                .and_then(|(file, user)| device.open_backing(file.fd.as_fd(), user).ok());
             opens.passed.backing = backing.map(|backing| backing.0);
             if backing.is_none() && std::mem::take(&mut opens.passed.may_be_mapped) {
                 log::warn!("{inode:?} is no longer passed through; an old mapping may miss writes");
