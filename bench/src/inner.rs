@@ -89,6 +89,17 @@ pub(crate) enum Inner {
         /// Its path.
         path: std::path::PathBuf,
     },
+    /// Microseconds of a block that is written and synced.
+    Store {
+        /// Made, and removed.
+        folder: std::path::PathBuf,
+        /// `new` or `rewrite`.
+        load: String,
+        /// Threads.
+        writers: u32,
+        /// Blocks of all of them.
+        count: u32,
+    },
     /// Runs a bundle once with crun, the host's root as its `rootfs`, in a mount namespace where only one
     /// version of control groups is mounted, for it refuses both at once; prints the milliseconds.
     Crun {
@@ -151,6 +162,9 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
             said(crate::ipc::server(socket, path, name, cpu))
         }
         Inner::Floor { command, runs, polls } => said(crate::floor::timed(command, *runs, *polls)),
+        Inner::Store { folder, load, writers, count } => {
+            said(crate::store::timed(folder, load == "rewrite", *writers, *count))
+        }
         Inner::Calls { filtered } => ended(calls(*filtered)),
         Inner::Connections { to } => ended(crate::network::client(*to)),
         Inner::Answers { at } => ended(crate::network::server(*at)),

@@ -23,6 +23,7 @@ mod programs;
 mod quota;
 mod ssh;
 mod start;
+mod store;
 
 use clap::{Parser, Subcommand};
 use dvs_tests::command::Dvs;
@@ -39,7 +40,7 @@ use std::process::ExitCode;
   dvs-bench placed --pin 0
   dvs-bench build --files 240
 
-iceoryx2 and gRPC are measured once bench/run --peers has built them, or if $DVS_PEERS names that program."
+iceoryx2, gRPC and redb are measured once bench/run --peers has built them, or if $DVS_PEERS names that program."
 )]
 struct Options {
     /// The dvs to measure [default: $DVS_BIN, or the one beside this program].
@@ -102,6 +103,8 @@ enum What {
         #[arg(long, default_value_t = 0)]
         delay: u32,
     },
+    /// Blocks that are synced in a container's own files; the host's file system and redb beside it.
+    Store,
     /// CPU time and memory of daemons and containers that have nothing to do.
     Idle {
         /// For so many seconds.
@@ -171,6 +174,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             files::measure(&bench, rounds(3), only.as_deref(), &mut report)?;
         }
         What::FilePeers { delay } => file_peers::measure(&bench, rounds(3), *delay, &mut report)?,
+        What::Store => store::measure(&bench, rounds(5), &mut report)?,
         What::Idle { seconds, containers } => {
             idle::measure(&bench, *seconds, &mut report)?;
             idle::containers(&bench, *containers, &mut report)?;
@@ -189,6 +193,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             network::measure(&bench, rounds(5), &mut report)?;
             files::measure(&bench, rounds(3).min(5), None, &mut report)?;
             file_peers::measure(&bench, rounds(3).min(5), 0, &mut report)?;
+            store::measure(&bench, rounds(5), &mut report)?;
             idle::measure(&bench, 20, &mut report)?;
             idle::containers(&bench, 100, &mut report)?;
             link::measure(&bench, rounds(7), &mut report)?;

@@ -1,4 +1,4 @@
-//! iceoryx2 and gRPC. They are in a package of their own, `bench/peers`, which is built only on request:
+//! iceoryx2, gRPC and redb. They are in a package of their own, `bench/peers`, which is built only on request:
 //! it has more dependencies than all the rest.
 
 use crate::figures::Report;

@@ -1,9 +1,10 @@
-//! Peers of the DVK that are libraries. `dvs-bench ipc` and `dvs-bench link` start this program in turns
-//! with their own, if it was built (`bench/run --peers`). Every figure is microseconds of one round trip.
+//! Peers that are libraries. `dvs-bench ipc`, `link` and `store` start this program in turns with their own, if it was
+//! built (`bench/run --peers`). Every figure is microseconds of one round trip, or of one block.
 #![forbid(unsafe_code)]
 
 mod grpc;
 mod iceoryx;
+mod store;
 
 use anyhow::{Result, bail};
 use std::io::Read;
@@ -21,6 +22,10 @@ fn main() -> Result<()> {
         }
         ["grpc-client", folder, to, name] => grpc::client(Path::new(folder), to, name),
         ["grpc-server", folder] => grpc::server(Path::new(folder)),
+        ["redb", way, folder, load, writers, count] => {
+            let load = (load == "rewrite", writers.parse()?, count.parse()?);
+            store::timed(Path::new(folder), way == "chunks", load)
+        }
         _ => bail!("this is started by dvs-bench; try: bench/run --peers ipc"),
     }
 }
