@@ -1,5 +1,5 @@
-//! The file system: the same calls and programs on the host's own file system, in a container at
-//! home, and on another node of three. All in the same folder, which is shared with the container,
+//! The file system: the same calls and programs on the host's own file system, in a container of one
+//! node, at the home of three, and on another node of these. All in the same folder, which is shared with the container,
 //! unless they are in its own `/tmp`.
 
 use crate::Bench;
@@ -21,9 +21,10 @@ const REPOSITORY_FILES: u32 = 20_000;
 pub(crate) const LARGE: u64 = 1 << 30;
 
 /// Where a command runs.
-const SIDES: [(&str, &[&str]); 3] = [
+const SIDES: [(&str, &[&str]); 4] = [
     ("native", &[]),
-    ("at home", &["--nodes", "1"]),
+    ("on the only node", &["--nodes", "1"]),
+    ("at the home of three", &["--nodes", "3", "--place", "home"]),
     ("on another node of three", &["--nodes", "3", "--place", "spread"]),
 ];
 
@@ -183,7 +184,7 @@ pub(crate) fn measure(
         ..**load
     });
     for load in loads.into_iter().chain(&again) {
-        let (mut series, mut floor) = (<[Series; 3]>::default(), Series::default());
+        let (mut series, mut floor) = (<[Series; SIDES.len()]>::default(), Series::default());
         for _ in 0..rounds {
             let runs = (load.warming + 1).to_string();
             if let Some(command) = load.floor {
@@ -211,12 +212,17 @@ pub(crate) fn measure(
 }
 
 fn calls(bench: &Bench, folder: &Path, rounds: u32, report: &mut Report) -> anyhow::Result<()> {
-    let mut all: BTreeMap<String, [Series; 3]> = BTreeMap::new();
-    let mut floor = Series::default();
+    let mut all: BTreeMap<String, [Series; SIDES.len()]> = BTreeMap::new();
+    let mut floors = [
+        ("create and unlink in /tmp", "./measure inner transient unpacked/new"),
+        ("stat", "cd unpacked && ../measure inner stat calls/below/large"),
+    ]
+    .map(|(name, command)| (name, command, Series::default()));
     for _ in 0..rounds {
         let first = |text: &str| text.lines().next()?.split_once('\t')?.1.parse().ok();
-        let words = ["./measure inner transient unpacked/new", "1"];
-        floor.0.push(on_nothing(bench, folder, words, first)?);
+        for (_, command, floor) in &mut floors {
+            floor.0.push(on_nothing(bench, folder, [command, "1"], first)?);
+        }
         for (index, (_, options)) in SIDES.iter().enumerate() {
             for line in run(bench, folder, options, true, &["inner", "files"])?.lines() {
                 let Some((name, value)) = line.split_once('\t') else { continue };
@@ -229,16 +235,19 @@ fn calls(bench: &Bench, folder: &Path, rounds: u32, report: &mut Report) -> anyh
     for (name, series) in all {
         let title = format!("{name} (least of batches)");
         let mut lines = lines(series, goals_of_call(&name));
-        if name == "create and unlink in /tmp" {
-            lines.push((FLOOR.to_owned(), std::mem::take(&mut floor), None));
+        if let Some((_, _, floor)) = floors.iter().find(|floor| floor.0 == name) {
+            lines.push((FLOOR.to_owned(), floor.clone(), None));
         }
         report.group(&title, "µs", Compare::Ratio, lines);
     }
     Ok(())
 }
 
-fn lines(series: [Series; 3], goals: [Option<&str>; 2]) -> Vec<(String, Series, Option<&str>)> {
-    let goals = [None, goals[0], goals[1]];
+fn lines(
+    series: [Series; SIDES.len()],
+    goals: [Option<&str>; 2],
+) -> Vec<(String, Series, Option<&str>)> {
+    let goals = [None, goals[0], goals[0], goals[1]];
     let lines = SIDES.iter().zip(series).zip(goals);
     lines.map(|(((name, _), series), goal)| ((*name).to_owned(), series, goal)).collect()
 }

@@ -1,5 +1,5 @@
 //! A FUSE server that stores nothing and answers at once: what a load costs before any work is done. It has
-//! one file, `large`, which is all zeros.
+//! one file, `large`, which is all zeros, and the folders `calls` and `below`.
 
 use anyhow::{Context, Result, ensure};
 use dvs_sys::descriptor::set_nonblocking;
@@ -70,6 +70,8 @@ fn serve(device: &Device) {
             })),
             Some(Operation::Forget { .. } | Operation::BatchForget { .. }) => continue,
             Some(Operation::Lookup { name: b"large" }) => Ok(body.entry(&entry(LARGE))),
+            Some(Operation::Lookup { name: b"calls" }) => Ok(body.entry(&entry(LARGE + 1))),
+            Some(Operation::Lookup { name: b"below" }) => Ok(body.entry(&entry(LARGE + 3))),
             Some(Operation::Open { .. }) => Ok(body.open(0, open::KEEP_CACHE)),
             Some(Operation::Read(read)) => {
                 let _ =

@@ -89,6 +89,11 @@ pub(crate) enum Inner {
         /// Its path.
         path: std::path::PathBuf,
     },
+    /// The same of asking for a file's attributes.
+    Stat {
+        /// Its path.
+        path: std::path::PathBuf,
+    },
     /// Microseconds of a block that is written and synced.
     Store {
         /// Made, and removed.
@@ -173,6 +178,7 @@ pub(crate) fn run(what: &Inner) -> ExitCode {
         }
         Inner::Files => ended(files()),
         Inner::Transient { path } => ended(transient("create and unlink", path)),
+        Inner::Stat { path } => ended(least_of_files("stat", || path.metadata().map(|_| ()))),
         Inner::Crun { bundle, exec } => ended(crun(bundle, *exec)),
         Inner::Timed { prepare, command, runs } => {
             ended((0..*runs).try_for_each(|_| timed(prepare, command)))
