@@ -1,6 +1,7 @@
 """The guest's side of passthrough.rs: `passthrough.py CHECK`, in a shared folder."""
 import concurrent.futures, ctypes, fcntl, mmap, os, subprocess, sys, time
 
+IN_CLOSE_WRITE = 8
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_void_p
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t] + [ctypes.c_int] * 3 + [ctypes.c_long]
@@ -48,10 +49,12 @@ def outlives_its_file():
 
 
 def sizes():
-    fd = os.open("grows", os.O_CREAT | os.O_WRONLY)
+    fd = os.open("grows", os.O_CREAT | os.O_RDWR)
     os.link("grows", "other")
     for size in range(1, 200):
         os.write(fd, b"x")
+        # Older kernels read a page of their own for this, which is short.
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_WILLNEED)
         listed = [entry.stat().st_size for entry in os.scandir() if entry.name == "grows"]
         assert {os.fstat(fd).st_size, os.stat("other").st_size, *listed} == {size}
     os.write(fd, b"x")
@@ -140,22 +143,24 @@ def reads_only():
         assert file.read(1) == b"w"
 
 
+def watches():
+    with open("large"):
+        watcher = libc.inotify_init()
+        libc.inotify_add_watch(watcher, b"large", IN_CLOSE_WRITE)
+        libc.inotify_add_watch(watcher, b".", IN_CLOSE_WRITE)
+        print("watching", flush=True)
+        while b"large" not in os.read(watcher, 4096):
+            pass
+
+
 def restarts():
-    with open("small", "w") as file:
-        file.write("old")
-    time.sleep(0.05)
-    unpassed, passed, page = open("small"), open("log", "wb", buffering=0), mapped("large")
-    for size in range(1, 4):
-        step(f"open{size}")
-        with open("small", "w") as file:
-            file.write(str(size))
-        assert os.pread(unpassed.fileno(), 9, 0) == b"%d" % size
-        os.stat("log")
-        passed.write(b"x")
-        assert os.stat("log").st_size == size == len(open("log").read())
-        with open("large", "r+b") as file:
-            file.write(bytes([size]))
-        assert page[0][0] == size
+    """By the size that they have after the first step, both would be passed through."""
+    unpassed, passed, page = open("/data/small"), open("/data/large"), mapped("/data/large", os.O_RDONLY)
+    for word in ("open1", "open2", "open3"):
+        step(word)
+        for file in (unpassed, passed):
+            open(file.name).close()
+        assert page[:5] == word.encode()
 
 
 globals()[sys.argv[1]]()

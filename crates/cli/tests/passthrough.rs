@@ -14,7 +14,7 @@ macro_rules! needs_passthrough {
     () => {
         needs_containers!();
         if !dvs_sys::features::fuse_passthrough() {
-            return println!("SKIPPED: FUSE passthrough needs Linux 6.9 and root");
+            return println!("SKIPPED: FUSE passthrough needs Linux 6.12 and root");
         }
     };
 }
@@ -113,6 +113,20 @@ fn the_host_runs_a_program_that_a_guest_has_written_and_still_reads() {
 }
 
 #[test]
+fn who_watches_its_folder_hears_that_the_host_has_closed_a_passed_file() {
+    needs_passthrough!();
+    if let Err(error) = dvs_sys::fanotify::Fanotify::new() {
+        return println!("SKIPPED: {error}");
+    }
+    let world = World::new();
+    let large = furnish(&world);
+    let guest = begin(&world, &[], "watches", "watching\n");
+    drop(large);
+    assert_eq!(wait(guest).good(), "good\n");
+    world.nothing_left();
+}
+
+#[test]
 fn a_read_only_volume_is_passed_through_at_the_home_of_several_nodes() {
     needs_passthrough!();
     let world = World::new();
@@ -136,10 +150,18 @@ fn the_next_daemon_opens_each_file_the_way_that_it_is_open() {
     needs_passthrough!();
     let cluster = Cluster::new("1");
     furnish(&cluster.0);
-    cluster.good(&["run", "-d", "--name", "files", "--", "python3", "-c", GUEST, "restarts"]);
+    let data = cluster.0.work().with_file_name("data");
+    fs::create_dir(&data).unwrap();
+    let (large, small) =
+        (File::create(data.join("large")).unwrap(), File::create(data.join("small")).unwrap());
+    large.set_len(1 << 20).unwrap();
+    let options = ["run", "-d", "--name", "files", "-v", "../data:/data:ro"];
+    cluster.good(&[&options[..], &["--", "python3", "-c", GUEST, "restarts"]].concat());
     for word in ["open1", "open2", "open3"] {
         eventually(word, || cluster.good(&["logs", "files"]).contains(word));
         cluster.0.kill_daemon();
+        small.set_len(1 << 20).unwrap();
+        large.write_all_at(word.as_bytes(), 0).unwrap();
         say(&cluster.0, word);
     }
     assert_eq!(cluster.good(&["wait", "files"]), "0\n");

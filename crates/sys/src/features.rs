@@ -33,7 +33,7 @@ pub struct Features {
     pub whole_view: bool,
     /// Dirty pages are found fast (Linux 6.7).
     pub pagemap_scan: bool,
-    /// Reads and writes can bypass the file server (Linux 6.9).
+    /// Reads and writes can bypass the file server (Linux 6.12).
     pub fuse_passthrough: bool,
     /// User namespaces can be made. Needed.
     pub user_namespaces: bool,
@@ -193,7 +193,7 @@ impl Features {
                 self.fuse_passthrough,
                 false,
                 "Files of shared folders can be read and written past the file server.",
-                "FUSE passthrough needs Linux 6.9 and root: file contents go through the file server.",
+                "FUSE passthrough needs Linux 6.12 and root: file contents go through the file server.",
             ),
         ]
     }
@@ -207,8 +207,9 @@ pub fn direct_mmap() -> bool {
     *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("direct-mmap"))
 }
 
-/// Whether FUSE files can be passed through to those of the host: Linux 6.9, and `CAP_SYS_ADMIN` in the first user
-/// namespace. `DVS_WITHOUT=passthrough` has root do without, for tests.
+/// Whether FUSE files can be passed through to those of the host: `CAP_SYS_ADMIN` in the first user namespace, and
+/// Linux 6.12, before which such a write did not raise the size that `copy_file_range` goes by.
+/// `DVS_WITHOUT=passthrough` has root do without, for tests.
 #[must_use]
 pub fn fuse_passthrough() -> bool {
     /// `PROC_USER_INIT_INO`.
@@ -216,7 +217,7 @@ pub fn fuse_passthrough() -> bool {
     static PRESENT: OnceLock<bool> = OnceLock::new();
     *PRESENT.get_or_init(|| {
         let may = |sets: capability::Sets| sets.effective & 1 << capability::SYS_ADMIN != 0;
-        version() >= (6, 9)
+        version() >= (6, 12)
             && direct_mmap()
             && !is_left_out("passthrough")
             && capability::get().is_ok_and(may)

@@ -164,7 +164,13 @@ impl Session {
         let quiet = self.flush_mode(flags, is_deferred(handle) && !locked);
         let doubts = self.node(h.node, |node| std::mem::take(&mut node.doubts))?;
         let content = if doubts == 0 { content } else { Lease::NONE };
-        self.answer_open(device, (h.node, inode), (handle, flags), (content, quiet), body)
+        let opened =
+            self.answer_open(device, (h.node, inode), (handle, flags), (content, quiet), body);
+        if writes(flags) && self.passes_writes() {
+            // From now on, and without a word.
+            self.may_have_lost_set_id(h.node, inode);
+        }
+        opened
     }
 
     /// Gives the kernel an open file of the server. `quiet`: see [`Session::flush_mode`].
@@ -214,7 +220,7 @@ impl Session {
             (node.inode.filter(|_| plain), node.locked)
         };
         let (inode, locked) = self.node(h.node, plain).ok()?;
-        let inode = inode.filter(|_| only_reads(flags) && self.open_unpassed(h.node, true))?;
+        let inode = inode.filter(|_| only_reads(flags) && self.open_unpassed(h.node))?;
         if let Some(handle) = self.client.open_parked(inode, flags) {
             body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, false));
             return Some(Answer::Body);
@@ -522,7 +528,7 @@ impl Session {
     }
 
     /// After a write a kernel asks for the size again, but would go on executing the file by its old mode.
-    pub(super) fn may_have_lost_set_id(&self, node: u64, inode: InodeId) {
+    fn may_have_lost_set_id(&self, node: u64, inode: InodeId) {
         if self.node(node, |node| node.had_set_id) == Ok(true) {
             self.client.invalidators().iter().for_each(|kernel| kernel.attributes(inode));
         }

@@ -7,7 +7,6 @@
 //! then serves on. Locks are the kernel's own, since no other node can ask for them.
 
 use super::nodes::Nodes;
-use super::passthrough::Passed;
 use super::readers::Readers;
 use super::serve::{Answer, Served, Session};
 use super::{MountHandle, MountOptions, ServeError};
@@ -65,7 +64,7 @@ struct OpenFile {
 pub struct Estate {
     nodes: Vec<(u64, u64)>,
     files: Vec<(u64, OpenFile)>,
-    passed: Vec<(u64, Passed)>,
+    passed: Vec<(u64, u64)>,
     agreed: u64,
     held: Left,
     desks: Vec<Desk>,
@@ -110,7 +109,7 @@ impl Estate {
         }
         let nodes = journal.take::<u64>(NODE).into_iter().map(numbered).collect();
         let held = Left::take(journal, &begun);
-        let passed = journal.take(PASSED).into_iter().map(|(key, it)| (key.first, it)).collect();
+        let passed = journal.take(PASSED).into_iter().map(numbered).collect();
         Ok(Estate { nodes, files, passed, agreed, held, desks })
     }
 

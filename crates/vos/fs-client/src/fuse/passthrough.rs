@@ -1,10 +1,13 @@
 //! Files that the kernel reads, writes and maps in the host's file system, without a request and without pages of
-//! their own (FUSE passthrough: Linux 6.9, and a daemon of root).
+//! their own (FUSE passthrough: Linux 6.12, and a daemon of root).
 //!
 //! That cannot be recalled, so it is for files that no other node can change or see changed: those of shared folders
-//! where the container has one node, and those of `:ro` ones at the home of any. It is chosen for who writes, and for who
-//! reads a large file. Small ones are opened and read faster from the kernel's own pages, and made faster, where many
-//! are in a row, by [gathering](crate::gather).
+//! where the container has one node, and those of `:ro` ones at the home of any. A mount that outlives this process has
+//! only the latter: a program holds the lock of the host's file while it waits for a page of its buffer, so a thread of a
+//! killed daemon could wait for that program, which waits for the next daemon.
+//!
+//! It is chosen for who writes, and for who reads a large file. Small ones are opened and read faster from the kernel's
+//! own pages, and made faster, where many are in a row, by [gathering](crate::gather).
 //!
 //! A kernel wants all open files of an object to go one way, and by one *backing* number; so they are counted. A mapping
 //! outlives its open file without a word, so an object that may have one is passed through until it is forgotten.
@@ -17,7 +20,6 @@ use dvs_journal::store::Key;
 use dvs_sys::fuse::abi::{init, open};
 use dvs_sys::fuse::{Backing, Device};
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard};
 
@@ -27,8 +29,8 @@ const MIN_READ: u64 = 256 << 10;
 const STREAK: (u32, u64) = (8, 10);
 
 /// How an object is passed through.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Passed {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Passed {
     /// While it is open so.
     backing: Option<u32>,
     /// One of these open files can write, or could.
@@ -104,6 +106,16 @@ impl Session {
         self.unopened.is_none() && !self.client.is_remote() && dvs_sys::features::fuse_passthrough()
     }
 
+    /// Whether files that can change are passed through, too.
+    pub(super) fn passes_writes(&self) -> bool {
+        self.alone && self.lasting.is_none() && self.has(init::PASSTHROUGH)
+    }
+
+    /// Whether an object is open and passed through.
+    pub(super) fn is_passed(&self, node: u64) -> bool {
+        self.passthrough.table().get(&node).is_some_and(|opens| opens.passed.backing.is_some())
+    }
+
     /// The kernel is about to get an open file of the server. If it is to pass that through: by which number, and with
     /// which flags.
     pub(super) fn pass_through(
@@ -127,7 +139,10 @@ impl Session {
         if table.entry(node).or_default().wants_backing(is_worth) {
             // The host's file system may hang.
             drop(table);
-            file = self.client.host_file(handle).filter(|file| self.alone || file.is_read_only);
+            file = self
+                .client
+                .host_file(handle)
+                .filter(|file| self.passes_writes() || file.is_read_only);
             is_worth &= access != libc::O_RDONLY || file.as_ref().is_some_and(is_large);
             table = self.passthrough.table();
         }
@@ -142,7 +157,7 @@ impl Session {
                 log::warn!("{inode:?} is no longer passed through; an old mapping may miss writes");
             }
         }
-        opens.open(access, self.alone);
+        opens.open(access, self.passes_writes());
         let passed = opens.passed;
         self.note_passed((node, inode), before, passed);
         drop(table);
@@ -150,26 +165,24 @@ impl Session {
         self.client.end_gathering_of(inode);
         // Pages that `posix_fadvise` fetches meanwhile are not kept up to date.
         let _ = self.node(node, |node| node.doubts = node.doubts.max(1));
-        if access != libc::O_RDONLY {
-            self.may_have_lost_set_id(node, inode);
-        }
         Some((backing, if may_change { open::DIRECT_IO } else { 0 }))
     }
 
     fn may_be_worth_passing(&self, inode: InodeId, access: i32) -> bool {
         let is_small = || self.client.cache().last_size(inode).is_some_and(|size| size < MIN_READ);
-        // The server would take what is written for the host's doing, and tell watchers of it once more.
-        (access != libc::O_RDONLY || !is_small()) && !(self.alone && self.client.is_watching())
+        let is_worth = if access == libc::O_RDONLY { !is_small() } else { self.passes_writes() };
+        // The server would take writes for the host's, and tell watchers once more; and closings could not be repeated.
+        is_worth && !self.client.is_watching()
     }
 
     /// The kernel is about to get an open file that is not passed through. False: it must be.
-    pub(super) fn open_unpassed(&self, node: u64, has_pages: bool) -> bool {
+    pub(super) fn open_unpassed(&self, node: u64) -> bool {
         if !self.has(init::PASSTHROUGH) {
             return true;
         }
         let mut table = self.passthrough.table();
         let opens = table.entry(node).or_default();
-        let is_free = opens.passed.backing.is_none() && !(has_pages && opens.passed.may_be_mapped);
+        let is_free = opens.passed == Passed::default();
         opens.count += u32::from(is_free);
         is_free
     }
@@ -205,17 +218,16 @@ impl Session {
         }
     }
 
-    /// Goes on where a process has died, before any request is served. `open`: the object of each open file.
-    pub(super) fn adopt_passed(&self, open: impl Iterator<Item = u64>, all: Vec<(u64, Passed)>) {
+    /// Goes on where a process has died, before any request is served. `open`: the object of each open file; `backings`:
+    /// those that are passed through, with their numbers.
+    pub(super) fn adopt_passed(&self, open: impl Iterator<Item = u64>, backings: Vec<(u64, u64)>) {
         if !self.has(init::PASSTHROUGH) {
             return;
         }
         let mut table = self.passthrough.table();
         open.for_each(|node| table.entry(node).or_default().count += 1);
-        for (node, passed) in all {
-            table.entry(node).or_default().passed = passed;
-            let inode = InodeId { number: node, generation: 0 };
-            self.client.cache().set_written_past(inode, passed.is_written);
+        for (node, backing) in backings {
+            table.entry(node).or_default().passed.backing = u32::try_from(backing).ok();
         }
     }
 
@@ -223,10 +235,11 @@ impl Session {
         if before.is_written != passed.is_written {
             self.client.cache().set_written_past(inode, passed.is_written);
         }
-        match self.lasting.as_ref().filter(|_| before != passed) {
-            Some(it) if passed == Passed::default() => it.journal.remove(Key::new(PASSED, node)),
-            Some(it) => it.journal.put(Key::new(PASSED, node), &passed),
-            None => {}
+        if let Some(lasting) = self.lasting.as_ref().filter(|_| before != passed) {
+            match passed.backing {
+                Some(number) => lasting.journal.put(Key::new(PASSED, node), &u64::from(number)),
+                None => lasting.journal.remove(Key::new(PASSED, node)),
+            }
         }
     }
 }

@@ -105,7 +105,7 @@ impl Session {
                 return Some(self.as_it_is(inode?, body));
             }
             Operation::Open { .. } if instead.is_some() || is_object(inode) => {
-                if !self.open_unpassed(h.node, false) {
+                if self.is_passed(h.node) {
                     // Passed through, its closing would be the host's news, and repeated without end.
                     return Some(Err(libc::EBUSY));
                 }

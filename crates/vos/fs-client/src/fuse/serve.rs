@@ -206,8 +206,9 @@ impl Session {
         let valid =
             if is_special(attributes.mode) { Duration::ZERO } else { self.client.remaining(until) };
         let (now, mut attr) = (self.client.now(), convert::attr(attributes));
-        // There is no lease while a recall is outstanding.
-        let is_awaited = || valid.is_zero() || self.writes.is_writing(id);
+        // There is no lease while a recall is outstanding, nor for what is written past this mount.
+        let is_passed = valid.is_zero() && self.passes_writes() && self.is_passed(id);
+        let is_awaited = || valid.is_zero() && !is_passed || self.writes.is_writing(id);
         let is_ours = attributes.mode & libc::S_IFMT == libc::S_IFDIR
             && self.client.has_leased(attributes.inode);
         let keeps = self.node(id, |node| {
@@ -311,7 +312,9 @@ impl Session {
             before(&request);
             return self.lookup_proc(device, &request.header, body);
         }
-        if let Some(Operation::Release { .. }) = request.operation {
+        if let Some(Operation::Release { handle, .. }) = request.operation
+            && handle != super::repeating::REPEATED
+        {
             self.count_released(device, request.header.node);
         }
         let served = self.repeated(&request, body).or_else(|| self.leave_to_kernel(&request));

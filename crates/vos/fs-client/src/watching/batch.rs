@@ -173,7 +173,11 @@ impl<'a> Batch<'a> {
                 job.names = vec![(place.clone(), Shown::Object(found), false)];
             }
             self.give_up(&[place]);
-            return self.carry_out(step);
+            match self.carry_out(step.clone()) {
+                // It is passed through; who watches its folder can be told.
+                Err(libc::EBUSY) => {}
+                done => return done,
+            }
         }
         self.give_up(&[place]);
         self.step(Job::of(vec![(place.clone(), Shown::StandIn(false))]), step)
