@@ -104,6 +104,25 @@ def buffers():
         assert call(fd, [memory], 0) == len(name) and memory[:] == os.pread(fd, 99, 0) == b"/tmp/source"
 
 
+def truncations():
+    """More openers than the mount has threads, while a writer waits for the pages of its buffer."""
+    with open("/tmp/source", "wb") as file:
+        file.write(bytes(16 << 20))
+    fd, is_done = os.open("passed", os.O_CREAT | os.O_WRONLY), False
+
+    def truncate():
+        while not is_done:
+            os.close(os.open("passed", os.O_WRONLY | os.O_TRUNC))
+
+    with concurrent.futures.ThreadPoolExecutor(100) as pool, open("/tmp/source") as file:
+        others = [pool.submit(truncate) for _ in range(100)]
+        for _ in range(10):
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            os.pwrite(fd, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ), 0)
+        is_done = True
+    [other.result() for other in others]
+
+
 def set_id():
     """Another user writes to a program of root's, which then must not run as root."""
     os.chmod(".", 0o755)

@@ -93,6 +93,12 @@ fn a_buffer_can_be_a_mapping_of_the_tree() {
 }
 
 #[test]
+fn truncations_do_not_keep_a_writer_from_its_buffer() {
+    needs_passthrough!();
+    holds("truncations");
+}
+
+#[test]
 fn a_write_takes_the_set_id_bits_away() {
     needs_passthrough!();
     holds("set_id");

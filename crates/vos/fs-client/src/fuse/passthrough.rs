@@ -17,6 +17,7 @@ use super::serve::Session;
 use dvs_fs::messages::{Handle, InodeId};
 use dvs_fs::tree::HostFile;
 use dvs_journal::store::Key;
+use dvs_sys::features::fuse_passthrough;
 use dvs_sys::fuse::abi::{init, open};
 use dvs_sys::fuse::{Backing, Device};
 use rustc_hash::FxHashMap;
@@ -101,14 +102,25 @@ impl Passthrough {
 }
 
 impl Session {
-    /// Whether to ask the kernel for it.
-    pub(super) fn wants_passthrough(&self) -> bool {
-        self.unopened.is_none() && !self.client.is_remote() && dvs_sys::features::fuse_passthrough()
+    /// The flags of INIT, with passthrough if that is among the `offered` ones and of use.
+    pub(super) fn with_passthrough(&self, flags: u64, offered: u64) -> u64 {
+        let is_of_use = self.unopened.is_none() && !self.client.is_remote();
+        if offered & init::PASSTHROUGH == 0 || !is_of_use || !fuse_passthrough() {
+            return flags;
+        }
+        // A writer holds the host's lock of its file while it waits for a page, so openings that truncate could use up
+        // all threads. A separate truncation waits in the kernel.
+        let never = if self.may_pass_writes() { init::ATOMIC_O_TRUNC } else { 0 };
+        flags & !never | init::PASSTHROUGH
+    }
+
+    fn may_pass_writes(&self) -> bool {
+        self.alone && self.lasting.is_none()
     }
 
     /// Whether files that can change are passed through, too.
     pub(super) fn passes_writes(&self) -> bool {
-        self.alone && self.lasting.is_none() && self.has(init::PASSTHROUGH)
+        self.may_pass_writes() && self.has(init::PASSTHROUGH)
     }
 
     /// Whether an object is open and passed through.

@@ -238,8 +238,7 @@ impl Readers {
                 let _ = device.reply(unique, libc::EPROTO, &[]);
                 return false;
             }
-            let passes = if self.session.wants_passthrough() { init::PASSTHROUGH } else { 0 };
-            let mut flags = flags & (wanted() | passes);
+            let mut flags = self.session.with_passthrough(flags & wanted(), flags);
             if self.session.alone || self.session.lasting.is_some() {
                 // The kernel keeps them itself: no other node can ask for one.
                 flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS);
