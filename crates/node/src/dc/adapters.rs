@@ -248,8 +248,8 @@ pub(crate) struct TreeHooks {
 impl TreeHooks {
     /// The tree is that of this container.
     pub(super) fn serve(&self, spec: &dvs_container::ContainerSpec) {
-        let first = |map: &[dvs_container::IdMapping]| map.first().map(|range| range.outside);
-        let _ = self.user.set(first(&spec.users).zip(first(&spec.groups)));
+        let any = |ranges| super::sandbox::id_map(ranges).any();
+        let _ = self.user.set(any(&spec.users).zip(any(&spec.groups)));
     }
 
     fn personality(&self) -> Option<Arc<Personality>> {
