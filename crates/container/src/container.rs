@@ -113,8 +113,8 @@ pub struct Container {
     /// Cgroup folders of the container.
     pub cgroups: Vec<String>,
     pub(crate) keeper: Mutex<Keeper>,
-    /// Its mount namespace. `None`: only its processes hold that.
-    pub(crate) mounts: Mutex<Option<OwnedFd>>,
+    /// The roots of its FUSE mounts and its mount namespace; empty if only its processes hold them.
+    pub(crate) mounts: Mutex<Vec<OwnedFd>>,
 }
 
 impl Container {
@@ -147,7 +147,7 @@ impl Container {
     /// Lets the mounts of an ended container go. They take the kernel longer than all the rest, and who ends last
     /// has to wait for it; so it need not be one of the container's processes, for which everybody waits.
     pub fn release_mounts(&self) {
-        let mounts = self.mounts.lock().unwrap().take();
+        let mounts = std::mem::take(&mut *self.mounts.lock().unwrap());
         drop(mounts);
     }
 

@@ -1,6 +1,8 @@
 //! The connections of a container's FUSE file systems, and cutting them when their server does not answer.
 
 use dvs_sys::mount;
+use std::fs::File;
+use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
@@ -14,17 +16,38 @@ pub(crate) struct Connection {
     pub(crate) minor: u32,
     /// Its root (`O_PATH`). As long as that is held the number is no other file system's: a container that ends may
     /// have left its mounts long before the last of its processes is gone.
-    pub(crate) _root: OwnedFd,
+    pub(crate) root: OwnedFd,
 }
 
 /// Ends a connection, so that everything that waits for it fails. False: there is none, or it cannot be reached. The
 /// files of fusectl belong to the one who mounted; but fusectl may not be mounted, and only root can have one of its own.
 #[must_use]
 pub fn abort(minor: u32) -> bool {
-    let cut = |folder: &str| std::fs::write(format!("{folder}/{minor}/abort"), "1").is_ok();
-    cut(CONNECTIONS)
-        || mount::detached_new(c"fusectl", &[])
-            .is_ok_and(|own| cut(&format!("/proc/self/fd/{}", own.as_raw_fd())))
+    AbortHandle::open(minor).is_some_and(AbortHandle::abort)
+}
+
+/// The open `abort` file of a connection. It keeps referring to that connection when the minor number is reused.
+#[derive(Debug)]
+pub struct AbortHandle(File);
+
+impl AbortHandle {
+    /// `None` if there is no such connection or fusectl cannot be reached.
+    #[must_use]
+    pub fn open(minor: u32) -> Option<AbortHandle> {
+        let open =
+            |folder: &str| File::options().write(true).open(format!("{folder}/{minor}/abort")).ok();
+        let private = || {
+            let fusectl = mount::detached_new(c"fusectl", &[]).ok()?;
+            open(&format!("/proc/self/fd/{}", fusectl.as_raw_fd()))
+        };
+        open(CONNECTIONS).or_else(private).map(AbortHandle)
+    }
+
+    /// Aborts the connection and returns whether the kernel accepted that.
+    #[must_use]
+    pub fn abort(mut self) -> bool {
+        self.0.write_all(b"1").is_ok()
+    }
 }
 
 /// The minor device number of the file system mounted last at a place, from the mount table.

@@ -39,6 +39,8 @@ pub struct Prepared {
     fuse: Option<OwnedFd>,
     /// That of what may become its `/usr`.
     usr: Option<OwnedFd>,
+    /// The roots of both. Holding them reserves their minor numbers, even after an unmount.
+    fuse_roots: Vec<OwnedFd>,
     own_usr: bool,
     shares_memory: bool,
     binds: Vec<Bind>,
@@ -85,6 +87,7 @@ impl Prepared {
             },
             fuse: descriptors.next(),
             usr: descriptors.next(),
+            fuse_roots: descriptors.collect(),
             own_usr: false,
             shares_memory: true,
             binds: Vec::new(),
@@ -245,7 +248,7 @@ impl Prepared {
             launcher,
             init_pidfd: self.init_pidfd,
             multiplexer: self.multiplexer,
-            mounts: Mutex::new(Some(self.mounts)),
+            mounts: Mutex::new(self.fuse_roots.into_iter().chain([self.mounts]).collect()),
             attach,
             network: self.network,
             init: self.init,

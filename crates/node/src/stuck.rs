@@ -43,8 +43,16 @@ pub(crate) fn release(notes: impl Iterator<Item = PathBuf>) {
     };
     wait(GRACE);
     let mut are_cut = true;
-    for (_, pid, minors) in dying.iter().filter(|(note, ..)| is_live(note)) {
-        for minor in minors.iter().filter(|minor| !fuse::abort(**minor)) {
+    for (note, pid, minors) in &dying {
+        // The first abort can free all the numbers. So open every connection first, then check that they were still held.
+        let handles: Vec<_> = minors.iter().map(|minor| fuse::AbortHandle::open(*minor)).collect();
+        if !is_live(note) {
+            continue;
+        }
+        for (minor, handle) in minors.iter().zip(handles) {
+            if handle.is_some_and(fuse::AbortHandle::abort) {
+                continue;
+            }
             are_cut = false;
             log::warn!(
                 "process {pid} was killed and cannot end; as root: mount -t fusectl none {0}; echo 1 >{0}/{minor}/abort",

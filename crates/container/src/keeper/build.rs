@@ -132,8 +132,8 @@ pub(super) fn prepare(
                 Network::Loopback | Network::Host => None,
             };
             for minor in minors {
-                let _root = descriptors.next().ok_or_else(missing)?;
-                fuse.push(Connection { minor, _root });
+                let root = descriptors.next().ok_or_else(missing)?;
+                fuse.push(Connection { minor, root });
             }
             let init_pidfd = process::pidfd_open(init).step("name pid 1")?;
             Ok(Prepared {

@@ -214,7 +214,7 @@ impl Keeper {
         match build::prepare(self.alone, self.socket.as_fd(), spec, &cgroups, &mut fuse) {
             Ok(mut prepared) => {
                 let result = self
-                    .hand_over(&mut prepared, &cgroups)
+                    .hand_over(&mut prepared, &cgroups, &fuse)
                     .and_then(|()| self.watch(&mut prepared, spec, &cgroups, &fuse));
                 // With them /dev/fuse: what waits for a daemon that is gone is let go.
                 self.succession = Succession::default();
@@ -234,7 +234,12 @@ impl Keeper {
         }
     }
 
-    fn hand_over(&self, prepared: &mut Prepared, cgroups: &Cgroups) -> Result<(), BuildError> {
+    fn hand_over(
+        &self,
+        prepared: &mut Prepared,
+        cgroups: &Cgroups,
+        connections: &[Connection],
+    ) -> Result<(), BuildError> {
         let message = FromKeeper::Prepared {
             init: prepared.init,
             launcher: prepared.launcher,
@@ -252,6 +257,7 @@ impl Keeper {
         descriptors.extend(mounts.iter().map(AsFd::as_fd));
         descriptors.extend(prepared.network.iter().flat_map(Handles::borrow));
         descriptors.extend(fuse.iter().map(AsFd::as_fd));
+        descriptors.extend(connections.iter().map(|it| it.root.as_fd()));
         frame::send(self.socket.as_fd(), &message, &descriptors).step("hand the container over")
     }
 
