@@ -11,6 +11,7 @@ pub mod client;
 mod clocks;
 pub mod cluster;
 mod control;
+mod counter;
 pub mod daemon;
 mod dc;
 mod detached;

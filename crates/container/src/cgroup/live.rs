@@ -75,7 +75,7 @@ impl Cgroups {
             Err((step, error)) => {
                 let _ = std::fs::remove_dir(&folder.path);
                 let _ = folder.path.parent().map(std::fs::remove_dir);
-                if folder.purpose.is_in(&limits.binding()) {
+                if folder.purpose.is_in(&limits.binding()) && !folder.values.is_empty() {
                     self.warnings.push(format!(
                         "{}: {step}: {error}; see: dvs doctor",
                         folder.purpose.loss()

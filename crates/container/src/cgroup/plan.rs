@@ -84,7 +84,7 @@ impl Folder {
 /// The folders for a container called `name`. `own`: the text of `/proc/self/cgroup`.
 #[must_use]
 pub fn plan(mounts: &[MountEntry], own: &str, name: &str, limits: &Limits) -> Vec<Folder> {
-    let v1: Vec<Folder> = [
+    let mut v1: Vec<Folder> = [
         ("cpu", Purpose::Cpu),
         ("memory", Purpose::Memory),
         ("pids", Purpose::Pids),
@@ -96,6 +96,11 @@ pub fn plan(mounts: &[MountEntry], own: &str, name: &str, limits: &Limits) -> Ve
         Some(Folder { purpose, path, enable: Vec::new(), values: v1_values(purpose, limits) })
     })
     .collect();
+    // Most hosts mount CPU accounting together with the CPU controller, but not all.
+    let accounting = v1_folder(mounts, own, "cpuacct").map(|it| it.join(PARENT).join(name));
+    if let Some(path) = accounting.filter(|path| v1.iter().all(|it| it.path != *path)) {
+        v1.push(Folder { purpose: Purpose::Cpu, path, enable: Vec::new(), values: Vec::new() });
+    }
     if v1.is_empty() { v2_folder(mounts, own, name, limits).into_iter().collect() } else { v1 }
 }
 

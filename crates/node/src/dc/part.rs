@@ -30,6 +30,7 @@ use super::rivals::Rivals;
 use super::sandbox::{id_map, sandbox};
 use super::streams::{OutsideDatagrams, Outward, PartDoors, StreamPart};
 use super::usage;
+use crate::counter::Counter;
 use crate::folders::OwnedFolder;
 use crate::host::Host;
 use crate::managing::{NewLimits, Usage};
@@ -164,6 +165,7 @@ pub(crate) struct Part {
     container: Container,
     mount: MountHandle,
     meter: Option<Arc<LoadMeter>>,
+    cpu_time: Mutex<Counter>,
     client: Arc<Client>,
     carrier: Arc<Carrier>,
     pub(super) network: Option<NetPart>,
@@ -419,6 +421,7 @@ impl Part {
             ended: Mutex::new(None),
             clean: Mutex::new(false),
             description: Arc::clone(description),
+            cpu_time: Mutex::default(),
             tree_note: Mutex::new(tree_note),
             container,
         })
@@ -555,7 +558,9 @@ impl Part {
     /// What it uses.
     pub(crate) fn usage(&self) -> Usage {
         let placed = self.personality.statistics().received;
-        Usage { placed, ..usage::of(&self.container) }
+        let mut cpu_time = self.cpu_time.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = usage::of(&self.container);
+        Usage { placed, cpu_microseconds: cpu_time.observe(usage.cpu_microseconds), ..usage }
     }
 
     /// Gives it other limits; see [`super::limits::change`].

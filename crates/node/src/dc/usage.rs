@@ -47,7 +47,18 @@ pub(crate) fn of(container: &Container) -> Usage {
         usage.read += share.read;
         usage.written += share.written;
     }
-    usage
+    // Unlike the sum, a cgroup includes processes that nobody waited for.
+    let accounted = container.cgroups.iter().find_map(|folder| cgroup_cpu(Path::new(folder)));
+    Usage { cpu_microseconds: accounted.unwrap_or(usage.cpu_microseconds), ..usage }
+}
+
+/// CPU time in microseconds, if this cgroup accounts for it (v1, then v2).
+fn cgroup_cpu(folder: &Path) -> Option<u64> {
+    let read = |name: &str| std::fs::read_to_string(folder.join(name)).ok();
+    match read("cpuacct.usage") {
+        Some(nanoseconds) => nanoseconds.trim().parse::<u64>().ok().map(|it| it / 1000),
+        None => Some(field(&read("cpu.stat")?, "usage_usec")).filter(|it| *it > 0),
+    }
 }
 
 /// Pids outside, pid 1 not counted: it is ours.

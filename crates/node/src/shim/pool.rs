@@ -261,7 +261,7 @@ impl Pool {
 
     /// Adds what the shims' links carry to the daemon's own.
     pub(crate) fn with_traffic(&self, mut links: Vec<LinkInfo>) -> Vec<LinkInfo> {
-        let state = lock(&self.state);
+        let mut state = lock(&self.state);
         links.iter_mut().for_each(|link| state.traffic.add_to(link));
         links
     }

@@ -1,5 +1,6 @@
 //! What the links of a node's shims carry counts as the node's own traffic. Pure.
 
+use crate::counter::Counter;
 use crate::protocol::LinkInfo;
 use std::collections::BTreeMap;
 
@@ -10,6 +11,8 @@ pub(super) struct Traffic {
     running: BTreeMap<u64, BTreeMap<u16, LinkInfo>>,
     /// Sums over containers that have ended, by peer.
     past: BTreeMap<u16, LinkInfo>,
+    /// The exported totals by peer. A link's own figures start again when the peer restarts.
+    totals: BTreeMap<u16, [Counter; 6]>,
 }
 
 impl Traffic {
@@ -29,11 +32,18 @@ impl Traffic {
     }
 
     /// Adds all of it to the figures of the daemon's own link.
-    pub(super) fn add_to(&self, link: &mut LinkInfo) {
+    pub(super) fn add_to(&mut self, link: &mut LinkInfo) {
         for links in self.running.values().chain([&self.past]) {
             if let Some(more) = links.get(&link.node) {
                 add(link, more);
             }
+        }
+        let LinkInfo {
+            node, connections, sent, sent_bytes, received, received_bytes, resent, ..
+        } = link;
+        let figures = [connections, sent, sent_bytes, received, received_bytes, resent];
+        for (figure, total) in figures.into_iter().zip(self.totals.entry(*node).or_default()) {
+            *figure = total.observe(*figure);
         }
     }
 }
@@ -54,7 +64,7 @@ mod tests {
     #[test]
     fn counters_do_not_go_back_when_containers_end() {
         let link = |node, sent| LinkInfo { node, sent, waiting_bytes: 1, ..LinkInfo::default() };
-        let sum = |traffic: &Traffic| {
+        let sum = |traffic: &mut Traffic| {
             let mut own = link(2, 1);
             traffic.add_to(&mut own);
             (own.sent, own.waiting_bytes)
@@ -63,9 +73,12 @@ mod tests {
         traffic.told(7, vec![link(2, 5), link(3, 9)]);
         traffic.told(7, vec![link(2, 10)]);
         traffic.told(8, vec![link(2, 100)]);
-        assert_eq!(sum(&traffic), (111, 3));
+        assert_eq!(sum(&mut traffic), (111, 3));
         traffic.ended(7);
         traffic.ended(8);
-        assert_eq!(sum(&traffic), (111, 1));
+        assert_eq!(sum(&mut traffic), (111, 1));
+        let mut restarted = link(2, 0);
+        traffic.add_to(&mut restarted);
+        assert_eq!(restarted.sent, 111);
     }
 }
