@@ -475,11 +475,16 @@ pub fn encode(address: SocketAddr) -> Vec<u8> {
             bytes.extend_from_slice(&address.port().to_be_bytes());
             bytes.resize(8, 0);
             bytes.extend_from_slice(&ip.octets());
-            bytes.resize(28, 0);
+            let scope = if let SocketAddr::V6(address) = address { address.scope_id() } else { 0 };
+            bytes.extend_from_slice(&scope.to_ne_bytes());
         }
     }
     bytes
 }
+
+/// The search domain that only a container's own name server answers. It comes first in the search list, so that a
+/// neighbour `db` wins over `db` in one of the host's domains.
+pub const LOCAL_DOMAIN: &str = "dvs.internal";
 
 #[cfg(test)]
 mod tests {

@@ -128,3 +128,12 @@ pub fn read_frame(device: impl AsFd, buffer: &mut [u8]) -> Result<usize> {
 pub fn write_frame(device: impl AsFd, frame: &[u8]) -> Result<()> {
     crate::pipe::write(device, frame).map(|_| ())
 }
+
+/// The index of a network interface in the caller's namespace.
+#[must_use]
+pub fn index_of(name: &str) -> Option<u32> {
+    let name = std::ffi::CString::new(name).ok()?;
+    // SAFETY: the name is NUL-terminated and lives through the call.
+    let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
+    (index != 0).then_some(index)
+}

@@ -14,6 +14,7 @@
 //!
 //! Nothing of the host's loopback can be reached: packets for it never come here, and both sides check; but for its resolvers, which are asked by us.
 
+mod dns_tcp;
 pub mod names;
 pub mod neighbours;
 pub mod packet;

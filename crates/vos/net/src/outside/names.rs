@@ -5,7 +5,8 @@
 
 use super::neighbours::ipv6_of;
 use dvs_container::network::NAME_SERVER;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use dvs_sys::inet::LOCAL_DOMAIN;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 /// The port of name servers.
 pub const PORT: u16 = 53;
@@ -16,6 +17,9 @@ const ADDRESS_OF: u16 = 1;
 /// AAAA (RFC 3596).
 const IPV6_ADDRESS_OF: u16 = 28;
 const INTERNET: u16 = 1;
+const CNAME: u16 = 5;
+const ANY: u16 = 255;
+const NXDOMAIN: u8 = 3;
 
 /// The name servers that a `resolv.conf` lists, in order (resolv.conf(5)).
 #[must_use]
@@ -23,9 +27,18 @@ pub fn servers(resolver: &str) -> Vec<SocketAddr> {
     let addresses = resolver.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let word = words.next().filter(|word| *word == "nameserver").and_then(|_| words.next())?;
-        word.parse::<IpAddr>().ok()
+        server_address(word.split(['#', ';']).next()?)
     });
-    addresses.map(|address| SocketAddr::new(address, PORT)).collect()
+    addresses.collect()
+}
+
+/// Parses `ADDRESS` or `ADDRESS%ZONE`, where the zone is an interface's name or index (RFC 4007).
+fn server_address(word: &str) -> Option<SocketAddr> {
+    let Some((address, zone)) = word.split_once('%') else {
+        return Some(SocketAddr::new(word.parse().ok()?, PORT));
+    };
+    let scope = dvs_sys::netdevice::index_of(zone).or_else(|| zone.parse().ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
 }
 
 /// For which of the host's resolvers an address stands. Each has its own, so that a program's library goes from one to
@@ -71,28 +84,44 @@ pub fn own_answer(question: &[u8], find: impl FnOnce(&str) -> Option<Ipv4Addr>) 
     if u16::from_be_bytes([*class_high, *class_low]) != INTERNET {
         return None;
     }
-    let address = find(name.trim_end_matches('.'))?;
-    let found = match u16::from_be_bytes(*kind) {
-        ADDRESS_OF => Some(address.octets().to_vec()),
-        IPV6_ADDRESS_OF => ipv6_of(address).map(|address| address.octets().to_vec()),
-        _ => None,
-    };
-    let end = question.len() - rest.len() + 4;
-    let mut answer = question.get(..end)?.to_vec();
+    let name = name.trim_end_matches('.');
+    let short = name.strip_suffix(LOCAL_DOMAIN).and_then(|name| name.strip_suffix('.'));
+    let address = find(short.unwrap_or(name));
+    let name_end = question.len() - rest.len();
+    let mut answer = question.get(..name_end + 4)?.to_vec();
     // An answer, with authority; the wish for recursion is given back.
     answer[2] = 0x84 | header[2] & 1;
     answer[3] = 0x80;
-    answer[6..HEADER].copy_from_slice(&[0, u8::from(found.is_some()), 0, 0, 0, 0]);
-    if let Some(found) = found {
-        // The name of the question, by reference.
-        answer.extend_from_slice(&[0xc0, HEADER as u8]);
-        answer.extend_from_slice(kind);
-        answer.extend_from_slice(&INTERNET.to_be_bytes());
-        answer.extend_from_slice(&KEPT.to_be_bytes());
-        answer.extend_from_slice(&[0, found.len() as u8]);
-        answer.extend_from_slice(&found);
+    answer[6..HEADER].fill(0);
+    let Some(address) = address else {
+        answer[3] |= NXDOMAIN;
+        return short.map(|_| answer);
+    };
+    let found = match u16::from_be_bytes(*kind) {
+        ADDRESS_OF | ANY => Some((ADDRESS_OF, address.octets().to_vec())),
+        IPV6_ADDRESS_OF => ipv6_of(address).map(|it| (IPV6_ADDRESS_OF, it.octets().to_vec())),
+        _ => None,
+    };
+    if let Some((kind, data)) = found {
+        let mut owner = HEADER;
+        if short.is_some() {
+            // Programs get the name without the search domain as the canonical one.
+            let labels = question.get(HEADER..name_end.checked_sub(LOCAL_DOMAIN.len() + 2)?)?;
+            owner = push_record(&mut answer, owner, CNAME, &[labels, &[0]].concat());
+        }
+        push_record(&mut answer, owner, kind, &data);
     }
     Some(answer)
+}
+
+/// Appends a record for the name at offset `owner`, and returns the offset of its data.
+fn push_record(answer: &mut Vec<u8>, owner: usize, kind: u16, data: &[u8]) -> usize {
+    answer[7] += 1;
+    answer.extend([0xc000 | owner as u16, kind, INTERNET].into_iter().flat_map(u16::to_be_bytes));
+    answer.extend_from_slice(&KEPT.to_be_bytes());
+    answer.extend_from_slice(&(data.len() as u16).to_be_bytes());
+    answer.extend_from_slice(data);
+    answer.len() - data.len()
 }
 
 #[cfg(test)]
@@ -158,5 +187,19 @@ mod tests {
         let expected: Vec<SocketAddr> =
             vec!["127.0.0.53:53".parse().unwrap(), "[::1]:53".parse().unwrap()];
         assert_eq!(servers(text), expected);
+    }
+
+    #[test]
+    fn a_resolver_may_have_a_zone() {
+        let expected: SocketAddr = "[fe80::1%1]:53".parse().unwrap();
+        assert_eq!(servers("nameserver fe80::1%lo\nnameserver fe80::1%1#router"), [expected; 2]);
+    }
+
+    #[test]
+    fn the_local_domain_is_never_forwarded() {
+        let answer = own_answer(&question("web.dvs.internal", ADDRESS_OF), web).unwrap();
+        assert!(answer[7] == 2 && answer.ends_with(&ADDRESS.octets()), "{answer:?}");
+        let answer = own_answer(&question("other.dvs.internal", ADDRESS_OF), web).unwrap();
+        assert_eq!((answer[3] & 0xf, answer[7]), (NXDOMAIN, 0));
     }
 }

@@ -130,9 +130,14 @@ impl Member {
         let (member, frame) = (Arc::downgrade(self), frame.to_vec());
         let neighbours =
             self.neighbours_at(Protocol::Tcp, flow).map(|(all, dial)| (Arc::clone(all), dial));
+        let is_dns = names::index(flow.1.ip()).is_some() && self.neighbours.get().is_some();
         let spawned = std::thread::Builder::new().name("net-connect".into()).spawn(move || {
             let result = match (neighbours, names::real(flow.1, 0)) {
                 (Some((neighbours, dial)), _) => neighbours.connect(dial),
+                (None, Some(to)) if is_dns => member
+                    .upgrade()
+                    .ok_or(ErrorKind::NotConnected.into())
+                    .and_then(|it| it.serve_dns(to)),
                 (None, Some(to)) => connect(to, || {
                     member.upgrade().is_some_and(|it| it.connections.may_go_on(flow))
                 }),

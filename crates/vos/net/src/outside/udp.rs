@@ -165,7 +165,7 @@ impl Member {
     }
 
     /// The address of the DC's own host or a neighbour.
-    fn known_host(&self, name: &str) -> Option<Ipv4Addr> {
+    pub(super) fn known_host(&self, name: &str) -> Option<Ipv4Addr> {
         match name {
             "localhost" => Some(Ipv4Addr::LOCALHOST),
             name if name.eq_ignore_ascii_case(&self.host_name) => Some(ADDRESS),

@@ -13,6 +13,7 @@ use crate::messages::{Credentials, InodeId, ROOT, Time};
 use crate::tree::{Caller, Life, Make, Tree};
 use dvs_sys::error::SysError;
 use dvs_sys::hostfile;
+use dvs_sys::inet::LOCAL_DOMAIN;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{CStr, CString};
 use std::io::Read;
@@ -433,7 +434,8 @@ impl HostTree {
         self.places.put_file(b"etc/hostname", 0o644, format!("{name}\n").as_bytes());
         self.places.put_file(b"etc/hosts", 0o644, hosts.as_bytes());
         // Often a link into /run, which is private here: its content is what counts.
-        if let Ok(resolver) = std::fs::read("/etc/resolv.conf") {
+        let resolver = std::fs::read("/etc/resolv.conf").ok();
+        if let Some(resolver) = resolver.or(config.name_server.map(|_| Vec::new())) {
             let resolver = match config.name_server {
                 Some(address) => with_name_server(&resolver, address),
                 None => resolver,
@@ -582,7 +584,10 @@ fn with_name_server(resolver: &[u8], address: std::net::Ipv4Addr) -> Vec<u8> {
     let mut text: Vec<u8> =
         addresses.flat_map(|it| format!("nameserver {it}\n").into_bytes()).collect();
     for line in others {
-        text.extend_from_slice(line);
+        match line.strip_prefix(b"search").or_else(|| line.strip_prefix(b"domain")) {
+            Some(domains) => text.extend([b"search ", LOCAL_DOMAIN.as_bytes(), domains].concat()),
+            None => text.extend_from_slice(line),
+        }
         text.push(b'\n');
     }
     text
