@@ -76,7 +76,7 @@ pub(crate) fn add(arguments: &AddArguments) -> Result<u8, Failure> {
             })?;
         drop(stream);
         // The node runs, however ssh ends.
-        let _ = ssh.wait();
+        let _ = super::login_shell::reap(&mut ssh);
         added.push(info);
     }
     nodes::print_nodes(&added, &arguments.list).map(|()| 0)

@@ -3,6 +3,7 @@
 //! One ssh connection does it all. A script (`bootstrap.sh`) says whether the right dvs is in the host's cache, takes
 //! it from its standard input if not, and executes it; from then on standard input and output are that dvs's.
 
+use super::login_shell;
 use crate::failure::Failure;
 use dvs_dvk::tls::fingerprint;
 use dvs_node::folders::reason;
@@ -16,7 +17,9 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, SystemTime};
 
-/// Most bytes that a login shell may say before our line (a banner in a start file).
+/// How long the host may be silent while dvs is copied and started.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Most bytes that background processes of the start files may print before our line.
 const MAX_NOISE: usize = 64 << 10;
 /// Most copies of dvs in a cache, beside those that were used within [`IN_USE`].
 const MAX_CACHED: usize = 3;
@@ -113,15 +116,25 @@ pub(crate) fn start<T>(
         .spawn()
         .map_err(|error| failed(&format!("ssh cannot be started: {}", reason(&error))))?;
 
-    let error = match deliver(&ours, binary).and_then(|ends| converse(&ours, ends)) {
+    let set_timeout = |timeout| ours.set_read_timeout(timeout).and(ours.set_write_timeout(timeout));
+    let set_up = || {
+        login_shell::skip_banner(&ours)?;
+        set_timeout(Some(SETUP_TIMEOUT))?;
+        let result = converse(&ours, deliver(&ours, binary)?)?;
+        set_timeout(None).map(|()| result)
+    };
+    let error = match set_up() {
         Ok(result) => return Ok((ssh, ours, result)),
         Err(error) => error,
     };
     drop(ours);
     // It has said why on standard error, if it was ssh that failed.
-    let own = ssh.wait().is_ok_and(|status| status.code() == Some(255));
+    let own = login_shell::reap(&mut ssh).is_ok_and(|status| status.code() == Some(255));
     Err(failed(&match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::Other => error.to_string(),
+        io::ErrorKind::WouldBlock => {
+            format!("it was silent for {SETUP_TIMEOUT:?}; check the connection")
+        }
         _ if own => format!("ssh did not get there; try: ssh {} true", target.destination),
         _ => format!("the connection ended: {}", reason(&error)),
     }))
@@ -131,8 +144,9 @@ pub(crate) fn start<T>(
 fn line(binary: &Binary, role: &str) -> String {
     let (machine, hash, size) = (std::env::consts::ARCH, &binary.hash, binary.bytes.len());
     let lines = include_str!("bootstrap.sh").lines().filter(|line| !line.starts_with('#'));
-    let script = lines.map(str::trim).collect::<Vec<_>>().join(" ");
-    format!("exec sh -c 'machine={machine} hash={hash} size={size} role={role}; {script}'")
+    let script = lines.map(str::trim).collect::<Vec<_>>().join("\n");
+    let script = format!("machine={machine} hash={hash} size={size} role={role}; {script}");
+    login_shell::command_line(&script, &[], true)
 }
 
 /// Our side of the script.
@@ -171,7 +185,7 @@ fn marked_line(reader: &mut impl Read) -> io::Result<String> {
             continue;
         }
         let text = String::from_utf8_lossy(&line);
-        if let Some(rest) = text.trim_end().strip_prefix(MARK) {
+        if let Some((_, rest)) = text.trim_end().split_once(MARK) {
             return Ok(rest.to_owned());
         }
         line.clear();

@@ -1,5 +1,4 @@
-# Run by sh on the far host, after `machine`, `hash`, `size` and `role` were set. Its lines are joined into one word in
-# single quotes for any login shell: so no single quotes here, and a semicolon after each command.
+# Run by sh on the far host, after `machine`, `hash`, `size` and `role` were set.
 umask 077;
 fail() { echo "dvs-host failed $*"; exit 3; };
 found=$(uname -sm);

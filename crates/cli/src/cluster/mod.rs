@@ -4,6 +4,7 @@ pub(crate) mod add;
 pub(crate) mod bootstrap;
 pub(crate) mod drain;
 pub(crate) mod hosts;
+mod login_shell;
 pub(crate) mod nodes;
 pub(crate) mod remote;
 pub(crate) mod ssh;

@@ -3,6 +3,7 @@
 //!
 //! As with docker's `-H`, the files of `cp`, `--env-file` and `--label-file` are this machine's.
 
+use super::login_shell;
 use crate::arguments;
 use crate::arguments::containers::{DownArguments, UpArguments};
 use crate::arguments::verbs::{ContainerCommand, Verb};
@@ -11,20 +12,23 @@ use crate::failure::{Failure, print_warning};
 use crate::project::up;
 use crate::run::{detached, environment};
 use crate::streams::line::ticket;
+use crate::streams::relay::Relay;
 use dvs_node::folders::reason;
-use std::ffi::{OsStr, OsString};
-use std::io::{IsTerminal, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 /// Environment variable that names the host where `--host` does not.
 pub(crate) const VARIABLE: &str = "DVS_HOST";
 /// What ssh itself ends with when it fails (ssh(1)).
 const SSH_FAILED: u8 = 255;
-/// Runs the dvs there, which is `$0`. A shell's own 127 could not be told from a program's.
-const START: &str = r#"command -v "$0" >/dev/null || { echo "dvs: there is no $0 on that host; name it: --host ssh://HOST/PATH/TO/dvs" >&2; exit 125; }; exec "$0" "$@""#;
+/// Runs the dvs there, which is `$1`. A shell's own 127 could not be told from a program's.
+const START: &str = r#"command -v "$1" >/dev/null || { echo "dvs: there is no $1 on that host; name it: --host ssh://HOST/PATH/TO/dvs" >&2; exit 125; }; exec "$@""#;
 
 /// Where to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,19 +88,30 @@ impl Target {
         Ok(Target { destination, port, program })
     }
 
-    /// Runs a script there, with the dvs as `$0` and these words; ssh's exit code.
+    /// Runs a script there, with the dvs as `$1` and these words; ssh's exit code.
     fn shell(&self, script: &str, words: &[OsString], streams: Streams) -> Result<u8, Failure> {
         let mut ssh = Command::new("ssh");
         ssh.args(ssh_arguments(self, script, words, matches!(streams, Streams::Terminal)));
-        if let Streams::Own(input, output) = streams {
-            ssh.stdin(input).stdout(output);
+        let failed = |error| Failure::new(format!("host {}: {}", self.destination, reason(&error)));
+        let output = match streams {
+            Streams::Terminal => None,
+            Streams::Ours => Some(std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?),
+            Streams::Own(input, output) => {
+                ssh.stdin(input);
+                let null = || File::options().write(true).open("/dev/null").map(OwnedFd::from);
+                Some(output.map_or_else(null, Ok).map_err(failed)?)
+            }
+        };
+        if output.is_some() {
+            ssh.stdout(Stdio::piped());
         }
-        ssh.env_remove(VARIABLE).status().map(exit_code).map_err(|error| {
+        let child = ssh.env_remove(VARIABLE).spawn().map_err(|error| {
             Failure::new(format!(
                 "ssh cannot be run: {}; install it (apt-get install openssh-client)",
                 reason(&error)
             ))
-        })
+        })?;
+        follow(child, output).map_err(failed)
     }
 
     /// An exit code, unless it is that of a failure of ssh.
@@ -116,7 +131,7 @@ impl Target {
         &self,
         words: &[OsString],
         input: Stdio,
-        output: Stdio,
+        output: Option<OwnedFd>,
     ) -> Result<u8, Failure> {
         self.reached(self.shell(START, words, Streams::Own(input, output))?)
     }
@@ -128,7 +143,7 @@ impl Target {
         let path = format!(r#""${{TMPDIR:-/tmp}}/dvs-env-{:x}""#, ticket().number);
         let script = format!("umask 077; set -C; cat >{path}");
         let (code, written) = copy::piped(
-            |reader| self.shell(&script, &[], Streams::Own(reader.into(), Stdio::null())),
+            |reader| self.shell(&script, &[], Streams::Own(reader.into(), None)),
             |mut writer| writer.write_all(&text),
         )?;
         if self.reached(code?)? != 0 || written.is_err() {
@@ -144,8 +159,34 @@ enum Streams {
     Ours,
     /// The same, and it makes a terminal there.
     Terminal,
-    /// This input and output.
-    Own(Stdio, Stdio),
+    /// This input and output; without an output it is discarded.
+    Own(Stdio, Option<OwnedFd>),
+}
+
+/// Copies ssh's output without the login banner, and returns its exit code.
+fn follow(mut ssh: Child, output: Option<OwnedFd>) -> std::io::Result<u8> {
+    let Some((pipe, output)) = ssh.stdout.take().zip(output) else {
+        return ssh.wait().map(exit_code);
+    };
+    if let Err(error) = login_shell::skip_banner(&pipe) {
+        let has_ended = error.kind() == ErrorKind::UnexpectedEof;
+        if !has_ended {
+            ssh.kill()?;
+        }
+        return match exit_code(login_shell::reap(&mut ssh)?) {
+            _ if !has_ended => Err(error),
+            SSH_FAILED => Ok(SSH_FAILED),
+            code => Err(std::io::Error::other(format!(
+                "the login shell exited with {code} before it ran the command; check its start files"
+            ))),
+        };
+    }
+    let relay = Relay::start(OwnedFd::from(pipe).into(), output.into())?;
+    let code = ssh.wait().map(exit_code);
+    match relay.finish() {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
+        _ => code,
+    }
 }
 
 fn exit_code(status: ExitStatus) -> u8 {
@@ -193,24 +234,6 @@ fn without_host(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     kept
 }
 
-/// A word as a POSIX shell reads it back.
-fn quoted(word: &OsStr) -> Vec<u8> {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./=:,+@%".contains(byte);
-    if !word.is_empty() && word.as_bytes().iter().all(plain) {
-        return word.as_bytes().to_vec();
-    }
-    let mut text = vec![b'\''];
-    for byte in word.as_bytes() {
-        if *byte == b'\'' {
-            text.extend_from_slice(b"'\\''");
-        } else {
-            text.push(*byte);
-        }
-    }
-    text.push(b'\'');
-    text
-}
-
 /// The arguments of ssh.
 fn ssh_arguments(
     target: &Target,
@@ -226,13 +249,8 @@ fn ssh_arguments(
     }
     arguments.push("--".into());
     arguments.push(target.destination.clone().into());
-    // The login shell there need not be a POSIX one.
-    let mut line = b"exec sh -c".to_vec();
-    for word in [script.into(), target.program.clone().into()].iter().chain(words) {
-        line.push(b' ');
-        line.extend_from_slice(&quoted(word));
-    }
-    arguments.push(OsString::from_vec(line));
+    let words = [&[target.program.clone().into()], words].concat();
+    arguments.push(login_shell::command_line(script, &words, !terminal).into());
     arguments
 }
 
@@ -277,7 +295,7 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
     let code = target.shell(&(opening + START), &words, streams)?;
     if code == SSH_FAILED {
         // A program can end so, too: it is taken for that if ssh works.
-        target.reached(target.shell(":", &[], Streams::Own(Stdio::null(), Stdio::null()))?)?;
+        target.reached(target.shell(":", &[], Streams::Own(Stdio::null(), None))?)?;
     }
     Ok(code)
 }
@@ -321,12 +339,11 @@ mod tests {
         assert_eq!(kept, ["--debug", "run", "--host", "--", "echo", "it's $HOME"]);
         let kept = without_host(["--host=ssh://x", "ps"].iter().map(OsString::from));
         let target = Target::parse("ssh://me@box:7").unwrap();
+        let line = login_shell::command_line("a b", &["dvs".into(), "ps".into()], true);
         assert_eq!(
             ssh_arguments(&target, "a b", &kept, false),
-            ["-T", "-p", "7", "--", "me@box", "exec sh -c 'a b' dvs ps"]
+            ["-T", "-p", "7", "--", "me@box", &line]
         );
-        assert_eq!(quoted(OsStr::new("it's $HOME")), b"'it'\\''s $HOME'");
-        assert_eq!(quoted(OsStr::new("")), b"''");
     }
 
     #[test]

@@ -263,7 +263,7 @@ fn send(
     if let Some(far) = far {
         let mut words = vec!["cp".into(), spelled(name, path), "-".into()];
         words.splice(1..1, follow.then(|| "-L".into()));
-        return far.dvs(&words, Stdio::null(), output.into());
+        return far.dvs(&words, Stdio::null(), Some(output));
     }
     let (folder, word) = split(path)?;
     let whole = format!("{name}:{}", path.display());
@@ -285,7 +285,7 @@ fn send(
 fn take(far: Option<&Target>, name: &str, folder: &Path, input: OwnedFd) -> Result<u8, Failure> {
     if let Some(far) = far {
         let words = ["cp".into(), "-".into(), spelled(name, folder)];
-        return far.dvs(&words, input.into(), Stdio::null());
+        return far.dvs(&words, input.into(), None);
     }
     let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
     Inside::start(name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
@@ -371,7 +371,7 @@ fn copy_in(
     let code = match far {
         Some(far) => {
             let words = ["internal".into(), "look".into(), "--".into(), name.into(), path.into()];
-            far.dvs(&words, Stdio::null(), Stdio::null())?
+            far.dvs(&words, Stdio::null(), None)?
         }
         None => look(name, path)?,
     };

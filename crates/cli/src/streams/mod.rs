@@ -5,5 +5,6 @@ pub(crate) mod attached;
 pub(crate) mod copier;
 pub(crate) mod detach;
 pub(crate) mod line;
+pub(crate) mod relay;
 pub(crate) mod stdio;
 pub(crate) mod terminal;
