@@ -206,6 +206,13 @@ impl FileService {
         }
     }
 
+    /// See [`FileServer::begin_shutdown`].
+    pub(crate) fn begin_shutdown(&self) {
+        if let Some(server) = self.server() {
+            server.begin_shutdown();
+        }
+    }
+
     /// Ends the server once its last request is done.
     pub(crate) fn stop(&self) {
         let server = self.server.lock().unwrap_or_else(PoisonError::into_inner).take();

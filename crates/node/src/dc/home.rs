@@ -737,6 +737,7 @@ impl Home {
     /// first.
     pub(crate) fn end(&self) -> Statistics {
         self.forced.store(true, Ordering::Relaxed);
+        self.files.begin_shutdown();
         let statistics = self.end_programs();
         self.clean_up();
         statistics

@@ -79,6 +79,12 @@ impl Core {
         }
     }
 
+    /// Whether the tree is executing a step of one of the client's commits.
+    pub(super) fn is_executing_commit(&self, client: ClientId) -> bool {
+        let mut running = self.running.values().filter(|running| running.client == client);
+        running.any(|running| self.commits.contains_key(&(client, running.sequence)))
+    }
+
     /// Whether a client could do this by itself.
     fn is_allowed(&mut self, client: ClientId, step: &Step) -> bool {
         let is_own = |inode| self.directories.covering(inode).is_some_and(|it| it.1 == client);

@@ -673,6 +673,10 @@ impl Core {
             .collect();
         for number in due {
             match self.recalls.get(&number).map(|recall| (recall.client, recall.fence)) {
+                // The server is the slow side: fencing would discard the client's acknowledged writes.
+                Some((client, true)) if self.is_executing_commit(client) => {
+                    self.recalls.entry(number).and_modify(|it| it.due = now + FENCE_AFTER);
+                }
                 Some((client, true)) => {
                     out.push(Command::Fenced(client));
                     self.end_client(now, client, out);

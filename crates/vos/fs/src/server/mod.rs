@@ -129,8 +129,14 @@ impl FileServer {
         server
     }
 
+    /// Bounds the wait of acknowledged writes for free descriptors, so that a killed container can end.
+    pub fn begin_shutdown(&self) {
+        self.shared.promises.begin_shutdown(std::time::Instant::now());
+    }
+
     /// Ends what it does to its folder of its own accord, so that another server can have that.
     pub fn retire(&self) {
+        self.begin_shutdown();
         if let Some(checksums) = &self.checksums {
             checksums.stop_scanning();
         }
