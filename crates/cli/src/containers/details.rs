@@ -53,7 +53,7 @@ fn table(found: &[ContainerDetails], now: u64) -> Table {
             info.nodes.join(","),
             info.image.clone(),
             info.placement.clone(),
-            ports::text(&info.ports),
+            ports::text(&ports::listed(container)),
             info.command.clone(),
         ]);
     }
@@ -102,7 +102,7 @@ pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
         "place": info.placement,
         "command": info.command,
         "labels": labels(container),
-        "ports": ports::json(&info.ports),
+        "ports": ports::json(&ports::listed(container)),
     })
 }
 

@@ -5,8 +5,9 @@ use crate::containers;
 use crate::failure::Failure;
 use crate::output;
 use clap::Args;
+use dvs_node::managing::ContainerDetails;
 use dvs_node::protocol::{Protocol, Publish, Published};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Arguments of `dvs port`.
 #[derive(Debug, Args)]
@@ -28,7 +29,7 @@ pub(crate) struct PortArguments {
 /// When there is no such container, or the port is not published.
 pub(crate) fn port(arguments: &PortArguments) -> Result<u8, Failure> {
     let (_, container) = containers::find(&arguments.container)?;
-    let mut ports = container.info.ports;
+    let mut ports = listed(&container);
     if let Some(word) = &arguments.port {
         let (range, protocol) = protocol(word, word)?;
         let wanted = number(range, word)?;
@@ -46,19 +47,39 @@ pub(crate) fn port(arguments: &PortArguments) -> Result<u8, Failure> {
     }
     for port in &ports {
         if arguments.port.is_some() {
-            output::print_line(&port.at().to_string())?;
+            output::print_line(&host_address(port).to_string())?;
         } else {
-            output::print_line(&format!("{}/{} -> {}", port.port, port.protocol, port.at()))?;
+            output::print_line(&format!(
+                "{}/{} -> {}",
+                port.port,
+                port.protocol,
+                host_address(port)
+            ))?;
         }
     }
     Ok(0)
+}
+
+/// A container's published ports, each with the address that was asked for; 0.0.0.0 if none was.
+pub(crate) fn listed(container: &ContainerDetails) -> Vec<Published> {
+    let ports = container.info.ports.iter().zip(&container.options.ports);
+    ports
+        .map(|(port, wanted)| Published {
+            address: wanted.address.unwrap_or(port.at().ip()),
+            ..*port
+        })
+        .collect()
+}
+
+fn host_address(port: &Published) -> SocketAddr {
+    SocketAddr::new(port.address, port.host)
 }
 
 /// For programs.
 pub(crate) fn json(ports: &[Published]) -> serde_json::Value {
     let one = |port: &Published| {
         serde_json::json!({
-            "host_ip": port.at().ip(),
+            "host_ip": port.address,
             "host_port": port.host,
             "port": port.port,
             "protocol": port.protocol.to_string(),
@@ -69,7 +90,8 @@ pub(crate) fn json(ports: &[Published]) -> serde_json::Value {
 
 /// For lists.
 pub(crate) fn text(ports: &[Published]) -> String {
-    ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    let one = |port: &Published| format!("{}->{}/{}", host_address(port), port.port, port.protocol);
+    ports.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
 /// One `--publish`: `[IP:][HOSTPORT:]PORT[/PROTOCOL]`, where ports may be ranges.
@@ -94,7 +116,7 @@ pub(crate) fn publish(word: &str) -> Result<Vec<Publish>, Failure> {
         let parsed = bare.unwrap_or(text).parse::<IpAddr>();
         parsed.map_err(|_| wrong(word, &format!("'{text}' is no IP address")))
     });
-    let address = address.transpose()?.filter(|address| !address.is_unspecified());
+    let address = address.transpose()?;
     let inside = range(inside, word)?;
     if inside.0 == 0 {
         return Err(wrong(word, "0 is no port in a container"));
@@ -169,7 +191,7 @@ mod tests {
             ("8080:80/TCP", "* 8080-8080 80/tcp"),
             ("127.0.0.1:8080:80", "127.0.0.1 8080-8080 80/tcp"),
             ("127.0.0.1::80", "127.0.0.1 0-0 80/tcp"),
-            ("0.0.0.0:8080:80", "* 8080-8080 80/tcp"),
+            ("0.0.0.0:8080:80", "0.0.0.0 8080-8080 80/tcp"),
             ("[::1]:8080:80", "::1 8080-8080 80/tcp"),
             ("8000-8010:80", "* 8000-8010 80/tcp"),
         ] {

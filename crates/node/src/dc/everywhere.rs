@@ -13,17 +13,16 @@ pub(crate) struct Everywhere {
 
 impl Everywhere {
     /// At home. A port of one address of this host is published here alone.
-    pub(crate) fn of(ports: &[Published]) -> Everywhere {
-        let again = |&Published { address, host, port, protocol }: &Published| {
-            let address = (!address.is_unspecified()).then_some(address);
-            address.is_none_or(|it| it.is_loopback()).then_some(Publish {
-                address,
-                host: (host, host),
-                port,
-                protocol,
-            })
+    pub(crate) fn of(wanted: &[Publish], ports: &[Published]) -> Everywhere {
+        let again = |(wanted, port): (&Publish, &Published)| {
+            let is_portable =
+                wanted.address.is_none_or(|it| it.is_loopback() || it.is_unspecified());
+            is_portable.then_some(Publish { host: (port.host, port.host), ..*wanted })
         };
-        Everywhere { home: port_space(), ports: ports.iter().filter_map(again).collect() }
+        Everywhere {
+            home: port_space(),
+            ports: wanted.iter().zip(ports).filter_map(again).collect(),
+        }
     }
 
     /// On another node: takes them, unless it is on the home's host.

@@ -244,7 +244,7 @@ impl Home {
             hostname: options.hostname.clone().unwrap_or_else(|| name.clone()),
             network: options.network,
             has_neighbours: !options.networks.is_empty(),
-            everywhere: options.publish_everywhere.then(|| Everywhere::of(&ports)),
+            everywhere: options.publish_everywhere.then(|| Everywhere::of(&options.ports, &ports)),
             trusted_network: options.trusted_network,
             millicpus,
             memory,

@@ -129,10 +129,21 @@ enum Socket {
 }
 
 impl Socket {
-    fn bind(protocol: Protocol, address: SocketAddr) -> std::io::Result<Socket> {
-        let socket = match protocol {
-            Protocol::Tcp => Socket::Tcp(TcpListener::bind(address)?),
-            Protocol::Udp => Socket::Udp(UdpSocket::bind(address)?),
+    /// With `dual_stack`, an IPv6 socket also takes IPv4 clients.
+    fn bind(protocol: Protocol, address: SocketAddr, dual_stack: bool) -> std::io::Result<Socket> {
+        let is_tcp = protocol == Protocol::Tcp;
+        let kind = if is_tcp { socket2::Type::STREAM } else { socket2::Type::DGRAM };
+        let socket = socket2::Socket::new(socket2::Domain::for_address(address), kind, None)?;
+        if address.ip() == Ipv6Addr::UNSPECIFIED {
+            socket.set_only_v6(!dual_stack)?;
+        }
+        socket.set_reuse_address(is_tcp)?;
+        socket.bind(&address.into())?;
+        let socket = if is_tcp {
+            socket.listen(libc::SOMAXCONN)?;
+            Socket::Tcp(socket.into())
+        } else {
+            Socket::Udp(socket.into())
         };
         match &socket {
             Socket::Tcp(listener) => listener.set_nonblocking(true)?,
@@ -230,7 +241,11 @@ fn take(wanted: &Publish) -> Result<(Socket, Published), PublishError> {
     for port in first..=last.max(first) {
         let mut error = std::io::Error::from_raw_os_error(libc::EADDRNOTAVAIL);
         for address in &addresses {
-            match Socket::bind(wanted.protocol, SocketAddr::new(*address, port)) {
+            match Socket::bind(
+                wanted.protocol,
+                SocketAddr::new(*address, port),
+                wanted.address.is_none(),
+            ) {
                 Ok(socket) => {
                     let host = socket.port().unwrap_or(port);
                     let (port, protocol) = (wanted.port, wanted.protocol);
