@@ -19,6 +19,7 @@ pub mod launch;
 pub mod launcher;
 pub mod messages;
 pub mod network;
+pub mod options;
 pub mod pids;
 mod prepared;
 pub mod spec;

@@ -126,6 +126,8 @@ pub enum ToPrepared {
     },
     /// Become a container; exactly once, as the last of these.
     Finish(Finish),
+    /// Apply these when the container is finished. No answer.
+    Options(crate::options::SandboxOptions),
 }
 
 /// What makes the prepared parts a container. A FUSE root is served from here on at the latest.

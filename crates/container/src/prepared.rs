@@ -11,6 +11,7 @@ use crate::keeper::BuildError;
 use crate::launch::{Bytes, LaunchId};
 use crate::messages::{Bind, Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
 use crate::network::Handles;
+use crate::options::SandboxOptions;
 use crate::spec::{ContainerSpec, Network};
 use crate::succession::DescriptorStore;
 use crate::zygote;
@@ -44,6 +45,7 @@ pub struct Prepared {
     own_usr: bool,
     shares_memory: bool,
     binds: Vec<Bind>,
+    options: SandboxOptions,
     init: u32,
     launcher_pid: u32,
     warnings: Vec<String>,
@@ -91,6 +93,7 @@ impl Prepared {
             own_usr: false,
             shares_memory: true,
             binds: Vec::new(),
+            options: SandboxOptions::default(),
             init,
             launcher_pid,
             warnings,
@@ -171,6 +174,11 @@ impl Prepared {
         self.binds = binds;
     }
 
+    /// Sets the options that are applied when it is finished.
+    pub fn set_options(&mut self, options: SandboxOptions) {
+        self.options = options;
+    }
+
     /// Has its FUSE root served from now on, by `serve`, and these files in it opened and read, until the
     /// container is wanted: its programs find them with the kernel.
     ///
@@ -211,8 +219,11 @@ impl Prepared {
             shares_memory: self.shares_memory,
             binds: std::mem::take(&mut self.binds),
         };
+        let options = (self.options != SandboxOptions::default()).then_some(self.options);
+        let mut messages =
+            options.map(ToPrepared::Options).into_iter().chain([ToPrepared::Finish(finish)]);
         let finished =
-            frame::send(self.launcher.as_fd(), &ToPrepared::Finish(finish), &[]).map_err(lost);
+            messages.try_for_each(|it| frame::send(self.launcher.as_fd(), &it, &[])).map_err(lost);
         // Served while the launcher works: its looks into the file system wait for that.
         if let Some(fuse) = self.fuse.take() {
             serve_fuse(fuse);

@@ -306,6 +306,9 @@ pub(crate) struct Started {
 fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {
     match request {
         Request::Node => Ok(Response::Node(host.info())),
+        Request::CheckSettings(options) => {
+            crate::settings::Settings::of(&options).map(|_| Response::Done)
+        }
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
         Request::Processes(of) => host.processes(of.as_deref()).map(Response::Processes),

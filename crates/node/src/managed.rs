@@ -7,8 +7,8 @@ use crate::dc::home::Facts;
 use crate::detached::{Entry, Phase};
 use crate::host::{Host, Served};
 use crate::managing::{
-    ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_LABELS,
-    MAX_STOP_SECONDS, NewLimits, RestartPolicy, STOP_SECONDS, Usage,
+    ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_STOP_SECONDS,
+    NewLimits, RestartPolicy, STOP_SECONDS, Usage,
 };
 use crate::networks::NetworkChange;
 use crate::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
@@ -81,15 +81,7 @@ impl Host {
                 "this node ends with its command and keeps no containers; start one that stays: dvs node start",
             ));
         }
-        if options.labels.len() > MAX_LABELS {
-            return Err(Failure::new(format!("more than {MAX_LABELS} labels")));
-        }
-        let seconds = options.stop_seconds.unwrap_or(STOP_SECONDS);
-        if seconds > MAX_STOP_SECONDS {
-            return Err(Failure::new(format!(
-                "--stop-timeout {seconds}: at most {MAX_STOP_SECONDS} seconds"
-            )));
-        }
+        crate::dc::preflight::check_limits(&options)?;
         // Takes the name as a container does, and gives it over to the kept one.
         let name = self.free_name(options.name.as_deref())?;
         let entry = self.detached().add(&name, options, program, detached);
@@ -133,6 +125,17 @@ impl Host {
         for entry in self.detached().all() {
             if !entry.wait_ended(entry.stir(), deadline.saturating_duration_since(Instant::now())) {
                 log::error!("container {} has not ended", entry.name());
+            }
+        }
+    }
+
+    /// Records that the kernel killed a process of a container for lack of memory.
+    pub(crate) fn note_oom_kill(&self, name: &str) {
+        match self.duty() {
+            Some(duty) => duty.report_oom_kill(),
+            None => {
+                self.detached().get(name).inspect(|entry| entry.set_oom_killed(true));
+                self.events().tell("oom", name, Vec::new());
             }
         }
     }

@@ -18,7 +18,7 @@ pub enum RestartPolicy {
     /// Never.
     #[default]
     No,
-    /// When it ended with a status other than 0, at most so many times in a row.
+    /// When it ended with a status other than 0, at most so many times; 0 is no limit.
     OnFailure(Option<u32>),
     /// Always, also when its daemon starts.
     Always,
@@ -139,6 +139,9 @@ impl ContainerState {
         }
     }
 }
+
+/// The [`ContainerDetails::error`] of a container in whose current or last run a process was killed for lack of memory.
+pub const OUT_OF_MEMORY: &str = "out of memory";
 
 /// Everything about one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

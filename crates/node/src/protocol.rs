@@ -114,6 +114,8 @@ pub enum Request {
     Detach,
     /// One step of moving an end of a TCP connection of this container, which this daemon serves itself.
     Move(String, MoveStep),
+    /// Does the daemon know all [settings](crate::settings) of these options? Answer: `Done`.
+    CheckSettings(Box<ContainerOptions>),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -367,8 +369,10 @@ pub enum ShareMode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareOption {
     /// On the host of the home node; absolute.
+    #[serde(with = "crate::path_bytes")]
     pub host: PathBuf,
     /// In the container; absolute.
+    #[serde(with = "crate::path_bytes")]
     pub path: PathBuf,
     /// Mode.
     pub mode: ShareMode,
@@ -469,6 +473,7 @@ pub struct ProgramOptions {
     /// Environment, `NAME=value`. Where `HOME` is missing the user's home is put in.
     pub environment: Vec<Text>,
     /// Working directory; none: the first program's, or `/`.
+    #[serde(default, with = "crate::path_bytes::option")]
     pub directory: Option<PathBuf>,
     /// `USER[:GROUP]`, names or numbers; none: the first program's, or root.
     pub user: Option<String>,

@@ -4,6 +4,7 @@
 use crate::folders::reason;
 use crate::names;
 use crate::protocol::{Failure, ShareOption};
+use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -36,6 +37,7 @@ pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
     if path.exists() {
         return Ok(());
     }
+    forget_owner(state, name)?;
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
     // Whoever may pass the state folder is its user; inside, everybody may look, as in a new volume of docker's.
     let made = made.and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));
@@ -64,11 +66,53 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             Err(Failure::new(format!("no volume is called {name}; there are: dvs volume ls")))
         }
         removed => {
+            removed.map_err(|error| failed(name, &path, &error))?;
+            forget_owner(state, name)?;
             // Unless there are others.
             let _ = fs::remove_dir(folder(state, ""));
-            removed.map_err(|error| failed(name, &path, &error))
+            Ok(())
         }
     }
+}
+
+/// The project that created a volume. Stored as JSON in `.NAME.owner-v1` beside the volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Owner {
+    /// The project's name.
+    pub project: String,
+    /// The service, if the volume is anonymous.
+    pub service: Option<String>,
+    /// The volume is older than these records; ownership was taken from a container of the project.
+    pub adopted: bool,
+}
+
+fn owner_file(name: &str) -> String {
+    format!(".{name}.owner-v1")
+}
+
+/// The recorded owner of a volume.
+#[must_use]
+pub fn owner(state: &Path, name: &str) -> Option<Owner> {
+    serde_json::from_slice(&fs::read(folder(state, &owner_file(name))).ok()?).ok()
+}
+
+/// Records the owner of a volume.
+///
+/// # Errors
+/// The name is invalid or the record cannot be written.
+pub fn set_owner(state: &Path, name: &str, owner: &Owner) -> Result<(), Failure> {
+    names::check("volume", name)?;
+    let all = folder(state, "");
+    let json = serde_json::to_vec(owner).map_err(std::io::Error::from);
+    json.and_then(|json| crate::durable::replace(&all, &owner_file(name), &json))
+        .map_err(|error| failed(name, &all, &error))
+}
+
+fn forget_owner(state: &Path, name: &str) -> Result<(), Failure> {
+    let all = folder(state, "");
+    crate::durable::remove(&all, &owner_file(name)).map_err(|error| failed(name, &all, &error))
 }
 
 /// Makes the volumes among the folders that are to be shared.

@@ -46,6 +46,7 @@ pub mod signals;
 pub mod socket;
 pub mod stat;
 pub mod subvolume;
+pub mod symlinks;
 pub mod task;
 pub mod terminal;
 pub mod text;

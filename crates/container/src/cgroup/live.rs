@@ -143,7 +143,7 @@ fn fill(folder: &Folder) -> Result<(), (String, io::Error)> {
         let file = folder.path.join(name);
         write(&file, text).map_err(|error| (format!("write {}", file.display()), error))?;
     }
-    Ok(())
+    super::swap::follow_memory_limit(&folder.path).map_err(|error| ("limit swap".to_owned(), error))
 }
 
 fn write(file: &Path, text: &str) -> io::Result<()> {

@@ -6,6 +6,7 @@
 
 mod live;
 pub mod plan;
+pub mod swap;
 pub mod unit;
 
 pub use live::{Cgroups, is_frozen, remove, sweep, thaw};

@@ -17,6 +17,7 @@ use crate::launch::LAUNCHER_NAME;
 use crate::launcher::script::Base;
 use crate::messages::{Finish, Finished, ToPrepared};
 use crate::network::{self, Handles};
+use crate::options::SandboxOptions;
 use crate::spec::{ContainerSpec, IdMapping, Network, RootSpec};
 use dvs_sys::capability;
 use dvs_sys::descriptor::{self, Poll, SocketKind};
@@ -36,7 +37,7 @@ use std::path::Path;
 /// Longest wait for a step of the other side.
 const STEP_TIMEOUT: u32 = 15_000;
 /// Capabilities of the container's root.
-pub(super) const CAPABILITIES: u64 = capability::mask(&[
+pub(crate) const CAPABILITIES: u64 = capability::mask(&[
     capability::CHOWN,
     capability::DAC_OVERRIDE,
     capability::FOWNER,
@@ -93,12 +94,13 @@ pub(super) fn prepare(
         flags |= libc::CLONE_NEWNET;
     }
     let options = CloneOptions { flags: flags as u64, ..Default::default() };
+    let has_cgroups = !cgroups.paths().is_empty();
     let child = process::fork(alone, options, |forked| {
         // The other ends must be closed here: the launcher would else keep its own connections alive, and wait for ever
         // for a keeper that is killed now.
         forked.close(ours.as_raw_fd());
         forked.close(daemon_end.as_raw_fd());
-        let context = Context { alone, keeper, spec, socket: theirs.as_fd() };
+        let context = Context { alone, keeper, spec, has_cgroups, socket: theirs.as_fd() };
         context.run(&launcher_end)
     })
     .step("make namespaces (see dvs doctor)")?;
@@ -179,12 +181,13 @@ struct Context<'a> {
     alone: SingleThreaded,
     keeper: u32,
     spec: &'a ContainerSpec,
+    has_cgroups: bool,
     socket: BorrowedFd<'a>,
 }
 
 impl Context<'_> {
     fn run(&self, requests: &OwnedFd) -> i32 {
-        let prepared = match self.prepare() {
+        let mut prepared = match self.prepare() {
             Ok(prepared) => prepared,
             Err(BuildError { step, errno }) => {
                 let _ = frame::send(self.socket, &FromLauncher::Failed { step, errno }, &[]);
@@ -192,18 +195,19 @@ impl Context<'_> {
             }
         };
         // Without a daemon that asks for it there is nothing to be done: the keeper ends all.
-        let Some((wanted, has_own_usr)) = next_finish(requests, prepared.from_tree) else {
+        let Some((wanted, options, has_own_usr)) = next_finish(requests, prepared.from_tree) else {
             return 1;
         };
-        let finished = prepared.finish(self.alone, &wanted, has_own_usr).and_then(|warnings| {
-            let done = Finished::Done(warnings);
-            frame::send(requests.as_fd(), &done, &[prepared.attach.as_fd()]).step("report")?;
-            // The stage goes before any program can be started, and while the daemon does its own
-            // part: the kernel waits for all processors here.
-            root::drop_stage()?;
-            let socket = requests.try_clone().step("take the socket")?;
-            prepared.launcher(self.alone, socket)
-        });
+        let finished =
+            prepared.finish(self.alone, &wanted, &options, has_own_usr).and_then(|warnings| {
+                let done = Finished::Done(warnings);
+                frame::send(requests.as_fd(), &done, &[prepared.attach.as_fd()]).step("report")?;
+                // The stage goes before any program can be started, and while the daemon does its own
+                // part: the kernel waits for all processors here.
+                root::drop_stage()?;
+                let socket = requests.try_clone().step("take the socket")?;
+                prepared.launcher(self.alone, socket)
+            });
         match finished {
             Ok(mut launcher) => {
                 launcher.run();
@@ -334,7 +338,7 @@ impl Context<'_> {
             // The launcher's end of the socket must be closed here, or pid 1 would keep its own
             // connection alive.
             forked.close(ours.as_raw_fd());
-            init(forked, self.spec, &theirs)
+            init(forked, self.spec, self.has_cgroups, &theirs)
         })
         .step("make pid 1")?;
         drop(theirs);
@@ -356,12 +360,17 @@ impl Context<'_> {
 
 /// Pid 1: furnishes the stage, then only exists. Children that die are reaped by the kernel, because
 /// `SIGCHLD` is ignored, so that no pid stays taken.
-fn init(forked: &process::Forked, spec: &ContainerSpec, launcher: &OwnedFd) -> i32 {
+fn init(
+    forked: &process::Forked,
+    spec: &ContainerSpec,
+    has_cgroups: bool,
+    launcher: &OwnedFd,
+) -> i32 {
     let calls = Untrapped { cookie: 0 };
     let ready = process::set_parent_death_signal(libc::SIGKILL)
         .and_then(|()| calls.set_ignored(libc::SIGCHLD, true))
         .step("become pid 1")
-        .and_then(|()| root::furnish(spec));
+        .and_then(|()| root::furnish(spec, has_cgroups));
     match ready {
         Ok((last_pid, warnings)) => {
             let done = FromInit::Done { warnings };
@@ -395,7 +404,8 @@ fn init(forked: &process::Forked, spec: &ContainerSpec, launcher: &OwnedFd) -> i
 
 /// Looks into the root as often as the daemon wants that, until it wants the container; whether `/usr` has its own
 /// file system then. `is_fuse`: the root is, and is served from the first message on.
-fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, bool)> {
+fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, SandboxOptions, bool)> {
+    let mut options = SandboxOptions::default();
     let mut has_own_usr = false;
     loop {
         let (message, _) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
@@ -411,7 +421,8 @@ fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, bool)> 
                 };
                 root::look(&paths, &wanted);
             }
-            ToPrepared::Finish(wanted) => return Some((wanted, has_own_usr)),
+            ToPrepared::Options(wanted) => options = wanted,
+            ToPrepared::Finish(wanted) => return Some((wanted, options, has_own_usr)),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::launcher::script::Base;
 use crate::launcher::view::View;
 use crate::launcher::{Launcher, inside};
 use crate::messages::Finish;
+use crate::options::SandboxOptions;
 use dvs_sys::error::SysError;
 use dvs_sys::namespace::{self, TimeOffsets};
 use dvs_sys::process::SingleThreaded;
@@ -37,9 +38,10 @@ impl Unfinished {
     /// Makes it a container, up to [`root::drop_stage`]; warnings. `has_own_usr`: `/usr` has its file system
     /// already.
     pub(super) fn finish(
-        &self,
+        &mut self,
         alone: SingleThreaded,
         wanted: &Finish,
+        options: &SandboxOptions,
         has_own_usr: bool,
     ) -> Result<Vec<String>, BuildError> {
         let mut warnings = Vec::new();
@@ -53,6 +55,19 @@ impl Unfinished {
             own_usr,
             &wanted.binds,
         )?);
+        match options.shm_size {
+            Some(_) if self.from_tree && wanted.shares_memory => warnings.push(
+                "--shm-size sets no limit on several nodes, where /dev/shm is part of the shared file tree; use --nodes 1".into(),
+            ),
+            Some(size) => super::tmpfs::resize_shm(size)?,
+            None => {}
+        }
+        options.tmpfs.iter().try_for_each(super::tmpfs::mount)?;
+        if options.dropped_capabilities != 0 {
+            self.base.capabilities &= !options.dropped_capabilities;
+            dvs_sys::capability::limit_bounding_set(self.base.capabilities)
+                .step("drop capabilities")?;
+        }
         if let Some(first) = wanted.first_pid.filter(|_| wanted.first_pid != self.aimed) {
             inside::aim_pids(alone, self.base.calls, &self.last_pid, Some(first))
                 .map_err(|errno| BuildError::new("choose the first pid", errno))?;

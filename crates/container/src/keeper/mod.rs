@@ -19,9 +19,11 @@
 
 mod binds;
 mod build;
+mod cgroupfs;
 mod finish;
 mod root;
 mod succession;
+mod tmpfs;
 
 use self::succession::Succession;
 use crate::cgroup::{self, Cgroups};
@@ -31,6 +33,7 @@ use crate::messages::{FromKeeper, ToKeeper};
 use crate::network::Handles;
 use crate::spec::ContainerSpec;
 use crate::zygote;
+pub(crate) use build::CAPABILITIES;
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::error::SysError;
 use dvs_sys::process::{self, SingleThreaded};

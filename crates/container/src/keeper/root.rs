@@ -5,7 +5,7 @@
 //! `proc`, `dev` and `sys`, which pid 1 mounts. Then the stage takes the place of the host's tree, and
 //! at the start everything only has to be moved into the root.
 
-use super::{BuildError, Step};
+use super::{BuildError, Step, cgroupfs};
 use crate::launch::Bytes;
 use crate::messages::Bind;
 use crate::spec::{ContainerSpec, Network, RootSpec};
@@ -57,7 +57,7 @@ const PIECE: usize = 128 << 10;
 const MAX_PIECES: usize = 32;
 /// Milliseconds without another message before files are read ahead.
 const BEFORE_READING: u32 = 50;
-const PLAIN: u64 = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+pub(super) const PLAIN: u64 = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
 
 /// Mounts the stage at a place of the host, makes it the working directory and mounts the root on it,
 /// without looking into it.
@@ -106,11 +106,18 @@ pub(super) fn set_stage(place: &CStr, root: &RootSpec, devices: &[File]) -> Resu
 
 /// Mounts what stands beside the root. Returns `ns_last_pid` of the container, opened for writing,
 /// and warnings.
-pub(super) fn furnish(spec: &ContainerSpec) -> Result<(File, Vec<String>), BuildError> {
+pub(super) fn furnish(
+    spec: &ContainerSpec,
+    has_cgroups: bool,
+) -> Result<(File, Vec<String>), BuildError> {
     let mut warnings = Vec::new();
     devices(spec)?;
     mount::mount(c"proc", c"proc", c"proc", PLAIN, c"").step("mount /proc")?;
+    let cgroups = has_cgroups.then(cgroupfs::mount_on_stage);
     system(spec, &mut warnings)?;
+    if let Some(Err(error)) = cgroups.map(|it| it.and_then(|()| cgroupfs::move_into_sys())) {
+        warnings.push(format!("programs cannot read their limits in /sys/fs/cgroup: {error}"));
+    }
     let last_pid = File::options()
         .read(true)
         .write(true)

@@ -7,13 +7,16 @@ use crate::folders::{Folders, private_folder, reason};
 use crate::protocol::{
     ContainerOptions, Failure, NetworkOption, ShareMode, ShareOption, WindowSize,
 };
+use crate::settings::Settings;
 use dvs_container::Prepared;
 use dvs_container::messages::Bind;
 use dvs_container::network::NAME_SERVER;
 use dvs_dvk::Endpoint;
 use dvs_fs::messages::{Attributes, ClientId, Credentials, Handle, InodeId, ROOT, Reply, Request};
 use dvs_fs::tree::HostFile;
-use dvs_fs::{ConfigError, FileServer, IdMap, Image, Share, SystemClock, TreeConfig};
+use dvs_fs::{
+    ConfigError, FileServer, IdMap, Image, LayoutOptions, Share, SystemClock, TreeConfig,
+};
 use dvs_fs_client::{
     Client, ClientError, ClientOptions, FsTransport, Mount, MountHandle, MountOptions, ServeError,
     TransportError,
@@ -68,12 +71,8 @@ impl FileService {
             let config = files.config(upper.to_owned(), keeps);
             let notifier = Arc::clone(&clients);
             let clock = Arc::new(SystemClock);
-            match lasting {
-                Some(lasting) => {
-                    FileServer::lasting(&config, clock, notifier, lasting.succession())
-                }
-                None => FileServer::new(&config, clock, notifier),
-            }
+            let succession = lasting.map(Lasting::succession);
+            FileServer::with_options(&config, &files.layout(), clock, notifier, succession)
         };
         // Whether the tree is a clone. That has marks, as a kept one has, also if it ends with its container.
         let prepare = |upper: &Path, durable: bool| {
@@ -167,7 +166,7 @@ impl FileService {
         let server = self.server();
         let tree = server.as_ref().and_then(|server| server.host_tree());
         let tree = tree.ok_or_else(|| Failure::new("the container's files are gone"))?;
-        tree.complete(&config)
+        tree.complete_with(&config, &files.layout())
             .map_err(|error| Failure::new(format!("the container's files: {error}")))
     }
 
@@ -178,7 +177,7 @@ impl FileService {
         }
     }
 
-    fn server(&self) -> Option<Arc<FileServer>> {
+    pub(super) fn server(&self) -> Option<Arc<FileServer>> {
         self.server.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -319,6 +318,34 @@ impl Files<'_> {
         self.options.shares.iter().map(share).collect()
     }
 
+    /// The caller's tools and repository. Those that the daemon cannot see are skipped, except in a persistent tree,
+    /// whose shares must be the same at every start.
+    fn implicit_shares(&self, is_persistent: bool) -> Vec<Share> {
+        use dvs_fs::ShareMode::{CopyOnWrite, ReadOnly};
+        let view = Settings::of(self.options).unwrap_or_default().host_view;
+        let folders =
+            view.toolchains.into_iter().chain(view.repositories).map(|path| (path, CopyOnWrite));
+        let all = folders.chain(view.programs.into_iter().map(|path| (path, ReadOnly)));
+        let all = all.filter(|(path, _)| is_persistent || path.exists());
+        all.map(|(path, mode)| Share { host: path.clone(), path, mode }).collect()
+    }
+
+    fn layout(&self) -> LayoutOptions {
+        let settings = Settings::of(self.options).unwrap_or_default();
+        let all_volumes = crate::volumes::folder(&Folders::of_process().state, "");
+        let volumes =
+            self.options.shares.iter().filter(|it| it.host.parent() == Some(&all_volumes));
+        let mut layout = LayoutOptions::default();
+        layout.read_only = settings.read_only;
+        layout.hosts = settings.extra_hosts;
+        layout.directories = settings.directories;
+        layout.directories.extend(settings.sandbox.tmpfs.into_iter().map(|tmpfs| tmpfs.path));
+        layout.links = settings.host_view.links;
+        layout.toolchains = settings.host_view.toolchains;
+        layout.volumes = volumes.map(|share| share.path.clone()).collect();
+        layout
+    }
+
     /// The tree over this upper folder.
     pub(crate) fn config(&self, upper: PathBuf, kept: bool) -> TreeConfig {
         let Files { options, single, hostname } = *self;
@@ -334,7 +361,7 @@ impl Files<'_> {
             layers: options.image.layers().to_vec(),
             upper,
             kept,
-            shares: self.shares(&folders.state),
+            shares: [self.shares(&folders.state), self.implicit_shares(kept)].concat(),
             ids,
             hidden: vec![folders.run, folders.state],
             hostname: hostname.to_owned(),

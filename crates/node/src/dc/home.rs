@@ -1,6 +1,7 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
 mod linger;
+mod oom;
 mod running;
 mod update;
 
@@ -8,6 +9,7 @@ use super::ahead::{Ahead, PlannedFolder};
 use super::everywhere::Everywhere;
 use super::files::{FileService, Files, connect, fit_standard};
 use super::followed::{self, Command, Waiting};
+use super::hints::Hints;
 use super::lasting::{Found, KeptStreams, Lasting, STREAM, Saved};
 use super::links::Clients;
 use super::manager::{Listener, ManagerClient, ManagerService, Way, remote_listener};
@@ -16,6 +18,7 @@ use super::neighbours::Resident;
 use super::network::NetService;
 use super::part::{LastingSite, Part, Ready, Site};
 use super::post::Poster;
+use super::preflight::check_user;
 use super::program;
 use super::program::Defaults;
 use super::programs::Programs;
@@ -29,6 +32,7 @@ use crate::protocol::{
     ContainerInfo, ContainerOptions, EndedHow, Failure, ImageOption, NetworkOption, NodeStatistics,
     ProcessInfo, ProgramOptions, Statistics,
 };
+use crate::settings::Settings;
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
@@ -115,6 +119,9 @@ pub(crate) struct Home {
     clean: Mutex<bool>,
     /// It is ended by force: nothing is waited for.
     forced: AtomicBool,
+    oom: oom::Monitor,
+    /// Set with the first program, on the host image.
+    hints: OnceLock<Option<Hints>>,
 }
 
 impl Home {
@@ -178,6 +185,7 @@ impl Home {
         let Plan { id, name, options, members, folder, command, defaults, notify, lasting, kept } =
             plan;
         let lasting = lasting.map(Arc::new);
+        let settings = Settings::of(&options)?;
         let NewLimits { millicpus, memory, pids, .. } =
             super::limits::at_start(&options, kept.is_some());
         let node = host.node();
@@ -252,6 +260,7 @@ impl Home {
             single,
             own_usr,
             binds: files.binds(&wanted),
+            sandbox: settings.sandbox,
             files: fs.address(),
             manager: pm.address(),
             net_server: net_server.as_ref().map(|server| server.address()),
@@ -339,6 +348,8 @@ impl Home {
             ended: Mutex::new(None),
             clean: Mutex::new(false),
             forced: AtomicBool::new(false),
+            oom: oom::Monitor::default(),
+            hints: OnceLock::new(),
         });
         let weak = Arc::downgrade(&home);
         home.clients.on_fenced(Box::new(move |node| {
@@ -363,6 +374,7 @@ impl Home {
             home.end();
             return Err(failure);
         }
+        home.monitor_oom_kills();
         Ok(home)
     }
 
@@ -624,12 +636,13 @@ impl Home {
             }
             None => (fit_standard(descriptors, owner)?, None),
         };
-        let program = self
-            .part
-            .personality
-            .run_program(spec, descriptors)
-            .map_err(|failure| program::not_started(options, failure))?;
+        let hints = || Hints::new(&lock(&self.options), options);
+        let program = self.part.personality.run_program(spec, descriptors).map_err(|failure| {
+            let failure = program::not_started(options, failure);
+            hints().into_iter().fold(failure, |failure, it| it.explain(&self.files, failure))
+        })?;
         if first {
+            self.hints.get_or_init(hints);
             // There is one only.
             let _ = self.first.set(program.clone());
         }
@@ -763,12 +776,9 @@ impl Home {
                 other => log::warn!("{}", self.host.failure(node, &other)),
             }
         }
-        for (node, part) in parts.iter().filter(|(_, part)| part.starved > 0) {
-            (self.notify)(format!(
-                "node {}: the container had used up its memory there, so the kernel ended {} of its processes (137); give more with --memory",
-                self.name_of(*node),
-                part.starved
-            ));
+        self.report_oom_kills(&parts);
+        if let Some((hints, how)) = self.hints.get().and_then(Option::as_ref).zip(self.outcome()) {
+            hints.after_exit(&self.files, how.exit_code()).into_iter().for_each(&self.notify);
         }
         for (node, errno) in parts.iter().filter_map(|(node, part)| Some((*node, part.lost?))) {
             let (node, error) = (self.name_of(node), std::io::Error::from_raw_os_error(errno));
@@ -834,18 +844,6 @@ fn reserve(options: &ContainerOptions) -> Result<Reserved, String> {
         return Err(format!("more than {MAX_PORTS} published ports"));
     }
     Reserved::take(&options.ports).map_err(|error| error.to_string())
-}
-
-/// The container of an ordinary user has one user, root inside. Whether this is such a one.
-fn check_user(identity: &users::Identity) -> Result<bool, Failure> {
-    let single = dvs_sys::process::effective_ids().0 != 0;
-    if single && (identity.uid, identity.gid) != (0, 0) {
-        return Err(Failure::new(format!(
-            "no program can run as user {}:{} here: a container that you start without being root has one user, you, shown as root; leave -u away, or run dvs as root",
-            identity.uid, identity.gid
-        )));
-    }
-    Ok(single)
 }
 
 /// A node and its part's endpoints.

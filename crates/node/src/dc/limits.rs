@@ -6,6 +6,7 @@
 use crate::managing::NewLimits;
 use crate::protocol::{ContainerOptions, Failure};
 use dvs_container::cgroup::plan::{Purpose, settings};
+use dvs_container::cgroup::swap;
 use dvs_container::spec::Limits;
 use std::path::Path;
 
@@ -59,7 +60,14 @@ pub(crate) fn change(cgroups: &[String], limits: &NewLimits) -> Result<Vec<Strin
             }
             continue;
         };
-        std::fs::write(&path, text).map_err(|error| {
+        let write = || std::fs::write(&path, text);
+        let written = match path.parent().filter(|_| setting.purpose == Purpose::Memory) {
+            Some(cgroup) => {
+                swap::lift(cgroup).and_then(|()| write().and(swap::follow_memory_limit(cgroup)))
+            }
+            None => write(),
+        };
+        written.map_err(|error| {
             let why = match error.raw_os_error() {
                 Some(libc::EBUSY) => "the container uses more than that now; give more".to_owned(),
                 _ => format!("{}: {}", path.display(), crate::folders::reason(&error)),

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-const VERSION: u16 = 19;
+const VERSION: u16 = 20;
 /// In the place of the version: the message is in the form that all versions read, see [`encode_stable`].
 const STABLE: u16 = 0;
 /// Most processes of one node told in one answer.
@@ -59,6 +59,8 @@ pub(crate) struct Description {
     pub(crate) own_usr: bool,
     /// The mounts by which what is shared twice is one.
     pub(crate) binds: Vec<Bind>,
+    /// What each node applies to its sandbox.
+    pub(crate) sandbox: crate::settings::SandboxOptions,
     /// Endpoint of the file-system server.
     pub(crate) files: Address,
     /// Endpoint of the process manager.
@@ -193,6 +195,11 @@ pub(crate) enum Call {
     Missing(Vec<u64>),
     /// Is there a newer roster than that of this version? Answer: `Roster`, or `Done`.
     RosterAfter(u64),
+    /// Count the part's out-of-memory kills. Answer: `OomKills`.
+    OomKills {
+        /// The container.
+        dc: u64,
+    },
 }
 
 /// An answer.
@@ -239,6 +246,8 @@ pub(crate) enum Answer {
     },
     /// Facts.
     Info(Box<NodeInfo>),
+    /// Processes that the kernel killed for lack of memory.
+    OomKills(u64),
     /// Containers that have no shim.
     Missing(Vec<u64>),
     /// The last one that the node has heard of.

@@ -563,6 +563,11 @@ impl Part {
         Usage { placed, cpu_microseconds: cpu_time.observe(usage.cpu_microseconds), ..usage }
     }
 
+    /// How many of its processes the kernel has killed for lack of memory.
+    pub(crate) fn oom_kills(&self) -> u64 {
+        super::limits::starved(&self.container.cgroups)
+    }
+
     /// Gives it other limits; see [`super::limits::change`].
     pub(crate) fn limit(&self, wanted: &NewLimits) -> Result<Vec<String>, Failure> {
         let warnings = super::limits::change(&self.container.cgroups, wanted)?;
@@ -599,7 +604,7 @@ impl Part {
         }
         self.meter.iter().for_each(|meter| meter.stop());
         let mut statistics = statistics(&self.personality);
-        statistics.starved = super::limits::starved(&self.container.cgroups);
+        statistics.starved = self.oom_kills();
         if let Err(error) = self.container.end_processes() {
             log::error!("container {}: {error}", self.description.name);
         }

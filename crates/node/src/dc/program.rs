@@ -79,6 +79,7 @@ pub(crate) fn launch_spec(
 pub(crate) struct Defaults {
     pub(crate) environment: Vec<Text>,
     pub(crate) user: Option<String>,
+    #[serde(default, with = "crate::path_bytes::option")]
     directory: Option<PathBuf>,
     limits: Vec<(u32, u64, u64)>,
 }

@@ -82,6 +82,7 @@ pub(super) fn sandbox(
         prepared.keep_memory();
     }
     prepared.bind(description.binds.clone());
+    prepared.set_options(description.sandbox.clone());
     let events = Arc::clone(events);
     let finished = prepared.finish(
         &spec,

@@ -5,9 +5,11 @@
 
 use crate::protocol::{Failure, ImageOption};
 use dvs_sys::hostfile;
+use std::ffi::{CString, OsString};
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// Most bytes read of each file.
@@ -38,20 +40,33 @@ pub(crate) fn resolve(
     written: &[PathBuf],
     image: &ImageOption,
 ) -> Result<Identity, Failure> {
-    let [passwd, group] = [c"etc/passwd", c"etc/group"].map(|path| {
+    let [passwd, group] = ["/etc/passwd", "/etc/group"].map(|path| {
         // The links that a guest has made would lead into the host.
-        let roots = written.iter().map(|tree| tree.join("root"));
-        let mut roots = roots.chain(image.layers().iter().rev().cloned());
-        let changed = roots
-            .find_map(|root| hostfile::path_beneath(File::open(root).ok()?.as_fd(), path).ok());
-        let original = || {
-            let image = image.folder().unwrap_or(Path::new("/"));
-            let whole = [image.as_os_str().as_encoded_bytes(), b"/", path.to_bytes()].concat();
-            hostfile::open_path(&std::ffi::CString::new(whole).ok()?).ok()
-        };
-        changed.or_else(original).and_then(read).unwrap_or_default()
+        let changed = written.iter().find_map(|tree| beneath(&tree.join("root"), Path::new(path)));
+        changed.or_else(|| in_image(image, Path::new(path))).and_then(read).unwrap_or_default()
     });
     resolve_in(word.unwrap_or("0"), &passwd, &group)
+}
+
+/// Opens an absolute path below `root` (`O_PATH`) without following any link.
+fn beneath(root: &Path, path: &Path) -> Option<OwnedFd> {
+    let relative =
+        CString::new(path.strip_prefix("/").ok()?.as_os_str().as_encoded_bytes()).ok()?;
+    hostfile::path_beneath(File::open(root).ok()?.as_fd(), &relative).ok()
+}
+
+/// Opens a path of an image. Its symbolic links resolve inside the image, across layers.
+fn in_image(image: &ImageOption, path: &Path) -> Option<OwnedFd> {
+    let open = |path: &Path| {
+        let layers = image.layers().iter().rev().map(PathBuf::as_path);
+        layers
+            .chain([image.folder().unwrap_or(Path::new("/"))])
+            .find_map(|root| beneath(root, path))
+    };
+    let read_link = |path: &Path| {
+        Some(OsString::from_vec(hostfile::read_link(open(path)?.as_fd()).ok()?).into())
+    };
+    open(&dvs_sys::symlinks::resolve(path, read_link)?)
 }
 
 fn resolve_in(word: &str, passwd: &str, group: &str) -> Result<Identity, Failure> {
@@ -81,6 +96,7 @@ fn resolve_in(word: &str, passwd: &str, group: &str) -> Result<Identity, Failure
         (Some(entry), None) => memberships(group, entry.name),
         _ => Vec::new(),
     };
+    groups.retain(|gid| *gid < dvs_fs::config::IDS);
     groups.truncate(MAX_GROUPS);
     let home = entry.as_ref().and_then(|entry| entry.field(5)).filter(|home| home.starts_with('/'));
     Ok(Identity { uid, gid, groups, home: home.unwrap_or("/").into() })

@@ -6,11 +6,15 @@ use super::Entry;
 use crate::host::Host;
 use crate::managing::{Health, HealthOptions};
 use crate::protocol::{ProgramOptions, Text};
+use crate::settings::Settings;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
+
+/// The default time between checks in the start period, in milliseconds, as in docker.
+const START_INTERVAL: u64 = 5000;
 
 /// Decides from the results of the checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,12 +36,17 @@ impl Judge {
         }
     }
 
+    /// Whether the start period still applies at this age.
+    fn is_starting(&self, age: Duration) -> bool {
+        self.health == Health::Starting && age < self.start_period
+    }
+
     /// A check came out, so long after the start.
     pub(crate) fn looked(&mut self, good: bool, age: Duration) -> Health {
         if good {
             self.failures = 0;
             self.health = Health::Healthy;
-        } else if self.health != Health::Starting || age >= self.start_period {
+        } else if !self.is_starting(age) {
             self.failures = self.failures.saturating_add(1);
             if self.failures >= self.retries {
                 self.health = Health::Unhealthy;
@@ -53,12 +62,23 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, options: He
     let spawned = std::thread::Builder::new().name("health".into()).spawn(move || {
         let mut judge = Judge::new(&options);
         let began = Instant::now();
-        while entry.pause_in_run(life, Duration::from_millis(options.interval)) {
+        let settings = Settings::of(&entry.options().0).unwrap_or_default();
+        let start_interval =
+            settings.health_start_interval.unwrap_or(START_INTERVAL.min(options.interval));
+        let interval = |judge: &Judge| {
+            let is_starting = judge.is_starting(began.elapsed());
+            Duration::from_millis(if is_starting { start_interval } else { options.interval })
+        };
+        let arguments: Vec<Text> = match settings.health_arguments.as_slice() {
+            [] => ["sh", "-c", &options.command].map(Text::from).to_vec(),
+            words => words.iter().map(|word| Text::from(word.as_str())).collect(),
+        };
+        while entry.pause_in_run(life, interval(&judge)) {
             let is_paused = || host.home(&entry.name()).is_ok_and(|home| home.is_frozen());
             if is_paused() {
                 continue;
             }
-            let good = check(&entry, &host, &options, is_paused);
+            let good = check(&entry, &host, &options, &arguments, is_paused);
             // A pause may have come in its way.
             if !good && is_paused() {
                 continue;
@@ -79,16 +99,14 @@ fn check(
     entry: &Entry,
     host: &Arc<Host>,
     options: &HealthOptions,
+    arguments: &[Text],
     is_paused: impl Fn() -> bool,
 ) -> bool {
     let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
     let streams: Result<Vec<OwnedFd>, _> = (0..3).map(|_| null()).collect();
     let Ok(streams) = streams else { return false };
-    let program = ProgramOptions {
-        arguments: ["sh", "-c", &options.command].map(Text::from).to_vec(),
-        umask: 0o22,
-        ..ProgramOptions::default()
-    };
+    let program =
+        ProgramOptions { arguments: arguments.to_vec(), umask: 0o22, ..ProgramOptions::default() };
     let started = match host.exec(&entry.name(), program, streams) {
         Ok(started) => started,
         Err(failure) => {

@@ -35,6 +35,8 @@ use std::time::{Duration, Instant};
 
 /// Most detached containers of one node, ended ones counted.
 pub(crate) const MAX_DETACHED: usize = 1000;
+/// An empty file in a container's folder: its current or last run had an out-of-memory kill.
+const OOM_MARKER: &str = "oom-killed";
 
 /// Where a container is in its life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +88,18 @@ struct State {
 }
 
 impl Entry {
+    /// Sets or clears the [`OOM_MARKER`].
+    pub(crate) fn set_oom_killed(&self, killed: bool) {
+        let changed = if killed {
+            crate::durable::replace(&self.folder, OOM_MARKER, &[])
+        } else {
+            crate::durable::remove(&self.folder, OOM_MARKER)
+        };
+        if let Err(error) = changed {
+            log::warn!("{}/{OOM_MARKER}: {error}", self.folder.display());
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -200,6 +214,9 @@ impl Entry {
         let words = record.program.arguments.iter().map(|word| String::from_utf8_lossy(&word.0));
         let command: Vec<_> = words.collect();
         let runs = state.phase == Phase::Running;
+        let oom = || {
+            self.folder.join(OOM_MARKER).exists().then(|| crate::managing::OUT_OF_MEMORY.to_owned())
+        };
         ContainerDetails {
             info: ContainerInfo {
                 name: record.name.clone(),
@@ -222,7 +239,12 @@ impl Entry {
             detached: true,
             pid: state.pid.filter(|_| runs),
             exit: record.exit.as_ref().map(|exit| exit.code).filter(|_| !runs),
-            error: record.exit.as_ref().and_then(|exit| exit.error.clone()).filter(|_| !runs),
+            error: record
+                .exit
+                .as_ref()
+                .and_then(|exit| exit.error.clone())
+                .filter(|_| !runs)
+                .or_else(oom),
             started: record.started,
             finished: record.exit.as_ref().map(|exit| exit.at).filter(|_| !runs),
             restarts: record.restarts,

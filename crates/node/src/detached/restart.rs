@@ -27,6 +27,8 @@ pub(crate) enum Next {
 pub(crate) struct Run {
     /// Exit code 0.
     pub(crate) succeeded: bool,
+    /// Restarts since the container was last started by hand.
+    pub(crate) restarts: u32,
     /// How long it ran.
     pub(crate) lasted: Duration,
     /// A user (or the daemon's end) ended it.
@@ -49,7 +51,7 @@ impl Restarts {
         let wanted = match policy {
             RestartPolicy::No => false,
             RestartPolicy::OnFailure(most) => {
-                !run.succeeded && most.is_none_or(|most| self.in_a_row < most)
+                !run.succeeded && most.is_none_or(|most| most == 0 || run.restarts < most)
             }
             RestartPolicy::Always | RestartPolicy::UnlessStopped => true,
         };
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     fn run(succeeded: bool) -> Run {
-        Run { succeeded, lasted: Duration::ZERO, asked: false }
+        Run { succeeded, restarts: 0, lasted: Duration::ZERO, asked: false }
     }
 
     #[test]
@@ -103,9 +105,16 @@ mod tests {
         let mut restarts = Restarts::default();
         let policy = RestartPolicy::OnFailure(Some(2));
         assert_eq!(Restarts::default().ended(policy, run(true)), Next::Stay);
-        assert!(matches!(restarts.ended(policy, run(false)), Next::Start(_)));
-        assert!(matches!(restarts.ended(policy, run(false)), Next::Start(_)));
-        assert_eq!(restarts.ended(policy, run(false)), Next::Stay);
+        let after = |restarts| Run { restarts, lasted: WORKED, ..run(false) };
+        assert_eq!(restarts.ended(policy, after(0)), Next::Start(FIRST_PAUSE));
+        assert_eq!(restarts.ended(policy, after(1)), Next::Start(FIRST_PAUSE));
+        assert_eq!(
+            restarts.ended(policy, after(2)),
+            Next::Stay,
+            "a long run resets only the pause"
+        );
+        let unlimited = RestartPolicy::OnFailure(Some(0));
+        assert_eq!(restarts.ended(unlimited, after(9)), Next::Start(FIRST_PAUSE));
         assert_eq!(restarts.ended(RestartPolicy::No, run(false)), Next::Stay);
     }
 

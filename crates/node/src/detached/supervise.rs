@@ -50,6 +50,7 @@ impl Entry {
         (state.asked, state.node_stops) = (false, false);
         state.record.stopped = false;
         state.restarts = super::Restarts::default();
+        state.record.restarts = 0;
         drop(state);
         let (sender, first) = channel();
         self.spawn(host, Some(sender))?;
@@ -175,6 +176,7 @@ impl Entry {
                 let mut state = self.lock();
                 let run = Run {
                     succeeded: exit.code == 0,
+                    restarts: state.record.restarts,
                     lasted: state.began.elapsed(),
                     // The wish may have been told to an earlier daemon.
                     asked: state.asked
@@ -243,6 +245,7 @@ impl Entry {
 
     /// Makes the container and starts its first program.
     fn start(self: &Arc<Self>, host: &Arc<Host>) -> Result<(Started, Receiver<()>), Failure> {
+        self.set_oom_killed(false);
         let (options, mut program, open_input) = {
             let mut state = self.lock();
             state.life += 1;

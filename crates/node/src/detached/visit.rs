@@ -6,6 +6,7 @@ use super::{Entry, Phase, State};
 use crate::control::Started;
 use crate::host::{Host, Program, lock};
 use crate::protocol::{ContainerOptions, Ended, EndedHow, Failure, NetworkOption, ProgramOptions};
+use crate::settings::{SandboxOptions, Settings};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -63,12 +64,13 @@ impl Entry {
         })?;
         let state = self.lock();
         program.environment.clone_from(&state.record.program.environment);
-        let ContainerOptions { image, shares, hostname, millicpus, memory, pids, .. } =
+        let ContainerOptions { image, shares, hostname, millicpus, memory, pids, labels, .. } =
             state.record.options.clone();
         drop(state);
         let visit = Mutex::new(Some(visit));
         // Its tar is the guest's own, so its limits hold.
-        let options = ContainerOptions {
+        let mut options = ContainerOptions {
+            labels,
             name: Some(name),
             nodes: Some(1),
             network: NetworkOption::None,
@@ -80,6 +82,7 @@ impl Entry {
             pids,
             ..ContainerOptions::default()
         };
+        Settings::update(&mut options, |it| it.sandbox = SandboxOptions::default())?;
         let notify = Box::new(|text| log::warn!("{text}"));
         let started = host.run(options, program, descriptors, notify, Some(self.files()))?;
         Ok(Started { program: Arc::new(Visitor { program: started.program, visit }), ..started })

@@ -101,6 +101,9 @@ impl Host {
                     Err(failure) => Answer::Failed(failure.message),
                 },
             ),
+            Call::OomKills { dc } => self
+                .part_of(dc, from)
+                .map_or_else(|| unknown(dc), |part| Answer::OomKills(part.oom_kills())),
             Call::Usage { dc } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Usage(Box::new(part.usage()))),

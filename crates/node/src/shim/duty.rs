@@ -22,6 +22,8 @@ const LINK_PATIENCE: Duration = Duration::from_secs(10);
 const OTHER_WAY: u32 = 500;
 /// How long a question about a neighbour waits for a daemon and its answer.
 const NEIGHBOUR_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a report waits for a daemon that is restarting.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module.
 pub(crate) struct Duty {
@@ -99,6 +101,11 @@ impl Duty {
         if self.begun.load(Ordering::SeqCst) {
             self.shim.ended(self.id, None);
         }
+    }
+
+    /// Tells the daemon of an out-of-memory kill.
+    pub(crate) fn report_oom_kill(&self) {
+        self.shim.ask(&Report::OomKill, REPORT_TIMEOUT, Pending::wait::<()>);
     }
 
     /// The container's neighbours, which the daemon knows.

@@ -159,4 +159,6 @@ pub(super) enum Report {
     FindNeighbour { of: u64, name: String },
     /// Connect to a neighbour. Reply: the connection.
     ConnectNeighbour { of: u64, dial: Dial },
+    /// The kernel killed a process of the container for lack of memory. Answer: nothing.
+    OomKill,
 }

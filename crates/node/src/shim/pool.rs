@@ -190,6 +190,10 @@ impl Pool {
                     spare.remove(place).dismiss();
                 }
             }
+            Report::OomKill => {
+                remote.inspect(|remote| host.note_oom_kill(&remote.name()));
+                reply.send(&(), None);
+            }
             Report::Traffic(links) => {
                 remote.inspect(|remote| lock(&self.state).traffic.told(remote.id(), links));
             }

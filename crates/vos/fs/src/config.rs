@@ -30,6 +30,24 @@ pub struct TreeConfig {
     pub name_server: Option<std::net::Ipv4Addr>,
 }
 
+/// Optional additions to a [`TreeConfig`]. All paths are absolute paths in the container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LayoutOptions {
+    /// Nothing outside the shares and `/dev/shm` can be changed.
+    pub read_only: bool,
+    /// More entries for `/etc/hosts`.
+    pub hosts: Vec<(String, std::net::IpAddr)>,
+    /// Directories to create if they are missing.
+    pub directories: Vec<PathBuf>,
+    /// Symbolic links to create if their names are free, with their targets.
+    pub links: Vec<(PathBuf, PathBuf)>,
+    /// Copy-on-write shares in which credential files are hidden.
+    pub toolchains: Vec<PathBuf>,
+    /// Shares that, while empty, take the owner and mode of the directory that they cover.
+    pub volumes: Vec<PathBuf>,
+}
+
 /// The read-only part of a tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Image {

@@ -23,6 +23,6 @@ pub mod tree;
 #[cfg(test)]
 mod test_random;
 
-pub use config::{ConfigError, IdMap, Image, Share, ShareMode, TreeConfig};
+pub use config::{ConfigError, IdMap, Image, LayoutOptions, Share, ShareMode, TreeConfig};
 pub use server::{Arriving, Clock, FileServer, Notifier, ReplySink, Still, SystemClock};
 pub use tree::host::{KeepFiles, Succession};

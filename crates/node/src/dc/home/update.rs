@@ -11,7 +11,10 @@ impl Home {
     ///
     /// # Errors
     /// When it was made without cgroups. When a node refuses one; then all have the old ones again.
-    pub(crate) fn limit(&self, limits: &NewLimits) -> Result<Vec<String>, Failure> {
+    pub(crate) fn limit(
+        self: &std::sync::Arc<Self>,
+        limits: &NewLimits,
+    ) -> Result<Vec<String>, Failure> {
         // The description has the limits of the start, open ones too; one that was taken over has its cgroups anyway.
         if self.description.pids.is_none() && self.lasting.is_none() {
             return Err(Failure::new(format!(
@@ -27,6 +30,7 @@ impl Home {
         })?;
         limits.apply(&mut lock(&self.options));
         self.save();
+        self.monitor_oom_kills();
         Ok(warnings)
     }
 

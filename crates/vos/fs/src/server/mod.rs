@@ -13,7 +13,7 @@ mod tests;
 
 pub use moving::{Arriving, Still};
 
-use crate::config::{ConfigError, TreeConfig};
+use crate::config::{ConfigError, LayoutOptions, TreeConfig};
 use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
 use crate::messages::{ClientId, Handle, InodeId, Notice, Operation, Reply, Request, Time};
 use crate::tree::host::checksums::Checksums;
@@ -113,9 +113,24 @@ impl FileServer {
         clock: Arc<dyn Clock>,
         notifier: Arc<dyn Notifier>,
     ) -> Result<Self, ConfigError> {
-        let tree = Arc::new(HostTree::open(config)?);
+        Self::with_options(config, &LayoutOptions::default(), clock, notifier, None)
+    }
+
+    /// Like [`FileServer::new`], or [`FileServer::lasting`] if there is a `succession`, with layout options.
+    ///
+    /// # Errors
+    /// A folder of the configuration cannot be used.
+    pub fn with_options(
+        config: &TreeConfig,
+        options: &LayoutOptions,
+        clock: Arc<dyn Clock>,
+        notifier: Arc<dyn Notifier>,
+        succession: Option<Succession>,
+    ) -> Result<Self, ConfigError> {
+        let is_journaled = succession.is_some();
+        let tree = Arc::new(HostTree::open_with(config, options, succession)?);
         let mut server = Self::with_host_tree(&tree, clock, notifier);
-        server.host = Some(tree);
+        server.host = (!is_journaled).then_some(tree);
         Ok(server)
     }
 
@@ -203,8 +218,7 @@ impl FileServer {
         notifier: Arc<dyn Notifier>,
         succession: Succession,
     ) -> Result<Self, ConfigError> {
-        let tree = Arc::new(HostTree::open_lasting(config, succession)?);
-        Ok(Self::with_host_tree(&tree, clock, notifier))
+        Self::with_options(config, &LayoutOptions::default(), clock, notifier, Some(succession))
     }
 
     /// A client that has just greeted holds objects that an earlier server has answered, by their

@@ -8,7 +8,7 @@ use super::layout::{Way, components};
 use super::nodes::{Key, Lower};
 use super::places::REGION;
 use super::{HostTree, read};
-use crate::config::{ConfigError, TreeConfig};
+use crate::config::{ConfigError, LayoutOptions, TreeConfig};
 use crate::messages::{InodeId, ROOT};
 use crate::tree::{Looked, Tree};
 use dvs_sys::hostfile;
@@ -21,12 +21,31 @@ impl HostTree {
     /// # Errors
     /// As [`HostTree::open`].
     pub fn complete(&self, config: &TreeConfig) -> Result<Vec<(InodeId, Vec<u8>)>, ConfigError> {
-        self.put_names(config);
+        self.complete_with(config, &LayoutOptions::default())
+    }
+
+    /// Like [`HostTree::complete`], with layout options.
+    ///
+    /// # Errors
+    /// As [`HostTree::open`].
+    pub fn complete_with(
+        &self,
+        config: &TreeConfig,
+        options: &LayoutOptions,
+    ) -> Result<Vec<(InodeId, Vec<u8>)>, ConfigError> {
+        self.put_names(config, options);
         let mut changed = Vec::new();
         for share in &config.shares {
-            changed.extend(self.covered_by(&components(&share.path)?));
+            changed.extend(self.covered_by(&components(&self.follow_image_links(&share.path))?));
         }
-        self.add_shares(config, Way::Begins)?;
+        for path in options.directories.iter().chain(options.links.iter().map(|(link, _)| link)) {
+            let path = self.follow_image_links(path);
+            if self.record_at(&path).is_none() {
+                changed.extend(self.covered_by(&components(&path)?));
+            }
+        }
+        self.add_shares(config, options, Way::Begins)?;
+        self.apply_options(options, Way::Begins);
         Ok(changed)
     }
 

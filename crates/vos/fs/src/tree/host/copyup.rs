@@ -44,7 +44,7 @@ impl HostTree {
     pub(super) fn copy_up(&self, inode: InodeId, limit: Option<u64>) -> Result<Record> {
         loop {
             let record = self.record(inode)?;
-            if !self.regions[record.region].writable {
+            if !self.is_writable(&record) {
                 return Err(libc::EROFS);
             }
             if record.upper.is_some() {

@@ -61,6 +61,8 @@ pub(super) struct Layers {
     pub(super) fd: Arc<OwnedFd>,
     /// That is the host's own root: its secrets are not shown.
     pub(super) host_root: bool,
+    /// The folder is a toolchain, whose [credential files](super::credentials) are not shown.
+    hides_credentials: bool,
     /// The others, upwards.
     over: Vec<OwnedFd>,
     /// By the paths of directories.
@@ -76,7 +78,22 @@ pub(super) struct Visible {
 
 impl Layers {
     pub(super) fn new(fd: Arc<OwnedFd>, host_root: bool, over: Vec<OwnedFd>) -> Layers {
-        Layers { fd, host_root, over, merged: RwLock::default() }
+        Layers { fd, host_root, hides_credentials: false, over, merged: RwLock::default() }
+    }
+
+    /// The single layer of a shared folder.
+    pub(super) fn of_share(fd: Arc<OwnedFd>, hides_credentials: bool) -> Layers {
+        Layers { hides_credentials, ..Layers::new(fd, false, Vec::new()) }
+    }
+
+    fn hides(
+        &self,
+        (directory, fd): (&Lower, BorrowedFd<'_>),
+        name: &[u8],
+        status: &Status,
+    ) -> bool {
+        self.hides_credentials
+            && super::credentials::is_credential((&directory.path, fd), name, status.mode)
     }
 
     pub(super) fn is_stack(&self) -> bool {
@@ -174,7 +191,9 @@ impl HostTree {
             };
             found
         } else {
-            let Some((fd, status)) = beneath(fd, &c_name(name)?)? else { return Ok(None) };
+            let found = beneath(fd, &c_name(name)?)?;
+            let found = found.filter(|(_, status)| !layers.hides((directory, fd), name, status));
+            let Some((fd, status)) = found else { return Ok(None) };
             (0, fd, status)
         };
         let above =
@@ -229,6 +248,7 @@ impl HostTree {
                 } else if (!layers.is_stack() || decided.insert(entry.name.clone()))
                     && let Some(status) = super::union::status_of(fd, &entry)?
                     && !(has_marks && marks::is_whiteout(&status))
+                    && !layers.hides((directory, fd), &entry.name, &status)
                     // An empty directory is listed like another one.
                     && self.shown(layers, (layer, status.device), &status, None).is_some()
                 {

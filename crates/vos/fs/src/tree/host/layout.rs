@@ -8,7 +8,7 @@ use super::recover::Recovered;
 use super::regions::Regions;
 use super::succession::Succession;
 use super::{HostTree, Layers, Region, Upper, write};
-use crate::config::{ConfigError, Image, MAX_LAYERS, Share, ShareMode, TreeConfig};
+use crate::config::{ConfigError, Image, LayoutOptions, MAX_LAYERS, Share, ShareMode, TreeConfig};
 use crate::messages::{Credentials, InodeId, ROOT, Time};
 use crate::tree::{Caller, Life, Make, Tree};
 use dvs_sys::error::SysError;
@@ -24,7 +24,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 
 /// Places of the host's root that begin empty, with their modes; where the host has none, one is made.
-const PRIVATE_PLACES: [(&str, u32); 12] = [
+pub(super) const PRIVATE_PLACES: [(&str, u32); 12] = [
     ("/home", 0o755),
     ("/root", 0o700),
     ("/tmp", 0o1777),
@@ -51,6 +51,9 @@ const NEEDED_PLACES: [(&str, u32); 6] = [
 
 /// Names of the host's root that do not exist in a DC.
 const ABSENT: [&str; 1] = ["/lost+found"];
+
+/// The container's `/etc/sudoers`. Versions of sudo before 1.9.1 know only this spelling of `@includedir`.
+const SUDOERS: &[u8] = b"root ALL=(ALL:ALL) ALL\n#includedir /etc/sudoers.d\n";
 
 /// Directories on the way to what is shared.
 const DIRECTORY: u32 = libc::S_IFDIR | 0o755;
@@ -160,7 +163,15 @@ impl HostTree {
     /// # Errors
     /// A folder that cannot be used, or a share that has no place.
     pub fn open(config: &TreeConfig) -> Result<Self, ConfigError> {
-        Self::build(config, false, None, None)
+        Self::open_with(config, &LayoutOptions::default(), None)
+    }
+
+    pub(crate) fn open_with(
+        config: &TreeConfig,
+        options: &LayoutOptions,
+        succession: Option<Succession>,
+    ) -> Result<Self, ConfigError> {
+        Self::build(config, options, false, succession, None)
     }
 
     /// Builds a tree that outlives its server, or goes on with that of a server that has died.
@@ -168,7 +179,7 @@ impl HostTree {
     /// # Errors
     /// As [`HostTree::open`].
     pub fn open_lasting(config: &TreeConfig, succession: Succession) -> Result<Self, ConfigError> {
-        Self::build(config, false, Some(succession), None)
+        Self::open_with(config, &LayoutOptions::default(), Some(succession))
     }
 
     /// Looks at a kept upper layer, which a server may be using, without changing it.
@@ -176,7 +187,13 @@ impl HostTree {
     /// # Errors
     /// A folder that cannot be used, or that no server has left.
     pub fn check(config: &TreeConfig) -> Result<Recovered, ConfigError> {
-        let tree = Self::build(&TreeConfig { kept: true, ..config.clone() }, true, None, None)?;
+        let tree = Self::build(
+            &TreeConfig { kept: true, ..config.clone() },
+            &LayoutOptions::default(),
+            true,
+            None,
+            None,
+        )?;
         let mut found = Recovered::default();
         for region in (0..tree.regions.len()).filter(|region| tree.keeps_marks(*region)) {
             let checked = tree.check_region(region, &mut found);
@@ -190,6 +207,7 @@ impl HostTree {
     /// `way`: where that is not to be seen from the rest.
     pub(super) fn build(
         config: &TreeConfig,
+        options: &LayoutOptions,
         only_look: bool,
         succession: Option<Succession>,
         way: Option<Way>,
@@ -259,6 +277,8 @@ impl HostTree {
             news: super::news::News::default(),
             files: RwLock::new(HashMap::new()),
             next_file: AtomicU64::new(0),
+            read_only_except: std::sync::OnceLock::new(),
+            hidden_lookups: Mutex::default(),
             heritage: None,
             directory_locks: super::Stripes::default(),
             object_locks: super::Stripes::default(),
@@ -287,9 +307,10 @@ impl HostTree {
         if way == Way::Continues {
             tree.recall_union();
         } else if way != Way::Moves {
-            tree.furnish(config, again).map_err(failed)?;
+            tree.furnish(config, options, again).map_err(failed)?;
         }
-        tree.add_shares(config, way)?;
+        tree.add_shares(config, options, way)?;
+        tree.apply_options(options, way);
         if let Some(files) = nameless {
             tree.recall_objects(files);
         }
@@ -302,14 +323,19 @@ impl HostTree {
     }
 
     /// Adds the shared folders of a configuration.
-    pub(super) fn add_shares(&self, config: &TreeConfig, way: Way) -> Result<(), ConfigError> {
+    pub(super) fn add_shares(
+        &self,
+        config: &TreeConfig,
+        options: &LayoutOptions,
+        way: Way,
+    ) -> Result<(), ConfigError> {
         let upper_folder = folder("state folder", &config.upper)?;
         write(&self.unmovable).extend(super::unmovable::of(config));
         let mut shares: Vec<&Share> = config.shares.iter().collect();
         // Outer ones first: an inner one's place is made in the outer one.
         shares.sort_by_key(|share| share.path.components().count());
         for (number, share) in shares.into_iter().enumerate() {
-            self.add_share(share, number, &upper_folder, way)?;
+            self.add_share(share, options, number, &upper_folder, way)?;
         }
         Ok(())
     }
@@ -353,7 +379,12 @@ impl HostTree {
     }
 
     /// Private places, and the files that tell a DC its name. `again`: what is hidden is so already.
-    fn furnish(&self, config: &TreeConfig, again: bool) -> Result<(), i32> {
+    fn furnish(
+        &self,
+        config: &TreeConfig,
+        options: &LayoutOptions,
+        again: bool,
+    ) -> Result<(), i32> {
         // By the image alone, before any name is looked up: the mark of a directory that was renamed can say that it is
         // merged with any of them.
         let image = self.regions[0].lower.as_ref().ok_or(libc::EINVAL)?;
@@ -379,7 +410,8 @@ impl HostTree {
             }
             // The host's is a secret, too; without any, sudo refuses even root.
             if Path::new("/etc/sudoers").exists() {
-                self.places.put_file(b"etc/sudoers", 0o440, b"root ALL=(ALL:ALL) ALL\n");
+                self.places.put_file(b"etc/sudoers", 0o440, SUDOERS);
+                self.places.put_directory(b"etc/sudoers.d", 0o755);
             }
             for path in ABSENT.iter().filter(|_| !again) {
                 self.hide(path)?;
@@ -388,7 +420,7 @@ impl HostTree {
         for (path, mode) in NEEDED_PLACES {
             needs(trimmed(path), mode);
         }
-        self.put_names(config);
+        self.put_names(config, options);
         if !config.kept {
             self.put_loader_cache();
             // Known from now on, so that a tree that is made ahead notices when the host changes what was taken from there.
@@ -426,11 +458,12 @@ impl HostTree {
     }
 
     /// The files that tell a DC its name, and who knows others'.
-    pub(super) fn put_names(&self, config: &TreeConfig) {
+    pub(super) fn put_names(&self, config: &TreeConfig, options: &LayoutOptions) {
         let name = &config.hostname;
-        let hosts = format!(
+        let mut hosts = format!(
             "127.0.0.1\tlocalhost\n127.0.1.1\t{name}\n::1\tlocalhost ip6-localhost ip6-loopback\n"
         );
+        hosts.extend(options.hosts.iter().map(|(name, address)| format!("{address}\t{name}\n")));
         self.places.put_file(b"etc/hostname", 0o644, format!("{name}\n").as_bytes());
         self.places.put_file(b"etc/hosts", 0o644, hosts.as_bytes());
         // Often a link into /run, which is private here: its content is what counts.
@@ -446,7 +479,7 @@ impl HostTree {
 
     /// Goes down a path. Directories that are missing become places, or are made where there is nothing
     /// below in which they could be.
-    fn walk(&self, names: &[&[u8]]) -> Result<InodeId, i32> {
+    pub(super) fn walk(&self, names: &[&[u8]]) -> Result<InodeId, i32> {
         let mut directory = ROOT;
         for name in names {
             let mut found = self.lookup(directory, name)?.found;
@@ -507,6 +540,7 @@ impl HostTree {
     fn add_share(
         &self,
         share: &Share,
+        options: &LayoutOptions,
         number: usize,
         upper_folder: &OwnedFd,
         way: Way,
@@ -514,7 +548,13 @@ impl HostTree {
         let mut again = way != Way::Begins;
         let place = |errno: i32| no_place(share, errno);
         components(&share.host)?;
-        let names = components(&share.path)?;
+        components(&share.path)?;
+        let path = if way == Way::Moves {
+            share.path.clone()
+        } else {
+            self.follow_image_links(&share.path)
+        };
+        let names = components(&path)?;
         let Some((last, above)) = names.split_last() else { return Err(place(libc::EBUSY)) };
         let (host, kind) = shared(&share.host)?;
         // A server that moves knows where its shares are by now.
@@ -527,6 +567,12 @@ impl HostTree {
             _ => self.place_for_file(directory, last),
         };
         let at = at.map_err(place)?;
+        if way != Way::Continues
+            && options.volumes.contains(&share.path)
+            && let Err(errno) = self.initialize_volume(host.as_fd(), at)
+        {
+            log::debug!("the owner of {} stays: errno {errno}", share.host.display());
+        }
         let writable = share.mode != ShareMode::ReadOnly;
         let (lower, upper, whose) = match share.mode {
             ShareMode::ReadWrite => (None, Some(host), Upper::Host),
@@ -543,7 +589,7 @@ impl HostTree {
             }
         };
         let region = Region {
-            lower: lower.map(|fd| Layers::new(fd, false, Vec::new())),
+            lower: lower.map(|fd| Layers::of_share(fd, options.toolchains.contains(&share.path))),
             writable,
             upper: whose,
             root: at,

@@ -26,7 +26,9 @@ mod ahead;
 mod attributes;
 pub(crate) mod checksums;
 mod copyup;
+mod credentials;
 mod files;
+mod hidden;
 mod kept;
 mod layers;
 mod layout;
@@ -36,6 +38,7 @@ mod moving;
 mod names;
 mod news;
 mod nodes;
+mod options;
 mod owner;
 mod parting;
 mod passthrough;
@@ -67,6 +70,7 @@ use crate::state::{PackedTree, StateError};
 use attributes::Override;
 use checksums::Checksums;
 use files::OpenFile;
+pub use hidden::{is_hidden_on_host, is_private_place};
 use layers::Layers;
 use nodes::{Key, Lower, Table};
 use regions::Regions;
@@ -148,6 +152,10 @@ pub struct HostTree {
     news: news::News,
     files: RwLock<HashMap<u64, Arc<OpenFile>>>,
     next_file: AtomicU64,
+    /// Set when the root is read-only: the number of `/dev/shm`, which stays writable.
+    read_only_except: std::sync::OnceLock<u64>,
+    /// Recent failed lookups in directories whose content on the host is hidden, oldest first.
+    hidden_lookups: Mutex<std::collections::VecDeque<std::path::PathBuf>>,
     /// What makes it outlive this server, where that is wanted.
     heritage: Option<succession::Heritage>,
     /// Held while a directory's names change or are looked up.
@@ -192,7 +200,7 @@ impl Tree for HostTree {
     fn can_lease(&self, directory: InodeId) -> bool {
         self.directory(directory).is_ok_and(|record| {
             let region = &self.regions[record.region];
-            region.writable
+            self.is_writable(&record)
                 && region.upper == Upper::Private
                 && self.name_life(&record) == crate::tree::Life::Private
                 && self.has_room(directory)

@@ -97,7 +97,13 @@ impl HostTree {
         if config.kept {
             return Err(KEPT);
         }
-        let mut tree = HostTree::build(config, false, None, Some(Way::Moves))?;
+        let mut tree = HostTree::build(
+            config,
+            &crate::LayoutOptions::default(),
+            false,
+            None,
+            Some(Way::Moves),
+        )?;
         packed.check(tree.regions.len())?;
         tree.take_table(packed.table)?;
         tree.places.recall(packed.places);

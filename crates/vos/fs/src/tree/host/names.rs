@@ -155,7 +155,8 @@ impl HostTree {
         if caller.number.is_some_and(|number| self.table().get_mut(number).is_ok()) {
             return Err(libc::EEXIST);
         }
-        if known.upper.is_none() || !self.regions[known.region].writable {
+        self.forget_failed_lookup(&known, name);
+        if known.upper.is_none() || !self.is_writable(&known) {
             // What exists is told before what is forbidden, and nothing is copied up for it.
             self.absent(parent, name)?;
         }
@@ -571,7 +572,7 @@ impl HostTree {
         })
     }
 
-    fn is_below(&self, number: u64, above: u64) -> bool {
+    pub(super) fn is_below(&self, number: u64, above: u64) -> bool {
         let mut table = self.table();
         let mut next = Some(number);
         while let Some(number) = next {

@@ -97,7 +97,7 @@ impl HostTree {
     }
 
     /// What a path of the tree means; its references are kept.
-    fn record_at(&self, path: &Path) -> Option<Record> {
+    pub(super) fn record_at(&self, path: &Path) -> Option<Record> {
         let step = |at, name: &[u8]| Some(self.lookup(at, name).ok()?.found?.attributes.inode);
         self.record(components(path).ok()?.into_iter().try_fold(ROOT, step)?).ok()
     }

@@ -80,6 +80,7 @@ impl HostTree {
             && self.use_folder(&directory, 1);
         let name_life = if watched { Life::Watched } else { name_life };
         let Some(held) = self.find(&directory, name)? else {
+            self.record_failed_lookup(&directory, name);
             return Ok(Looked { found: None, name_life });
         };
         self.may_hear_of(&held);

@@ -1,0 +1,130 @@
+//! Container options beyond the fields of [`ContainerOptions`].
+//!
+//! The layout of that struct is fixed by the control protocol, container records and journals. So further options
+//! travel as JSON in one reserved label, like OCI annotations, and running containers survive an upgrade. A new
+//! setting needs a default; a daemon refuses settings that it does not know.
+
+use crate::client::Client;
+use crate::protocol::{ContainerOptions, Failure, Request};
+pub use dvs_container::options::{SandboxOptions, Tmpfs};
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// The reserved label. A user's label cannot have `=` in its name.
+const LABEL: &str = "=settings";
+
+/// The settings of one container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Settings {
+    /// tmpfs mounts, the size of `/dev/shm` and dropped capabilities.
+    pub sandbox: SandboxOptions,
+    /// The root file system is read-only.
+    pub read_only: bool,
+    /// More entries for `/etc/hosts`.
+    pub extra_hosts: Vec<(String, IpAddr)>,
+    /// Directories that are created at the start if they are missing.
+    pub directories: Vec<PathBuf>,
+    /// The health check as a program with arguments. If empty, a shell runs its command.
+    pub health_arguments: Vec<String>,
+    /// Milliseconds between health checks during the start period.
+    pub health_start_interval: Option<u64>,
+    /// Hidden parts of the host that are shown without `-v`.
+    pub host_view: HostView,
+}
+
+/// The caller's tools and project. Each path is the same on the host and in the container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HostView {
+    /// Folders shown copy-on-write, without credential files.
+    pub toolchains: Vec<PathBuf>,
+    /// Single executables, shown read-only.
+    pub programs: Vec<PathBuf>,
+    /// Folders shown copy-on-write, whole.
+    pub repositories: Vec<PathBuf>,
+    /// Symbolic links on the way to these and to the working directory, with their targets.
+    pub links: Vec<(PathBuf, PathBuf)>,
+    /// The shared working directory, if discarded writes near it are to be reported.
+    pub project: Option<PathBuf>,
+}
+
+impl Settings {
+    /// Reads the settings of a container.
+    ///
+    /// # Errors
+    /// They were written by a newer version.
+    pub fn of(options: &ContainerOptions) -> Result<Settings, Failure> {
+        let Some((_, json)) = options.labels.iter().find(|(name, _)| name == LABEL) else {
+            return Ok(Settings::default());
+        };
+        serde_json::from_str(json).map_err(|error| {
+            Failure::new(format!("the container's options need a newer dvs ({error}); after an upgrade run: dvs node restart --all"))
+        })
+    }
+
+    /// Changes the settings of a container.
+    ///
+    /// # Errors
+    /// They cannot be read, or a path in them is not UTF-8.
+    pub fn update(
+        options: &mut ContainerOptions,
+        change: impl FnOnce(&mut Settings),
+    ) -> Result<(), Failure> {
+        let mut settings = Settings::of(options)?;
+        change(&mut settings);
+        let to_json = |settings: &Settings| {
+            serde_json::to_value(settings)
+                .map_err(|error| Failure::new(format!("the container's options: {error}")))
+        };
+        let (mut json, defaults) = (to_json(&settings)?, to_json(&Settings::default())?);
+        // An older daemon accepts the container as long as it knows the settings in use.
+        json.as_object_mut()
+            .into_iter()
+            .for_each(|all| all.retain(|key, value| *value != defaults[key]));
+        options.labels.retain(|(name, _)| name != LABEL);
+        options.labels.extend(
+            (settings != Settings::default()).then(|| (LABEL.to_owned(), json.to_string())),
+        );
+        Ok(())
+    }
+
+    /// Makes sure that a daemon will not ignore settings that the user asked for, as one without this module would.
+    ///
+    /// # Errors
+    /// The daemon is too old.
+    pub fn check_support(client: &Client, options: &ContainerOptions) -> Result<(), Failure> {
+        let Settings { sandbox, read_only, extra_hosts, .. } = Settings::of(options)?;
+        if read_only || sandbox != SandboxOptions::default() || !extra_hosts.is_empty() {
+            client.ask(&Request::CheckSettings(Box::new(options.clone())))?;
+        }
+        Ok(())
+    }
+}
+
+impl ContainerOptions {
+    /// The labels without the reserved one that holds the [`Settings`].
+    pub fn user_labels(&self) -> impl Iterator<Item = &(String, String)> {
+        self.labels.iter().filter(|(name, _)| name != LABEL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_settings_in_use_are_stored_and_unknown_ones_are_refused() {
+        let mut options = ContainerOptions::default();
+        Settings::update(&mut options, |_| {}).unwrap();
+        assert_eq!(options.labels, []);
+        Settings::update(&mut options, |it| it.read_only = true).unwrap();
+        assert_eq!(options.labels, [("=settings".into(), r#"{"read_only":true}"#.into())]);
+        assert_eq!(options.user_labels().count(), 0);
+        options.labels[0].1 = r#"{"later":1}"#.into();
+        assert!(Settings::of(&options).unwrap_err().message.contains("later"));
+    }
+}
