@@ -12,6 +12,7 @@ mod output;
 mod project;
 mod run;
 mod streams;
+mod text_file;
 
 use arguments::verbs::{ContainerCommand, Verb};
 use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, PsArguments};
@@ -132,6 +133,7 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
             all: false,
             quiet: false,
             filter: Vec::new(),
+            label_match: None,
             list,
         }),
         Verb::Cp(arguments) => copy::cp(&arguments, None),

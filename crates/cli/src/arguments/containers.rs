@@ -61,6 +61,9 @@ pub(crate) struct LifeArguments {
     /// Failures do not count in this time after the start.
     #[arg(long, value_name = "TIME", default_value = "0s")]
     pub(crate) health_start_period: String,
+    /// Time between checks during the start period [default: 5s, or the interval if that is shorter].
+    #[arg(long, value_name = "TIME")]
+    pub(crate) health_start_interval: Option<String>,
 }
 
 impl Default for LifeArguments {
@@ -84,6 +87,7 @@ impl Default for LifeArguments {
             health_timeout: "30s".into(),
             health_retries: 3,
             health_start_period: "0s".into(),
+            health_start_interval: None,
         }
     }
 }
@@ -108,8 +112,20 @@ pub(crate) struct ContainersArguments {
     /// Only those that fit.
     #[arg(short, long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
+    /// Whether a container needs any or all of several label filters [default: any].
+    #[arg(long = "match", value_enum, requires = "filter")]
+    pub(crate) label_match: Option<LabelMatch>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
+}
+
+/// How several `label=` filters combine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum LabelMatch {
+    /// One label is enough.
+    Any,
+    /// Every label is needed, as in docker.
+    All,
 }
 
 /// Names of containers.
@@ -274,7 +290,7 @@ fn listening(text: &str) -> Result<SocketAddr, String> {
   dvs events --filter container=web --filter event=die
 
 Actions: create, start, die, stop, restart, kill, pause, unpause, rename, update, destroy,
-exec_start, health_status. Each daemon keeps its last 4096. With --json one object a line.")]
+exec_start, health_status, oom. Each daemon keeps its last 4096. With --json one object a line.")]
 pub(crate) struct EventsArguments {
     /// Those from then on: a time, or how long ago.
     #[arg(long, value_name = "TIME")]

@@ -2,6 +2,7 @@
 
 pub(crate) mod containers;
 pub(crate) mod man;
+pub(crate) mod mounts;
 pub(crate) mod named_signals;
 pub(crate) mod networks;
 pub(crate) mod quantities;
@@ -9,13 +10,15 @@ pub(crate) mod times;
 pub(crate) mod verbs;
 
 use crate::arguments::containers::{
-    ContainersArguments, DownArguments, EventsArguments, LifeArguments, MetricsArguments,
-    NamesArguments, ProjectArguments, UpArguments,
+    ContainersArguments, DownArguments, EventsArguments, LabelMatch, LifeArguments,
+    MetricsArguments, NamesArguments, ProjectArguments, UpArguments,
 };
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::cluster::add::AddArguments;
 use crate::cluster::drain::NodesArguments;
 use crate::containers::snapshots::SnapshotCommand;
+use crate::run::host_view::HomeMode;
+use crate::run::sandbox::SandboxArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use dvs_pm::placement::Policy;
 use std::ffi::OsString;
@@ -279,6 +282,7 @@ pub(crate) struct ProgramArguments {
   dvs run --hosts b,me@c -- make -j16    this host and two more, over your ssh
   dvs run --isolated -- make install     all writes stay in the container and vanish with it
   dvs run -v /srv/data:/data:ro -- ls /data
+  dvs run --read-only --tmpfs /tmp --cap-drop ALL -- ./server
   dvs run --image ./rootfs -it -- sh     another root than this machine's
   dvs run --layer ./staged -- tool       this machine's root, with ./staged/usr/… in /usr/…
   seq 5 | dvs run -- wc -l               pipes and files are connected as they are
@@ -286,7 +290,8 @@ pub(crate) struct ProgramArguments {
 
 The current folder is shared read-write at the same path unless --isolated, which makes it
 copy-on-write. The rest of this machine's files are shown read-only; /home, /root, /tmp, /run and
-other private places are hidden.")]
+other private places are hidden, except for the toolchains on your PATH and the rest of the current
+repository (see --home).")]
 pub(crate) struct RunArguments {
     /// On how many nodes. With no daemons running they are started for this command only
     /// [default: all daemons that run, or one].
@@ -310,6 +315,11 @@ pub(crate) struct RunArguments {
     pub(crate) program: ProgramArguments,
     #[command(flatten)]
     pub(crate) life: LifeArguments,
+    #[command(flatten)]
+    pub(crate) sandbox: SandboxArguments,
+    /// How much of your home folder is shown [default: tools; none with -d or another image].
+    #[arg(long, value_enum)]
+    pub(crate) home: Option<HomeMode>,
     /// Files to start from: `host`, a folder with a root file system, or `snapshot:NAME`.
     #[arg(long, value_name = "IMAGE", default_value = "host")]
     pub(crate) image: PathBuf,
@@ -380,6 +390,8 @@ impl Default for RunArguments {
             volume: Vec::new(),
             program: ProgramArguments::default(),
             life: LifeArguments::default(),
+            sandbox: SandboxArguments::default(),
+            home: None,
             image: "host".into(),
             layer: Vec::new(),
             place: None,
@@ -450,6 +462,9 @@ pub(crate) struct PsArguments {
     /// List the containers that fit instead, as `dvs ls --filter` does.
     #[arg(short, long, value_name = "KIND=VALUE", conflicts_with_all = ["container", "why"])]
     pub(crate) filter: Vec<String>,
+    /// Whether a container needs any or all of several label filters [default: any].
+    #[arg(long = "match", value_enum, requires = "filter")]
+    pub(crate) label_match: Option<LabelMatch>,
     #[command(flatten)]
     pub(crate) list: ListArguments,
 }

@@ -2,8 +2,12 @@
 
 use crate::failure::Failure;
 
+/// The real-time signals, as glibc and docker number them.
+const RTMIN: i32 = 34;
+const RTMAX: i32 = 64;
+
 /// signal(7), the numbers of x86-64 and arm64.
-const SIGNALS: [(&str, i32); 31] = [
+const SIGNALS: [(&str, i32); 36] = [
     ("HUP", 1),
     ("INT", 2),
     ("QUIT", 3),
@@ -35,9 +39,14 @@ const SIGNALS: [(&str, i32); 31] = [
     ("IO", 29),
     ("PWR", 30),
     ("SYS", 31),
+    ("IOT", 6),
+    ("CLD", 17),
+    ("POLL", 29),
+    ("RTMIN", RTMIN),
+    ("RTMAX", RTMAX),
 ];
 
-/// `TERM`, `SIGTERM`, `term`, `15`.
+/// `TERM`, `SIGTERM`, `term`, `15`, `RTMIN+3`.
 ///
 /// # Errors
 /// A sentence that quotes the word.
@@ -46,7 +55,11 @@ pub(crate) fn signal(word: &str) -> Result<i32, Failure> {
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let named = SIGNALS.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);
     let number = || word.parse().ok().filter(|number| (1..=64).contains(number));
-    named.or_else(number).ok_or_else(|| {
+    let offset = |prefix| {
+        name.strip_prefix(prefix)?.parse().ok().filter(|it| (0..=RTMAX - RTMIN).contains(it))
+    };
+    let real_time = offset("RTMIN+").map(|it| RTMIN + it).or(offset("RTMAX-").map(|it| RTMAX - it));
+    named.or(real_time).or_else(number).ok_or_else(|| {
         Failure::new(format!(
             "{word} is no signal: give a name such as TERM, or a number from 1 to 64"
         ))
@@ -54,7 +67,7 @@ pub(crate) fn signal(word: &str) -> Result<i32, Failure> {
 }
 
 /// getrlimit(2); as docker names them.
-pub(crate) const LIMITS: [(&str, u32); 15] = [
+pub(crate) const LIMITS: [(&str, u32); 16] = [
     ("as", libc::RLIMIT_AS),
     ("core", libc::RLIMIT_CORE),
     ("cpu", libc::RLIMIT_CPU),
@@ -68,6 +81,7 @@ pub(crate) const LIMITS: [(&str, u32); 15] = [
     ("nproc", libc::RLIMIT_NPROC),
     ("rss", libc::RLIMIT_RSS),
     ("rtprio", libc::RLIMIT_RTPRIO),
+    ("rttime", libc::RLIMIT_RTTIME),
     ("sigpending", libc::RLIMIT_SIGPENDING),
     ("stack", libc::RLIMIT_STACK),
 ];
@@ -109,7 +123,8 @@ mod tests {
             assert_eq!(signal(word).unwrap(), libc::SIGTERM, "{word}");
         }
         assert_eq!(signal("KILL").unwrap(), libc::SIGKILL);
-        for wrong in ["", "SIG", "FOO", "0", "65", "-9"] {
+        assert_eq!(["SIGRTMIN+3", "rtmax-1", "RTMIN"].map(signal), [37, 63, 34].map(Ok));
+        for wrong in ["", "RTMIN+31", "SIG", "FOO", "0", "65", "-9"] {
             assert!(signal(wrong).is_err(), "{wrong}");
         }
     }

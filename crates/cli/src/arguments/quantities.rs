@@ -49,45 +49,37 @@ pub(crate) fn limit<T>(
 /// # Errors
 /// A sentence that quotes the word.
 pub(crate) fn memory(word: &str) -> Result<u64, Failure> {
-    let wrong = || {
+    size(word).filter(|bytes| *bytes >= MIN_MEMORY).ok_or_else(|| {
         Failure::new(format!(
             "--memory {word}: give bytes, or a number with k, m, g or t, at least 4m"
         ))
-    };
-    let lower = word.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|character: char| character.is_ascii_alphabetic());
-    let factor: u64 = match lower.get(digits.len()..).unwrap_or_default() {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        "t" | "tb" | "tib" => 1 << 40,
-        _ => return Err(wrong()),
-    };
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(factor).filter(|bytes| *bytes >= MIN_MEMORY).ok_or_else(wrong)
+    })
 }
 
-/// A time in seconds: a number, with `s`, `m`, `h` or `d` behind it if wanted.
-pub(crate) fn seconds(word: &str) -> Result<u64, Failure> {
-    let wrong = || {
-        Failure::new(format!(
-            "{word:?} is no time; give seconds, or a number with s, m, h or d: 15m"
-        ))
+/// A size in bytes as docker reads it: `512m`, `1.5g`, `2 GiB`. Units are powers of 1024.
+pub(crate) fn size(word: &str) -> Option<u64> {
+    let lower = word.to_ascii_lowercase();
+    let number = lower.trim_end_matches(|character: char| character.is_ascii_alphabetic());
+    let factor: u64 = match &lower[number.len()..] {
+        "" | "b" => 1,
+        "k" | "kb" | "ki" | "kib" => 1 << 10,
+        "m" | "mb" | "mi" | "mib" => 1 << 20,
+        "g" | "gb" | "gi" | "gib" => 1 << 30,
+        "t" | "tb" | "ti" | "tib" => 1 << 40,
+        _ => return None,
     };
-    let (number, unit) = match word.strip_suffix(['s', 'm', 'h', 'd']) {
-        Some(number) => (number, word.get(number.len()..).unwrap_or_default()),
-        None => (word, "s"),
-    };
-    let factor = match unit {
-        "m" => 60,
-        "h" => 3600,
-        "d" => 24 * 3600,
-        _ => 1,
-    };
-    let plain = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-    let number: u64 = number.parse().ok().filter(|_| plain).ok_or_else(wrong)?;
-    number.checked_mul(factor).ok_or_else(wrong)
+    let bytes = number.trim_end().parse::<f64>().ok()? * factor as f64;
+    (0.0..u64::MAX as f64).contains(&bytes).then_some(bytes as u64)
+}
+
+/// A limit of a new container. As in docker, zero and `-1` mean none.
+pub(crate) fn initial_limit<T>(
+    word: Option<&str>,
+    parse: fn(&str) -> Result<T, Failure>,
+) -> Result<Option<T>, Failure> {
+    let is_zero =
+        |word: &str| size(word) == Some(0) && !word.contains(|it| matches!(it, '1'..='9'));
+    word.filter(|word| *word != "-1" && !is_zero(word)).map(parse).transpose()
 }
 
 /// `no`, `on-failure:3`, `always`, `unless-stopped`.
@@ -112,18 +104,17 @@ mod tests {
         for word in ["", "0", "-1", "nan", "inf", "x", "1e9"] {
             assert!(millicpus(word).unwrap_err().message.contains(&format!("--cpus {word}:")));
         }
-        for word in ["", "m", "1", "1.5g", "99999999999t", "5x"] {
+        for word in ["", "m", "1", "1,5g", "-1g", "99999999999t", "5x"] {
             assert!(memory(word).unwrap_err().message.contains(&format!("--memory {word}:")));
         }
     }
 
     #[test]
-    fn times_are_read() {
-        for (word, seconds) in [("0", 0), ("90", 90), ("90s", 90), ("15m", 900), ("2h", 7200)] {
-            assert_eq!(super::seconds(word).unwrap(), seconds);
+    fn sizes_may_have_fractions_and_zero_is_no_limit() {
+        assert_eq!(["1.5g", "0.5 MiB", "64k"].map(size), [3 << 29, 1 << 19, 1 << 16].map(Some));
+        for word in ["0", "0.0", "0m", "-1"] {
+            assert_eq!(initial_limit(Some(word), memory), Ok(None), "{word}");
         }
-        for wrong in ["", "m", "1x", "-1", "+1", "1.5h", "1 m", "99999999999999999d"] {
-            assert!(super::seconds(wrong).unwrap_err().message.contains("15m"), "{wrong}");
-        }
+        assert_eq!(initial_limit(Some("0.5"), millicpus), Ok(Some(500)));
     }
 }

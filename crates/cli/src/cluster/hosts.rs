@@ -1,6 +1,6 @@
 //! Clusters of hosts: made by the first node, joined by a token, left, and kept clean.
 
-use crate::arguments::quantities;
+use crate::arguments::times;
 use crate::arguments::{
     ListArguments, NodeJoinArguments, NodeStartArguments, NodeTokenArguments, PlaceArguments,
 };
@@ -129,7 +129,7 @@ pub(super) fn new_token(life: u64, uses: u32) -> Result<String, Failure> {
 /// # Errors
 /// When this host does not decide who joins.
 pub(crate) fn token(arguments: &NodeTokenArguments) -> Result<u8, Failure> {
-    let life = quantities::seconds(&arguments.life)?;
+    let life = times::duration("--for", &arguments.life)?.as_secs();
     let word = new_token(life, arguments.uses)?;
     if arguments.list.json {
         let uses = arguments.uses;

@@ -1,13 +1,14 @@
 //! Lists of containers (`dvs dc ls`) and everything about one (`dvs inspect`).
 
-use crate::arguments::containers::{ContainersArguments, NamesArguments};
+use crate::arguments::containers::{ContainersArguments, LabelMatch, NamesArguments};
 use crate::arguments::{named_signals, times};
 use crate::containers;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use crate::run::ports;
-use dvs_node::managing::{ContainerDetails, ContainerState, Health};
+use dvs_node::managing::{ContainerDetails, ContainerState, Health, OUT_OF_MEMORY};
 use dvs_node::protocol::{NetworkOption, ShareMode, Text};
+use dvs_node::settings::Settings;
 
 /// `dvs dc ls`.
 ///
@@ -19,6 +20,16 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
     let all = arguments.all || filters.asks_for_ended();
     let mut found = containers::of_all(all);
     found.retain(|container| filters.fit(container));
+    let labels = filters.0.iter().filter(|(kind, _)| kind == "label");
+    match arguments.label_match {
+        Some(LabelMatch::All) => {
+            found.retain(|it| labels.clone().all(|(kind, value)| fits(it, kind, value)));
+        }
+        None if labels.count() > 1 => print_warning(
+            "listing containers with any of these labels, where docker requires all; choose with --match all or --match any",
+        ),
+        _ => {}
+    }
     if all {
         containers::warn_of_stopped_nodes();
     }
@@ -49,7 +60,7 @@ fn table(found: &[ContainerDetails], now: u64) -> Table {
         table.row(vec![
             info.name.clone(),
             info.id.clone(),
-            status(container, now),
+            status(container, now) + if is_oom_killed(container) { " (out of memory)" } else { "" },
             info.nodes.join(","),
             info.image.clone(),
             info.placement.clone(),
@@ -81,6 +92,10 @@ fn status(container: &ContainerDetails, now: u64) -> String {
     }
 }
 
+fn is_oom_killed(container: &ContainerDetails) -> bool {
+    container.error.as_deref() == Some(OUT_OF_MEMORY)
+}
+
 /// One container of the list.
 pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
     let info = &container.info;
@@ -89,7 +104,8 @@ pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
         "id": info.id,
         "state": container.state.word(),
         "exit_code": container.exit,
-        "error": container.error,
+        "error": container.error.as_ref().filter(|_| !is_oom_killed(container)),
+        "oom_killed": is_oom_killed(container),
         "pid": container.pid,
         "detached": container.detached,
         "restarts": container.restarts,
@@ -107,7 +123,7 @@ pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
 }
 
 fn labels(container: &ContainerDetails) -> serde_json::Value {
-    let labels = container.options.labels.iter();
+    let labels = container.options.user_labels();
     labels
         .map(|(name, value)| (name.clone(), value.clone().into()))
         .collect::<serde_json::Map<_, _>>()
@@ -136,8 +152,8 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         .iter()
         .map(|share| {
             serde_json::json!({
-                "host": share.host,
-                "path": share.path,
+                "host": share.host.to_string_lossy(),
+                "path": share.path.to_string_lossy(),
                 "mode": match share.mode {
                     ShareMode::ReadWrite => "rw",
                     ShareMode::ReadOnly => "ro",
@@ -160,6 +176,16 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
     .into();
     value["networks"] = options.networks.clone().into();
     value["volumes"] = shares.into();
+    let settings = Settings::of(options).unwrap_or_default();
+    value["read_only"] = settings.read_only.into();
+    value["tmpfs"] = settings.sandbox.tmpfs.iter().map(|it| it.path.to_string_lossy()).collect();
+    value["shm_size_bytes"] = settings.sandbox.shm_size.into();
+    value["cap_drop"] =
+        crate::run::sandbox::capability_names(settings.sandbox.dropped_capabilities).collect();
+    value["extra_hosts"] =
+        settings.extra_hosts.iter().map(|(name, ip)| format!("{name}={ip}")).collect();
+    value["toolchains"] =
+        settings.host_view.toolchains.iter().map(|it| it.to_string_lossy()).collect();
     value["limits"] = serde_json::json!({
         "cpus": options.millicpus.map(|milli| f64::from(milli) / 1000.0),
         "memory_bytes": options.memory,
@@ -186,7 +212,7 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         value["program"] = serde_json::json!({
             "arguments": text(&program.arguments),
             "environment": text(&program.environment),
-            "directory": program.directory,
+            "directory": program.directory.as_ref().map(|path| path.to_string_lossy()),
             "user": program.user,
             "terminal": program.terminal.is_some(),
         });
@@ -264,7 +290,7 @@ fn fits(container: &ContainerDetails, kind: &str, value: &str) -> bool {
                 Some((name, wanted)) => (name, Some(wanted)),
                 None => (value, None),
             };
-            let mut labels = container.options.labels.iter();
+            let mut labels = container.options.user_labels();
             labels.any(|(label, has)| label == name && wanted.is_none_or(|wanted| has == wanted))
         }
         _ => false,

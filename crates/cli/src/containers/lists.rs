@@ -22,6 +22,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
             all: arguments.all,
             quiet: arguments.quiet,
             filter: arguments.filter.clone(),
+            label_match: arguments.label_match,
             list: ListArguments { json: arguments.list.json },
         });
     }

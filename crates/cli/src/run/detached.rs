@@ -18,6 +18,7 @@ use dvs_node::managing::{
     DetachedOptions, HealthOptions, ManageRequest, RestartPolicy, UNSEEN_TERMINAL,
 };
 use dvs_node::protocol::{Request, Response};
+use dvs_node::settings::Settings;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
@@ -27,6 +28,7 @@ use std::os::fd::AsFd;
 /// When its program did not come to run.
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
+    dvs_node::preflight(&Folders::of_process().state, &options, &program)?;
     let client = node(arguments)?;
     run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     let name = start(&client, options, program, detached)?;
@@ -81,6 +83,12 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
             "--rm and --restart {restart} exclude each other: leave one away"
         )));
     }
+    if let Some(word) = &arguments.life.health_start_interval {
+        let interval = milliseconds("--health-start-interval", word)?;
+        Settings::update(&mut options, |it| {
+            it.health_start_interval = (interval > 0).then_some(interval);
+        })?;
+    }
     let detached = DetachedOptions {
         restart,
         remove_at_end: arguments.life.rm,
@@ -100,6 +108,8 @@ pub(crate) fn start(
     program: dvs_node::protocol::ProgramOptions,
     detached: DetachedOptions,
 ) -> Result<String, Failure> {
+    Settings::check_support(client, &options)?;
+    run::shares::create_missing(&options.shares)?;
     client.be_patient()?;
     let request = ManageRequest::Run(Box::new(options), Box::new(program), Box::new(detached));
     match client.ask(&Request::Manage(request))? {
@@ -154,9 +164,10 @@ pub(crate) fn staying_node(wanted: u16) -> Result<Client, Failure> {
 pub(crate) fn labels(arguments: &LifeArguments) -> Result<Vec<(String, String)>, Failure> {
     let mut words = Vec::new();
     for path in &arguments.label_file {
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            Failure::new(format!("--label-file {}: {}", path.display(), reason(&error)))
-        })?;
+        let text =
+            std::fs::File::open(path).and_then(crate::text_file::read_text).map_err(|error| {
+                Failure::new(format!("--label-file {}: {}", path.display(), reason(&error)))
+            })?;
         let lines = text.lines().map(str::trim);
         words.extend(
             lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned),
@@ -175,12 +186,12 @@ pub(crate) fn labels(arguments: &LifeArguments) -> Result<Vec<(String, String)>,
     Ok(labels)
 }
 
+fn milliseconds(option: &str, word: &str) -> Result<u64, Failure> {
+    times::duration(option, word).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
 fn health(arguments: &LifeArguments) -> Result<Option<HealthOptions>, Failure> {
     let Some(command) = &arguments.health_cmd else { return Ok(None) };
-    let milliseconds = |option: &str, word: &str| -> Result<u64, Failure> {
-        times::duration(option, word)
-            .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-    };
     let interval = milliseconds("--health-interval", &arguments.health_interval)?;
     let timeout = milliseconds("--health-timeout", &arguments.health_timeout)?;
     if interval == 0 || timeout == 0 {

@@ -123,7 +123,7 @@ pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
 pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<(&Path, Vec<u8>)>, Failure> {
     let mut files = Vec::new();
     for path in paths {
-        let text = std::fs::read(path).map_err(|error| {
+        let text = crate::text_file::read_bytes(path).map_err(|error| {
             Failure::new(format!("--env-file {}: {}", path.display(), reason(&error)))
         })?;
         files.push((path.as_path(), text));
@@ -162,12 +162,33 @@ fn apply_files(
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            apply(variables, caller, OsStr::from_bytes(line)).map_err(|what| {
-                Failure::new(format!("{}, line {}: {what}", path.display(), index + 1))
-            })?;
+            assignment(line)
+                .and_then(|word| apply(variables, caller, OsStr::from_bytes(&word)))
+                .map_err(|what| {
+                    Failure::new(format!("{}, line {}: {what}", path.display(), index + 1))
+                })?;
         }
     }
     Ok(())
+}
+
+/// A file's line as `NAME=VALUE` or `NAME`. The value is literal, as in docker, but `export` and `NAME = VALUE` work.
+fn assignment(line: &[u8]) -> Result<Vec<u8>, String> {
+    let mut parts = line.splitn(2, |byte| *byte == b'=');
+    let (left, value) = (parts.next().unwrap_or_default(), parts.next());
+    let words: Vec<&[u8]> =
+        left.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty()).collect();
+    let ([name] | [b"export", name]) = words[..] else {
+        return Err(format!(
+            "'{}' is not a variable's name; write NAME=VALUE",
+            String::from_utf8_lossy(left)
+        ));
+    };
+    Ok(match value {
+        Some(value) if left.ends_with(name) => [name, b"=", value].concat(),
+        Some(value) => [name, b"=", value.trim_ascii_start()].concat(),
+        None => name.to_vec(),
+    })
 }
 
 fn text(name: OsString, value: &OsStr) -> Text {
@@ -265,5 +286,18 @@ mod tests {
         let mut exec = sources(&[], &|_| false);
         exec.inherit = false;
         assert_eq!(lines(&build(&exec).unwrap()), ["PWD=/w"]);
+    }
+
+    #[test]
+    fn shell_style_lines_set_the_variable_that_they_name() {
+        for (line, word) in [
+            ("export A=1", "A=1"),
+            ("A = 1", "A=1"),
+            ("A= '1' ", "A= '1' "),
+            ("export=1", "export=1"),
+        ] {
+            assert_eq!(assignment(line.as_bytes()).unwrap(), word.as_bytes());
+        }
+        assert!(assignment(b"set A=1").unwrap_err().contains("'set A'"));
     }
 }

@@ -45,6 +45,7 @@ fn folder(path: &Path) -> Result<Option<PathBuf>, String> {
     if !real.is_dir() {
         return Err("not a folder".into());
     }
+    real.to_str().ok_or("its path is not UTF-8")?;
     std::fs::read_dir(&real).map_err(|error| reason(&error))?;
     Ok((real != Path::new("/")).then_some(real))
 }

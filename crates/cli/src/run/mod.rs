@@ -2,10 +2,14 @@
 
 pub(crate) mod detached;
 pub(crate) mod environment;
+pub(crate) mod host_view;
 mod image;
 pub(crate) mod ports;
+pub(crate) mod sandbox;
 pub(crate) mod shares;
+mod toolchains;
 
+use crate::arguments::mounts::Mount;
 use crate::arguments::named_signals;
 use crate::arguments::quantities;
 use crate::arguments::{
@@ -26,6 +30,7 @@ use dvs_node::protocol::{
     ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, ProgramOptions, Publish, Request,
     ShareOption, Statistics, Text,
 };
+use dvs_node::settings::Settings;
 use dvs_sys::process;
 use environment::Sources;
 use std::os::unix::ffi::OsStringExt;
@@ -55,6 +60,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty, None)?;
     program.terminal = streams.terminal();
 
+    shares::create_missing(&options.shares)?;
     let folders = Folders::of_process();
     let remote: Vec<Target> =
         arguments.hosts.iter().map(|word| Target::parse(word)).collect::<Result<_, _>>()?;
@@ -97,6 +103,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     }
     warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     options.placement = place.map(Into::into).unwrap_or_default();
+    Settings::check_support(&client, &options)?;
     let request = Request::Run(Box::new(options), Box::new(program));
     let clean = || {
         // While the daemon works: what killed commands have left.
@@ -108,6 +115,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     let result = attach::follow(&mut line, request, streams, &signals, clean);
     // The end of the connection ends the container, however the program's following ended.
     drop(line);
+    shares::remove_anonymous(&folders.state);
     if let Some(session) = session {
         session.end();
         // The streams have ended with the home: what runs at their far ends ends now.
@@ -178,23 +186,22 @@ pub(crate) fn options(
     if let Some(name) = &arguments.hostname {
         names::check("host", name)?;
     }
-    let mut shared: Vec<ShareOption> = Vec::new();
     let directory = match &arguments.program.workdir {
         Some(directory) => inside(directory, &current)?,
         None => current.clone(),
     };
-    match shares::working_directory(&current, arguments.isolated) {
-        Ok(share) => shared.push(share),
-        // With another working directory nothing of the current one was asked for.
-        Err(_) if arguments.program.workdir.is_some() => {}
-        Err(failure) => return Err(failure),
-    }
-    let state = Folders::of_process().state;
-    for word in &arguments.volume {
-        shared.push(shares::volume(word, &current, &state)?);
-    }
-    let shared = shares::ordered(shared)?;
-    let shows = |path: &Path| shares::shows(&shared, path);
+    let shared = all_shares(arguments, &current)?;
+    let image = image::image(&arguments.image, &arguments.layer, &current)?;
+    let mut settings = Settings::default();
+    settings.host_view = host_view::find(arguments, &image, &current, &shared)?;
+    arguments.sandbox.apply(&mut settings, &shared)?;
+    // Toolchains find their files through HOME. Another user has a home of its own.
+    let keeps_home = host_view::home().is_some_and(|home| {
+        let has_tools = settings.host_view.toolchains.iter().any(|it| it.starts_with(&home));
+        has_tools && arguments.program.user.is_none()
+            || arguments.home.is_some() && shares::shows(&shared, &home)
+    });
+    let shows = |home: &Path| keeps_home || shares::shows(&shared, home);
     let mut command = arguments.command.clone();
     if let Some(entrypoint) = arguments.life.entrypoint.as_ref().filter(|word| !word.is_empty()) {
         command.insert(0, entrypoint.clone());
@@ -205,13 +212,15 @@ pub(crate) fn options(
         program.limits.retain(|(resource, ..)| *resource != limit.0);
         program.limits.push(limit);
     }
-    begin_in(&mut program, directory);
+    let logical = host_view::logical_directory(&directory).filter(|_| image.folder().is_none());
+    begin_in(&mut program, logical.unwrap_or_else(|| directory.clone()));
+    program.directory = Some(directory);
     let (network, ports) = network(arguments)?;
     let networks = named_networks(arguments)?;
-    let options = ContainerOptions {
+    let mut options = ContainerOptions {
         name: arguments.name.clone(),
         nodes: arguments.nodes,
-        image: image::image(&arguments.image, &arguments.layer, &current)?,
+        image,
         hostname: arguments.hostname.clone(),
         network,
         network_needed: !arguments.network.is_empty() || !ports.is_empty(),
@@ -220,8 +229,8 @@ pub(crate) fn options(
         trusted_network: arguments.trusted_network,
         aliases: arguments.network_alias.clone(),
         ports,
-        millicpus: arguments.cpus.as_deref().map(quantities::millicpus).transpose()?,
-        memory: arguments.memory.as_deref().map(quantities::memory).transpose()?,
+        millicpus: quantities::initial_limit(arguments.cpus.as_deref(), quantities::millicpus)?,
+        memory: quantities::initial_limit(arguments.memory.as_deref(), quantities::memory)?,
         pids: arguments.pids.and_then(|pids| u32::try_from(pids).ok()).filter(|pids| *pids > 0),
         shares: shared,
         labels: detached::labels(&arguments.life)?,
@@ -234,7 +243,42 @@ pub(crate) fn options(
         stop_seconds: arguments.life.stop_timeout,
         ..ContainerOptions::default()
     };
+    Settings::update(&mut options, |it| *it = settings)?;
     Ok((options, program))
+}
+
+/// The home folder, the working directory, `-v` and `--mount`.
+fn all_shares(arguments: &RunArguments, current: &Path) -> Result<Vec<ShareOption>, Failure> {
+    let mut shared = Vec::from_iter(host_view::home_share(arguments)?);
+    match shares::working_directory(current, arguments.isolated) {
+        // Inside a writable home, a second share would make renames out of it fail.
+        Ok(share)
+            if shared
+                .iter()
+                .any(|home| home.mode == share.mode && current.starts_with(&home.path)) => {}
+        Ok(share) => shared.push(share),
+        // With another working directory nothing of the current one was asked for.
+        Err(_) if arguments.program.workdir.is_some() => {}
+        Err(failure) => return Err(failure),
+    }
+    let state = Folders::of_process().state;
+    for word in &arguments.volume {
+        shared.push(shares::volume(word, current, &state)?);
+    }
+    for mount in &arguments.sandbox.mount {
+        let Mount::Share(share) = mount else { continue };
+        let target = share.target.clone().unwrap_or_default();
+        let failed = |what| Failure::new(format!("the mount at {}: {what}", target.display()));
+        shared.push(shares::resolve(share, current, &state).map_err(failed)?);
+    }
+    let tmpfs = arguments.sandbox.all_tmpfs();
+    if let Some(share) = shared.iter().find(|share| tmpfs.contains_key(share.path.as_path())) {
+        return Err(Failure::new(format!(
+            "{} is both a tmpfs and a shared folder; move one of them",
+            share.path.display()
+        )));
+    }
+    shares::ordered(shared)
 }
 
 /// The network, and what is published of it.
@@ -308,7 +352,7 @@ fn program(
     Ok(ProgramOptions {
         arguments: command.into_iter().map(|word| Text(word.into_vec())).collect(),
         environment,
-        user: arguments.user.clone(),
+        user: arguments.user.clone().filter(|user| !user.is_empty()),
         umask: umask(),
         limits: limits(),
         ..ProgramOptions::default()

@@ -1,12 +1,13 @@
 //! Which folders and files of the host a container shows, and where: the working directory and `-v`.
 
+use crate::arguments::mounts::{self, Share, Source};
 use crate::failure::{Failure, print_warning};
-use dvs_node::folders::reason;
+use dvs_node::folders::{Folders, fresh_number, reason};
 use dvs_node::protocol::{MAX_SHARES, ShareMode, ShareOption};
-use dvs_node::{names, volumes};
+use dvs_node::volumes;
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 /// Folders that hold the system: shared as a whole only when named by `-v`.
 const SYSTEM: [&str; 15] = [
@@ -15,6 +16,9 @@ const SYSTEM: [&str; 15] = [
 ];
 /// Places that are the kernel's: nothing of the host can be shown in or below them.
 const KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
+
+/// The anonymous volumes that this command has named.
+static ANONYMOUS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The working directory as a share, and as the program's own.
 ///
@@ -40,44 +44,75 @@ pub(crate) fn working_directory(current: &Path, isolated: bool) -> Result<ShareO
 /// A sentence that quotes the word.
 pub(crate) fn volume(word: &OsStr, current: &Path, state: &Path) -> Result<ShareOption, Failure> {
     let wrong = |what: &str| Failure::new(format!("-v {}: {what}", word.to_string_lossy()));
-    let mut parts: Vec<&OsStr> =
-        word.as_bytes().split(|byte| *byte == b':').map(OsStr::from_bytes).collect();
-    let mode = match parts.last().and_then(|last| last.to_str()) {
-        Some("ro") if parts.len() > 1 => Some(ShareMode::ReadOnly),
-        Some("rw") if parts.len() > 1 => Some(ShareMode::ReadWrite),
-        Some("cow") if parts.len() > 1 => Some(ShareMode::CopyOnWrite),
-        _ => None,
-    };
-    if mode.is_some() {
-        parts.pop();
-    }
-    let (host, path) = match parts.as_slice() {
-        [host] if !host.is_empty() => (*host, None),
-        [host, path] if !host.is_empty() && !path.is_empty() => (*host, Some(*path)),
-        _ => return Err(wrong("write HOST, HOST:PATH or HOST:PATH:ro")),
-    };
-    let name = host.to_str().filter(|name| names::check("volume", name).is_ok());
-    let volume = name.filter(|_| path.is_some()).map(|name| volumes::folder(state, name));
-    let host = current.join(host);
-    if volume.is_some() && host.is_dir() {
+    let share = mounts::short(word).map_err(|what| wrong(&what))?;
+    if matches!(&share.source, Source::Volume(name) if current.join(name).is_dir()) {
         print_warning(&format!(
             "-v {0}: this is a named volume; for the folder write ./{0}",
             word.to_string_lossy()
         ));
     }
-    let mode = mode.unwrap_or(ShareMode::ReadWrite);
-    let real = match volume {
-        Some(volume) => volume,
-        None => folder_or_file(&host, mode).map_err(|what| wrong(&what))?,
+    resolve(&share, current, state).map_err(|what| wrong(&what))
+}
+
+/// Finds the source of a share on the host. Nothing is created yet.
+pub(crate) fn resolve(share: &Share, current: &Path, state: &Path) -> Result<ShareOption, String> {
+    let host = match &share.source {
+        Source::Volume(name) => volumes::folder(state, name),
+        Source::Anonymous => {
+            let mut names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let name = format!("anonymous-{:016x}-{}", fresh_number(0), names.len());
+            names.push(name.clone());
+            volumes::folder(state, &name)
+        }
+        Source::Host { path, create: true }
+            if current.join(path).try_exists().is_ok_and(|exists| !exists) =>
+        {
+            let real =
+                dvs_sys::symlinks::resolve(&current.join(path), |link| link.read_link().ok());
+            real.ok_or("too many symbolic links")?
+        }
+        Source::Host { path, .. } => folder_or_file(&current.join(path), share.mode)?,
     };
-    // Without PATH it appears where the user named it, links and all.
-    let shown = path.map_or_else(|| clean(&host), |path| clean(Path::new(path)));
-    let shown = shown.ok_or_else(|| wrong("the path inside must be absolute, without '..'"))?;
-    let kernel = KERNEL.iter().any(|folder| shown.starts_with(folder));
-    if shown == Path::new("/") || kernel {
-        return Err(wrong(&format!("nothing can be shown at {}", shown.display())));
+    let path = match (&share.target, &share.source) {
+        (Some(target), _) => target.clone(),
+        // It appears where the user named it, links and all; with `..`, where it really is.
+        (None, Source::Host { path, .. }) => {
+            mounts::target(&current.join(path)).or_else(|_| mounts::target(&host))?
+        }
+        (None, _) => return Err("a volume needs a path inside".into()),
+    };
+    if path.starts_with("/dev") {
+        return Err(format!("nothing can be shown at {}; choose another path", path.display()));
     }
-    Ok(ShareOption { host: real, path: shown, mode })
+    Ok(ShareOption { host, path, mode: share.mode })
+}
+
+/// The name of the volume that a share shows, if it shows one.
+pub(crate) fn volume_name<'a>(share: &'a ShareOption, state: &Path) -> Option<&'a str> {
+    share.host.file_name()?.to_str().filter(|name| share.host == volumes::folder(state, name))
+}
+
+/// Creates the host folders that [`resolve`] allowed to be missing.
+pub(crate) fn create_missing(shares: &[ShareOption]) -> Result<(), Failure> {
+    let missing = shares
+        .iter()
+        .filter(|it| !it.host.exists() && volume_name(it, &Folders::of_process().state).is_none());
+    for ShareOption { host, .. } in missing {
+        std::fs::create_dir_all(host).map_err(|error| {
+            Failure::new(format!("making {}: {}", host.display(), reason(&error)))
+        })?;
+    }
+    Ok(())
+}
+
+/// Removes the anonymous volumes of a followed container that has ended.
+pub(super) fn remove_anonymous(state: &Path) {
+    let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    for name in names.iter().filter(|name| volumes::folder(state, name).exists()) {
+        if let Err(failure) = volumes::remove(state, name) {
+            print_warning(&failure.message);
+        }
+    }
 }
 
 /// What is to be shared, without links.
@@ -120,22 +155,6 @@ pub(crate) fn ordered(shares: Vec<ShareOption>) -> Result<Vec<ShareOption>, Fail
 /// Whether a path of the host is seen inside, at the same place.
 pub(crate) fn shows(shares: &[ShareOption], path: &Path) -> bool {
     shares.iter().any(|share| share.host == share.path && path.starts_with(&share.path))
-}
-
-/// An absolute path without `.` and doubled slashes; `None`: relative or with `..`.
-fn clean(path: &Path) -> Option<PathBuf> {
-    if !path.is_absolute() {
-        return None;
-    }
-    let mut cleaned = PathBuf::from("/");
-    for component in path.components() {
-        match component {
-            Component::RootDir | Component::CurDir => {}
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir | Component::Prefix(_) => return None,
-        }
-    }
-    Some(cleaned)
 }
 
 #[cfg(test)]

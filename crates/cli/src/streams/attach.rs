@@ -5,6 +5,7 @@ use crate::output::unless_unheard;
 use crate::streams::copier::{Broken, Copier};
 use crate::streams::detach::{DetachKeys, Typing};
 use crate::streams::line::Line;
+use crate::streams::redirects::Redirects;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
 use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
@@ -159,11 +160,15 @@ impl Streams {
 pub(crate) fn follow(
     line: &mut Line,
     request: Request,
-    streams: Streams,
+    mut streams: Streams,
     signals: &Signals,
     meanwhile: impl FnOnce(),
 ) -> Result<Ended, Failure> {
     line.ask(request, &streams.descriptors())?;
+    let redirects = match &mut streams {
+        Streams::Plain(stdio) => std::mem::take(&mut stdio.redirects),
+        Streams::Terminal { .. } => Redirects::default(),
+    };
     let mut following = Following {
         line,
         signals: &signals.fd,
@@ -185,6 +190,12 @@ pub(crate) fn follow(
     let result = following.follow(meanwhile);
     let broken = following.broken.take().filter(|_| !is_terminal);
     following.finish();
+    redirects.finish().map_err(|error| {
+        Failure::new(format!(
+            "writing the output to its file: {}",
+            dvs_node::folders::reason(&error)
+        ))
+    })?;
     broken.iter().filter_map(|broken| broken.error.get()).try_for_each(unless_unheard)?;
     result
 }

@@ -5,6 +5,7 @@ pub(crate) mod attached;
 pub(crate) mod copier;
 pub(crate) mod detach;
 pub(crate) mod line;
+mod redirects;
 pub(crate) mod relay;
 pub(crate) mod stdio;
 pub(crate) mod terminal;

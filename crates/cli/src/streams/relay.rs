@@ -17,6 +17,7 @@ const CHUNK: usize = 64 << 10;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A copying thread. After a write error it closes the pipe, so the program gets `EPIPE`.
+#[derive(Debug)]
 pub(crate) struct Relay {
     stop: Arc<EventFd>,
     thread: JoinHandle<Result<Option<OpenPipe>>>,

@@ -1,11 +1,12 @@
 //! What the program's standard input, output and error are.
 //!
 //! Pipes, files and `/dev/null` are handed over as they are: the host kernel's own path, no byte is
-//! copied. A terminal is never handed over, because a program inside could read from it, change it or
+//! copied (but see [`super::redirects`]). A terminal is never handed over, because a program inside could read from it, change it or
 //! type into it: its output is copied by this command, its input only with `-i`. Nor is a socket, which
 //! systemd and Node.js give: it would lead into the host's network, and keep every program at home. Folders
 //! and devices are refused: a folder's descriptor would lead out of the container.
 
+use super::redirects::Redirects;
 use crate::failure::Failure;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -111,6 +112,8 @@ pub(crate) struct Stdio {
     pub(crate) input: Option<OwnedFd>,
     /// To be copied to our standard output, and to our standard error.
     pub(crate) outputs: Vec<(OwnedFd, Target)>,
+    /// Substitutes for files that the program could not open again.
+    pub(crate) redirects: Redirects,
 }
 
 /// Where a copied output goes.
@@ -138,7 +141,12 @@ pub(crate) fn arrange(interactive: bool) -> Result<Stdio, Failure> {
     }
     let same = same_file(ours[1], ours[2]).unwrap_or(false);
     let plans = plan(kinds, interactive, same)?;
-    let mut made = Stdio { program: Vec::new(), input: None, outputs: Vec::new() };
+    let mut made = Stdio {
+        program: Vec::new(),
+        input: None,
+        outputs: Vec::new(),
+        redirects: Redirects::default(),
+    };
     for (index, (plan, fd)) in plans.into_iter().zip(ours).enumerate() {
         let pass = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map_err(io);
         let given = match plan {
@@ -162,6 +170,7 @@ pub(crate) fn arrange(interactive: bool) -> Result<Stdio, Failure> {
         };
         made.program.push(given);
     }
+    made.redirects = Redirects::substitute(&mut made.program, same).map_err(io)?;
     log::debug!("standard descriptors {:?}: {plans:?}", ours.map(|fd| fd.as_raw_fd()));
     Ok(made)
 }
