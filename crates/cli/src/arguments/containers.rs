@@ -361,6 +361,7 @@ pub(crate) struct CopyArguments {
   dvs up
   dvs diff -f shop/dvs.yaml
   dvs down
+  dvs up -f compose.yaml -f prod.yaml --profile jobs
 
 The file is dvs.yaml or a compose file of this folder, unless -f names it:
 
@@ -376,11 +377,21 @@ The file is dvs.yaml or a compose file of this folder, unless -f names it:
       place: spread
       depends_on: [db]
 
-See docs/commands.md for what is understood of compose files.")]
+See docs/compose.md for what is understood of compose files.")]
 pub(crate) struct ProjectArguments {
-    /// The file [default: dvs.yaml, compose.yaml, docker-compose.yaml of this folder].
+    /// A compose file, or - for standard input; later ones override earlier ones [default: COMPOSE_FILE, or dvs.yaml
+    /// or compose.yaml of this folder or one above it, with its override file].
     #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
+    pub(crate) file: Vec<PathBuf>,
+    /// Include the services of this profile, or '*' for all [default: COMPOSE_PROFILES].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) profile: Vec<String>,
+    /// Variables to fill into the files [default: .env of the project's folder].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) env_file: Vec<PathBuf>,
+    /// The folder that paths are relative to [default: that of the first file].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) project_directory: Option<PathBuf>,
     /// The project's name [default: COMPOSE_PROJECT_NAME, the file's `name`, the folder's].
     #[arg(short, long, value_name = "NAME")]
     pub(crate) project_name: Option<String>,
@@ -406,7 +417,7 @@ pub(crate) struct DownArguments {
     pub(crate) project: ProjectArguments,
     #[command(flatten)]
     pub(crate) ending: EndingArguments,
-    /// Remove the project's named volumes, too, with all that is in them.
+    /// Remove the volumes that the project created, too, with all that is in them.
     #[arg(short, long)]
     pub(crate) volumes: bool,
 }

@@ -106,9 +106,7 @@ pub(crate) fn long(word: &str) -> Result<Mount, String> {
 }
 
 /// Builds a mount from the keys and values of `--mount`.
-pub(crate) fn from_fields<'a>(
-    fields: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<Mount, String> {
+fn from_fields<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Mount, String> {
     let canonical = |key: &str| match key.trim().to_ascii_lowercase().as_str() {
         "src" => "source".to_owned(),
         "dst" | "destination" => "target".to_owned(),

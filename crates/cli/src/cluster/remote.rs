@@ -9,7 +9,7 @@ use crate::arguments::containers::{DownArguments, UpArguments};
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::containers::copy;
 use crate::failure::{Failure, print_warning};
-use crate::project::up;
+use crate::project::local_file;
 use crate::run::{detached, environment};
 use crate::streams::line::ticket;
 use crate::streams::relay::Relay;
@@ -265,7 +265,7 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
     let verb = match command {
         arguments::Command::Verb(verb) | Container(ContainerCommand::Verb(verb)) => Some(verb),
         Up(UpArguments { project, .. }) | Down(DownArguments { project, .. }) | Diff(project) => {
-            if let Some(file) = up::file(project).filter(|file| file.exists()) {
+            if let Some(file) = local_file(project) {
                 print_warning(&format!(
                     "{} of this machine is not read: the file is looked for on {}, from the home folder there",
                     file.display(),

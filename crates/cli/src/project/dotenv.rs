@@ -1,77 +1,129 @@
 //! `.env` and `env_file` as compose reads them. `dvs run --env-file` takes lines as they are, as docker's does.
 
 use crate::failure::Failure;
-use crate::project::interpolation::{Variable, filled};
+use crate::project::interpolation::{Variable, check_size, filled};
+use std::collections::HashMap;
 
-/// The variables of a file, in order. Values can name earlier ones and those of `variable`, which go first;
-/// a name alone passes that one on. Names that are used and not set are added to `unset`.
-///
-/// # Errors
-/// A sentence with the line's number.
-pub(crate) fn parse(
-    text: &str,
-    variable: Variable<'_>,
-    unset: &mut Vec<String>,
-) -> Result<Vec<(String, String)>, Failure> {
-    let mut all: Vec<(String, String)> = Vec::new();
-    let mut lines = text.trim_start_matches('\u{feff}').lines().zip(1..);
-    while let Some((line, number)) = lines.next() {
-        let wrong = |what: &str| Failure::new(format!("line {number}: {what}"));
-        let line = line.trim_start();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let line = line.strip_prefix("export ").unwrap_or(line);
-        let (name, value) = line.split_once(['=', ':']).unzip();
-        let name = name.unwrap_or(line).trim();
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(wrong("write NAME=VALUE"));
-        }
-        let Some(value) = value else {
-            all.extend(variable(name).map(|value| (name.to_owned(), value)));
-            continue;
-        };
-        let value = match value.trim_start().split_at_checked(1) {
-            Some((mark @ ("'" | "\""), rest)) => {
-                let more = lines.by_ref().flat_map(|(line, _)| "\n".chars().chain(line.chars()));
-                quoted(mark == "\"", rest.chars().chain(more))
-                    .ok_or_else(|| wrong("a quotation mark is not closed"))?
-            }
-            _ => value.split(" #").next().unwrap_or_default().trim().to_owned(),
-        };
-        let known = |name: &str| variable(name).or_else(|| last(&all, name));
-        let value = filled(&value, &known, unset).map_err(|failure| wrong(&failure.message))?;
-        all.push((name.to_owned(), value));
+/// The assignments of one or more files.
+#[derive(Debug, Default)]
+pub(super) struct Variables {
+    /// In the order of the files and their lines.
+    pub(super) assignments: Vec<(String, String)>,
+    /// Names that were used and not set.
+    pub(super) unset: Vec<String>,
+    /// The index of each name's last assignment.
+    last: HashMap<String, usize>,
+    size: usize,
+}
+
+impl Variables {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        self.last.get(name).map(|index| self.assignments[*index].1.clone())
     }
-    Ok(all)
+
+    /// Adds a file. Its values can use the `outer` variables and, after those, earlier assignments. With `raw`, values
+    /// are literal.
+    ///
+    /// # Errors
+    /// The first malformed line, with its number.
+    pub(super) fn parse(
+        &mut self,
+        text: &str,
+        outer: Variable<'_>,
+        raw: bool,
+    ) -> Result<(), Failure> {
+        let mut rest = text.trim_start();
+        while !rest.is_empty() {
+            let line = || text[..text.len() - rest.len()].matches('\n').count() + 1;
+            let parsed = self.statement(rest, outer, raw);
+            rest = parsed
+                .map_err(|what| Failure::new(format!("line {}: {what}", line())))?
+                .trim_start();
+        }
+        Ok(())
+    }
+
+    /// Reads one comment or assignment and returns the text after it.
+    fn statement<'a>(
+        &mut self,
+        text: &'a str,
+        outer: Variable<'_>,
+        raw: bool,
+    ) -> Result<&'a str, String> {
+        if text.starts_with('#') {
+            return Ok(split_line(text).1);
+        }
+        let (left, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
+        let name = match left.split_whitespace().collect::<Vec<_>>()[..] {
+            [name] | ["export", name]
+                if name.chars().all(|it| it.is_alphanumeric() || "_.-[]".contains(it)) =>
+            {
+                name
+            }
+            _ => {
+                return Err(format!(
+                    "'{left:.40}' is not a variable's name; write NAME=VALUE, and a quote inside quotes as \\\""
+                ));
+            }
+        };
+        let (value, rest) = match rest.strip_prefix(['=', ':']) {
+            None => (outer(name), rest),
+            Some(rest) if raw => (Some(split_line(rest).0.to_owned()), split_line(rest).1),
+            Some(rest) => {
+                let (template, rest) = template(rest).ok_or("a quotation mark is not closed")?;
+                let mut unset = Vec::new();
+                let value =
+                    filled(&template, &|name| outer(name).or_else(|| self.get(name)), &mut unset);
+                self.unset.extend(unset);
+                (Some(value.map_err(|failure| failure.message)?), rest)
+            }
+        };
+        if let Some(value) = value {
+            self.size += value.len();
+            self.last.insert(name.to_owned(), self.assignments.len());
+            self.assignments.push((name.to_owned(), value));
+        }
+        check_size(self.size).map(|()| rest)
+    }
 }
 
-/// The value that a name has at the end of a file.
-pub(crate) fn last(all: &[(String, String)], name: &str) -> Option<String> {
-    all.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.clone())
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
 }
 
-/// What stands before the closing mark, with `$$` for a dollar sign that is meant as one. `None`: there is
-/// no such mark.
-fn quoted(double: bool, characters: impl Iterator<Item = char>) -> Option<String> {
-    let mark = if double { '"' } else { '\'' };
-    let mut characters = characters.peekable();
-    let mut text = String::new();
+/// Splits off a value, with `$$` for a literal dollar sign. `None`: its quote is not closed.
+fn template(text: &str) -> Option<(String, &str)> {
+    let mut characters = text.trim_start_matches([' ', '\t', '\u{a0}']).chars();
+    let Some(quote @ ('"' | '\'')) = characters.next() else {
+        let (line, rest) = split_line(text);
+        return Some((line.split(" #").next()?.trim().to_owned(), rest));
+    };
+    let mut value = String::new();
     loop {
         match characters.next()? {
-            c if c == mark => return Some(text),
-            '\\' if characters.next_if_eq(&mark).is_some() => text.push(mark),
-            '\\' if double => match characters.next()? {
-                'n' => text.push('\n'),
-                'r' => text.push('\r'),
-                't' => text.push('\t'),
-                '\\' => text.push('\\'),
-                '$' => text.push_str("$$"),
-                c => text.extend(['\\', c]),
+            '\'' if quote == '\'' => return Some((value.replace('$', "$$"), characters.as_str())),
+            '"' if quote == '"' => return Some((value, characters.as_str())),
+            '\\' => match characters.next()? {
+                escaped if escaped == quote => value.push(quote),
+                escaped if quote == '\'' => value.extend(['\\', escaped]),
+                escaped => unescape(escaped, &mut characters, &mut value),
             },
-            '$' if !double => text.push_str("$$"),
-            c => text.push(c),
+            other => value.push(other),
         }
+    }
+}
+
+/// Appends the meaning of a backslash and `escaped` in double quotes.
+fn unescape(escaped: char, rest: &mut std::str::Chars<'_>, value: &mut String) {
+    let octal = rest.as_str().get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
+    match (escaped, "abfnrtv\\".find(escaped), octal) {
+        (_, Some(index), _) => value.push(b"\x07\x08\x0c\n\r\t\x0b\\"[index].into()),
+        ('$', ..) => value.push_str("$$"),
+        ('0', _, Some(byte)) => {
+            value.push(byte.into());
+            rest.nth(2);
+        }
+        _ => value.extend(['\\', escaped]),
     }
 }
 
@@ -79,9 +131,14 @@ fn quoted(double: bool, characters: impl Iterator<Item = char>) -> Option<String
 mod tests {
     use super::*;
 
+    fn read(text: &str) -> Result<Vec<(String, String)>, Failure> {
+        let mut variables = Variables::default();
+        variables.parse(text, &|name| (name == "OUT").then(|| "o".into()), false)?;
+        Ok(variables.assignments)
+    }
+
     #[test]
     fn files_are_read_as_compose_does() {
-        let read = |text| parse(text, &|name| (name == "OUT").then(|| "o".into()), &mut Vec::new());
         let text = r#"
   # note
 export A=1 # note
@@ -101,5 +158,25 @@ MISSING
         for wrong in ["A=1\nB='x", "A=1\nB C=1", "A=1\n=1", "A=1\nB=${"] {
             assert!(read(wrong).unwrap_err().message.starts_with("line 2: "), "{wrong}");
         }
+    }
+
+    #[test]
+    fn text_after_a_closing_quote_is_the_next_statement() {
+        let values: Vec<String> =
+            read(r#"A='C:\\' B="\0101\f" C=c"#).unwrap().into_iter().map(|it| it.1).collect();
+        assert_eq!(values, [r"C:\\", "A\x0c", "c"]);
+        assert!(read(r#"B="{"k":1}""#).unwrap_err().message.contains("line 1: 'k\"'"));
+    }
+
+    #[test]
+    fn expansion_is_bounded() {
+        let doubling = |times| "A=x\n".to_owned() + &"A=$A$A\n".repeat(times);
+        assert!(read(&doubling(64)).unwrap_err().message.contains("expands beyond"));
+        assert!(
+            read(&(doubling(20) + &"B=$A\n".repeat(99)))
+                .unwrap_err()
+                .message
+                .contains("expand the file")
+        );
     }
 }

@@ -1,10 +1,14 @@
 //! Variables in files of containers, as compose files have them.
 
+use super::yaml::MAX_EXPANDED;
 use crate::failure::Failure;
 use serde_norway::Value;
 
 /// Most braces within each other.
 const MAX_DEPTH: usize = 32;
+
+/// Most bytes of one value after interpolation.
+const MAX_VALUE: usize = 1 << 20;
 
 /// Gives the value of a variable that is set.
 pub(crate) type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -18,19 +22,33 @@ pub(crate) fn interpolate(
     variable: Variable<'_>,
     unset: &mut Vec<String>,
 ) -> Result<(), Failure> {
-    match value {
-        Value::String(text) if text.contains('$') => *text = filled(text, variable, unset)?,
-        Value::Sequence(all) => {
-            for value in all {
-                interpolate(value, variable, unset)?;
+    let (mut pending, mut size) = (vec![(String::new(), value)], 0);
+    while let Some((path, value)) = pending.pop() {
+        let failed =
+            |what: String| Failure::new(format!("{}: {what}", path.trim_start_matches('.')));
+        match value {
+            Value::String(text) if text.contains('$') => {
+                *text = filled(text, variable, unset).map_err(|failure| failed(failure.message))?;
+                size += text.len();
+                check_size(size).map_err(failed)?;
             }
-        }
-        Value::Mapping(all) => {
-            for (_, value) in all.iter_mut() {
-                interpolate(value, variable, unset)?;
+            Value::Sequence(all) => {
+                pending.extend(all.iter_mut().map(|value| (path.clone(), value)))
             }
+            Value::Mapping(all) => pending.extend(all.iter_mut().map(|(key, value)| {
+                (format!("{path:.200}.{:.64}", key.as_str().unwrap_or_default()), value)
+            })),
+            Value::Tagged(tagged) => pending.push((path, &mut tagged.value)),
+            _ => {}
         }
-        _ => {}
+    }
+    Ok(())
+}
+
+/// Refuses a file whose interpolated values have this many bytes together, if that is too many.
+pub(super) fn check_size(size: usize) -> Result<(), String> {
+    if size > MAX_EXPANDED {
+        return Err(format!("variables expand the file beyond {MAX_EXPANDED} bytes; shorten them"));
     }
     Ok(())
 }
@@ -46,7 +64,7 @@ pub(crate) fn filled(
     variable: Variable<'_>,
     unset: &mut Vec<String>,
 ) -> Result<String, Failure> {
-    let wrong = |what: &str| Failure::new(format!("'{text}': {what}"));
+    let wrong = |what: &str| Failure::new(format!("'{text:.80}': {what}"));
     let mut whole = String::new();
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once('$') {
@@ -75,8 +93,14 @@ pub(crate) fn filled(
                 whole.push_str(&filled(other, variable, unset)?);
             }
             (Some(("+", _)), None) => {}
-            (Some(("?", message)), None) => return Err(Failure::new(format!("{name}: {message}"))),
+            (Some(("?", message)), None) => {
+                let message = filled(message, variable, unset)?;
+                return Err(Failure::new(format!("set the required variable {name}: {message}")));
+            }
             _ => return Err(wrong(&format!("${{{name}{form}}} is not understood"))),
+        }
+        if whole.len() > MAX_VALUE {
+            return Err(wrong(&format!("it expands beyond {MAX_VALUE} bytes; shorten it")));
         }
     }
     whole.push_str(rest);

@@ -1,6 +1,17 @@
 //! Containers declared in a file: `dvs up`, `down` and `diff`.
+//!
+//! [`files`] finds and reads the files, [`yaml`] parses each, [`merge`] combines them, and [`compose`] turns the result
+//! into arguments of `dvs run`. [`request`] checks those against the host, and [`up`] carries them out.
 
-pub(crate) mod compose;
-pub(crate) mod dotenv;
-pub(crate) mod interpolation;
+mod compose;
+mod dotenv;
+mod field;
+mod files;
+mod interpolation;
+mod merge;
+mod ownership;
+mod request;
 pub(crate) mod up;
+mod yaml;
+
+pub(crate) use files::local_file;
