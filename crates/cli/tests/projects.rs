@@ -194,6 +194,7 @@ fn services_start_when_what_they_wait_for_is_so() {
     let world = World::new();
     world.output(&["node", "start"]).good();
     let file = r#"
+volumes: {data: }
 services:
   web:
     command: sh -c 'ls done ready; exec sleep 1000'

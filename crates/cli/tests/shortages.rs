@@ -67,7 +67,9 @@ while not select.select([0], [], [], 0.001)[0]:
 os.sync()
 assert all(open(str(name)).read() == 'x' for name in range(made))";
     let mut running = start(&cluster, &[], script);
-    with_limit(&cluster, NONE_FREE, || std::thread::sleep(A_WHILE));
+    // Outside CI the shortage outlasts the server's timeout for recalls.
+    let length = if std::env::var_os("CI").is_some() { A_WHILE } else { Duration::from_secs(35) };
+    with_limit(&cluster, NONE_FREE, || std::thread::sleep(length));
     go_on(&mut running);
     let ran = wait(running);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));

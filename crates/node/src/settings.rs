@@ -99,7 +99,9 @@ impl Settings {
     pub fn check_support(client: &Client, options: &ContainerOptions) -> Result<(), Failure> {
         let Settings { sandbox, read_only, extra_hosts, .. } = Settings::of(options)?;
         if read_only || sandbox != SandboxOptions::default() || !extra_hosts.is_empty() {
-            client.ask(&Request::CheckSettings(Box::new(options.clone())))?;
+            client.ask(&Request::CheckSettings(Box::new(options.clone()))).map_err(|failure| {
+                Failure::new(format!("the running node does not support these options: {failure}"))
+            })?;
         }
         Ok(())
     }

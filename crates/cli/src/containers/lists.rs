@@ -138,6 +138,7 @@ mod tests {
     fn arguments(container: Option<&str>, why: bool) -> PsArguments {
         let list = ListArguments { json: false };
         PsArguments {
+            label_match: None,
             quiet: false,
             container: container.map(str::to_owned),
             why,

@@ -33,7 +33,7 @@ pub(crate) fn interpolate(
                 check_size(size).map_err(failed)?;
             }
             Value::Sequence(all) => {
-                pending.extend(all.iter_mut().map(|value| (path.clone(), value)))
+                pending.extend(all.iter_mut().map(|value| (path.clone(), value)));
             }
             Value::Mapping(all) => pending.extend(all.iter_mut().map(|(key, value)| {
                 (format!("{path:.200}.{:.64}", key.as_str().unwrap_or_default()), value)

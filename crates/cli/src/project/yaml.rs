@@ -28,8 +28,32 @@ pub(super) fn parse(text: &str) -> Result<Vec<Value>, String> {
     let node = Node { depth: 0, size: &Cell::new(0) };
     let documents = serde_norway::Deserializer::from_str(text);
     documents
-        .map(|document| node.deserialize(document).map_err(|error| error.to_string()))
+        .map(|document| node.deserialize(document).map_err(|error| explain(&error, text)))
         .collect()
+}
+
+/// Adds the usual causes to the library's message.
+fn explain(error: &serde_norway::Error, text: &str) -> String {
+    // The library has a limit of its own, relative to the file's size.
+    let message = error.to_string().replace(
+        "repetition limit exceeded",
+        "aliases expand the file more than a hundredfold; use fewer",
+    );
+    let number = error.location().map_or(0, |it| it.line());
+    // The parser often notices a mistake one line late.
+    let cause =
+        text.lines().zip(1..=number).skip(number.saturating_sub(2)).find_map(|(line, number)| {
+            let cause = match line {
+                _ if line.trim_start_matches(' ').starts_with('\t') => {
+                    "is indented with a tab; use spaces"
+                }
+                _ if line.contains('\u{a0}') => "has a no-break space; use a plain one",
+                _ if line.starts_with("```") => "is a Markdown fence; remove it",
+                _ => return None,
+            };
+            Some(format!("; line {number} {cause}"))
+        });
+    message + &cause.unwrap_or_default()
 }
 
 fn too_deep() -> String {

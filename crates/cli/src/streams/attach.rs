@@ -164,11 +164,13 @@ pub(crate) fn follow(
     signals: &Signals,
     meanwhile: impl FnOnce(),
 ) -> Result<Ended, Failure> {
-    line.ask(request, &streams.descriptors())?;
+    let failed =
+        |error| Failure::new(format!("a redirected stream: {}", dvs_node::folders::reason(&error)));
     let redirects = match &mut streams {
-        Streams::Plain(stdio) => std::mem::take(&mut stdio.redirects),
+        Streams::Plain(stdio) => Redirects::substitute(&mut stdio.program).map_err(failed)?,
         Streams::Terminal { .. } => Redirects::default(),
     };
+    line.ask(request, &streams.descriptors())?;
     let mut following = Following {
         line,
         signals: &signals.fd,
@@ -190,12 +192,7 @@ pub(crate) fn follow(
     let result = following.follow(meanwhile);
     let broken = following.broken.take().filter(|_| !is_terminal);
     following.finish();
-    redirects.finish().map_err(|error| {
-        Failure::new(format!(
-            "writing the output to its file: {}",
-            dvs_node::folders::reason(&error)
-        ))
-    })?;
+    redirects.finish().map_err(failed)?;
     broken.iter().filter_map(|broken| broken.error.get()).try_for_each(unless_unheard)?;
     result
 }

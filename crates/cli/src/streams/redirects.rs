@@ -21,8 +21,8 @@ pub(crate) struct Redirects {
 }
 
 impl Redirects {
-    /// Replaces those of a program's three standard descriptors that it could not open again.
-    pub(super) fn substitute(descriptors: &mut [OwnedFd], same_output: bool) -> Result<Redirects> {
+    /// Replaces those of a program's three standard descriptors that it could not open again. This starts threads.
+    pub(super) fn substitute(descriptors: &mut [OwnedFd]) -> Result<Redirects> {
         let mut redirects = Redirects::default();
         let ([input, output, error], 0) = (descriptors, dvs_sys::process::effective_ids().0) else {
             return Ok(redirects);
@@ -34,6 +34,7 @@ impl Redirects {
             *input = copy.try_clone()?.into();
             redirects.input = Some((file, copy));
         }
+        let same_output = super::stdio::same_file(output.as_fd(), error.as_fd())?;
         if redirects.pipe_output(output)? && same_output {
             *error = output.try_clone()?;
         } else {

@@ -6,7 +6,6 @@
 //! systemd and Node.js give: it would lead into the host's network, and keep every program at home. Folders
 //! and devices are refused: a folder's descriptor would lead out of the container.
 
-use super::redirects::Redirects;
 use crate::failure::Failure;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -112,8 +111,6 @@ pub(crate) struct Stdio {
     pub(crate) input: Option<OwnedFd>,
     /// To be copied to our standard output, and to our standard error.
     pub(crate) outputs: Vec<(OwnedFd, Target)>,
-    /// Substitutes for files that the program could not open again.
-    pub(crate) redirects: Redirects,
 }
 
 /// Where a copied output goes.
@@ -141,12 +138,7 @@ pub(crate) fn arrange(interactive: bool) -> Result<Stdio, Failure> {
     }
     let same = same_file(ours[1], ours[2]).unwrap_or(false);
     let plans = plan(kinds, interactive, same)?;
-    let mut made = Stdio {
-        program: Vec::new(),
-        input: None,
-        outputs: Vec::new(),
-        redirects: Redirects::default(),
-    };
+    let mut made = Stdio { program: Vec::new(), input: None, outputs: Vec::new() };
     for (index, (plan, fd)) in plans.into_iter().zip(ours).enumerate() {
         let pass = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map_err(io);
         let given = match plan {
@@ -170,12 +162,11 @@ pub(crate) fn arrange(interactive: bool) -> Result<Stdio, Failure> {
         };
         made.program.push(given);
     }
-    made.redirects = Redirects::substitute(&mut made.program, same).map_err(io)?;
     log::debug!("standard descriptors {:?}: {plans:?}", ours.map(|fd| fd.as_raw_fd()));
     Ok(made)
 }
 
-fn same_file(left: BorrowedFd<'_>, right: BorrowedFd<'_>) -> std::io::Result<bool> {
+pub(super) fn same_file(left: BorrowedFd<'_>, right: BorrowedFd<'_>) -> std::io::Result<bool> {
     let identity = |fd: BorrowedFd<'_>| -> std::io::Result<(u64, u64)> {
         let metadata = File::from(fd.try_clone_to_owned()?).metadata()?;
         Ok((metadata.dev(), metadata.ino()))

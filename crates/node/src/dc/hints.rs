@@ -103,13 +103,15 @@ impl Hints {
 
     fn advice(&self, path: &Path) -> String {
         let is_tool = self.search_path.iter().any(|folder| path.parent() == Some(folder));
-        let home = match (is_tool, path.starts_with(&self.home)) {
-            (true, _) => "--home tools or ",
-            (false, true) => "--home cow or ",
-            (false, false) => "",
+        let share = format!("-v {}", path.display());
+        let flags = match (is_tool && self.view.toolchains.is_empty(), path.starts_with(&self.home))
+        {
+            (true, _) => "--home tools".to_owned(),
+            (false, true) => share + " or --home cow",
+            (false, false) => share,
         };
         format!(
-            "{0} exists on the host but is hidden in the container; show it with {home}-v {0}",
+            "{} exists on the host but is hidden in the container; show it with {flags}",
             path.display()
         )
     }
@@ -159,8 +161,11 @@ impl Hints {
             let counts = |file: &Path| !is_scratch || named.iter().any(|it| file.starts_with(it));
             (!is_scratch || !named.is_empty()).then(|| search(folder, &counts))?
         };
-        let is_installed =
-            |file: &Path| file.iter().any(|name| name == "bin" || name == "site-packages");
+        // Downloaded sources also have folders called bin.
+        let is_installed = |file: &Path| {
+            let has = |name: &str| file.iter().any(|it| it == name);
+            has("site-packages") || has("bin") && !has("src")
+        };
         (project.ancestors().skip(1).find_map(beside))
             .or_else(|| search(Path::new("/usr/local"), &|_| true))
             .or_else(|| self.view.toolchains.iter().find_map(|it| search(it, &is_installed)))

@@ -16,6 +16,7 @@ use dvs_container::{
 use dvs_fs::config::IDS;
 use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Mount, MountHandle, MountOptions};
+use dvs_pm::placement::Policy;
 use dvs_sys::process;
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -94,7 +95,10 @@ pub(super) fn sandbox(
         },
         Box::new(move |event| events.deliver(event)),
     );
-    let container = finished.map_err(|error| failed("building it", &error))?;
+    let mut container = finished.map_err(|error| failed("building it", &error))?;
+    if !alone && description.policy != Policy::Home && !description.sandbox.tmpfs.is_empty() {
+        container.warnings.push("each node has its own tmpfs; if programs share files there, use --place home or a volume".into());
+    }
     if let (Some(site), Some(network)) = (&site.lasting, &container.network) {
         site.lasting.keeping.keep_network(network);
     }

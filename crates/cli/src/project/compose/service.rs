@@ -127,7 +127,7 @@ impl Translator<'_> {
             "ports" => self.ports(field)?,
             "extra_hosts" => self.extra_hosts(field)?,
             "stop_grace_period" => {
-                self.add("--stop-timeout", times::duration(&field.path, &field.text()?)?.as_secs())
+                self.add("--stop-timeout", times::duration(&field.path, &field.text()?)?.as_secs());
             }
             "ulimits" => {
                 for (name, limit) in field.entries()? {
@@ -137,10 +137,10 @@ impl Translator<'_> {
             "healthcheck" => self.health_check(field)?,
             "deploy" => self.deploy(field)?,
             "tmpfs" | "cap_drop" | "cap_add" => {
-                field.texts()?.iter().for_each(|it| self.add(&same_name(), it))
+                field.texts()?.iter().for_each(|it| self.add(&same_name(), it));
             }
             "isolated" | "tty" | "init" | "read_only" => {
-                self.switches.extend(field.flag()?.then(same_name))
+                self.switches.extend(field.flag()?.then(same_name));
             }
             "stdin_open" => self.switches.extend(field.flag()?.then(|| "--interactive".into())),
             // Neighbours reach every port; the others are read elsewhere.
@@ -282,7 +282,7 @@ impl Translator<'_> {
             for (option, field) in network.options()? {
                 match option {
                     "aliases" => {
-                        field.texts()?.iter().for_each(|alias| self.add("--network-alias", alias))
+                        field.texts()?.iter().for_each(|alias| self.add("--network-alias", alias));
                     }
                     _ => self.ignore(&field),
                 }

@@ -114,3 +114,28 @@ impl Core {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::session::Session;
+    use crate::core::subject::Subject;
+    use crate::core::{Event, FENCE_AFTER, Recall, Running};
+    use crate::messages::ROOT;
+
+    #[test]
+    fn a_client_is_not_fenced_while_the_tree_executes_its_commit() {
+        let (mut core, client) = (Core::new(1, None), ClientId { node: 1, incarnation: 1 });
+        core.sessions.insert(client, Session::default());
+        core.commit((client, 1), &batch::encode(&[]), &mut Vec::new());
+        core.commits.get_mut(&(client, 1)).unwrap().busy = true;
+        core.running
+            .insert(1, Running { client, sequence: 1, subject: Subject::Write(ROOT), stamp: 0 });
+        let (items, needs_lock, ticket) = Default::default();
+        core.recalls
+            .insert(1, Recall { client, items, needs_lock, due: FENCE_AFTER, fence: true, ticket });
+        assert_eq!(core.step(FENCE_AFTER, Event::Tick), []);
+        core.running.clear();
+        assert_eq!(core.step(2 * FENCE_AFTER, Event::Tick), [Command::Fenced(client)]);
+    }
+}

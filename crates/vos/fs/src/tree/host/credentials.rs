@@ -12,8 +12,7 @@ use std::os::fd::BorrowedFd;
 const SECRET_NAMES: &str =
     ".netrc _netrc .git-credentials .pypirc .pgpass .ssh .gnupg .aws .azure .kube .docker";
 /// Directories of installed packages. Below them, `credentials.json` is source code or test data.
-const PACKAGE_FOLDERS: &str =
-    "lib lib64 libexec include share src pkg pkgs registry checkouts node_modules gems caches";
+const PACKAGE_FOLDERS: &str = "lib lib64 libexec include share src pkg pkgs registry checkouts node_modules site-packages dist-packages conda-meta gems caches";
 /// Outside packages, a name with one of these words is hidden unless the file is code.
 const SECRET_WORDS: &str = "credential credentials token tokens secret secrets auth password passwords rsa ecdsa ed25519 key p12 pfx";
 const CODE_EXTENSIONS: &str = "py pyc js mjs cjs ts rb pl pm go rs h so jar sh";
