@@ -166,9 +166,11 @@ pub(crate) fn follow(
 ) -> Result<Ended, Failure> {
     let failed =
         |error| Failure::new(format!("a redirected stream: {}", dvs_node::folders::reason(&error)));
-    let redirects = match &mut streams {
-        Streams::Plain(stdio) => Redirects::substitute(&mut stdio.program).map_err(failed)?,
-        Streams::Terminal { .. } => Redirects::default(),
+    let redirects = match (&mut streams, &request) {
+        (Streams::Plain(stdio), Request::Run(_, program) | Request::Exec(_, program, _)) => {
+            Redirects::substitute(&mut stdio.program, &program.arguments).map_err(failed)?
+        }
+        _ => Redirects::default(),
     };
     line.ask(request, &streams.descriptors())?;
     let mut following = Following {

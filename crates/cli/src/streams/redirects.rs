@@ -1,9 +1,11 @@
 //! Makes `/dev/stdin`, `/dev/stdout` and `/dev/stderr` work when root redirects them to files.
 //!
 //! Opening those paths checks the file's permissions, and the users of root's containers own no file of the host. So
-//! output goes through a pipe, as under docker, and input comes from an unnamed copy, which stays seekable.
+//! input comes from an unnamed copy, and logs go through a pipe, as under docker. A plain `>file` stays a file, in
+//! which programs may seek, unless the command itself names `/dev/stdout`.
 
 use super::relay::Relay;
+use dvs_node::protocol::Text;
 use std::fs::{File, Permissions};
 use std::io::{Result, Seek, SeekFrom};
 use std::os::fd::{AsFd, OwnedFd};
@@ -22,7 +24,7 @@ pub(crate) struct Redirects {
 
 impl Redirects {
     /// Replaces those of a program's three standard descriptors that it could not open again. This starts threads.
-    pub(super) fn substitute(descriptors: &mut [OwnedFd]) -> Result<Redirects> {
+    pub(super) fn substitute(descriptors: &mut [OwnedFd], arguments: &[Text]) -> Result<Redirects> {
         let mut redirects = Redirects::default();
         let ([input, output, error], 0) = (descriptors, dvs_sys::process::effective_ids().0) else {
             return Ok(redirects);
@@ -35,7 +37,12 @@ impl Redirects {
             redirects.input = Some((file, copy));
         }
         let same_output = super::stdio::same_file(output.as_fd(), error.as_fd())?;
-        if redirects.pipe_output(output)? && same_output {
+        let appends = dvs_sys::descriptor::status_flags(output.as_fd())? & libc::O_APPEND != 0;
+        let mut arguments = arguments.iter().map(|text| String::from_utf8_lossy(&text.0));
+        let is_stream = appends
+            || same_output
+            || arguments.any(|it| it.contains("/dev/stdout") || it.contains("/fd/1"));
+        if is_stream && redirects.pipe_output(output)? && same_output {
             *error = output.try_clone()?;
         } else {
             redirects.pipe_output(error)?;

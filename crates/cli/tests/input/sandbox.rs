@@ -48,11 +48,17 @@ fn standard_streams_can_be_opened_when_they_are_files() {
         )),
         "a b c"
     );
+    assert_eq!(
+        user.ok(
+            "dvs run cp in /dev/stdout >out; dvs run sh -c 'echo e >/dev/stderr' 2>err; cat out err"
+        ),
+        "b e"
+    );
     assert_eq!(user.ok("seq 3 >in; { read; dvs run head -n1; echo -; cat; } <in"), "2 - 3");
     user.ok("dvs run -d --nodes 1 --name it sleep 1000");
     user.ok("dvs exec it sh -c '(until test -e go; do sleep 0.05; done; echo late) &' >log 2>&1; touch go");
     eventually("a background writer keeps its file", || user.ok("cat log") == "late");
-    let full = user.sh("trap '' XFSZ; ulimit -f 1; dvs run seq 1000 >log");
+    let full = user.sh("trap '' XFSZ; ulimit -f 1; dvs run seq 1000 >>log");
     assert!(full.code != 0 && full.err.contains("too large"), "{full:?}");
     user.end();
 }
