@@ -11,6 +11,7 @@ use dvs_dvk::Message;
 use dvs_sys::clock;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// A part of a container whose home is elsewhere.
 pub(super) enum PartSlot {
@@ -163,6 +164,16 @@ impl Host {
         }
     }
 
+    /// Waits for parts that are being built to end themselves. Their files would outlive this process.
+    pub(super) fn await_joins(&self) {
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        let deadline = Instant::now() + TIMEOUT;
+        let is_building = |slot: &PartSlot| !matches!(slot, PartSlot::Ready(_));
+        while lock(&self.parts).values().any(is_building) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+
     fn join(self: &Arc<Self>, description: Description) -> Answer {
         let id = description.id;
         match lock(&self.parts).entry(id) {
@@ -193,9 +204,9 @@ impl Host {
                 }
             }
             Ok(part) => {
-                parts.remove(&id);
                 drop(parts);
                 part.end();
+                lock(&self.parts).remove(&id);
                 Answer::Failed(format!("container {id:x} was ended while its part was built"))
             }
             Err(failure) => {

@@ -285,6 +285,7 @@ impl Host {
         let end_homes = || drop(dvs_pool::each(&homes, Served::end));
         let end_parts = || drop(dvs_pool::each(&parts, |part| part.end()));
         dvs_pool::all(&[&end_homes, &end_parts]);
+        self.await_joins();
         self.settle_detached(END_PATIENCE);
         self.shims.end();
         self.dvk.close();
