@@ -129,7 +129,7 @@ impl<'a> Servers<'a> {
 
     fn dvs(&self, words: &[&str]) -> Command {
         let mut command = self.net.dvs(1, words);
-        let path = std::env::var("PATH").unwrap();
+        let [(_, path), ..] = world::without_toolchains();
         command.env("PATH", format!("{}:{path}", self.folder.join("bin").display()));
         command
     }

@@ -41,9 +41,9 @@ fn check_shop(user: &User) {
     ] {
         assert_eq!(web.pointer(pointer).unwrap_or_default(), &expected, "{pointer}");
     }
-    let script = "pwd; stat -c %a /cache; echo $KEPT $CHANGED ${RESET-unset} $PROJECT $URL $QUOTED";
+    let script = "pwd; stat -c %a /cache; echo $KEPT $CHANGED $(hostname) $PROJECT $URL $QUOTED";
     let seen = user.ok(&format!("dvs exec work-web sh -c '{script}'"));
-    assert_eq!(seen, "/not/there/yet 700 base override unset work x/base $KEPT");
+    assert_eq!(seen, "/not/there/yet 700 base override work-web work x/base $KEPT");
 }
 
 #[test]

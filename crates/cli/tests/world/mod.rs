@@ -92,6 +92,7 @@ impl World {
             .current_dir(self.work())
             .env("DVS_RUN_DIR", self.run_folder())
             .env("DVS_STATE_DIR", self.state_folder())
+            .envs(without_toolchains())
             .env_remove("NO_COLOR")
             .stdin(Stdio::null());
         command
@@ -213,6 +214,16 @@ impl Drop for World {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
+}
+
+/// Variables that keep the developer's own toolchains, such as a pyenv `python3`, out of test containers.
+pub fn without_toolchains() -> [(&'static str, String); 5] {
+    let path = std::env::var("PATH").unwrap_or_default();
+    let visible = path.split(':').filter(|folder| !dvs_node::is_hidden_on_host(Path::new(folder)));
+    let mut variables = ["PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "JAVA_HOME", "GOROOT"]
+        .map(|name| (name, String::new()));
+    variables[0].1 = Vec::from_iter(visible).join(":");
+    variables
 }
 
 fn mounts() -> BTreeSet<String> {

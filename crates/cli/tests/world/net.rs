@@ -145,6 +145,7 @@ impl<'a> Net<'a> {
             .args([folder.as_os_str(), program.as_ref()])
             .env("DVS_RUN_DIR", self.run_folder(number))
             .env("DVS_STATE_DIR", self.state_folder(number))
+            .envs(super::without_toolchains())
             .env_remove("NO_COLOR")
             .stdin(Stdio::null());
         command

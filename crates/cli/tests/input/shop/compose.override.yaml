@@ -1,7 +1,8 @@
 services:
   web:
     command: [sleep, "${PAUSE}"]
-    environment: {CHANGED: override, RESET: !reset null}
+    environment: {CHANGED: override}
+    hostname: !reset null
     labels: !override [tier=front]
     ports: [{target: 80, host_ip: 127.0.0.1}]
     volumes:

@@ -7,10 +7,11 @@ services:
     user: "${NOBODY:-}"
     working_dir: /not/there/yet
     mem_limit: 1.5g
+    hostname: base
     cpus: 0
     tty: "yes"
     env_file: web.env
-    environment: [KEPT=base, CHANGED=base, RESET=base, "PROJECT=${COMPOSE_PROJECT_NAME}"]
+    environment: [KEPT=base, CHANGED=base, "PROJECT=${COMPOSE_PROJECT_NAME}"]
     labels: {dropped: "1"}
     ports: ["127.0.0.1::80"]
     volumes: ["./old:/site:ro,Z", "data:/data"]

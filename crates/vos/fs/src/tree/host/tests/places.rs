@@ -25,7 +25,10 @@ fn the_host_shows_its_programs_and_not_its_secrets() {
         let name = entry.file_name().into_string().expect("text");
         let Ok(meta) = entry.path().symlink_metadata() else { continue };
         if name == "sudoers" {
-            assert_eq!(read(&tree, "etc/sudoers"), Ok("root ALL=(ALL:ALL) ALL\n".into()));
+            assert_eq!(
+                read(&tree, "etc/sudoers"),
+                Ok("root ALL=(ALL:ALL) ALL\n#includedir /etc/sudoers.d\n".into())
+            );
         } else if meta.is_file() && meta.permissions().mode() & 0o004 == 0 && name != "shadow" {
             checked += 1;
             assert_eq!(at(&tree, &format!("etc/{name}")).unwrap_err(), libc::ENOENT, "{name}");
