@@ -7,10 +7,6 @@ use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 impl Cluster {
-    fn complains(&self, words: &[&str], told: &[&str]) {
-        self.0.output(words).complains(125, told);
-    }
-
     /// Runs a shell script in a detached container.
     fn keep(&self, name: &str, words: &[&str], script: &str) {
         let mut all = vec!["run", "-d", "--name", name];

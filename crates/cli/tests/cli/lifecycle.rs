@@ -7,12 +7,8 @@ use dvs_sys::task::TaskStat;
 use std::fs;
 
 impl Cluster {
-    fn complains(&self, words: &[&str], told: &[&str]) {
-        self.0.output(words).complains(125, told);
-    }
-
     /// Runs a shell script in the detached container `it`.
-    fn keep(&self, words: &[&str], script: &str) {
+    fn keep_it(&self, words: &[&str], script: &str) {
         let script = format!("up() {{ echo up; }}; {script}");
         self.good(&[&["run", "-d", "--name", "it"], words, &["--", "sh", "-c", &script]].concat());
         eventually("it is up", || self.good(&["logs", "it"]).starts_with("up\n"));
@@ -22,7 +18,7 @@ impl Cluster {
         fs::read_to_string(self.0.work().join(file)).unwrap_or_default()
     }
 
-    fn end_removing(self) {
+    fn end_removing_it(self) {
         self.good(&["rm", "-f", "it"]);
         self.end();
     }
@@ -38,7 +34,7 @@ fn stays_paused(without: &str) {
     crate::world::finish(start).good();
     for nodes in ["1", "2"] {
         let words = ["--nodes", nodes, "-p", "80"];
-        cluster.keep(&words, "up; while :; do echo >>count; sleep 0.01; done");
+        cluster.keep_it(&words, "up; while :; do echo >>count; sleep 0.01; done");
         let mut reads = cluster.begin(&["exec", "-i", "it", "sh", "-c", "echo up; cat; exit 5"]);
         read_until(reads.stdout.as_mut().unwrap(), "up");
         cluster.good(&["pause", "it"]);
@@ -79,7 +75,7 @@ fn a_pause_by_signals_outlives_the_daemon() {
 fn nothing_stays_frozen_of_a_container_that_cannot_be_taken_over() {
     needs_cgroups!();
     let cluster = Cluster::new("1");
-    cluster.keep(&["-m", "100m"], FOREVER);
+    cluster.keep_it(&["-m", "100m"], FOREVER);
     cluster.good(&["pause", "it"]);
     kill_for_good(cluster.0.daemon().unwrap());
     let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
@@ -87,7 +83,7 @@ fn nothing_stays_frozen_of_a_container_that_cannot_be_taken_over() {
     fs::remove_dir_all(&files).and_then(|()| fs::write(&files, "")).unwrap();
     cluster.good(&["node", "start"]);
     assert_eq!(cluster.inspect("it")["exit_code"], 137);
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
@@ -95,7 +91,7 @@ fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
     needs_cgroups!();
     let cluster = Cluster::new("1");
     let seconds = process::id().to_string();
-    cluster.keep(&["-m", "100m"], &format!("up; exec sleep {seconds}"));
+    cluster.keep_it(&["-m", "100m"], &format!("up; exec sleep {seconds}"));
     let mut program = None;
     eventually("it sleeps", || {
         program = crate::world::process_with(&seconds);
@@ -105,14 +101,14 @@ fn nothing_stays_frozen_of_a_container_whose_keeper_was_killed() {
     let parent = |pid| TaskStat::read(pid).unwrap().parent;
     let keeper = parent(parent(program.unwrap().cast_unsigned()));
     process::kill(keeper.cast_signed(), libc::SIGKILL).unwrap();
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
 fn the_last_wish_counts_during_a_restart() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&[], "trap 'echo >>asked' TERM; up; until rm go 2>&-; do sleep 0.02; done");
+    cluster.keep_it(&[], "trap 'echo >>asked' TERM; up; until rm go 2>&-; do sleep 0.02; done");
     // Both commands wait for the end that `go` brings.
     let during_restart = |verb: &str| {
         let commands = ["restart", verb].map(|verb| {
@@ -147,7 +143,7 @@ fn the_last_wish_counts_during_a_restart() {
 fn a_start_is_joined_by_another_and_not_overlooked_by_rm() {
     needs_containers!();
     let cluster = Cluster::new("2");
-    cluster.keep(&["--nodes", "2"], FOREVER);
+    cluster.keep_it(&["--nodes", "2"], FOREVER);
     cluster.good(&["kill", "it"]);
     for start in [(); 4].map(|()| cluster.begin(&["start", "it"])) {
         wait(start).good();
@@ -164,7 +160,7 @@ fn a_start_is_joined_by_another_and_not_overlooked_by_rm() {
 fn a_crash_loop_counts_as_started_and_is_ended_by_kill() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&["--restart", "always"], "up; false");
+    cluster.keep_it(&["--restart", "always"], "up; false");
     eventually("its pauses are long", || {
         let all = cluster.inspect("it");
         all["restarts"].as_u64() > Some(3) && all["state"] == "restarting"
@@ -172,17 +168,17 @@ fn a_crash_loop_counts_as_started_and_is_ended_by_kill() {
     cluster.good(&["start", "it"]);
     cluster.good(&["kill", "it"]);
     assert_eq!(cluster.inspect("it")["state"], "exited");
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
 fn a_restart_is_no_end_that_removes_a_container() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&["--rm"], FOREVER);
+    cluster.keep_it(&["--rm"], FOREVER);
     cluster.good(&["restart", "it"]);
     assert_eq!(cluster.inspect("it")["state"], "running");
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
@@ -200,7 +196,7 @@ fn an_update_is_shown_or_fails_as_a_whole() {
         && fs::read_to_string("/proc/swaps").unwrap_or_default().lines().count() < 2;
     for nodes in [1, 2] {
         let words = ["--nodes", &nodes.to_string(), "-m", "200m", "--rm"];
-        cluster.keep(&words, "x=$(printf %20000000s x); up; sleep 1000; echo $x");
+        cluster.keep_it(&words, "x=$(printf %20000000s x); up; sleep 1000; echo $x");
         cluster.good(&["update", "-m", "150m", "it"]);
         assert_eq!(limits(), vec![150; nodes]);
         cluster.0.kill_daemon();
@@ -222,7 +218,7 @@ fn a_limit_can_be_added_and_taken_away() {
     let many = "for i in $(seq 60); do sleep 0.5 & done; wait";
     let forks = || cluster.0.output(&["exec", "it", "sh", "-c", many]).code == 0;
     for nodes in ["1", "2"] {
-        cluster.keep(&["--nodes", nodes, "--place", "home"], FOREVER);
+        cluster.keep_it(&["--nodes", nodes, "--place", "home"], FOREVER);
         assert!(cluster.good(&["stats", "--no-stream", "--json"]).contains("limit_bytes\":null"));
         let ran = cluster.0.output(&["update", "--pids", "30", "--cpus", "1", "-m", "1g", "it"]);
         assert_eq!((ran.code, ran.err.as_str()), (0, ""));
@@ -259,7 +255,7 @@ fn the_log_outlives_its_daemon_and_tells_of_containers_and_nodes() {
     cluster.0.kill_daemon();
     kill_for_good(cluster.0.daemon().unwrap());
     cluster.good(&["node", "start"]);
-    cluster.keep(&[], "up; exit 3");
+    cluster.keep_it(&[], "up; exit 3");
     assert_eq!(cluster.0.run(&["--name", "followed", "false"]).code, 1);
     cluster.good(&["rm", "-f", "it"]);
     cluster.good(&["node", "stop", "n2"]);
@@ -284,7 +280,7 @@ fn health_is_not_judged_during_a_pause() {
     needs_containers!();
     let cluster = Cluster::new("1");
     let checked = |command| ["--health-cmd", command, "--health-interval", "200ms"];
-    cluster.keep(&[&checked("true")[..], &["--health-retries", "1"]].concat(), FOREVER);
+    cluster.keep_it(&[&checked("true")[..], &["--health-retries", "1"]].concat(), FOREVER);
     eventually("it is healthy", || cluster.inspect("it")["health"] == "healthy");
     cluster.good(&["pause", "it"]);
     // The checks of another one tell the time.
@@ -293,14 +289,14 @@ fn health_is_not_judged_during_a_pause() {
     eventually("checks were due", || cluster.read("checks").len() > 3);
     assert_eq!(cluster.inspect("it")["health"], "healthy");
     cluster.good(&["rm", "-f", "clock"]);
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
 fn a_container_is_found_by_its_id_and_told_of_without_its_node() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&["--ulimit", "nofile=99:100"], FOREVER);
+    cluster.keep_it(&["--ulimit", "nofile=99:100"], FOREVER);
     let all = cluster.inspect("it");
     assert_eq!(all["ulimits"]["nofile"], serde_json::json!({ "soft": 99, "hard": 100 }));
     let id = all["id"].as_str().unwrap();
@@ -322,7 +318,7 @@ fn a_container_is_found_by_its_id_and_told_of_without_its_node() {
 fn a_snapshot_says_that_its_container_was_removed() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&[], "up; cd /srv; seq 2000 | xargs mkdir");
+    cluster.keep_it(&[], "up; cd /srv; seq 2000 | xargs mkdir");
     cluster.good(&["wait", "it"]);
     let mut taking = cluster.begin(&["snapshot", "create", "it", "then"]);
     let folder = cluster.0.state_folder().join("snapshots/then");
@@ -343,19 +339,19 @@ fn a_node_that_stops_gives_its_containers_their_signal_and_starts_them_again() {
     needs_containers!();
     let cluster = Cluster::new("2");
     let words = ["--nodes", "2", "--place", "spread", "--restart", "unless-stopped"];
-    cluster.keep(&words, "trap '/bin/echo saved >>notes; exit' TERM; up; sleep 1000 & wait");
+    cluster.keep_it(&words, "trap '/bin/echo saved >>notes; exit' TERM; up; sleep 1000 & wait");
     cluster.good(&["node", "stop", "--all", "--force"]);
     assert_eq!(cluster.read("notes"), "saved\n");
     cluster.good(&["node", "start", "--count", "2"]);
     eventually("it runs again", || cluster.inspect("it")["state"] == "running");
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
 fn a_wish_to_stop_outlasts_the_daemon_and_a_paused_container_refuses_it() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(
+    cluster.keep_it(
         &["--restart", "unless-stopped"],
         "trap : TERM; up; until [ -e go ]; do sleep .02; done; rm go",
     );
@@ -366,23 +362,23 @@ fn a_wish_to_stop_outlasts_the_daemon_and_a_paused_container_refuses_it() {
     cluster.good(&["node", "restart", "--all"]);
     fs::write(cluster.0.work().join("go"), "").unwrap();
     eventually("it stays ended", || cluster.inspect("it")["state"] == "exited");
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
 fn logs_follow_their_container_when_another_has_taken_its_name() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep(&[], "up; until [ -e go ]; do sleep .02; done; echo first");
+    cluster.keep_it(&[], "up; until [ -e go ]; do sleep .02; done; echo first");
     let mut logs = cluster.begin(&["logs", "-f", "it"]);
     read_until(logs.stdout.as_mut().unwrap(), "up\n");
     cluster.good(&["rename", "it", "old"]);
-    cluster.keep(&[], "up");
+    cluster.keep_it(&[], "up");
     cluster.good(&["node", "restart", "--all"]);
     fs::write(cluster.0.work().join("go"), "").unwrap();
     assert_eq!(wait(logs).good(), "first\n");
     cluster.good(&["rm", "-f", "old"]);
-    cluster.end_removing();
+    cluster.end_removing_it();
 }
 
 #[test]
@@ -410,9 +406,9 @@ fn a_container_that_opens_all_it_can_leaves_descriptors_to_the_others() {
     crate::world::finish(limited).good();
     let hog = "mkfifo /tmp/never; exec 3<>/tmp/never; while exec {fd}>/tmp/f$((n++)); do :; done 2>&-; echo up; read <&3";
     cluster.good(&["run", "-d", "--name", "other", "--", "sleep", "1000"]);
-    cluster.keep(&[], &format!("exec bash -c '{hog}'"));
+    cluster.keep_it(&[], &format!("exec bash -c '{hog}'"));
     let modest = "for n in {1..50}; do exec {fd}>/tmp/f$n || exit; done";
     cluster.good(&["exec", "other", "bash", "-c", modest]);
     cluster.good(&["rm", "-f", "other"]);
-    cluster.end_removing();
+    cluster.end_removing_it();
 }

@@ -52,7 +52,7 @@ fn removed_fifos_are_let_go_but_for_the_last_few() {
     let world = World::new();
     let script = "for i in {1..300}; do mkfifo f$i; cat f$i & cp /dev/null f$i; wait; rm f$i; done";
     after(&world, script, || {
-        crate::world::eventually("few are kept", || orphans(&world).len() < 150)
+        crate::world::eventually("few are kept", || orphans(&world).len() < 150);
     });
 }
 

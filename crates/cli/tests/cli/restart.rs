@@ -11,7 +11,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 impl Cluster {
-    fn keep(&self, name: &str, script: &str) {
+    fn keep_until_up(&self, name: &str, script: &str) {
         self.good(&["run", "-d", "--name", name, "--", "sh", "-c", script]);
         eventually("it is up", || self.good(&["logs", name]).starts_with("up\n"));
     }
@@ -37,7 +37,7 @@ exit 7"#;
 fn programs_go_on_when_their_daemon_is_killed() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("work", WORK);
+    cluster.keep_until_up("work", WORK);
     // Commands that wait for it go on, too.
     let [follow, await_end] = [&["logs", "-f", "work"][..], &["wait", "work"]].map(|words| {
         let mut command = cluster.0.dvs(words);
@@ -65,7 +65,7 @@ fn programs_go_on_when_their_daemon_is_killed() {
 fn what_a_killed_daemon_was_trying_costs_no_files() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("own", "echo mine >>/var/tmp/file; echo up; exec sleep 1000");
+    cluster.keep_until_up("own", "echo mine >>/var/tmp/file; echo up; exec sleep 1000");
     let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
     // What the look for a file system's abilities makes, and removes if it comes to its end.
     let left = kept.unwrap().unwrap().path().join("files").join("work").join("try-file");
@@ -110,7 +110,7 @@ fn a_node_is_restarted_under_its_containers() {
     let cluster = Cluster::new("1");
     let script = "exec 3>gone 4<gone; rm gone; echo kept >&3; echo up\n\
                   trap 'cat <&4; exit 4' TERM; while :; do sleep 0.02; done";
-    cluster.keep("open", script);
+    cluster.keep_until_up("open", script);
     cluster.good(&["run", "-d", "--name", "again", "--restart", "always", "--", "sleep", "1000"]);
     let before = (cluster.0.daemon().unwrap(), cluster.inspect("open"));
     assert!(cluster.good(&["node", "restart", "n1"]).contains("n1"));
@@ -137,13 +137,13 @@ fn a_node_is_restarted_under_its_containers() {
 fn events_and_stats_go_on_with_the_next_daemon() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("first", "echo up; exec sleep 1000");
+    cluster.keep_until_up("first", "echo up; exec sleep 1000");
     let mut events = cluster.begin(&["events", "--since", "1h", "-f", "type=container"]);
     let mut stats = cluster.begin(&["stats", "--json"]);
     let mut told = read_until(events.stdout.as_mut().unwrap(), "start first");
     read_until(stats.stdout.as_mut().unwrap(), "first");
     cluster.good(&["node", "restart", "n1"]);
-    cluster.keep("second", "echo up; exec sleep 1000");
+    cluster.keep_until_up("second", "echo up; exec sleep 1000");
     told += &read_until(events.stdout.as_mut().unwrap(), "start second");
     read_until(stats.stdout.as_mut().unwrap(), "second");
     for once in ["create first", "create second"] {
@@ -162,7 +162,7 @@ fn a_change_that_its_daemon_died_over_is_asked_for_once() {
     needs_containers!();
     let cluster = Cluster::new("1");
     let script = "trap 'echo asked >>asked' TERM; echo up; while :; do sleep 0.02; done";
-    cluster.keep("stays", script);
+    cluster.keep_until_up("stays", script);
     let mut command = cluster.0.dvs(&["stop", "--time", "50", "stays"]);
     let stop = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let asked = || fs::read_to_string(cluster.0.work().join("asked")).unwrap_or_default();
@@ -179,7 +179,7 @@ fn a_change_that_its_daemon_died_over_is_asked_for_once() {
 fn programs_of_exec_go_on_with_their_commands() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("stays", "echo up; exec sleep 1000");
+    cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let mut copies = cluster.begin(&["exec", "-i", "stays", "--", "sh", "-c", "cat; exit 5"]);
     let (mut input, mut copied) = (copies.stdin.take().unwrap(), copies.stdout.take().unwrap());
     let script = "for name in USR1 USR2 HUP; do trap \"echo $name\" $name; done; trap 'exit 6' TERM\n\
@@ -212,7 +212,7 @@ fn programs_of_exec_go_on_with_their_commands() {
 fn a_program_that_its_daemon_died_over_runs_once() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("stays", "echo up; exec sleep 1000");
+    cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     for round in 0..4 {
         let daemon = cluster.0.daemon().unwrap();
         let file = |number: i32| cluster.0.work().join(format!("ran.{round}.{number}"));
@@ -240,7 +240,7 @@ fn a_terminal_of_exec_stays_when_the_daemon_is_killed() {
     needs_containers!();
     use dvs_sys::terminal::{self, WindowSize};
     let cluster = Cluster::new("1");
-    cluster.keep("stays", "echo up; exec sleep 1000");
+    cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let (ours, theirs) = terminal::open_pair(Path::new(terminal::PTMX)).unwrap();
     let before = terminal::attributes(theirs.as_fd()).unwrap();
     let mut command = cluster.0.dvs(&["exec", "-it", "stays", "--", "sh"]);
@@ -297,7 +297,7 @@ fn attach_goes_on_with_the_next_daemon() {
 fn files_are_copied_though_the_daemon_is_killed() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("stays", "echo up; exec sleep 1000");
+    cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let text: Vec<u8> = (0..400_000).flat_map(|n: u32| format!("{n}\n").into_bytes()).collect();
     let work = cluster.0.work();
     fs::write(work.join("numbers"), &text).unwrap();
@@ -332,8 +332,8 @@ fn what_ends_while_there_is_no_daemon_is_heard_of() {
     // Told from all other programs of this machine.
     let seconds = |number: u32| format!("{}{number}", std::process::id());
     let sleep = |number| format!("echo up; exec sleep {}", seconds(number));
-    cluster.keep("ends", &sleep(1));
-    cluster.keep("stays", &sleep(2));
+    cluster.keep_until_up("ends", &sleep(1));
+    cluster.keep_until_up("stays", &sleep(2));
     let begin = |name: &str, number| {
         let mut command = cluster.begin(&["exec", name, "--", "sh", "-c", &sleep(number)]);
         read_until(command.stdout.as_mut().unwrap(), "up");
@@ -363,7 +363,7 @@ fn what_ends_while_there_is_no_daemon_is_heard_of() {
 fn listings_and_files_without_names_outlast_their_daemon() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    cluster.keep("it", "echo up; exec sleep 1000");
+    cluster.keep_until_up("it", "echo up; exec sleep 1000");
     let mut holder = cluster.begin(&["exec", "-i", "it", "python3", "-c", include_str!("held.py")]);
     read_until(holder.stdout.as_mut().unwrap(), "held\n");
     cluster.0.kill_daemon();

@@ -18,6 +18,10 @@ impl Cluster {
         self.0.output(words).good().to_owned()
     }
 
+    pub fn complains(&self, words: &[&str], told: &[&str]) {
+        self.0.output(words).complains(125, told);
+    }
+
     /// A command with pipes to and from it.
     pub fn begin(&self, words: &[&str]) -> Child {
         let mut command = self.0.dvs(words);
