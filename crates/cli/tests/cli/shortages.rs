@@ -65,8 +65,9 @@ while not select.select([0], [], [], 0.001)[0]:
 os.sync()
 assert all(open(str(name)).read() == 'x' for name in range(made))";
     let mut running = start(&cluster, &[], script);
-    // Outside CI the shortage outlasts the server's timeout for recalls.
-    let length = if std::env::var_os("CI").is_some() { A_WHILE } else { Duration::from_secs(35) };
+    // In `./test full` the shortage outlasts the server's timeout for recalls.
+    let length =
+        if std::env::var_os("DVS_TEST_FULL").is_some() { Duration::from_secs(35) } else { A_WHILE };
     with_limit(&cluster, NONE_FREE, || std::thread::sleep(length));
     go_on(&mut running);
     let ran = wait(running);

@@ -1,7 +1,8 @@
 //! A world of its own for each test: folders, a working directory, and a look at what is left.
 //!
 //! The test process becomes the reaper of its descendants: whatever a command leaves running becomes
-//! its child and is found, however it was started. So tests of one file run one after the other.
+//! its child and is found, however it was started. So one process holds one world at a time:
+//! `cargo test` runs these tests in sequence, and nextest runs them in parallel processes.
 
 #![allow(dead_code, unreachable_pub, reason = "each file of tests uses a part")]
 
@@ -196,7 +197,10 @@ impl World {
         let ours = |text: &String| text.contains(self.root.path().to_str().unwrap());
         left.extend(mounts().difference(&self.mounts).filter(|mount| ours(mount)).cloned());
         let new: Vec<PathBuf> = cgroups().difference(&self.cgroups).cloned().collect();
-        left.extend(new.iter().map(|path| path.display().to_string()));
+        // A live keeper belongs to another test, or is already listed as a process of this one.
+        left.extend(
+            new.iter().filter(|path| !has_live_keeper(path)).map(|path| path.display().to_string()),
+        );
         left
     }
 }
@@ -246,6 +250,13 @@ fn cgroups() -> BTreeSet<PathBuf> {
         }
     }
     found
+}
+
+/// Whether the keeper that created a cgroup, which is named `NAME.PID`, still runs.
+fn has_live_keeper(cgroup: &Path) -> bool {
+    let pid = cgroup.extension().unwrap_or_default().to_string_lossy();
+    !pid.is_empty()
+        && fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
 pub fn files(folder: &Path) -> Vec<String> {
