@@ -1,13 +1,13 @@
 //! The command line's end of a control socket.
 
-use crate::folders::{control_socket, number_file, reason};
+use crate::error::reason;
 use crate::protocol::{
     ContainerInfo, EXIT_DVS, Failure, Hello, MAGIC, NodeInfo, PROTOCOL, Request, Response,
 };
 use crate::wire::{self, WireError};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,6 +15,18 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// So many daemons of one node are asked a question, each after the one before it has died.
 const MAX_ASKED: usize = 3;
+
+/// Socket of a daemon for the command line.
+#[must_use]
+pub fn control_socket(node: &Path) -> PathBuf {
+    node.join("control")
+}
+
+/// Number and pid of a daemon, as text: what a command of any version can read.
+#[must_use]
+pub fn number_file(node: &Path) -> PathBuf {
+    node.join("number")
+}
 
 /// Number and pid of a daemon of whatever version.
 ///

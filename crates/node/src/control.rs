@@ -1,6 +1,7 @@
 //! The daemon's end of a control connection: who may speak, what is asked, what is answered.
 
 use crate::client::check_hello;
+pub(crate) use crate::dc::handle::Started;
 use crate::dc::home::{Follower, Notify};
 use crate::dc::moving;
 use crate::host::{Host, Program, Served};
@@ -287,20 +288,6 @@ fn follow(
         program.abandon();
     }
     sent.map(|()| Some(program))
-}
-
-/// A program that was started.
-pub(crate) struct Started {
-    /// Its container.
-    pub(crate) container: String,
-    /// Pid inside.
-    pub(crate) pid: u32,
-    /// For the user.
-    pub(crate) warnings: Vec<String>,
-    /// The other end of its terminal.
-    pub(crate) terminal: Option<OwnedFd>,
-    /// Itself.
-    pub(crate) program: Arc<dyn Program>,
 }
 
 fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {

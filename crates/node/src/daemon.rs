@@ -4,6 +4,7 @@
 //! thread of its own. Nothing here polls: an idle daemon sleeps in one system call.
 
 use crate::client::check_hello;
+pub use crate::config::DaemonConfig;
 use crate::control;
 use crate::folders::{Folders, Session, link_socket, reason};
 use crate::host::Host;
@@ -18,30 +19,7 @@ use dvs_sys::signals::{self, SignalFd};
 use dvs_sys::{clock, namespace, process};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Who a daemon is.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
-pub struct DaemonConfig {
-    /// Its folder: sockets, lock, log.
-    pub folder: PathBuf,
-    /// Where the files of containers go.
-    pub state: PathBuf,
-    /// Its name.
-    pub name: String,
-    /// Its number, unique in the cluster.
-    pub id: u16,
-    /// Number of the cluster.
-    pub cluster: [u8; 16],
-    /// It takes the host's place in a cluster of hosts (see [`crate::membership`]).
-    pub member: bool,
-    /// Folder of the session that it belongs to, if it lives for one command only.
-    pub session: Option<PathBuf>,
-    /// Seconds by which its monotonic and boot clocks are ahead, for tests: on one machine all
-    /// clocks are the same, which would hide every mistake with them.
-    pub clock_offset: i64,
-}
 
 /// What a daemon is born with.
 #[derive(Debug, Default)]

@@ -17,6 +17,9 @@
 //! owner ends. A folder whose lock can be taken is stale. `RUN` and `STATE` lie apart because the
 //! first is often a small memory file system, and a container's files can be large.
 
+pub use crate::client::{control_socket, number_file};
+use crate::config::DaemonConfig;
+pub use crate::error::reason;
 use crate::protocol::Failure;
 pub use crate::removal::remove_tree;
 use dvs_sys::filelock;
@@ -37,8 +40,12 @@ const MAX_TRIES: usize = 100;
 const LEAVING: std::time::Duration = std::time::Duration::from_millis(2);
 /// Most daemons looked at in one folder.
 pub const MAX_NODES: usize = 256;
+/// Most containers with their home on one node.
+pub(crate) const MAX_CONTAINERS: usize = 1000;
+/// Name of the log in a node's folder.
+pub(crate) const LOG_FILE: &str = "log";
 /// Most shims of one node: for as many homes as it may have, and as many parts of other containers.
-pub(crate) const MAX_SHIMS: usize = 2 * crate::host::MAX_CONTAINERS;
+pub(crate) const MAX_SHIMS: usize = 2 * MAX_CONTAINERS;
 
 /// Where everything of one user is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,7 +137,7 @@ impl Folders {
     }
 
     /// The folders that those of a daemon which stays lie in.
-    pub(crate) fn of_node(config: &crate::daemon::DaemonConfig) -> Self {
+    pub(crate) fn of_node(config: &DaemonConfig) -> Self {
         Folders::of_session(&config.folder, &config.state)
     }
 
@@ -166,7 +173,7 @@ impl Folders {
     }
 
     /// Where any daemon or shim notes its trees: see [`crate::stuck`].
-    pub(crate) fn trees_of(config: &crate::daemon::DaemonConfig) -> PathBuf {
+    pub(crate) fn trees_of(config: &DaemonConfig) -> PathBuf {
         Folders::of_session(config.session.as_ref().unwrap_or(&config.folder), &config.state)
             .trees()
     }
@@ -351,7 +358,7 @@ impl Drop for OwnedFolder {
 
 /// A node's folder with a log is not removed: that says what went wrong, and the next daemon goes on with it.
 fn has_log(folder: &Path) -> bool {
-    folder.join(crate::journal::FILE).exists()
+    folder.join(LOG_FILE).exists()
 }
 
 /// The folder of a container's run, by its number in hexadecimal.
@@ -363,18 +370,6 @@ pub fn container_folder(state: &Path, number: &str) -> PathBuf {
 /// The socket in a container's folder at which its keeper waits for the next daemon. It is there from when the
 /// container can outlive a daemon until it ends.
 pub const DOOR: &str = "keeper";
-
-/// Socket of a daemon for the command line.
-#[must_use]
-pub fn control_socket(node: &Path) -> PathBuf {
-    node.join("control")
-}
-
-/// Number and pid of a daemon, as text: what a command of any version can read.
-#[must_use]
-pub fn number_file(node: &Path) -> PathBuf {
-    node.join("number")
-}
 
 /// Where programs of the host attach to a container.
 pub(crate) fn programs_socket(node: &Path, id: u64) -> PathBuf {
@@ -580,13 +575,6 @@ fn tidy(folder: &Path) {
 
 fn failure(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(format!("cannot {what} {}: {}", path.display(), reason(error)))
-}
-
-/// The system's words for an error without the "(os error n)" that std appends.
-#[must_use]
-pub fn reason(error: &io::Error) -> String {
-    let text = error.to_string();
-    text.split(" (os error").next().unwrap_or(&text).to_owned()
 }
 
 fn remove_tree_logged(path: &Path) {

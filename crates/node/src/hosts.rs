@@ -1,7 +1,7 @@
 //! What a daemon does as a member of a cluster of hosts: finds the others, keeps the links, follows
 //! and spreads the roster, replaces its certificate.
 
-use crate::dc::messages::{Answer, Call};
+use crate::cluster_messages::{Answer, Call};
 use crate::host::Host;
 use crate::membership::{Membership, SignedRoster};
 use crate::protocol::{Failure, LinkInfo, NodeInfo};
@@ -125,6 +125,16 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
         Err(failure) => Answer::Failed(failure.message),
     };
     match call {
+        Call::Hello { name, address, standing } => {
+            host.heard_standing(from, standing);
+            // It is about to know better.
+            host.clocks.forget(from);
+            host.name_node(from, name);
+            if let Some(membership) = host.membership() {
+                membership.heard(from, address);
+            }
+            Answer::Hello { clock: dvs_sys::clock::real(), standing: host.standings.own() }
+        }
         Call::Drain { drained } => done(host.drain(host.node(), drained)),
         Call::Info => Answer::Info(Box::new(host.info())),
         Call::Roster(roster) => {
@@ -144,7 +154,6 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
             }
         }
         Call::Renewed => done(retire(host, from)),
-        _ => Answer::Failed("a question that has no place here".into()),
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Level and format are noted beside the file: the next daemon is started by another command, and goes on with them.
 
-use crate::folders::is_at;
+use crate::folders::{LOG_FILE, is_at};
 use log::{LevelFilter, Log, Metadata, Record};
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,9 +15,7 @@ pub const VARIABLE: &str = "DVS_LOG";
 /// Environment variable that asks for one JSON object a line, by the value `json`.
 pub const FORMAT_VARIABLE: &str = "DVS_LOG_FORMAT";
 
-/// Name of the log in a node's folder.
-pub(crate) const FILE: &str = "log";
-/// Name of the one before it.
+/// Name of the previous log.
 const OLDER: &str = "log.1";
 /// Name of the file with level and format.
 const OPTIONS: &str = "log.options";
@@ -67,13 +65,13 @@ pub fn start(name: &str, folder: &Path) {
     if level == LevelFilter::Off {
         return log::set_max_level(level);
     }
-    begin(name, LogFile::open(folder.join(FILE)).ok(), level, &format);
+    begin(name, LogFile::open(folder.join(LOG_FILE)).ok(), level, &format);
 }
 
 /// Notes for the next daemon how this one logs, if there is a log.
 pub(crate) fn note_options(folder: &Path) {
     let (level, format) = options(folder);
-    if folder.join(FILE).exists()
+    if folder.join(LOG_FILE).exists()
         && let Err(error) = std::fs::write(folder.join(OPTIONS), format!("{level} {format}\n"))
     {
         log::warn!("{}: {error}", folder.join(OPTIONS).display());
@@ -83,7 +81,7 @@ pub(crate) fn note_options(folder: &Path) {
 /// The node has ended in order: its log does not hold its folder any more.
 pub(crate) fn remove(folder: &Path) {
     // Mostly there is none.
-    let _ = std::fs::remove_file(folder.join(FILE));
+    let _ = std::fs::remove_file(folder.join(LOG_FILE));
 }
 
 /// Level and format: what the variables say, else what is noted.
@@ -164,11 +162,11 @@ mod tests {
     fn a_full_log_is_moved_once_for_all_its_writers() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name| folder.path().join(name);
-        let [mut daemon, mut shim] = [(); 2].map(|()| LogFile::open(path(FILE)).unwrap());
+        let [mut daemon, mut shim] = [(); 2].map(|()| LogFile::open(path(LOG_FILE)).unwrap());
         daemon.file.set_len(MAX_LOG).unwrap();
         daemon.write(b"one\n").unwrap();
         shim.write(b"two\n").unwrap();
-        assert_eq!(std::fs::read(path(FILE)).unwrap(), b"one\ntwo\n");
+        assert_eq!(std::fs::read(path(LOG_FILE)).unwrap(), b"one\ntwo\n");
         assert_eq!(path(OLDER).metadata().unwrap().len(), MAX_LOG);
     }
 }

@@ -129,17 +129,6 @@ impl Host {
         }
     }
 
-    /// Records that the kernel killed a process of a container for lack of memory.
-    pub(crate) fn note_oom_kill(&self, name: &str) {
-        match self.duty() {
-            Some(duty) => duty.report_oom_kill(),
-            None => {
-                self.detached().get(name).inspect(|entry| entry.set_oom_killed(true));
-                self.events().tell("oom", name, Vec::new());
-            }
-        }
-    }
-
     /// Forgets a detached container that has ended.
     pub(crate) fn remove_detached(&self, entry: &Arc<Entry>) {
         let name = entry.name();

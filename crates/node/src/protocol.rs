@@ -6,6 +6,7 @@
 //! `Run`, unless it is the daemon that has died: then the command of an `Exec` asks the next one for the
 //! same program by its [`Ticket`].
 
+pub use crate::error::{EXIT_CANNOT_EXECUTE, EXIT_DVS, EXIT_KILLED, EXIT_NOT_FOUND, Failure};
 use crate::managing::{ManageRequest, ManageResponse};
 use crate::uplink::FarNode;
 pub use dvs_container::network::vxlan::Subnet;
@@ -170,32 +171,6 @@ pub enum Response {
     Token(String),
     /// To the first step of `Move`.
     Moving(Move),
-}
-
-/// Why a request failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct Failure {
-    /// Exit code for the command line: [`EXIT_DVS`], [`EXIT_CANNOT_EXECUTE`], [`EXIT_NOT_FOUND`].
-    pub exit: u8,
-    /// One line: what, where, what to do.
-    pub message: String,
-}
-
-/// DVS itself failed.
-pub const EXIT_DVS: u8 = 125;
-/// The program was found and cannot be executed.
-pub const EXIT_CANNOT_EXECUTE: u8 = 126;
-/// The program was not found.
-pub const EXIT_NOT_FOUND: u8 = 127;
-/// Exit code of a program that was killed, as shells have it.
-pub const EXIT_KILLED: u8 = 137;
-
-impl Failure {
-    /// A failure of DVS itself.
-    pub fn new(message: impl Into<String>) -> Self {
-        Failure { exit: EXIT_DVS, message: message.into() }
-    }
 }
 
 /// Another daemon of the cluster.

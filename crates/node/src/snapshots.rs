@@ -3,9 +3,7 @@
 //! `snapshots/NAME` holds a copy of a kept tree ([`dvs_fs::tree::host::snapshot`]), and is complete once it has its
 //! description. The folder is locked: exclusively while it is made or removed, shared while it is cloned.
 
-use crate::detached::Phase;
 use crate::folders::{private_folder, reason, remove_tree};
-use crate::host::Host;
 use crate::protocol::{Failure, ImageOption};
 use crate::{durable, names};
 use dvs_fs::TreeConfig;
@@ -92,45 +90,52 @@ pub(crate) fn clone(
     snapshot::clone(&folder, tree, durable).map_err(unusable)
 }
 
-impl Host {
-    /// Takes a snapshot of a detached container, which is paused meanwhile if it runs.
-    pub(crate) fn take_snapshot(&self, container: &str, name: &str) -> Result<(), Failure> {
-        let entry = self.detached_files(container)?;
-        let folder = folder(&self.config().state, name)?;
-        if !entry.files().join("ready").is_symlink() {
-            return Err(Failure::new(format!(
-                "container {container} has no kept files; see: dvs fs check {container}"
-            )));
-        }
+/// A snapshot that is being taken. Holds the exclusive lock of its folder.
+pub(crate) struct Draft {
+    name: String,
+    folder: PathBuf,
+    _lock: Lock,
+}
+
+impl Draft {
+    /// Creates the folder of a new snapshot.
+    ///
+    /// # Errors
+    /// The name is invalid or in use.
+    pub(crate) fn create(state: &Path, name: &str) -> Result<Draft, Failure> {
+        let folder = folder(state, name)?;
         private_folder(folder.parent().unwrap_or(&folder))?;
         let made = fs::create_dir(&folder).and_then(|()| lock(&folder, libc::LOCK_EX));
-        let _held = made.map_err(|error| failed(name, &error))?;
-        let image = entry.options().0.image;
-        let taken =
-            self.paused(container, || snapshot::take(&entry.files(), &folder)).and_then(|copied| {
-                // Also a copy that worked may lack what was removed under it.
-                if entry.phase() == Phase::Removed {
-                    return Err(Failure::new(format!(
-                        "container {container} was removed while its snapshot was taken"
-                    )));
-                }
-                let done = copied.and_then(|bytes| complete(&folder, container, &image, bytes));
-                done.map_err(|error| failed(name, &error))
-            });
-        if taken.is_ok() {
-            self.events().tell("snapshot", container, vec![("snapshot".into(), name.into())]);
-        } else if let Err(error) = discard(&folder) {
-            log::warn!("cannot remove {}: {error}", folder.display());
-        }
-        taken
+        let lock = made.map_err(|error| failed(name, &error))?;
+        Ok(Draft { name: name.to_owned(), folder, _lock: lock })
     }
 
-    fn paused<T>(&self, container: &str, work: impl FnOnce() -> T) -> Result<T, Failure> {
-        let Some(home) = self.home(container).ok().filter(|home| !home.is_frozen()) else {
-            return Ok(work());
-        };
-        let done = home.freeze(true).map(|()| work());
-        home.freeze(false).and(done)
+    /// Copies a container's files. Returns their size if they were copied one by one.
+    ///
+    /// # Errors
+    /// The files cannot be copied.
+    pub(crate) fn copy_from(&self, files: &Path) -> Result<Option<u64>, Failure> {
+        snapshot::take(files, &self.folder).map_err(|error| failed(&self.name, &error))
+    }
+
+    /// Syncs the copy and writes the description that marks it complete.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub(crate) fn commit(
+        &self,
+        container: &str,
+        image: &ImageOption,
+        bytes: Option<u64>,
+    ) -> Result<(), Failure> {
+        complete(&self.folder, container, image, bytes).map_err(|error| failed(&self.name, &error))
+    }
+
+    /// Removes the incomplete snapshot.
+    pub(crate) fn abort(self) {
+        if let Err(error) = discard(&self.folder) {
+            log::warn!("cannot remove {}: {error}", self.folder.display());
+        }
     }
 }
 

@@ -1,69 +1,15 @@
-//! Which linked nodes take part in new containers: not those that are drained, nor those whose dvs speaks other
-//! protocols inside containers (a cluster in the middle of an upgrade). Nodes say both when they greet each other.
+//! Exchanges standings with linked nodes, chooses the nodes of a new container, and drains nodes.
 
-use crate::daemon::DaemonConfig;
-use crate::dc::messages::{self, Answer, Call};
-use crate::durable;
-use crate::folders::{private_folder, reason};
-use crate::host::{Host, lock};
+use crate::cluster_messages::{Answer, Call};
+use crate::eligibility::Standing;
+use crate::host::Host;
 use crate::protocol::Failure;
 use dvs_sys::clock;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long a node may take to return a greeting.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// What a node says of itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Standing {
-    /// Versions of all protocols between the parts of a container.
-    protocols: Vec<u32>,
-    pub(crate) drained: bool,
-    /// How often `drained` was set in this life: greetings can overtake each other.
-    changes: u64,
-}
-
-/// This node's standing, and what others have said, with the life that said it.
-pub(crate) struct Standings {
-    own: Mutex<Standing>,
-    /// The file that exists while the node is drained; by it the load meters know, also in shims.
-    pub(crate) marker: Option<PathBuf>,
-    others: Mutex<BTreeMap<u16, (u64, Standing)>>,
-}
-
-/// The file of the state folder by which a node stays drained over a reboot.
-pub(crate) fn marker(node: &str) -> String {
-    format!("drained-{node}")
-}
-
-impl Standings {
-    pub(crate) fn load(config: &DaemonConfig) -> Standings {
-        let marker = config.session.is_none().then(|| config.state.join(marker(&config.name)));
-        let drained = marker.as_ref().is_some_and(|file| file.exists());
-        let protocols = vec![
-            messages::version().into(),
-            dvs_pm::messages::PROTOCOL,
-            dvs_fs::messages::PROTOCOL,
-            dvs_linux::messages::VERSION.into(),
-            dvs_carry::messages::PROTOCOL.into(),
-            dvs_net::messages::VERSION.into(),
-        ];
-        Standings {
-            own: Mutex::new(Standing { protocols, drained, changes: 0 }),
-            marker,
-            others: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn own(&self) -> Standing {
-        lock(&self.own).clone()
-    }
-}
 
 impl Host {
     /// Numbers of the linked nodes, ascending.
@@ -78,20 +24,14 @@ impl Host {
     }
 
     fn standing_of(&self, node: u16) -> Option<Standing> {
-        let (life, standing) = lock(&self.standings.others).get(&node).cloned()?;
+        let (life, standing) = self.standings.reported(node)?;
         (self.life_of(node) == Some(life)).then_some(standing)
     }
 
     /// A node has said how it stands.
     pub(crate) fn heard_standing(&self, node: u16, standing: Standing) {
         let Some(life) = self.life_of(node) else { return };
-        let mut others = lock(&self.standings.others);
-        if others
-            .get(&node)
-            .is_none_or(|(of, known)| *of != life || known.changes <= standing.changes)
-        {
-            others.insert(node, (life, standing));
-        }
+        self.standings.record(node, life, standing);
     }
 
     /// Exchanges names, clocks and standings with linked nodes; returns those that failed.
@@ -133,7 +73,7 @@ impl Host {
             let name = self.name_of(node);
             match self.standing_of(node) {
                 None => fix = format!("{name} does not answer; see: dvs node ls"),
-                Some(it) if it.protocols != own.protocols => fix = incompatible(&name),
+                Some(it) if !it.is_compatible(&own) => fix = incompatible(&name),
                 Some(it) if it.drained => {
                     fix = format!("{name} is drained: dvs node resume {name}");
                 }
@@ -155,7 +95,7 @@ impl Host {
     pub(crate) fn version_warning(&self) -> Option<String> {
         let own = self.standings.own();
         let differs =
-            |node: &u16| self.standing_of(*node).is_some_and(|it| it.protocols != own.protocols);
+            |node: &u16| self.standing_of(*node).is_some_and(|it| !it.is_compatible(&own));
         self.linked().into_iter().find(differs).map(|node| incompatible(&self.name_of(node)))
     }
 
@@ -164,19 +104,7 @@ impl Host {
         if node != self.node() {
             return crate::hosts::ask(self, node, || Call::Drain { drained }).map(drop);
         }
-        let (state, marker) = (&self.config().state, marker(&self.config().name));
-        let mut own = lock(&self.standings.own);
-        private_folder(state)?;
-        let stored = if drained {
-            durable::replace(state, &marker, &[])
-        } else {
-            durable::remove(state, &marker)
-        };
-        stored.map_err(|error| {
-            Failure::new(format!("cannot write in {}: {}", state.display(), reason(&error)))
-        })?;
-        (own.drained, own.changes) = (drained, own.changes + 1);
-        drop(own);
+        self.standings.set_drained(self.config(), drained)?;
         self.greet_all(&self.linked()).values().for_each(|failure| log::warn!("{failure}"));
         Ok(())
     }

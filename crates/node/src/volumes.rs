@@ -1,6 +1,7 @@
 //! Named volumes (`-v NAME:/PATH`): folders that outlive the containers that they are shared with. They are in the
 //! state folder of the container's home, and made when a container first wants one.
 
+use crate::detached::record::{Kept, kept};
 use crate::folders::reason;
 use crate::names;
 use crate::protocol::{Failure, ShareOption};
@@ -51,7 +52,7 @@ pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
 pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
     names::check("volume", name)?;
     let path = folder(state, name);
-    for crate::Kept { name: container, options, .. } in crate::kept(state)? {
+    for Kept { name: container, options, .. } in kept(state)? {
         // A record can have another spelling of the state folder.
         let is_it =
             |host: &Path| host == path || host.canonicalize().is_ok_and(|real| real == path);

@@ -9,7 +9,7 @@
 
 use super::home::Home;
 use super::lasting::{Keeping, Lasting, PROGRAM, TERMINAL};
-use crate::host::Program;
+use crate::dc::handle::Program;
 use dvs_container::launch::LaunchId;
 use dvs_journal::Journal;
 use dvs_journal::store::Key;

@@ -10,7 +10,7 @@ use super::everywhere::Everywhere;
 use super::files::{FileService, Files, connect, fit_standard};
 use super::followed::{self, Command, Waiting};
 use super::hints::Hints;
-use super::lasting::{Found, KeptStreams, Lasting, STREAM, Saved};
+use super::lasting::{KeptStreams, Lasting, STREAM, Saved};
 use super::links::Clients;
 use super::manager::{Listener, ManagerClient, ManagerService, Way, remote_listener};
 use super::messages::{Answer, Call, Description, PartAddresses, PartStatistics};
@@ -23,9 +23,9 @@ use super::program;
 use super::program::Defaults;
 use super::programs::Programs;
 use super::users;
-use crate::control::Started;
+use crate::dc::context::NodeContext;
+use crate::dc::handle::Started;
 use crate::folders::{OwnedFolder, reason};
-use crate::host::{Host, lock};
 use crate::managing::{NewLimits, Usage};
 use crate::networks::NetworkChange;
 use crate::protocol::{
@@ -37,8 +37,9 @@ use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
+use dvs_pool::lock;
 use dvs_sys::clock;
-use running::Running;
+pub(crate) use running::Running;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -93,7 +94,7 @@ pub(crate) struct Facts {
 
 /// See the module.
 pub(crate) struct Home {
-    host: Arc<Host>,
+    host: Arc<dyn NodeContext>,
     description: Arc<Description>,
     part: Part,
     files: Arc<FileService>,
@@ -129,7 +130,7 @@ impl Home {
     ///
     /// # Errors
     /// A sentence about what failed, and where.
-    pub(crate) fn make(host: &Arc<Host>, plan: Plan) -> Result<Arc<Home>, Failure> {
+    pub(crate) fn make(host: &Arc<dyn NodeContext>, plan: Plan) -> Result<Arc<Home>, Failure> {
         let id = plan.id;
         let made = Home::make_open(host, plan);
         if made.is_err() {
@@ -138,50 +139,17 @@ impl Home {
         made
     }
 
-    /// Goes on with a container whose daemon has died, and its first program.
-    ///
-    /// # Errors
-    /// A sentence; the container ends then.
-    pub(crate) fn adopt(
-        host: &Arc<Host>,
-        (id, name, folder): (u64, &str, PathBuf),
-        found: Found,
-    ) -> Result<(Arc<Home>, Arc<Running>), Failure> {
-        let Found { saved, lasting, lock, .. } = found;
-        let home = Home::make(
-            host,
-            Plan {
-                id,
-                name: name.to_owned(),
-                options: saved.options,
-                members: vec![(host.node(), host.config().name.clone())],
-                folder: PlannedFolder::New(OwnedFolder::inherit(folder, lock)),
-                command: saved.command,
-                defaults: saved.defaults,
-                notify: Box::new(|text| log::warn!("{text}")),
-                lasting: Some(lasting),
-                kept: saved.kept,
-            },
-        )?;
-        home.info.lock().unwrap_or_else(PoisonError::into_inner).created = saved.created;
-        let Some(lasting) = home.lasting.as_ref() else {
-            return Err(Failure::new("a container that was taken over does not last"));
-        };
-        let program = lasting.first().cloned();
-        let program = program.ok_or_else(|| Failure::new("its first program is not known"))?;
-        let _ = home.first.set(program.clone());
-        if lasting.was_paused() {
-            // Once more: the daemon before may not have got to it.
-            home.freeze(true)?;
-        }
-        home.seal(&Vec::new());
-        home.part.personality.find_watchers();
-        followed::look_after(&home);
-        let running = Running::new(&home, program, Follower::First, None);
-        Ok((home, Arc::new(running)))
+    /// Restores the creation time after a takeover.
+    pub(crate) fn set_created(&self, created: u64) {
+        lock(&self.info).created = created;
     }
 
-    fn make_open(host: &Arc<Host>, plan: Plan) -> Result<Arc<Home>, Failure> {
+    /// Restores the first program after a takeover.
+    pub(crate) fn set_first(&self, program: ProgramRef) {
+        let _ = self.first.set(program);
+    }
+
+    fn make_open(host: &Arc<dyn NodeContext>, plan: Plan) -> Result<Arc<Home>, Failure> {
         let Plan { id, name, options, members, folder, command, defaults, notify, lasting, kept } =
             plan;
         let lasting = lasting.map(Arc::new);
@@ -287,13 +255,13 @@ impl Home {
                 node,
                 description: Arc::clone(&description),
                 dc: dc.clone(),
-                programs: Arc::new(Programs::open(host, &description)),
+                programs: Arc::new(Programs::open(&**host, &description)),
                 client,
                 ready,
                 manager: Arc::new(ManagerClient::new(node, incarnation, way)),
                 net_service: net_server.clone(),
                 millicpus: host.millicpus(),
-                drain_marker: host.standings.marker.clone(),
+                drain_marker: host.drain_marker(),
                 trees: crate::folders::Folders::trees_of(host.config()),
                 warm: host.warm().cloned(),
                 own_clock_offset: host.own_clock_offset(),
@@ -303,7 +271,7 @@ impl Home {
         });
         let joined = joining.wait();
         let result = part.and_then(|part| {
-            let gathered = gather(host, &joined, &part);
+            let gathered = gather(&**host, &joined, &part);
             gathered.map(|(parts, warnings)| (part, parts, warnings))
         });
         let (part, parts, warnings) = match result {
@@ -392,8 +360,8 @@ impl Home {
     fn meet_neighbours(self: &Arc<Self>) -> Result<(), String> {
         let resident = Resident::of(&self.name(), &lock(&self.options)).unwrap_or_default();
         self.part.publish(Reserved::default())?;
-        self.part.meet(match self.host.duty() {
-            Some(duty) => duty.neighbours(),
+        self.part.meet(match self.host.delegated_neighbours() {
+            Some(neighbours) => neighbours,
             None => self.host.neighbourhood().join(self.id(), resident, self)?,
         })
     }
@@ -851,7 +819,7 @@ type NodePart = (u16, PartAddresses);
 
 /// The parts' endpoints and warnings, or the first failure.
 fn gather(
-    host: &Host,
+    host: &dyn NodeContext,
     joined: &[(u16, Result<Answer, String>)],
     own: &Part,
 ) -> Result<(Vec<NodePart>, Vec<String>), Failure> {

@@ -7,7 +7,7 @@ use super::messages::{Answer, Description, MAX_PROCESSES};
 use super::one_time;
 use super::part::{Part, Site};
 use super::programs::Programs;
-use crate::host::Host;
+use crate::dc::context::NodeContext;
 use crate::protocol::Failure;
 use dvs_dvk::{DcId, NodeId};
 use dvs_fs::messages::ClientId;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// A sentence; nothing is left then.
-pub(crate) fn join(host: &Host, description: Description) -> Result<Part, Failure> {
+pub(crate) fn join(host: &dyn NodeContext, description: Description) -> Result<Part, Failure> {
     let node = host.node();
     let description = Arc::new(description);
     let dc = host.dvk().dc(DcId(description.id), NodeId(description.home));
@@ -29,8 +29,12 @@ pub(crate) fn join(host: &Host, description: Description) -> Result<Part, Failur
     built
 }
 
-fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Result<Part, Failure> {
-    host.duty().map_or(Ok(()), |duty| duty.link(host))?;
+fn build(
+    host: &dyn NodeContext,
+    description: &Arc<Description>,
+    dc: &dvs_dvk::Dc,
+) -> Result<Part, Failure> {
+    host.link_members()?;
     let behind_home = one_time::behind_home(host, description.home)?;
     let node = host.node();
     let failed = |error: &dyn std::fmt::Display| {
@@ -61,7 +65,7 @@ fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Resul
         manager: Arc::new(ManagerClient::new(node, incarnation, way)),
         net_service: None,
         millicpus: host.millicpus(),
-        drain_marker: host.standings.marker.clone(),
+        drain_marker: host.drain_marker(),
         trees: crate::folders::Folders::trees_of(host.config()),
         warm: host.warm().cloned(),
         own_clock_offset: host.own_clock_offset(),

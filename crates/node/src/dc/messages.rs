@@ -7,20 +7,16 @@ use super::everywhere::Everywhere;
 use super::neighbours::Wanted;
 use super::one_time::Clocks;
 use crate::managing::{NewLimits, Usage};
-use crate::membership::SignedRoster;
-use crate::protocol::{NetworkOption, NodeInfo, ProcessInfo};
-use crate::standing::Standing;
+use crate::protocol::{NetworkOption, ProcessInfo};
+use crate::rpc;
 use dvs_container::messages::Bind;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
 
 /// Version of these messages.
-const VERSION: u16 = 20;
-/// In the place of the version: the message is in the form that all versions read, see [`encode_stable`].
-const STABLE: u16 = 0;
+const VERSION: u16 = 21;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -91,20 +87,6 @@ pub(crate) struct PartAddresses {
 /// A call to another daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// The asking daemon's name. Answer: `Hello`.
-    Hello {
-        /// Its name.
-        name: String,
-        /// Where it takes links of other hosts.
-        address: Option<SocketAddr>,
-        /// Whether it takes part in containers.
-        standing: Standing,
-    },
-    /// Take no new work, or take it again. Answer: `Done`.
-    Drain {
-        /// Take none.
-        drained: bool,
-    },
     /// What time is it? Answer: `Clocks`, at once.
     Clocks,
     /// Build a part of the container. Answer: `Joined`.
@@ -131,17 +113,6 @@ pub(crate) enum Call {
         /// The container.
         dc: u64,
     },
-    /// The members of the cluster, from the registrar. Answer: `Done`.
-    Roster(Box<SignedRoster>),
-    /// To the registrar: certify a new key of the asking node. Answer: `Certificate`.
-    Renew {
-        /// The key's public part.
-        public: Vec<u8>,
-    },
-    /// To the registrar: the asking node shows its new certificate everywhere. Answer: `Done`.
-    Renewed,
-    /// Facts about the node. Answer: `Info`.
-    Info,
     /// From the home of a command to a node that it has started over ssh: link to the others. Answer: `Done`.
     Meet(Vec<crate::uplink::FarNode>),
     /// Freeze the part, or let it go on. Answer: `Done`.
@@ -193,8 +164,6 @@ pub(crate) enum Call {
     },
     /// Which of these containers have no shim there? Answer: `Missing`.
     Missing(Vec<u64>),
-    /// Is there a newer roster than that of this version? Answer: `Roster`, or `Done`.
-    RosterAfter(u64),
     /// Count the part's out-of-memory kills. Answer: `OomKills`.
     OomKills {
         /// The container.
@@ -209,13 +178,6 @@ pub(crate) enum Answer {
     Done,
     /// The address of a neighbour, if there is one of this name.
     Neighbour(Option<std::net::Ipv4Addr>),
-    /// The greeting is returned.
-    Hello {
-        /// Its time of day, nanoseconds since 1970.
-        clock: i64,
-        /// Whether it takes part in containers.
-        standing: Standing,
-    },
     /// The daemon's monotonic and boot time, nanoseconds.
     Clocks(Clocks),
     /// The part is there.
@@ -237,21 +199,10 @@ pub(crate) enum Answer {
     Limited(Vec<String>),
     /// It did not work; a sentence.
     Failed(String),
-    /// A new certificate.
-    Certificate {
-        /// It, DER.
-        certificate: Vec<u8>,
-        /// When it ends, seconds since 1970.
-        ends: u64,
-    },
-    /// Facts.
-    Info(Box<NodeInfo>),
     /// Processes that the kernel killed for lack of memory.
     OomKills(u64),
     /// Containers that have no shim.
     Missing(Vec<u64>),
-    /// The last one that the node has heard of.
-    Roster(Box<SignedRoster>),
 }
 
 /// What one part did.
@@ -267,25 +218,37 @@ pub(crate) struct PartStatistics {
     pub(crate) lost: Option<i32>,
 }
 
-impl Call {
-    /// Whether it keeps a cluster together, and so must be understood by other versions, as must its answer.
-    pub(crate) fn is_stable(&self) -> bool {
-        use Call::{Drain, Hello, Info, Renew, Renewed, Roster, RosterAfter};
-        matches!(
-            self,
-            Hello { .. }
-                | Drain { .. }
-                | Info
-                | Roster(_)
-                | RosterAfter(_)
-                | Renew { .. }
-                | Renewed
-        )
+impl rpc::Call for Call {
+    type Answer = Answer;
+
+    fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+}
+
+impl rpc::Answer for Answer {
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode(bytes)
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        if self.is_stable() { encode_stable(self) } else { encode(self) }
+    fn error(&self) -> Option<&str> {
+        match self {
+            Answer::Failed(message) => Some(message),
+            _ => None,
+        }
     }
+}
+
+/// Versions of all protocols between the parts of a container. Nodes share containers only if theirs are equal.
+pub(crate) fn protocol_versions() -> Vec<u32> {
+    vec![
+        version().into(),
+        dvs_pm::messages::PROTOCOL,
+        dvs_fs::messages::PROTOCOL,
+        dvs_linux::messages::VERSION.into(),
+        dvs_carry::messages::PROTOCOL.into(),
+        dvs_net::messages::VERSION.into(),
+    ]
 }
 
 /// [`VERSION`], unless a test has this daemon play another one by `DVS_TEST_PROTOCOL`.
@@ -293,12 +256,6 @@ pub(crate) fn version() -> u16 {
     static SPOKEN: std::sync::OnceLock<u16> = std::sync::OnceLock::new();
     let played = || std::env::var("DVS_TEST_PROTOCOL").ok()?.parse().ok();
     *SPOKEN.get_or_init(|| played().unwrap_or(VERSION))
-}
-
-/// Encodes a message as JSON, where variants and fields have names: a later version may add variants, and fields
-/// that have a default.
-pub(crate) fn encode_stable<T: Serialize>(message: &T) -> Vec<u8> {
-    [STABLE.to_le_bytes().to_vec(), serde_json::to_vec(message).unwrap_or_default()].concat()
 }
 
 /// Encodes a message.
@@ -315,11 +272,11 @@ pub(crate) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     let Some((version, body)) = bytes.split_first_chunk() else {
         return Err("an empty message between daemons".into());
     };
-    let version = u16::from_le_bytes(*version);
-    if version == STABLE {
-        return serde_json::from_slice(body)
-            .map_err(|_| "a message of another version of dvs could not be understood".into());
+    // A daemon of another version sends its refusal in the stable form.
+    if rpc::is_stable(bytes) {
+        return rpc::decode_stable(bytes);
     }
+    let version = u16::from_le_bytes(*version);
     let ours = self::version();
     if version != ours {
         return Err(format!(
@@ -348,35 +305,5 @@ mod tests {
         let mut other = bytes;
         other[0] = 99;
         assert!(decode::<Call>(&other).unwrap_err().contains("version 99"));
-    }
-
-    /// These texts are what version 0.1 says. They may be added to, never changed.
-    #[test]
-    fn stable_messages_of_earlier_and_later_versions_are_understood() {
-        let bytes = |text: &str| [&[0, 0], text.as_bytes()].concat();
-        let roster = format!(
-            r#"{{"Roster":{{"version":1,"members":[{{"node":1,"name":"a","address":null,"fingerprint":{0:?},"ends":1}}],"revoked":[[{0:?},1]]}}}}"#,
-            [0; 32]
-        );
-        for call in [
-            r#"{"Hello":{"name":"a","address":"10.0.0.1:7117","standing":{"protocols":[1],"later":1},"later":1}}"#,
-            r#"{"Drain":{"drained":true}}"#,
-            r#"{"Renew":{"public":[1]}}"#,
-            r#""Renewed""#,
-            r#""Info""#,
-            &roster,
-        ] {
-            assert!(decode::<Call>(&bytes(call)).expect(call).is_stable(), "{call}");
-        }
-        for answer in [
-            r#"{"Hello":{"clock":1,"standing":{}}}"#,
-            r#"{"Info":{"name":"a","links":[{"node":1}],"later":1}}"#,
-            r#"{"Certificate":{"certificate":[1],"ends":1}}"#,
-            r#"{"Failed":"why"}"#,
-            r#""Done""#,
-        ] {
-            decode::<Answer>(&bytes(answer)).expect(answer);
-        }
-        assert!(decode::<Call>(&bytes(r#""Later""#)).unwrap_err().contains("another version"));
     }
 }

@@ -1,12 +1,15 @@
 //! Distributed containers: the parts of one on every node, and its home.
 
 pub(crate) mod adapters;
+pub(crate) mod adopt;
 pub(crate) mod ahead;
 mod askers;
+pub(crate) mod context;
 pub(crate) mod datagrams;
 mod everywhere;
 pub(crate) mod files;
 pub(crate) mod followed;
+pub(crate) mod handle;
 mod hints;
 pub(crate) mod home;
 mod inherited;

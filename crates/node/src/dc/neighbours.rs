@@ -7,11 +7,12 @@ mod homes;
 
 use super::home::Home;
 use super::messages::{Answer, Call};
-use crate::host::{Host, lock};
+use crate::dc::context::NodeContext;
 use crate::protocol::{ContainerOptions, Failure};
 use dvs_net::outside::neighbours::{Dial, Neighbours, address_of, number_of};
 use dvs_net::streams::Streams;
 use dvs_net::streams::messages::Target;
+use dvs_pool::lock;
 use homes::Homes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -84,7 +85,7 @@ pub(crate) struct Neighbourhood {
 
 impl Neighbourhood {
     /// From now on containers of other homes are neighbours, too.
-    pub(crate) fn open(&self, host: &Arc<Host>) -> std::result::Result<(), Failure> {
+    pub(crate) fn open(&self, host: &Arc<dyn NodeContext>) -> std::result::Result<(), Failure> {
         let homes =
             Homes::start(host).map_err(|why| Failure::new(format!("named networks: {why}")))?;
         self.homes.get_or_init(|| homes);
@@ -190,7 +191,7 @@ impl Neighbours for Seen {
 
 /// The neighbours of a container whose home is another node.
 pub(crate) struct AtHome {
-    pub(crate) host: Weak<Host>,
+    pub(crate) host: Weak<dyn NodeContext>,
     pub(crate) home: u16,
     pub(crate) dc: u64,
     pub(crate) streams: Arc<Streams>,

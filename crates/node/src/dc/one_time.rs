@@ -5,7 +5,7 @@
 //! filter of NTP, RFC 5905): whatever is placed takes one way at least that long.
 
 use super::messages::{Answer, Call};
-use crate::host::Host;
+use crate::dc::context::NodeContext;
 use crate::protocol::Failure;
 use dvs_sys::clock;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) fn now() -> Clocks {
 ///
 /// # Errors
 /// When the home does not answer.
-pub(crate) fn behind_home(host: &Host, home: u16) -> Result<Clocks, Failure> {
+pub(crate) fn behind_home(host: &dyn NodeContext, home: u16) -> Result<Clocks, Failure> {
     let mut trips = Vec::with_capacity(ROUNDS);
     for _ in 0..ROUNDS {
         let asked = now();

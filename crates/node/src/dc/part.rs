@@ -31,8 +31,8 @@ use super::sandbox::{id_map, sandbox};
 use super::streams::{OutsideDatagrams, Outward, PartDoors, StreamPart};
 use super::usage;
 use crate::counter::Counter;
+use crate::dc::context::NodeContext;
 use crate::folders::OwnedFolder;
-use crate::host::Host;
 use crate::managing::{NewLimits, Usage};
 use crate::protocol::{Failure, ProcessInfo};
 use crate::warm::Warm;
@@ -480,7 +480,7 @@ impl Part {
     }
 
     /// The same on another node than its home.
-    pub(crate) fn meet_through_home(&self, host: Weak<Host>) {
+    pub(crate) fn meet_through_home(&self, host: Weak<dyn NodeContext>) {
         if let Some(streams) = &self.streams {
             let streams = Arc::clone(&streams.streams);
             let Description { home, id, .. } = *self.description;

@@ -5,7 +5,7 @@
 //! trust whoever reaches them, and no message leaves its container.
 
 use super::messages::Description;
-use crate::host::Host;
+use crate::dc::context::NodeContext;
 use dvs_dvk::{Dc, DcId, NodeId};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
@@ -17,7 +17,7 @@ pub(crate) struct Programs {
 
 impl Programs {
     /// Opens it on this node.
-    pub(crate) fn open(host: &Host, description: &Description) -> Programs {
+    pub(crate) fn open(host: &dyn NodeContext, description: &Description) -> Programs {
         // Any number that is no other container's.
         let dc = host.dvk().dc(DcId(!description.id), NodeId(description.home));
         let members = description.members.iter().map(|(node, _)| NodeId(*node));

@@ -8,12 +8,14 @@
 mod health;
 mod output;
 mod pump;
-mod record;
+pub(crate) mod record;
 mod restart;
+mod snapshot;
 mod supervise;
 mod visit;
 
 pub(crate) use output::{Output, Place};
+pub use record::{Kept, kept};
 
 use crate::daemon::DaemonConfig;
 use crate::dc::files::Files;
@@ -263,56 +265,10 @@ pub(crate) struct Registry {
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
 }
 
-/// A detached container as its record has it.
-#[derive(Debug)]
-pub struct Kept {
-    /// Name of its home.
-    pub node: String,
-    /// Its name.
-    pub name: String,
-    /// Number of its last run.
-    pub id: String,
-    /// What it was made with.
-    pub options: ContainerOptions,
-}
-
-/// The containers that any node keeps in a state folder, whether that node runs or not.
-///
-/// # Errors
-/// When a record cannot be read.
-pub fn kept(state: &Path) -> Result<Vec<Kept>, Failure> {
-    let below = |folder: PathBuf| {
-        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
-    };
-    let mut all = Vec::new();
-    for folder in below(state.join("kept")).flat_map(below) {
-        match Record::load(&folder) {
-            Ok(Record { name, number, options, .. }) => {
-                let node = folder.parent().and_then(Path::file_name).unwrap_or_default();
-                all.push(Kept {
-                    node: node.to_string_lossy().into_owned(),
-                    name,
-                    id: number,
-                    options,
-                });
-            }
-            // Just being made or removed.
-            Err(_) if !folder.join("record").exists() => {}
-            Err(why) => {
-                return Err(Failure::new(format!(
-                    "the record of the container in {} cannot be read: {why}; remove that folder if it is of no use",
-                    folder.display()
-                )));
-            }
-        }
-    }
-    Ok(all)
-}
-
 impl Registry {
     /// Reads what is kept of a node's containers. A node that lives for one command has none.
     pub(crate) fn load(config: &DaemonConfig) -> Registry {
-        let folder = config.state.join("kept").join(&config.name);
+        let folder = record::folder_of_node(&config.state, &config.name);
         let mut entries = BTreeMap::new();
         if config.session.is_none() {
             let found = std::fs::read_dir(&folder).into_iter().flatten().flatten();

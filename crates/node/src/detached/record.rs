@@ -12,8 +12,10 @@ use dvs_net::publish::Publish;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+/// Holds one folder per node, in the state folder.
+const FOLDER: &str = "kept";
 /// Version of the record's form.
 const VERSION: u16 = 4;
 /// The version before, whose options lack `publish_everywhere` and `trusted_network`.
@@ -130,6 +132,57 @@ fn add_options(bytes: &mut Vec<u8>) -> Result<(), String> {
     let end = bytes.len() - rest.len();
     bytes.splice(end..end, [0, 0]);
     Ok(())
+}
+
+/// The folder that holds the detached containers of a node.
+pub(crate) fn folder_of_node(state: &Path, node: &str) -> PathBuf {
+    state.join(FOLDER).join(node)
+}
+
+/// A detached container as its record has it.
+#[derive(Debug)]
+pub struct Kept {
+    /// Name of its home.
+    pub node: String,
+    /// Its name.
+    pub name: String,
+    /// Number of its last run.
+    pub id: String,
+    /// What it was made with.
+    pub options: ContainerOptions,
+}
+
+/// The containers that any node keeps in a state folder, whether that node runs or not.
+///
+/// # Errors
+/// When a record cannot be read.
+pub fn kept(state: &Path) -> Result<Vec<Kept>, Failure> {
+    let below = |folder: PathBuf| {
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let mut all = Vec::new();
+    for folder in below(state.join(FOLDER)).flat_map(below) {
+        match Record::load(&folder) {
+            Ok(Record { name, number, options, .. }) => {
+                let node = folder.parent().and_then(Path::file_name).unwrap_or_default();
+                all.push(Kept {
+                    node: node.to_string_lossy().into_owned(),
+                    name,
+                    id: number,
+                    options,
+                });
+            }
+            // Just being made or removed.
+            Err(_) if !folder.join("record").exists() => {}
+            Err(why) => {
+                return Err(Failure::new(format!(
+                    "the record of the container in {} cannot be read: {why}; remove that folder if it is of no use",
+                    folder.display()
+                )));
+            }
+        }
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

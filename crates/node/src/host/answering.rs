@@ -2,13 +2,13 @@
 
 use super::{Host, Served, lock};
 use crate::dc::member;
-use crate::dc::messages::{Answer, Call, Description, decode, encode, encode_stable};
+use crate::dc::messages::{Answer, Call, Description, decode, encode};
 use crate::dc::one_time;
 use crate::dc::part::Part;
 use crate::protocol::Failure;
+use crate::rpc::{self, encode_stable};
 use crate::{hosts, uplink};
 use dvs_dvk::Message;
-use dvs_sys::clock;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,23 +28,34 @@ impl Host {
     pub(super) fn asked(self: &Arc<Self>, mut message: Message) {
         let from = message.source.node.0;
         let Some(reply) = message.take_reply() else { return };
-        let call = match decode::<Call>(&message.body) {
-            Ok(call) => call,
+        let host = Arc::clone(self);
+        let answer: Result<Box<dyn FnOnce() -> Vec<u8> + Send>, String> =
+            if rpc::is_stable(&message.body) {
+                rpc::decode_stable(&message.body).map(|call| {
+                    log::debug!("node {from} asks: {call:?}");
+                    Box::new(move || encode_stable(&hosts::answer(&host, from, call))) as _
+                })
+            } else {
+                let call = decode::<Call>(&message.body);
+                if matches!(call, Ok(Call::Clocks)) {
+                    // Without a thread, or the answer would tell how long that takes to start.
+                    reply.reply(encode(&Answer::Clocks(one_time::now())));
+                    return;
+                }
+                call.map(|call| {
+                    log::debug!("node {from} asks: {call:?}");
+                    Box::new(move || encode(&host.answer(from, call))) as _
+                })
+            };
+        let answer = match answer {
+            Ok(answer) => answer,
             Err(sentence) => {
                 reply.reply(encode_stable(&Answer::Failed(sentence)));
                 return;
             }
         };
-        if matches!(call, Call::Clocks) {
-            // Without a thread, or the answer would tell how long that takes to start.
-            reply.reply(encode(&Answer::Clocks(one_time::now())));
-            return;
-        }
-        log::debug!("node {from} asks: {call:?}");
-        let host = Arc::clone(self);
         let spawned = std::thread::Builder::new().name("asked".into()).spawn(move || {
-            let encode = if call.is_stable() { encode_stable } else { encode };
-            reply.reply(encode(&host.answer(from, call)));
+            reply.reply(answer());
         });
         if let Err(error) = spawned {
             log::error!("no thread to answer node {from}: {error}");
@@ -53,16 +64,6 @@ impl Host {
 
     fn answer(self: &Arc<Self>, from: u16, call: Call) -> Answer {
         match call {
-            Call::Hello { name, address, standing } => {
-                self.heard_standing(from, standing);
-                // It is about to know better.
-                self.clocks.forget(from);
-                self.name_node(from, name);
-                if let Some(membership) = &self.membership {
-                    membership.heard(from, address);
-                }
-                Answer::Hello { clock: clock::real(), standing: self.standings.own() }
-            }
             Call::Clocks => Answer::Clocks(one_time::now()),
             Call::Join(description) if description.home == from => self.join(*description),
             Call::Begin { dc, parts } => match self.part_of(dc, from) {
@@ -80,12 +81,6 @@ impl Host {
             Call::Processes { dc } => {
                 self.part_of(dc, from).map_or_else(|| unknown(dc), |part| member::processes(&part))
             }
-            Call::Roster(_)
-            | Call::RosterAfter(_)
-            | Call::Renew { .. }
-            | Call::Renewed
-            | Call::Info
-            | Call::Drain { .. } => hosts::answer(self, from, call),
             Call::Meet(nodes) if self.streams.is_uplink(from) => {
                 match uplink::connect_all(self, &nodes) {
                     Ok(()) => Answer::Done,
@@ -116,7 +111,7 @@ impl Host {
             Call::HasNeighbours { dc } => self.part_of(dc, from).map_or_else(
                 || unknown(dc),
                 |part| {
-                    part.meet_through_home(Arc::downgrade(self));
+                    part.meet_through_home(Arc::downgrade(&self.context()));
                     Answer::Done
                 },
             ),
@@ -183,10 +178,10 @@ impl Host {
             }
             Entry::Vacant(place) => place.insert(PartSlot::Building(description.home)),
         };
-        if let Some(warm) = self.warm() {
+        if let Some(warm) = &self.warm {
             warm.expect_bare();
         }
-        let built = member::join(self, description);
+        let built = member::join(&**self, description);
         let mut parts = lock(&self.parts);
         let cancelled =
             self.is_stopping() || matches!(parts.get(&id), Some(PartSlot::Cancelled) | None);
@@ -195,7 +190,7 @@ impl Host {
                 self.fill_warm();
                 let part = Arc::new(part);
                 if part.description.has_neighbours {
-                    part.meet_through_home(Arc::downgrade(self));
+                    part.meet_through_home(Arc::downgrade(&self.context()));
                 }
                 parts.insert(id, PartSlot::Ready(Arc::clone(&part)));
                 Answer::Joined {

@@ -1,16 +1,17 @@
 //! How a host is put together: that of a daemon, and that of the one container in a shim.
 
-use super::{ENDPOINT, Host};
+use super::Host;
 use crate::clocks::Clocks;
 use crate::daemon::DaemonConfig;
+use crate::eligibility::Standings;
 use crate::folders::link_socket;
 use crate::hosts;
 use crate::machine::Machine;
 use crate::membership::Membership;
 use crate::membership::store::Store;
 use crate::protocol::Failure;
+use crate::rpc::ENDPOINT;
 use crate::shim::{Duty, Pool};
-use crate::standing::Standings;
 use crate::uplink::Streams;
 use crate::warm::{Guess, Warm};
 use dvs_dvk::{DcId, Node, NodeConfig, NodeEvent, NodeId};
@@ -62,7 +63,7 @@ impl Host {
         host.dvk.set_router(move |id, connection| {
             weak.upgrade().is_some_and(|host| host.shims.route(id, &connection))
         });
-        host.neighbourhood.open(&host)?;
+        host.neighbourhood.open(&host.context())?;
         hosts::keep_linked(&host)?;
         Ok(host)
     }
@@ -105,7 +106,7 @@ impl Host {
             parts: Mutex::default(),
             names: Mutex::new(BTreeMap::from([(config.id, config.name.clone())])),
             clocks: Clocks::default(),
-            standings: Standings::load(&config),
+            standings: Standings::load(&config, crate::dc::messages::protocol_versions()),
             membership: None,
             streams: Streams::default(),
             renewing: AtomicBool::new(false),

@@ -3,6 +3,7 @@
 
 mod answering;
 mod asking;
+mod context;
 mod making;
 mod served;
 
@@ -12,70 +13,49 @@ pub(crate) use served::Served;
 use crate::clocks::Clocks;
 use crate::control::Started;
 use crate::daemon::DaemonConfig;
+use crate::dc::adopt;
 use crate::dc::ahead::{Ahead, PlannedFolder};
+pub(crate) use crate::dc::handle::Program;
 use crate::dc::home::{Follower, Home, Notify, Plan};
 use crate::dc::lasting::{KeptStreams, Lasting};
 use crate::dc::neighbours::Neighbourhood;
 use crate::dc::part::Part;
 use crate::dc::sandbox::missing_network;
-use crate::folders::{DOOR, OwnedFolder, container_folder, fresh_number, link_socket};
+use crate::eligibility::Standings;
+use crate::folders::MAX_CONTAINERS;
+use crate::folders::{OwnedFolder, container_folder, fresh_number, link_socket};
 use crate::hosts;
 use crate::machine::Machine;
 use crate::membership::Membership;
 use crate::names;
 use crate::protocol::{
-    ContainerInfo, ContainerOptions, EXIT_KILLED, Ended, EndedHow, Failure, NetworkOption,
-    NodeInfo, Peer, ProcessInfo, ProgramOptions, Ticket,
+    ContainerInfo, ContainerOptions, EXIT_KILLED, Failure, NetworkOption, NodeInfo, Peer,
+    ProcessInfo, ProgramOptions, Ticket,
 };
 use crate::shim::{Duty, Pool};
-use crate::standing::Standings;
 use crate::uplink::Streams;
 use crate::warm::Warm;
 use answering::PartSlot;
 use dvs_container::Prepared;
-use dvs_container::succession::take_over;
 use dvs_dvk::{Endpoint, Node};
+pub(crate) use dvs_pool::lock;
 use dvs_sys::poll::EventFd;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// How long connecting to another daemon may take.
 const LINK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an ending daemon waits for containers that are being made. Building takes no longer.
 const END_PATIENCE: Duration = Duration::from_secs(25);
-/// Most containers with their home on one node.
-pub(crate) const MAX_CONTAINERS: usize = 1000;
-/// Name of a daemon's endpoint.
-const ENDPOINT: &str = "daemon";
 /// Numbers of containers are above these; below are the daemons' own, one for each node.
 const FIRST_CONTAINER: u64 = 1 << 32;
 
 /// Why this machine cannot give a container the network of a DC, once that is known.
 static NO_NETWORK: OnceLock<String> = OnceLock::new();
-
-/// A program that a connection follows.
-pub(crate) trait Program: Send + Sync {
-    /// Sends it a signal, or its whole process group.
-    fn signal(&self, signal: i32, group: bool);
-    /// Waits until it has ended, and says how; its container may still be there.
-    fn outcome(&self) -> EndedHow;
-    /// Waits until it has ended, and, where it was a container's first, until the container is gone.
-    fn wait(&self) -> Ended;
-    /// The same, but without waiting for what nobody outside this process can see. [`Program::wait`] is to follow.
-    fn seen_to_end(&self) -> Ended {
-        self.wait()
-    }
-    /// Ends it at once, by force.
-    fn end_now(&self);
-    /// Nobody follows it any more: its connection is gone.
-    fn abandon(&self);
-    /// Its command leaves, and it is to go on. Only a program of `dvs exec` does.
-    fn detach(&self) {}
-}
 
 /// A container whose home this is.
 enum Slot {
@@ -192,26 +172,11 @@ impl Host {
         &self.dvk
     }
 
-    /// CPUs it may use, thousandths.
-    pub(crate) fn millicpus(&self) -> u32 {
-        self.machine.millicpus
-    }
-
-    /// Its prepared container.
-    pub(crate) fn warm(&self) -> Option<&Arc<Warm>> {
-        self.warm.as_ref()
-    }
-
     /// Prepares the next container, if this daemon does.
     fn fill_warm(&self) {
         if let Some(warm) = &self.warm {
             warm.fill();
         }
-    }
-
-    /// What its clocks are ahead of the host's, nanoseconds.
-    pub(crate) fn own_clock_offset(&self) -> i64 {
-        self.config.clock_offset.saturating_mul(1_000_000_000)
     }
 
     /// Containers that live without a command.
@@ -467,7 +432,7 @@ impl Host {
             Failure::new(format!("container {name}: {}", crate::folders::reason(&error)))
         })?;
         let made = Home::make(
-            self,
+            &self.context(),
             Plan {
                 id,
                 name: name.to_owned(),
@@ -520,19 +485,8 @@ impl Host {
             return remote.adopt(self, name);
         }
         let folder = self.container_folder(id);
-        let orphan =
-            take_over(&folder.join(DOOR)).map_err(|error| Failure::new(error.to_string()))?;
-        let mut found = Lasting::find(orphan).map_err(Failure::new)?;
-        let streams = std::mem::take(&mut found.streams);
-        let (home, running) = Home::adopt(self, (id, name, folder), found)?;
+        let (home, started, streams) = adopt::adopt(&self.context(), id, name, folder)?;
         self.enter(name, Served::Here(home));
-        let started = Started {
-            container: name.to_owned(),
-            pid: running.pid(),
-            warnings: Vec::new(),
-            terminal: None,
-            program: running,
-        };
         Ok((started, streams))
     }
 
@@ -626,24 +580,6 @@ impl Host {
             Slot::Running(Served::Here(home)) if home.id() == dc => Some(Arc::clone(home)),
             _ => None,
         })
-    }
-
-    /// A container has ended: its name is free, and [`Host::has_left`] will follow.
-    pub(crate) fn leaves(&self, home: &Arc<Home>) {
-        let same = |slot: &Slot| slot.id() == home.id();
-        let mut homes = lock(&self.homes);
-        let name = homes.iter().find(|(_, slot)| same(slot)).map(|(name, _)| name.clone());
-        if let Some(name) = name {
-            // In one step, so that a daemon that ends sees it in one of the two.
-            lock(&self.leaving).push(Arc::clone(home));
-            homes.remove(&name);
-            self.homes_changed.notify_all();
-        }
-    }
-
-    /// Nothing is left of it.
-    pub(crate) fn has_left(&self, home: &Arc<Home>) {
-        lock(&self.leaving).retain(|other| !Arc::ptr_eq(other, home));
     }
 
     pub(crate) fn is_ending(&self) -> Failure {
@@ -797,8 +733,4 @@ impl Host {
         change();
         Ok(())
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

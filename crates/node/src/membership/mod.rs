@@ -17,7 +17,7 @@ pub(crate) use signed::SignedRoster;
 
 use crate::protocol::Failure;
 use core::{Member, Refusal, Registrar, Roster};
-use dvs_dvk::tls::{Authority, CERTIFICATE_LIFE, Issued, fingerprint, secret};
+use dvs_dvk::tls::{Authority, CERTIFICATE_LIFE, Fingerprint, Issued, fingerprint, secret};
 use dvs_dvk::{Node, NodeId};
 use dvs_sys::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -221,9 +221,9 @@ impl Membership {
     }
 
     /// What shims need for their own links.
-    pub(crate) fn trust(&self) -> crate::shim::Trust {
+    pub(crate) fn trust(&self) -> Trust {
         let state = self.lock();
-        crate::shim::Trust { identity: state.identity.clone(), revoked: revoked(&state.roster) }
+        Trust { identity: state.identity.clone(), revoked: revoked(&state.roster) }
     }
 
     /// Names and numbers of all members.
@@ -504,4 +504,13 @@ impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
         Refusal::Certificate(failure.to_string())
     }
+}
+
+/// The TLS credentials and the revocation list that a daemon passes to its shims.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Trust {
+    /// The node's certificate and key.
+    pub(crate) identity: Identity,
+    /// Certificates that links must refuse.
+    pub(crate) revoked: BTreeSet<Fingerprint>,
 }

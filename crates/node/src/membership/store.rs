@@ -169,7 +169,7 @@ impl Store {
         if let Ok(Some(identity)) = self.identity() {
             // It is there only if the node was drained.
             let _ = std::fs::remove_file(
-                self.folder.with_file_name(crate::standing::marker(&identity.name)),
+                self.folder.with_file_name(crate::eligibility::marker(&identity.name)),
             );
         }
         match std::fs::remove_dir_all(&self.folder) {

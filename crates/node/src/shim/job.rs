@@ -4,7 +4,7 @@
 
 use super::duty::Duty;
 use super::line::{Line, Reply};
-use super::messages::{Action, Assignment, First, Greeting, Layout, Question, Report, Role, Trust};
+use super::messages::{Action, Assignment, First, Greeting, Layout, Question, Report, Role};
 use super::process::{Busy, Shim};
 use super::spawn;
 use crate::control::{self, Started};
@@ -12,6 +12,7 @@ use crate::dc::home::{Follower, Home, Notify};
 use crate::folders::{container_folder, reason};
 use crate::host::{Host, Program, lock};
 use crate::hosts;
+use crate::membership::Trust;
 use crate::protocol::{Ended, EndedHow, Failure, LinkInfo, ProgramOptions};
 use crate::wire::{self, WireError};
 use dvs_dvk::{Accepted, Node, NodeConfig};

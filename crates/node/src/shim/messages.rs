@@ -3,14 +3,12 @@
 use crate::daemon::DaemonConfig;
 use crate::dc::neighbours::Resident;
 use crate::managing::NewLimits;
-use crate::membership::store::Identity;
+use crate::membership::Trust;
 use crate::networks::NetworkChange;
 use crate::protocol::{ContainerOptions, EndedHow, LinkInfo, ProgramOptions};
 use crate::warm::Guess;
-use dvs_dvk::tls::Fingerprint;
 use dvs_net::outside::neighbours::Dial;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -71,13 +69,6 @@ pub(super) struct Member {
     pub(super) name: String,
     /// Where its daemon listens; none: on this machine.
     pub(super) address: Option<SocketAddr>,
-}
-
-/// What links between hosts are made and ended by.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Trust {
-    pub(crate) identity: Identity,
-    pub(crate) revoked: BTreeSet<Fingerprint>,
 }
 
 /// What a home begins with.

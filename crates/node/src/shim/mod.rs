@@ -27,7 +27,6 @@ mod starting;
 mod traffic;
 
 pub(crate) use duty::Duty;
-pub(crate) use messages::Trust;
 pub(crate) use pool::Pool;
 pub use process::main;
 pub(crate) use remote::Remote;

@@ -8,6 +8,7 @@ use super::remote::Remote;
 use super::spawn;
 use super::traffic::Traffic;
 use crate::daemon::DaemonConfig;
+use crate::dc::context::NodeContext;
 use crate::folders::{Folders, MAX_SHIMS};
 use crate::host::{Host, Served, lock};
 use crate::protocol::{EndedHow, Failure, LinkInfo};
@@ -191,7 +192,7 @@ impl Pool {
                 }
             }
             Report::OomKill => {
-                remote.inspect(|remote| host.note_oom_kill(&remote.name()));
+                remote.inspect(|remote| host.report_oom_kill(&remote.name()));
                 reply.send(&(), None);
             }
             Report::Traffic(links) => {

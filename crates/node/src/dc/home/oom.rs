@@ -69,7 +69,7 @@ impl Home {
         let reported = reported.entry(node).or_default();
         if kills > *reported {
             *reported = kills;
-            self.host.note_oom_kill(&self.name());
+            self.host.report_oom_kill(&self.name());
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{Follower, Home};
 use crate::dc::followed;
+use crate::dc::handle::Program;
 use crate::dc::lasting::Lasting;
-use crate::host::Program;
 use crate::protocol::{Ended, EndedHow};
 use dvs_linux::ProgramRef;
 use std::os::fd::OwnedFd;
@@ -22,7 +22,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    pub(super) fn new(
+    pub(crate) fn new(
         home: &Arc<Home>,
         program: ProgramRef,
         follower: Follower,
@@ -74,7 +74,7 @@ impl Program for Running {
         let how = EndedHow::of_status(ended.status);
         let statistics = self.is_first().then(|| {
             let statistics = self.home.end_programs();
-            self.home.host.leaves(&self.home);
+            self.home.host.container_ended(&self.home);
             statistics
         });
         Ended { how, statistics }
@@ -87,7 +87,7 @@ impl Program for Running {
         }
         if self.is_first() {
             self.home.clean_up();
-            self.home.host.has_left(&self.home);
+            self.home.host.container_released(&self.home);
             if let Some(warm) = self.home.host.warm() {
                 warm.hurry();
             }

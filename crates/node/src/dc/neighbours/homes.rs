@@ -2,15 +2,16 @@
 //! connections over the endpoint `neighbours`.
 
 use super::Wanted;
+use crate::dc::context::NodeContext;
 use crate::dc::messages::{Answer, Call};
 use crate::dc::post::Poster;
 use crate::folders::fresh_number;
-use crate::host::{Host, lock};
 use dvs_dvk::{Address, DcId, Endpoint, Lane, NodeId};
 use dvs_net::Unreachable;
 use dvs_net::outside::neighbours::number_of;
 use dvs_net::streams::messages::{Other, Target};
 use dvs_net::streams::{Connected, Doors, StreamTransport, Streams};
+use dvs_pool::lock;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -32,13 +33,13 @@ pub(super) struct Homes {
 }
 
 struct Ways {
-    host: Weak<Host>,
+    host: Weak<dyn NodeContext>,
     /// From where and to where each daemon is written to. The first way to it stays, so that order is kept.
     known: Mutex<BTreeMap<u16, (Arc<Poster>, Address)>>,
 }
 
 impl Homes {
-    pub(super) fn start(host: &Arc<Host>) -> Result<Homes, String> {
+    pub(super) fn start(host: &Arc<dyn NodeContext>) -> Result<Homes, String> {
         let node = host.node();
         let ways = Arc::new(Ways { host: Arc::downgrade(host), known: Mutex::default() });
         let streams = Streams::start(node, fresh_number(5) >> 1, ways.clone(), ways.clone());
