@@ -4,9 +4,10 @@ use crate::arguments::networks::NetworkCommand;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
-use dvs_node::folders::Folders;
-use dvs_node::managing::{ContainerDetails, ManageRequest};
-use dvs_node::networks::{self, NetworkChange};
+use dvs_api::manage::{ContainerDetails, ManageRequest};
+use dvs_api::network::NetworkChange;
+use dvs_store::folders::Folders;
+use dvs_store::networks;
 use std::collections::BTreeMap;
 use std::path::Path;
 

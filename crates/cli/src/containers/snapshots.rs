@@ -4,9 +4,9 @@ use crate::arguments::{ListArguments, times};
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_node::folders::Folders;
-use dvs_node::managing::ManageRequest;
-use dvs_node::snapshots;
+use dvs_api::manage::ManageRequest;
+use dvs_store::folders::Folders;
+use dvs_store::snapshots;
 use std::path::Path;
 
 /// `dvs snapshot ...`.

@@ -2,9 +2,10 @@
 
 use crate::arguments::mounts::{self, Share, Source};
 use crate::failure::{Failure, print_warning};
-use dvs_node::folders::{Folders, fresh_number, reason};
-use dvs_node::protocol::{MAX_SHARES, ShareMode, ShareOption};
-use dvs_node::volumes;
+use dvs_api::error::reason;
+use dvs_api::protocol::{MAX_SHARES, ShareMode, ShareOption};
+use dvs_store::folders::{Folders, fresh_number};
+use dvs_store::volumes;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
