@@ -12,6 +12,7 @@ pub mod context;
 pub mod counter;
 mod dvk_socket;
 pub mod fs;
+mod guest;
 pub mod handle;
 mod hints;
 pub mod home;

@@ -18,6 +18,7 @@ use crate::context::NodeContext;
 use crate::counter::Counter;
 use crate::dvk_socket::Programs;
 use crate::fs::server::FileService;
+use crate::guest::{self, Services};
 use crate::load::external::Rivals;
 use crate::load::{LoadMeter, Subject};
 use crate::messages::{Description, PartAddresses, PartStatistics};
@@ -26,12 +27,12 @@ use crate::net::endpoints::{NetPart, NetService, open_tunnel, sockets_of};
 use crate::net::fd_passing::Passing;
 use crate::net::inherited::Inherited;
 use crate::net::neighbours::AtHome;
-use crate::net::socket_proxy::{OutsideDatagrams, Outward, PartDoors, StreamPart};
+use crate::net::socket_proxy::{OutsideDatagrams, PartDoors, StreamPart};
 use crate::prewarm::Warm;
 use crate::process_manager::{Listener as NoticeListener, ManagerClient};
 use crate::sandbox::{id_map, sandbox};
 use crate::takeover::Lasting;
-use crate::transport::{CarryLinks, Directory, LinuxLinks};
+use crate::transport::{CarryLinks, Directory};
 use crate::usage;
 use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::protocol::{Failure, ProcessInfo};
@@ -39,17 +40,16 @@ use dvs_carry::{Carrier, CarrierConfig, CarryMessage, IdMap};
 use dvs_container::{Container, ContainerEvent, Network, Prepared};
 use dvs_dvk::{Dc, Endpoint, Message, MessageKind};
 use dvs_fs_client::{Client, MountHandle};
-use dvs_linux::adapters::ContainerLauncher;
-use dvs_linux::{Config, Parts, Personality, Place};
+use dvs_linux::{Personality, Place};
 use dvs_net::linger::Unsent;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
 use dvs_pm::messages::{Load, Notice};
+use dvs_pm::placement::Policy;
 use dvs_store::folders::OwnedFolder;
-use dvs_sys::clock;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -200,8 +200,9 @@ impl Part {
             Failure::new(format!("container {}: {what}: {error}", description.name))
         };
         let millicpus = description.millicpus.unwrap_or(u32::MAX).min(site.millicpus);
-        // Alone it has nobody to compare itself with.
-        let mut rivals = (description.members.len() > 1).then(Rivals::new);
+        let guest = guest::select();
+        // Load only matters where processes can be placed on another node.
+        let mut rivals = (guest.spreads() && description.members.len() > 1).then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
         let block = manager
@@ -214,7 +215,6 @@ impl Part {
         let hooks = ready.as_ref().map_or_else(Arc::default, |ready| Arc::clone(&ready.hooks));
         let late: Arc<LateEvents> = Arc::default();
         let (mut container, mount, spec) = sandbox(&site, block.first, ready, &hooks, &late)?;
-        let exec_cookie = spec.exec_cookie;
         let mut tree_note = None;
         if description.members.len() > 1 {
             // Those that placed programs have inherited.
@@ -303,57 +303,20 @@ impl Part {
             passing.begin(&carrier, &part.streams, container.launcher_pid);
             carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
         }
-        let listener = container
-            .listener
-            .as_fd()
-            .try_clone_to_owned()
-            .map_err(|error| failed("its listener", &error))?;
-        let start = |config, parts| match &site.lasting {
-            Some(lasting) => {
-                let seat = lasting.lasting.calls().map_err(|error| failed("its calls", &error))?;
-                Personality::start_lasting(config, parts, seat)
-                    .map_err(|error| failed("its personality", &error))
-            }
-            None => {
-                Personality::start(config, parts).map_err(|error| failed("its personality", &error))
-            }
-        };
-        let personality = start(
-            Config {
-                node: *node,
-                // One more than what an earlier life of this node can have given.
-                first_placement: u64::try_from(clock::real()).unwrap_or(1),
-                policy: description.policy,
-                exec_cookie,
-                traps: spec.traps != dvs_linux::traps::numbers(true),
-            },
-            Parts {
-                listener: listener.into(),
-                init: container.init,
-                launcher: Arc::new(ContainerLauncher {
-                    launcher: container.launcher.clone(),
-                    init: container.init,
-                    launcher_pid: container.launcher_pid,
-                }),
-                carry: Arc::clone(&carrier) as Arc<dyn dvs_linux::ports::Carry>,
-                peers: Arc::new(LinuxLinks::new(linux.clone(), Arc::clone(&linux_directory))),
-                files: Arc::new(dvs_linux::tree_files::TreeFiles::new(Arc::clone(client))),
-                network: network
-                    .as_ref()
-                    .map(|network| Arc::clone(&network.member) as Arc<dyn dvs_net::Sockets>),
-                connections: streams.as_ref().map(|part| {
-                    Arc::new(Outward {
-                        streams: Arc::clone(&part.streams),
-                        directory: Arc::clone(&part.directory),
-                        launcher: container.launcher.clone(),
-                        uids: ids.clone(),
-                        gids: id_map(&spec.groups),
-                        datagrams: Arc::clone(&part.datagrams.datagrams),
-                        shares_network: spec.network == Network::Host,
-                    }) as Arc<dyn dvs_linux::ports::Connections>
-                }),
-            },
-        )?;
+        let personality = guest.start_supervisor(Services {
+            name: &description.name,
+            node: *node,
+            policy: if guest.spreads() { description.policy } else { Policy::Home },
+            spec: &spec,
+            container: &container,
+            client,
+            carrier: &carrier,
+            endpoint: &linux,
+            peers: &linux_directory,
+            network: network.as_ref(),
+            streams: streams.as_ref(),
+            lasting: site.lasting.as_ref().map(|site| &*site.lasting),
+        })?;
         let _ = later.set(Arc::downgrade(&personality));
         personality.block_leased(block, *node);
         let launcher = container.launcher.clone();

@@ -1,5 +1,6 @@
 //! A program as the launcher is told of it, from what the user asked for; and why it did not start.
 
+use crate::guest::{self, Command};
 use crate::users::Identity;
 use dvs_api::protocol::{
     EXIT_CANNOT_EXECUTE, EXIT_DVS, EXIT_NOT_FOUND, Failure, ProgramOptions, Text,
@@ -25,15 +26,13 @@ pub(crate) fn launch_spec(
     identity: &Identity,
     groups: bool,
 ) -> Result<LaunchSpec, Failure> {
-    let path = options.arguments.first().filter(|path| !path.0.is_empty());
-    let path = path.ok_or_else(|| Failure::new("no program was given"))?;
-    let mut environment = environment(options, base, identity);
-    // Root's `tar` gives files their owners, and fails where there is one user only.
-    if !groups && !environment.iter().any(|text| text.0.starts_with(b"TAR_OPTIONS=")) {
-        environment.push(Text(b"TAR_OPTIONS=--no-same-owner".to_vec()));
-    }
-    let strings: usize =
-        options.arguments.iter().chain(&environment).map(|text| text.0.len() + 1).sum();
+    let no_program = || Failure::new("no program was given");
+    options.arguments.first().filter(|path| !path.0.is_empty()).ok_or_else(no_program)?;
+    let environment = environment(options, base, identity);
+    let command = Command { arguments: options.arguments.clone(), environment };
+    let Command { arguments, environment } = guest::select().launch(command, !groups);
+    let path = arguments.first().ok_or_else(no_program)?;
+    let strings: usize = arguments.iter().chain(&environment).map(|text| text.0.len() + 1).sum();
     if strings > MAX_STRINGS {
         let message = format!(
             "{}: Argument list too long ({strings} bytes with the environment, {MAX_STRINGS} at most)",
@@ -51,7 +50,7 @@ pub(crate) fn launch_spec(
         pid: None,
         path: path.0.clone().into(),
         search_path: !path.0.contains(&b'/'),
-        arguments: words(&options.arguments),
+        arguments: words(&arguments),
         environment: words(&environment),
         directory: directory.as_os_str().as_encoded_bytes().to_vec().into(),
         umask: options.umask & 0o777,
