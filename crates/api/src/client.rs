@@ -1,6 +1,6 @@
 //! The command line's end of a control socket.
 
-use crate::error::reason;
+use crate::error::{Error, ErrorKind, reason};
 use crate::protocol::{
     ContainerInfo, EXIT_DVS, Failure, Hello, MAGIC, NodeInfo, PROTOCOL, Request, Response,
 };
@@ -126,7 +126,7 @@ impl Client {
     /// looked at then.
     fn greet(&self) -> Result<(), Failure> {
         self.set_patience(Some(PATIENCE))?;
-        self.send_any(&Hello::ours(), &[])
+        self.send_any(&Hello::ours().with_error_kinds(), &[])
     }
 
     fn hear_greeting(&self) -> Result<(), Failure> {
@@ -145,8 +145,16 @@ impl Client {
     /// # Errors
     /// The daemon's failure, or that it is gone.
     pub fn ask(&self, request: &Request) -> Result<Response, Failure> {
-        self.send(request, &[])?;
-        Ok(self.receive()?.0)
+        Ok(self.call(request)?)
+    }
+
+    /// Like [`Client::ask`], but the error has a kind. Errors of older daemons are [`ErrorKind::Other`].
+    ///
+    /// # Errors
+    /// The daemon's error, or [`ErrorKind::Unavailable`] if the connection fails.
+    pub fn call(&self, request: &Request) -> Result<Response, Error> {
+        self.send(request, &[]).map_err(|failure| ErrorKind::Unavailable.wrap(failure))?;
+        Ok(self.next_response()?.0)
     }
 
     /// Sends a request with descriptors.
@@ -166,11 +174,16 @@ impl Client {
     /// # Errors
     /// The daemon's failure, or that it is gone.
     pub fn receive(&self) -> Result<(Response, Vec<OwnedFd>), Failure> {
-        self.hear_greeting()?;
+        Ok(self.next_response()?)
+    }
+
+    fn next_response(&self) -> Result<(Response, Vec<OwnedFd>), Error> {
+        self.hear_greeting().map_err(|failure| ErrorKind::Unavailable.wrap(failure))?;
         match wire::receive(&self.stream) {
-            Ok((Response::Failed(failure), _)) => Err(failure),
+            Ok((Response::Failed(failure), _)) => Err(failure.into()),
+            Ok((Response::Error(error), _)) => Err(error),
             Ok(answer) => Ok(answer),
-            Err(error) => Err(self.lost(&error)),
+            Err(error) => Err(ErrorKind::Unavailable.wrap(self.lost(&error))),
         }
     }
 

@@ -29,6 +29,59 @@ impl Failure {
     }
 }
 
+/// The class of an error, for callers that act on it, as an HTTP server does to choose a status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// Any error without a more specific kind.
+    Other,
+    /// The request is invalid whatever the state is.
+    InvalidInput,
+    /// The named object does not exist.
+    NotFound,
+    /// The name is taken, or the object's state does not allow the request.
+    Conflict,
+    /// The node does not answer or is stopping.
+    Unavailable,
+}
+
+impl ErrorKind {
+    /// An error of this kind.
+    pub fn error(self, message: impl Into<String>) -> Error {
+        self.wrap(Failure::new(message))
+    }
+
+    /// Gives a failure this kind.
+    #[must_use]
+    pub fn wrap(self, failure: Failure) -> Error {
+        Error { kind: self, failure }
+    }
+}
+
+/// A [`Failure`] with its kind. They are separate types because the fields and the encoding of `Failure` are
+/// released. `?` converts in both directions; converting to `Failure` drops the kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{failure}")]
+#[non_exhaustive]
+pub struct Error {
+    /// What went wrong, for programs.
+    pub kind: ErrorKind,
+    /// The exit code and the message, for people.
+    pub failure: Failure,
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        ErrorKind::Other.wrap(failure)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        error.failure
+    }
+}
+
 /// The system's words for an error without the "(os error n)" that std appends.
 #[must_use]
 pub fn reason(error: &io::Error) -> String {

@@ -16,4 +16,4 @@ pub mod settings;
 pub mod tunnel;
 pub mod wire;
 
-pub use error::Failure;
+pub use error::{Error, ErrorKind, Failure};

@@ -27,6 +27,9 @@ pub const MAX_NAME: usize = 63;
 /// Most shared folders of one container.
 pub const MAX_SHARES: usize = 64;
 
+/// See [`Hello::with_error_kinds`].
+const ERROR_KINDS: &str = "+kinds";
+
 /// First frame of either side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
@@ -43,6 +46,19 @@ impl Hello {
     #[must_use]
     pub fn ours() -> Self {
         Hello { magic: MAGIC, protocol: PROTOCOL, version: env!("CARGO_PKG_VERSION").to_owned() }
+    }
+
+    /// Asks the daemon for [`Response::Error`]. The request is a suffix of the version, which older daemons ignore.
+    #[must_use]
+    pub fn with_error_kinds(mut self) -> Self {
+        self.version.push_str(ERROR_KINDS);
+        self
+    }
+
+    /// Whether the client understands [`Response::Error`].
+    #[must_use]
+    pub fn wants_error_kinds(&self) -> bool {
+        self.version.ends_with(ERROR_KINDS)
     }
 }
 
@@ -171,6 +187,8 @@ pub enum Response {
     Token(String),
     /// To the first step of `Move`.
     Moving(Move),
+    /// Replaces `Failed` for a client that [asked for kinds](Hello::with_error_kinds).
+    Error(crate::Error),
 }
 
 /// Another daemon of the cluster.

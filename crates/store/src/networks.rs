@@ -5,8 +5,9 @@ use dvs_api::error::reason;
 pub use dvs_api::network::NetworkChange;
 use dvs_api::network::check_name;
 use dvs_api::protocol::Failure;
+use dvs_api::{Error, ErrorKind};
 use std::fs;
-use std::io::ErrorKind;
+use std::io;
 use std::path::Path;
 
 /// Holds an empty folder for each, in the state folder.
@@ -38,20 +39,19 @@ pub fn create(state: &Path, name: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// A sentence; also when there is none.
-pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     check_name(name)?;
     let path = state.join(FOLDER).join(name);
     fs::remove_dir(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => {
-            Failure::new(format!("no network is called {name}; there are: dvs network ls"))
-        }
-        _ => failed(&path, &error),
+        io::ErrorKind::NotFound => ErrorKind::NotFound
+            .error(format!("no network is called {name}; there are: dvs network ls")),
+        _ => failed(&path, &error).into(),
     })?;
     // Unless there are others.
     let _ = fs::remove_dir(state.join(FOLDER));
     Ok(())
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Failure {
+fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::new(format!("{}: {}", path.display(), reason(error)))
 }

@@ -8,12 +8,13 @@ use crate::folders::{private_folder, remove_tree};
 use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{Failure, ImageOption};
+use dvs_api::{Error, ErrorKind};
 use dvs_fs::TreeConfig;
 use dvs_fs::tree::host::snapshot;
 use dvs_sys::flock::flock;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const DESCRIPTION: &str = "snapshot.json";
@@ -56,12 +57,12 @@ pub fn all(state: &Path) -> Result<Vec<String>, Failure> {
 ///
 /// # Errors
 /// When there is none, or it is not complete.
-pub fn describe(state: &Path, name: &str) -> Result<Snapshot, Failure> {
+pub fn describe(state: &Path, name: &str) -> Result<Snapshot, Error> {
     let folder = folder(state, name)?;
     folder.metadata().map_err(|error| failed(name, &error))?;
     let text = fs::read(folder.join(DESCRIPTION)).unwrap_or_default();
     serde_json::from_slice(&text).map_err(|_| {
-        Failure::new(format!("snapshot {name} is not complete; unless it is being made, remove it: dvs snapshot rm {name}"))
+        ErrorKind::Conflict.error(format!("snapshot {name} is not complete; unless it is being made, remove it: dvs snapshot rm {name}"))
     })
 }
 
@@ -69,7 +70,7 @@ pub fn describe(state: &Path, name: &str) -> Result<Snapshot, Failure> {
 ///
 /// # Errors
 /// When there is none, or it is being made or cloned.
-pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     let folder = folder(state, name)?;
     let removed = lock(&folder, libc::LOCK_EX).and_then(|_held| discard(&folder));
     removed.map_err(|error| failed(name, &error))
@@ -99,7 +100,7 @@ impl Draft {
     ///
     /// # Errors
     /// The name is invalid or in use.
-    pub fn create(state: &Path, name: &str) -> Result<Draft, Failure> {
+    pub fn create(state: &Path, name: &str) -> Result<Draft, Error> {
         let folder = folder(state, name)?;
         private_folder(folder.parent().unwrap_or(&folder))?;
         let made = fs::create_dir(&folder).and_then(|()| lock(&folder, libc::LOCK_EX));
@@ -111,7 +112,7 @@ impl Draft {
     ///
     /// # Errors
     /// The files cannot be copied.
-    pub fn copy_from(&self, files: &Path) -> Result<Option<u64>, Failure> {
+    pub fn copy_from(&self, files: &Path) -> Result<Option<u64>, Error> {
         snapshot::take(files, &self.folder).map_err(|error| failed(&self.name, &error))
     }
 
@@ -124,7 +125,7 @@ impl Draft {
         container: &str,
         image: &ImageOption,
         bytes: Option<u64>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         complete(&self.folder, container, image, bytes).map_err(|error| failed(&self.name, &error))
     }
 
@@ -176,14 +177,25 @@ fn discard(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn failed(name: &str, error: &io::Error) -> Failure {
-    Failure::new(match error.kind() {
-        ErrorKind::NotFound => format!("no snapshot is called {name}; there are: dvs snapshot ls"),
-        ErrorKind::AlreadyExists => {
+fn failed(name: &str, error: &io::Error) -> Error {
+    let kind = match error.kind() {
+        io::ErrorKind::NotFound => ErrorKind::NotFound,
+        io::ErrorKind::AlreadyExists | io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy => {
+            ErrorKind::Conflict
+        }
+        _ => ErrorKind::Other,
+    };
+    kind.error(match error.kind() {
+        io::ErrorKind::NotFound => {
+            format!("no snapshot is called {name}; there are: dvs snapshot ls")
+        }
+        io::ErrorKind::AlreadyExists => {
             format!("snapshot {name} exists; take another name, or: dvs snapshot rm {name}")
         }
-        ErrorKind::WouldBlock => format!("snapshot {name} is being copied; try again afterwards"),
-        ErrorKind::ResourceBusy => {
+        io::ErrorKind::WouldBlock => {
+            format!("snapshot {name} is being copied; try again afterwards")
+        }
+        io::ErrorKind::ResourceBusy => {
             format!("snapshot {name}: the files keep changing; stop the container first")
         }
         _ if error.raw_os_error() == Some(libc::ELOOP) => {

@@ -5,9 +5,10 @@ use crate::record::{Kept, kept};
 use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{Failure, ShareOption};
+use dvs_api::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::io::ErrorKind;
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -49,7 +50,7 @@ pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// A sentence; also when there is none, or a container of a stopped node shares it.
-pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     names::check("volume", name)?;
     let path = folder(state, name);
     for Kept { name: container, options, .. } in kept(state)? {
@@ -57,15 +58,14 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
         let is_it =
             |host: &Path| host == path || host.canonicalize().is_ok_and(|real| real == path);
         if options.shares.iter().any(|share| is_it(&share.host)) {
-            return Err(Failure::new(format!(
+            return Err(ErrorKind::Conflict.error(format!(
                 "volume {name} is shared with {container}, whose node is stopped; remove that first: dvs node start; dvs rm -f {container}"
             )));
         }
     }
     match path.symlink_metadata().and_then(|_| crate::removal::remove_tree(&path)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err(Failure::new(format!("no volume is called {name}; there are: dvs volume ls")))
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ErrorKind::NotFound
+            .error(format!("no volume is called {name}; there are: dvs volume ls"))),
         removed => {
             removed.map_err(|error| failed(name, &path, &error))?;
             forget_owner(state, name)?;
@@ -106,7 +106,7 @@ pub fn owner(state: &Path, name: &str) -> Option<Owner> {
 pub fn set_owner(state: &Path, name: &str, owner: &Owner) -> Result<(), Failure> {
     names::check("volume", name)?;
     let all = folder(state, "");
-    let json = serde_json::to_vec(owner).map_err(std::io::Error::from);
+    let json = serde_json::to_vec(owner).map_err(io::Error::from);
     json.and_then(|json| crate::durable::replace(&all, &owner_file(name), &json))
         .map_err(|error| failed(name, &all, &error))
 }
@@ -126,7 +126,7 @@ pub fn make_wanted(state: &Path, shares: &[ShareOption]) -> Result<(), Failure> 
     Ok(())
 }
 
-fn failed(name: &str, path: &Path, error: &std::io::Error) -> Failure {
+fn failed(name: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(format!("volume {name}: {}: {}", path.display(), reason(error)))
 }
 

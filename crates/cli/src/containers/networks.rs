@@ -78,7 +78,7 @@ fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             "container {first} is in network {name}; take it out first: dvs network disconnect {name} {first}"
         )));
     }
-    networks::remove(state, name)
+    Ok(networks::remove(state, name)?)
 }
 
 fn change(container: &str, change: NetworkChange) -> Result<(), Failure> {

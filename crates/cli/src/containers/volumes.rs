@@ -39,7 +39,7 @@ pub(crate) fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             users.join(" ")
         )));
     }
-    volumes::remove(state, name)
+    Ok(volumes::remove(state, name)?)
 }
 
 /// The containers that share a volume's folder, ended ones too.

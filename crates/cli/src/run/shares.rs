@@ -110,8 +110,8 @@ pub(crate) fn create_missing(shares: &[ShareOption]) -> Result<(), Failure> {
 pub(super) fn remove_anonymous(state: &Path) {
     let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     for name in names.iter().filter(|name| volumes::folder(state, name).exists()) {
-        if let Err(failure) = volumes::remove(state, name) {
-            print_warning(&failure.message);
+        if let Err(error) = volumes::remove(state, name) {
+            print_warning(&error.failure.message);
         }
     }
 }

@@ -7,6 +7,7 @@ mod commands;
 mod datagrams;
 mod detached;
 mod endpoints;
+mod error_kinds;
 mod faults;
 mod files;
 mod forms;

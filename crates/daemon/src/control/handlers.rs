@@ -11,6 +11,7 @@ use dvs_api::manage::{
 };
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
+use dvs_api::{Error, ErrorKind};
 use dvs_runtime::home::Facts;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +30,7 @@ enum Found {
 }
 
 impl Host {
-    fn find(&self, name: &str) -> Result<Found, Failure> {
+    fn find(&self, name: &str) -> Result<Found, Error> {
         match self.detached().get(name) {
             Some(entry) => Ok(Found::Detached(entry)),
             None => self.home(name).map(Found::Followed),
@@ -45,28 +46,28 @@ impl Host {
         found.map(|details| details.info.name)
     }
 
-    fn find_detached(&self, name: &str, what: &str) -> Result<Arc<Entry>, Failure> {
+    fn find_detached(&self, name: &str, what: &str) -> Result<Arc<Entry>, Error> {
         match self.find(name)? {
             Found::Detached(entry) => Ok(entry),
-            Found::Followed(_) => Err(Failure::new(format!(
+            Found::Followed(_) => Err(ErrorKind::Conflict.error(format!(
                 "container {name} is followed by the command that started it, {what}; only those of dvs run -d can be asked for it"
             ))),
         }
     }
 
     /// The detached one of a name, for its output.
-    pub(crate) fn detached_output(&self, name: &str) -> Result<Arc<Entry>, Failure> {
+    pub(crate) fn detached_output(&self, name: &str) -> Result<Arc<Entry>, Error> {
         self.find_detached(name, "where its output goes")
     }
 
     /// The detached one of a name, for its files.
-    pub(crate) fn detached_files(&self, name: &str) -> Result<Arc<Entry>, Failure> {
+    pub(crate) fn detached_files(&self, name: &str) -> Result<Arc<Entry>, Error> {
         self.find_detached(name, "and its files end with it")
     }
 
     /// Looks at what is kept of a detached container's files.
-    pub(crate) fn check_files(&self, name: &str) -> Result<FilesReport, Failure> {
-        self.detached_files(name)?.check_files()
+    pub(crate) fn check_files(&self, name: &str) -> Result<FilesReport, Error> {
+        Ok(self.detached_files(name)?.check_files()?)
     }
 
     /// Runs a detached container for the first time.
@@ -75,13 +76,14 @@ impl Host {
         options: ContainerOptions,
         program: ProgramOptions,
         detached: DetachedOptions,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, Error> {
         if self.config().session.is_some() {
-            return Err(Failure::new(
+            return Err(ErrorKind::Conflict.error(
                 "this node ends with its command and keeps no containers; start one that stays: dvs node start",
             ));
         }
-        dvs_runtime::preflight::check_limits(&options)?;
+        dvs_runtime::preflight::check_limits(&options)
+            .map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
         // Takes the name as a container does, and gives it over to the kept one.
         let name = self.free_name(options.name.as_deref())?;
         let entry = self.detached().add(&name, options, program, detached);
@@ -93,7 +95,7 @@ impl Host {
             Err(failure) => {
                 // Nothing ran, so there is nothing to keep.
                 self.remove_detached(&entry);
-                Err(failure)
+                Err(failure.into())
             }
         }
     }
@@ -164,9 +166,9 @@ impl Host {
     }
 
     /// Starts one that has ended. As docker has it, any other one is started already.
-    pub(crate) fn start_again(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
+    pub(crate) fn start_again(self: &Arc<Self>, name: &str) -> Result<(), Error> {
         match self.find(name)? {
-            Found::Detached(entry) => entry.begin(self, false).map(|_| ()),
+            Found::Detached(entry) => Ok(entry.begin(self, false).map(drop)?),
             Found::Followed(_) => Ok(()),
         }
     }
@@ -178,7 +180,7 @@ impl Host {
         signal: Option<i32>,
         seconds: Option<u32>,
         restart: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         match self.find(name)? {
             Found::Detached(entry) => {
                 let (options, _) = entry.options();
@@ -196,7 +198,7 @@ impl Host {
                 }
                 Ok(())
             }
-            Found::Followed(_) if restart => Err(Failure::new(format!(
+            Found::Followed(_) if restart => Err(ErrorKind::Conflict.error(format!(
                 "container {name} is followed by the command that started it and ends with it; only those of dvs run -d can be started again"
             ))),
             Found::Followed(home) => {
@@ -266,21 +268,22 @@ impl Host {
     }
 
     /// Sends a signal to a container's first program; SIGKILL ends all of it.
-    pub(crate) fn kill_container(&self, name: &str, signal: i32) -> Result<(), Failure> {
+    pub(crate) fn kill_container(&self, name: &str, signal: i32) -> Result<(), Error> {
         if !(1..=64).contains(&signal) {
-            return Err(Failure::new(format!("{signal} is no signal; they are 1 to 64")));
+            return Err(
+                ErrorKind::InvalidInput.error(format!("{signal} is no signal; they are 1 to 64"))
+            );
         }
         // Who would send it is frozen, too.
         if signal != libc::SIGKILL && self.home(name).is_ok_and(|home| home.is_frozen()) {
-            return Err(Failure::new(format!(
+            return Err(ErrorKind::Conflict.error(format!(
                 "container {name} is paused and takes no signal; first: dvs unpause {name}, or end it: dvs stop {name}"
             )));
         }
         match self.find(name)? {
             Found::Detached(entry) if entry.phase() == Phase::Exited => {
-                return Err(Failure::new(format!(
-                    "container {name} does not run; start it: dvs start {name}"
-                )));
+                return Err(ErrorKind::Conflict
+                    .error(format!("container {name} does not run; start it: dvs start {name}")));
             }
             Found::Detached(entry) if signal == libc::SIGKILL => self.end_by_force(name, &entry)?,
             Found::Detached(entry) => {
@@ -293,7 +296,7 @@ impl Host {
                     // Between two runs: there is no next one.
                     Err(_) if stops => {}
                     Err(_) => {
-                        return Err(Failure::new(format!(
+                        return Err(ErrorKind::Conflict.error(format!(
                             "container {name} is between two runs; try again, or end it: dvs kill {name}"
                         )));
                     }
@@ -312,7 +315,7 @@ impl Host {
     }
 
     /// Ends a detached one at once and for good, in whatever phase it is.
-    fn end_by_force(&self, name: &str, entry: &Entry) -> Result<(), Failure> {
+    fn end_by_force(&self, name: &str, entry: &Entry) -> Result<(), Error> {
         let asked = entry.ask_to_end(false);
         if let Ok(home) = self.home(name) {
             home.end();
@@ -321,7 +324,7 @@ impl Host {
     }
 
     /// Removes a container. With `force` a running one is ended first.
-    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
+    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Error> {
         match self.find(name)? {
             Found::Detached(entry) => {
                 for _ in 0..REMOVE_TRIES {
@@ -351,7 +354,7 @@ impl Host {
     }
 
     /// Gives a container another name.
-    pub(crate) fn rename(&self, name: &str, to: &str) -> Result<(), Failure> {
+    pub(crate) fn rename(&self, name: &str, to: &str) -> Result<(), Error> {
         let found = self.find(name)?;
         self.rename_home(name, to, || {
             if let Found::Detached(entry) = &found {
@@ -382,7 +385,7 @@ impl Host {
     }
 
     /// What to wait for.
-    pub(crate) fn await_exit(&self, name: &str) -> Result<Awaited, Failure> {
+    pub(crate) fn await_exit(&self, name: &str) -> Result<Awaited, Error> {
         Ok(match self.find(name)? {
             Found::Detached(entry) => {
                 let life = entry.life();
@@ -393,14 +396,15 @@ impl Host {
     }
 
     /// Stops all programs of a container, or lets them go on.
-    pub(crate) fn freeze(&self, name: &str, frozen: bool) -> Result<(), Failure> {
+    pub(crate) fn freeze(&self, name: &str, frozen: bool) -> Result<(), Error> {
         self.find(name)?;
         let home = self.home(name).map_err(|_| {
-            Failure::new(format!("container {name} does not run; start it: dvs start {name}"))
+            ErrorKind::Conflict
+                .error(format!("container {name} does not run; start it: dvs start {name}"))
         })?;
         if home.is_frozen() == frozen {
             let state = if frozen { "paused already" } else { "not paused" };
-            return Err(Failure::new(format!("container {name} is {state}")));
+            return Err(ErrorKind::Conflict.error(format!("container {name} is {state}")));
         }
         home.freeze(frozen)?;
         self.events().tell(if frozen { "pause" } else { "unpause" }, name, Vec::new());
@@ -408,14 +412,13 @@ impl Host {
     }
 
     /// What containers use, on every node.
-    pub(crate) fn usage(&self, of: Option<&str>) -> Result<Vec<Usage>, Failure> {
+    pub(crate) fn usage(&self, of: Option<&str>) -> Result<Vec<Usage>, Error> {
         let homes = match of {
             Some(name) => {
                 self.find(name)?;
                 vec![self.home(name).map_err(|_| {
-                    Failure::new(format!(
-                        "container {name} does not run; start it: dvs start {name}"
-                    ))
+                    ErrorKind::Conflict
+                        .error(format!("container {name} does not run; start it: dvs start {name}"))
                 })?]
             }
             None => self.running(),
@@ -424,18 +427,18 @@ impl Host {
     }
 
     /// Changes limits of a container; what could not be changed now.
-    pub(crate) fn update(&self, name: &str, limits: &NewLimits) -> Result<Vec<String>, Failure> {
+    pub(crate) fn update(&self, name: &str, limits: &NewLimits) -> Result<Vec<String>, Error> {
         let found = self.find(name)?;
         match (&found, limits.restart) {
             (Found::Followed(_), Some(_)) => {
-                return Err(Failure::new(format!(
+                return Err(ErrorKind::Conflict.error(format!(
                     "--restart: container {name} is followed by a command and ends with it"
                 )));
             }
             (Found::Detached(entry), Some(policy))
                 if policy != RestartPolicy::No && entry.options().1.remove_at_end =>
             {
-                return Err(Failure::new(format!(
+                return Err(ErrorKind::Conflict.error(format!(
                     "--restart {policy}: container {name} was run with --rm, and is removed at its end"
                 )));
             }
@@ -453,17 +456,14 @@ impl Host {
     }
 
     /// Has a container join or leave a named network: now if it runs, and at its next starts.
-    pub(crate) fn change_networks(
-        &self,
-        name: &str,
-        change: &NetworkChange,
-    ) -> Result<(), Failure> {
+    pub(crate) fn change_networks(&self, name: &str, change: &NetworkChange) -> Result<(), Error> {
         let (found, home) = (self.find(name)?, self.home(name).ok());
         match (home.as_ref().and_then(Served::facts), &found) {
             (Some(facts), _) => change.check(name, &facts.options)?,
             (None, Found::Detached(entry)) => change.check(name, &entry.details(false).options)?,
             (None, Found::Followed(_)) => {
-                return Err(Failure::new(format!("container {name} does not run yet; try again")));
+                return Err(ErrorKind::Conflict
+                    .error(format!("container {name} does not run yet; try again")));
             }
         }
         home.map_or(Ok(()), |home| home.change_networks(self, change))?;
@@ -482,14 +482,14 @@ pub(crate) enum Awaited {
     Followed(Served),
 }
 
-fn runs(name: &str) -> Failure {
-    Failure::new(format!(
+fn runs(name: &str) -> Error {
+    ErrorKind::Conflict.error(format!(
         "container {name} runs; stop it first (dvs stop {name}), or end and remove it: dvs rm -f {name}"
     ))
 }
 
-fn does_not_end(name: &str) -> Failure {
-    Failure::new(format!(
+fn does_not_end(name: &str) -> Error {
+    ErrorKind::Other.error(format!(
         "container {name} has not ended within {} s; see the log of its node (DVS_LOG=debug)",
         FORCE_PATIENCE.as_secs()
     ))

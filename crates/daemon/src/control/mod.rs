@@ -5,6 +5,7 @@ pub(crate) mod subscriptions;
 
 use crate::state::{Host, Served};
 use crate::{peers, tunnel};
+use dvs_api::Error;
 use dvs_api::client::check_hello;
 use dvs_api::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response, Ticket};
 use dvs_api::wire::{self, WireError};
@@ -53,9 +54,27 @@ pub(crate) fn may_command(daemon: u32, peer: u32) -> bool {
 
 /// The way back to the command; programs that end use it from their own threads.
 #[derive(Clone)]
-pub(crate) struct Answers(Arc<Mutex<UnixStream>>);
+pub(crate) struct Answers {
+    stream: Arc<Mutex<UnixStream>>,
+    /// The client understands `Response::Error`.
+    error_kinds: bool,
+}
 
 impl Answers {
+    fn new(stream: &UnixStream, error_kinds: bool) -> std::io::Result<Answers> {
+        Ok(Answers { stream: Arc::new(Mutex::new(stream.try_clone()?)), error_kinds })
+    }
+
+    /// Sends the response to a request, or its error in the form that the client understands.
+    fn reply(&self, result: Result<Response, Error>) -> Result<(), WireError> {
+        let response = match result {
+            Ok(response) => response,
+            Err(error) if self.error_kinds => Response::Error(error),
+            Err(error) => Response::Failed(error.failure),
+        };
+        self.send(&response, &[])
+    }
+
     /// Tells the user.
     fn notify(&self) -> Notify {
         let notices = self.clone();
@@ -71,7 +90,7 @@ impl Answers {
         response: &Response,
         fds: &[BorrowedFd<'_>],
     ) -> Result<(), WireError> {
-        wire::send(&self.0.lock().unwrap_or_else(PoisonError::into_inner), response, fds)
+        wire::send(&self.stream.lock().unwrap_or_else(PoisonError::into_inner), response, fds)
     }
 }
 
@@ -89,7 +108,7 @@ fn serve(host: &Arc<Host>, stream: &UnixStream) -> Result<(), WireError> {
         return Ok(());
     }
     stream.set_read_timeout(None)?;
-    let answers = Answers(Arc::new(Mutex::new(stream.try_clone()?)));
+    let answers = Answers::new(stream, hello.wants_error_kinds())?;
     let mut running: Option<Arc<dyn Program>> = None;
     let result = converse(host, stream, &answers, &mut running);
     // However the conversation ends, what runs on it ends with it.
@@ -149,8 +168,10 @@ fn converse(
             }
             Request::Visit(container, program) => {
                 let entry = host.detached_files(&container);
-                *running =
-                    follow(answers, entry.and_then(|it| it.visit(host, *program, descriptors)))?;
+                *running = follow(
+                    answers,
+                    entry.and_then(|it| Ok(it.visit(host, *program, descriptors)?)),
+                )?;
             }
             Request::Manage(manage) => {
                 let followed = subscriptions::manage(host, manage, answers)?;
@@ -178,10 +199,7 @@ fn converse(
                 let (answer, socket) = done.unwrap_or_else(|why| (Response::Failed(why), None));
                 answers.send(&answer, socket.as_ref().map(AsFd::as_fd).as_slice())?;
             }
-            plain => {
-                let answer = answer(host, plain).unwrap_or_else(Response::Failed);
-                answers.send(&answer, &[])?;
-            }
+            plain => answers.reply(answer(host, plain))?,
         }
     }
 }
@@ -211,7 +229,7 @@ pub(crate) fn take_over<H>(
     start: impl FnOnce(Notify) -> Result<Started, Failure>,
 ) {
     let serve = || {
-        let answers = Answers(Arc::new(Mutex::new(stream.try_clone()?)));
+        let answers = Answers::new(stream, false)?;
         let Some(program) = follow(&answers, start(answers.notify()))? else { return Ok(()) };
         drop(held);
         let next = || steer(&wire::receive(stream)?.0, Some(&*program), &answers);
@@ -231,7 +249,7 @@ fn exec(
     (container, ticket): (&str, Ticket),
     program: ProgramOptions,
     descriptors: Vec<OwnedFd>,
-) -> Result<Option<Started>, Failure> {
+) -> Result<Option<Started>, Error> {
     if let Some(started) = host.exec_again(container, ticket)? {
         return Ok(Some(started));
     }
@@ -260,12 +278,12 @@ fn follower(stream: &UnixStream, ticket: Ticket) -> Follower {
 /// Tells that a program runs, and, later and from another thread, how it ended.
 fn follow(
     answers: &Answers,
-    started: Result<Started, Failure>,
+    started: Result<Started, impl Into<Error>>,
 ) -> Result<Option<Arc<dyn Program>>, WireError> {
     let started = match started {
         Ok(started) => started,
-        Err(failure) => {
-            answers.send(&Response::Failed(failure), &[])?;
+        Err(error) => {
+            answers.reply(Err(error.into()))?;
             return Ok(None);
         }
     };
@@ -291,15 +309,15 @@ fn follow(
     sent.map(|()| Some(program))
 }
 
-fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {
-    match request {
+fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
+    let answer = match request {
         Request::Node => Ok(Response::Node(host.info())),
         Request::CheckSettings(options) => {
             dvs_api::settings::Settings::of(&options).map(|_| Response::Done)
         }
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
-        Request::Processes(of) => host.processes(of.as_deref()).map(Response::Processes),
+        Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),
         Request::Containers => Ok(Response::Containers(host.containers())),
         Request::Cluster => Ok(Response::Nodes(peers::nodes(host))),
         Request::Token { life, uses } => {
@@ -309,9 +327,10 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Failure> {
         Request::Drain { node, drained } => host.drain(node, drained).map(|()| Response::Done),
         Request::Introduce(nodes) => tunnel::introduce(host, &nodes).map(|()| Response::Done),
         Request::Rotate => peers::rotate(host).map(|()| Response::Done),
-        Request::Remove(name) => host.remove(&name, true).map(|()| Response::Done),
+        Request::Remove(name) => return host.remove(&name, true).map(|()| Response::Done),
         other => Err(Failure::new(format!("{} is no question", brief(&other)))),
-    }
+    };
+    Ok(answer?)
 }
 
 /// For the log: without arguments and environment, which may hold secrets.

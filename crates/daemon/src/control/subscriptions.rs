@@ -7,6 +7,7 @@ use crate::state::Host;
 use dvs_api::manage::{Event, ManageRequest, ManageResponse, OutputPiece};
 use dvs_api::protocol::{Ended, EndedHow, Failure, Response};
 use dvs_api::wire::WireError;
+use dvs_api::{Error, ErrorKind};
 use dvs_runtime::handle::Program;
 use dvs_store::logs::{Output, Place};
 use std::os::fd::AsFd;
@@ -67,10 +68,8 @@ pub(crate) fn manage(
     request: ManageRequest,
     answers: &Answers,
 ) -> Result<Option<Arc<dyn Program>>, WireError> {
-    let answer = |result: Result<Response, Failure>| {
-        answers.send(&result.unwrap_or_else(Response::Failed), &[]).map(|()| None)
-    };
-    let done = |result: Result<(), Failure>| answer(result.map(|()| Response::Done));
+    let answer = |result: Result<Response, Error>| answers.reply(result).map(|()| None);
+    let done = |result: Result<(), Error>| answer(result.map(|()| Response::Done));
     let told = |response| Response::Manage(response);
     match request {
         ManageRequest::Run(options, program, detached) => {
@@ -127,13 +126,13 @@ pub(crate) fn manage(
                     Ok(())
                 })
             }
-            Err(failure) => answer(Err(failure)),
+            Err(error) => answer(Err(error)),
         },
         ManageRequest::Output { name, follow, since, tail } => match host.detached_output(&name) {
             Ok(entry) => stream(answers, None, move |watch, answers| {
                 tell_output(&entry, watch, answers, follow, since, tail)
             }),
-            Err(failure) => answer(Err(failure)),
+            Err(error) => answer(Err(error)),
         },
         ManageRequest::Attach { name, since } => attach(host, &name, since, answers),
         ManageRequest::Events { since, follow } => {
@@ -228,13 +227,12 @@ fn attach(
     let looked = host.detached_output(name).and_then(|entry| match entry.program() {
         // It may have ended while there was no daemon.
         program if program.is_some() || since.is_some() => Ok((entry, program)),
-        _ => {
-            Err(Failure::new(format!("container {name} does not run; start it: dvs start {name}")))
-        }
+        _ => Err(ErrorKind::Conflict
+            .error(format!("container {name} does not run; start it: dvs start {name}"))),
     });
     let (entry, program) = match looked {
         Ok(found) => found,
-        Err(failure) => return answers.send(&Response::Failed(failure), &[]).map(|()| None),
+        Err(error) => return answers.reply(Err(error)).map(|()| None),
     };
     let (input, terminal) = entry.input();
     let (mut place, last) = entry.output().end();

@@ -92,7 +92,7 @@ impl Pool {
 
     fn start(&self, host: &Arc<Host>) -> Result<Arc<Child>, Failure> {
         let guess = match &*lock(&self.state) {
-            _ if host.is_stopping() => return Err(host.is_ending()),
+            _ if host.is_stopping() => return Err(host.is_ending().into()),
             state if state.all.len() < MAX_SHIMS => state.guess.clone(),
             _ => {
                 return Err(Failure::new(format!(

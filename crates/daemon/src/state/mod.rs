@@ -19,6 +19,7 @@ use dvs_api::protocol::{
     ContainerInfo, ContainerOptions, EXIT_KILLED, Failure, NetworkOption, NodeInfo, Peer,
     ProcessInfo, ProgramOptions, Ticket,
 };
+use dvs_api::{Error, ErrorKind};
 use dvs_cluster::clock_skew::Clocks;
 use dvs_cluster::eligibility::Standings;
 use dvs_cluster::membership::Membership;
@@ -388,7 +389,7 @@ impl Host {
                 Ok(home) => {
                     home.end();
                     self.forget(&name);
-                    return Err(self.is_ending());
+                    return Err(self.is_ending().into());
                 }
                 Err(failure) => {
                     self.forget(&name);
@@ -494,17 +495,13 @@ impl Host {
     }
 
     /// Takes a name and a number. `kept`: the name is a detached container's own.
-    pub(crate) fn reserve(
-        &self,
-        wanted: Option<&str>,
-        kept: bool,
-    ) -> Result<(String, u64), Failure> {
+    pub(crate) fn reserve(&self, wanted: Option<&str>, kept: bool) -> Result<(String, u64), Error> {
         let mut homes = lock(&self.homes);
         if self.ending.load(Ordering::SeqCst) {
             return Err(self.is_ending());
         }
         if homes.len() >= MAX_CONTAINERS {
-            return Err(Failure::new(format!(
+            return Err(ErrorKind::Conflict.error(format!(
                 "{MAX_CONTAINERS} containers run on this node, which is the limit; end some: dvs dc rm DC"
             )));
         }
@@ -512,14 +509,14 @@ impl Host {
         let id = self.duty().map_or_else(fresh, |duty| duty.id);
         let name = match wanted {
             Some(name) => {
-                names::check("container", name)?;
+                check_name(name)?;
                 if homes.contains_key(name) {
-                    return Err(Failure::new(format!(
+                    return Err(ErrorKind::Conflict.error(format!(
                         "a container called {name} runs already; choose another name, or end it: dvs dc rm {name}"
                     )));
                 }
                 if !kept && self.detached.get(name).is_some() {
-                    return Err(Failure::new(format!(
+                    return Err(ErrorKind::Conflict.error(format!(
                         "a container called {name} is kept; choose another name, start it again (dvs start {name}), or remove it: dvs rm {name}"
                     )));
                 }
@@ -529,10 +526,9 @@ impl Host {
                 let free =
                     |name: &String| !homes.contains_key(name) && self.detached.get(name).is_none();
                 let candidates = (0..1000).map(|turn| names::made_up(fresh_number(turn)));
-                candidates
-                    .into_iter()
-                    .find(free)
-                    .ok_or_else(|| Failure::new("no free container name; give one with --name"))?
+                candidates.into_iter().find(free).ok_or_else(|| {
+                    ErrorKind::Conflict.error("no free container name; give one with --name")
+                })?
             }
         };
         homes.insert(name.clone(), Slot::Reserved(id));
@@ -540,7 +536,7 @@ impl Host {
     }
 
     /// A free name, taken until it is forgotten.
-    pub(crate) fn free_name(&self, wanted: Option<&str>) -> Result<String, Failure> {
+    pub(crate) fn free_name(&self, wanted: Option<&str>) -> Result<String, Error> {
         self.reserve(wanted, false).map(|(name, _)| name)
     }
 
@@ -581,22 +577,20 @@ impl Host {
         })
     }
 
-    pub(crate) fn is_ending(&self) -> Failure {
-        Failure::new(format!("node {} is being stopped; try another one", self.config.name))
+    pub(crate) fn is_ending(&self) -> Error {
+        ErrorKind::Unavailable
+            .error(format!("node {} is being stopped; try another one", self.config.name))
     }
 
-    pub(crate) fn home(&self, name: &str) -> Result<Served, Failure> {
+    pub(crate) fn home(&self, name: &str) -> Result<Served, Error> {
         match lock(&self.homes).get(name) {
             Some(Slot::Running(home)) => Ok(home.clone()),
-            Some(Slot::Reserved(_)) => {
-                Err(Failure::new(format!("container {name} is being made; try again in a moment")))
-            }
-            None if self.detached.get(name).is_some() => Err(Failure::new(format!(
-                "container {name} does not run; start it: dvs start {name}"
-            ))),
-            None => Err(Failure::new(format!(
-                "no container is called {name}; the running ones: dvs dc ls"
-            ))),
+            Some(Slot::Reserved(_)) => Err(ErrorKind::Conflict
+                .error(format!("container {name} is being made; try again in a moment"))),
+            None if self.detached.get(name).is_some() => Err(ErrorKind::Conflict
+                .error(format!("container {name} does not run; start it: dvs start {name}"))),
+            None => Err(ErrorKind::NotFound
+                .error(format!("no container is called {name}; the running ones: dvs dc ls"))),
         }
     }
 
@@ -682,7 +676,7 @@ impl Host {
     }
 
     /// Processes of one or all containers whose home this is.
-    pub(crate) fn processes(&self, of: Option<&str>) -> Result<Vec<ProcessInfo>, Failure> {
+    pub(crate) fn processes(&self, of: Option<&str>) -> Result<Vec<ProcessInfo>, Error> {
         let homes = match of {
             Some(name) => vec![self.home(name)?],
             None => self.running(),
@@ -710,18 +704,16 @@ impl Host {
         name: &str,
         to: &str,
         change: impl FnOnce(),
-    ) -> Result<(), Failure> {
-        names::check("container", to)?;
+    ) -> Result<(), Error> {
+        check_name(to)?;
         let mut homes = lock(&self.homes);
         if homes.contains_key(to) || self.detached.get(to).is_some() {
-            return Err(Failure::new(format!(
-                "a container called {to} is there already; choose another name"
-            )));
+            return Err(ErrorKind::Conflict
+                .error(format!("a container called {to} is there already; choose another name")));
         }
         if matches!(homes.get(name), Some(Slot::Reserved(_))) {
-            return Err(Failure::new(format!(
-                "container {name} is being made; try again in a moment"
-            )));
+            return Err(ErrorKind::Conflict
+                .error(format!("container {name} is being made; try again in a moment")));
         }
         if let Some(slot) = homes.remove(name) {
             if let Slot::Running(home) = &slot {
@@ -732,4 +724,8 @@ impl Host {
         change();
         Ok(())
     }
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    names::check("container", name).map_err(|failure| ErrorKind::InvalidInput.wrap(failure))
 }

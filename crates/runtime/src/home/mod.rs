@@ -243,7 +243,11 @@ impl Home {
         let client_id = ClientId { node, incarnation: host.dvk().incarnation() };
         let site = lasting.as_ref().map(|lasting| {
             let lock = folder.lock().map_err(|error| failed(&reason(&error)))?;
-            Ok(LastingSite { lasting: Arc::clone(lasting), lock, files: Arc::clone(&files) })
+            Ok::<_, Failure>(LastingSite {
+                lasting: Arc::clone(lasting),
+                lock,
+                files: Arc::clone(&files),
+            })
         });
         let site = site.transpose()?;
         let (client, ready) = match ready {
