@@ -13,6 +13,7 @@ pub mod path_bytes;
 pub mod protocol;
 pub mod rpc;
 pub mod settings;
+pub mod sync;
 pub mod tunnel;
 pub mod wire;
 

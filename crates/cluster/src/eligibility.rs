@@ -3,7 +3,7 @@
 
 use dvs_api::error::reason;
 use dvs_api::protocol::Failure;
-use dvs_pool::lock;
+use dvs_api::sync::lock;
 use dvs_store::config::DaemonConfig;
 use dvs_store::durable;
 use dvs_store::folders::private_folder;

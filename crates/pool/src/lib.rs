@@ -168,11 +168,6 @@ impl Shared {
     }
 }
 
-/// Locks a mutex, ignoring poisoning.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,7 +8,7 @@ use dvs_api::protocol::{
     ContainerOptions, Ended, EndedHow, Failure, NetworkOption, ProgramOptions,
 };
 use dvs_api::settings::{SandboxOptions, Settings};
-use dvs_pool::lock;
+use dvs_api::sync::lock;
 use dvs_runtime::handle::{Program, Started};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

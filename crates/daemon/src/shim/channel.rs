@@ -3,8 +3,8 @@
 //! Either side posts or calls. A call brings a socket for its reply, so calls need no numbers and do not wait for
 //! each other, and a caller sees the death of the other side as the end of that socket.
 
+use dvs_api::sync::lock;
 use dvs_api::wire::{self, WireError};
-use dvs_pool::lock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::net::Shutdown;

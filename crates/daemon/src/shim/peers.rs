@@ -4,8 +4,8 @@
 use super::messages::{Action, Order, Role};
 use super::pool::Pool;
 use crate::state::Host;
+use dvs_api::sync::lock;
 use dvs_dvk::Accepted;
-use dvs_pool::lock;
 use dvs_runtime::messages::{Answer, Call};
 use std::os::fd::AsFd;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use super::spawn;
 use super::traffic::Traffic;
 use crate::state::{Host, Served};
 use dvs_api::protocol::{EndedHow, Failure, LinkInfo};
-use dvs_pool::lock;
+use dvs_api::sync::lock;
 use dvs_runtime::context::NodeContext;
 use dvs_runtime::prewarm::Guess;
 use dvs_store::config::DaemonConfig;

@@ -3,9 +3,9 @@
 use super::{Host, Slot};
 use crate::shim::Duty;
 use dvs_api::protocol::Failure;
+use dvs_api::sync::lock;
 use dvs_dvk::Node;
 use dvs_net::outside::neighbours::Neighbours;
-use dvs_pool::lock;
 use dvs_runtime::context::NodeContext;
 use dvs_runtime::home::Home;
 use dvs_runtime::net::neighbours::Neighbourhood;

@@ -19,13 +19,13 @@ use dvs_api::protocol::{
     ContainerInfo, ContainerOptions, EXIT_KILLED, Failure, NetworkOption, NodeInfo, Peer,
     ProcessInfo, ProgramOptions, Ticket,
 };
+use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
 use dvs_cluster::clock_skew::Clocks;
 use dvs_cluster::eligibility::Standings;
 use dvs_cluster::membership::Membership;
 use dvs_container::Prepared;
 use dvs_dvk::{Endpoint, Node};
-use dvs_pool::lock;
 use dvs_runtime::handle::Started;
 use dvs_runtime::home::{Follower, Home, Notify, Plan};
 use dvs_runtime::net::neighbours::Neighbourhood;

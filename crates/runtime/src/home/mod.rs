@@ -32,11 +32,11 @@ use dvs_api::protocol::{
     ProcessInfo, ProgramOptions, Statistics,
 };
 use dvs_api::settings::Settings;
+use dvs_api::sync::lock;
 use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
-use dvs_pool::lock;
 use dvs_store::folders::OwnedFolder;
 use dvs_sys::clock;
 pub(crate) use running::Running;
