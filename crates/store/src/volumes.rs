@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(all(state).unwrap(), ["a"]);
         remove(state, "a").unwrap();
         assert!(!folder(state, "").exists());
-        assert!(remove(state, "data").unwrap_err().message.contains("dvs volume ls"));
+        assert!(remove(state, "data").unwrap_err().failure.message.contains("dvs volume ls"));
         for name in ["..", "a/b", ""] {
             assert!(make(state, name).is_err() && remove(state, name).is_err(), "{name}");
         }
