@@ -4,6 +4,7 @@
 mod world;
 
 mod commands;
+mod compat;
 mod datagrams;
 mod detached;
 mod endpoints;
