@@ -2,7 +2,6 @@
 
 use super::Personality;
 use super::interruption::ERESTARTSYS;
-use crate::quirks::Quirk;
 use dvs_carry::InheritedDescriptor;
 use dvs_fs::messages::LockKind;
 use dvs_fs_client::OpenFolder;
@@ -32,7 +31,7 @@ fn is_directory(process: impl std::fmt::Display, number: i32) -> bool {
 
 /// Whether a program is flock(1) and may lock a directory for its caller: elsewhere that would be opened anew.
 pub(super) fn locks_for_caller(path: &[u8], descriptors: &[InheritedDescriptor]) -> bool {
-    Quirk::LocksForCaller.applies_to(path)
+    path.rsplit(|byte| *byte == b'/').next() == Some(b"flock")
         && descriptors.iter().any(|it| is_directory("self", it.fd.as_raw_fd()))
 }
 

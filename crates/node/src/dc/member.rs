@@ -1,0 +1,87 @@
+//! A container's part on a node that is not its home: built, introduced, ended at the home's word.
+
+use super::everywhere::Everywhere;
+use super::links::connect_files;
+use super::manager::{ManagerClient, Way};
+use super::messages::{Answer, Description, MAX_PROCESSES};
+use super::one_time;
+use super::part::{Part, Site};
+use super::programs::Programs;
+use crate::host::Host;
+use crate::protocol::Failure;
+use dvs_dvk::{DcId, NodeId};
+use dvs_fs::messages::ClientId;
+use std::sync::Arc;
+
+/// Builds the part.
+///
+/// # Errors
+/// A sentence; nothing is left then.
+pub(crate) fn join(host: &Host, description: Description) -> Result<Part, Failure> {
+    let node = host.node();
+    let description = Arc::new(description);
+    let dc = host.dvk().dc(DcId(description.id), NodeId(description.home));
+    let built = build(host, &description, &dc);
+    if built.is_err() {
+        dc.close();
+        log::warn!("no part of {} on node {node}", description.name);
+    }
+    built
+}
+
+fn build(host: &Host, description: &Arc<Description>, dc: &dvs_dvk::Dc) -> Result<Part, Failure> {
+    host.duty().map_or(Ok(()), |duty| duty.link(host))?;
+    let behind_home = one_time::behind_home(host, description.home)?;
+    let node = host.node();
+    let failed = |error: &dyn std::fmt::Display| {
+        Failure::new(format!("container {} on node {node}: {error}", description.name))
+    };
+    let reserved = description
+        .everywhere
+        .as_ref()
+        .map(Everywhere::take)
+        .transpose()
+        .map_err(|error| failed(&error))?;
+    let members: Vec<NodeId> =
+        description.members.iter().map(|(member, _)| NodeId(*member)).collect();
+    dc.restrict(&members);
+    let endpoint = dc.bind(&format!("fs-client@{node}")).map_err(|error| failed(&error))?;
+    let incarnation = host.dvk().incarnation();
+    let id = ClientId { node, incarnation };
+    let client = connect_files(&endpoint, description.files, id).map_err(|error| failed(&error))?;
+    let manager = dc.endpoint().map_err(|error| failed(&error))?;
+    let way = Way::There(manager, description.manager);
+    let part = Part::build(Site {
+        node,
+        description: Arc::clone(description),
+        dc: dc.clone(),
+        programs: Arc::new(Programs::open(host, description)),
+        client,
+        ready: None,
+        manager: Arc::new(ManagerClient::new(node, incarnation, way)),
+        net_service: None,
+        millicpus: host.millicpus(),
+        drain_marker: host.standings.marker.clone(),
+        trees: crate::folders::Folders::trees_of(host.config()),
+        warm: host.warm().cloned(),
+        own_clock_offset: host.own_clock_offset(),
+        behind_home,
+        lasting: None,
+    })?;
+    if let Some(Err(error)) = reserved.map(|reserved| part.publish(reserved)) {
+        part.end();
+        return Err(failed(&error));
+    }
+    Ok(part)
+}
+
+/// Its processes, as an answer.
+pub(crate) fn processes(part: &Part) -> Answer {
+    let name_of = |node: u16| {
+        let member = part.description.members.iter().find(|(member, _)| *member == node);
+        member.map_or_else(|| format!("node {node}"), |(_, name)| name.clone())
+    };
+    let mut list = part.processes(&name_of);
+    list.truncate(MAX_PROCESSES);
+    Answer::Processes(list)
+}

@@ -1,5 +1,0 @@
-//! A container's file server and its clients.
-
-pub mod movable;
-pub(crate) mod pending_calls;
-pub mod server;
