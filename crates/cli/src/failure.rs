@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-pub(crate) use dvs_node::protocol::{EXIT_DVS, Failure};
+pub(crate) use dvs_api::protocol::{EXIT_DVS, Failure};
 
 /// Prints a failure.
 pub(crate) fn print_error(message: &str) {

@@ -62,7 +62,7 @@ fn shows_help(error: &clap::Error) -> bool {
 
 fn execute(line: CommandLine) -> Result<u8, Failure> {
     if line.debug {
-        dvs_node::journal::start_to_standard_error("dvs");
+        dvs_daemon::logging::start_to_standard_error("dvs");
     }
     if let Some(address) = host(&line) {
         return remote::run(&address, &line.command);
@@ -93,10 +93,10 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Version(list) => version(&list),
         Command::Internal(InternalCommand::Host) => {
             cluster::bootstrap::prune_cache();
-            Ok(u8::try_from(dvs_node::uplink::run(std::io::stdin(), std::io::stdout()))
+            Ok(u8::try_from(dvs_daemon::tunnel::run(std::io::stdin(), std::io::stdout()))
                 .unwrap_or(EXIT_DVS))
         }
-        Command::Internal(InternalCommand::Shim { .. }) => dvs_node::shim::main().map(|()| 0),
+        Command::Internal(InternalCommand::Shim { .. }) => dvs_daemon::shim::main().map(|()| 0),
         Command::Internal(InternalCommand::Look { container, path }) => {
             copy::look(&container, &path)
         }
@@ -162,7 +162,7 @@ fn version(list: &ListArguments) -> Result<u8, Failure> {
     if list.json {
         output::print_json(&serde_json::json!({
             "version": version,
-            "control_protocol": dvs_node::protocol::PROTOCOL,
+            "control_protocol": dvs_api::protocol::PROTOCOL,
         }))?;
     } else {
         output::print_line(&format!("dvs {version}"))?;

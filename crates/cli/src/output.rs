@@ -2,7 +2,7 @@
 
 use crate::failure::{Failure, one_line};
 use crate::streams::copier::write_all;
-use dvs_node::folders::reason;
+use dvs_api::error::reason;
 use std::io::ErrorKind;
 use std::os::fd::AsFd;
 

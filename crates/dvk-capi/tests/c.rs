@@ -1,8 +1,8 @@
 //! The C example and a C program with everything else, built and run as a user would.
 
-#[path = "../../dvk/tests/common/mod.rs"]
+#[path = "../../dvk/tests/dvk/common/mod.rs"]
 mod common;
-#[path = "../../dvk/tests/common/fuzz.rs"]
+#[path = "../../dvk/tests/dvk/common/fuzz.rs"]
 mod fuzz;
 
 use common::Cluster;

@@ -1,6 +1,7 @@
 //! A node that is closed leaves no thread, socket or file behind. Alone in its binary, because it
 //! counts what the whole process has.
 
+#[path = "dvk/common/mod.rs"]
 mod common;
 
 use common::{Cluster, LONG, eventually};

@@ -1,52 +1,58 @@
-//! The daemon of one node, and the way the command line speaks to it.
-//!
-//! A node hosts parts of distributed containers (DCs). The node on which a DC was made is its home:
-//! its file-system server and process manager run there; every node of the DC has a sandbox, a
-//! file-system client, a personality and the carriers of descriptors. All of them speak over the
-//! DVK's endpoints.
+//! The paths under which the first release exported the node's items. New code uses the crates that define them:
+//! `dvs-api`, `dvs-store`, `dvs-cluster`, `dvs-runtime` and `dvs-daemon`.
 
 #![forbid(unsafe_code)]
 
-pub mod client;
-mod clocks;
-pub mod cluster;
-mod control;
-mod counter;
-pub mod daemon;
-mod dc;
-mod detached;
-mod durable;
-mod events;
-pub mod folders;
-mod guard;
-mod host;
-mod hosts;
-pub mod journal;
-mod machine;
-mod managed;
-pub mod managing;
-pub mod membership;
-pub mod names;
-pub mod networks;
-mod path_bytes;
-mod place;
-pub mod protocol;
-mod relinking;
-mod removal;
-pub mod settings;
-pub mod shim;
-pub mod snapshots;
-mod standing;
-mod streams;
-mod stuck;
-pub mod uplink;
-pub mod volumes;
-mod warm;
-pub mod wire;
+pub use dvs_api::{client, manage as managing, names, protocol, settings, wire};
+pub use dvs_cluster::membership;
+pub use dvs_daemon::{
+    lifecycle as daemon, logging as journal, shim, spawn as cluster, tunnel as uplink,
+};
+pub use dvs_runtime::fs::movable::{FilesMoveError, FilesWelcome, MovableFiles, MovingFiles};
+pub use dvs_runtime::preflight::preflight;
+pub use dvs_runtime::sandbox::missing_network;
+pub use dvs_runtime::transport::connect_files;
+pub use dvs_runtime::{is_hidden_on_host, is_private_place};
+pub use dvs_store::folders;
+pub use dvs_store::record::{Kept, kept};
 
-pub use dc::links::connect_files;
-pub use dc::movable_files::{FilesMoveError, FilesWelcome, MovableFiles, MovingFiles};
-pub use dc::preflight::preflight;
-pub use dc::sandbox::missing_network;
-pub use detached::{Kept, kept};
-pub use dvs_fs::tree::host::{is_hidden_on_host, is_private_place};
+/// Named networks.
+pub mod networks {
+    use dvs_api::Failure;
+    pub use dvs_store::networks::*;
+    use std::path::Path;
+
+    /// [`dvs_store::networks::remove`] without the kind of its error.
+    pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+        Ok(dvs_store::networks::remove(state, name)?)
+    }
+}
+
+/// Snapshots of containers.
+pub mod snapshots {
+    use dvs_api::Failure;
+    pub use dvs_store::snapshots::*;
+    use std::path::Path;
+
+    /// [`dvs_store::snapshots::describe`] without the kind of its error.
+    pub fn describe(state: &Path, name: &str) -> Result<Snapshot, Failure> {
+        Ok(dvs_store::snapshots::describe(state, name)?)
+    }
+
+    /// [`dvs_store::snapshots::remove`] without the kind of its error.
+    pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+        Ok(dvs_store::snapshots::remove(state, name)?)
+    }
+}
+
+/// Named volumes.
+pub mod volumes {
+    use dvs_api::Failure;
+    pub use dvs_store::volumes::*;
+    use std::path::Path;
+
+    /// [`dvs_store::volumes::remove`] without the kind of its error.
+    pub fn remove(state: &Path, name: &str) -> Result<(), Failure> {
+        Ok(dvs_store::volumes::remove(state, name)?)
+    }
+}

@@ -4,7 +4,7 @@ use crate::arguments::CommandLine;
 use crate::failure::Failure;
 use crate::output;
 use clap::CommandFactory;
-use dvs_node::folders::reason;
+use dvs_api::error::reason;
 use std::path::Path;
 
 /// Prints dvs(1), or writes a page for it and each of its commands into a folder.

@@ -232,7 +232,7 @@ impl std::str::FromStr for NetworkArgument {
             "none" => Ok(NetworkArgument::None),
             "host" => Ok(NetworkArgument::Host),
             "dc" => Ok(NetworkArgument::Dc),
-            name => match dvs_node::names::check("network", name) {
+            name => match dvs_api::names::check("network", name) {
                 Ok(()) => Ok(NetworkArgument::Named(name.to_owned())),
                 Err(failure) => Err(failure.message),
             },
@@ -346,7 +346,7 @@ pub(crate) struct RunArguments {
     pub(crate) publish_everywhere: bool,
     /// Between hosts in this network, send programs' TCP by VXLAN: faster, but unencrypted. Needs root.
     #[arg(long, value_name = "IP/PREFIX")]
-    pub(crate) trusted_network: Option<dvs_node::protocol::Subnet>,
+    pub(crate) trusted_network: Option<dvs_api::protocol::Subnet>,
     /// CPUs the container may use on each node, such as 0.5 or 2.
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,

@@ -1,9 +1,9 @@
 //! The syntax of `-v`, `--mount` and `--tmpfs`, for flags and compose files. Nothing here reads the file system.
 
 use super::quantities;
-use dvs_node::names;
-use dvs_node::protocol::ShareMode;
-use dvs_node::settings::Tmpfs;
+use dvs_api::names;
+use dvs_api::protocol::ShareMode;
+use dvs_api::settings::Tmpfs;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

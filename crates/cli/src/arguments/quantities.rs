@@ -1,7 +1,7 @@
 //! Amounts on the command line: CPUs, memory, restarts.
 
 use crate::failure::Failure;
-use dvs_node::managing::RestartPolicy;
+use dvs_api::manage::RestartPolicy;
 
 /// Most CPUs that can be asked for.
 const MAX_CPUS: f64 = 4096.0;

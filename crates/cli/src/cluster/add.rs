@@ -7,13 +7,13 @@ use crate::arguments::ListArguments;
 use crate::cluster::bootstrap::{self, Binary, Target};
 use crate::cluster::{hosts, nodes};
 use crate::failure::{Failure, print_warning};
-use dvs_node::cluster;
-use dvs_node::folders::Folders;
-use dvs_node::membership::store::Store;
-use dvs_node::membership::token::Token;
-use dvs_node::membership::{self, DEFAULT_PORT};
-use dvs_node::protocol::NodeInfo;
-use dvs_node::uplink::{hear, say};
+use dvs_api::protocol::NodeInfo;
+use dvs_api::tunnel::{hear, say};
+use dvs_cluster::membership::store::Store;
+use dvs_cluster::membership::token::Token;
+use dvs_cluster::membership::{self, DEFAULT_PORT};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -105,7 +105,7 @@ fn ensure_cluster(seen_as: Option<IpAddr>) -> Result<(), Failure> {
             identity
         }
     };
-    cluster::start_member(&folders, &identity, 0).map(drop)
+    spawn::start_member(&folders, &identity, 0).map(drop)
 }
 
 /// `dvs internal member`: the far host's side. Its exit code; failures are told by the other side.
@@ -136,7 +136,7 @@ fn accept(invitation: &Invitation) -> Result<NodeInfo, Failure> {
     };
     match nodes::replace(None, invitation.force)?.pop() {
         Some(info) => Ok(info),
-        None => cluster::start_member(&folders, &identity, 0),
+        None => spawn::start_member(&folders, &identity, 0),
     }
 }
 

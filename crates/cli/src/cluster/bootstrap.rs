@@ -5,9 +5,9 @@
 
 use super::login_shell;
 use crate::failure::Failure;
+use dvs_api::error::reason;
+use dvs_api::names;
 use dvs_dvk::tls::fingerprint;
-use dvs_node::folders::reason;
-use dvs_node::names;
 use std::fs::{File, FileTimes};
 use std::io::{self, Read, Write};
 use std::net::IpAddr;

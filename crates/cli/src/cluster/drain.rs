@@ -3,9 +3,9 @@
 use crate::arguments::ListArguments;
 use crate::cluster::nodes;
 use crate::failure::Failure;
-use dvs_node::client::Client;
-use dvs_node::folders::Folders;
-use dvs_node::protocol::{NodeInfo, Request};
+use dvs_api::client::Client;
+use dvs_api::protocol::{NodeInfo, Request};
+use dvs_store::folders::Folders;
 use std::time::Duration;
 
 /// Between two looks whether nodes are empty.

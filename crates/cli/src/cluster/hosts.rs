@@ -7,13 +7,14 @@ use crate::arguments::{
 use crate::cluster::nodes::{check_machine, print_nodes, staying};
 use crate::failure::Failure;
 use crate::output;
-use dvs_node::client::Client;
-use dvs_node::cluster;
-use dvs_node::folders::{Folders, reason};
-use dvs_node::membership::store::{Identity, Store};
-use dvs_node::membership::token::Token;
-use dvs_node::membership::{self, DEFAULT_PORT};
-use dvs_node::protocol::{NodeInfo, Request, Response};
+use dvs_api::client::Client;
+use dvs_api::error::reason;
+use dvs_api::protocol::{NodeInfo, Request, Response};
+use dvs_cluster::membership::store::{Identity, Store};
+use dvs_cluster::membership::token::Token;
+use dvs_cluster::membership::{self, DEFAULT_PORT};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -68,7 +69,7 @@ pub(crate) fn start(
         }
     };
     let offset = arguments.clock_offset.unwrap_or(0);
-    cluster::start_member(folders, &identity, offset).map(Some)
+    spawn::start_member(folders, &identity, offset).map(Some)
 }
 
 /// A node that starts again may do so at another address, but not under another name.
@@ -168,7 +169,7 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
     folders.prepare()?;
     let name = arguments.name.as_deref();
     let identity = membership::join(&store, &token, at.transpose()?, name, listen, advertise)?;
-    let info = cluster::start_member(&folders, &identity, arguments.clock_offset.unwrap_or(0))?;
+    let info = spawn::start_member(&folders, &identity, arguments.clock_offset.unwrap_or(0))?;
     print_nodes(&[info], &arguments.list)?;
     Ok(0)
 }

@@ -4,10 +4,10 @@ use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopA
 use crate::cluster::{add, drain, hosts};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_node::client::{Client, identify};
-use dvs_node::cluster;
-use dvs_node::folders::Folders;
-use dvs_node::protocol::{LinkInfo, NodeInfo, Request};
+use dvs_api::client::{Client, identify};
+use dvs_api::protocol::{LinkInfo, NodeInfo, Request};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 use dvs_sys::descriptor;
 use dvs_sys::features::Features;
 use dvs_sys::process;
@@ -31,7 +31,7 @@ pub(crate) struct Reached {
 /// # Errors
 /// When one is alive and does not answer: the cluster is not whole.
 pub(crate) fn staying(folders: &Folders) -> Result<Reached, Failure> {
-    let (nodes, mut failures) = cluster::connect_folders(&folders.live_nodes());
+    let (nodes, mut failures) = spawn::connect_folders(&folders.live_nodes());
     if failures.is_empty() { Ok(Reached { nodes, failures }) } else { Err(failures.remove(0)) }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn with_other_hosts(nodes: &[(Client, NodeInfo)]) -> Vec<NodeInfo> {
 
 /// Those that stay and those of running commands.
 pub(crate) fn all(folders: &Folders) -> Reached {
-    let (nodes, failures) = cluster::connect_folders(&all_folders(folders));
+    let (nodes, failures) = spawn::connect_folders(&all_folders(folders));
     Reached { nodes, failures }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn check_machine() -> Result<(), Failure> {
     let wrong = match opened.and_then(|file| file.metadata()) {
         Ok(found) if (libc::major(found.rdev()), libc::minor(found.rdev())) == FUSE => None,
         Ok(_) => Some("it is another device".to_owned()),
-        Err(error) => Some(dvs_node::folders::reason(&error)),
+        Err(error) => Some(dvs_api::error::reason(&error)),
     };
     if let Some(why) = wrong {
         return Err(Failure::new(format!(
@@ -222,9 +222,9 @@ fn start(arguments: &NodeStartArguments) -> Result<u8, Failure> {
         print_nodes(&[info], &arguments.list)?;
         return Ok(0);
     }
-    let names = cluster::free_names(&infos, arguments.count, arguments.name.as_deref())?;
+    let names = spawn::free_names(&infos, arguments.count, arguments.name.as_deref())?;
     let offset = arguments.clock_offset.unwrap_or(0);
-    let started = cluster::start_staying(&folders, &names, &infos, offset)?;
+    let started = spawn::start_staying(&folders, &names, &infos, offset)?;
     print_nodes(&started, &arguments.list)?;
     Ok(0)
 }
@@ -232,7 +232,7 @@ fn start(arguments: &NodeStartArguments) -> Result<u8, Failure> {
 fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
-    let (reached, mut failures) = cluster::connect_folders(&folders.live_nodes());
+    let (reached, mut failures) = spawn::connect_folders(&folders.live_nodes());
     let missing = arguments.nodes.iter().find(|wanted| {
         let named =
             |folder: &PathBuf| folder.file_name().is_some_and(|name| name == wanted.as_str());
@@ -251,7 +251,7 @@ fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
         for (client, _) in
             ending.iter_mut().filter(|(_, info)| arguments.force && info.containers > 0)
         {
-            let request = dvs_node::managing::ManageRequest::WindDown;
+            let request = dvs_api::manage::ManageRequest::WindDown;
             // What is wrong with the node is told below.
             scope.spawn(|| {
                 client.be_patient().and_then(|()| crate::containers::ask(client, request))
@@ -327,7 +327,7 @@ pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeI
     for (name, id, _) in &ending {
         let others = staying(&folders)?.nodes;
         let others: Vec<NodeInfo> = others.into_iter().map(|(_, info)| info).collect();
-        started.extend(cluster::start_again(&folders, (name, *id), &others)?);
+        started.extend(spawn::start_again(&folders, (name, *id), &others)?);
     }
     Ok(started)
 }

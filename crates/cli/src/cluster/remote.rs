@@ -13,7 +13,7 @@ use crate::project::local_file;
 use crate::run::{detached, environment};
 use crate::streams::line::ticket;
 use crate::streams::relay::Relay;
-use dvs_node::folders::reason;
+use dvs_api::error::reason;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};

@@ -2,16 +2,16 @@
 //! agents and jump hosts.
 //!
 //! Each node lives as long as its ssh connection, which also carries those links that cannot be made directly (see
-//! [`dvs_node::uplink`]). For direct ones the command is a certificate authority, whose key is never stored.
+//! [`dvs_daemon::tunnel`]). For direct ones the command is a certificate authority, whose key is never stored.
 
 use crate::cluster::bootstrap::{self, Binary, Target};
 use crate::failure::{Failure, print_warning};
+use dvs_api::client::Client;
+use dvs_api::protocol::Request;
+use dvs_api::tunnel::{Begin, Begun, FarNode, hear, say};
+use dvs_api::wire;
 use dvs_dvk::NodeId;
 use dvs_dvk::tls::{Authority, AuthorityError, CERTIFICATE_LIFE, Credentials, NodeKey};
-use dvs_node::client::Client;
-use dvs_node::protocol::Request;
-use dvs_node::uplink::{Begin, Begun, FarNode, hear, say};
-use dvs_node::wire;
 use dvs_sys::signals;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;

@@ -5,7 +5,7 @@
 
 use super::beneath::Base;
 use crate::failure::{Failure, print_warning};
-use dvs_node::folders::reason;
+use dvs_api::error::reason;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io::{self, Read, Seek, Write};

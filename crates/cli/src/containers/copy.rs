@@ -10,9 +10,9 @@ use crate::failure::Failure;
 use crate::streams::copier::Copier;
 use crate::streams::line::{self, Line};
 use crate::streams::stdio::{self, Kind};
-use dvs_node::folders::reason;
-use dvs_node::managing::ContainerState;
-use dvs_node::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
+use dvs_api::error::reason;
+use dvs_api::manage::ContainerState;
+use dvs_api::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read};
@@ -159,7 +159,7 @@ impl Inside {
         match answer {
             Ok((Response::Started { .. }, _)) => {}
             Ok((other, _)) => return Err(line.unexpected(&other)),
-            Err(failure) if failure.exit == dvs_node::protocol::EXIT_NOT_FOUND => {
+            Err(failure) if failure.exit == dvs_api::protocol::EXIT_NOT_FOUND => {
                 return Err(Failure::new(format!(
                     "{failure}: files are copied by the container's own tar and test; add them to its image"
                 )));

@@ -6,9 +6,9 @@ use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use crate::run::ports;
-use dvs_node::managing::{ContainerDetails, ContainerState, Health, OUT_OF_MEMORY};
-use dvs_node::protocol::{NetworkOption, ShareMode, Text};
-use dvs_node::settings::Settings;
+use dvs_api::manage::{ContainerDetails, ContainerState, Health, OUT_OF_MEMORY};
+use dvs_api::protocol::{NetworkOption, ShareMode, Text};
+use dvs_api::settings::Settings;
 
 /// `dvs dc ls`.
 ///
@@ -192,7 +192,7 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         "pids": options.pids,
     });
     value["stop_signal"] = options.stop_signal.unwrap_or(libc::SIGTERM).into();
-    value["stop_seconds"] = options.stop_seconds.unwrap_or(dvs_node::managing::STOP_SECONDS).into();
+    value["stop_seconds"] = options.stop_seconds.unwrap_or(dvs_api::manage::STOP_SECONDS).into();
     value["restart"] = container.detached_options.restart.to_string().into();
     value["remove_at_end"] = container.detached_options.remove_at_end.into();
     if let Some(health) = &container.detached_options.health {
@@ -300,8 +300,8 @@ fn fits(container: &ContainerDetails, kind: &str, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dvs_node::managing::DetachedOptions;
-    use dvs_node::protocol::{ContainerInfo, ContainerOptions};
+    use dvs_api::manage::DetachedOptions;
+    use dvs_api::protocol::{ContainerInfo, ContainerOptions};
 
     fn container(state: ContainerState) -> ContainerDetails {
         ContainerDetails {

@@ -7,10 +7,10 @@ use crate::containers;
 use crate::containers::details;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_node::client::Client;
-use dvs_node::cluster;
-use dvs_node::folders::Folders;
-use dvs_node::protocol::{ProcessInfo, Request, Response};
+use dvs_api::client::Client;
+use dvs_api::protocol::{ProcessInfo, Request, Response};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 
 /// `dvs ps`.
 ///
@@ -32,7 +32,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
         containers::question(name, ask)?
     } else {
         let folders = nodes::all_folders(&Folders::of_process());
-        let (lists, failures) = cluster::ask_folders(&folders, ask);
+        let (lists, failures) = spawn::ask_folders(&folders, ask);
         failures.iter().for_each(|failure| print_warning(&failure.message));
         lists.into_iter().flat_map(|(_, list)| list).collect()
     };

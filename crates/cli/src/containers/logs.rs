@@ -5,9 +5,9 @@ use crate::arguments::times;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::put;
-use dvs_node::client::Client;
-use dvs_node::managing::{ManageRequest, ManageResponse, OutputPiece};
-use dvs_node::protocol::{Request, Response};
+use dvs_api::client::Client;
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::protocol::{Request, Response};
 use dvs_sys::clock;
 
 /// `dvs logs`.

@@ -19,15 +19,13 @@ use crate::arguments::quantities;
 use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::output;
-use dvs_node::Kept;
-use dvs_node::client::Client;
-use dvs_node::cluster;
-use dvs_node::folders::Folders;
-use dvs_node::managing::{
-    ContainerDetails, ContainerState, ManageRequest, ManageResponse, NewLimits,
-};
-use dvs_node::names;
-use dvs_node::protocol::{Request, Response};
+use dvs_api::client::Client;
+use dvs_api::manage::{ContainerDetails, ContainerState, ManageRequest, ManageResponse, NewLimits};
+use dvs_api::names;
+use dvs_api::protocol::{Request, Response};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
+use dvs_store::record::Kept;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -72,7 +70,7 @@ pub(crate) fn of_node(client: &Client, all: bool) -> Result<Vec<ContainerDetails
 /// Every daemon with its containers, and why others did not answer.
 fn by_node(all: bool) -> (Vec<(Client, Vec<ContainerDetails>)>, Vec<Failure>) {
     let folders = nodes::all_folders(&Folders::of_process());
-    cluster::ask_folders(&folders, |client| of_node(client, all))
+    spawn::ask_folders(&folders, |client| of_node(client, all))
 }
 
 /// The containers of all daemons.
@@ -122,8 +120,8 @@ pub(crate) fn find(container: &str) -> Result<(Client, ContainerDetails), Failur
 fn of_stopped_nodes() -> Vec<Kept> {
     let folders = Folders::of_process();
     let live = folders.live_nodes();
-    let kept =
-        dvs_node::kept(&folders.state).inspect_err(|failure| print_warning(&failure.message));
+    let kept = dvs_store::record::kept(&folders.state)
+        .inspect_err(|failure| print_warning(&failure.message));
     let mut kept = kept.unwrap_or_default();
     kept.retain(|kept| !live.iter().any(|folder| folder.ends_with(&kept.node)));
     kept

@@ -4,9 +4,10 @@ use crate::arguments::networks::NetworkCommand;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
-use dvs_node::folders::Folders;
-use dvs_node::managing::{ContainerDetails, ManageRequest};
-use dvs_node::networks::{self, NetworkChange};
+use dvs_api::manage::{ContainerDetails, ManageRequest};
+use dvs_api::network::NetworkChange;
+use dvs_store::folders::Folders;
+use dvs_store::networks;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -77,7 +78,7 @@ fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             "container {first} is in network {name}; take it out first: dvs network disconnect {name} {first}"
         )));
     }
-    networks::remove(state, name)
+    Ok(networks::remove(state, name)?)
 }
 
 fn change(container: &str, change: NetworkChange) -> Result<(), Failure> {

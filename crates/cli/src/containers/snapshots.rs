@@ -4,9 +4,9 @@ use crate::arguments::{ListArguments, times};
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_node::folders::Folders;
-use dvs_node::managing::ManageRequest;
-use dvs_node::snapshots;
+use dvs_api::manage::ManageRequest;
+use dvs_store::folders::Folders;
+use dvs_store::snapshots;
 use std::path::Path;
 
 /// `dvs snapshot ...`.
@@ -49,7 +49,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<u8, Failure> {
         }
         SnapshotCommand::Ls(arguments) => list(&state, arguments.json).map(|()| 0),
         SnapshotCommand::Rm { names, list } => {
-            output::each(&names, list.json, "removed", |name| snapshots::remove(&state, name))
+            output::each(&names, list.json, "removed", |name| Ok(snapshots::remove(&state, name)?))
         }
     }
 }
@@ -67,7 +67,7 @@ fn create(container: &str, name: &str) -> Result<(), Failure> {
 fn list(state: &Path, json: bool) -> Result<(), Failure> {
     let complete = snapshots::all(state)?.into_iter().filter_map(|name| {
         let found = snapshots::describe(state, &name);
-        Some((name, found.inspect_err(|failure| print_warning(&failure.message)).ok()?))
+        Some((name, found.inspect_err(|error| print_warning(&error.failure.message)).ok()?))
     });
     if json {
         let rows = complete.map(|(name, it)| {

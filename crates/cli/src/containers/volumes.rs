@@ -4,9 +4,9 @@ use crate::arguments::{ListArguments, VolumeCommand};
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
-use dvs_node::folders::Folders;
-use dvs_node::managing::ContainerDetails;
-use dvs_node::volumes;
+use dvs_api::manage::ContainerDetails;
+use dvs_store::folders::Folders;
+use dvs_store::volumes;
 use std::path::Path;
 
 /// See the module.
@@ -39,7 +39,7 @@ pub(crate) fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             users.join(" ")
         )));
     }
-    volumes::remove(state, name)
+    Ok(volumes::remove(state, name)?)
 }
 
 /// The containers that share a volume's folder, ended ones too.

@@ -32,7 +32,7 @@ pub(crate) fn look(uid: u32) -> Vec<Line> {
                 .map_or(u64::MAX, |(soft, _)| soft),
         ),
         ssh(present("ssh")),
-        network(dvs_node::missing_network(), has_tun()),
+        network(dvs_runtime::sandbox::missing_network(), has_tun()),
     ]
 }
 

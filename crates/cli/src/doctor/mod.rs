@@ -8,8 +8,8 @@ use crate::arguments::ListArguments;
 use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
 use crate::output;
-use dvs_node::folders::Folders;
-use dvs_node::protocol::NodeInfo;
+use dvs_api::protocol::NodeInfo;
+use dvs_store::folders::Folders;
 use dvs_sys::process;
 use std::path::Path;
 
@@ -119,7 +119,7 @@ fn look() -> Vec<Line> {
         .collect();
     let folders = Folders::of_process();
     lines.push(folder("run folder", &folders.run, folders.prepare().err()));
-    let state = dvs_node::folders::private_folder(&folders.state);
+    let state = dvs_store::folders::private_folder(&folders.state);
     lines.push(folder("state folder", &folders.state, state.err()));
     folders.tidy();
     let descriptors = process::prlimit(0, libc::RLIMIT_NOFILE, None).map_or(0, |(_, hard)| hard);

@@ -7,9 +7,10 @@ use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::monitor::stats;
 use crate::output;
-use dvs_node::folders::{Folders, reason};
-use dvs_node::managing::Usage;
-use dvs_node::protocol::NodeInfo;
+use dvs_api::error::reason;
+use dvs_api::manage::Usage;
+use dvs_api::protocol::NodeInfo;
+use dvs_store::folders::Folders;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -121,7 +122,7 @@ fn escaped(value: &str) -> String {
 }
 
 type OfNode = (&'static str, &'static str, &'static str, fn(&NodeInfo) -> f64);
-type OfLink = (&'static str, &'static str, &'static str, fn(&dvs_node::protocol::LinkInfo) -> f64);
+type OfLink = (&'static str, &'static str, &'static str, fn(&dvs_api::protocol::LinkInfo) -> f64);
 type OfContainer = (&'static str, &'static str, &'static str, fn(&Usage) -> f64);
 
 // Counts are exact up to 2^53, as everywhere in Prometheus.

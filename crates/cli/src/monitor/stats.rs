@@ -5,10 +5,10 @@ use crate::cluster::nodes;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_node::client::Client;
-use dvs_node::cluster;
-use dvs_node::folders::Folders;
-use dvs_node::managing::{ManageRequest, ManageResponse, Usage};
+use dvs_api::client::Client;
+use dvs_api::manage::{ManageRequest, ManageResponse, Usage};
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 use dvs_sys::clock;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -99,7 +99,7 @@ pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
     // At the daemons that run at that moment. One that fails once is just being replaced.
     let mut look = || {
         let folders = nodes::all_folders(&Folders::of_process());
-        let (lists, failures) = cluster::ask_folders(&folders, usage);
+        let (lists, failures) = spawn::ask_folders(&folders, usage);
         let again = failures.iter().filter(|failure| failed.contains(*failure));
         again.for_each(|failure| print_warning(&failure.message));
         failed = failures;

@@ -9,9 +9,9 @@ use crate::monitor::stats::{self, Meter, Row};
 use crate::output::{self, Table};
 use crate::streams::attach::Signals;
 use crate::streams::terminal::{self, Raw};
-use dvs_node::folders::Folders;
-use dvs_node::managing::ContainerDetails;
-use dvs_node::protocol::{LinkInfo, NodeInfo, ProcessInfo, WindowSize};
+use dvs_api::manage::ContainerDetails;
+use dvs_api::protocol::{LinkInfo, NodeInfo, ProcessInfo, WindowSize};
+use dvs_store::folders::Folders;
 use dvs_sys::clock;
 use dvs_sys::descriptor::{self, Poll};
 use std::io::{IsTerminal, Read};
@@ -271,7 +271,7 @@ fn json(view: &View) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dvs_node::managing::Usage;
+    use dvs_api::manage::Usage;
 
     fn view() -> View {
         let row = |node: &str, cpu_percent| Row {

@@ -146,7 +146,7 @@ fn project_name(written: Option<Field<'_>>, around: Surroundings<'_>) -> Result<
         (given, _) => given.unwrap_or_default(),
     };
     let name = if name.is_empty() { plain_name(around.folder) } else { name };
-    dvs_node::names::check("project", &name).map(|()| name)
+    dvs_api::names::check("project", &name).map(|()| name)
 }
 
 /// Letters, digits, `_`, `.`, `-` of a folder's name.

@@ -6,8 +6,8 @@ use super::ownership;
 use crate::arguments::containers::ProjectArguments;
 use crate::failure::{Failure, print_warning};
 use crate::text_file;
-use dvs_node::folders::reason;
-use dvs_node::managing::ContainerDetails;
+use dvs_api::error::reason;
+use dvs_api::manage::ContainerDetails;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 

@@ -3,10 +3,10 @@
 use super::compose::{DIRECTORY, PROJECT, Project, Resource, Service};
 use crate::failure::{Failure, print_warning};
 use crate::run::shares::volume_name;
-use dvs_node::folders::Folders;
-use dvs_node::managing::ContainerDetails;
-use dvs_node::protocol::ShareOption;
-use dvs_node::volumes::{self, Owner};
+use dvs_api::manage::ContainerDetails;
+use dvs_api::protocol::ShareOption;
+use dvs_store::folders::Folders;
+use dvs_store::volumes::{self, Owner};
 use std::path::PathBuf;
 
 fn state() -> PathBuf {
@@ -52,7 +52,7 @@ pub(super) fn has_own_state(project: &Project, all: &[ContainerDetails]) -> bool
 
 /// Whether a project has containers or volumes from before ownership was recorded, also on a stopped node.
 pub(super) fn has_legacy_state(project: &Project, all: &[ContainerDetails]) -> bool {
-    let stored = dvs_node::kept(&state()).unwrap_or_default();
+    let stored = dvs_store::record::kept(&state()).unwrap_or_default();
     let mut labels =
         all.iter().map(|it| &it.options.labels).chain(stored.iter().map(|it| &it.options.labels));
     labels.any(|all| {

@@ -8,9 +8,9 @@ use crate::arguments::{Command, CommandLine};
 use crate::failure::{Failure, of_clap};
 use crate::run::detached::{self, Parts};
 use clap::Parser;
-use dvs_node::folders::Folders;
-use dvs_node::protocol::Publish;
-use dvs_node::settings::Settings;
+use dvs_api::protocol::Publish;
+use dvs_api::settings::Settings;
+use dvs_store::folders::Folders;
 use std::collections::HashSet;
 use std::path::Path;
 
@@ -51,7 +51,7 @@ fn parts(service: &Service) -> Result<Parts, Failure> {
     program.environment.retain(|text| {
         text.0.split(|byte| *byte == b'=').next().is_some_and(|it| names.contains(it))
     });
-    dvs_node::preflight(&Folders::of_process().state, &options, &program)?;
+    dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
     Ok((options, program, detached))
 }
 

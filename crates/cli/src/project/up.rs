@@ -10,8 +10,8 @@ use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output;
 use crate::run::{self, detached};
-use dvs_node::managing::{ContainerDetails, ContainerState, Health, ManageRequest};
-use dvs_node::settings::Settings;
+use dvs_api::manage::{ContainerDetails, ContainerState, Health, ManageRequest};
+use dvs_api::settings::Settings;
 use std::time::Duration;
 
 /// How often it is looked whether what a service waits for is so.
@@ -335,7 +335,7 @@ pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
     let Loaded { project, .. } = files::load(arguments, &[], &there)?;
     let mut todo = plan(&project, &there, &|_| false);
     let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);
-    if needed > 1 && !dvs_node::folders::Folders::of_process().live_nodes().is_empty() {
+    if needed > 1 && !dvs_store::folders::Folders::of_process().live_nodes().is_empty() {
         detached::staying_node(needed)?;
     }
     todo.retain(|step| step.step != Step::Keep);
@@ -363,8 +363,8 @@ fn print(steps: &[Todo], list: &ListArguments) -> Result<(), Failure> {
 mod tests {
     use super::*;
     use crate::project::compose::PROJECT;
-    use dvs_node::managing::DetachedOptions;
-    use dvs_node::protocol::{ContainerInfo, ContainerOptions};
+    use dvs_api::manage::DetachedOptions;
+    use dvs_api::protocol::{ContainerInfo, ContainerOptions};
 
     fn container(name: &str, service: &str, mark: &str, state: ContainerState) -> ContainerDetails {
         let labels = [(PROJECT, "shop"), (SERVICE, service), (MARK, mark)];

@@ -11,14 +11,15 @@ use crate::run;
 use crate::streams::detach::DetachKeys;
 use crate::streams::line::ticket;
 use crate::streams::{attached, terminal};
-use dvs_node::client::Client;
-use dvs_node::cluster;
-use dvs_node::folders::{Folders, reason};
-use dvs_node::managing::{
+use dvs_api::client::Client;
+use dvs_api::error::reason;
+use dvs_api::manage::{
     DetachedOptions, HealthOptions, ManageRequest, RestartPolicy, UNSEEN_TERMINAL,
 };
-use dvs_node::protocol::{Request, Response};
-use dvs_node::settings::Settings;
+use dvs_api::protocol::{Request, Response};
+use dvs_api::settings::Settings;
+use dvs_daemon::spawn;
+use dvs_store::folders::Folders;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
@@ -28,7 +29,7 @@ use std::os::fd::AsFd;
 /// When its program did not come to run.
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
-    dvs_node::preflight(&Folders::of_process().state, &options, &program)?;
+    dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
     let client = node(arguments)?;
     run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     let name = start(&client, options, program, detached)?;
@@ -57,7 +58,7 @@ pub(super) fn run_attached(arguments: &RunArguments, keys: &str) -> Result<u8, F
 
 /// What is asked of the node.
 pub(crate) type Parts =
-    (dvs_node::protocol::ContainerOptions, dvs_node::protocol::ProgramOptions, DetachedOptions);
+    (dvs_api::protocol::ContainerOptions, dvs_api::protocol::ProgramOptions, DetachedOptions);
 
 /// What the command line asks for.
 ///
@@ -104,8 +105,8 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
 /// When its program did not come to run.
 pub(crate) fn start(
     client: &Client,
-    options: dvs_node::protocol::ContainerOptions,
-    program: dvs_node::protocol::ProgramOptions,
+    options: dvs_api::protocol::ContainerOptions,
+    program: dvs_api::protocol::ProgramOptions,
     detached: DetachedOptions,
 ) -> Result<String, Failure> {
     Settings::check_support(client, &options)?;
@@ -137,8 +138,8 @@ pub(crate) fn staying_node(wanted: u16) -> Result<Client, Failure> {
     let mut running = nodes::staying(&folders)?.nodes;
     if running.is_empty() {
         nodes::check_machine()?;
-        let names = cluster::free_names(&[], wanted, None)?;
-        cluster::start_staying(&folders, &names, &[], 0)?;
+        let names = spawn::free_names(&[], wanted, None)?;
+        spawn::start_staying(&folders, &names, &[], 0)?;
         print_warning(&format!(
             "{wanted} node{} started to keep the container; to end all: dvs node stop --all --force",
             if wanted == 1 { " was" } else { "s were" }
@@ -212,7 +213,7 @@ fn health(arguments: &LifeArguments) -> Result<Option<HealthOptions>, Failure> {
 /// When the program did not come to run.
 pub(super) fn exec(
     container: String,
-    program: dvs_node::protocol::ProgramOptions,
+    program: dvs_api::protocol::ProgramOptions,
 ) -> Result<u8, Failure> {
     let null = std::fs::File::options().read(true).write(true).open("/dev/null");
     let null = null.map_err(|error| Failure::new(format!("/dev/null: {error}")))?;

@@ -3,8 +3,8 @@
 //! looks like a secret; then files and `-e`, which may name those.
 
 use crate::failure::Failure;
-use dvs_node::folders::reason;
-use dvs_node::protocol::Text;
+use dvs_api::error::reason;
+use dvs_api::protocol::Text;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};

@@ -4,9 +4,9 @@
 use super::toolchains::Finder;
 use crate::arguments::RunArguments;
 use crate::failure::{Failure, print_warning};
-use dvs_node::protocol::{ImageOption, MAX_SHARES, ShareMode, ShareOption};
-use dvs_node::settings::HostView;
-use dvs_node::{is_hidden_on_host, is_private_place};
+use dvs_api::protocol::{ImageOption, MAX_SHARES, ShareMode, ShareOption};
+use dvs_api::settings::HostView;
+use dvs_runtime::{is_hidden_on_host, is_private_place};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,9 @@
 //! What a container's files begin with: `--image` and `--layer`.
 
 use crate::failure::Failure;
-use dvs_node::folders::{Folders, reason};
-use dvs_node::protocol::ImageOption;
+use dvs_api::error::reason;
+use dvs_api::protocol::ImageOption;
+use dvs_store::folders::Folders;
 use std::path::{Path, PathBuf};
 
 /// The image that the options name; paths may be relative to `current`.
@@ -20,7 +21,7 @@ pub(super) fn image(
                 "--layer: a snapshot has the layers of its container, and takes no others",
             ));
         }
-        let snapshot = dvs_node::snapshots::describe(&Folders::of_process().state, name)?;
+        let snapshot = dvs_store::snapshots::describe(&Folders::of_process().state, name)?;
         return Ok(ImageOption::new(snapshot.image, snapshot.layers, Some(name.to_owned())));
     }
     let lowest = (word != Path::new("host")).then(|| folder(&current.join(word)));

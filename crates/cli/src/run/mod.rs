@@ -22,15 +22,16 @@ use crate::failure::{Failure, print_error, print_warning};
 use crate::streams::attach::{self, Signals, Streams};
 use crate::streams::detach::DetachKeys;
 use crate::streams::line::{self, Line};
-use dvs_node::client::Client;
-use dvs_node::cluster::Ephemeral;
-use dvs_node::folders::{Folders, reason};
-use dvs_node::names;
-use dvs_node::protocol::{
+use dvs_api::client::Client;
+use dvs_api::error::reason;
+use dvs_api::names;
+use dvs_api::protocol::{
     ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, ProgramOptions, Publish, Request,
     ShareOption, Statistics, Text,
 };
-use dvs_node::settings::Settings;
+use dvs_api::settings::Settings;
+use dvs_daemon::spawn::Ephemeral;
+use dvs_store::folders::Folders;
 use dvs_sys::process;
 use environment::Sources;
 use std::os::unix::ffi::OsStringExt;
@@ -453,7 +454,7 @@ fn seconds(microseconds: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dvs_node::protocol::NodeStatistics;
+    use dvs_api::protocol::NodeStatistics;
 
     #[test]
     fn statistics_are_told_in_both_forms() {

@@ -5,8 +5,8 @@ use crate::containers;
 use crate::failure::Failure;
 use crate::output;
 use clap::Args;
-use dvs_node::managing::ContainerDetails;
-use dvs_node::protocol::{Protocol, Publish, Published};
+use dvs_api::manage::ContainerDetails;
+use dvs_api::protocol::{Protocol, Publish, Published};
 use std::net::{IpAddr, SocketAddr};
 
 /// Arguments of `dvs port`.

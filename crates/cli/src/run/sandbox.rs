@@ -3,9 +3,9 @@
 use crate::arguments::mounts::{self, Mount};
 use crate::arguments::quantities;
 use crate::failure::{Failure, print_warning};
+use dvs_api::protocol::{MAX_SHARES, ShareOption};
+use dvs_api::settings::{Settings, Tmpfs};
 use dvs_container::options::DEFAULT_CAPABILITIES;
-use dvs_node::protocol::{MAX_SHARES, ShareOption};
-use dvs_node::settings::{Settings, Tmpfs};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};

@@ -2,9 +2,10 @@
 
 use crate::arguments::mounts::{self, Share, Source};
 use crate::failure::{Failure, print_warning};
-use dvs_node::folders::{Folders, fresh_number, reason};
-use dvs_node::protocol::{MAX_SHARES, ShareMode, ShareOption};
-use dvs_node::volumes;
+use dvs_api::error::reason;
+use dvs_api::protocol::{MAX_SHARES, ShareMode, ShareOption};
+use dvs_store::folders::{Folders, fresh_number};
+use dvs_store::volumes;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -109,8 +110,8 @@ pub(crate) fn create_missing(shares: &[ShareOption]) -> Result<(), Failure> {
 pub(super) fn remove_anonymous(state: &Path) {
     let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     for name in names.iter().filter(|name| volumes::folder(state, name).exists()) {
-        if let Err(failure) = volumes::remove(state, name) {
-            print_warning(&failure.message);
+        if let Err(error) = volumes::remove(state, name) {
+            print_warning(&error.failure.message);
         }
     }
 }

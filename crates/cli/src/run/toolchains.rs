@@ -3,8 +3,8 @@
 //! A guest can plant links in the working directory for the next run to follow. So a path that passes through a
 //! writable share only ever reveals a recognized installation.
 
-use dvs_node::protocol::{ShareMode, ShareOption};
-use dvs_node::{is_hidden_on_host, is_private_place};
+use dvs_api::protocol::{ShareMode, ShareOption};
+use dvs_runtime::{is_hidden_on_host, is_private_place};
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;

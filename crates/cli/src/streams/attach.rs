@@ -8,7 +8,7 @@ use crate::streams::line::Line;
 use crate::streams::redirects::Redirects;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
-use dvs_node::protocol::{Ended, EndedHow, Request, Response, WindowSize};
+use dvs_api::protocol::{Ended, EndedHow, Request, Response, WindowSize};
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::poll::EventFd;
 use dvs_sys::signals::{self, SignalFd};
@@ -165,7 +165,7 @@ pub(crate) fn follow(
     meanwhile: impl FnOnce(),
 ) -> Result<Ended, Failure> {
     let failed =
-        |error| Failure::new(format!("a redirected stream: {}", dvs_node::folders::reason(&error)));
+        |error| Failure::new(format!("a redirected stream: {}", dvs_api::error::reason(&error)));
     let redirects = match (&mut streams, &request) {
         (Streams::Plain(stdio), Request::Run(_, program) | Request::Exec(_, program, _)) => {
             Redirects::substitute(&mut stdio.program, &program.arguments).map_err(failed)?

@@ -6,10 +6,10 @@
 
 use crate::containers;
 use crate::failure::Failure;
-use dvs_node::client::Client;
-use dvs_node::folders::{DOOR, Folders, container_folder, fresh_number};
-use dvs_node::managing::{ContainerDetails, ManageRequest, ManageResponse};
-use dvs_node::protocol::{EXIT_KILLED, Request, Response, Ticket};
+use dvs_api::client::Client;
+use dvs_api::manage::{ContainerDetails, ManageRequest, ManageResponse};
+use dvs_api::protocol::{EXIT_KILLED, Request, Response, Ticket};
+use dvs_store::folders::{Folders, fresh_number};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ impl Line {
         details: ContainerDetails,
     ) -> Result<Line, Failure> {
         let number = details.info.id;
-        let door = container_folder(&Folders::of_process().state, &number).join(DOOR);
+        let door = Folders::of_process().takeover_socket(&number);
         let container = Container { name: container.to_owned(), number, door };
         Ok(Line { container: Some(container), ..Line::plain(client)? })
     }

@@ -5,7 +5,7 @@
 //! which programs may seek, unless the command itself names `/dev/stdout`.
 
 use super::relay::Relay;
-use dvs_node::protocol::Text;
+use dvs_api::protocol::Text;
 use std::fs::{File, Permissions};
 use std::io::{Result, Seek, SeekFrom};
 use std::os::fd::{AsFd, OwnedFd};

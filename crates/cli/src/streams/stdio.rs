@@ -130,7 +130,7 @@ pub(crate) fn arrange(interactive: bool) -> Result<Stdio, Failure> {
     let (input, output, error) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     let ours = [input.as_fd(), output.as_fd(), error.as_fd()];
     let io = |error: std::io::Error| {
-        Failure::new(format!("standard input and output: {}", dvs_node::folders::reason(&error)))
+        Failure::new(format!("standard input and output: {}", dvs_api::error::reason(&error)))
     };
     let mut kinds = [Kind::Harmless; 3];
     for (kind_of, fd) in kinds.iter_mut().zip(ours) {

@@ -2,7 +2,7 @@
 //! followed, and put back however this command ends.
 
 use crate::failure::Failure;
-use dvs_node::protocol::WindowSize;
+use dvs_api::protocol::WindowSize;
 use dvs_sys::descriptor::Poll;
 use dvs_sys::terminal::{self, Attributes};
 use std::io::IsTerminal;

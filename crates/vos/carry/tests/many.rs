@@ -1,5 +1,6 @@
 //! Many streams at once. One test alone in its process: it counts the process's descriptors.
 
+#[path = "carry/support/mod.rs"]
 mod support;
 
 use std::io::Write;

@@ -7,6 +7,7 @@
 //! Rust's tools look at that, too, and would warn in every crate. A jobserver only says how many threads a program may
 //! use beside its first; so these get one of their own, with a token for each further CPU of their node.
 
+use crate::quirks::Quirk;
 use dvs_carry::{InheritedDescriptor, Local, LocalDescriptor};
 use dvs_sys::stat::fstat;
 use dvs_sys::words::Words;
@@ -15,8 +16,6 @@ use std::io::Write;
 /// How make names its jobserver in `MAKEFLAGS`, since version 4.2 and before.
 const JOBSERVER: [&str; 2] = ["--jobserver-auth=", "--jobserver-fds="];
 
-/// Programs that take nothing but a pipe for a jobserver.
-const STRICT: [&[u8]; 4] = [b"rustc", b"rustdoc", b"clippy-driver", b"cargo"];
 /// Most tokens of a program's own jobserver; they fit into any pipe.
 const MAX_TOKENS: usize = 255;
 
@@ -53,7 +52,6 @@ pub(crate) fn look(
         descriptors.iter().filter(fits).filter_map(end).collect()
     };
     let (readers, writers) = (ends(libc::O_RDONLY), ends(libc::O_WRONLY));
-    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let mut found = BothEnds::Carried;
     for (reader, pipe) in readers {
         let mut own = writers.iter().filter(|it| it.1 == pipe).map(|it| [reader, it.0]).peekable();
@@ -62,7 +60,9 @@ pub(crate) fn look(
         }
         match own.find(|ends| names_jobserver(environment, *ends)) {
             None => return BothEnds::Stay,
-            Some(ends) if STRICT.contains(&name) => found = BothEnds::OwnJobserver(ends),
+            Some(ends) if Quirk::OwnJobserver.applies_to(path) => {
+                found = BothEnds::OwnJobserver(ends);
+            }
             Some(_) => {}
         }
     }

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`core`] | prepare and commit between home and the node that runs a program |
 //! | [`image`] | what a program is, read from its caller; what makes it stay ([`Reason`]) |
+//! | [`quirks`] | special cases by program name |
 //! | `supervisor` | trapped calls, conversion, ghosts, placed programs, signals, identities |
 //! | `view` | the processes of other nodes in `/proc` |
 //! | [`messages`] | what the personalities of a DC say to each other |
@@ -35,6 +36,7 @@ mod multiprocessing;
 pub mod observers;
 mod output_sync;
 pub mod ports;
+pub mod quirks;
 pub mod reason;
 pub mod statistics;
 mod supervisor;

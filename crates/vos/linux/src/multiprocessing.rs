@@ -3,20 +3,17 @@
 //! These semaphores have random names that only a parent tells its workers, at their start. So they need not
 //! [gather](crate::core::sharing) all programs: it is enough that workers stay, and what those start can go anywhere.
 
+use crate::quirks::Quirk;
 use dvs_sys::words::Words;
 use std::io::{BufRead, BufReader};
 
-/// The last argument of a worker that is started by exec.
-const WORKERS: [&[u8]; 2] = [b"--multiprocessing-fork", b"--billiard-fork"];
-/// In the code of the server that forks workers later.
-const FORK_SERVER: &[u8] = b".forkserver import ";
 /// In the name under which a semaphore is mapped.
 const SEMAPHORE: &[u8] = b" /dev/shm/sem.";
 
 /// Whether a program may be given semaphores of the thread that executes it.
 pub(crate) fn gets_semaphores(thread: u32, arguments: &Words) -> bool {
-    arguments.iter().any(|word| contains(word, FORK_SERVER))
-        || arguments.iter().any(|word| WORKERS.contains(&word)) && has_semaphores(thread)
+    arguments.iter().any(|word| Quirk::ForkServer.applies_to(word))
+        || arguments.iter().any(|word| Quirk::Worker.applies_to(word)) && has_semaphores(thread)
 }
 
 /// Until its exec a child has its parent's mappings. True also where it cannot be told.

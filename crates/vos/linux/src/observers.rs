@@ -4,35 +4,8 @@
 //! that. Where a script asks for its children, they are on the node of the script: as themselves, or as their ghosts. So
 //! whoever looks stays there, too. The same holds for `/dev/pts`, where one number means another terminal on each node.
 
+use crate::quirks::Quirk;
 use dvs_sys::words::Words;
-
-/// Programs that do nothing else, or depend on it.
-const OBSERVERS: [&[u8]; 18] = [
-    b"ps",
-    b"pgrep",
-    b"pkill",
-    b"pidof",
-    b"pidwait",
-    b"killall",
-    b"pstree",
-    b"top",
-    b"htop",
-    b"pmap",
-    b"lsof",
-    b"fuser",
-    b"gdb",
-    b"strace",
-    b"screen",
-    b"start-stop-daemon",
-    b"service",
-    b"invoke-rc.d",
-];
-
-/// See [`tuned`].
-const TUNERS: [&[u8]; 3] = [b"taskset", b"chrt", b"ionice"];
-
-/// Where the scripts are that start daemons and find them again.
-const INIT_SCRIPTS: &[u8] = b"/etc/init.d/";
 
 /// Folders whose numbered entries are a node's own.
 const NUMBERED: [&[u8]; 2] = [b"/proc/", b"/dev/pts/"];
@@ -41,7 +14,6 @@ const NUMBERED: [&[u8]; 2] = [b"/proc/", b"/dev/pts/"];
 /// terminal (`/proc/123/…`, `of=/dev/pts/4`).
 #[must_use]
 pub fn looks_at_processes(path: &[u8], arguments: &Words) -> bool {
-    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let is_numbered = |text: &[u8]| {
         let mut rests = NUMBERED.iter().filter_map(|folder| text.strip_prefix(*folder));
         rests.any(|rest| rest.first().is_some_and(u8::is_ascii_digit))
@@ -49,13 +21,14 @@ pub fn looks_at_processes(path: &[u8], arguments: &Words) -> bool {
     let of_process = |argument: &[u8]| {
         (0..argument.len()).any(|at| argument[at] == b'/' && is_numbered(&argument[at..]))
     };
-    let is_script = |word: &[u8]| word.starts_with(INIT_SCRIPTS);
-    OBSERVERS.contains(&name) || arguments.iter().any(|word| of_process(word) || is_script(word))
+    let is_script = |word: &[u8]| Quirk::InitScript.applies_to(word);
+    Quirk::Observer.applies_to(path)
+        || arguments.iter().any(|word| of_process(word) || is_script(word))
 }
 
 /// The pids that a program may be meant for, if it is one that sets what only a process's own node can (`taskset -p $$`).
 pub fn tuned<'a>(path: &[u8], arguments: &'a Words) -> impl Iterator<Item = u32> + 'a {
-    let is_tuner = TUNERS.contains(&path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+    let is_tuner = Quirk::Tuner.applies_to(path);
     let numbers =
         arguments.iter().take_while(move |_| is_tuner).filter_map(dvs_container::view::number);
     // Smaller ones are classes, priorities and masks.
@@ -66,7 +39,7 @@ pub fn tuned<'a>(path: &[u8], arguments: &'a Words) -> impl Iterator<Item = u32>
 /// does not have.
 #[must_use]
 pub fn starts_daemons(caller: &[u8]) -> bool {
-    caller == b"start-stop-daem"
+    Quirk::DaemonStarter.applies_to(caller)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Before version 4.4 they take turns by a record lock on their standard output. A placed program has a pipe or
 //! terminal of its own for that, whose lock excludes nobody.
 
+use crate::quirks::Quirk;
 use dvs_sys::task::{self, TaskStatus};
 use dvs_sys::words::Words;
 
@@ -18,7 +19,7 @@ pub(crate) fn shares_output_lock(process: u32, environment: &Words) -> bool {
     let output = |process| task::link(process, "fd/1").ok();
     let parent = |of: &TaskStatus| TaskStatus::read(of.parent).ok();
     let above = std::iter::successors(TaskStatus::read(process).ok(), parent).skip(1);
-    let make = above.take(MAX_BETWEEN + 1).find(|it| matches!(&it.name[..], b"make" | b"gmake"));
+    let make = above.take(MAX_BETWEEN + 1).find(|it| Quirk::OutputSync.applies_to(&it.name));
     make.is_some_and(|make| output(make.process) == output(process))
 }
 

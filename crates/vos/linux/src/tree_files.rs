@@ -5,6 +5,7 @@
 
 use crate::core::sharing::is_own_file;
 use crate::files::{Files, Probe, Verdict};
+use crate::quirks::Quirk;
 use dvs_fs::messages::{
     Attributes, Credentials, DirectoryEntry, InodeId, LockKind, Operation, Outcome,
 };
@@ -187,7 +188,7 @@ fn interpreter(start: &[u8]) -> Option<Vec<u8>> {
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     let base = |path: &[u8]| path.rsplit(|byte| *byte == b'/').next().map(<[u8]>::to_vec);
     let first = base(words.next()?)?;
-    if first == b"env" {
+    if Quirk::InterpreterWrapper.applies_to(&first) {
         words.find(|word| !word.starts_with(b"-")).and_then(base)
     } else {
         Some(first)

@@ -8,7 +8,7 @@ use super::{expand_home, unset_warnings, volumes};
 use crate::arguments::times;
 use crate::project::dotenv::Variables;
 use crate::run::ports;
-use dvs_node::protocol::ImageOption;
+use dvs_api::protocol::ImageOption;
 use std::collections::{HashMap, HashSet};
 
 /// The network of services that name none.
@@ -56,7 +56,7 @@ pub(super) fn translate(
     field: &Field<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Service, Failure> {
-    dvs_node::names::check("service", name)?;
+    dvs_api::names::check("service", name)?;
     let service = Service {
         name: name.to_owned(),
         container: format!("{}-{name}", context.project),

@@ -2,7 +2,7 @@
 
 use super::{Context, Failure, Field, Resource, expand_home};
 use crate::arguments::mounts::{self, Mount, Source};
-use dvs_node::protocol::ShareMode;
+use dvs_api::protocol::ShareMode;
 use std::path::PathBuf;
 
 /// One entry, translated.
@@ -27,7 +27,7 @@ pub(super) fn translate(context: &Context<'_>, field: &Field<'_>) -> Result<Vec<
         };
         entries.retain(|other| other.target != entry.target || other.target.is_none());
         entries.push(entry);
-        if entries.len() > 2 * dvs_node::protocol::MAX_SHARES {
+        if entries.len() > 2 * dvs_api::protocol::MAX_SHARES {
             return Err(field.error("too many entries; share their parent folder"));
         }
     }
@@ -54,7 +54,7 @@ fn short(context: &Context<'_>, field: &Field<'_>, written: &str) -> Result<Entr
         (_, None) => {}
         (Source::Volume(key), _) => {
             let volume = entry.volume.insert(context.volumes.get(context.project, &key));
-            dvs_node::names::check("volume", &volume.name)
+            dvs_api::names::check("volume", &volume.name)
                 .map_err(|failure| field.error(failure))?;
             entry.word = format!("--volume={}{rest}", volume.name);
         }

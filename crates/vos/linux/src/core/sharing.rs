@@ -11,6 +11,7 @@
 //! PostgreSQL's memory is for its own forks, and for a second server to see that a first one has not gone. So it gathers
 //! nobody, and a server on another node may have its key as soon as no process is attached to it.
 
+use crate::quirks::Quirk;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +23,14 @@ pub const MAX_NAME: usize = 256;
 /// Whether a program of this name shares its memory with its own forks alone.
 #[must_use]
 pub fn keeps_to_itself(name: &[u8]) -> bool {
-    matches!(name, b"postgres" | b"postmaster")
+    Quirk::PrivateMemory.applies_to(name)
 }
 
 /// Whether a name below `/dev/shm` is of such a program, or a semaphore of Python's `multiprocessing`, whose workers
 /// are kept with their parent.
 #[must_use]
 pub fn is_own_file(name: &[u8]) -> bool {
-    name.starts_with(b"PostgreSQL.") || name.starts_with(b"sem.mp-")
+    Quirk::PrivateMemoryFile.applies_to(name) || Quirk::WorkerSemaphore.applies_to(name)
 }
 
 /// Whether the use of a file below `/dev/shm` gathers programs. glibc makes each semaphore under a passing name, and
@@ -38,7 +39,7 @@ pub fn is_own_file(name: &[u8]) -> bool {
 pub fn gathers(name: &[u8], is_new: bool) -> bool {
     let is_passing =
         is_new && name.strip_prefix(b"sem.").is_some_and(|rest| rest.len() == b"XXXXXX".len());
-    !is_passing && !name.starts_with(b"sem.mp-")
+    !is_passing && !Quirk::WorkerSemaphore.applies_to(name)
 }
 
 /// Something that programs share.

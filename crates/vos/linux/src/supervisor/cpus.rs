@@ -4,11 +4,10 @@
 //! `cargo build` fill the container. All others are told those of their node: threads stay there.
 
 use super::Personality;
+use crate::quirks::Quirk;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TaskStatus};
 
-/// The programs (by `comm`) that are told of all CPUs.
-const STARTERS: [&[u8]; 4] = [b"nproc", b"ninja", b"cargo", b"cargo-nextest"];
 /// Bytes of a word of the mask.
 const WORD: usize = size_of::<u64>();
 
@@ -21,7 +20,7 @@ fn mask(cpus: usize, room: usize) -> Vec<u8> {
 impl Personality {
     /// Lets the call go on, unless it is one of these programs'.
     pub(crate) fn cpus_at_once(&self, call: &Notification) -> bool {
-        let is_starter = |name: Vec<u8>| STARTERS.contains(&name.trim_ascii_end());
+        let is_starter = |name: Vec<u8>| Quirk::CountsAllCpus.applies_to(name.trim_ascii_end());
         let native = !self.is_spread() || !task::text(call.pid, "comm").is_ok_and(is_starter);
         if native {
             let _ = self.listener.proceed(call.id);

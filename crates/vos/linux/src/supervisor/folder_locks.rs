@@ -2,6 +2,7 @@
 
 use super::Personality;
 use super::interruption::ERESTARTSYS;
+use crate::quirks::Quirk;
 use dvs_carry::InheritedDescriptor;
 use dvs_fs::messages::LockKind;
 use dvs_fs_client::OpenFolder;
@@ -31,7 +32,7 @@ fn is_directory(process: impl std::fmt::Display, number: i32) -> bool {
 
 /// Whether a program is flock(1) and may lock a directory for its caller: elsewhere that would be opened anew.
 pub(super) fn locks_for_caller(path: &[u8], descriptors: &[InheritedDescriptor]) -> bool {
-    path.rsplit(|byte| *byte == b'/').next() == Some(b"flock")
+    Quirk::LocksForCaller.applies_to(path)
         && descriptors.iter().any(|it| is_directory("self", it.fd.as_raw_fd()))
 }
 

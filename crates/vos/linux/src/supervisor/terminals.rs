@@ -8,6 +8,7 @@ use super::Personality;
 use super::background::is_in_background;
 use crate::files::Probe;
 use crate::image::Image;
+use crate::quirks::Quirk;
 use dvs_carry::{InheritedDescriptor, TerminalAttributes, TerminalOrder, TerminalSize};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::stat::fstat;
@@ -34,33 +35,10 @@ const FLUSH: u32 = 0x540b;
 /// Bytes of the kernel's `struct termios` that matter: four words, the discipline, 19 characters.
 const TERMIOS: usize = 36;
 
-/// Names of shells.
-const SHELLS: [&[u8]; 9] =
-    [b"sh", b"bash", b"dash", b"ash", b"zsh", b"ksh", b"fish", b"tcsh", b"csh"];
-
-/// Programs that ask their user through `/dev/tty` wherever their descriptors lead, or start one that does.
-const PROMPTERS: [&[u8]; 14] = [
-    b"ssh",
-    b"scp",
-    b"sftp",
-    b"ssh-add",
-    b"ssh-keygen",
-    b"rsync",
-    b"git",
-    b"git-remote-http",
-    b"git-remote-https",
-    b"gpg",
-    b"openssl",
-    b"psql",
-    b"mysql",
-    b"fzf",
-];
-
 /// Whether a program is a shell, by its own name (a login shell has a dash before it) or that of its
 /// path.
 fn is_shell(name: &[u8]) -> bool {
-    let name = name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-    SHELLS.contains(&name.strip_prefix(b"-").unwrap_or(name))
+    Quirk::Shell.applies_to(name)
 }
 
 pub(super) fn has_terminal(descriptors: &[InheritedDescriptor]) -> bool {
@@ -97,8 +75,7 @@ impl Controlling {
 
 /// Whether a program is known to open `/dev/tty`.
 pub(super) fn prompts(image: &Image) -> bool {
-    let name = image.spec.path.0.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-    PROMPTERS.contains(&name)
+    Quirk::Prompter.applies_to(&image.spec.path.0)
 }
 
 impl Personality {

@@ -3,6 +3,7 @@
 use super::Personality;
 use crate::core::Placement;
 use crate::core::usage::{Ancestor, MAX_GENERATIONS, Usage};
+use crate::quirks::Quirk;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TICKS_PER_SECOND, TaskStat, TaskStatus};
 use std::sync::Arc;
@@ -65,7 +66,8 @@ impl Personality {
             && let Ok(stat) = TaskStat::read(process)
         {
             ancestors.push(Ancestor { process, started: stat.started });
-            stopwatches.extend(stat.name.starts_with(b"time\0").then_some(process));
+            let name = stat.name.split(|byte| *byte == 0).next().unwrap_or_default();
+            stopwatches.extend(Quirk::Stopwatch.applies_to(name).then_some(process));
             process = stat.parent;
         }
         ancestors

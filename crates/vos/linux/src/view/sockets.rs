@@ -4,6 +4,7 @@
 //! a socket that is not.
 
 use crate::messages::{Answer, Request};
+use crate::quirks::Quirk;
 use crate::supervisor::Personality;
 use dvs_container::launch::SocketRequest;
 use dvs_container::view::{MAX_CONTENT, Seen, ViewRequest};
@@ -43,7 +44,9 @@ impl Personality {
     pub(crate) fn socket_for_lists(&self, call: &Notification) {
         let text = |name| task::text(call.pid, name).unwrap_or_default();
         let reads_files = features::whole_view()
-            && text("comm") == b"ss\n"
+            && text("comm")
+                .strip_suffix(b"\n")
+                .is_some_and(|name| Quirk::SocketLister.applies_to(name))
             && self.shares_network(call.pid)
             && !needs_kernel(&text("cmdline"));
         let answered = reads_files

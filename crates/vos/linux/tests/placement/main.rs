@@ -3,6 +3,9 @@
 //! Every node is a container of this machine; the policy is `spread`, so every program that can be
 //! placed goes to another node. A case is a script that runs natively and in the DC; status, output
 //! and errors must be the same.
+//!
+//! This binary is also the containers' keeper, so it has its own `main`. It accepts the libtest
+//! arguments that nextest needs: `--list`, `--ignored`, `--exact` and `--skip=NAME`.
 
 mod cases;
 mod cluster;
@@ -18,21 +21,39 @@ use std::time::Duration;
 
 /// No script takes longer, natively or placed.
 const DEADLINE: Duration = Duration::from_secs(60);
+/// The test name that selects all of `cases::SCRIPTS`, which share one cluster.
+const ALL_SCRIPTS: &str = "scripts";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.first().map(String::as_str) == Some("internal") {
         std::process::exit(dvs_container::keeper::main());
     }
+    let flag = |name: &str| arguments.iter().any(|text| text == name);
+    if flag("--ignored") {
+        return;
+    }
+    if flag("--list") {
+        println!("{ALL_SCRIPTS}: test");
+        for (name, _) in cases::CHECKS {
+            println!("{name}: test");
+        }
+        return;
+    }
     if std::env::var("DVS_TEST_NODE").is_err() && !is_root() {
         println!("SKIPPED: containers with several ids need root");
         return;
     }
     let filter: Vec<&String> = arguments.iter().filter(|text| !text.starts_with('-')).collect();
-    let wanted = |name: &str| filter.is_empty() || filter.iter().any(|text| name.contains(*text));
+    let matches = |name: &str, text: &str| name == text || !flag("--exact") && name.contains(text);
+    let wanted = |name: &str| {
+        (filter.is_empty() || filter.iter().any(|text| matches(name, text)))
+            && !flag(&format!("--skip={name}"))
+    };
     let mut failed = 0;
     let mut ran = 0;
-    let scripts: Vec<_> = cases::SCRIPTS.iter().filter(|(name, _)| wanted(name)).collect();
+    let scripts: Vec<_> =
+        cases::SCRIPTS.iter().filter(|(name, _)| wanted(ALL_SCRIPTS) || wanted(name)).collect();
     if !scripts.is_empty() && std::env::var_os("DVS_CASES").is_none() {
         let cluster = Cluster::start(2, Policy::Spread);
         for (name, script) in scripts {
@@ -62,7 +83,9 @@ fn main() {
             failed += usize::from(result.is_err());
         }
     }
-    println!("{ran} cases, {failed} failed");
+    // The same summary line as libtest's, which `./test` counts.
+    let (result, passed) = (if failed == 0 { "ok" } else { "FAILED" }, ran - failed.min(ran));
+    println!("test result: {result}. {passed} passed; {failed} failed");
     std::process::exit(i32::from(failed > 0));
 }
 

@@ -1,0 +1,20 @@
+//! The control API of a node: request and response types, their framing, the client, and errors.
+//!
+//! Also the calls between daemons ([`rpc`]) and the handshake with a node started over ssh ([`tunnel`]).
+
+#![forbid(unsafe_code)]
+
+pub mod client;
+pub mod error;
+pub mod manage;
+pub mod names;
+pub mod network;
+pub mod path_bytes;
+pub mod protocol;
+pub mod rpc;
+pub mod settings;
+pub mod sync;
+pub mod tunnel;
+pub mod wire;
+
+pub use error::{Error, ErrorKind, Failure};

@@ -1,0 +1,37 @@
+//! Integration tests of the `dvs` command.
+
+#[macro_use]
+mod world;
+
+mod commands;
+mod compat;
+mod datagrams;
+mod detached;
+mod endpoints;
+mod error_kinds;
+mod faults;
+mod files;
+mod forms;
+mod hosts;
+mod inherited_sockets;
+mod input;
+mod lifecycle;
+mod long_runs;
+mod network;
+mod network_limits;
+mod outputs;
+mod passing;
+mod passthrough;
+mod placement;
+mod projects;
+mod restart;
+mod rights;
+mod running;
+mod shims;
+mod shortages;
+mod slow_nodes;
+mod snapshots;
+mod ssh;
+mod stalls;
+mod terminals;
+mod view;

@@ -1,0 +1,40 @@
+//! Nodes that stay while a test speaks to them by one command after the other.
+
+use super::World;
+use serde_json::Value;
+use std::process::{Child, Stdio};
+
+/// A world with nodes that stay.
+pub struct Cluster(pub World);
+
+impl Cluster {
+    pub fn new(count: &str) -> Cluster {
+        let world = World::new();
+        world.output(&["node", "start", "--count", count]).good();
+        Cluster(world)
+    }
+
+    pub fn good(&self, words: &[&str]) -> String {
+        self.0.output(words).good().to_owned()
+    }
+
+    pub fn complains(&self, words: &[&str], told: &[&str]) {
+        self.0.output(words).complains(125, told);
+    }
+
+    /// A command with pipes to and from it.
+    pub fn begin(&self, words: &[&str]) -> Child {
+        let mut command = self.0.dvs(words);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().unwrap()
+    }
+
+    pub fn end(self) {
+        self.good(&["node", "stop", "--all", "--force"]);
+        self.0.nothing_left();
+    }
+
+    pub fn inspect(&self, name: &str) -> Value {
+        self.0.output(&["inspect", name]).json()[0].clone()
+    }
+}

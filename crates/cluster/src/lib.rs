@@ -1,0 +1,8 @@
+//! A cluster of hosts: membership, certificates, which nodes take new work, and the calls that maintain these.
+
+#![forbid(unsafe_code)]
+
+pub mod clock_skew;
+pub mod eligibility;
+pub mod membership;
+pub mod messages;

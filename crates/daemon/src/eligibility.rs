@@ -1,0 +1,117 @@
+//! Exchanges standings with linked nodes, chooses the nodes of a new container, and drains nodes.
+
+use crate::state::Host;
+use dvs_api::protocol::Failure;
+use dvs_cluster::eligibility::Standing;
+use dvs_cluster::messages::{Answer, Call};
+use dvs_sys::clock;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a node may take to return a greeting.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+impl Host {
+    /// Numbers of the linked nodes, ascending.
+    pub(crate) fn linked(&self) -> Vec<u16> {
+        let mut linked: Vec<u16> = self.dvk().peers().into_iter().map(|(node, _)| node.0).collect();
+        linked.sort_unstable();
+        linked
+    }
+
+    fn life_of(&self, node: u16) -> Option<u64> {
+        self.dvk().peers().into_iter().find(|(peer, _)| peer.0 == node).map(|(_, life)| life)
+    }
+
+    fn standing_of(&self, node: u16) -> Option<Standing> {
+        let (life, standing) = self.standings.reported(node)?;
+        (self.life_of(node) == Some(life)).then_some(standing)
+    }
+
+    /// A node has said how it stands.
+    pub(crate) fn heard_standing(&self, node: u16, standing: Standing) {
+        let Some(life) = self.life_of(node) else { return };
+        self.standings.record(node, life, standing);
+    }
+
+    /// Exchanges names, clocks and standings with linked nodes; returns those that failed.
+    pub(crate) fn greet_all(&self, nodes: &[u16]) -> BTreeMap<u16, Failure> {
+        let hello = || Call::Hello {
+            name: self.config().name.clone(),
+            address: self.membership().map(|member| member.address()),
+            standing: self.standings.own(),
+        };
+        let asked = clock::real();
+        let mut failed = BTreeMap::new();
+        for (node, answer) in self.ask_all(nodes, PATIENCE, hello).wait() {
+            match answer {
+                Ok(Answer::Hello { clock, standing }) => {
+                    self.clocks.heard(node, clock, asked, clock::real());
+                    self.heard_standing(node, standing);
+                }
+                other => {
+                    failed.insert(node, self.failure(node, &other));
+                }
+            }
+        }
+        failed
+    }
+
+    /// This node and as many others as asked for; none asked for: all that take part.
+    pub(crate) fn members(&self, wanted: Option<u16>) -> Result<Vec<(u16, String)>, Failure> {
+        if let Some(duty) = self.duty() {
+            return Ok(duty.members());
+        }
+        let linked = if wanted == Some(1) { Vec::new() } else { self.linked() };
+        let mut unknown = linked.clone();
+        unknown.retain(|node| self.standing_of(*node).is_none());
+        self.greet_all(&unknown);
+        let own = self.standings.own();
+        let mut members = vec![(self.node(), self.name_of(self.node()))];
+        let mut fix = "start more: dvs node start".to_owned();
+        for node in linked {
+            let name = self.name_of(node);
+            match self.standing_of(node) {
+                None => fix = format!("{name} does not answer; see: dvs node ls"),
+                Some(it) if !it.is_compatible(&own) => fix = incompatible(&name),
+                Some(it) if it.drained => {
+                    fix = format!("{name} is drained: dvs node resume {name}");
+                }
+                Some(_) => members.push((node, name)),
+            }
+        }
+        let available = members.len();
+        let wanted = wanted.map_or(available, usize::from);
+        if wanted == 0 || wanted > available {
+            return Err(Failure::new(format!(
+                "{wanted} nodes are asked for and {available} are available; {fix}"
+            )));
+        }
+        members.truncate(wanted);
+        Ok(members)
+    }
+
+    /// A sentence about a linked node with which no container can be shared.
+    pub(crate) fn version_warning(&self) -> Option<String> {
+        let own = self.standings.own();
+        let differs =
+            |node: &u16| self.standing_of(*node).is_some_and(|it| !it.is_compatible(&own));
+        self.linked().into_iter().find(differs).map(|node| incompatible(&self.name_of(node)))
+    }
+
+    /// Drains this node or a linked one, or ends that; when it returns, all that answer know it.
+    pub(crate) fn drain(&self, node: u16, drained: bool) -> Result<(), Failure> {
+        if node != self.node() {
+            return crate::peers::ask(self, node, || Call::Drain { drained }).map(drop);
+        }
+        self.standings.set_drained(self.config(), drained)?;
+        self.greet_all(&self.linked()).values().for_each(|failure| log::warn!("{failure}"));
+        Ok(())
+    }
+}
+
+fn incompatible(name: &str) -> String {
+    format!(
+        "{name} runs another version of dvs and shares no container with this node until both run the same; upgrade the older one: dvs node add HOST"
+    )
+}

@@ -1,0 +1,19 @@
+//! The daemon of one node: control requests, the life cycle of containers, shims, and links to other daemons.
+
+#![forbid(unsafe_code)]
+
+mod control;
+pub mod detached;
+mod eligibility;
+mod events;
+mod guard;
+pub mod lifecycle;
+mod listener;
+pub mod logging;
+mod machine;
+mod peers;
+mod reconnect;
+pub mod shim;
+pub mod spawn;
+mod state;
+pub mod tunnel;

@@ -1,0 +1,133 @@
+//! What the host in a shim is told rather than decides: its container's number and nodes, the ways to these, and its
+//! neighbours in named networks.
+
+use super::channel::Pending;
+use super::messages::{Assignment, Member, Report};
+use super::process::Shim;
+use crate::state::Host;
+use dvs_api::protocol::Failure;
+use dvs_dvk::LinkAddress;
+use dvs_net::outside::neighbours::{Dial, Neighbours};
+use dvs_store::folders::link_socket;
+use dvs_sys::descriptor;
+use std::io::Error;
+use std::net::{Ipv4Addr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// How long a link to another shim may take.
+const LINK_PATIENCE: Duration = Duration::from_secs(10);
+/// A link that has not come after so many milliseconds is tried from its other end.
+const OTHER_WAY: u32 = 500;
+/// How long a question about a neighbour waits for a daemon and its answer.
+const NEIGHBOUR_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a report waits for a daemon that is restarting.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// See the module.
+pub(crate) struct Duty {
+    shim: Arc<Shim>,
+    /// The container's number.
+    pub(crate) id: u64,
+    members: Vec<Member>,
+    begun: AtomicBool,
+}
+
+impl Duty {
+    pub(super) fn new(shim: &Arc<Shim>, assignment: &Assignment) -> Duty {
+        let members = assignment.members.clone();
+        Duty { shim: Arc::clone(shim), id: assignment.id, members, begun: AtomicBool::new(false) }
+    }
+
+    /// Numbers and names of the container's nodes, the home first.
+    pub(crate) fn members(&self) -> Vec<(u16, String)> {
+        self.members.iter().map(|member| (member.node, member.name.clone())).collect()
+    }
+
+    /// Whether a node is the container's home.
+    pub(crate) fn is_home(&self, node: u16) -> bool {
+        self.members.first().is_some_and(|home| home.node == node)
+    }
+
+    /// Links to the shims on the nodes that come after this one. All are there once the home has its order.
+    ///
+    /// # Errors
+    /// When one is not reached.
+    pub(crate) fn link(&self, host: &Host) -> Result<(), Failure> {
+        self.dial(host, self.members.iter().skip_while(|it| it.node != host.node()).skip(1))
+    }
+
+    /// Links to those before it that do not come by themselves: a host behind NAT can only call out.
+    pub(super) fn link_back(&self, host: &Host) {
+        if !matches!(descriptor::wait_readable(host.stopping(), Some(OTHER_WAY)), Ok(false))
+            || self.begun.load(Ordering::SeqCst)
+        {
+            return;
+        }
+        let linked = host.dvk().peers();
+        let before = self.members.iter().take_while(|it| it.node != host.node());
+        let missing = before.filter(|it| linked.iter().all(|(node, _)| node.0 != it.node));
+        if let Err(failure) = self.dial(host, missing) {
+            log::info!("{failure}");
+        }
+    }
+
+    fn dial<'a>(
+        &self,
+        host: &Host,
+        members: impl Iterator<Item = &'a Member>,
+    ) -> Result<(), Failure> {
+        let dial = |member: &Member| {
+            let here = || link_socket(&self.shim.node_folder.with_file_name(&member.name)).into();
+            let address = member.address.map_or_else(here, LinkAddress::Tcp);
+            host.dvk().connect(member.node, address, LINK_PATIENCE).map_err(|error| {
+                let (own, other) = (&host.config().name, &member.name);
+                Failure::new(format!(
+                    "node {own} cannot reach node {other}: {error}; see: dvs node ls"
+                ))
+            })
+        };
+        dvs_pool::each(&members.collect::<Vec<_>>(), |member| dial(member)).into_iter().collect()
+    }
+
+    /// All parts are there.
+    pub(crate) fn begun(&self) {
+        self.begun.store(true, Ordering::SeqCst);
+    }
+
+    /// The home has ended this node's part. Before all were there, it may try again with another network.
+    pub(crate) fn left(&self) {
+        if self.begun.load(Ordering::SeqCst) {
+            self.shim.ended(self.id, None);
+        }
+    }
+
+    /// Tells the daemon of an out-of-memory kill.
+    pub(crate) fn report_oom_kill(&self) {
+        self.shim.ask(&Report::OomKill, REPORT_TIMEOUT, Pending::wait::<()>);
+    }
+
+    /// The container's neighbours, which the daemon knows.
+    pub(crate) fn neighbours(&self) -> Arc<dyn Neighbours> {
+        Arc::new(AtDaemon { shim: Arc::clone(&self.shim), id: self.id })
+    }
+}
+
+struct AtDaemon {
+    shim: Arc<Shim>,
+    id: u64,
+}
+
+impl Neighbours for AtDaemon {
+    fn find(&self, name: &str) -> Option<Ipv4Addr> {
+        let question = Report::FindNeighbour { of: self.id, name: name.to_owned() };
+        self.shim.ask(&question, NEIGHBOUR_PATIENCE, Pending::wait)?.0
+    }
+
+    fn connect(&self, dial: Dial) -> std::io::Result<TcpStream> {
+        let question = Report::ConnectNeighbour { of: self.id, dial };
+        let made = self.shim.ask(&question, NEIGHBOUR_PATIENCE, Pending::connection);
+        made.ok_or_else(|| Error::from_raw_os_error(libc::EHOSTUNREACH))?.map(TcpStream::from)
+    }
+}

@@ -1,0 +1,72 @@
+//! What a container needs from the process that serves it: a daemon or a shim.
+
+use crate::home::Home;
+use crate::messages::{Answer, Call};
+use crate::net::neighbours::Neighbourhood;
+use crate::prewarm::Warm;
+use dvs_api::protocol::Failure;
+use dvs_api::rpc::{self, Asked};
+use dvs_dvk::Node;
+use dvs_net::outside::neighbours::Neighbours;
+use dvs_store::config::DaemonConfig;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The node that a container, or one part of it, runs on.
+pub trait NodeContext: Send + Sync {
+    /// The node's identity and folders.
+    fn config(&self) -> &DaemonConfig;
+    /// The node's links and endpoints.
+    fn dvk(&self) -> &Node;
+    /// CPUs that the node may use, in thousandths.
+    fn millicpus(&self) -> u32;
+    /// The name of a node of the cluster.
+    fn name_of(&self, node: u16) -> String;
+    /// The file that exists while the node is drained.
+    fn drain_marker(&self) -> Option<PathBuf>;
+    /// The prewarmed sandbox, if the node keeps one.
+    fn warm(&self) -> Option<&Arc<Warm>>;
+    /// The containers of this process that are in named networks.
+    fn neighbourhood(&self) -> &Arc<Neighbourhood>;
+    /// In a shim: the container's neighbours, resolved by the daemon.
+    fn delegated_neighbours(&self) -> Option<Arc<dyn Neighbours>>;
+    /// Connects to the container's other nodes, unless the links exist already.
+    ///
+    /// # Errors
+    /// A node is unreachable.
+    fn link_members(&self) -> Result<(), Failure>;
+    /// Reports that the kernel killed a process of the container for lack of memory.
+    fn report_oom_kill(&self, container: &str);
+    /// Reports that the container's programs have ended. Its name may be reused.
+    fn container_ended(&self, home: &Arc<Home>);
+    /// Reports that the container's resources are released.
+    fn container_released(&self, home: &Arc<Home>);
+}
+
+impl dyn NodeContext + '_ {
+    /// The node's number.
+    pub(crate) fn node(&self) -> u16 {
+        self.config().id
+    }
+
+    /// Nanoseconds by which the node's clocks are ahead of the host's.
+    pub(crate) fn own_clock_offset(&self) -> i64 {
+        self.config().clock_offset.saturating_mul(1_000_000_000)
+    }
+
+    /// Sends a call to several nodes at once.
+    pub(crate) fn ask_all(
+        &self,
+        nodes: &[u16],
+        timeout: Duration,
+        call: impl Fn() -> Call,
+    ) -> Asked<Answer> {
+        rpc::ask_all(self.dvk(), nodes, timeout, call)
+    }
+
+    /// The failure to report for an unwanted answer.
+    pub(crate) fn failure(&self, node: u16, answer: &Result<Answer, String>) -> Failure {
+        rpc::failure(&self.name_of(node), answer)
+    }
+}

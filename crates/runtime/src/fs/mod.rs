@@ -1,0 +1,5 @@
+//! A container's file server and its clients.
+
+pub mod movable;
+pub(crate) mod pending_calls;
+pub mod server;

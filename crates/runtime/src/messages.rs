@@ -1,0 +1,309 @@
+//! What the daemons of the nodes say to each other about the life of a container.
+//!
+//! Every daemon has an endpoint `daemon` in a system container of its own; these are the calls to it.
+//! Inside the container itself its servers and parts have endpoints of their own (see [`crate::part`]).
+
+use crate::clock_offset::Clocks;
+use crate::net::neighbours::Wanted;
+use crate::net::publish::Everywhere;
+use dvs_api::manage::{NewLimits, Usage};
+use dvs_api::protocol::{NetworkOption, ProcessInfo};
+use dvs_api::rpc;
+use dvs_container::messages::Bind;
+use dvs_container::network::vxlan::{Subnet, Tunnel};
+use dvs_dvk::Address;
+use dvs_pm::placement::Policy;
+use serde::{Deserialize, Serialize};
+
+/// Version of these messages.
+const VERSION: u16 = 21;
+/// Most processes of one node told in one answer.
+pub(crate) const MAX_PROCESSES: usize = 8192;
+
+/// What every part of a container has to know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The container's number in the DVK.
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// Its home node.
+    pub home: u16,
+    /// Numbers and names of its nodes, the home first.
+    pub(crate) members: Vec<(u16, String)>,
+    /// How programs are placed.
+    pub(crate) policy: Policy,
+    /// Host name inside.
+    pub(crate) hostname: String,
+    /// Network.
+    pub(crate) network: NetworkOption,
+    /// It is in a named network.
+    pub has_neighbours: bool,
+    /// The ports that every host publishes.
+    pub(crate) everywhere: Option<Everywhere>,
+    /// Where VXLAN may be used.
+    pub(crate) trusted_network: Option<Subnet>,
+    /// CPU limit on each node, thousandths.
+    pub(crate) millicpus: Option<u32>,
+    /// Memory limit on each node, bytes.
+    pub(crate) memory: Option<u64>,
+    /// Limit of processes on each node.
+    pub(crate) pids: Option<u32>,
+    /// User that a container of an ordinary user shows its one id as.
+    pub(crate) single: (u32, u32),
+    /// Its `/usr` has a mount of its own on each node.
+    pub(crate) own_usr: bool,
+    /// The mounts by which what is shared twice is one.
+    pub(crate) binds: Vec<Bind>,
+    /// What each node applies to its sandbox.
+    pub(crate) sandbox: dvs_api::settings::SandboxOptions,
+    /// Endpoint of the file-system server.
+    pub(crate) files: Address,
+    /// Endpoint of the process manager.
+    pub(crate) manager: Address,
+    /// Endpoint of the net server, if the container has a network over its nodes.
+    pub(crate) net_server: Option<Address>,
+}
+
+/// Endpoints of one node's part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartAddresses {
+    /// The linux personality.
+    pub(crate) linux: Address,
+    /// The carrier of descriptors.
+    pub(crate) carry: Address,
+    /// Hears from the process manager.
+    pub(crate) member: Address,
+    /// The member of the network, if there is one.
+    pub(crate) network: Option<Address>,
+    /// Its end of VXLAN, if it has one.
+    pub(crate) tunnel: Option<Tunnel>,
+    /// Carried connections, if there are other nodes.
+    pub(crate) streams: Option<Address>,
+    /// Sockets of datagrams, if there are other nodes.
+    pub(crate) datagrams: Option<Address>,
+}
+
+/// A call to another daemon.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    /// What time is it? Answer: `Clocks`, at once.
+    Clocks,
+    /// Build a part of the container. Answer: `Joined`.
+    Join(Box<Description>),
+    /// All parts are there: these are their endpoints. Answer: `Done`.
+    Begin {
+        /// The container.
+        dc: u64,
+        /// Every node's.
+        parts: Vec<(u16, PartAddresses)>,
+    },
+    /// End the part's programs, unless that is done. Answer: `Unsent`.
+    Linger {
+        /// The container.
+        dc: u64,
+    },
+    /// End the part. Answer: `Left`.
+    Leave {
+        /// The container.
+        dc: u64,
+    },
+    /// Processes of the part. Answer: `Processes`.
+    Processes {
+        /// The container.
+        dc: u64,
+    },
+    /// From the home of a command to a node that it has started over ssh: link to the others. Answer: `Done`.
+    Meet(Vec<dvs_api::tunnel::FarNode>),
+    /// Freeze the part, or let it go on. Answer: `Done`.
+    Freeze {
+        /// The container.
+        dc: u64,
+        /// Freeze.
+        frozen: bool,
+    },
+    /// What the part uses. Answer: `Usage`.
+    Usage {
+        /// The container.
+        dc: u64,
+    },
+    /// To a container's home: where is its neighbour of this name? Answer: `Neighbour`.
+    Neighbour {
+        /// The container.
+        dc: u64,
+        /// The name.
+        name: String,
+    },
+    /// Is this the home of such a container? Answer: `Neighbour`.
+    Resident(Wanted),
+    /// The container is in a named network from now on. Answer: `Done`.
+    HasNeighbours {
+        /// The container.
+        dc: u64,
+    },
+    /// Give the part other limits. Answer: `Limited`.
+    Limit {
+        /// The container.
+        dc: u64,
+        /// To what.
+        limits: NewLimits,
+    },
+    /// Have a shim wait for the home's; all calls about the container go between the shims then. Answer: `Done`.
+    Assign {
+        /// The container.
+        dc: u64,
+        /// Its name.
+        name: String,
+        /// Numbers and names of its nodes, the home first.
+        nodes: Vec<(u16, String)>,
+    },
+    /// The container has no shim on the asking node any more. Answer: `Done`.
+    ShimLost {
+        /// The container.
+        dc: u64,
+    },
+    /// Which of these containers have no shim there? Answer: `Missing`.
+    Missing(Vec<u64>),
+    /// Count the part's out-of-memory kills. Answer: `OomKills`.
+    OomKills {
+        /// The container.
+        dc: u64,
+    },
+}
+
+/// An answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// Done.
+    Done,
+    /// The address of a neighbour, if there is one of this name.
+    Neighbour(Option<std::net::Ipv4Addr>),
+    /// The daemon's monotonic and boot time, nanoseconds.
+    Clocks(Clocks),
+    /// The part is there.
+    Joined {
+        /// Its endpoints.
+        addresses: Box<PartAddresses>,
+        /// For the user.
+        warnings: Vec<String>,
+    },
+    /// What its programs have sent, and has yet to go out there.
+    Unsent(dvs_net::linger::Unsent),
+    /// The part is gone; what it did.
+    Left(PartStatistics),
+    /// Its processes.
+    Processes(Vec<ProcessInfo>),
+    /// What it uses.
+    Usage(Box<Usage>),
+    /// What has no effect, a sentence each.
+    Limited(Vec<String>),
+    /// It did not work; a sentence.
+    Failed(String),
+    /// Processes that the kernel killed for lack of memory.
+    OomKills(u64),
+    /// Containers that have no shim.
+    Missing(Vec<u64>),
+}
+
+/// What one part did.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PartStatistics {
+    /// Programs taken from other nodes.
+    pub(crate) received: u64,
+    /// Programs that stayed, by reason.
+    pub(crate) stayed: Vec<(String, u64)>,
+    /// Programs that the kernel ended because the container had used up its memory here.
+    pub(crate) starved: u64,
+    /// The errno of a change of a file that was refused after its program had been answered.
+    pub(crate) lost: Option<i32>,
+}
+
+impl rpc::Call for Call {
+    type Answer = Answer;
+
+    fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+}
+
+impl rpc::Answer for Answer {
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode(bytes)
+    }
+
+    fn error(&self) -> Option<&str> {
+        match self {
+            Answer::Failed(message) => Some(message),
+            _ => None,
+        }
+    }
+}
+
+/// Versions of all protocols between the parts of a container. Nodes share containers only if theirs are equal.
+pub fn protocol_versions() -> Vec<u32> {
+    vec![
+        version().into(),
+        dvs_pm::messages::PROTOCOL,
+        dvs_fs::messages::PROTOCOL,
+        dvs_linux::messages::VERSION.into(),
+        dvs_carry::messages::PROTOCOL.into(),
+        dvs_net::messages::VERSION.into(),
+    ]
+}
+
+/// [`VERSION`], unless a test has this daemon play another one by `DVS_TEST_PROTOCOL`.
+pub(crate) fn version() -> u16 {
+    static SPOKEN: std::sync::OnceLock<u16> = std::sync::OnceLock::new();
+    let played = || std::env::var("DVS_TEST_PROTOCOL").ok()?.parse().ok();
+    *SPOKEN.get_or_init(|| played().unwrap_or(VERSION))
+}
+
+/// Encodes a message.
+pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
+    // Plain data into memory: it cannot fail; and an empty message is refused by the other side.
+    postcard::to_extend(message, version().to_le_bytes().to_vec()).unwrap_or_default()
+}
+
+/// Decodes one, which must be whole and stable or of our version.
+///
+/// # Errors
+/// A sentence.
+pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let Some((version, body)) = bytes.split_first_chunk() else {
+        return Err("an empty message between daemons".into());
+    };
+    // A daemon of another version sends its refusal in the stable form.
+    if rpc::is_stable(bytes) {
+        return rpc::decode_stable(bytes);
+    }
+    let version = u16::from_le_bytes(*version);
+    let ours = self::version();
+    if version != ours {
+        return Err(format!(
+            "another daemon speaks version {version} of the messages between daemons, this one {ours}; run the same version of dvs on both"
+        ));
+    }
+    match postcard::take_from_bytes(body) {
+        Ok((message, [])) => Ok(message),
+        _ => Err("a message between daemons could not be understood".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_messages_of_our_version_are_taken() {
+        let bytes = encode(&Call::Leave { dc: 7 });
+        assert_eq!(decode::<Call>(&bytes), Ok(Call::Leave { dc: 7 }));
+        let mut longer = bytes.clone();
+        longer.push(0);
+        assert!(decode::<Call>(&longer).is_err());
+        assert!(decode::<Call>(&bytes[..bytes.len() - 1]).is_err());
+        assert!(decode::<Call>(&[]).is_err());
+        let mut other = bytes;
+        other[0] = 99;
+        assert!(decode::<Call>(&other).unwrap_err().contains("version 99"));
+    }
+}

@@ -1,0 +1,10 @@
+//! A container's network: endpoints, published ports, named networks, and sockets between nodes.
+
+pub(crate) mod datagrams;
+pub(crate) mod endpoints;
+pub(crate) mod fd_passing;
+pub(crate) mod inherited;
+pub mod neighbours;
+pub(crate) mod publish;
+pub(crate) mod socket_proxy;
+pub mod tcp_migration;

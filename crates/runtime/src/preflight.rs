@@ -1,0 +1,57 @@
+//! Checks of a container's options that need no running node.
+
+use crate::users::{self, Identity};
+use dvs_api::manage::{MAX_LABELS, MAX_STOP_SECONDS};
+use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
+use dvs_fs::config::IDS;
+use dvs_net::publish::MAX_PORTS;
+use std::path::Path;
+
+/// Finds the mistakes for which a daemon with this state folder would refuse a new detached container.
+///
+/// # Errors
+/// A limit is exceeded, or the user does not exist in the image.
+pub fn preflight(
+    state: &Path,
+    options: &ContainerOptions,
+    program: &ProgramOptions,
+) -> Result<(), Failure> {
+    check_limits(options)?;
+    let snapshot = dvs_store::snapshots::folder_of(state, &options.image);
+    let identity = users::resolve(program.user.as_deref(), snapshot.as_slice(), &options.image)?;
+    let is_rootless = check_user(&identity)?;
+    crate::program::launch_spec(program, &[], &identity, !is_rootless).map(drop)
+}
+
+/// Checks the options against the limits on their number and size.
+pub fn check_limits(options: &ContainerOptions) -> Result<(), Failure> {
+    if options.user_labels().count() > MAX_LABELS {
+        return Err(Failure::new(format!("more than {MAX_LABELS} labels")));
+    }
+    if options.ports.len() > MAX_PORTS {
+        return Err(Failure::new(format!("more than {MAX_PORTS} published ports")));
+    }
+    if let Some(seconds) = options.stop_seconds.filter(|seconds| *seconds > MAX_STOP_SECONDS) {
+        return Err(Failure::new(format!(
+            "--stop-timeout {seconds}: at most {MAX_STOP_SECONDS} seconds"
+        )));
+    }
+    Ok(())
+}
+
+/// The container of an ordinary user has one user, root inside. Whether this is such a one.
+pub(super) fn check_user(identity: &Identity) -> Result<bool, Failure> {
+    let single = dvs_sys::process::effective_ids().0 != 0;
+    if single && (identity.uid, identity.gid) != (0, 0) {
+        return Err(Failure::new(format!(
+            "no program can run as user {}:{} here: a container that you start without being root has one user, you, shown as root; leave -u away, or run dvs as root",
+            identity.uid, identity.gid
+        )));
+    }
+    if let Some(id) = [identity.uid, identity.gid].into_iter().find(|id| *id >= IDS) {
+        return Err(Failure::new(format!(
+            "-u: a container has no id {id}; choose a user and group below {IDS}"
+        )));
+    }
+    Ok(single)
+}

@@ -1,0 +1,8 @@
+//! Seeded scenarios of simulated clusters.
+
+mod calls;
+mod containers;
+mod links;
+mod moving;
+mod names;
+mod pm;

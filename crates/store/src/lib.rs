@@ -1,0 +1,14 @@
+//! What a node keeps on disk: run and state folders, container records, logs, volumes, snapshots and networks.
+
+#![forbid(unsafe_code)]
+
+pub mod config;
+pub mod durable;
+pub mod folders;
+pub mod fuse_recovery;
+pub mod logs;
+pub mod networks;
+pub mod record;
+mod removal;
+pub mod snapshots;
+pub mod volumes;

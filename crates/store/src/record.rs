@@ -1,0 +1,236 @@
+//! What is kept of a detached container on disk: what it was made with and how its last run ended.
+//!
+//! One file `record` in the container's folder, replaced as a whole by a rename, so that a power cut leaves
+//! the old one or the new one.
+
+use dvs_api::error::reason;
+use dvs_api::manage::DetachedOptions;
+use dvs_api::protocol::{
+    ContainerOptions, Failure, ImageOption, NetworkOption, ProgramOptions, ShareOption,
+};
+use dvs_net::publish::Publish;
+use dvs_pm::placement::Policy;
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// Holds one folder per node, in the state folder.
+const FOLDER: &str = "kept";
+/// Version of the record's form.
+const VERSION: u16 = 4;
+/// The version before, whose options lack `publish_everywhere` and `trusted_network`.
+const WITH_FEWER_OPTIONS: u16 = 3;
+/// The one before that, which also lacks the last field.
+const WITHOUT_ENDING: u16 = 2;
+/// Most bytes of a record: arguments and environment (2 MiB) and room to spare.
+const MAX_RECORD: u64 = 4 << 20;
+
+/// How a run ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exit {
+    /// Exit code as a shell's.
+    pub code: u8,
+    /// Why, where it did not end by itself.
+    pub error: Option<String>,
+    /// When, seconds since 1970.
+    pub at: u64,
+}
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// Its name.
+    pub name: String,
+    /// When it was made, seconds since 1970.
+    pub created: u64,
+    /// What it was made with.
+    pub options: ContainerOptions,
+    /// Its first program.
+    pub program: ProgramOptions,
+    /// How it is kept.
+    pub detached: DetachedOptions,
+    /// When the last run began, seconds since 1970.
+    pub started: Option<u64>,
+    /// How it ended; none: it runs, or its daemon died.
+    pub exit: Option<Exit>,
+    /// Number of the container in its last run.
+    pub number: String,
+    /// Names of the nodes of the last run.
+    pub nodes: Vec<String>,
+    /// Restarts by itself.
+    pub restarts: u32,
+    /// It was stopped by hand.
+    pub stopped: bool,
+    /// How its first program ended, while the rest of it is being ended.
+    pub ending: Option<Exit>,
+}
+
+impl Record {
+    /// Writes it into its folder.
+    ///
+    /// # Errors
+    /// When the disk does not take it.
+    pub fn save(&self, folder: &Path) -> Result<(), Failure> {
+        let failed = |error: &std::io::Error| {
+            Failure::new(format!(
+                "the record of container {} cannot be kept in {}: {}",
+                self.name,
+                folder.display(),
+                reason(error)
+            ))
+        };
+        let bytes = postcard::to_extend(self, VERSION.to_le_bytes().to_vec())
+            .map_err(|error| Failure::new(format!("the record of {}: {error}", self.name)))?;
+        // A daemon that takes containers over saves what it has just read, and is in a hurry.
+        if Record::load(folder).is_ok_and(|saved| saved == *self) {
+            return Ok(());
+        }
+        crate::durable::replace(folder, "record", &bytes).map_err(|error| failed(&error))
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// A sentence: it is not there, not whole, or of another version.
+    pub fn load(folder: &Path) -> Result<Record, String> {
+        let mut bytes = Vec::new();
+        std::fs::File::open(folder.join("record"))
+            .and_then(|file| file.take(MAX_RECORD).read_to_end(&mut bytes))
+            .map_err(|error| reason(&error))?;
+        let version = bytes.first_chunk().ok_or("it is empty")?;
+        match u16::from_le_bytes(*version) {
+            VERSION => {}
+            WITH_FEWER_OPTIONS => add_options(&mut bytes)?,
+            WITHOUT_ENDING => {
+                add_options(&mut bytes)?;
+                // As the form writes that there is none.
+                bytes.push(0);
+            }
+            other => {
+                return Err(format!("it is of version {other}, and this dvs knows {VERSION}"));
+            }
+        }
+        let body = bytes.get(2..).unwrap_or_default();
+        match postcard::take_from_bytes(body) {
+            Ok((record, [])) => Ok(record),
+            _ => Err("it is damaged".to_owned()),
+        }
+    }
+}
+
+/// A record of version 2 or 3 up to the end of its options: version, name, time, and the options' fields in order.
+type OldHead = (
+    ([u8; 2], String, u64),
+    (Option<String>, Option<u16>, Policy, ImageOption, Vec<ShareOption>, Option<String>),
+    (NetworkOption, bool, Vec<String>, Vec<String>, Option<u32>, Option<u64>, Option<u32>),
+    (Vec<(String, String)>, Option<i32>, Option<u32>, Vec<Publish>),
+);
+
+/// Gives such a record the options that it lacks: `false` and `None` are a zero each.
+fn add_options(bytes: &mut Vec<u8>) -> Result<(), String> {
+    let (_, rest) = postcard::take_from_bytes::<OldHead>(bytes).map_err(|_| "it is damaged")?;
+    let end = bytes.len() - rest.len();
+    bytes.splice(end..end, [0, 0]);
+    Ok(())
+}
+
+/// The folder that holds the detached containers of a node.
+pub fn folder_of_node(state: &Path, node: &str) -> PathBuf {
+    state.join(FOLDER).join(node)
+}
+
+/// A detached container as its record has it.
+#[derive(Debug)]
+pub struct Kept {
+    /// Name of its home.
+    pub node: String,
+    /// Its name.
+    pub name: String,
+    /// Number of its last run.
+    pub id: String,
+    /// What it was made with.
+    pub options: ContainerOptions,
+}
+
+/// The containers that any node keeps in a state folder, whether that node runs or not.
+///
+/// # Errors
+/// When a record cannot be read.
+pub fn kept(state: &Path) -> Result<Vec<Kept>, Failure> {
+    let below = |folder: PathBuf| {
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let mut all = Vec::new();
+    for folder in below(state.join(FOLDER)).flat_map(below) {
+        match Record::load(&folder) {
+            Ok(Record { name, number, options, .. }) => {
+                let node = folder.parent().and_then(Path::file_name).unwrap_or_default();
+                all.push(Kept {
+                    node: node.to_string_lossy().into_owned(),
+                    name,
+                    id: number,
+                    options,
+                });
+            }
+            // Just being made or removed.
+            Err(_) if !folder.join("record").exists() => {}
+            Err(why) => {
+                return Err(Failure::new(format!(
+                    "the record of the container in {} cannot be read: {why}; remove that folder if it is of no use",
+                    folder.display()
+                )));
+            }
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_survive_and_damage_is_seen() {
+        let folder = tempfile::tempdir().unwrap();
+        let record = Record {
+            name: "web".into(),
+            created: 1,
+            options: ContainerOptions { millicpus: Some(500), ..ContainerOptions::default() },
+            program: ProgramOptions { umask: 0o22, ..ProgramOptions::default() },
+            detached: DetachedOptions::default(),
+            started: Some(2),
+            exit: Some(Exit { code: 3, error: None, at: 4 }),
+            number: "ab".into(),
+            nodes: vec!["n1".into()],
+            restarts: 1,
+            stopped: true,
+            ending: None,
+        };
+        assert!(Record::load(folder.path()).unwrap_err().contains("No such file"));
+        record.save(folder.path()).unwrap();
+        record.save(folder.path()).unwrap();
+        assert_eq!(Record::load(folder.path()), Ok(record.clone()));
+        let path = folder.path().join("record");
+        let whole = std::fs::read(&path).unwrap();
+        for length in [0, 1, 2, whole.len() - 1] {
+            std::fs::write(&path, &whole[..length]).unwrap();
+            assert!(Record::load(folder.path()).is_err(), "{length}");
+        }
+        let mut before = whole.clone();
+        let head = postcard::to_stdvec(&(&record.name, record.created, &record.options)).unwrap();
+        // The last two bytes of the options, behind the two of the version.
+        before.drain(head.len()..head.len() + 2);
+        before[0] = 3;
+        std::fs::write(&path, &before).unwrap();
+        assert_eq!(Record::load(folder.path()), Ok(record.clone()), "of the version before");
+        assert_eq!(before.pop(), Some(0), "nothing is ending");
+        before[0] = 2;
+        std::fs::write(&path, &before).unwrap();
+        assert_eq!(Record::load(folder.path()), Ok(record.clone()), "of the one before that");
+        let mut other = whole;
+        other[0] = 9;
+        std::fs::write(&path, other).unwrap();
+        assert!(Record::load(folder.path()).unwrap_err().contains("version 9"));
+        assert!(record.save(Path::new("/no/such")).unwrap_err().message.contains("web"));
+    }
+}

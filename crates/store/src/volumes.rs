@@ -1,0 +1,162 @@
+//! Named volumes (`-v NAME:/PATH`): folders that outlive the containers that they are shared with. They are in the
+//! state folder of the container's home, and made when a container first wants one.
+
+use crate::record::{Kept, kept};
+use dvs_api::error::reason;
+use dvs_api::names;
+use dvs_api::protocol::{Failure, ShareOption};
+use dvs_api::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// Where a volume is, or will be.
+#[must_use]
+pub fn folder(state: &Path, name: &str) -> PathBuf {
+    // The same however the state folder is spelled, also before it exists.
+    let real =
+        |above: &Path| Some(above.canonicalize().ok()?.join(state.strip_prefix(above).ok()?));
+    state.ancestors().find_map(real).unwrap_or_else(|| state.to_owned()).join("volumes").join(name)
+}
+
+/// The names of all volumes.
+///
+/// # Errors
+/// A sentence that names the folder.
+pub fn all(state: &Path) -> Result<Vec<String>, Failure> {
+    names::in_folder(&folder(state, ""))
+}
+
+/// Makes a volume, if there is none of this name.
+///
+/// # Errors
+/// A sentence.
+pub fn make(state: &Path, name: &str) -> Result<(), Failure> {
+    names::check("volume", name)?;
+    let path = folder(state, name);
+    if path.exists() {
+        return Ok(());
+    }
+    forget_owner(state, name)?;
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
+    // Whoever may pass the state folder is its user; inside, everybody may look, as in a new volume of docker's.
+    let made = made.and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));
+    made.map_err(|error| failed(name, &path, &error))
+}
+
+/// Removes a volume with all that is in it. The caller has asked the running nodes whether it is in use.
+///
+/// # Errors
+/// A sentence; also when there is none, or a container of a stopped node shares it.
+pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
+    names::check("volume", name)?;
+    let path = folder(state, name);
+    for Kept { name: container, options, .. } in kept(state)? {
+        // A record can have another spelling of the state folder.
+        let is_it =
+            |host: &Path| host == path || host.canonicalize().is_ok_and(|real| real == path);
+        if options.shares.iter().any(|share| is_it(&share.host)) {
+            return Err(ErrorKind::Conflict.error(format!(
+                "volume {name} is shared with {container}, whose node is stopped; remove that first: dvs node start; dvs rm -f {container}"
+            )));
+        }
+    }
+    match path.symlink_metadata().and_then(|_| crate::removal::remove_tree(&path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ErrorKind::NotFound
+            .error(format!("no volume is called {name}; there are: dvs volume ls"))),
+        removed => {
+            removed.map_err(|error| failed(name, &path, &error))?;
+            forget_owner(state, name)?;
+            // Unless there are others.
+            let _ = fs::remove_dir(folder(state, ""));
+            Ok(())
+        }
+    }
+}
+
+/// The project that created a volume. Stored as JSON in `.NAME.owner-v1` beside the volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Owner {
+    /// The project's name.
+    pub project: String,
+    /// The service, if the volume is anonymous.
+    pub service: Option<String>,
+    /// The volume is older than these records; ownership was taken from a container of the project.
+    pub adopted: bool,
+}
+
+fn owner_file(name: &str) -> String {
+    format!(".{name}.owner-v1")
+}
+
+/// The recorded owner of a volume.
+#[must_use]
+pub fn owner(state: &Path, name: &str) -> Option<Owner> {
+    serde_json::from_slice(&fs::read(folder(state, &owner_file(name))).ok()?).ok()
+}
+
+/// Records the owner of a volume.
+///
+/// # Errors
+/// The name is invalid or the record cannot be written.
+pub fn set_owner(state: &Path, name: &str, owner: &Owner) -> Result<(), Failure> {
+    names::check("volume", name)?;
+    let all = folder(state, "");
+    let json = serde_json::to_vec(owner).map_err(io::Error::from);
+    json.and_then(|json| crate::durable::replace(&all, &owner_file(name), &json))
+        .map_err(|error| failed(name, &all, &error))
+}
+
+fn forget_owner(state: &Path, name: &str) -> Result<(), Failure> {
+    let all = folder(state, "");
+    crate::durable::remove(&all, &owner_file(name)).map_err(|error| failed(name, &all, &error))
+}
+
+/// Makes the volumes among the folders that are to be shared.
+pub fn make_wanted(state: &Path, shares: &[ShareOption]) -> Result<(), Failure> {
+    let all = folder(state, "");
+    for share in shares.iter().filter(|share| share.host.parent() == Some(all.as_path())) {
+        let name = share.host.file_name().unwrap_or_default().to_string_lossy();
+        make(state, &name)?;
+    }
+    Ok(())
+}
+
+fn failed(name: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::new(format!("volume {name}: {}: {}", path.display(), reason(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dvs_api::protocol::ShareMode;
+
+    #[test]
+    fn volumes_are_made_when_wanted_and_removed_when_asked() {
+        let state = tempfile::tempdir().unwrap();
+        let state = state.path();
+        assert_eq!(all(state), Ok(Vec::new()));
+        let share =
+            |host: PathBuf| ShareOption { host, path: "/x".into(), mode: ShareMode::ReadWrite };
+        let wanted =
+            [share(folder(state, "data")), share("/usr".into()), share(state.join("other"))];
+        make_wanted(state, &wanted).unwrap();
+        fs::write(folder(state, "data").join("file"), "kept").unwrap();
+        make_wanted(state, &wanted).unwrap();
+        make(state, "a").unwrap();
+        assert_eq!(all(state).unwrap(), ["a", "data"]);
+        assert!(folder(state, "data").join("file").exists() && !state.join("other").exists());
+        remove(state, "data").unwrap();
+        assert_eq!(all(state).unwrap(), ["a"]);
+        remove(state, "a").unwrap();
+        assert!(!folder(state, "").exists());
+        assert!(remove(state, "data").unwrap_err().failure.message.contains("dvs volume ls"));
+        for name in ["..", "a/b", ""] {
+            assert!(make(state, name).is_err() && remove(state, name).is_err(), "{name}");
+        }
+    }
+}
