@@ -2,11 +2,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Seeds of each scenario in every test run.
+/// Seeds of each scenario in a full test run.
 pub const USUAL: u64 = 1000;
+/// Most seeds of a scenario unless `DVS_TEST_FULL` is set.
+const QUICK: u64 = 100;
 
 /// Runs `scenario` with the seed in `DVS_SEED`, or with as many as `DVS_SEEDS` says (`default`
-/// without it), from 0 on.
+/// without it, and at most 100 outside a full test run), from 0 on.
 ///
 /// # Panics
 /// When the scenario does, after printing how to repeat it.
@@ -15,6 +17,8 @@ pub fn run(name: &str, default: u64, scenario: impl Fn(u64)) {
         let value = std::env::var(variable).ok()?;
         Some(value.parse::<u64>().unwrap_or_else(|_| panic!("{variable}={value} is no number")))
     };
+    let full = std::env::var_os("DVS_TEST_FULL").is_some();
+    let default = if full { default } else { default.min(QUICK) };
     let seeds = match number("DVS_SEED") {
         Some(seed) => seed..seed.saturating_add(1),
         None => 0..number("DVS_SEEDS").unwrap_or(default),
