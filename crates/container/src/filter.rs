@@ -75,7 +75,7 @@ pub const DENIALS: &[Denial] = &[
         libc::SYS_userfaultfd,
         "userfaultfd",
         libc::EPERM,
-        "stalls the kernel in the middle of its work on memory of the guest",
+        "stalls the kernel in the middle of its work on memory of the guest; allowed with UFFD_USER_MODE_ONLY",
     ),
     deny(libc::SYS_io_uring_setup, "io_uring_setup", libc::ENOSYS, URING),
     deny(libc::SYS_io_uring_enter, "io_uring_enter", libc::ENOSYS, URING),
@@ -132,6 +132,8 @@ enum Rule {
     /// Of `tkill` (0) and `tgkill` (1), the stop signals of terminals.
     TrapStops(usize),
     Ioctl,
+    /// Denied unless limited to user-mode faults, which live migration needs to track writes.
+    Userfaultfd,
 }
 
 /// The filter for these trapped calls.
@@ -162,7 +164,9 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         .chain(DENIALS.iter().map(|denial| (denial.number, Rule::Fail(denial.errno))))
         .collect();
     let ioctl = libc::SYS_ioctl as u32;
-    rules.retain(|(number, _)| *number != ioctl);
+    let userfaultfd = libc::SYS_userfaultfd as u32;
+    rules.retain(|(number, _)| ![ioctl, userfaultfd].contains(number));
+    rules.push((userfaultfd, Rule::Userfaultfd));
     rules.push((ioctl, Rule::Ioctl));
     rules.sort_by_key(|(number, _)| *number);
     rules.dedup_by_key(|(number, _)| *number);
@@ -184,6 +188,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         socket: program.label(),
         ioctl: program.label(),
         fcntl: program.label(),
+        userfaultfd: program.label(),
         output: program.label(),
         native: program.label(),
     };
@@ -207,6 +212,10 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         program.if_equal(libc::FIONBIO as u32, labels.output);
     }
     program.answer(Action::Allow);
+    program.place(labels.userfaultfd);
+    program.load(seccomp::argument_low(0));
+    program.if_any(dvs_sys::pagemap::USER_MODE_ONLY, labels.allow);
+    program.answer(Action::Fail(libc::EPERM as u16));
     program.place(labels.fcntl);
     program.load(seccomp::argument_low(1));
     program.unless_equal(libc::F_SETFL as u32, labels.allow);
@@ -288,6 +297,7 @@ struct Labels {
     socket: Label,
     ioctl: Label,
     fcntl: Label,
+    userfaultfd: Label,
     output: Label,
     native: Label,
 }
@@ -308,6 +318,7 @@ impl Labels {
             Rule::TrapNonBlocking => self.fcntl,
             Rule::TrapStops(index) => self.stops.get(index).copied().unwrap_or(self.trap),
             Rule::Ioctl => self.ioctl,
+            Rule::Userfaultfd => self.userfaultfd,
         }
     }
 }

@@ -32,6 +32,8 @@ pub const MKNOD: u32 = 27;
 pub const AUDIT_WRITE: u32 = 29;
 /// `CAP_SETFCAP`.
 pub const SETFCAP: u32 = 31;
+/// Choose the pids of new tasks in the own pid namespace.
+pub const CHECKPOINT_RESTORE: u32 = 40;
 /// The highest capability that a mask of 64 bits can hold.
 pub const LAST: u32 = 63;
 

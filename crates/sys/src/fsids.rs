@@ -10,7 +10,7 @@ pub fn set_thread_file_ids(uid: u32, gid: u32) -> Result<()> {
 }
 
 /// Does something with these ids, and then goes on with the thread's former ones. `EPERM`: nothing was done.
-pub(crate) fn with_file_ids<T>(uid: u32, gid: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub fn with_file_ids<T>(uid: u32, gid: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let former = (in_force(libc::SYS_setfsuid) as u32, in_force(libc::SYS_setfsgid) as u32);
     let result = set_thread_file_ids(uid, gid).and_then(|()| work());
     set_thread_file_ids(former.0, former.1).and(result)

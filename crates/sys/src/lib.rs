@@ -32,6 +32,7 @@ pub mod namespace;
 pub mod netdevice;
 pub mod netlink;
 pub mod packet_info;
+pub mod pagemap;
 pub mod pid_namespace;
 pub mod pipe;
 pub mod poll;

@@ -49,6 +49,16 @@ pub fn options(socket: &impl AsFd) -> Vec<Option<Value>> {
     OPTIONS.iter().map(|(level, option)| get(socket, *level, *option).ok()).collect()
 }
 
+/// Like [`options`], without those for UDP. An accepted connection reports some that it refuses to set.
+pub fn tcp_options(socket: &impl AsFd) -> Vec<Option<Value>> {
+    let is_for_tcp = |option: &&(i32, i32)| **option != (libc::IPPROTO_IP, libc::IP_PKTINFO);
+    OPTIONS
+        .iter()
+        .take_while(is_for_tcp)
+        .map(|(level, option)| get(socket, *level, *option).ok())
+        .collect()
+}
+
 /// Gives a socket that is not bound yet the [`options`] of another one.
 ///
 /// # Errors
@@ -76,6 +86,29 @@ pub fn bind_freely(socket: &impl AsFd, address: SocketAddr) -> Result<()> {
 /// Whether a socket listens (`SO_ACCEPTCONN`).
 pub fn listens(socket: &impl AsFd) -> bool {
     get(socket, libc::SOL_SOCKET, libc::SO_ACCEPTCONN) == Ok(1_i32)
+}
+
+/// The backlog of a listening TCP socket.
+///
+/// # Errors
+/// As getsockopt(2).
+pub fn backlog(listener: &impl AsFd) -> Result<u32> {
+    // A listener reports it as `tcpi_sacked`.
+    Ok(get::<[u32; 8]>(listener, libc::IPPROTO_TCP, libc::TCP_INFO)?[7])
+}
+
+/// Whether a TCP socket is connected and open in both directions.
+pub fn is_established(socket: &impl AsFd) -> bool {
+    get::<[u8; 8]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO).is_ok_and(|info| info[0] == 1)
+}
+
+/// Binds a socket even if connections that used the port are still in `TIME_WAIT`.
+///
+/// # Errors
+/// As bind(2).
+pub fn bind_reusing(socket: &impl AsFd, address: SocketAddr) -> Result<()> {
+    set(socket, (libc::SOL_SOCKET, libc::SO_REUSEADDR), 1_i32, "setsockopt")?;
+    inet::bind(socket, &inet::encode(address))
 }
 
 /// Calls `connect` while connections get into a listener's queue without a first byte, whatever `TCP_DEFER_ACCEPT` says.

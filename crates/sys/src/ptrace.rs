@@ -14,6 +14,8 @@ pub const OPTION_SYSCALL_GOOD: u64 = 1;
 pub const OPTION_EXEC: u64 = 1 << 4;
 /// `PTRACE_O_TRACECLONE`.
 pub const OPTION_CLONE: u64 = 1 << 3;
+/// `PTRACE_O_TRACEFORK`.
+pub const OPTION_FORK: u64 = 1 << 1;
 /// `PTRACE_O_TRACEEXIT`: a stop before the end.
 pub const OPTION_EXIT: u64 = 1 << 6;
 /// Event of the stop after an exec.
@@ -215,6 +217,114 @@ pub fn syscall_info(pid: u32) -> Result<SyscallInfo> {
         3 => SyscallInfo::Seccomp { number: info[3], arguments },
         _ => SyscallInfo::None,
     })
+}
+
+/// The general registers as plain words.
+#[must_use]
+pub fn registers_to_words(registers: Registers) -> [u64; 27] {
+    // SAFETY: the structure consists of 27 words without padding.
+    unsafe { std::mem::transmute(registers) }
+}
+
+/// The inverse of [`registers_to_words`].
+#[must_use]
+pub fn registers_from_words(words: [u64; 27]) -> Registers {
+    // SAFETY: the structure consists of 27 words, and every value is valid.
+    unsafe { std::mem::transmute(words) }
+}
+
+const NT_X86_XSTATE: u64 = 0x202;
+
+/// The floating-point and vector registers, in the standard XSAVE layout.
+///
+/// # Errors
+/// `ESRCH`, `ENODEV` without XSAVE.
+pub fn extended_state(pid: u32) -> Result<Vec<u8>> {
+    let mut bytes = vec![0_u8; 16 << 10];
+    let mut vector = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: bytes.len() };
+    request(libc::PTRACE_GETREGSET, pid, NT_X86_XSTATE, (&raw mut vector) as u64)?;
+    bytes.truncate(vector.iov_len);
+    Ok(bytes)
+}
+
+/// Sets the floating-point and vector registers. The length must be that of [`extended_state`].
+///
+/// # Errors
+/// `ESRCH`; `EINVAL` for state that this CPU lacks.
+pub fn set_extended_state(pid: u32, bytes: &[u8]) -> Result<()> {
+    let mut vector = libc::iovec { iov_base: bytes.as_ptr() as *mut _, iov_len: bytes.len() };
+    request(libc::PTRACE_SETREGSET, pid, NT_X86_XSTATE, (&raw mut vector) as u64).map(drop)
+}
+
+/// The thread's restartable-sequence registration: address (0 for none), length and signature.
+///
+/// # Errors
+/// `ESRCH`.
+pub fn rseq_registration(pid: u32) -> Result<[u64; 3]> {
+    const GET_RSEQ_CONFIGURATION: u32 = 0x420f;
+    let mut words = [0_u64; 3];
+    request(GET_RSEQ_CONFIGURATION, pid, 24, words.as_mut_ptr() as u64)?;
+    Ok([words[0], words[1] & 0xffff_ffff, words[1] >> 32])
+}
+
+/// The queued signals of a thread, or with `shared` of its process, each as a `siginfo_t`.
+///
+/// # Errors
+/// `ESRCH`.
+pub fn queued_signals(pid: u32, shared: bool) -> Result<Vec<[u64; 16]>> {
+    let (mut all, mut batch) = (Vec::new(), [[0_u64; 16]; 16]);
+    loop {
+        // struct ptrace_peeksiginfo_args: offset, then flags and count.
+        let arguments = [all.len() as u64, u64::from(shared) | (batch.len() as u64) << 32];
+        let (arguments, buffer) = (arguments.as_ptr() as u64, batch.as_mut_ptr() as u64);
+        let count = request(libc::PTRACE_PEEKSIGINFO, pid, arguments, buffer)? as usize;
+        all.extend_from_slice(&batch[..count]);
+        if count < batch.len() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Address and length of a thread's robust futex list.
+///
+/// # Errors
+/// `ESRCH`, `EPERM`.
+pub fn robust_list(pid: u32) -> Result<[u64; 2]> {
+    let (mut head, mut length) = (0_u64, 0_u64);
+    // SAFETY: the kernel writes one word to each pointer.
+    let done =
+        unsafe { libc::syscall(libc::SYS_get_robust_list, pid, &raw mut head, &raw mut length) };
+    check("get_robust_list", done)?;
+    Ok([head, length])
+}
+
+/// A kernel object that two tasks can share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shared {
+    /// The open file description behind a descriptor of each task.
+    File(i32, i32),
+    /// The address space.
+    Memory,
+    /// The descriptor table.
+    Descriptors,
+    /// The working directory and root.
+    Directories,
+}
+
+/// Whether two tasks share an object (`kcmp`).
+///
+/// # Errors
+/// `ESRCH`, `EBADF`, `EPERM`.
+pub fn share(one: u32, other: u32, what: Shared) -> Result<bool> {
+    let (kind, left, right): (i64, i64, i64) = match what {
+        Shared::File(left, right) => (0, left.into(), right.into()),
+        Shared::Memory => (1, 0, 0),
+        Shared::Descriptors => (2, 0, 0),
+        Shared::Directories => (3, 0, 0),
+    };
+    // SAFETY: integers only.
+    let order = unsafe { libc::syscall(libc::SYS_kcmp, one, other, kind, left, right) };
+    Ok(check("kcmp", order)? == 0)
 }
 
 #[cfg(test)]

@@ -67,6 +67,14 @@ pub fn dump(socket: &impl AsFd) -> Result<Image> {
     Err(SysError::new("TCP_REPAIR", libc::EBUSY))
 }
 
+/// Makes closing a socket send nothing to its peer.
+///
+/// # Errors
+/// `EPERM`.
+pub fn silence(socket: &impl AsFd) -> Result<()> {
+    set_tcp(socket, libc::TCP_REPAIR, 1_i32)
+}
+
 /// Lets a socket go on that was dumped, or failed to be.
 ///
 /// # Errors
@@ -83,6 +91,15 @@ pub fn resume(socket: &impl AsFd) -> Result<()> {
 /// `EPERM`; `EADDRNOTAVAIL` where the connection exists; `EAGAIN`, `ENOMEM` if its queues are longer than
 /// `net.core.wmem_max` or `rmem_max` and the caller is not the host's root.
 pub fn restore(socket: &impl AsFd, image: &Image) -> Result<()> {
+    restore_silently(socket, image)?;
+    finish_restore(socket, image)
+}
+
+/// The first half of [`restore`], after which the socket exists but sends nothing.
+///
+/// # Errors
+/// See there.
+pub fn restore_silently(socket: &impl AsFd, image: &Image) -> Result<()> {
     set_tcp(socket, libc::TCP_REPAIR, 1_i32)?;
     for (queue, next, bytes) in [
         (RECEIVE_QUEUE, image.next[0], &image.received),
@@ -104,12 +121,20 @@ pub fn restore(socket: &impl AsFd, image: &Image) -> Result<()> {
     }
     // The lowest bit is a flag. One tick backwards is tolerated (RFC 7323 as Linux has it).
     set_tcp(socket, libc::TCP_TIMESTAMP, image.timestamp & !1)?;
-    let (sent, unsent) = image.written.split_at(image.written.len().saturating_sub(image.unsent));
+    let sent = &image.written[..image.written.len().saturating_sub(image.unsent)];
     for (queue, bytes) in [(RECEIVE_QUEUE, &image.received[..]), (SEND_QUEUE, sent)] {
         set_tcp(socket, libc::TCP_REPAIR_QUEUE, queue)?;
         fill(socket, bytes)?;
     }
-    set_tcp(socket, libc::TCP_REPAIR_WINDOW, image.window)?;
+    set_tcp(socket, libc::TCP_REPAIR_WINDOW, image.window)
+}
+
+/// The second half of [`restore`].
+///
+/// # Errors
+/// See there.
+pub fn finish_restore(socket: &impl AsFd, image: &Image) -> Result<()> {
+    let unsent = &image.written[image.written.len().saturating_sub(image.unsent)..];
     resume(socket)?;
     fill(socket, unsent).and_then(|()| set_buffers(socket, image.buffers)).inspect_err(|_| {
         let _ = set_tcp(socket, libc::TCP_REPAIR, 1_i32);

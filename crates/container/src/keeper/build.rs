@@ -314,6 +314,12 @@ impl Context<'_> {
             // What the keeper ignored the guest's programs must not find ignored.
             let _ = base.calls.set_ignored(signal, false);
         }
+        // Outside the bounding set, a capability survives exec only as an inheritable one. The
+        // launcher passes this one to a process that restores a migrated program, and to no other.
+        let inheritable = 1 << capability::CHECKPOINT_RESTORE;
+        capability::get()
+            .and_then(|sets| capability::set(capability::Sets { inheritable, ..sets }, 0))
+            .step("keep the capability to restore processes")?;
         capability::limit_bounding_set(CAPABILITIES).step("drop capabilities")?;
         let filter = filter::build(&spec.traps, Cookies { ours: cookie, exec: spec.exec_cookie })
             .step("build the filter")?;

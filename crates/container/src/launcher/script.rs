@@ -185,16 +185,13 @@ fn credentials(script: &mut Script, base: &Base, wanted: &LaunchCredentials) -> 
     script.set_group_ids(wanted.gids);
     let Some([effective, permitted, inheritable, ambient, bounding]) = wanted.capabilities else {
         script.set_user_ids(wanted.uids);
-        // Without any id 0 the kernel has cleared all of them.
-        if wanted.uids.contains(&0) {
-            let [_, effective_uid, _] = wanted.uids;
-            let kept = base.capabilities;
-            let effective = if effective_uid == 0 { kept } else { 0 };
-            script.set_capabilities(Sets { effective, permitted: kept, inheritable: 0 });
-        }
+        // Always set, because the launcher has an inheritable capability that a change of ids keeps.
+        let permitted = if wanted.uids.contains(&0) { base.capabilities } else { 0 };
+        let effective = if wanted.uids[1] == 0 { permitted } else { 0 };
+        script.set_capabilities(Sets { effective, permitted, inheritable: 0 });
         return Ok(());
     };
-    if (permitted | inheritable) & !base.capabilities != 0 {
+    if (permitted | inheritable) & !(base.capabilities | 1 << capability::CHECKPOINT_RESTORE) != 0 {
         return Err(libc::EPERM);
     }
     let all = 0..=capability::LAST;

@@ -137,6 +137,57 @@ fn parse(body: &[u8]) -> Option<Found> {
     Some(found)
 }
 
+/// A Unix socket as the kernel describes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct UnixSocket {
+    /// Inode number of the socket.
+    pub inode: u32,
+    /// Inode number of its peer: `None` if unconnected, 0 if the peer is closed.
+    pub peer: Option<u32>,
+    /// Lower half of the inode number of its socket file.
+    pub file: Option<u32>,
+    /// For a listener, the waiting connections and the backlog.
+    pub queue: [u32; 2],
+    /// Bit 0: reading is shut down. Bit 1: writing is.
+    pub shutdown: u8,
+}
+
+/// Lists the Unix sockets of the netlink socket's network namespace.
+///
+/// # Errors
+/// `ENOENT` on a kernel without `CONFIG_UNIX_DIAG`.
+pub fn unix_sockets(netlink: &Netlink) -> Result<Vec<UnixSocket>> {
+    const SHOW_FILE_PEER_AND_QUEUE: u32 = 0x02 | 0x04 | 0x10;
+    let mut header = [0_u8; 24];
+    header[0] = libc::AF_UNIX as u8;
+    header[4..8].copy_from_slice(&ALL_STATES.to_ne_bytes());
+    header[12..16].copy_from_slice(&SHOW_FILE_PEER_AND_QUEUE.to_ne_bytes());
+    let mut all = Vec::new();
+    let request = Request::new(BY_FAMILY, 0, &header);
+    netlink.dump("SOCK_DIAG_BY_FAMILY", request, |_, body| all.extend(parse_unix(body)))?;
+    Ok(all)
+}
+
+/// Parses `struct unix_diag_msg` and its attributes.
+fn parse_unix(body: &[u8]) -> Option<UnixSocket> {
+    let word = |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?));
+    let mut socket = UnixSocket { inode: word(body, 4)?, ..UnixSocket::default() };
+    let mut rest = body.get(16..)?;
+    while let Some(head) = word(rest, 0) {
+        let length = head as usize & 0xffff;
+        let value = rest.get(4..length)?;
+        match head >> 16 {
+            1 => socket.file = word(value, 0),
+            2 => socket.peer = word(value, 0),
+            4 => socket.queue = [word(value, 0)?, word(value, 4)?],
+            6 => socket.shutdown = *value.first()?,
+            _ => {}
+        }
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+    Some(socket)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
