@@ -25,11 +25,18 @@ const CARRIED_FLAGS: i32 = libc::O_NONBLOCK;
 #[derive(Debug, Clone)]
 pub struct Exporter {
     engine: Arc<Engine>,
+    named_sockets: bool,
 }
 
 impl Exporter {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
-        Exporter { engine }
+        Exporter { engine, named_sockets: false }
+    }
+
+    /// Also accepts connected Unix sockets that have names. Their stand-ins show none.
+    #[must_use]
+    pub fn with_named_sockets(&self) -> Self {
+        Exporter { named_sockets: true, ..self.clone() }
     }
 
     /// Takes the descriptors of a program that shall run on node `to`.
@@ -208,7 +215,8 @@ impl Exporter {
                 Prepared::File { fd, flags, position, attributes, inode: None, path, origin }
             }
             Class::Unsupported(Kind::Socket) => {
-                let (real, looks) = self.engine.real_socket(whose, (number, fd, flags))?;
+                let (real, looks) =
+                    self.engine.real_socket(whose, (number, fd, flags), self.named_sockets)?;
                 Prepared::Socket { real, looks }
             }
             Class::Unsupported(kind) => return Err(Refusal::Unsupported { number, kind }),

@@ -37,6 +37,7 @@ mod identity;
 mod importer;
 pub mod memory;
 pub mod messages;
+mod originals;
 mod reading;
 mod sockets;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use messages::{
     MAX_MESSAGE, MAX_PAYLOAD, MAX_RECORD, MAX_RECORDS, MAX_STREAM_DATA, MessageError, PROTOCOL,
     Position, ProgramKey, StreamId, TerminalAttributes, TerminalOrder, TerminalSize,
 };
+pub use originals::Original;
 pub use reading::Wake;
 pub use sockets::{
     Holders, MAX_SOCKET_DATA, MAX_SOCKETS, Maker, Parcel, SocketHost, SocketLooks, SocketNote,

@@ -126,6 +126,12 @@ pub trait Hooks: Send + Sync {
         0
     }
 
+    /// Whether a thread's lock requests list or restore the locks of a migrating process.
+    fn transfers_locks(&self, thread: u32) -> bool {
+        let _ = thread;
+        false
+    }
+
     /// The way back, for who asks after the holder of a lock. May wait for a bounded time.
     fn pid_here(&self, pid: u32) -> u32 {
         let _ = pid;

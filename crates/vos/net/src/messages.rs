@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 9;
+pub const VERSION: u16 = 10;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
@@ -102,6 +102,14 @@ pub enum Ask {
     GiveWay {
         /// The socket.
         socket: u64,
+    },
+    /// A migrating process's socket takes over a port, whoever has it. A TCP socket listens.
+    /// Answer: as for `Bind`.
+    TakeOver {
+        /// The socket.
+        socket: u64,
+        /// Its claim.
+        binding: Binding,
     },
 }
 

@@ -195,6 +195,15 @@ impl State {
         self.away.bodies.entry(program).or_default().sockets = sockets;
     }
 
+    /// The stream behind a program's stand-in pipe with this inode number.
+    pub(crate) fn away_stream_of(&self, program: ProgramKey, inode: u64) -> Option<StreamId> {
+        let is_it = |name: &&Name| {
+            let found = self.away.streams.get(name).map(|stream| dvs_sys::stat::fstat(&stream.fd));
+            matches!(found, Some(Ok(it)) if it.inode == inode && it.mode & libc::S_IFMT == libc::S_IFIFO)
+        };
+        self.away.bodies.get(&program)?.streams.iter().find(is_it).map(|(_, stream)| *stream)
+    }
+
     /// Whether a program has sockets.
     pub(crate) fn away_has_sockets(&self, program: ProgramKey) -> bool {
         self.away.bodies.get(&program).is_some_and(|body| body.sockets)

@@ -33,6 +33,11 @@ pub(super) struct Waiting {
 }
 
 impl State {
+    /// A duplicate of a description that is kept for another node.
+    pub(crate) fn home_file_of(&self, number: DescriptionId) -> Option<std::os::fd::OwnedFd> {
+        Some(self.home.descriptions.get(&number)?.file.try_clone().ok()?.into())
+    }
+
     pub(super) fn home_describe(
         &mut self,
         from: u16,

@@ -708,7 +708,7 @@ impl State {
     }
 
     /// The real pipe or terminal of a stream.
-    pub(super) fn home_descriptor(&self, stream: StreamId) -> Option<&OwnedFd> {
+    pub(crate) fn home_descriptor(&self, stream: StreamId) -> Option<&OwnedFd> {
         self.home.streams.get(&stream).map(|found| &found.fd)
     }
 

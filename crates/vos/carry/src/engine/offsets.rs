@@ -110,6 +110,18 @@ impl State {
         body.map_or_else(Vec::new, |body| body.files.iter().map(|file| file.number).collect())
     }
 
+    /// The description behind one of a program's proxy files.
+    pub(crate) fn away_description_of(
+        &self,
+        program: ProgramKey,
+        fd: &OwnedFd,
+    ) -> Option<DescriptionId> {
+        let is_it = |file: &&OpenFile| {
+            file.open.as_ref().is_some_and(|open| pipe::same_description(open, fd) == Ok(true))
+        };
+        self.away.bodies.get(&program)?.files.iter().find(is_it).map(|file| file.description)
+    }
+
     /// Keeps the program's own open file.
     pub(crate) fn away_file_open(
         &mut self,

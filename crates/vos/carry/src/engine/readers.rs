@@ -168,6 +168,14 @@ impl State {
         Ok(number)
     }
 
+    /// A duplicate of a pipe that is kept for another node.
+    pub(crate) fn home_pipe_of(&self, number: DescriptionId) -> Option<OwnedFd> {
+        match &self.home.readers.get(&number)?.source {
+            Source::Here(here) => here.fd.try_clone().ok(),
+            Source::Relay(_) => None,
+        }
+    }
+
     /// Keeps a stand-in for a program on a third node.
     pub(crate) fn home_relay(
         &mut self,

@@ -418,7 +418,7 @@ impl State {
 
 /// Away.
 impl State {
-    fn away_terminal(&self, device: u64) -> Option<(u16, StreamId)> {
+    pub(crate) fn away_terminal(&self, device: u64) -> Option<(u16, StreamId)> {
         let mut terminals = self.away.terminals.iter();
         terminals.find(|(_, stand_in)| stand_in.device == device).map(|(name, _)| *name)
     }

@@ -174,9 +174,10 @@ impl Engine {
         &self,
         (to, program): (u16, ProgramKey),
         (number, fd, flags): (i32, OwnedFd, i32),
+        may_have_names: bool,
     ) -> Result<(Real, SocketLooks), Refusal> {
         let sockets = &self.sockets;
-        if sockets.host.get().is_none() || !is_plain_pair(&fd, flags) {
+        if sockets.host.get().is_none() || !is_plain_pair(&fd, flags, may_have_names) {
             return Err(Refusal::Unsupported { number, kind: Kind::Socket });
         }
         if sockets.counts().0 >= MAX_SOCKETS {
@@ -231,8 +232,9 @@ impl Engine {
 }
 
 /// Whether a socket is an end of a pair of streams, with nothing about it that a stand-in would lack.
-fn is_plain_pair(fd: &OwnedFd, flags: i32) -> bool {
-    let unnamed = |name: Result<Vec<u8>, SysError>| name.is_ok_and(|name| name.is_empty());
+fn is_plain_pair(fd: &OwnedFd, flags: i32, may_have_names: bool) -> bool {
+    let unnamed =
+        |name: Result<Vec<u8>, SysError>| name.is_ok_and(|name| may_have_names || name.is_empty());
     let is_stream = |it: SocketInfo| (it.family, it.kind) == (libc::AF_UNIX, libc::SOCK_STREAM);
     SocketInfo::of(fd).is_ok_and(is_stream)
         && unnamed(inet::unix_own(fd))

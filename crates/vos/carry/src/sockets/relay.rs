@@ -232,6 +232,17 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
+    /// The stream behind a program's stand-in socket with this inode number.
+    pub(crate) fn stand_in_of(&self, program: ProgramKey, inode: u64) -> Option<StreamId> {
+        let mut ends = self.stand_ins.values().map(|stand_in| &stand_in.end);
+        ends.find(|end| (end.program, end.inode) == (program, inode)).map(|end| end.stream)
+    }
+
+    /// A duplicate of a real socket.
+    pub(crate) fn real_of(&self, stream: StreamId) -> Option<OwnedFd> {
+        self.reals.get(&stream)?.end.fd.try_clone().ok()
+    }
+
     pub(super) fn new(engine: Weak<Engine>, host: Arc<dyn SocketHost>, makers: Makers) -> Relay {
         Relay {
             way: Way { engine, host },

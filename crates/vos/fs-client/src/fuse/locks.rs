@@ -23,6 +23,7 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, given.handle)?;
         let lock = convert::lock_range(&given.lock).ok_or(libc::EINVAL)?;
+        let lock = LockRange { pid: self.migration_mark(h), ..lock };
         let operation = Ask::TestLock { inode, handle, owner: LockOwner(given.owner), lock };
         let mut outcome = self.client.perform(convert::credentials(h), operation.clone())?.outcome;
         if matches!(outcome, Outcome::Lock(Some(_))) {
@@ -64,6 +65,7 @@ impl Session {
             LockKind::Unlock => lock,
             _ => LockRange { pid: self.hooks.pid_for_others(lock.pid), ..lock },
         };
+        let lock = LockRange { pid: lock.pid | self.migration_mark(h), ..lock };
         let wait = wait && lock.kind != LockKind::Unlock;
         let owner = LockOwner(given.owner);
         let operation = Ask::SetLock { inode, handle, owner, family, lock, wait };
@@ -105,6 +107,10 @@ impl Session {
             cancellation.answered();
             result.map(|_| Vec::new())
         })
+    }
+
+    fn migration_mark(&self, h: &Header) -> u32 {
+        if self.hooks.transfers_locks(h.pid) { dvs_fs::core::locks::MIGRATING } else { 0 }
     }
 
     /// Between two attempts of a request; `EINTR` if it is interrupted.

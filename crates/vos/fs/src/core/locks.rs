@@ -15,6 +15,13 @@ pub const MAX_LOCKS: usize = 65536;
 /// Most requests of one client that can wait for locks; more are refused with `ENOLCK`.
 pub const MAX_WAITING: usize = 4096;
 
+/// In place of a pid, or added to one, marks a request for a process that is being migrated.
+///
+/// A test then returns the owner's own first lock that reaches into the range: a record lock for
+/// [`LockKind::Write`], its `flock` for [`LockKind::Read`]. A lock is granted despite conflicts,
+/// because the frozen source still holds it. So a lock is never free during a migration.
+pub const MIGRATING: u32 = 1 << 31;
+
 /// An owner of locks, unique in the DC.
 pub type Owner = (ClientId, LockOwner);
 
@@ -67,6 +74,12 @@ impl Locks {
         if wish.kind == LockKind::Unlock {
             return None;
         }
+        if wish.pid & MIGRATING != 0 {
+            let family =
+                if wish.kind == LockKind::Write { LockFamily::Record } else { LockFamily::Flock };
+            let own = |lock: &&Lock| lock.owner == owner && lock.range.end >= wish.start;
+            return Some(self.held.get(&(inode, family))?.iter().find(own)?.range);
+        }
         let held = self.held.get(&(inode, LockFamily::Record))?;
         Some(held.iter().find(|lock| conflict(lock, owner, wish))?.range)
     }
@@ -100,7 +113,9 @@ impl Locks {
             self.replace(inode, family, owner, wish);
             return (Answer::Granted, self.grant(inode, family));
         }
-        if !self.is_free(inode, family, owner, &wish) {
+        let migrating = wish.pid & MIGRATING != 0;
+        let wish = LockRange { pid: wish.pid & !MIGRATING, ..wish };
+        if !migrating && !self.is_free(inode, family, owner, &wish) {
             // flock(2): a conversion first gives up the lock that is held.
             let granted = if family == LockFamily::Flock {
                 self.replace(inode, family, owner, LockRange { kind: LockKind::Unlock, ..wish });

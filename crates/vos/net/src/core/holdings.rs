@@ -31,6 +31,10 @@ impl Holdings {
                 self.sockets.insert(socket, (binding, false));
             }
             Ask::Listen { socket, binding } => drop(self.sockets.insert(socket, (binding, true))),
+            Ask::TakeOver { socket, binding } => {
+                let listens = binding.protocol == crate::messages::Protocol::Tcp;
+                self.sockets.insert(socket, (binding, listens));
+            }
             Ask::Lease(block) => drop(self.blocks.insert(block)),
             _ => {}
         }

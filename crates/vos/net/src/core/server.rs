@@ -164,7 +164,11 @@ impl Server {
                 Some(Answer::Done)
             }
             _ if self.is_restarting() => self.put_off(from, number, ask),
-            Ask::Bind { .. } | Ask::Listen { .. } | Ask::Share { .. } | Ask::Lease(_)
+            Ask::Bind { .. }
+            | Ask::Listen { .. }
+            | Ask::Share { .. }
+            | Ask::TakeOver { .. }
+            | Ask::Lease(_)
                 if self.pending.len() >= MAX_PENDING =>
             {
                 Some(Answer::Full)
@@ -172,7 +176,8 @@ impl Server {
             Ask::Share { binding, .. } if binding.protocol != Protocol::Udp => Some(Answer::InUse),
             Ask::Bind { socket, binding }
             | Ask::Listen { socket, binding }
-            | Ask::Share { socket, binding } => {
+            | Ask::Share { socket, binding }
+            | Ask::TakeOver { socket, binding } => {
                 self.claim(from, number, ask, socket, binding, commands)
             }
             Ask::GiveWay { socket } => Some(Answer::At(self.give_way((from, socket), commands))),
@@ -213,7 +218,7 @@ impl Server {
         if !self.claims.contains_key(&key) && self.claims.len() >= MAX_SOCKETS {
             return Some(Answer::Full);
         }
-        if !matches!(ask, Ask::Share { .. })
+        if !matches!(ask, Ask::Share { .. } | Ask::TakeOver { .. })
             && let Some((rival, protocol)) = self.rival(from, &binding)
         {
             let ticket = self.ticket(rival.0, About::Socket(rival), Some(number));
@@ -227,7 +232,8 @@ impl Server {
         if let Some(old) = old {
             self.unlist(key, &old.binding);
         }
-        let listens = matches!(ask, Ask::Listen { .. });
+        let listens = matches!(ask, Ask::Listen { .. })
+            || matches!(ask, Ask::TakeOver { .. }) && binding.protocol == Protocol::Tcp;
         let age = self.number();
         self.claims.insert(key, Claim { binding, listens, age });
         let port = (binding.protocol, binding.address.port());

@@ -7,6 +7,7 @@
 mod asking;
 mod ends;
 mod inside;
+pub mod migration;
 mod moving;
 mod ports;
 mod twins;
@@ -128,6 +129,10 @@ pub trait Sockets: Send + Sync {
     /// A call is about to take an ephemeral port: sees to it that there is one. False if that needs
     /// waiting, which is not allowed.
     fn expect_port(&self, may_wait: bool) -> bool;
+    /// The member that moves the sockets of migrating processes; `None` if they cannot move.
+    fn member(&self) -> Option<&Member> {
+        None
+    }
 }
 
 /// What a member is made from.
@@ -514,6 +519,10 @@ impl Member {
 }
 
 impl Sockets for Member {
+    fn member(&self) -> Option<&Member> {
+        Some(self)
+    }
+
     fn claim(&self, socket: u64, binding: Binding, listens: bool) -> Result<(), i32> {
         if !listens {
             self.settle_lent(&binding);

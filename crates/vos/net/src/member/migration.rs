@@ -1,0 +1,215 @@
+//! Moves the TCP and UDP sockets of a migrating process.
+//!
+//! A port moves before the process is frozen: the destination binds it, and the source withdraws its
+//! claim. New connections then wait at the destination while the process empties its old queue. A
+//! connection moves while the process is frozen, by the steps of [`super::moving`].
+
+use super::{Member, Move, MoveError, Sockets};
+use crate::messages::{Answer, Ask, Binding, Protocol};
+use dvs_sys::error::{Result as SysResult, SysError};
+use dvs_sys::inet::{self, SocketInfo};
+use dvs_sys::{listener, repair, socket};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+/// A socket's kind and the options that its program has set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SocketSettings {
+    /// `AF_INET` or `AF_INET6`.
+    pub family: i32,
+    /// TCP or UDP.
+    pub protocol: Protocol,
+    options: Vec<Option<listener::Value>>,
+    buffers: [i32; 2],
+}
+
+impl SocketSettings {
+    /// Reads them from a TCP or UDP socket.
+    ///
+    /// # Errors
+    /// It is no socket.
+    pub fn of(socket: &OwnedFd) -> SysResult<SocketSettings> {
+        let SocketInfo { family, protocol, .. } = SocketInfo::of(socket)?;
+        let protocol = if protocol == libc::IPPROTO_TCP { Protocol::Tcp } else { Protocol::Udp };
+        Ok(SocketSettings {
+            family,
+            protocol,
+            options: if protocol == Protocol::Tcp {
+                listener::tcp_options(socket)
+            } else {
+                listener::options(socket)
+            },
+            buffers: socket::buffers(socket)?,
+        })
+    }
+
+    /// Sets them on a socket that is not bound yet.
+    ///
+    /// # Errors
+    /// As setsockopt(2).
+    pub fn apply(&self, socket: &OwnedFd) -> SysResult<()> {
+        listener::set_options(socket, &self.options)?;
+        socket::set_buffers(socket, self.buffers)
+    }
+}
+
+/// A TCP listener or a bound UDP socket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// `SO_COOKIE` of the source's socket.
+    pub cookie: u64,
+    /// The socket's settings.
+    pub settings: SocketSettings,
+    binding: Binding,
+    backlog: u32,
+    /// Where a connected UDP socket sends.
+    peer: Option<SocketAddr>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "repair::Image")]
+struct RepairImage {
+    own: SocketAddr,
+    peer: SocketAddr,
+    #[serde(with = "serde_bytes")]
+    received: Vec<u8>,
+    #[serde(with = "serde_bytes")]
+    written: Vec<u8>,
+    unsent: usize,
+    next: [u32; 2],
+    buffers: [u32; 2],
+    window: [u32; 5],
+    options: Vec<[u32; 2]>,
+    timestamp: u32,
+}
+
+/// The state of one end of an established TCP connection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connection {
+    #[serde(with = "RepairImage")]
+    image: repair::Image,
+    settings: SocketSettings,
+}
+
+impl Connection {
+    /// Reads a connection, and leaves its socket in repair mode.
+    ///
+    /// # Errors
+    /// See [`repair::dump`].
+    pub fn dump(socket: &OwnedFd) -> SysResult<Connection> {
+        Ok(Connection { settings: SocketSettings::of(socket)?, image: repair::dump(socket)? })
+    }
+
+    /// The kind of socket that it needs.
+    #[must_use]
+    pub fn settings(&self) -> &SocketSettings {
+        &self.settings
+    }
+
+    /// Puts the connection into an unused socket, which sends nothing until [`Connection::resume`].
+    ///
+    /// # Errors
+    /// See [`repair::restore`].
+    pub fn restore_silently(&self, socket: &OwnedFd) -> SysResult<()> {
+        listener::set_options(socket, &self.settings.options)?;
+        repair::restore_silently(socket, &self.image)
+    }
+
+    /// Lets a restored connection go on.
+    ///
+    /// # Errors
+    /// See [`repair::restore`].
+    pub fn resume(&self, socket: &OwnedFd) -> SysResult<()> {
+        repair::finish_restore(socket, &self.image)
+    }
+}
+
+impl Member {
+    /// Describes a listening or bound socket of this node. `user` owns it if the port was never claimed.
+    ///
+    /// # Errors
+    /// It is no such socket.
+    pub fn describe_port(&self, socket: &OwnedFd, user: u32) -> SysResult<Port> {
+        let (info, settings) = (SocketInfo::of(socket)?, SocketSettings::of(socket)?);
+        let binding = Binding {
+            protocol: settings.protocol,
+            address: inet::local_address(socket)?,
+            only_v6: info.only_v6,
+            reuse_address: info.reuse_address,
+            reuse_port: info.reuse_port,
+            user: self.binding_of(info.cookie).map_or(user, |claimed| claimed.user),
+        };
+        let backlog =
+            if settings.protocol == Protocol::Tcp { listener::backlog(socket)? } else { 0 };
+        Ok(Port {
+            cookie: info.cookie,
+            settings,
+            binding,
+            backlog,
+            peer: inet::peer_address(socket).ok(),
+        })
+    }
+
+    /// At the destination: binds an unused socket to the port and takes the port over.
+    ///
+    /// # Errors
+    /// The port is in use on this node, or the port server is unreachable.
+    pub fn adopt_port(&self, port: &Port, socket: &OwnedFd) -> SysResult<()> {
+        port.settings.apply(socket)?;
+        listener::bind_reusing(socket, port.binding.address)?;
+        match (port.binding.protocol, port.peer) {
+            (Protocol::Tcp, _) => inet::listen(socket, port.backlog.cast_signed())?,
+            (Protocol::Udp, Some(peer)) => drop(inet::begin_connect(socket, &inet::encode(peer))?),
+            (Protocol::Udp, None) => {}
+        }
+        // Binding has set `SO_REUSEADDR`.
+        port.settings.apply(socket)?;
+        self.take_over(SocketInfo::of(socket)?.cookie, port.binding)
+    }
+
+    /// At the source: stops directing new connections and datagrams to the port's socket.
+    pub fn withdraw_port(&self, port: &Port) {
+        if self.claims.lock().unwrap().remove(port.cookie) {
+            self.transport.tell(&Ask::Release { socket: port.cookie });
+        }
+    }
+
+    /// At the source: takes a withdrawn port back after a failed migration.
+    ///
+    /// # Errors
+    /// The port server is unreachable.
+    pub fn reclaim_port(&self, port: &Port) -> SysResult<()> {
+        self.take_over(port.cookie, port.binding)
+    }
+
+    fn take_over(&self, socket: u64, binding: Binding) -> SysResult<()> {
+        self.watch(&binding);
+        self.claims.lock().unwrap().set(socket, binding).settling += 1;
+        let granted = self.ask(&Ask::TakeOver { socket, binding }) == Ok(Answer::Done);
+        if granted {
+            self.claims.lock().unwrap().set(socket, binding).listens =
+                binding.protocol == Protocol::Tcp;
+        }
+        self.settled(socket, granted);
+        if granted { Ok(()) } else { Err(SysError::new("claiming a port", libc::ENOBUFS)) }
+    }
+
+    /// At the source, once the destination holds the connection's frames: redirects them and dumps it.
+    ///
+    /// # Errors
+    /// See [`MoveError`]. Call [`Member::keep_connection`] then.
+    pub fn dump_connection(&self, step: &Move, socket: &OwnedFd) -> Result<Connection, MoveError> {
+        self.redirect(step, socket)?;
+        Ok(Connection::dump(socket)?)
+    }
+
+    /// At the source: lets a connection go on in its old socket after a failed migration.
+    ///
+    /// # Errors
+    /// See [`MoveError`].
+    pub fn keep_connection(&self, step: &Move, socket: &OwnedFd) -> Result<(), MoveError> {
+        repair::resume(socket)?;
+        self.cancel_move(step, socket)
+    }
+}
