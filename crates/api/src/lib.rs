@@ -7,6 +7,7 @@
 pub mod client;
 pub mod error;
 pub mod manage;
+pub mod migration;
 pub mod names;
 pub mod network;
 pub mod path_bytes;

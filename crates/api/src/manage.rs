@@ -356,6 +356,24 @@ pub enum ManageRequest {
         /// The snapshot's name.
         name: String,
     },
+    /// Start a migration in a container, or wait briefly for its progress. Answer: `Migration`.
+    Migrate(String, crate::migration::MigrationRequest),
+    /// Save a detached container's processes and files. Answer: `Done`.
+    Checkpoint {
+        /// The container.
+        container: String,
+        /// The name of the checkpoint.
+        name: String,
+        /// Do not stop the container.
+        leave_running: bool,
+    },
+    /// Start a stopped container from a checkpoint. Answer: `Done`.
+    Restore {
+        /// The container.
+        container: String,
+        /// The name of the checkpoint.
+        name: String,
+    },
 }
 
 impl ManageRequest {
@@ -368,12 +386,15 @@ impl ManageRequest {
             | Self::Remove { name, .. }
             | Self::Rename { name, .. }
             | Self::Network(name, _)
+            | Self::Migrate(name, _)
             | Self::Wait(name)
             | Self::Output { name, .. }
             | Self::Attach { name, .. }
             | Self::Freeze { name, .. }
             | Self::Update { name, .. }
             | Self::CheckFiles(name)
+            | Self::Checkpoint { container: name, .. }
+            | Self::Restore { container: name, .. }
             | Self::Snapshot { container: name, .. } => Some(name),
             Self::Usage(name) => name.as_mut(),
             Self::Run(..) | Self::List { .. } | Self::WindDown | Self::Events { .. } => None,
@@ -405,6 +426,8 @@ pub enum ManageResponse {
     Events(Vec<Event>),
     /// To `CheckFiles`.
     Files(FilesReport),
+    /// The progress of a migration.
+    Migration(crate::migration::Migration),
 }
 
 /// What is kept of a detached container's files.

@@ -329,6 +329,10 @@ impl Hooks for TreeHooks {
         self.personality().and_then(|personality| personality.pid_inside(process)).unwrap_or(0)
     }
 
+    fn transfers_locks(&self, thread: u32) -> bool {
+        self.personality().is_some_and(|personality| personality.transfers_locks(thread))
+    }
+
     fn pid_here(&self, pid: u32) -> u32 {
         self.personality().and_then(|personality| personality.pid_outside(pid)).unwrap_or(0)
     }

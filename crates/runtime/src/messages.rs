@@ -16,7 +16,7 @@ use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-const VERSION: u16 = 21;
+const VERSION: u16 = 22;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -53,6 +53,8 @@ pub struct Description {
     pub(crate) single: (u32, u32),
     /// Its `/usr` has a mount of its own on each node.
     pub(crate) own_usr: bool,
+    /// Nanoseconds by which its clocks lead those of the home's daemon, after a restore.
+    pub(crate) clock_lead: Clocks,
     /// The mounts by which what is shared twice is one.
     pub(crate) binds: Vec<Bind>,
     /// What each node applies to its sandbox.

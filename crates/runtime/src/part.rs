@@ -319,6 +319,7 @@ impl Part {
         })?;
         let _ = later.set(Arc::downgrade(&personality));
         personality.block_leased(block, *node);
+        personality.set_cgroups(container.cgroups.clone());
         let launcher = container.launcher.clone();
         client.watch_for(Arc::new(WatchPort {
             personality: Arc::downgrade(&personality),
@@ -485,11 +486,13 @@ impl Part {
             state: process.state,
             cpu_microseconds: process.cpu,
             command: process.command,
-            why: match process.place {
-                Place::From(home) => format!("placed by {}", name_of(home)),
-                Place::Here(Some(reason)) => reason.to_string(),
-                Place::Here(None) if alone => "its container has one node".into(),
-                Place::Here(None) => "never executed anything".into(),
+            why: match (self.personality.last_migration(process.pid), process.place) {
+                (Some(Ok(from)), _) => format!("migrated from {}", name_of(from)),
+                (Some(Err(reason)), _) => format!("cannot migrate: {reason}"),
+                (None, Place::From(home)) => format!("placed by {}", name_of(home)),
+                (None, Place::Here(Some(reason))) => reason.to_string(),
+                (None, Place::Here(None)) if alone => "its container has one node".into(),
+                (None, Place::Here(None)) => "never executed anything".into(),
             },
         };
         self.personality.processes().into_iter().map(shown).collect()

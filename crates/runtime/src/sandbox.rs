@@ -208,8 +208,8 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
     };
     // Those of the home's daemon; offsets are against the host's clocks, not this daemon's.
     spec.clocks = ClockOffsets {
-        monotonic: site.behind_home.0 + site.own_clock_offset,
-        boot: site.behind_home.1 + site.own_clock_offset,
+        monotonic: site.behind_home.0 + site.own_clock_offset + description.clock_lead.0,
+        boot: site.behind_home.1 + site.own_clock_offset + description.clock_lead.1,
     };
     spec.first_pid = Some(first_pid);
     spec

@@ -310,16 +310,32 @@ impl LinuxLinks {
     }
 }
 
+fn peer_error(to: u16, error: &CallError) -> PeerError {
+    log::debug!("asking node {to}: {error}");
+    match error {
+        CallError::TimedOut { .. } | CallError::Busy { .. } => PeerError::TimedOut(to),
+        _ => PeerError::Gone(to),
+    }
+}
+
 impl Peers for LinuxLinks {
     fn call(&self, to: u16, message: Vec<u8>, deadline: Duration) -> Result<Vec<u8>, PeerError> {
         let address = self.directory.of(to).ok_or(PeerError::Gone(to))?;
-        self.poster.endpoint().call(&address, message, deadline).map_err(|error| {
-            log::debug!("asking node {to}: {error}");
-            match error {
-                CallError::TimedOut { .. } | CallError::Busy { .. } => PeerError::TimedOut(to),
-                _ => PeerError::Gone(to),
-            }
-        })
+        self.poster
+            .endpoint()
+            .call(&address, message, deadline)
+            .map_err(|error| peer_error(to, &error))
+    }
+
+    fn call_bulk(
+        &self,
+        to: u16,
+        message: Vec<u8>,
+        deadline: Duration,
+    ) -> Result<Vec<u8>, PeerError> {
+        let address = self.directory.of(to).ok_or(PeerError::Gone(to))?;
+        let answer = self.poster.endpoint().call_on(Lane::Bulk, &address, message, deadline);
+        answer.map_err(|error| peer_error(to, &error))
     }
 
     fn post(&self, to: u16, message: Vec<u8>) -> Result<(), PeerError> {

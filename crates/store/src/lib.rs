@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod checkpoints;
 pub mod config;
 pub mod durable;
 pub mod folders;

@@ -155,7 +155,7 @@ fn complete(
 }
 
 /// Unlocked, not only closed: a process that was just forked may have a copy of the descriptor.
-struct Lock(File);
+pub(crate) struct Lock(File);
 
 impl Drop for Lock {
     fn drop(&mut self) {
@@ -163,7 +163,7 @@ impl Drop for Lock {
     }
 }
 
-fn lock(folder: &Path, kind: i32) -> io::Result<Lock> {
+pub(crate) fn lock(folder: &Path, kind: i32) -> io::Result<Lock> {
     let held = File::open(folder)?;
     flock(&held, kind | libc::LOCK_NB)?;
     Ok(Lock(held))

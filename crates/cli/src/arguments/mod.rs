@@ -135,6 +135,15 @@ pub(crate) enum Command {
   dvs snapshot rm monday"
     )]
     Snapshot(SnapshotCommand),
+    /// Save a running container's processes and files, to resume them later.
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  dvs checkpoint create job friday
+  dvs start --checkpoint friday job
+  dvs checkpoint rm friday"
+    )]
+    Checkpoint(crate::containers::checkpoints::CheckpointCommand),
     /// Manage the named networks in which containers find each other.
     #[command(
         subcommand,

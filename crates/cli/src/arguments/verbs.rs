@@ -37,8 +37,14 @@ pub(crate) enum Verb {
     /// End containers in order and start them again.
     Restart(StopArguments),
     /// Start containers that have ended; they find their files as they left them.
-    #[command(after_help = "Examples:\n  dvs start web")]
-    Start(NamesArguments),
+    #[command(after_help = "Examples:\n  dvs start web\n  dvs start --checkpoint friday job")]
+    Start {
+        #[command(flatten)]
+        names: NamesArguments,
+        /// Resume the processes of this checkpoint; its files replace the container's.
+        #[arg(long, value_name = "NAME")]
+        checkpoint: Option<String>,
+    },
     /// Send containers a signal, or end them at once.
     Kill(KillArguments),
     /// Remove containers with all that is kept of them.
@@ -69,6 +75,8 @@ pub(crate) enum Verb {
     /// Let paused containers go on.
     #[command(after_help = "Examples:\n  dvs unpause web")]
     Unpause(NamesArguments),
+    /// Move a running process to another node of its container.
+    Migrate(crate::containers::migrate::MigrateArguments),
     /// Change limits of containers.
     Update(UpdateArguments),
     /// Show what containers use, on each node.

@@ -2,10 +2,12 @@
 
 mod archive;
 mod beneath;
+pub(crate) mod checkpoints;
 pub(crate) mod copy;
 pub(crate) mod details;
 pub(crate) mod lists;
 pub(crate) mod logs;
+pub(crate) mod migrate;
 pub(crate) mod networks;
 pub(crate) mod snapshots;
 pub(crate) mod volumes;
@@ -340,9 +342,15 @@ pub(crate) fn prune(list: &ListArguments) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// See [`each`].
-pub(crate) fn start(arguments: &NamesArguments) -> Result<u8, Failure> {
+pub(crate) fn start(arguments: &NamesArguments, checkpoint: Option<&str>) -> Result<u8, Failure> {
     each(&arguments.containers, &arguments.list, "started", |name| {
-        patiently(name, ManageRequest::Start(name.to_owned())).map(|_| ())
+        let request = match checkpoint {
+            Some(checkpoint) => {
+                ManageRequest::Restore { container: name.to_owned(), name: checkpoint.to_owned() }
+            }
+            None => ManageRequest::Start(name.to_owned()),
+        };
+        patiently(name, request).map(|_| ())
     })
 }
 

@@ -9,6 +9,7 @@ use dvs_api::manage::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_STOP_SECONDS,
     NewLimits, RestartPolicy, STOP_SECONDS, Usage,
 };
+use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions, Response};
 use dvs_api::{Error, ErrorKind};
@@ -393,6 +394,33 @@ impl Host {
             }
             Found::Followed(home) => Awaited::Followed(home),
         })
+    }
+
+    /// Starts a migration, or reports its progress.
+    pub(crate) fn migrate(
+        &self,
+        name: &str,
+        request: &MigrationRequest,
+    ) -> Result<Migration, Error> {
+        self.find(name)?;
+        let home = self.home(name).map_err(|_| {
+            ErrorKind::Conflict
+                .error(format!("container {name} does not run; start it: dvs start {name}"))
+        })?;
+        let migration = home.migrate(request)?;
+        if migration.done {
+            let attributes = [
+                ("pid", migration.pid.to_string()),
+                ("from", migration.from.clone()),
+                ("to", migration.to.clone()),
+            ];
+            self.events().tell(
+                "migrate",
+                name,
+                attributes.map(|(key, value)| (key.to_owned(), value)).into(),
+            );
+        }
+        Ok(migration)
     }
 
     /// Stops all programs of a container, or lets them go on.

@@ -103,6 +103,9 @@ pub(crate) fn manage(
         ManageRequest::Rename { name, to } => done(host.rename(&name, &to)),
         ManageRequest::Network(name, change) => done(host.change_networks(&name, &change)),
         ManageRequest::Freeze { name, frozen } => done(host.freeze(&name, frozen)),
+        ManageRequest::Migrate(name, request) => {
+            answer(host.migrate(&name, &request).map(|it| told(ManageResponse::Migration(it))))
+        }
         ManageRequest::Usage(of) => {
             answer(host.usage(of.as_deref()).map(|list| told(ManageResponse::Usage(list))))
         }
@@ -110,6 +113,12 @@ pub(crate) fn manage(
             answer(host.update(&name, &limits).map(|list| told(ManageResponse::Warnings(list))))
         }
         ManageRequest::Snapshot { container, name } => done(host.take_snapshot(&container, &name)),
+        ManageRequest::Checkpoint { container, name, leave_running } => {
+            done(host.create_checkpoint(&container, &name, leave_running))
+        }
+        ManageRequest::Restore { container, name } => {
+            done(host.start_from_checkpoint(&container, &name))
+        }
         ManageRequest::CheckFiles(name) => {
             answer(host.check_files(&name).map(|report| told(ManageResponse::Files(report))))
         }

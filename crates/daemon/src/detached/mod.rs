@@ -5,6 +5,7 @@
 //! is removed, also over an end of the daemon. While it runs it is an ordinary container of the host;
 //! a thread ([`supervise`]) stands where the connection of a command would.
 
+mod checkpoints;
 mod health;
 mod helper;
 mod pump;
@@ -64,6 +65,8 @@ pub(crate) struct Entry {
 }
 
 struct State {
+    /// The checkpoint that the next start restores.
+    checkpoint: Option<dvs_store::checkpoints::Opened>,
     record: Record,
     phase: Phase,
     /// Counts the starts.
@@ -396,6 +399,7 @@ impl Entry {
             folder,
             output,
             state: Mutex::new(State {
+                checkpoint: None,
                 record,
                 phase: Phase::Exited,
                 life: 0,

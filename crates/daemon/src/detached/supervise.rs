@@ -282,7 +282,8 @@ impl Entry {
                 log::warn!("container {}: {text}", entry.name());
             }
         });
-        let mut started = host.run(options, program, descriptors, notify, Some(self.files()))?;
+        let run = || host.run(options, program, descriptors, notify, Some(self.files()));
+        let mut started = self.with_checkpoint(run)?;
         if let Some(master) = started.terminal.take() {
             input = Some(master.try_clone().map_err(io)?);
             sources.push((1, master));

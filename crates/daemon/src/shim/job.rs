@@ -278,6 +278,10 @@ fn answer(home: &Arc<Home>, question: Question, reply: Reply) {
             reply.send(&home.signal_first(signal, group), None);
         }
         Question::Freeze(frozen) => reply.send(&home.freeze(frozen), None),
+        Question::Migrate(request) => reply.send(&home.migrate(&request), None),
+        Question::Checkpoint { name, leave_running } => {
+            reply.send(&home.checkpoint(&name, leave_running), None);
+        }
         Question::Usage => reply.send(&home.usage(), None),
         Question::Limit(limits) => reply.send(&home.limit(&limits), None),
         Question::Processes => reply.send(&home.processes(), None),

@@ -128,6 +128,8 @@ pub(super) enum Question {
     Processes,
     ConnectFor { dial: Dial, client: Ipv4Addr },
     ChangeNetworks(NetworkChange),
+    Migrate(dvs_api::migration::MigrationRequest),
+    Checkpoint { name: String, leave_running: bool },
 }
 
 /// Shim to daemon.

@@ -4,10 +4,12 @@ use super::child::Child;
 use super::messages::{Action, Assignment, Layout, Order, Question, Role};
 use crate::state::Host;
 use dvs_api::manage::{NewLimits, Usage};
+use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{EndedHow, Failure, ProcessInfo, ProgramOptions};
 use dvs_api::sync::lock;
 use dvs_api::wire::WireError;
+use dvs_api::{Error, ErrorKind};
 use dvs_journal::Journal;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_runtime::home::Facts;
@@ -25,6 +27,8 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(40);
 /// How long it may take for what it knows by itself.
 const FACTS_PATIENCE: Duration = Duration::from_secs(5);
+/// How long it may take to write all memory and files of its container.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// See the module.
 pub(crate) struct Remote {
@@ -117,8 +121,11 @@ impl Remote {
     }
 
     pub(super) fn call<T: DeserializeOwned>(&self, action: Action) -> Result<T, WireError> {
-        let patience =
-            if matches!(action, Action::Ask(Question::Facts)) { FACTS_PATIENCE } else { PATIENCE };
+        let patience = match action {
+            Action::Ask(Question::Facts) => FACTS_PATIENCE,
+            Action::Ask(Question::Checkpoint { .. }) => CHECKPOINT_TIMEOUT,
+            _ => PATIENCE,
+        };
         Ok(self.child.line.call(&Order::About(self.id(), action), &[])?.wait(patience)?.0)
     }
 
@@ -157,6 +164,16 @@ impl Remote {
         let done = self.ask(Question::Freeze(frozen));
         lock(&self.facts).take();
         done?
+    }
+
+    pub(crate) fn migrate(&self, request: &MigrationRequest) -> Result<Migration, Error> {
+        let answer = self.ask(Question::Migrate(request.clone()));
+        answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
+    }
+
+    pub(crate) fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
+        let answer = self.ask(Question::Checkpoint { name: name.to_owned(), leave_running });
+        answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
     }
 
     pub(crate) fn usage(&self) -> Vec<Usage> {

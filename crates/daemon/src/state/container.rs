@@ -2,6 +2,7 @@
 
 use crate::shim::Remote;
 use dvs_api::manage::{NewLimits, Usage};
+use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{EndedHow, Failure, ProcessInfo};
 use dvs_runtime::home::{Facts, Home};
@@ -72,6 +73,14 @@ impl Served {
 
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), Failure> {
         either!(self.freeze(frozen))
+    }
+
+    pub(crate) fn migrate(&self, request: &MigrationRequest) -> Result<Migration, dvs_api::Error> {
+        either!(self.migrate(request))
+    }
+
+    pub(crate) fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), dvs_api::Error> {
+        either!(self.checkpoint(name, leave_running))
     }
 
     pub(crate) fn usage(&self) -> Vec<Usage> {

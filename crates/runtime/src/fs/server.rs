@@ -78,6 +78,12 @@ impl FileService {
         // Whether the tree is a clone. That has marks, as a kept one has, also if it ends with its container.
         let prepare = |upper: &Path, durable: bool| {
             private_folder(upper)?;
+            if let Some(checkpoint) = dvs_store::checkpoints::being_restored(upper) {
+                let (name, tree) =
+                    (dvs_store::checkpoints::FILES, files.config(upper.to_owned(), true));
+                return dvs_store::snapshots::clone(&checkpoint, name, &tree, durable)
+                    .map(|()| true);
+            }
             let Some(name) = files.options.image.snapshot() else { return Ok(false) };
             let (state, tree) = (Folders::of_process().state, files.config(upper.to_owned(), true));
             dvs_store::snapshots::clone(&state, name, &tree, durable).map(|()| true)

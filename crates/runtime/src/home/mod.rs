@@ -1,6 +1,8 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
+mod checkpoints;
 mod linger;
+mod migration;
 mod oom;
 mod running;
 mod update;
@@ -158,9 +160,12 @@ impl Home {
         let settings = Settings::of(&options)?;
         let NewLimits { millicpus, memory, pids, .. } =
             crate::limits::at_start(&options, kept.is_some());
+        let clock_lead = checkpoints::clock_lead(kept.as_deref());
         let node = host.node();
         let image = options.image.clone();
         let cloned = dvs_store::snapshots::folder_of(&host.config().state, &options.image);
+        let restored = kept.as_deref().and_then(dvs_store::checkpoints::being_restored);
+        let cloned = restored.map(|folder| dvs_store::checkpoints::tree_in(&folder)).or(cloned);
         let written: Vec<PathBuf> = kept.iter().cloned().chain(cloned).collect();
         let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image);
         // One that has removed its user while it ran must still be taken over.
@@ -229,6 +234,7 @@ impl Home {
             pids,
             single,
             own_usr,
+            clock_lead,
             binds: files.binds(&wanted),
             sandbox: settings.sandbox,
             files: fs.address(),
@@ -611,10 +617,18 @@ impl Home {
             None => (fit_standard(descriptors, owner)?, None),
         };
         let hints = || Hints::new(&lock(&self.options), options);
-        let program = self.part.personality.run_program(spec, descriptors).map_err(|failure| {
-            let failure = program::not_started(options, failure);
-            hints().into_iter().fold(failure, |failure, it| it.explain(&self.files, failure))
-        })?;
+        let checkpoint = self
+            .files
+            .kept()
+            .filter(|_| first)
+            .and_then(|kept| dvs_store::checkpoints::being_restored(kept));
+        let program = match checkpoint {
+            Some(folder) => self.restore(&folder, &spec, &descriptors)?,
+            None => self.part.personality.run_program(spec, descriptors).map_err(|failure| {
+                let failure = program::not_started(options, failure);
+                hints().into_iter().fold(failure, |failure, it| it.explain(&self.files, failure))
+            })?,
+        };
         if first {
             self.hints.get_or_init(hints);
             // There is one only.

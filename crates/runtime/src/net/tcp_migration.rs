@@ -1,8 +1,8 @@
 //! The steps by which an end of a TCP connection moves to another node, as a helper asks them of the daemons.
 //!
 //! The helper has the socket, and carries the connection's image (`dvs_sys::repair`); the daemons do what needs their
-//! members ([`dvs_net::Member::begin_move`] and the following). No command is such a helper yet, and shims are not
-//! reached.
+//! members ([`dvs_net::Member::begin_move`] and the following). Shims are not reached. `dvs migrate` takes the same
+//! steps inside the container's own parts (`dvs_net::member::migration`).
 
 use crate::part::Part;
 use dvs_api::protocol::{Failure, MoveStep, Response};

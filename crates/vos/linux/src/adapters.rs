@@ -105,6 +105,10 @@ impl Launch for ContainerLauncher {
 }
 
 impl Carry for Carrier {
+    fn carrier(&self) -> Option<&Carrier> {
+        Some(self)
+    }
+
     fn export(
         &self,
         to: u16,

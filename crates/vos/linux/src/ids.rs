@@ -31,6 +31,13 @@ impl IdMap {
         ranges.collect::<Option<Vec<Range>>>().map(IdMap)
     }
 
+    /// Whether the container has this id.
+    pub(crate) fn has(&self, inside: u32) -> bool {
+        self.0.iter().any(|range| {
+            inside.checked_sub(range.inside).is_some_and(|offset| offset < range.count)
+        })
+    }
+
     /// The container's number for an id of the host.
     #[must_use]
     pub fn inside(&self, outside: u32) -> u32 {

@@ -54,6 +54,26 @@ impl Baseline {
         status.cpus == self.cpus
     }
 
+    /// The container's capability bounding set.
+    pub(crate) fn capabilities(&self) -> u64 {
+        self.bounding
+    }
+
+    /// Refuses a thread whose confinement or scheduling a migration would not carry.
+    pub(crate) fn admits_migration(&self, thread: u32, status: &TaskStatus) -> Result<(), Reason> {
+        // A thread that has exited meanwhile has no namespaces.
+        let Ok(own) = namespaces(thread, self.bounding) else { return Ok(()) };
+        if status.filters != self.filters {
+            Err(Reason::Filter)
+        } else if status.ns_process.len() != 2 || own != self.namespaces {
+            Err(Reason::Namespaces)
+        } else if task::scheduling(thread).is_ok_and(|(_, policy)| policy != 0) {
+            Err(Reason::Settings)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Reads it from pid 1 of the container and a program that has changed nothing yet (the launcher
     /// or one that it holds), both by their pids outside.
     ///

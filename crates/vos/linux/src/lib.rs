@@ -12,6 +12,7 @@
 //! | [`image`] | what a program is, read from its caller; what makes it stay ([`Reason`]) |
 //! | [`quirks`] | special cases by program name |
 //! | `supervisor` | trapped calls, conversion, ghosts, placed programs, signals, identities |
+//! | [`migration`] | moving running processes between nodes |
 //! | `view` | the processes of other nodes in `/proc` |
 //! | [`messages`] | what the personalities of a DC say to each other |
 //! | [`ports`], [`adapters`] | launcher, carrier, other nodes |
@@ -32,6 +33,7 @@ pub mod files;
 pub mod ids;
 pub mod image;
 pub mod messages;
+pub mod migration;
 mod multiprocessing;
 pub mod observers;
 mod output_sync;

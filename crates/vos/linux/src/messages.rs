@@ -6,6 +6,7 @@
 use crate::core::Placement;
 use crate::core::sharing::Thing;
 use crate::core::usage::Usage;
+use crate::migration::{MigrationRequest, MigrationStatus, Step};
 use dvs_carry::CarriedDescriptor;
 use dvs_container::launch::{Bytes, LaunchSpec, MAX_STRINGS, SignalSender};
 use dvs_container::view::{Look, Seen};
@@ -14,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 16;
+pub const VERSION: u16 = 17;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -185,6 +186,12 @@ pub enum Request {
         /// With its NUL.
         name: Bytes,
     },
+    /// Start a migration, or report on one. Answer: `Migration`.
+    Migrate(MigrationRequest),
+    /// One step of the transfer with this number, which the asking node chose. Answer: `Restore`.
+    Restore(u64, Box<Step>),
+    /// A restored checkpoint uses these pids, so they must not be allocated. Answer: `Done`.
+    SkipPids(Vec<u32>),
 }
 
 /// How a node answers a [`Request::Look`].
@@ -264,6 +271,10 @@ pub enum Answer {
     Seen(Result<Seen, i32>),
     /// The process is a ghost; its program runs on this node.
     Elsewhere(u16),
+    /// The progress of a migration.
+    Migration(MigrationStatus),
+    /// The outcome of a [`Step`]. The value is 0 unless the step says otherwise.
+    Restore(Result<u64, dvs_checkpoint::Error>),
 }
 
 /// Where a process stands, in the DC's pids.
@@ -388,6 +399,15 @@ pub enum Note {
         placement: Placement,
         /// Stopped.
         stop: bool,
+    },
+    /// The source gives up the transfer with this number.
+    AbortTransfer(u64),
+    /// These pids belong to the sending node from now on, or with `ended` no longer.
+    Relocated {
+        /// Descendants that migrated with their tree.
+        pids: Vec<u32>,
+        /// The processes have ended.
+        ended: bool,
     },
 }
 

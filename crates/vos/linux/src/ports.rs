@@ -30,6 +30,19 @@ pub trait Peers: Send + Sync {
     /// See [`PeerError`].
     fn call(&self, to: u16, message: Vec<u8>, deadline: Duration) -> Result<Vec<u8>, PeerError>;
 
+    /// Like [`Peers::call`], on the lane for bulk data.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    fn call_bulk(
+        &self,
+        to: u16,
+        message: Vec<u8>,
+        deadline: Duration,
+    ) -> Result<Vec<u8>, PeerError> {
+        self.call(to, message, deadline)
+    }
+
     /// Tells one something; see [`crate::Personality::handle_post`]. Messages of one pair of nodes
     /// arrive in order. Must not wait for the peer.
     ///
@@ -218,6 +231,10 @@ pub trait Carry: Send + Sync {
     fn body_ended(&self, program: ProgramKey, killed: bool);
     /// A node is gone.
     fn node_gone(&self, node: u16);
+    /// The carrier that moves the descriptors of migrating processes; `None` if they cannot move.
+    fn carrier(&self) -> Option<&dvs_carry::Carrier> {
+        None
+    }
 }
 
 /// A program that connects a unix socket.

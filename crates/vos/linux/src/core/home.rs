@@ -79,6 +79,8 @@ pub enum Event {
     Cleared(u16),
     /// Time to repeat what was not answered.
     Tick,
+    /// A copy of the placed program is held in its ghost (`true`), or has been discarded again.
+    Returning(Placement, bool),
 }
 
 /// What is to be done, in order.
@@ -143,6 +145,8 @@ enum State {
     Converting { call: Call },
     /// Committed: the program runs.
     Ghost,
+    /// The program is frozen to migrate into its ghost. Signals wait in the ghost meanwhile.
+    Returning,
     /// It ended; its output is on the way.
     Draining { status: i32 },
     /// Its node is lost; what it had placed in turn may still run.
@@ -263,6 +267,14 @@ impl Home {
             Event::NodeLost(node) => self.node_lost(node),
             Event::Cleared(node) => self.cleared(node),
             Event::Tick => self.tick(),
+            Event::Returning(placement, is_held) => {
+                if let Some(entry) = self.open.get_mut(&placement)
+                    && matches!(entry.state, State::Ghost | State::Returning)
+                {
+                    entry.state = if is_held { State::Returning } else { State::Ghost };
+                }
+                Vec::new()
+            }
         }
     }
 
@@ -364,7 +376,7 @@ impl Home {
         let entry = self.open.get_mut(&placement).expect("by_pid names open placements");
         let abort = Command::Abort { node: entry.node, placement };
         match entry.state {
-            State::Ghost => {
+            State::Ghost | State::Returning => {
                 entry.state = State::Orphan;
                 vec![abort]
             }
@@ -388,7 +400,7 @@ impl Home {
             Some(entry) if entry.node != from => Vec::new(),
             Some(entry) => match entry.state {
                 State::Preparing { .. } | State::Converting { .. } => Vec::new(),
-                State::Ghost => vec![Command::Release { node: from, placement }],
+                State::Ghost | State::Returning => vec![Command::Release { node: from, placement }],
                 _ => vec![Command::Abort { node: from, placement }],
             },
             None => vec![Command::Abort { node: from, placement }],
@@ -404,7 +416,7 @@ impl Home {
             return Vec::new();
         }
         match entry.state {
-            State::Ghost => {
+            State::Ghost | State::Returning => {
                 entry.state = State::Draining { status };
                 if libc::WIFSIGNALED(status) {
                     entry.patience =
@@ -444,7 +456,7 @@ impl Home {
                     commands.extend(self.not_placed(placement, None, false));
                 }
                 State::Converting { .. } => entry.lost = true,
-                State::Ghost => {
+                State::Ghost | State::Returning => {
                     entry.state = State::Lost;
                     clear = Some(Command::Clear(node));
                 }

@@ -10,6 +10,7 @@
 pub mod away;
 pub mod holds;
 pub mod home;
+pub mod migration;
 pub mod sharing;
 pub mod usage;
 
@@ -24,3 +25,8 @@ pub struct Placement(pub u64);
 
 /// Wait status of a program that a `SIGKILL` ended.
 pub const KILLED: i32 = 9;
+
+/// Reported in place of a wait status when a placed program has migrated back to its origin.
+///
+/// It does not read as an end by a signal, so the origin waits for all of the program's output.
+pub const MOVED: i32 = 0x7fff_007f;

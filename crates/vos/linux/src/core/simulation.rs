@@ -14,7 +14,7 @@ const PROGRAMS: u32 = 12;
 /// Steps after which a run must have come to rest.
 const MAX_STEPS: usize = 20_000;
 
-struct Random(u64);
+pub(super) struct Random(pub(super) u64);
 
 impl Random {
     /// SplitMix64 (Steele, Lea, Flood 2014).
@@ -26,11 +26,11 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    pub(super) fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit
     }
 
-    fn chance(&mut self, percent: u64) -> bool {
+    pub(super) fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 }
@@ -372,13 +372,17 @@ fn run(seed: u64) {
 
 #[test]
 fn at_most_one_copy_runs_and_its_status_arrives() {
+    for_each_seed(run);
+}
+
+pub(super) fn for_each_seed(mut run: impl FnMut(u64)) {
     if let Ok(seed) = std::env::var("DVS_SEED") {
         run(seed.parse().expect("DVS_SEED is a number"));
         return;
     }
     let seeds = std::env::var("DVS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2000);
     for seed in 0..seeds {
-        if let Err(failure) = std::panic::catch_unwind(|| run(seed)) {
+        if let Err(failure) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed))) {
             eprintln!("replay with DVS_SEED={seed}");
             std::panic::resume_unwind(failure);
         }

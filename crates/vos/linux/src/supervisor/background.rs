@@ -21,7 +21,7 @@ use std::time::Duration;
 const MAX_LOOKS: usize = 200;
 
 /// Whether another group than a process's own has its terminal.
-pub(super) fn is_in_background(stat: &TaskStat) -> bool {
+pub(crate) fn is_in_background(stat: &TaskStat) -> bool {
     stat.terminal != 0 && stat.foreground != 0 && stat.foreground != stat.group
 }
 

@@ -260,7 +260,39 @@ impl Personality {
         if plain {
             self.learn_baseline(launched.host_pid);
         }
-        let body = Body { pid: launched.pid, process: launched.host_pid, ..body };
+        self.hold_body(Body { pid: launched.pid, process: launched.host_pid, ..body })
+    }
+
+    /// Registers a migrated process that is restored and held. Its group and session are those at its origin.
+    pub(crate) fn hold_restored(
+        self: &Arc<Self>,
+        key: Key,
+        id: LaunchId,
+        launched: Launched,
+        (group, session): (u32, u32),
+    ) -> Answer {
+        let Launched { pid, host_pid: process } = launched;
+        self.hold_body(Body {
+            key,
+            id,
+            pid,
+            process,
+            group,
+            session,
+            got_with_group: 0,
+            stops_by: None,
+        })
+    }
+
+    /// Reports that a placed program, which is frozen for good and has closed its files, has moved to its origin.
+    pub(crate) fn body_moved(self: &Arc<Self>, key: Key) {
+        self.bodies.lock().unwrap().remove(key);
+        self.files.settle();
+        self.report_end(key, crate::core::MOVED);
+    }
+
+    fn hold_body(self: &Arc<Self>, body: Body) -> Answer {
+        let key = body.key;
         self.end_branch(&mut self.branches.lock().unwrap(), body.pid);
         self.bodies.lock().unwrap().insert(body);
         self.want_ticks();
@@ -272,7 +304,7 @@ impl Personality {
         if prepared { Answer::Prepared } else { Answer::NotPrepared }
     }
 
-    fn not_prepared(self: &Arc<Self>, key: Key, errno: Option<i32>) -> Answer {
+    pub(crate) fn not_prepared(self: &Arc<Self>, key: Key, errno: Option<i32>) -> Answer {
         self.carry.discard(Personality::away_key(key));
         self.away_event(Event::NotLaunched(key));
         errno.map_or(Answer::NotPrepared, Answer::Impossible)
@@ -294,7 +326,7 @@ impl Personality {
         }
     }
 
-    fn away_command(self: &Arc<Self>, command: Command) {
+    pub(crate) fn away_command(self: &Arc<Self>, command: Command) {
         let body = |key: &Key| self.bodies.lock().unwrap().by_key.get(key).cloned();
         match command {
             // These two are the business of `prepare`.
@@ -304,11 +336,14 @@ impl Personality {
                     self.counters.received();
                     let (node, now) = (self.config.node, self.now());
                     self.placement.lock().unwrap().count(node, body.process, now, Cause::Chosen);
-                    self.launcher.release(body.id);
+                    if !self.migrations.decide(key, true) {
+                        self.launcher.release(body.id);
+                    }
                 }
             }
             Command::Discard(key) => {
                 let removed = self.bodies.lock().unwrap().remove(key);
+                self.migrations.decide(key, false);
                 if let Some(body) = removed {
                     self.launcher.abort(body.id);
                 }

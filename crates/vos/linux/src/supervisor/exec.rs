@@ -54,6 +54,11 @@ impl Personality {
             let _ = self.listener.proceed(call.id);
             return true;
         }
+        if self.is_being_migrated(call.pid) {
+            self.counters.stayed(call.pid, Reason::Busy);
+            let _ = self.listener.proceed(call.id);
+            return true;
+        }
         let now = self.now();
         let together = self.sharing.lock().unwrap().together();
         let node = if let Some(node) = together
@@ -117,7 +122,7 @@ impl Personality {
     }
 
     /// A program has to stay. (Where it was not found, it is looked for further.)
-    pub(super) fn counted_here(&self, process: u32, reason: Reason) {
+    pub(crate) fn counted_here(&self, process: u32, reason: Reason) {
         if reason != Reason::NotFound {
             self.placement.lock().unwrap().count(
                 self.config.node,
@@ -247,7 +252,7 @@ impl Personality {
     }
 
     /// Waits until what was placed before looks like the programs that it stands for.
-    fn let_settle(&self, placement: Placement) {
+    pub(crate) fn let_settle(&self, placement: Placement) {
         let end = Instant::now() + SETTLE_WAIT;
         let settled = || {
             let undecided = self.home.lock().unwrap().is_undecided_before(placement);

@@ -57,6 +57,7 @@ impl Personality {
         let waits = operation & libc::LOCK_NB == 0;
         let job = move || {
             let directory = File::from(fd);
+            personality.migrations.note_directory_lock(&directory);
             let folder = personality.folder_of(&call, &directory);
             let done = folder.map(|folder| personality.lock_folder(&call, folder, kind, waits));
             // The program's own closing has to be the last.

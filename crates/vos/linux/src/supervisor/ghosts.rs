@@ -574,6 +574,9 @@ impl Personality {
 
     /// The placed program ended: its ghost ends the same way.
     pub(crate) fn finish_ghost(self: &Arc<Self>, pid: u32, status: i32) {
+        if self.migrations.body_ended(pid, status) {
+            return;
+        }
         let order = match WaitState::of(status) {
             WaitState::Exited(code) => Some(Order::Exit(code as u8)),
             WaitState::Killed(signal, _) if status & 0x7f != KILLED => {

@@ -25,6 +25,7 @@ impl Personality {
         self.offers.lock().unwrap().node_lost(node);
         self.branches.lock().unwrap().node_lost(node);
         self.awaited.node_lost(node);
+        self.migrations.node_lost(node);
         self.carry.node_gone(node);
         self.home_event(home::Event::NodeLost(node));
     }

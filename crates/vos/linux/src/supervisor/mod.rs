@@ -7,7 +7,7 @@
 //! detaching. The number of threads is bounded; when all are busy, calls wait in the kernel.
 
 pub(crate) mod abstract_names;
-mod background;
+pub(crate) mod background;
 pub(crate) mod binaries;
 pub(crate) mod bodies;
 pub(crate) mod convert;
@@ -75,7 +75,7 @@ const MAX_SERVERS: usize = 32;
 const MAX_REQUESTS: usize = 4096;
 /// How long another node may take for an answer that no guess can replace: longer than it can be silent without
 /// being given up.
-const DEADLINE: Duration = Duration::from_secs(40);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(40);
 /// How often unanswered messages are repeated, while there are any.
 const TICK: Duration = Duration::from_millis(500);
 /// Epoll key that ends the watcher.
@@ -166,6 +166,7 @@ pub struct Personality {
     pub(crate) watchers: watchers::Watchers,
     pub(crate) view: crate::view::View,
     pub(crate) counters: Counters,
+    pub(crate) migrations: crate::migration::Migrations,
     pub(crate) watcher: Epoll,
     wake: dvs_sys::poll::EventFd,
     pub(crate) reception: reception::Reception,
@@ -265,6 +266,7 @@ impl Personality {
             watchers: watchers::Watchers::default(),
             view: crate::view::View::default(),
             counters: Counters::default(),
+            migrations: crate::migration::Migrations::default(),
             watcher,
             wake,
             reception: reception::Reception::default(),
@@ -482,8 +484,10 @@ impl Personality {
             self.release_streams(|holds| holds.expire(now));
             self.look_for_objects();
             self.watch_background();
+            let has_relocated = self.forget_ended_relocations();
             let waits = || {
-                self.objects.lock().unwrap().may_exist()
+                has_relocated
+                    || self.objects.lock().unwrap().may_exist()
                     || self.away.lock().unwrap().waits()
                     || self.home.lock().unwrap().waits()
                     || self.ghosts.lock().unwrap().in_background().next().is_some()

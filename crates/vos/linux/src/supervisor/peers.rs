@@ -44,6 +44,10 @@ impl Personality {
                 self.prepare(from, *prepare, Box::new(move |answer| reply(encoded(&answer))));
                 return;
             }
+            Request::Restore(number, step) => {
+                let answered = Box::new(move |result| reply(encoded(&Answer::Restore(result))));
+                return self.restore_step(from, number, *step, answered);
+            }
             request => request,
         };
         let personality = Arc::clone(self);
@@ -58,10 +62,12 @@ impl Personality {
         });
     }
 
-    fn answer(&self, from: u16, request: Request) -> Answer {
+    fn answer(self: &Arc<Self>, from: u16, request: Request) -> Answer {
         match request {
             // Taken care of by the caller.
-            Request::Prepare(_) => Answer::NotPrepared,
+            Request::Prepare(_) | Request::Restore(..) => Answer::NotPrepared,
+            Request::SkipPids(pids) => Answer::Done(self.skip_pids(&pids)),
+            Request::Migrate(request) => Answer::Migration(self.migrate(request)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),
             Request::SetGroup { pid, group } => self.for_owner(from, pid, Order::SetGroup(group)),
             Request::NewSession { pid } => self.for_owner(from, pid, Order::NewSession),
@@ -242,6 +248,8 @@ impl Personality {
                     self.release_streams(|holds| holds.delivered(placement, signal));
                 }
             }
+            Note::AbortTransfer(number) => self.migrations.abort_transfer(from, number),
+            Note::Relocated { pids, ended } => self.migrations.relocate(&pids, from, ended),
             Note::Shares(thing) => self.shared_elsewhere(from, thing),
             Note::SharesNoMore => self.sharing.lock().unwrap().ends(from),
             Note::SharesOnlyOwn => _ = self.sharing.lock().unwrap().ends_but_own(from),

@@ -31,7 +31,9 @@ impl Personality {
 
     /// The other node to which a pid is leased.
     pub(crate) fn foreign_owner(&self, pid: u32) -> Option<u16> {
-        self.blocks.lock().unwrap().owner(pid).filter(|node| *node != self.config.node)
+        let owner =
+            self.migrations.relocated_to(pid).or_else(|| self.blocks.lock().unwrap().owner(pid));
+        owner.filter(|node| *node != self.config.node)
     }
 
     /// A thread's work until the personality stops.
@@ -66,6 +68,7 @@ impl Personality {
     }
 
     fn go_round(&self, block: Block) -> Result<(), i32> {
+        let _counter = self.migrations.pid_counter();
         let next = self.launcher.last_pid()?.saturating_add(1);
         if !block.contains(next) {
             log::error!(
@@ -74,6 +77,9 @@ impl Personality {
         } else if next - block.first < block.length / 2 {
             return Ok(());
         }
-        self.launcher.aim_pids(block.first)
+        // This kernel does not know that the pids of relocated processes are still in use.
+        let relocated =
+            self.migrations.highest_relocated(block.first..block.first + block.length / 2);
+        self.launcher.aim_pids(relocated.map_or(block.first, |pid| pid + 1))
     }
 }

@@ -1,0 +1,453 @@
+//! The source side: checks, pre-copy rounds and the frozen process tree.
+
+mod files;
+mod memory;
+mod process;
+mod sockets;
+mod survey;
+
+use crate::error::{Error, Result, busy, unsupported};
+use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
+use crate::proc::{self, Mounts};
+use crate::tracee::{Tracee, syscall};
+use crate::{Sandbox, restore};
+use dvs_sys::pagemap::{self, WriteTracker};
+use dvs_sys::ptrace::{self, Shared};
+use dvs_sys::task::{self, TaskStatus};
+use memory::{AddressSpace, Transfer};
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+use survey::{Open, Outsiders};
+
+/// A process with less private memory is copied while frozen, without write tracking.
+const TRACKING_THRESHOLD: u64 = 1 << 20;
+
+/// Receives the records of a dump. Several threads send pages at once.
+pub trait Sink: Sync {
+    /// Returns when the destination has applied the record.
+    ///
+    /// # Errors
+    /// The destination failed or is unreachable.
+    fn send(&self, record: Record) -> Result<()>;
+}
+
+/// An open file that leads outside the dumped processes.
+#[derive(Debug)]
+pub struct External {
+    /// Its number in the first process that has it.
+    pub number: i32,
+    /// A duplicate.
+    pub fd: OwnedFd,
+    /// Access mode and status flags.
+    pub flags: i32,
+    /// The file offset.
+    pub position: u64,
+    /// Its link text in `/proc`.
+    pub path: Vec<u8>,
+}
+
+/// A process of the tree.
+struct Member {
+    status: TaskStatus,
+    /// The parent's pid inside the sandbox; `None` for the root.
+    parent: Option<u32>,
+    zombies: Vec<(u32, i32)>,
+}
+
+impl Member {
+    /// Ignores a failure to read a running descendant, which may be executing a program or ending.
+    fn unless_in_flux<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(Error::Busy(_) | Error::Failed(_))
+                if self.parent.is_some() && self.status.tracer == 0 =>
+            {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    fn process(&self) -> u32 {
+        self.status.process
+    }
+
+    fn pid(&self) -> u32 {
+        self.status.inner_process()
+    }
+}
+
+/// Dumps a process, and optionally its descendants.
+pub struct Dumper<'a> {
+    sandbox: &'a dyn Sandbox,
+    root: u32,
+    with_descendants: bool,
+    mounts: Mounts,
+    /// By pid inside the sandbox.
+    transfers: HashMap<u32, Transfer>,
+}
+
+impl<'a> Dumper<'a> {
+    /// Prepares to dump `root`, a pid in the caller's namespace. Does not touch the process.
+    ///
+    /// # Errors
+    /// The process is gone.
+    pub fn new(sandbox: &'a dyn Sandbox, root: u32, with_descendants: bool) -> Result<Self> {
+        let mounts = Mounts::read(root)?;
+        Ok(Dumper { sandbox, root, with_descendants, mounts, transfers: HashMap::new() })
+    }
+
+    /// Looks for state that cannot move, without stopping anything.
+    ///
+    /// Returns the bytes of private memory and the external files.
+    ///
+    /// # Errors
+    /// The reason why the tree cannot be dumped.
+    pub fn check(&self) -> Result<(u64, Vec<External>)> {
+        let members = self.members(None)?;
+        let outsiders = Outsiders::read(self.sandbox, self.root);
+        let spaces = self.spaces(&members)?;
+        let opens = survey::survey(self, &members, &outsiders)?;
+        files::check_objects(&opens, &spaces, &outsiders)?;
+        let bytes = spaces.iter().map(AddressSpace::private_bytes).sum();
+        Ok((bytes, opens.iter().filter_map(Open::external).collect::<Result<_>>()?))
+    }
+
+    /// Sends the layout, and all pages that changed since the last round. Returns their bytes.
+    ///
+    /// The first round stops each large process briefly to set up write tracking. A kernel without
+    /// write tracking sends only the layout.
+    ///
+    /// # Errors
+    /// The process cannot be read, or the sink failed.
+    pub fn copy_round(&mut self, sink: &dyn Sink) -> Result<u64> {
+        let members = self.members(None)?;
+        let spaces = self.spaces(&members)?;
+        self.send_layout(&spaces, sink)?;
+        let mut bytes = 0;
+        for space in &spaces {
+            let transfer = self.transfers.entry(space.pid()).or_default();
+            if transfer.tracker.is_none()
+                && pagemap::PageMap::open(space.process).is_ok_and(|map| map.can_track_writes())
+                && space.private_bytes() >= TRACKING_THRESHOLD
+            {
+                transfer.tracker = match start_tracking(space.process, self.sandbox.cookie()) {
+                    Err(Error::Busy(_)) => None,
+                    tracker => tracker?,
+                };
+            }
+            bytes += match transfer.send_written(space, sink) {
+                Err(Error::Busy(_)) if space.process != self.root => 0,
+                sent => sent?,
+            };
+        }
+        Ok(bytes)
+    }
+
+    /// Stops all processes of the tree. They resume when the result is dropped.
+    ///
+    /// # Errors
+    /// The tree has state that cannot move, or cannot be stopped. It runs on.
+    pub fn freeze(&self) -> Result<Frozen> {
+        // Other processes can come to share a file only by a fork, which the frozen tree shows.
+        let outsiders = Outsiders::read(self.sandbox, self.root);
+        let mut frozen = Frozen {
+            since: Instant::now(),
+            tracees: Vec::new(),
+            members: Vec::new(),
+            spaces: Vec::new(),
+            opens: Vec::new(),
+            disarmed: Vec::new(),
+        };
+        frozen.members = self.members(Some(&mut frozen.tracees))?;
+        frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
+        sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
+        frozen.spaces = self.spaces(&frozen.members)?;
+        files::check_objects(&frozen.opens, &frozen.spaces, &outsiders)?;
+        frozen.check_quiet()?;
+        Ok(frozen)
+    }
+
+    /// Lists the tree, parents first. With `frozen`, each process is stopped before it is examined.
+    fn members(&self, mut frozen: Option<&mut Vec<Tracee>>) -> Result<Vec<Member>> {
+        let mut members = vec![self.member(self.root, None, frozen.as_deref_mut())?];
+        let mut next = 0;
+        while let Some(parent) = members.get(next) {
+            let children = proc::children(parent.process());
+            if !children.is_empty() && !self.with_descendants {
+                return unsupported("it has child processes; add --tree to move them too");
+            }
+            for child in children {
+                if members.len() == MAX_PROCESSES {
+                    return unsupported(format!(
+                        "its tree has more than {MAX_PROCESSES} processes"
+                    ));
+                }
+                let Ok(before) = TaskStatus::read(child) else { continue };
+                let member = if is_zombie(&before) {
+                    busy("it has ended")
+                } else {
+                    self.member(child, Some(&members[next]), frozen.as_deref_mut())
+                };
+                match (member, TaskStatus::read(child)) {
+                    (Ok(member), _) => members.push(member),
+                    (Err(_), Err(_)) => {}
+                    (Err(_), Ok(status)) if is_zombie(&status) => {
+                        members[next]
+                            .zombies
+                            .push((status.inner_process(), proc::stat(child)?[52] as i32));
+                    }
+                    (Err(Error::Unsupported(text)), _) => {
+                        return unsupported(format!(
+                            "its descendant {}: {text}",
+                            before.inner_process()
+                        ));
+                    }
+                    (Err(error), _) if frozen.is_some() => return Err(error),
+                    // A running descendant that is starting or ending is left for the freeze.
+                    (Err(_), _) => {}
+                }
+            }
+            next += 1;
+        }
+        check_groups(&members)?;
+        Ok(members)
+    }
+
+    fn member(
+        &self,
+        process: u32,
+        parent: Option<&Member>,
+        frozen: Option<&mut Vec<Tracee>>,
+    ) -> Result<Member> {
+        let tracee =
+            frozen.as_ref().map(|_| Tracee::seize(process, self.sandbox.cookie())).transpose()?;
+        let status = TaskStatus::read(process)?;
+        match status.state {
+            b'T' => return unsupported("it is stopped; send it SIGCONT first"),
+            b'Z' => return busy("its main thread has exited"),
+            _ => {}
+        }
+        let credentials = self.sandbox.credentials(&status);
+        for thread in task::threads(process) {
+            let Ok(own) = TaskStatus::read(thread) else { continue };
+            if own.tracer != 0 && own.tracer != dvs_sys::process::thread_id() {
+                return unsupported("it is traced by a debugger");
+            }
+            self.sandbox.admit(thread, &own)?;
+            if self.sandbox.credentials(&own) != credentials {
+                return busy("its threads have different credentials");
+            }
+            let has_own =
+                |what| thread != process && ptrace::share(process, thread, what) == Ok(false);
+            if has_own(Shared::Descriptors) || has_own(Shared::Directories) {
+                return busy("a thread has its own descriptor table or working directory");
+            }
+        }
+        let shares = |what| ptrace::share(process, status.parent, what) == Ok(true);
+        if [Shared::Memory, Shared::Descriptors, Shared::Directories].into_iter().any(shares) {
+            return busy("it shares its memory, descriptor table or directory with its parent");
+        }
+        if parent.is_some_and(|parent| {
+            ![process, parent.status.ns_session[0]].contains(&status.ns_session[0])
+        }) {
+            return unsupported("it is in another session than its parent");
+        }
+        frozen.into_iter().zip(tracee).for_each(|(frozen, tracee)| frozen.push(tracee));
+        Ok(Member { status, parent: parent.map(Member::pid), zombies: Vec::new() })
+    }
+
+    fn spaces(&self, members: &[Member]) -> Result<Vec<AddressSpace>> {
+        let mut spaces: Vec<AddressSpace> = Vec::new();
+        for member in members {
+            if member.parent.is_none_or(|parent| spaces.iter().any(|space| space.pid() == parent)) {
+                spaces.extend(member.unless_in_flux(AddressSpace::read(self, member))?);
+            }
+        }
+        Ok(spaces)
+    }
+
+    fn send_layout(&mut self, spaces: &[AddressSpace], sink: &dyn Sink) -> Result<()> {
+        let mut old = std::mem::take(&mut self.transfers);
+        for space in spaces {
+            // The destination recreates the children of a process that it recreates.
+            let parent = space.space.identity.parent;
+            let has_parent = parent.is_none_or(|parent| self.transfers[&parent].is_continued());
+            let transfer = old.remove(&space.pid()).filter(|_| has_parent).unwrap_or_default();
+            self.transfers.insert(space.pid(), transfer.updated(&space.space));
+        }
+        sink.send(Record::Layout(spaces.iter().map(|space| space.space.clone()).collect()))
+    }
+}
+
+fn is_zombie(status: &TaskStatus) -> bool {
+    status.state == b'Z' && status.threads == 1
+}
+
+/// Every process must be in the root's group or in one whose leader is in the tree.
+fn check_groups(members: &[Member]) -> Result<()> {
+    let group = |member: &Member| member.status.ns_group[0];
+    let is_led = |id| members.iter().any(|it| it.process() == id && group(it) == id);
+    match members.iter().find(|it| group(it) != group(&members[0]) && !is_led(group(it))) {
+        Some(member) => unsupported(format!(
+            "the group leader of its descendant {} is not in the tree",
+            member.pid()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Creates a userfaultfd in the process. `None` if its sandbox does not allow that.
+fn start_tracking(process: u32, cookie: u64) -> Result<Option<WriteTracker>> {
+    let tracee = Tracee::seize(process, cookie)?;
+    let Ok(number) = syscall!(tracee, SYS_userfaultfd, pagemap::TRACKER_FLAGS) else {
+        return Ok(None);
+    };
+    Ok(WriteTracker::new(tracee.take(number)?).ok())
+}
+
+/// A stopped process tree. Dropping it resumes the tree.
+pub struct Frozen {
+    since: Instant,
+    /// In the order of `members`.
+    tracees: Vec<Tracee>,
+    members: Vec<Member>,
+    spaces: Vec<AddressSpace>,
+    opens: Vec<Open>,
+    /// Timers that the dump stopped, with the index of their process.
+    disarmed: Vec<(usize, Timer)>,
+}
+
+impl Frozen {
+    pub(crate) fn root(&self) -> &Tracee {
+        &self.tracees[0]
+    }
+
+    pub(crate) fn mappings(&self) -> impl Iterator<Item = (&Tracee, &[crate::image::Mapping])> {
+        self.tracees.iter().zip(self.spaces.iter().map(|space| &space.space.mappings[..]))
+    }
+
+    /// When the first thread was told to stop.
+    #[must_use]
+    pub fn since(&self) -> Instant {
+        self.since
+    }
+
+    /// The external files, in the order in which [`crate::Restorer::restore`] expects their replacements.
+    ///
+    /// # Errors
+    /// The caller has no descriptors left.
+    pub fn externals(&self) -> Result<Vec<External>> {
+        self.opens.iter().filter_map(Open::external).collect()
+    }
+
+    /// Sends the remaining memory and returns all other state.
+    ///
+    /// # Errors
+    /// The tree has state that cannot move, or the sink failed.
+    pub fn dump(&mut self, dumper: &mut Dumper<'_>, sink: &dyn Sink) -> Result<Image> {
+        let mut image = Image {
+            processes: Vec::new(),
+            files: Vec::new(),
+            objects: Vec::new(),
+            channels: Vec::new(),
+        };
+        for index in 0..self.members.len() {
+            image.processes.push(process::dump(self, dumper.sandbox, index)?);
+        }
+        files::dump(self, dumper.sandbox, &mut image)?;
+        dumper.send_layout(&self.spaces, sink)?;
+        for space in &self.spaces {
+            dumper.transfers.entry(space.pid()).or_default().send_rest(space, sink)?;
+        }
+        Ok(image)
+    }
+
+    /// The signals that are queued now.
+    ///
+    /// # Errors
+    /// A process was killed.
+    pub fn pending_signals(&self) -> Result<Vec<PendingSignal>> {
+        let mut all = Vec::new();
+        for (tracee, member) in self.tracees.iter().zip(&self.members) {
+            let signal = |thread| move |info| PendingSignal { pid: member.pid(), thread, info };
+            all.extend(ptrace::queued_signals(tracee.pid, true)?.into_iter().map(signal(None)));
+            for thread in &tracee.threads {
+                let queued = ptrace::queued_signals(thread.id, false)?;
+                if !queued.is_empty() {
+                    let id = TaskStatus::read(thread.id)?.ns_thread.last().copied();
+                    all.extend(queued.into_iter().map(signal(id)));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Checks that nothing has arrived that an image cannot hold. Repeat it right before the commit.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] for a waiting connection, datagram or file event.
+    pub fn check_quiet(&self) -> Result<()> {
+        if self.tracees.iter().any(Tracee::was_told_to_stop) {
+            return unsupported("it is stopped; send it SIGCONT first");
+        }
+        let is_readable = |fd| {
+            dvs_sys::poll::one(fd, libc::POLLIN, Some(Duration::ZERO))
+                .is_ok_and(|it| it & libc::POLLIN != 0)
+        };
+        match self.opens.iter().find(|open| open.must_be_empty && is_readable(&open.fd)) {
+            Some(open) => busy(format!(
+                "descriptor {} has unread connections, datagrams or events",
+                open.number()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the tree for good, after the commit. Closes all files and kills the descendants.
+    ///
+    /// `moved` are the signals that the destination has. Later ones stay pending in the returned
+    /// root, which is killed when dropped unless its program is replaced.
+    ///
+    /// # Errors
+    /// A process was killed. None of them will run again.
+    pub fn retire(mut self, moved: &[PendingSignal]) -> Result<Tracee> {
+        self.disarmed.clear();
+        self.opens.clear();
+        self.tracees.iter_mut().for_each(Tracee::condemn);
+        for tracee in &mut self.tracees {
+            tracee.close_all()?;
+        }
+        let root = self.members[0].pid();
+        for signal in
+            moved.iter().filter(|it| it.pid == root && it.thread.is_none_or(|id| id == root))
+        {
+            self.tracees[0].take_signal(signal.number())?;
+        }
+        let mut had_children = false;
+        while let Some(tracee) = self.tracees.pop() {
+            // Its children are dead. Reaping them frees their pids.
+            while syscall!(tracee, SYS_wait4, -1_i64, 0, libc::__WALL | libc::WNOHANG, 0)
+                .is_ok_and(|pid| pid != 0)
+            {
+                had_children = true;
+            }
+            if self.tracees.is_empty() {
+                if had_children {
+                    tracee.take_signal(libc::SIGCHLD as u64)?;
+                }
+                return Ok(tracee);
+            }
+        }
+        busy("the process has ended")
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for (index, timer) in &self.disarmed {
+            // This fails only if the process has been killed.
+            let _ = restore::arm_timer(&self.tracees[*index], timer);
+        }
+    }
+}

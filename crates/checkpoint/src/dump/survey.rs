@@ -1,0 +1,295 @@
+//! Classifies the open files of a process tree. Works on running processes too.
+
+use super::{Dumper, External, Member};
+use crate::error::{Error, Result, busy, failed, shown, unsupported};
+use crate::image::MAX_DESCRIPTORS;
+use crate::proc::{self, Device};
+use crate::{Origin, Sandbox};
+use dvs_sys::inet::{self, SocketInfo};
+use dvs_sys::netlink::diag::UnixSocket;
+use dvs_sys::ptrace::{self, Shared};
+use dvs_sys::{listener, pipe, process, stat, task};
+use std::collections::{HashMap, HashSet};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+/// The kinds of anonymous inodes that can be recreated.
+const ANONYMOUS: [&str; 5] = ["[eventpoll]", "[eventfd]", "[timerfd]", "[signalfd]", "inotify"];
+
+/// The descriptors of all processes outside the tree, including the caller's own.
+pub(super) struct Outsiders {
+    pub(super) processes: Vec<u32>,
+    by_link: HashMap<Vec<u8>, Vec<(u32, i32)>>,
+}
+
+impl Outsiders {
+    pub(super) fn read(sandbox: &dyn Sandbox, root: u32) -> Outsiders {
+        // In this order, a child that is forked meanwhile is not taken for an outsider.
+        let mut processes = sandbox.processes();
+        let tree: HashSet<u32> = task::descendants(vec![root]).collect();
+        processes.retain(|process| !tree.contains(process));
+        let mut by_link: HashMap<_, Vec<_>> = HashMap::new();
+        for process in processes.iter().copied().chain([std::process::id()]) {
+            for (number, link) in proc::descriptors(process) {
+                by_link.entry(link).or_default().push((process, number));
+            }
+        }
+        Outsiders { processes, by_link }
+    }
+
+    fn holders(&self, link: &[u8]) -> &[(u32, i32)] {
+        self.by_link.get(link).map_or(&[], Vec::as_slice)
+    }
+
+    fn share_description(&self, process: u32, open: &Open) -> bool {
+        let shares = |&(other, number): &(u32, i32)| {
+            ptrace::share(process, other, Shared::File(open.number(), number)) == Ok(true)
+        };
+        self.holders(&open.path).iter().any(shares)
+    }
+
+    /// Whether one of them has the file with this link text and inode open.
+    pub(super) fn have_open(&self, link: &[u8], inode: u64) -> bool {
+        self.holders(link).iter().any(|(process, number)| {
+            let info = proc::text(*process, &format!("fdinfo/{number}"));
+            info.and_then(|info| proc::number(&info, "ino:", 10)) == Ok(inode)
+        })
+    }
+}
+
+/// How an open file moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// Reopened by path. With `verify`, the path must lead to the same inode.
+    Named {
+        verify: bool,
+    },
+    /// A memfd or deleted file, copied by content.
+    Object,
+    Pipe,
+    /// A Unix socket that no outsider holds. The kernel's description is added while frozen.
+    Unix(Option<UnixSocket>),
+    Anonymous(&'static str),
+    External,
+}
+
+/// An open file description.
+pub(super) struct Open {
+    /// Index of the process, descriptor number and close-on-exec flag of each descriptor.
+    pub(super) holders: Vec<(usize, i32, bool)>,
+    pub(super) fd: OwnedFd,
+    pub(super) path: Vec<u8>,
+    /// The text of `fdinfo`.
+    pub(super) info: String,
+    pub(super) flags: i32,
+    pub(super) position: u64,
+    pub(super) device: Device,
+    pub(super) inode: u64,
+    pub(super) class: Class,
+    /// What is queued in it cannot be copied.
+    pub(super) must_be_empty: bool,
+}
+
+impl Open {
+    /// Its number in its first holder.
+    pub(super) fn number(&self) -> i32 {
+        self.holders[0].1
+    }
+
+    pub(super) fn external(&self) -> Option<Result<External>> {
+        (self.class == Class::External).then(|| {
+            let fd = self.fd.try_clone().map_err(|error| failed(format!("dup: {error}")))?;
+            Ok(External {
+                number: self.number(),
+                fd,
+                flags: self.flags,
+                position: self.position,
+                path: self.path.clone(),
+            })
+        })
+    }
+
+    pub(super) fn refuse<T>(&self, what: &str) -> Result<T> {
+        unsupported(format!("descriptor {} is {what}", self.number()))
+    }
+}
+
+pub(super) fn survey(
+    dumper: &Dumper<'_>,
+    members: &[Member],
+    outsiders: &Outsiders,
+) -> Result<Vec<Open>> {
+    let mut opens: Vec<Open> = Vec::new();
+    let mut by_link: HashMap<Vec<u8>, Vec<usize>> = HashMap::new();
+    for (index, member) in members.iter().enumerate() {
+        let (process, is_frozen) = (member.process(), member.status.tracer != 0);
+        let Some(handle) =
+            member.unless_in_flux(process::pidfd_open(process).map_err(Error::from))?
+        else {
+            continue;
+        };
+        let descriptors = proc::descriptors(process);
+        if descriptors.len() > MAX_DESCRIPTORS {
+            return unsupported(format!("it has more than {MAX_DESCRIPTORS} open descriptors"));
+        }
+        for (number, path) in descriptors {
+            let (mut open, mount) = match read(process, &handle, (index, number), path) {
+                Ok(read) => read,
+                // A running process may close a descriptor at any time.
+                Err(Error::Busy(_)) if !is_frozen => continue,
+                Err(error) => return Err(error),
+            };
+            let same_link = by_link.entry(open.path.clone()).or_default();
+            let is_same =
+                |at: &&usize| pipe::same_description(&opens[**at].fd, &open.fd) == Ok(true);
+            if let Some(&at) = same_link.iter().find(is_same) {
+                opens[at].holders.append(&mut open.holders);
+                continue;
+            }
+            same_link.push(opens.len());
+            let (device, file_system) = dumper.mounts.by_id(mount);
+            open.device = device;
+            open.class = match classify(dumper, process, &mut open, file_system, outsiders) {
+                // The number may have been reused between reading the link and duplicating it.
+                Err(_) if !is_frozen && task::target(&open.fd).as_ref() != Ok(&open.path) => {
+                    continue;
+                }
+                class => class?,
+            };
+            opens.push(open);
+        }
+    }
+    resolve_pipes(&mut opens);
+    Ok(opens)
+}
+
+/// Reads one descriptor. Also returns the id of its mount.
+fn read(
+    process: u32,
+    handle: &OwnedFd,
+    (index, number): (usize, i32),
+    path: Vec<u8>,
+) -> Result<(Open, u64)> {
+    let info = proc::text(process, &format!("fdinfo/{number}"))?;
+    let fd = match task::duplicate_descriptor(handle, number) {
+        Err(error) if error.errno == libc::EBADF => return busy("a descriptor was closed"),
+        fd => fd?,
+    };
+    let (flags, mount) =
+        (proc::number(&info, "flags:", 8)? as i32, proc::number(&info, "mnt_id:", 10)?);
+    let open = Open {
+        holders: vec![(index, number, flags & libc::O_CLOEXEC != 0)],
+        fd,
+        path,
+        flags: flags & !libc::O_CLOEXEC,
+        position: proc::number(&info, "pos:", 10).unwrap_or(0),
+        device: (0, 0),
+        inode: proc::number(&info, "ino:", 10)?,
+        info,
+        class: Class::External,
+        must_be_empty: false,
+    };
+    Ok((open, mount))
+}
+
+fn classify(
+    dumper: &Dumper<'_>,
+    process: u32,
+    open: &mut Open,
+    file_system: &str,
+    outsiders: &Outsiders,
+) -> Result<Class> {
+    if let Some(name) = open.path.strip_prefix(b"anon_inode:") {
+        let Some(kind) = ANONYMOUS.into_iter().find(|kind| kind.as_bytes() == name) else {
+            return open.refuse(&format!("of kind {}, which cannot move", shown(name)));
+        };
+        if outsiders.share_description(process, open) {
+            return open.refuse(&format!("an {kind} that another process shares"));
+        }
+        open.must_be_empty = kind == "inotify";
+        return Ok(Class::Anonymous(kind));
+    }
+    if open.path.starts_with(b"pipe:") {
+        return Ok(if outsiders.holders(&open.path).is_empty() {
+            Class::Pipe
+        } else {
+            Class::External
+        });
+    }
+    if open.path.starts_with(b"socket:") {
+        return classify_socket(open, outsiders);
+    }
+    if open.info.contains("\nlock:") {
+        return open.refuse("a file with a lock or lease that only this node knows");
+    }
+    if open.path.starts_with(b"/memfd:") {
+        open.device =
+            stat::fstat(&open.fd).map(|it| (libc::major(it.device), libc::minor(it.device)))?;
+        return Ok(Class::Object);
+    }
+    let is_deleted = open.path.ends_with(b" (deleted)");
+    match dumper.sandbox.origin(&open.path, file_system, open.inode) {
+        Origin::Unsupported(what) => open.refuse(what),
+        Origin::Local => {
+            let is_stateless = |it: stat::Stat| {
+                it.mode & libc::S_IFMT == libc::S_IFCHR && libc::major(it.rdev) == 1
+            };
+            let is_everywhere = ["proc", "sysfs", "cgroup", "cgroup2"].contains(&file_system)
+                || stat::fstat(&open.fd).is_ok_and(is_stateless);
+            Ok(if is_everywhere && !is_deleted {
+                Class::Named { verify: false }
+            } else {
+                Class::External
+            })
+        }
+        Origin::Shared if pipe::capacity(&open.fd).is_ok() => Ok(Class::External),
+        Origin::Shared if outsiders.share_description(process, open) => Ok(Class::External),
+        Origin::Shared if is_deleted && outsiders.have_open(&open.path, open.inode) => {
+            Ok(Class::External)
+        }
+        Origin::Shared if is_deleted => Ok(Class::Object),
+        Origin::Shared => Ok(Class::Named { verify: true }),
+    }
+}
+
+fn classify_socket(open: &mut Open, outsiders: &Outsiders) -> Result<Class> {
+    let info = SocketInfo::of(&open.fd)?;
+    let holders = outsiders.holders(&open.path);
+    let is_unix_stream = (info.family, info.kind) == (libc::AF_UNIX, libc::SOCK_STREAM);
+    let is_connected_stream = is_unix_stream && inet::unix_peer(&open.fd).is_ok();
+    if is_connected_stream && !holders.is_empty() {
+        return Ok(Class::External);
+    }
+    let shared = format!("descriptor {} is a socket that another process shares", open.number());
+    match holders {
+        [] => {}
+        // The caller duplicates sockets briefly to answer trapped calls.
+        [(only, _)] if *only == std::process::id() => return busy(shared),
+        _ => return unsupported(format!("{shared}; move their common ancestor with --tree")),
+    }
+    open.must_be_empty = info.kind != libc::SOCK_STREAM || listener::listens(&open.fd);
+    match (info.family, info.protocol) {
+        (libc::AF_UNIX, _) => Ok(Class::Unix(None)),
+        (libc::AF_INET | libc::AF_INET6, libc::IPPROTO_TCP | libc::IPPROTO_UDP) => {
+            Ok(Class::External)
+        }
+        (family, _) => {
+            open.refuse(&format!("a socket of family {family} that is not Unix, TCP or UDP"))
+        }
+    }
+}
+
+/// A pipe moves with the tree if the tree has both ends, or the other end is closed.
+fn resolve_pipes(opens: &mut [Open]) {
+    let mut ends: HashMap<u64, [bool; 2]> = HashMap::new();
+    for open in opens.iter().filter(|open| open.class == Class::Pipe) {
+        ends.entry(open.inode).or_default()
+            [usize::from(open.flags & libc::O_ACCMODE != libc::O_RDONLY)] = true;
+    }
+    for open in opens.iter_mut().filter(|open| open.class == Class::Pipe) {
+        let events = dvs_sys::poll::one(&open.fd, 0, Some(Duration::ZERO)).unwrap_or(0);
+        if ends[&open.inode] != [true; 2] && events & (libc::POLLHUP | libc::POLLERR) == 0 {
+            open.class = Class::External;
+        }
+    }
+}

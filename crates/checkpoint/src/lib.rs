@@ -1,0 +1,87 @@
+//! Dumps a running process, or a tree of processes, and restores it. The crate knows no nodes.
+//!
+//! A dump is a sequence of [`Record`]s for memory, followed by one [`Image`] for all other state.
+//!
+//! | Step | Source | Destination |
+//! |---|---|---|
+//! | Check | [`Dumper::check`] | |
+//! | Pre-copy, repeated | [`Dumper::copy_round`] | [`Restorer::apply`], [`Pages::write`] |
+//! | Freeze | [`Dumper::freeze`], [`Frozen::dump`] | [`Restorer::restore`] |
+//! | Commit | [`Frozen::retire`] | [`Restorer::resume`] |
+//! | Abort | Drop the [`Frozen`] | Drop the [`Restorer`] |
+//!
+//! Both sides work through ptrace and injected system calls. The restored process opens its own
+//! files inside its own sandbox, so an image grants nothing that the sandbox lacks. Descriptors that
+//! lead to other processes or to the network are [`External`], and the caller transfers them.
+//!
+//! ptrace binds a tracee to one thread. Use each [`Frozen`], [`Restorer`] and [`Tracee`] on a thread
+//! that has no other children, and end that thread afterwards to release tasks that never stopped.
+
+#![forbid(unsafe_code)]
+
+mod dump;
+mod error;
+pub mod file;
+pub mod image;
+mod layout;
+mod proc;
+mod ranges;
+mod restore;
+mod storage;
+mod tracee;
+
+pub use dump::{Dumper, External, Frozen, Sink};
+pub use error::{Error, Result};
+pub use image::{Image, Record};
+pub use restore::{Pages, Restorer, Supplied};
+pub use storage::Fingerprint;
+pub use tracee::Tracee;
+
+use dvs_sys::task::TaskStatus;
+
+/// What the dumper and the restorer need to know about the sandbox. Pids are the caller's.
+pub trait Sandbox: Sync {
+    /// The value of the sixth argument with which a system call bypasses the sandbox's traps.
+    fn cookie(&self) -> u64;
+    /// All processes in the sandbox.
+    fn processes(&self) -> Vec<u32>;
+    /// A task's credentials, in the sandbox's ids.
+    fn credentials(&self, status: &TaskStatus) -> image::Credentials;
+    /// A task's CPU mask, if it differs from the sandbox's default.
+    fn affinity(&self, status: &TaskStatus) -> Option<u64>;
+    /// Refuses a thread for a reason that only the caller knows.
+    ///
+    /// # Errors
+    /// The reason.
+    fn admit(&self, thread: u32, status: &TaskStatus) -> Result<()>;
+    /// Classifies a file that a process has open or mapped.
+    fn origin(&self, path: &[u8], file_system: &str, inode: u64) -> Origin;
+    /// Whether files have the inode numbers that they had at the dump. A stored dump gets copies.
+    fn keeps_inodes(&self) -> bool;
+    /// Opens a file of the shared file system as the sandbox's root, if the path leads to this inode.
+    fn open_as_root(&self, path: &[u8], flags: i32, inode: u64) -> Option<std::os::fd::OwnedFd>;
+    /// The path of a directory of the shared file system.
+    fn directory_path(&self, inode: u64) -> Option<Vec<u8>>;
+    /// While `active`, a process's `F_GETLK` lists its own locks, and its lock requests always
+    /// succeed. A write probe lists record locks; a read probe returns the `flock`.
+    fn transfer_locks(&self, process: u32, active: bool);
+    /// Frees a pid that only a placeholder occupies.
+    fn free_pid(&self, pid: u32);
+    /// Makes the next new task get this pid, for a process that may not choose pids itself.
+    /// `None` returns to normal allocation.
+    ///
+    /// # Errors
+    /// The pid counter cannot be set.
+    fn choose_pid(&self, pid: Option<u32>) -> Result<()>;
+}
+
+/// Where a file is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// In a file system that the destination sees under the same paths and inode numbers.
+    Shared,
+    /// Somewhere that only the source can reach.
+    Local,
+    /// The file cannot move. The text completes "it has ...".
+    Unsupported(&'static str),
+}

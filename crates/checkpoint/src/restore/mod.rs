@@ -1,0 +1,343 @@
+//! The destination side: turns a placeholder process into the dumped process tree.
+
+mod files;
+mod memory;
+mod process;
+
+use crate::Sandbox;
+use crate::error::{Error, Result, busy, failed, shown};
+use crate::image::{Identity, Image, NamedFile, PendingSignal, Record, Space};
+use crate::proc;
+use crate::tracee::{self, DATA, Tracee, syscall};
+use dvs_sys::task::TaskStatus;
+use std::collections::HashMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, RwLock};
+
+pub(crate) use process::arm_timer;
+
+/// The replacement for an [`crate::External`] file.
+#[derive(Debug)]
+pub enum Supplied {
+    /// An open file.
+    File(OwnedFd),
+    /// A file that the restored process opens.
+    Path {
+        /// The path inside the sandbox.
+        path: Vec<u8>,
+        /// `O_*` flags.
+        flags: i32,
+        /// The offset to seek to.
+        offset: u64,
+    },
+    /// The same open file as an earlier replacement, by its index.
+    SameAs(usize),
+}
+
+/// Writes page contents into the restored processes, from any thread.
+#[derive(Debug, Clone, Default)]
+pub struct Pages(Arc<RwLock<HashMap<u32, (u32, File)>>>);
+
+impl Pages {
+    /// Applies the fields of a [`Record::Pages`].
+    ///
+    /// # Errors
+    /// The record does not fit the layout, or the node is out of memory.
+    pub fn write(&self, pid: u32, runs: &[Range<u64>], mut bytes: &[u8]) -> Result<()> {
+        let processes = self.0.read().unwrap();
+        let (process, memory) = processes.get(&pid).ok_or_else(malformed)?;
+        for run in runs {
+            let length = run.end.checked_sub(run.start).ok_or_else(malformed)? as usize;
+            let (content, rest) = bytes.split_at_checked(length).ok_or_else(malformed)?;
+            tracee::write_memory(*process, memory, run.start, content)?;
+            bytes = rest;
+        }
+        Ok(())
+    }
+}
+
+fn malformed() -> Error {
+    failed("the process image is inconsistent")
+}
+
+/// A process under construction.
+struct Target {
+    tracee: Tracee,
+    /// `None` until the process has executed its program.
+    space: Option<Space>,
+}
+
+impl Target {
+    fn identity(&self) -> Option<&Identity> {
+        self.space.as_ref().map(|space| &space.identity)
+    }
+}
+
+/// Builds a process tree and holds it stopped. Dropping it kills the tree.
+pub struct Restorer<'a> {
+    sandbox: &'a dyn Sandbox,
+    /// Parents first.
+    targets: Vec<Target>,
+    pages: Pages,
+    image: Option<Image>,
+}
+
+impl<'a> Restorer<'a> {
+    /// Starts from a stopped process that has the root's pid.
+    ///
+    /// The process needs the privileges to open the image's files and to take on its credentials.
+    #[must_use]
+    pub fn new(sandbox: &'a dyn Sandbox, mut placeholder: Tracee, pages: Pages) -> Self {
+        placeholder.condemn();
+        Restorer {
+            sandbox,
+            targets: vec![Target { tracee: placeholder, space: None }],
+            pages,
+            image: None,
+        }
+    }
+
+    /// The root process.
+    #[must_use]
+    pub fn root(&self) -> &Tracee {
+        &self.targets[0].tracee
+    }
+
+    /// Applies one record.
+    ///
+    /// # Errors
+    /// A file or pid is not available here, or the record is inconsistent.
+    pub fn apply(&mut self, record: Record) -> Result<()> {
+        match record {
+            Record::Layout(spaces) => self.lay_out(spaces),
+            Record::Pages { pid, runs, bytes } => self.pages.write(pid, &runs, &bytes),
+            Record::Discard { pid, runs } => {
+                memory::discard(&self.targets[self.index_of(pid)?].tracee, &runs)
+            }
+        }
+    }
+
+    fn index_of(&self, pid: u32) -> Result<usize> {
+        self.targets
+            .iter()
+            .position(|it| it.identity().is_some_and(|it| it.pid == pid))
+            .ok_or_else(malformed)
+    }
+
+    fn lay_out(&mut self, spaces: Vec<Space>) -> Result<()> {
+        let mut kept: Vec<u32> = Vec::new();
+        for Identity { pid, parent, .. } in self
+            .targets
+            .iter()
+            .filter_map(Target::identity)
+            .filter(|it| spaces.iter().any(|space| space.identity == **it))
+        {
+            kept.extend(parent.is_none_or(|parent| kept.contains(&parent)).then_some(*pid));
+        }
+        self.remove_descendants(&kept)?;
+        for space in spaces {
+            let Identity { pid, parent, .. } = space.identity;
+            let index = match parent {
+                None => 0,
+                Some(_) if kept.contains(&pid) => self.index_of(pid)?,
+                Some(parent) => {
+                    let tracee = self.fork(self.index_of(parent)?, pid)?;
+                    self.targets.push(Target { tracee, space: None });
+                    self.targets.len() - 1
+                }
+            };
+            let Target { tracee, space: old } = &mut self.targets[index];
+            let old = old.replace(space.clone()).filter(|_| kept.contains(&pid));
+            if old.is_none() {
+                memory::reset(tracee, &space.identity)?;
+                self.pages
+                    .0
+                    .write()
+                    .unwrap()
+                    .insert(pid, (tracee.pid, tracee::open_memory(tracee.pid)?));
+            }
+            memory::update(
+                self.sandbox,
+                tracee,
+                old.as_ref().map_or(&[], |old| &old.mappings),
+                &space.mappings,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Kills and reaps all descendants whose pids are not in `kept`.
+    fn remove_descendants(&mut self, kept: &[u32]) -> Result<()> {
+        for index in (1..self.targets.len()).rev() {
+            let identity = self.targets[index].identity().map(|it| (it.pid, it.parent));
+            if identity.is_some_and(|(pid, _)| kept.contains(&pid)) {
+                continue;
+            }
+            self.targets.remove(index);
+            if let Some((pid, Some(parent))) = identity {
+                self.pages.0.write().unwrap().remove(&pid);
+                let parent = &self.targets[self.index_of(parent)?].tracee;
+                // A parent that ignores SIGCHLD has nothing to reap.
+                let _ = syscall!(parent, SYS_wait4, pid, 0, libc::__WALL, 0);
+                parent.take_signal(libc::SIGCHLD as u64)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn fork(&self, parent: usize, pid: u32) -> Result<Tracee> {
+        let parent = &self.targets[parent].tracee;
+        clone(self.sandbox, parent, 0, pid)?;
+        let child = parent.adopt_child()?;
+        check_pid(child.pid, pid).map(|()| child)
+    }
+
+    /// Restores all other state. The tree stays stopped, and nothing outside it has changed yet,
+    /// except that it holds its file locks too.
+    ///
+    /// # Errors
+    /// Some state cannot be recreated here.
+    pub fn restore(&mut self, image: Image, supplied: Vec<Supplied>) -> Result<()> {
+        let order = image.pids().map(|pid| self.index_of(pid)).collect::<Result<Vec<_>>>()?;
+        if order.len() != self.targets.len() {
+            return Err(malformed());
+        }
+        let position = |target: &Target| {
+            image.pids().position(|pid| target.identity().is_some_and(|it| it.pid == pid))
+        };
+        self.targets.sort_by_key(position);
+        let image = &*self.image.insert(image);
+        for (Target { tracee, .. }, process) in self.targets.iter_mut().zip(&image.processes) {
+            process::create_tasks(self.sandbox, tracee, process)?;
+        }
+        let mut tracees: Vec<&mut Tracee> =
+            self.targets.iter_mut().map(|it| &mut it.tracee).collect();
+        process::join_groups(&tracees, &image.processes)?;
+        files::restore(self.sandbox, &mut tracees, image, supplied)?;
+        for (tracee, process) in tracees.iter().zip(&image.processes) {
+            process::restore(self.sandbox, tracee, process)?;
+        }
+        Ok(())
+    }
+
+    /// The first process that has the replacement for an external file, and the number there.
+    #[must_use]
+    pub fn external(&self, index: usize) -> Option<(&Tracee, i32)> {
+        let image = self.image.as_ref()?;
+        let file =
+            image.files.iter().position(|it| it.kind == crate::image::FileKind::External(index))?;
+        self.targets.iter().zip(&image.processes).find_map(|(target, process)| {
+            Some((&target.tracee, process.descriptors.iter().find(|it| it.file == file)?.number))
+        })
+    }
+
+    /// Makes a terminal that the root has open its controlling terminal. The root must lead a session.
+    ///
+    /// # Errors
+    /// The descriptor is no terminal.
+    pub fn control_terminal(&self, number: i32) -> Result<()> {
+        syscall!(self.root(), SYS_ioctl, number, libc::TIOCSCTTY, 0)?;
+        Ok(())
+    }
+
+    /// Lets the tree run, after the commit. Binds socket names, starts timers and queues `signals`.
+    ///
+    /// # Errors
+    /// A process was killed, or [`Restorer::restore`] has not succeeded. The tree is killed.
+    pub fn resume(mut self, signals: &[PendingSignal]) -> Result<()> {
+        let image = self.image.take().ok_or_else(malformed)?;
+        for (Target { tracee, .. }, process) in self.targets.iter_mut().zip(&image.processes) {
+            files::bind_names(tracee, process, &image);
+            process::finish(tracee, process, signals)?;
+        }
+        // Children first, so that no parent finds a child that is still traced.
+        std::mem::take(&mut self.targets)
+            .into_iter()
+            .rev()
+            .try_for_each(|target| target.tracee.release())
+    }
+
+    /// Removes everything except the root, and returns that. Its program must be replaced.
+    ///
+    /// # Errors
+    /// The root was killed.
+    pub fn abandon(mut self) -> Result<Tracee> {
+        self.remove_descendants(&[])?;
+        let root = self.targets.remove(0).tracee;
+        while syscall!(root, SYS_wait4, -1_i64, 0, libc::__WALL | libc::WNOHANG, 0)
+            .is_ok_and(|pid| pid != 0)
+        {}
+        Ok(root)
+    }
+}
+
+impl Drop for Restorer<'_> {
+    fn drop(&mut self) {
+        self.pages.0.write().unwrap().clear();
+        // Reaping frees the pids. If the root is dead, the sandbox's init does it.
+        let _ = self.remove_descendants(&[]);
+    }
+}
+
+/// Creates a process or, with `flags`, a thread that has the wanted pid.
+fn clone(sandbox: &dyn Sandbox, tracee: &Tracee, flags: i32, pid: u32) -> Result<()> {
+    let exit_signal = if flags == 0 { libc::SIGCHLD as u64 } else { 0 };
+    // struct clone_args, followed by the pid.
+    let call = |pids: u64| -> Result<_> {
+        let list = if pids == 0 { 0 } else { DATA + 80 };
+        let arguments =
+            tracee.put(&[flags as u64, 0, 0, 0, exit_signal, 0, 0, 0, list, pids, pid.into()])?;
+        Ok(syscall!(tracee, SYS_clone3, arguments, 80))
+    };
+    sandbox.free_pid(pid);
+    let mut result = call(1)?;
+    if result.is_err_and(|error| error.errno == libc::EPERM) {
+        sandbox.choose_pid(Some(pid))?;
+        let second = call(0);
+        sandbox.choose_pid(None)?;
+        result = second?;
+    }
+    match result {
+        Err(error) if error.errno == libc::EEXIST => pid_is_taken(pid),
+        other => Ok(other.map(drop)?),
+    }
+}
+
+fn check_pid(task: u32, wanted: u32) -> Result<()> {
+    if TaskStatus::read(task)?.ns_thread.last() == Some(&wanted) {
+        Ok(())
+    } else {
+        pid_is_taken(wanted)
+    }
+}
+
+fn pid_is_taken(pid: u32) -> Result<()> {
+    busy(format!("pid {pid} is in use on the destination"))
+}
+
+/// Opens a file in the tracee and checks that it is the dumped one.
+fn open(sandbox: &dyn Sandbox, tracee: &Tracee, file: &NamedFile, flags: i32) -> Result<u64> {
+    let flags = flags & !(libc::O_CREAT | libc::O_EXCL | libc::O_TRUNC) | libc::O_NOCTTY;
+    let opened =
+        syscall!(tracee, SYS_openat, libc::AT_FDCWD, tracee.put_string(&file.path)?, flags, 0);
+    // A ghost has given up the privileges with which its program opened the file.
+    if opened.is_err_and(|error| error.errno == libc::EACCES)
+        && let Some(fd) =
+            file.inode.and_then(|inode| sandbox.open_as_root(&file.path, flags, inode))
+    {
+        return tracee.give(fd.as_fd());
+    }
+    let number = opened.map_err(|error| {
+        let text = format!("the destination cannot open {}: {error}", shown(&file.path));
+        // The file may have been renamed or removed since it was listed.
+        if error.errno == libc::ENOENT { Error::Busy(text) } else { Error::Failed(text) }
+    })?;
+    if let Some(inode) = file.inode.filter(|_| sandbox.keeps_inodes())
+        && proc::number(&proc::text(tracee.pid, &format!("fdinfo/{number}"))?, "ino:", 10)? != inode
+    {
+        return busy(format!("{} is another file on the destination", shown(&file.path)));
+    }
+    Ok(number)
+}

@@ -1,0 +1,98 @@
+//! `dvs migrate`: moves a running process to another node.
+
+use crate::arguments::ListArguments;
+use crate::containers;
+use crate::failure::Failure;
+use crate::output;
+use dvs_api::manage::{ManageRequest, ManageResponse};
+use dvs_api::migration::{Migration, MigrationRequest};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+/// `dvs migrate`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  dvs ps db\n  dvs migrate db 2 --to n2\n  dvs migrate web 2 --to n3 --tree"
+)]
+pub(crate) struct MigrateArguments {
+    /// The container.
+    #[arg(value_name = "DC")]
+    container: String,
+    /// The process, as dvs ps shows it.
+    pid: u32,
+    /// The destination, one of the container's nodes.
+    #[arg(long, value_name = "NODE")]
+    to: String,
+    /// Also move its descendants and the memory that they share.
+    #[arg(long)]
+    tree: bool,
+    #[command(flatten)]
+    list: ListArguments,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The process or node is unknown, the process cannot move, or the migration failed.
+pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
+    let (client, found) = containers::find(&arguments.container)?;
+    let ask = |request| match containers::ask(
+        &client,
+        ManageRequest::Migrate(found.info.name.clone(), request),
+    )? {
+        Some(ManageResponse::Migration(migration)) => Ok(migration),
+        _ => Err(Failure::new("the node gave an unexpected answer; restart it: dvs node restart")),
+    };
+    let bar = if arguments.list.json { ProgressBar::hidden() } else { progress_bar() };
+    let MigrateArguments { pid, tree, .. } = *arguments;
+    let mut migration = ask(MigrationRequest::Start { pid, to: arguments.to.clone(), tree })?;
+    while !migration.done {
+        bar.set_length(migration.total_bytes.max(migration.bytes));
+        bar.set_position(migration.bytes);
+        bar.set_message(format!("round {}", migration.rounds + 1));
+        migration = ask(MigrationRequest::Poll(migration.id))?;
+    }
+    drop(bar);
+    if arguments.list.json {
+        output::print_json(&serde_json::json!({
+            "container": found.info.name,
+            "pid": migration.pid,
+            "from": migration.from,
+            "to": migration.to,
+            "processes": migration.processes,
+            "bytes": migration.bytes,
+            "rounds": migration.rounds,
+            "freeze_microseconds": migration.freeze_microseconds,
+        }))?;
+    } else {
+        output::print_line(&summary(&migration))?;
+    }
+    Ok(0)
+}
+
+/// A bar on standard error, drawn only on a terminal.
+fn progress_bar() -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{wide_bar} {binary_bytes}/{binary_total_bytes}, {msg}");
+    ProgressBar::new(0)
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        .with_finish(ProgressFinish::AndClear)
+}
+
+fn summary(migration: &Migration) -> String {
+    let Migration { pid, from, to, .. } = migration;
+    let what = match migration.processes {
+        0 => return format!("process {pid} already runs on {to}"),
+        1 => format!("process {pid}"),
+        count => format!("{count} processes of the tree of {pid}"),
+    };
+    let rounds = match migration.rounds {
+        0 => "no pre-copy".to_owned(),
+        1 => "1 pre-copy round".to_owned(),
+        rounds => format!("{rounds} pre-copy rounds"),
+    };
+    let frozen = migration.freeze_microseconds as f64 / 1000.0;
+    format!(
+        "moved {what} from {from} to {to}: {}, {rounds}, frozen for {frozen:.1} ms",
+        output::bytes(migration.bytes)
+    )
+}

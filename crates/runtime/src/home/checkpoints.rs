@@ -1,0 +1,101 @@
+//! Creates a checkpoint of a container, and starts a container from one.
+
+use super::Home;
+use dvs_api::protocol::Failure;
+use dvs_api::{Error, ErrorKind};
+use dvs_checkpoint::Error as DumpError;
+use dvs_container::launch::LaunchSpec;
+use dvs_linux::ProgramRef;
+use dvs_linux::migration::Saved;
+use dvs_store::checkpoints::{self, Checkpoint, Draft};
+use dvs_sys::clock;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+impl Home {
+    /// Saves the container's processes and files. Ends the processes unless `leave_running`.
+    ///
+    /// # Errors
+    /// The name is in use, the container has state that cannot be saved, or a step failed. It runs on.
+    pub fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
+        let info = self.info();
+        let refused = |kind: ErrorKind, reason: &str| {
+            kind.error(format!("container {} cannot be checkpointed: {reason}", info.name))
+        };
+        let (Some(first), Some(kept)) = (self.first.get(), self.files.kept()) else {
+            return Err(refused(
+                ErrorKind::Conflict,
+                "it has not started, or has no persistent files",
+            ));
+        };
+        if self.is_frozen() {
+            return Err(refused(
+                ErrorKind::Conflict,
+                &format!("it is paused; first: dvs unpause {}", info.name),
+            ));
+        }
+        let mut draft = Draft::create(&self.host.config().state, name)?;
+        let path = draft.processes();
+        let complete = |saved: &Saved| {
+            let is_left_out = |it: &dvs_api::protocol::ProcessInfo| {
+                it.state != 'Z' && !saved.pids.contains(&it.pid)
+            };
+            if let Some(other) = self.processes().into_iter().find(is_left_out) {
+                // A health check or `dvs exec` may end by itself.
+                return Err(DumpError::Busy(format!(
+                    "process {} does not descend from its first program",
+                    other.pid
+                )));
+            }
+            let mut store = || {
+                let files = draft.files()?;
+                let bytes = files.copy_from(kept)?;
+                files.commit(&info.name, &self.image, bytes)?;
+                draft.commit(&Checkpoint {
+                    version: checkpoints::VERSION,
+                    container: info.name.clone(),
+                    image: info.image.clone(),
+                    command: info.command.clone(),
+                    created: u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0),
+                    processes: saved.pids.len() as u32,
+                    bytes: bytes.unwrap_or(0) + path.metadata().map_or(0, |it| it.len()),
+                    checksum: saved.checksum,
+                    clocks: saved.clocks,
+                })
+            };
+            store().map_err(|error| DumpError::Failed(error.failure.message))
+        };
+        self.part.personality.save_checkpoint(first.pid, &path, leave_running, complete).map_err(
+            |error| match error {
+                DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
+                DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
+                    refused(ErrorKind::Conflict, &reason)
+                }
+            },
+        )
+    }
+
+    /// Restores the first program from the checkpoint in `folder`.
+    pub(super) fn restore(
+        &self,
+        folder: &Path,
+        spec: &LaunchSpec,
+        standard: &[OwnedFd],
+    ) -> Result<ProgramRef, Failure> {
+        let image =
+            (&*folder.join(checkpoints::PROCESSES), checkpoints::describe_in(folder)?.checksum);
+        self.part.personality.restore_checkpoint(image, spec, standard).map_err(|error| {
+            let name = folder.file_name().unwrap_or_default().to_string_lossy();
+            Failure::new(format!("checkpoint {name} cannot be restored: {error}"))
+        })
+    }
+}
+
+/// How far a container's clocks must lead this daemon's, so that a restored process sees no step back.
+pub(super) fn clock_lead(kept: Option<&Path>) -> crate::clock_offset::Clocks {
+    let checkpoint = kept
+        .and_then(checkpoints::being_restored)
+        .and_then(|folder| checkpoints::describe_in(&folder).ok());
+    let (saved, now) = (checkpoint.map_or((0, 0), |it| it.clocks), crate::clock_offset::now());
+    (saved.0.saturating_sub(now.0).max(0), saved.1.saturating_sub(now.1).max(0))
+}

@@ -1,0 +1,264 @@
+//! Checkpoints of detached containers, in the state folder of their home's host.
+//!
+//! `checkpoints/NAME` holds the process image and a [snapshot](crate::snapshots) of the files. It is
+//! complete once it has its description. The folder is locked exclusively while it is made or
+//! removed, and shared while it is restored.
+
+use crate::durable;
+use crate::folders::{private_folder, remove_tree};
+use crate::snapshots::{self, Lock, lock};
+use dvs_api::error::reason;
+use dvs_api::names;
+use dvs_api::protocol::Failure;
+use dvs_api::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Version of the folder's layout and of its description.
+pub const VERSION: u32 = 1;
+/// The name of the file snapshot inside a checkpoint's folder.
+pub const FILES: &str = "files";
+/// The name of the process image inside a checkpoint's folder.
+pub const PROCESSES: &str = "processes";
+const DESCRIPTION: &str = "checkpoint.json";
+
+/// The description of a complete checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// [`VERSION`].
+    pub version: u32,
+    /// The name that the container had.
+    pub container: String,
+    /// The container's image, as lists show it.
+    pub image: String,
+    /// The container's command, as lists show it.
+    pub command: String,
+    /// Seconds since 1970.
+    pub created: u64,
+    /// The number of processes.
+    pub processes: u32,
+    /// The size of the process image and, where it is known, of the files.
+    pub bytes: u64,
+    /// The checksum of the process image.
+    pub checksum: u32,
+    /// The container's `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`, in nanoseconds.
+    pub clocks: (i64, i64),
+}
+
+fn folder(state: &Path, name: &str) -> Result<PathBuf, Error> {
+    names::check("checkpoint", name).map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
+    Ok(state.join("checkpoints").join(name))
+}
+
+fn failed(name: &str, error: &io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => ErrorKind::NotFound
+            .error(format!("no checkpoint is called {name}; see: dvs checkpoint ls")),
+        io::ErrorKind::AlreadyExists => ErrorKind::Conflict.error(format!(
+            "checkpoint {name} exists; take another name, or: dvs checkpoint rm {name}"
+        )),
+        io::ErrorKind::WouldBlock => {
+            ErrorKind::Conflict.error(format!("checkpoint {name} is in use; try again afterwards"))
+        }
+        _ => ErrorKind::Other.error(format!("checkpoint {name}: {}", reason(error))),
+    }
+}
+
+/// The names of all checkpoints, including incomplete ones.
+///
+/// # Errors
+/// Their folder cannot be read.
+pub fn all(state: &Path) -> Result<Vec<String>, Failure> {
+    names::in_folder(&state.join("checkpoints"))
+}
+
+/// Reads the description of a checkpoint.
+///
+/// # Errors
+/// There is none of this name, or it is incomplete or of another version.
+pub fn describe(state: &Path, name: &str) -> Result<Checkpoint, Error> {
+    describe_in(&folder(state, name)?)
+}
+
+/// Like [`describe`], by the checkpoint's folder.
+///
+/// # Errors
+/// See there.
+pub fn describe_in(folder: &Path) -> Result<Checkpoint, Error> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        version: u32,
+    }
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    folder.metadata().map_err(|error| failed(&name, &error))?;
+    let text = fs::read(folder.join(DESCRIPTION)).unwrap_or_default();
+    if let Ok(Versioned { version }) = serde_json::from_slice(&text)
+        && version != VERSION
+    {
+        return Err(ErrorKind::Conflict.error(format!("checkpoint {name} has version {version}, and this dvs reads version {VERSION}; upgrade dvs")));
+    }
+    serde_json::from_slice(&text).map_err(|_| {
+        ErrorKind::Conflict.error(format!("checkpoint {name} is not complete; unless it is being made, remove it: dvs checkpoint rm {name}"))
+    })
+}
+
+/// Removes a checkpoint. Containers that were started from it do not need it.
+///
+/// # Errors
+/// There is none of this name, or it is in use.
+pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
+    let folder = folder(state, name)?;
+    lock(&folder, libc::LOCK_EX)
+        .and_then(|_held| discard(&folder))
+        .map_err(|error| failed(name, &error))
+}
+
+fn discard(folder: &Path) -> io::Result<()> {
+    durable::remove(folder, DESCRIPTION)?;
+    remove_tree(folder)?;
+    // This fails while there are other checkpoints.
+    let _ = fs::remove_dir(folder.parent().unwrap_or(folder));
+    Ok(())
+}
+
+/// A checkpoint that is being made. Dropping it before [`Draft::commit`] removes it.
+pub struct Draft {
+    name: String,
+    folder: PathBuf,
+    is_complete: bool,
+    _lock: Lock,
+}
+
+impl Draft {
+    /// Creates the folder of a new checkpoint.
+    ///
+    /// # Errors
+    /// The name is invalid or in use.
+    pub fn create(state: &Path, name: &str) -> Result<Draft, Error> {
+        let folder = folder(state, name)?;
+        private_folder(folder.parent().unwrap_or(&folder))?;
+        let made = fs::create_dir(&folder).and_then(|()| lock(&folder, libc::LOCK_EX));
+        Ok(Draft {
+            name: name.to_owned(),
+            _lock: made.map_err(|error| failed(name, &error))?,
+            folder,
+            is_complete: false,
+        })
+    }
+
+    /// Where the process image goes.
+    #[must_use]
+    pub fn processes(&self) -> PathBuf {
+        self.folder.join(PROCESSES)
+    }
+
+    /// Begins the snapshot of the files.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn files(&self) -> Result<snapshots::Draft, Error> {
+        snapshots::Draft::create(&self.folder, FILES)
+    }
+
+    /// Syncs the process image and writes the description that marks the checkpoint complete.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn commit(&mut self, checkpoint: &Checkpoint) -> Result<(), Error> {
+        let write = || {
+            File::open(self.processes())?.sync_all()?;
+            durable::replace(&self.folder, DESCRIPTION, &serde_json::to_vec(checkpoint)?)?;
+            File::open(self.folder.parent().unwrap_or(&self.folder))?.sync_all()
+        };
+        write().map_err(|error| failed(&self.name, &error))?;
+        self.is_complete = true;
+        Ok(())
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_complete
+            && let Err(error) = discard(&self.folder)
+        {
+            log::warn!("cannot remove {}: {error}", self.folder.display());
+        }
+    }
+}
+
+/// A checkpoint that cannot be removed while this value exists.
+pub struct Opened {
+    /// Its description.
+    pub checkpoint: Checkpoint,
+    folder: PathBuf,
+    _lock: Lock,
+}
+
+impl Opened {
+    /// Opens a complete checkpoint.
+    ///
+    /// # Errors
+    /// See [`describe`].
+    pub fn new(state: &Path, name: &str) -> Result<Opened, Error> {
+        let folder = folder(state, name)?;
+        let held = lock(&folder, libc::LOCK_SH).map_err(|error| failed(name, &error))?;
+        Ok(Opened { checkpoint: describe_in(&folder)?, folder, _lock: held })
+    }
+
+    /// Sets a container's files aside, and marks its next start as a restore of this checkpoint.
+    ///
+    /// # Errors
+    /// The container's folder cannot be changed.
+    pub fn begin_restore(&self, files: &Path) -> io::Result<()> {
+        std::os::unix::fs::symlink(&self.folder, marker(files))?;
+        sync_beside(files)?;
+        fs::create_dir_all(files)?;
+        fs::rename(files, former(files))?;
+        sync_beside(files)
+    }
+}
+
+/// The copy of the container's files in a checkpoint's folder.
+#[must_use]
+pub fn tree_in(folder: &Path) -> PathBuf {
+    dvs_fs::tree::host::snapshot::tree_in(&folder.join("snapshots").join(FILES))
+}
+
+fn marker(files: &Path) -> PathBuf {
+    files.with_extension("restore")
+}
+
+fn former(files: &Path) -> PathBuf {
+    files.with_extension("former")
+}
+
+fn sync_beside(files: &Path) -> io::Result<()> {
+    File::open(files.parent().unwrap_or(files))?.sync_all()
+}
+
+/// The folder of the checkpoint from which the container with these files is being started.
+#[must_use]
+pub fn being_restored(files: &Path) -> Option<PathBuf> {
+    fs::read_link(marker(files)).ok()
+}
+
+/// Ends a restore, also one that a crash interrupted. Unless it `succeeded`, the former files return.
+///
+/// # Errors
+/// The container's folder cannot be changed.
+pub fn end_restore(files: &Path, succeeded: bool) -> io::Result<()> {
+    if being_restored(files).is_some() {
+        if !succeeded && former(files).exists() {
+            if files.exists() {
+                remove_tree(files)?;
+            }
+            fs::rename(former(files), files)?;
+            sync_beside(files)?;
+        }
+        fs::remove_file(marker(files))?;
+        sync_beside(files)?;
+    }
+    if former(files).exists() { remove_tree(&former(files)) } else { Ok(()) }
+}

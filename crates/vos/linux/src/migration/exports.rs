@@ -1,0 +1,280 @@
+//! The source's side of external files: TCP and UDP sockets, and what `dvs_carry` relays.
+
+use super::messages::{Exported, Step};
+use super::source::Link;
+use crate::Personality;
+use dvs_carry::{CarriedDescriptor, Carrier, InheritedDescriptor, ProgramKey};
+use dvs_checkpoint::{Error, External, Frozen, Result};
+use dvs_net::member::migration::{Port, SocketSettings};
+use dvs_net::{Member, Move};
+use dvs_sys::inet::{self, SocketInfo};
+use dvs_sys::listener;
+use std::os::fd::OwnedFd;
+
+/// How an external file moves.
+enum Way {
+    Port(Port),
+    Connection(i32),
+    Unbound,
+    Relay,
+}
+
+/// The network state that has begun to move. Dropping it takes that back.
+pub(super) struct Exports<'a> {
+    personality: &'a Personality,
+    /// Set if the process is a placed program, which can only return to its origin.
+    returning: Option<ProgramKey>,
+    user: u32,
+    ports: Vec<Port>,
+    connections: Vec<(Move, OwnedFd)>,
+}
+
+impl Personality {
+    pub(super) fn carrier(&self) -> Result<&Carrier> {
+        self.carry
+            .carrier()
+            .ok_or_else(|| Error::Unsupported("this container cannot relay descriptors".into()))
+    }
+
+    pub(super) fn member(&self) -> Result<&Member> {
+        let member = self.network.as_ref().and_then(|network| network.member());
+        member.ok_or_else(|| {
+            Error::Unsupported(
+                "it has TCP or UDP sockets, which move only with --network dc".into(),
+            )
+        })
+    }
+}
+
+pub(super) fn network_error(error: impl std::fmt::Display) -> Error {
+    Error::Failed(error.to_string())
+}
+
+/// Input that has reached a stand-in terminal cannot be put back into the real one.
+fn check_typed(file: &External) -> Result<()> {
+    if file.path.starts_with(b"/dev/pts/") && dvs_sys::terminal::has_input(&file.fd) == Ok(true) {
+        return Err(Error::Busy("its terminal has unread input".into()));
+    }
+    Ok(())
+}
+
+impl<'a> Exports<'a> {
+    pub(super) fn new(
+        personality: &'a Personality,
+        returning: Option<ProgramKey>,
+        user: u32,
+    ) -> Self {
+        Exports { personality, returning, user, ports: Vec::new(), connections: Vec::new() }
+    }
+
+    fn way(&self, file: &External) -> Result<Way> {
+        let Some(info) = SocketInfo::of(&file.fd).ok().filter(|info| info.family != libc::AF_UNIX)
+        else {
+            return Ok(Way::Relay);
+        };
+        let member = self.personality.member()?;
+        if !dvs_net::Sockets::has(member, &file.fd) {
+            return Err(Error::Unsupported(format!(
+                "descriptor {} is a socket that another node passed to it",
+                file.number
+            )));
+        }
+        let is_tcp = info.protocol == libc::IPPROTO_TCP;
+        if is_tcp && listener::is_established(&file.fd) {
+            Ok(Way::Connection(info.family))
+        } else if inet::local_address(&file.fd)?.port() == 0 {
+            Ok(Way::Unbound)
+        } else if !is_tcp || listener::listens(&file.fd) {
+            Ok(Way::Port(member.describe_port(&file.fd, self.user)?))
+        } else {
+            Err(Error::Busy(format!(
+                "descriptor {} is a TCP socket that is connecting, half closed or only bound",
+                file.number
+            )))
+        }
+    }
+
+    fn original(&self, program: ProgramKey, file: &External) -> Result<Exported> {
+        let original =
+            self.personality.carrier()?.original_of(program, &file.fd).ok_or_else(|| {
+                let reason = format!(
+                    "descriptor {} leads to another process or a device on its present node",
+                    file.number
+                );
+                // The other end of a pipe may belong to a child that is just starting.
+                if file.path.starts_with(b"pipe:") {
+                    Error::Busy(reason)
+                } else {
+                    Error::Unsupported(reason)
+                }
+            })?;
+        Ok(Exported::Original(original, file.flags))
+    }
+
+    fn relay(
+        &self,
+        to: u16,
+        program: ProgramKey,
+        process: u32,
+        files: Vec<(i32, External)>,
+    ) -> Result<Vec<CarriedDescriptor>> {
+        let inherited = |(number, External { fd, flags, position, path, .. })| {
+            InheritedDescriptor { number, fd, flags: i32::cast_unsigned(flags), position, path }
+        };
+        let exporter = self.personality.carrier()?.exporter().with_named_sockets();
+        let exported =
+            exporter.export_of(to, program, process, files.into_iter().map(inherited).collect());
+        exported.map_err(|refusal| Error::Unsupported(refusal.to_string()))
+    }
+
+    /// Refuses the files of a running process that cannot move. Changes nothing.
+    pub(super) fn check(&self, link: &Link<'_>, files: Vec<External>) -> Result<()> {
+        let mut relayed = Vec::new();
+        for file in files {
+            let checked = match (self.way(&file), self.returning) {
+                (Ok(Way::Relay), Some(program)) => self.original(program, &file).map(drop),
+                (Ok(Way::Relay), None) => {
+                    relayed.push((file.number, file));
+                    continue;
+                }
+                (way, _) => way.map(drop),
+            };
+            // The freeze waits for what is only temporary.
+            if !matches!(checked, Err(Error::Busy(_))) {
+                checked?;
+            }
+        }
+        // Placement numbers start far above those of transfers.
+        let trial = ProgramKey { home: self.personality.config.node, number: link.number };
+        let result = self.relay(link.to, trial, 0, relayed);
+        self.personality.carry.withdraw(trial);
+        result.map(drop)
+    }
+
+    fn is_moved(&self, port: &Port) -> bool {
+        self.ports.iter().any(|moved| moved.cookie == port.cookie)
+    }
+
+    /// Hands the ports to the destination, while the process runs. True if any was new.
+    pub(super) fn move_ports(&mut self, link: &Link<'_>, files: &[External]) -> Result<bool> {
+        let port = |file| if let Ok(Way::Port(port)) = self.way(file) { Some(port) } else { None };
+        let new: Vec<Port> =
+            files.iter().filter_map(port).filter(|port| !self.is_moved(port)).collect();
+        if new.is_empty() {
+            return Ok(false);
+        }
+        self.ports.extend(new.clone());
+        link.step(Step::Ports(new.clone()))?;
+        let member = self.personality.member()?;
+        new.iter().for_each(|port| member.withdraw_port(port));
+        Ok(true)
+    }
+
+    /// Checks that the files of the frozen process can move at this instant.
+    pub(super) fn check_frozen(&self, files: &[External]) -> Result<()> {
+        files.iter().try_for_each(|file| match (self.way(file)?, self.returning) {
+            (Way::Port(port), _) if !self.is_moved(&port) => {
+                Err(Error::Busy("it keeps opening new ports".into()))
+            }
+            (Way::Relay, Some(program)) => {
+                self.original(program, file).and_then(|_| check_typed(file))
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Checks once more, right before the commit, that no typed input would be left behind.
+    pub(super) fn check_terminals(&self, frozen: &Frozen) -> Result<()> {
+        if self.returning.is_some() {
+            frozen.externals()?.iter().try_for_each(check_typed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Exports the files of the frozen process. `program` is its placement, new or ending.
+    pub(super) fn export(
+        &mut self,
+        link: &Link<'_>,
+        (program, process): (ProgramKey, u32),
+        files: Vec<External>,
+    ) -> Result<(Vec<Exported>, Vec<CarriedDescriptor>)> {
+        let ways = files.iter().map(|file| self.way(file)).collect::<Result<Vec<_>>>()?;
+        let mut held = Vec::new();
+        for (file, way) in files.iter().zip(&ways) {
+            if let Way::Connection(family) = way {
+                let step = self
+                    .personality
+                    .member()?
+                    .begin_move(&file.fd, link.to)
+                    .map_err(network_error)?;
+                self.connections.push((step, file.fd.try_clone().map_err(network_error)?));
+                held.push((step, *family));
+            }
+        }
+        if !held.is_empty() {
+            link.step(Step::Hold(held))?;
+        }
+        let (mut exported, mut relayed) = (Vec::new(), Vec::<(i32, External)>::new());
+        let mut connections = self.connections.iter();
+        for (file, way) in files.into_iter().zip(ways) {
+            exported.push(match way {
+                Way::Port(port) => Exported::Port(port.cookie),
+                Way::Unbound => Exported::Unbound(SocketSettings::of(&file.fd)?),
+                Way::Connection(_) => {
+                    let (step, socket) = connections
+                        .next()
+                        .ok_or_else(|| network_error("a connection is missing"))?;
+                    // The peer may have closed it since it was examined.
+                    let dumped = self.personality.member()?.dump_connection(step, socket);
+                    Exported::Connection(Box::new(
+                        dumped.map_err(|error| Error::Busy(error.to_string()))?,
+                    ))
+                }
+                Way::Relay if self.returning.is_some() => self.original(program, &file)?,
+                Way::Relay => {
+                    // Two processes of a tree can have different files under one number.
+                    let is_free = |number: &i32| relayed.iter().all(|(taken, _)| taken != number);
+                    let number = (file.number..).find(is_free).unwrap_or(file.number);
+                    relayed.push((number, file));
+                    Exported::Carried(number)
+                }
+            });
+        }
+        let carried = if self.returning.is_some() {
+            Vec::new()
+        } else {
+            self.relay(link.to, program, process, relayed)?
+        };
+        Ok((exported, carried))
+    }
+
+    /// Leaves the ports and connections with the destination.
+    pub(super) fn commit(&mut self) {
+        self.ports.clear();
+        self.connections.clear();
+    }
+
+    /// Takes the connections back. It must happen before the process resumes.
+    pub(super) fn keep_connections(&mut self) {
+        for (step, socket) in self.connections.drain(..) {
+            if let Ok(Err(error)) =
+                self.personality.member().map(|member| member.keep_connection(&step, &socket))
+            {
+                log::error!("a connection did not survive a failed migration: {error}");
+            }
+        }
+    }
+}
+
+impl Drop for Exports<'_> {
+    fn drop(&mut self) {
+        for port in &self.ports {
+            if let Ok(Err(error)) =
+                self.personality.member().map(|member| member.reclaim_port(port))
+            {
+                log::error!("a port did not survive a failed migration: {error}");
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Descendants that move with their tree have no ghosts. Their pids belong to the new node instead.
+
+use super::Migrations;
+use crate::Personality;
+use crate::messages::{Note, Request};
+use crate::supervisor::DEADLINE;
+use std::ops::Range;
+use std::sync::{Condvar, Mutex};
+
+/// Serialises changes of the container's pid counter on this node.
+#[derive(Default)]
+pub(super) struct PidCounter {
+    is_taken: Mutex<bool>,
+    freed: Condvar,
+}
+
+/// Exclusive use of the pid counter.
+pub(crate) struct PidCounterGuard<'a>(&'a PidCounter);
+
+impl Drop for PidCounterGuard<'_> {
+    fn drop(&mut self) {
+        *self.0.is_taken.lock().unwrap() = false;
+        self.0.freed.notify_one();
+    }
+}
+
+impl Migrations {
+    /// Waits for exclusive use of the pid counter. Unlike a mutex guard, the result can be stored.
+    pub(crate) fn pid_counter(&self) -> PidCounterGuard<'_> {
+        let counter = &self.pid_counter;
+        *counter.freed.wait_while(counter.is_taken.lock().unwrap(), |taken| *taken).unwrap() = true;
+        PidCounterGuard(counter)
+    }
+
+    /// The node that a pid was relocated to.
+    pub(crate) fn relocated_to(&self, pid: u32) -> Option<u16> {
+        self.relocated.lock().unwrap().get(&pid).copied()
+    }
+
+    pub(crate) fn highest_relocated(&self, pids: Range<u32>) -> Option<u32> {
+        self.relocated.lock().unwrap().keys().copied().filter(|pid| pids.contains(pid)).max()
+    }
+
+    /// Records that processes now run on `node`, or that they have ended there.
+    pub(crate) fn relocate(&self, pids: &[u32], node: u16, ended: bool) {
+        let mut relocated = self.relocated.lock().unwrap();
+        if ended {
+            relocated.retain(|pid, owner| *owner != node || !pids.contains(pid));
+        } else {
+            relocated.extend(pids.iter().map(|pid| (*pid, node)));
+        }
+    }
+}
+
+impl Personality {
+    /// Tells all nodes that these pids belong to this node, or no longer do.
+    pub(super) fn announce_relocation(&self, pids: Vec<u32>, ended: bool) {
+        if !pids.is_empty() {
+            self.migrations.relocate(&pids, self.config.node, ended);
+            let note = Note::Relocated { pids, ended };
+            self.other_nodes().into_iter().for_each(|node| self.post(node, &note));
+            self.want_ticks();
+        }
+    }
+
+    /// Takes over the pids of a restored checkpoint. Their nodes would otherwise allocate them again.
+    pub(super) fn reserve_pids(&self, mut pids: Vec<u32>) {
+        pids.retain(|pid| self.foreign_owner(*pid).is_some());
+        if !pids.is_empty() {
+            self.ask_each(&self.other_nodes(), &Request::SkipPids(pids.clone()), DEADLINE);
+            self.announce_relocation(pids, false);
+        }
+    }
+
+    /// Moves this node's pid counter past those of the given pids that are in its block. Returns an errno.
+    pub(crate) fn skip_pids(&self, pids: &[u32]) -> i32 {
+        let _counter = self.migrations.pid_counter();
+        let block = self.blocks.lock().unwrap().of_node(self.config.node);
+        let highest =
+            pids.iter().filter(|pid| block.is_some_and(|block| block.contains(**pid))).max();
+        highest.and_then(|pid| self.launcher.aim_pids(pid + 1).err()).unwrap_or(0)
+    }
+
+    /// Returns the pids of ended processes to their blocks. True if this node still has relocated ones.
+    pub(crate) fn forget_ended_relocations(&self) -> bool {
+        let relocated = self.migrations.relocated.lock().unwrap().clone();
+        let own =
+            relocated.into_iter().filter(|(_, node)| *node == self.config.node).map(|(pid, _)| pid);
+        let (alive, ended): (Vec<u32>, Vec<u32>) =
+            own.partition(|pid| self.process_of(*pid).is_ok());
+        self.announce_relocation(ended, true);
+        !alive.is_empty()
+    }
+}

@@ -1,0 +1,115 @@
+//! Whether this node can run an arriving process.
+
+use dvs_checkpoint::{Error, Result};
+use std::path::Path;
+
+/// Prefixes of the flags in `/proc/cpuinfo` for instructions that programs select at start.
+const INSTRUCTION_SETS: [&str; 27] = [
+    "abm",
+    "adx",
+    "aes",
+    "amx",
+    "avx",
+    "bmi",
+    "clflushopt",
+    "clwb",
+    "cx16",
+    "f16c",
+    "fma",
+    "fsgsbase",
+    "gfni",
+    "movbe",
+    "movdir",
+    "ospke",
+    "pclmul",
+    "popcnt",
+    "rdpid",
+    "rdrand",
+    "rdseed",
+    "rdtscp",
+    "sha",
+    "ss",
+    "vaes",
+    "vpclmul",
+    "xsave",
+];
+
+impl crate::Personality {
+    /// Refuses a process that needs other instructions or more memory than this node has.
+    pub(super) fn check_resources(&self, features: &[String], bytes: u64) -> Result<()> {
+        check_cpu(features, &cpu_features())?;
+        check_memory(bytes, self.migrations.cgroups.get().map_or(&[], Vec::as_slice))
+    }
+}
+
+/// The instruction sets of this node's CPU.
+pub(super) fn cpu_features() -> Vec<String> {
+    features_in(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
+}
+
+fn features_in(cpuinfo: &str) -> Vec<String> {
+    let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
+    // `ss` and `ssbd` are no instruction sets, unlike `sse` and `ssse3`.
+    let matters = |flag: &&str| {
+        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !["ss", "ssbd"].contains(flag)
+    };
+    flags.split_whitespace().filter(matters).map(str::to_owned).collect()
+}
+
+/// Refuses a process that may use instructions that are not in `available`.
+fn check_cpu(needed: &[String], available: &[String]) -> Result<()> {
+    let missing: Vec<&str> =
+        needed.iter().filter(|it| !available.contains(it)).map(String::as_str).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Unsupported(format!(
+        "the destination's CPU lacks {}, which the process may use",
+        missing.join(", ")
+    )))
+}
+
+/// Refuses a process that does not fit into the host's free memory or the container's limit.
+fn check_memory(bytes: u64, cgroups: &[String]) -> Result<()> {
+    let value = |path: &Path, key: &str| {
+        let text = std::fs::read_to_string(path).ok()?;
+        text.lines()
+            .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse::<u64>().ok())
+    };
+    let room = |folder: &Path, limit: &str, used: &str| {
+        Some(
+            value(&folder.join(limit), "")?
+                .saturating_sub(value(&folder.join("memory.stat"), used)?),
+        )
+    };
+    let in_cgroups = cgroups.iter().map(Path::new).filter_map(|folder| {
+        room(folder, "memory.max", "anon ")
+            .or_else(|| room(folder, "memory.limit_in_bytes", "total_rss "))
+    });
+    let on_host = value(Path::new("/proc/meminfo"), "MemAvailable:").map(|kib| kib << 10);
+    match in_cgroups.chain(on_host).min() {
+        Some(free) if free < bytes => Err(Error::Unsupported(format!(
+            "it needs {} MiB of memory, and the destination has {} MiB free for the container",
+            bytes.div_ceil(1 << 20),
+            free >> 20
+        ))),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_missing_instruction_sets_refuse_a_move() {
+        let old = features_in("model : 1\nflags\t: fpu sse2 ssse3 avx hypervisor\n");
+        let new = features_in("flags\t: fpu ss ssbd sse2 ssse3 avx avx512f sha_ni ibrs\n");
+        assert_eq!(check_cpu(&old, &new), Ok(()));
+        let refusal = check_cpu(&new, &old).unwrap_err().to_string();
+        assert_eq!(
+            refusal,
+            "the destination's CPU lacks avx512f, sha_ni, which the process may use"
+        );
+    }
+}

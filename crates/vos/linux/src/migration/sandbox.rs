@@ -1,0 +1,168 @@
+//! The container as the dumper and the restorer see it.
+
+use super::Migrations;
+use super::relocation::PidCounterGuard;
+use crate::Personality;
+use crate::image::Baseline;
+use dvs_checkpoint::image::Credentials;
+use dvs_checkpoint::{Error, Origin, Result, Sandbox};
+use dvs_container::launch::{OPEN_FLAGS, SignalSender};
+use dvs_sys::descriptor::set_status_flags;
+use dvs_sys::error::SysError;
+use dvs_sys::task::TaskStatus;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Mutex;
+
+/// Most locked directories that are remembered. Beyond that, every directory counts as locked.
+const MAX_LOCKED_DIRECTORIES: usize = 1 << 16;
+
+pub(super) struct Container<'a> {
+    personality: &'a Personality,
+    pub(super) baseline: &'a Baseline,
+    keeps_inodes: bool,
+    /// While the pid counter is borrowed: the guard, and the pid that was allocated last.
+    borrowed: Mutex<Option<(PidCounterGuard<'a>, u32)>>,
+}
+
+impl<'a> Container<'a> {
+    pub(super) fn new(personality: &'a Personality) -> Result<Self> {
+        let baseline = personality
+            .baseline()
+            .ok_or_else(|| Error::Failed("the container has not started".into()))?;
+        Ok(Container { personality, baseline, keeps_inodes: true, borrowed: Mutex::default() })
+    }
+
+    /// For a container whose files are copies of those that were dumped.
+    pub(super) fn with_new_inodes(self) -> Self {
+        Container { keeps_inodes: false, ..self }
+    }
+}
+
+impl Migrations {
+    pub(crate) fn note_directory_lock(&self, directory: &std::fs::File) {
+        let mut locked = self.locked_directories.lock().unwrap();
+        if locked.len() < MAX_LOCKED_DIRECTORIES {
+            locked.extend(dvs_carry::inode_number(directory));
+        }
+    }
+}
+
+impl Sandbox for Container<'_> {
+    fn cookie(&self) -> u64 {
+        self.personality.injection_cookie()
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        self.personality.launcher.processes().into_iter().map(|(outside, _)| outside).collect()
+    }
+
+    fn credentials(&self, status: &TaskStatus) -> Credentials {
+        Credentials {
+            uids: status.uids.map(|id| self.baseline.user(id)),
+            gids: status.gids.map(|id| self.baseline.group(id)),
+            groups: status.groups.iter().map(|id| self.baseline.group(*id)).collect(),
+            capabilities: status.capabilities,
+            no_new_privileges: status.no_new_privileges,
+        }
+    }
+
+    fn affinity(&self, status: &TaskStatus) -> Option<u64> {
+        (!self.baseline.has_all_cpus(status)).then_some(status.cpus)
+    }
+
+    fn admit(&self, thread: u32, status: &TaskStatus) -> Result<()> {
+        use crate::Reason::{Filter, Namespaces, Pinned};
+        let personality = self.personality;
+        let is_main = thread == status.process;
+        if is_main && personality.ghosts.lock().unwrap().pid_of(thread).is_some() {
+            return Err(Error::Busy("a descendant runs on another node".into()));
+        }
+        let refusal = match self.baseline.admits_migration(thread, status) {
+            Err(Filter) => "it has a seccomp filter of its own".into(),
+            Err(Namespaces) => "it is in namespaces of its own".into(),
+            Err(_) => "it has a scheduling policy of its own".into(),
+            Ok(())
+                if is_main && personality.is_pinned(thread)
+                    || personality.may_be_confined(thread, status) =>
+            {
+                Pinned.to_string()
+            }
+            // A container of one node does not trap the calls that would show these.
+            Ok(()) if dvs_sys::task::link(thread, "root").is_ok_and(|root| root != b"/") => {
+                "it has another root directory".into()
+            }
+            Ok(()) if !personality.config.traps && status.no_new_privileges => {
+                "it has no_new_privs set, so it may be confined by Landlock".into()
+            }
+            Ok(()) => return Ok(()),
+        };
+        Err(Error::Unsupported(refusal))
+    }
+
+    fn origin(&self, path: &[u8], file_system: &str, inode: u64) -> Origin {
+        let name = path.strip_prefix(b"/").unwrap_or_default();
+        let locked = self.personality.migrations.locked_directories.lock().unwrap();
+        if file_system != "fuse" || name.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes())
+        {
+            Origin::Local
+        } else if name.starts_with(b"dev/shm/") {
+            Origin::Unsupported("a file in /dev/shm")
+        } else if locked.contains(&inode) || locked.len() >= MAX_LOCKED_DIRECTORIES {
+            Origin::Unsupported("a directory that has been locked with flock")
+        } else {
+            Origin::Shared
+        }
+    }
+
+    fn keeps_inodes(&self) -> bool {
+        self.keeps_inodes
+    }
+
+    fn open_as_root(&self, path: &[u8], flags: i32, inode: u64) -> Option<OwnedFd> {
+        let fd = self.personality.launcher.open(path, flags | OPEN_FLAGS).ok()?;
+        // The launcher can open anything. Only the tree refuses `fstat` from outside the container.
+        let is_it = dvs_sys::stat::fstat(&fd).is_err() && dvs_carry::inode_number(&fd) == Ok(inode);
+        (is_it && (flags & libc::O_PATH != 0 || set_status_flags(fd.as_fd(), flags).is_ok()))
+            .then_some(fd)
+    }
+
+    fn directory_path(&self, inode: u64) -> Option<Vec<u8>> {
+        self.personality
+            .files
+            .path_of(inode)
+            .map(|path| if path.is_empty() { b"/".to_vec() } else { path })
+    }
+
+    fn transfer_locks(&self, process: u32, active: bool) {
+        let mut processes = self.personality.migrations.transferring_locks.lock().unwrap();
+        if active {
+            processes.insert(process);
+        } else {
+            processes.remove(&process);
+        }
+    }
+
+    fn free_pid(&self, pid: u32) {
+        let personality = self.personality;
+        if personality.holder_of(pid).is_ok() && personality.process_of(pid).is_err() {
+            // The launcher removes a placeholder before it uses the pid for a sender.
+            let sender = SignalSender { pid, uid: 0, code: libc::SI_QUEUE, value: 0 };
+            let _ = personality.launcher.signal(1, 0, Some(sender));
+        }
+    }
+
+    fn choose_pid(&self, pid: Option<u32>) -> Result<()> {
+        let (launcher, mut borrowed) = (&self.personality.launcher, self.borrowed.lock().unwrap());
+        let done = match (pid, borrowed.take()) {
+            (Some(pid), _) => {
+                let guard = self.personality.migrations.pid_counter();
+                launcher.last_pid().and_then(|last| {
+                    launcher.aim_pids(pid).map(|()| *borrowed = Some((guard, last)))
+                })
+            }
+            (None, Some((_guard, last))) => launcher.aim_pids(last + 1),
+            (None, None) => Ok(()),
+        };
+        Ok(done.map_err(|errno| SysError::new("choosing a pid", errno))?)
+    }
+}

@@ -1,0 +1,370 @@
+//! The source's side of one leg: pre-copy, freeze, and the commit.
+
+use super::exports::Exports;
+use super::jobs::Job;
+use super::messages::{Departure, FinalState, Opening, Step};
+use super::resources;
+use super::sandbox::Container;
+use crate::Personality;
+use crate::core::Placement;
+use crate::core::away::Key;
+use crate::core::home::{Call, Command, Event};
+use crate::core::migration::wants_another_round;
+use crate::messages::{Answer, Note, Request, decode, encode};
+use crate::ports::PeerError;
+use crate::quirks::Quirk;
+use crate::supervisor::DEADLINE;
+use crate::supervisor::background::is_in_background;
+use crate::supervisor::ghosts::GhostToBe;
+use crate::supervisor::groups::Group;
+use dvs_checkpoint::image::{MAX_PAGE_BYTES, PendingSignal};
+use dvs_checkpoint::{Dumper, Error, External, Frozen, Record, Result, Sink};
+use dvs_sys::process::pidfd_open;
+use dvs_sys::task::{self, TaskStat, TaskStatus};
+use dvs_sys::{pipe, stat};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// How long a process is frozen again and again to find an instant at which it can move.
+const FREEZE_WINDOW: Duration = Duration::from_millis(500);
+/// Time for connections that were already on their way to reach the old listener.
+const PORT_SETTLING: Duration = Duration::from_millis(2);
+
+/// The way to the destination for one transfer.
+pub(super) struct Link<'a> {
+    personality: &'a Personality,
+    job: &'a Job,
+    pub(super) to: u16,
+    pub(super) number: u64,
+}
+
+impl Link<'_> {
+    pub(super) fn step(&self, step: Step) -> Result<u64> {
+        let length = match &step {
+            Step::Record(Record::Pages { bytes, .. })
+            | Step::State(bytes)
+            | Step::Restore(bytes) => bytes.len(),
+            _ => 0,
+        };
+        let peers = &self.personality.peers;
+        let message = encode(&Request::Restore(self.number, Box::new(step)))
+            .map_err(|error| Error::Failed(error.to_string()))?;
+        let answer = if length > 0 {
+            peers.call_bulk(self.to, message, DEADLINE)
+        } else {
+            peers.call(self.to, message, DEADLINE)
+        };
+        self.job.update(|status| status.bytes += length as u64);
+        match answer.map(|bytes| decode(&bytes)) {
+            Ok(Ok(Answer::Restore(result))) => result,
+            Err(PeerError::Gone(_)) => Err(Error::Failed("the destination is lost".into())),
+            _ => Err(Error::Failed("the destination did not answer".into())),
+        }
+    }
+}
+
+impl Sink for Link<'_> {
+    fn send(&self, record: Record) -> Result<()> {
+        self.step(Step::Record(record)).map(drop)
+    }
+}
+
+/// One attempt to move a process to one node.
+struct Leg<'a> {
+    personality: &'a Arc<Personality>,
+    link: &'a Link<'a>,
+    status: TaskStatus,
+    /// Set if the process is a placed program that returns to its origin.
+    body: Option<Key>,
+    exports: Exports<'a>,
+    /// The new placement of a process that leaves its origin, until the commit.
+    placement: Option<Placement>,
+}
+
+/// What the destination holds, and the source needs after the commit.
+struct Prepared {
+    signals: Vec<PendingSignal>,
+    descendants: Vec<u32>,
+    /// Relayed regular files, which the ghost keeps open under their numbers.
+    kept_files: Vec<(i32, OwnedFd)>,
+    /// Time from the freeze until the last step was sent.
+    frozen_for: Duration,
+}
+
+impl Personality {
+    /// Moves a process of this node. It runs on here unless this returns `Ok`, or it has died.
+    pub(super) fn run_leg(
+        self: &Arc<Self>,
+        job: &Job,
+        process: u32,
+        body: Option<Key>,
+        to: u16,
+        tree: bool,
+    ) -> Result<()> {
+        let container = Container::new(self)?;
+        let status = TaskStatus::read(process)?;
+        let link =
+            Link { personality: self, job, to, number: self.migrations.next.fetch_add(1, Relaxed) };
+        let exports = Exports::new(
+            self,
+            body.map(Personality::away_key),
+            container.baseline.user(status.uids[1]),
+        );
+        let mut leg =
+            Leg { personality: self, link: &link, status, body, exports, placement: None };
+        let result = leg.run(&container, Dumper::new(&container, process, tree)?);
+        if result.is_err() {
+            self.post(to, &Note::AbortTransfer(link.number));
+            leg.placement
+                .into_iter()
+                .for_each(|placement| self.home_event(Event::NotPrepared(placement)));
+        }
+        result
+    }
+
+    /// Turns a stopped process into the ghost that is registered for `pid`.
+    pub(super) fn become_ghost(
+        &self,
+        pid: u32,
+        tracee: dvs_checkpoint::Tracee,
+        arguments: &[u8],
+        files: &[(i32, OwnedFd)],
+    ) -> Result<()> {
+        // The program may have ended already. Its exit status then waits as a signal.
+        let registers = self.ghosts_registers(pid).unwrap_or(dvs_sys::ghost::first_registers(
+            0,
+            self.config.exec_cookie,
+            &[0; 16],
+        ));
+        tracee.replace(self.ghost.as_fd(), arguments, files, registers)
+    }
+}
+
+/// The descriptor of a process's controlling terminal among its external files.
+fn terminal_of(process: u32, files: &[External]) -> Option<i32> {
+    let device = TaskStat::read(process).ok()?.terminal;
+    let is_it = |file: &&External| {
+        let is_own = || {
+            task::link(process, &format!("fd/{}", file.number)).is_ok_and(|link| link == file.path)
+        };
+        file.path.starts_with(b"/dev/pts/")
+            && stat::fstat(&file.fd).is_ok_and(|it| it.rdev == u64::from(device))
+            && is_own()
+    };
+    files.iter().find(is_it).map(|file| file.number)
+}
+
+impl Leg<'_> {
+    fn run(&mut self, container: &Container<'_>, mut dumper: Dumper<'_>) -> Result<()> {
+        let opening = self.check(container, &dumper)?;
+        self.link.job.update(|status| status.total_bytes = status.bytes + opening.bytes);
+        self.link.step(Step::Open(opening))?;
+        let mut rounds = Vec::new();
+        while wants_another_round(&rounds) {
+            let bytes = dumper.copy_round(self.link)?;
+            self.link.job.update(|status| status.rounds += u32::from(bytes > 0));
+            rounds.push(bytes);
+        }
+        let mut frozen = self.freeze(&dumper)?;
+        let prepared = self.prepare(&mut frozen, &mut dumper);
+        let prepared = prepared.inspect_err(|_| self.exports.keep_connections())?;
+        let (processes, frozen_for) = (1 + prepared.descendants.len() as u32, prepared.frozen_for);
+        self.commit(frozen, prepared)?;
+        let rest = self
+            .link
+            .step(Step::Confirm)
+            .map_err(|error| Error::Failed(format!("after the commit, {error}")))?;
+        self.link.job.update(|status| {
+            status.processes = processes;
+            status.freeze_microseconds += frozen_for.as_micros() as u64 + rest;
+        });
+        Ok(())
+    }
+
+    /// Refuses what cannot move, without stopping the process.
+    fn check(&self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Opening> {
+        let (personality, process) = (self.personality, self.status.process);
+        let (bytes, files) = dumper.check()?;
+        if personality.sharing.lock().unwrap().together() == Some(personality.config.node) {
+            return Err(Error::Unsupported(
+                "the container uses shared memory, System V IPC or local sockets on its node"
+                    .into(),
+            ));
+        }
+        let has_terminal = terminal_of(process, &files).is_some();
+        if has_terminal && self.body.is_none() && Quirk::Shell.applies_to(&self.status.name) {
+            return Err(Error::Unsupported("it is a shell with a terminal".into()));
+        }
+        self.exports.check(self.link, files)?;
+        let oom_score =
+            String::from_utf8_lossy(&task::text(process, "oom_score_adj")?).trim().parse().ok();
+        Ok(Opening {
+            pid: self.status.inner_process(),
+            returning: self.body.map(|key| key.placement),
+            bytes,
+            cpu_features: resources::cpu_features(),
+            ids: (
+                container.baseline.user(self.status.uids[1]),
+                container.baseline.group(self.status.gids[1]),
+            ),
+            has_terminal,
+            limits: task::limits(process)?,
+            oom_score_adjust: oom_score.filter(|score| *score > 0),
+        })
+    }
+
+    /// Moves the ports, then freezes the process at an instant at which all its state can move.
+    fn freeze(&mut self, dumper: &Dumper<'_>) -> Result<Frozen> {
+        let (deadline, mut pause) = (Instant::now() + FREEZE_WINDOW, Duration::from_millis(1));
+        loop {
+            let mut attempt = || {
+                if self.exports.move_ports(self.link, &dumper.check()?.1)? {
+                    std::thread::sleep(PORT_SETTLING);
+                }
+                let frozen = dumper.freeze()?;
+                self.exports.check_frozen(&frozen.externals()?)?;
+                Ok(frozen)
+            };
+            match attempt() {
+                Err(Error::Busy(_)) if Instant::now() < deadline => std::thread::sleep(pause),
+                result => return result,
+            }
+            pause = (pause * 2).min(FREEZE_WINDOW / 16);
+        }
+    }
+
+    /// Sends the final state. On success the destination holds a complete copy.
+    fn prepare(&mut self, frozen: &mut Frozen, dumper: &mut Dumper<'_>) -> Result<Prepared> {
+        let (personality, process, pid) =
+            (self.personality, self.status.process, self.status.inner_process());
+        self.status = TaskStatus::read(process)?;
+        let image = frozen.dump(dumper, self.link)?;
+        let files = frozen.externals()?;
+        let is_file = |file: &&External| {
+            file.path.starts_with(b"/")
+                && !file.path.starts_with(b"/dev/")
+                && pipe::capacity(&file.fd).is_err()
+        };
+        let kept_files = files
+            .iter()
+            .filter(is_file)
+            .filter_map(|file| Some((file.number, file.fd.try_clone().ok()?)))
+            .collect();
+        let terminal = terminal_of(process, &files);
+        let (program, departure) = match self.body {
+            Some(key) => (Personality::away_key(key), None),
+            None => {
+                // There is no trapped call. Answering notification 0 does nothing.
+                let event = Event::Exec { pid, thread: process, call: Call(0), node: self.link.to };
+                let commands = personality.home.lock().unwrap().step(event);
+                let mut numbers = None;
+                for command in commands {
+                    match command {
+                        Command::Prepare { placement, lowest_open, .. } => {
+                            numbers = Some((placement, lowest_open));
+                        }
+                        other => personality.home_command(other),
+                    }
+                }
+                let (placement, lowest_open) =
+                    numbers.ok_or_else(|| Error::Busy("it is executing another program".into()))?;
+                self.placement = Some(placement);
+                (personality.key_of(placement), Some((placement, lowest_open)))
+            }
+        };
+        let (files, carried) = self.exports.export(self.link, (program, process), files)?;
+        let standing = personality.standing_of(&self.status);
+        let departure = departure.map(|(placement, lowest_open)| Departure {
+            placement,
+            lowest_open,
+            standing,
+            carried,
+            terminal,
+        });
+        let mut signals = frozen.pending_signals()?;
+        let state =
+            FinalState { image: image.encode().into(), signals: signals.clone(), files, departure };
+        let state =
+            postcard::to_stdvec(&state).map_err(|error| Error::Failed(error.to_string()))?;
+        let (first, last) = state.split_at(state.len() - state.len() % MAX_PAGE_BYTES);
+        for piece in first.chunks(MAX_PAGE_BYTES) {
+            self.link.step(Step::State(piece.to_vec().into()))?;
+        }
+        let frozen_for = frozen.since().elapsed();
+        self.link.step(Step::Restore(last.to_vec().into()))?;
+        // Signals that arrive from now on go to the ghost. A flood of them must not prevent the commit.
+        for _ in 0..3 {
+            let now = frozen.pending_signals()?;
+            if now == signals {
+                break;
+            }
+            signals = now;
+            self.link.step(Step::Signals(signals.clone()))?;
+        }
+        frozen.check_quiet()?;
+        self.exports.check_terminals(frozen)?;
+        Ok(Prepared {
+            signals,
+            descendants: image.pids().skip(1).collect(),
+            kept_files,
+            frozen_for,
+        })
+    }
+
+    /// Gives the process up. It stays frozen from here on, and dies if this thread or node does.
+    fn commit(&mut self, frozen: Frozen, prepared: Prepared) -> Result<()> {
+        let (personality, process, pid) =
+            (self.personality, self.status.process, self.status.inner_process());
+        let arguments = task::text(process, "cmdline").unwrap_or_default();
+        if let Some(placement) = self.placement {
+            self.register_ghost(placement).inspect_err(|_| self.exports.keep_connections())?;
+        }
+        self.exports.commit();
+        personality.migrations.relocate(&prepared.descendants, self.link.to, false);
+        let ended = |error: Error| Error::Failed(format!("after the commit, {error}"));
+        if let Some(key) = self.body {
+            // The origin waits until the stand-ins are closed. Freeing the memory can come later.
+            drop(prepared.kept_files);
+            let root = frozen.retire(&prepared.signals).map_err(ended)?;
+            personality.body_moved(key);
+            drop(root);
+        } else if let Some(placement) = self.placement.take() {
+            personality.commit(pid, || true);
+            let root = frozen.retire(&prepared.signals).map_err(ended)?;
+            personality.become_ghost(pid, root, &arguments, &prepared.kept_files).map_err(ended)?;
+            personality.note_group(pid);
+            personality.note_ancestors(pid, placement, self.status.parent);
+        }
+        Ok(())
+    }
+
+    fn register_ghost(&self, placement: Placement) -> Result<()> {
+        let (personality, process) = (self.personality, self.status.process);
+        let stat = TaskStat::read(process)?;
+        personality.watch_ghost(GhostToBe {
+            placement,
+            node: self.link.to,
+            pid: self.status.inner_process(),
+            process,
+            parent: self.status.parent,
+            handle: pidfd_open(process)?,
+            path: self.status.name.clone(),
+            group: Group::of(&self.status),
+            in_background: stat.terminal != 0 && is_in_background(&stat),
+            descriptors_end: 0,
+        })?;
+        if personality
+            .home
+            .lock()
+            .unwrap()
+            .step(Event::Prepared(placement))
+            .contains(&Command::Convert(placement))
+        {
+            return Ok(());
+        }
+        personality.unwatch_ghost(self.status.inner_process(), placement);
+        Err(Error::Failed("the destination is lost".into()))
+    }
+}
