@@ -16,7 +16,7 @@ node drain    | n2                  | drained   | "drained":true      | nobody  
 node ls       |                     | drained   | "drained":true      | extra          | extra
 node resume   | n2                  | staying   | "drained":false     | nobody         | nobody
 volume create | data                | data      | "created":["data"]  | a/b            | a/b
-run | -d --name web --place home -v data:/data --network shop -p 127.0.0.1:0:80 sh main | web | "container":"web" | --json true | --detach
+run | -d --name web --nodes 2 --place home -v data:/data --network shop -p 127.0.0.1:0:80 sh main | web | "container":"web" | --json true | --detach
 exec          | web cat /etc/hostname | web     | -                   | nobody true    | nobody
 ls            |                     | web       | "container":"web"   | -f odd=1       | odd
 dc ls         |                     | web       | "state":"running"   | -f odd=1       | odd
@@ -33,10 +33,14 @@ stats         | --no-stream web     | web       | "memory_bytes"      | nobody  
 top           |                     | PLACED/S  | "container":"web"   | web extra      | extra
 top           | web                 | n1        | "pid"               | nobody         | nobody
 metrics       |                     | dvs_node_cpus | -               | --listen x     | --listen
+migrate       | web 8192 --to n2      | to n2     | "to":"n2"           | web 2 --to n9  | n9
 pause         | web                 | web       | ["web"]             | nobody         | nobody
 unpause       | web                 | web       | ["web"]             | nobody         | nobody
 update        | --restart no web    | web       | ["web"]             | --cpus x web   | --cpus
 cp            | main web:/tmp       |           | "to":"web:/tmp"     | --json web:/tmp - | --json
+checkpoint create | --leave-running web now | now | "created":["now"] | web a/b        | a/b
+checkpoint ls |                     | web       | "checkpoint":"now"  | extra          | extra
+checkpoint rm | now                 | now       | "removed":["now"]   | nothing        | nothing
 restart       | web                 | web       | ["web"]             | nobody         | nobody
 stop          | web                 | web       | ["web"]             | -s NONE web    | NONE
 fs check      | web                 | web       | "container":"web"   | nobody         | nobody

@@ -14,6 +14,7 @@ macro_rules! needs_hosts {
         }
     };
 }
+pub(crate) use needs_hosts;
 
 /// Names of the nodes that a host's node reaches, itself among them.
 fn reached(net: &Net, host: u16) -> Vec<String> {
@@ -22,7 +23,7 @@ fn reached(net: &Net, host: u16) -> Vec<String> {
     nodes.map(|node| node["node"].as_str().unwrap().to_owned()).collect()
 }
 
-fn all_linked(net: &Net, hosts: &[u16], names: &[&str]) {
+pub(crate) fn all_linked(net: &Net, hosts: &[u16], names: &[&str]) {
     for host in hosts {
         eventually("all are linked", || reached(net, *host) == names);
     }
@@ -144,12 +145,12 @@ fn has_lost_n2(child: Child) {
 }
 
 /// Pid of a host's daemon, once it answers.
-fn daemon(net: &Net, host: u16) -> i32 {
+pub(crate) fn daemon(net: &Net, host: u16) -> i32 {
     net.output(host, &["dc", "ls"]).good();
     owner(&net.run_folder(host).join(format!("nodes/n{host}"))).unwrap()
 }
 
-fn kill(pid: i32) {
+pub(crate) fn kill(pid: i32) {
     dvs_sys::process::kill(pid, libc::SIGKILL).unwrap();
 }
 

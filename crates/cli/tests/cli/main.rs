@@ -17,6 +17,7 @@ mod inherited_sockets;
 mod input;
 mod lifecycle;
 mod long_runs;
+mod migration;
 mod network;
 mod network_limits;
 mod outputs;

@@ -1,0 +1,147 @@
+//! Checkpoints of detached containers.
+
+use super::copy_guests;
+use crate::world::cluster::Cluster;
+use crate::world::eventually;
+use std::fs;
+
+fn start(cluster: &Cluster, options: &[&str], script: &str) {
+    copy_guests(&cluster.0);
+    cluster
+        .good(&[&["run", "-d", "--name", "it"], options, &["--", "bash", "-c", script]].concat());
+    await_progress(cluster);
+}
+
+fn await_progress(cluster: &Cluster) {
+    let size = || fs::metadata(cluster.0.work().join("progress")).map_or(0, |it| it.len());
+    let before = size();
+    eventually("the guest makes progress", || size() > before + 1 || panic_if_ended(cluster));
+}
+
+fn panic_if_ended(cluster: &Cluster) -> bool {
+    assert_eq!(
+        cluster.inspect("it")["state"],
+        "running",
+        "{:?}",
+        cluster.0.output(&["logs", "it"])
+    );
+    false
+}
+
+/// Lets the guest finish. It must have printed `ok` once.
+fn finish(cluster: Cluster, checkpoints: &[&str]) {
+    await_progress(&cluster);
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    let status = cluster.good(&["wait", "it"]);
+    assert_eq!((cluster.0.output(&["logs", "it"]).good(), &*status), ("ok\n", "0\n"));
+    cluster.good(&["rm", "it"]);
+    if !checkpoints.is_empty() {
+        cluster.good(&[&["checkpoint", "rm"], checkpoints].concat());
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_container_of_one_node_returns_to_an_earlier_state_with_its_files() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    start(&cluster, &["--restart", "on-failure"], "python3 state.py; exit");
+    cluster.good(&["checkpoint", "create", "--leave-running", "it", "early"]);
+    await_progress(&cluster);
+    cluster.good(&["exec", "it", "touch", "/tmp/later"]);
+    cluster.good(&["checkpoint", "create", "it", "late"]);
+    assert_eq!(cluster.inspect("it")["state"], "exited");
+    for (name, has_file) in [("late", true), ("early", false)] {
+        cluster.good(&["stop", "-t", "0", "it"]);
+        cluster.good(&["start", "--checkpoint", name, "it"]);
+        await_progress(&cluster);
+        assert_eq!(
+            cluster.0.output(&["exec", "it", "test", "-e", "/tmp/later"]).code == 0,
+            has_file
+        );
+    }
+    finish(cluster, &["early", "late"]);
+}
+
+#[test]
+fn processes_of_all_nodes_resume_after_a_restart_of_all_nodes() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    start(&cluster, &["--nodes", "3", "--place", "spread"], "bash jobs.sh; exit");
+    assert!(cluster.good(&["ps", "it"]).contains(" n2 "));
+    cluster.good(&["checkpoint", "create", "it", "all"]);
+    cluster.good(&["node", "stop", "--all"]);
+    // As after a reboot, the checkpoint's clocks are ahead of the host's.
+    let description = cluster.0.state_folder().join("checkpoints/all/checkpoint.json");
+    let mut saved: serde_json::Value =
+        serde_json::from_slice(&fs::read(&description).unwrap()).unwrap();
+    let later = saved["clocks"][1].as_i64().unwrap() + 86_400_000_000_000;
+    saved["clocks"] = serde_json::json!([later, later]);
+    fs::write(description, saved.to_string()).unwrap();
+    cluster.good(&["node", "start", "--count", "3"]);
+    cluster.good(&["start", "--checkpoint", "all", "it"]);
+    let clock = cluster.good(&[
+        "exec",
+        "it",
+        "sh",
+        "-c",
+        "python3 -c 'import time; print(time.monotonic_ns())'; exit",
+    ]);
+    assert!(clock.trim().parse::<i64>().unwrap() >= later, "{clock} is before {later}");
+    finish(cluster, &["all"]);
+}
+
+#[test]
+fn damaged_and_foreign_checkpoints_are_refused_and_the_files_stay() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    fs::copy("/usr/bin/sleep", cluster.0.work().join("nap")).unwrap();
+    start(&cluster, &[], "./nap 1000 & python3 refused.py plain");
+    cluster.good(&["checkpoint", "create", "--leave-running", "it", "good"]);
+    cluster.complains(&["checkpoint", "create", "it", "good"], &["exists"]);
+    cluster.complains(&["start", "--checkpoint", "good", "it"], &["runs", "dvs stop it"]);
+    cluster.good(&["exec", "it", "touch", "/tmp/later"]);
+    cluster.good(&["checkpoint", "create", "it", "other"]);
+    let image =
+        |name: &str| cluster.0.state_folder().join("checkpoints").join(name).join("processes");
+    let whole = fs::read(image("good")).unwrap();
+    let mut altered = whole.clone();
+    altered[whole.len() / 2] ^= 1;
+    let progress = fs::read(cluster.0.work().join("progress")).unwrap();
+    for (bytes, reason) in [
+        (whole[..whole.len() - 1].to_vec(), "truncated"),
+        (altered, "altered"),
+        (b"#!/bin/sh\n".to_vec(), "not a process image"),
+        (fs::read(image("other")).unwrap(), "another checkpoint"),
+    ] {
+        fs::write(image("good"), bytes).unwrap();
+        cluster.complains(
+            &["start", "--checkpoint", "good", "it"],
+            &["checkpoint good cannot be restored", reason],
+        );
+    }
+    fs::write(image("good"), whole).unwrap();
+    fs::copy("/usr/bin/sleep", cluster.0.work().join("nap")).unwrap();
+    cluster.complains(&["start", "--checkpoint", "good", "it"], &["nap has changed"]);
+    assert_eq!(fs::read(cluster.0.work().join("progress")).unwrap(), progress);
+    cluster.good(&["run", "-d", "--name", "else", "--", "true"]);
+    cluster.complains(&["start", "--checkpoint", "good", "else"], &["another image or command"]);
+    cluster.complains(&["start", "--checkpoint", "none", "it"], &["no checkpoint is called none"]);
+    cluster.good(&["rm", "-f", "else"]);
+    cluster.good(&["start", "it"]);
+    cluster.good(&["exec", "it", "test", "-e", "/tmp/later"]);
+    finish(cluster, &["good", "other"]);
+}
+
+#[test]
+fn a_container_that_cannot_be_saved_runs_on() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    start(&cluster, &[], "(sleep 1000 &); python3 refused.py plain");
+    cluster.complains(
+        &["checkpoint", "create", "it", "none"],
+        &["does not descend from its first program"],
+    );
+    assert_eq!(cluster.0.output(&["checkpoint", "ls", "--json"]).json(), serde_json::json!([]));
+    finish(cluster, &[]);
+}

@@ -1,0 +1,49 @@
+"""Processes with state that cannot move."""
+import ctypes
+import fcntl
+import mmap
+import os
+import socket
+import struct
+import sys
+
+from common import ready, rounds
+
+
+def as_child():
+    """Goes on in a child that shares everything with its waiting parent."""
+    if pid := os.fork():
+        sys.exit(os.waitpid(pid, 0)[1])
+
+
+case = sys.argv[1]
+if case == 'children':
+    if os.fork() == 0:
+        for _ in rounds():
+            pass
+        os._exit(0)
+elif case == 'pidfd':
+    held = os.pidfd_open(os.getpid())
+elif case == 'netlink':
+    held = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW)
+elif case == 'shared_memory':
+    held = mmap.mmap(-1, 4096)
+    as_child()
+elif case == 'shared_listener':
+    held = socket.create_server(('', 8000))
+    as_child()
+elif case == 'seccomp':
+    libc, allow_all = ctypes.CDLL(None), ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7fff0000))
+    assert libc.prctl(38, 1, 0, 0, 0) == 0 and libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow_all))) == 0
+elif case == 'locked_directory':
+    fcntl.flock(os.open('/tmp', os.O_RDONLY), fcntl.LOCK_EX)
+elif case == 'half_closed':
+    listener = socket.create_server(('', 8000))
+    held = socket.create_connection(('127.0.0.1', 8000))
+    listener.accept()[0].close()
+elif case == 'large':
+    held = b'x' * (100 << 20)
+ready()
+for _ in rounds():
+    pass
+print('ok')

@@ -1,0 +1,63 @@
+//! What cannot move is refused with its reason, and runs on.
+
+use super::Guest;
+use crate::world::cluster::Cluster;
+
+#[test]
+fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let cases = [
+        ("children", "add --tree"),
+        ("pidfd", "pidfd"),
+        ("netlink", "not Unix, TCP or UDP"),
+        ("shared_memory", "shares memory"),
+        ("shared_listener", "another process shares"),
+        ("seccomp", "seccomp filter"),
+        ("locked_directory", "locked with flock"),
+        ("half_closed", "half closed"),
+    ];
+    for (case, reason) in cases {
+        let mut guest = Guest::start(&cluster, &[], &format!("python3 refused.py {case}; exit"));
+        guest.migrate("n2", &[]).complains(125, &["cannot move to n2", reason]);
+        let row = guest.row();
+        assert!(row["node"] == "n1" && row["why"].as_str().unwrap().contains(reason), "{row}");
+        guest.await_progress();
+        assert_eq!(guest.finish().good(), "ok\n");
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_destination_without_memory_is_refused() {
+    needs_cgroups!();
+    let cluster = Cluster::new("3");
+    let script = "PID=early python3 refused.py large >/dev/null & until [ -s early ]; do sleep .02; done; python3 refused.py large; wait";
+    let mut guest = Guest::start(&cluster, &["-m", "300m"], script);
+    let first = std::fs::read_to_string(cluster.0.work().join("early")).unwrap();
+    cluster.good(&["migrate", "it", first.trim(), "--to", "n2"]);
+    cluster.good(&["update", "-m", "170m", "it"]);
+    guest.migrate("n2", &[]).complains(125, &["cannot move to n2", "MiB free"]);
+    guest.await_progress();
+    assert_eq!(guest.finish().good(), "ok\n");
+    cluster.end();
+}
+
+#[test]
+fn unknown_processes_and_nodes_are_named() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let guest = Guest::start(&cluster, &[], "python3 refused.py plain; exit");
+    cluster.complains(&["migrate", "it", "999", "--to", "n2"], &["no process 999", "dvs ps it"]);
+    cluster.complains(&["migrate", "it", "600000", "--to", "n1"], &["no process 600000"]);
+    cluster.complains(&["migrate", "it", "1", "--to", "n2"], &["pid 1"]);
+    guest.migrate("n7", &[]).complains(125, &["no node n7", "n1, n2, n3"]);
+    cluster.good(&["pause", "it"]);
+    guest.migrate("n2", &[]).complains(125, &["paused", "dvs unpause it"]);
+    cluster.good(&["unpause", "it"]);
+    assert_eq!(guest.finish().good(), "ok\n");
+    cluster.good(&["run", "-d", "--name", "one", "--nodes", "1", "--", "sleep", "1000"]);
+    cluster.complains(&["migrate", "one", "2", "--to", "n2"], &["has one node", "--nodes"]);
+    cluster.good(&["rm", "-f", "one"]);
+    cluster.end();
+}
