@@ -16,6 +16,7 @@ mod inner;
 mod ipc;
 mod jobs;
 mod link;
+mod migrate;
 mod network;
 mod pause;
 mod peers;
@@ -103,6 +104,12 @@ enum What {
         #[arg(long, default_value_t = 0)]
         delay: u32,
     },
+    /// Live migration of a process that writes 1,000 pages a second; CRIU and a bare copy beside it.
+    Migrate {
+        /// Sizes of the process.
+        #[arg(long, value_delimiter = ',', default_values_t = migrate::SIZES)]
+        megabytes: Vec<u32>,
+    },
     /// Blocks that are synced in a container's own files; the host's file system and redb beside it.
     Store,
     /// CPU time and memory of daemons and containers that have nothing to do.
@@ -174,6 +181,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             files::measure(&bench, rounds(3), only.as_deref(), &mut report)?;
         }
         What::FilePeers { delay } => file_peers::measure(&bench, rounds(3), *delay, &mut report)?,
+        What::Migrate { megabytes } => migrate::measure(&bench, rounds(5), megabytes, &mut report)?,
         What::Store => store::measure(&bench, rounds(5), &mut report)?,
         What::Idle { seconds, containers } => {
             idle::measure(&bench, *seconds, &mut report)?;
@@ -193,6 +201,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             network::measure(&bench, rounds(5), &mut report)?;
             files::measure(&bench, rounds(3).min(5), None, &mut report)?;
             file_peers::measure(&bench, rounds(3).min(5), 0, &mut report)?;
+            migrate::measure(&bench, rounds(5), &migrate::SIZES, &mut report)?;
             store::measure(&bench, rounds(5), &mut report)?;
             idle::measure(&bench, 20, &mut report)?;
             idle::containers(&bench, 100, &mut report)?;
