@@ -58,8 +58,8 @@ struct World {
     /// The transfer that a frozen source waits for.
     outgoing: Option<u32>,
     incoming: BTreeMap<u32, Destination>,
-    /// The transfer that each node holds a copy for.
-    holding: [Option<u32>; 2],
+    /// The transfer and placement that each node holds a copy for.
+    holding: [Option<(u32, Placement)>; 2],
     /// The node that is responsible for the process: the destination of the last commit.
     owner: usize,
     moves: u32,
@@ -102,9 +102,11 @@ impl World {
                 Command::Clear(node) => {
                     self.after(40, ORIGIN, Input::Home(home::Event::Cleared(node)));
                 }
-                Command::Finish { status: MOVED, .. } => self.decide(ORIGIN, Event::Commit),
+                Command::Finish { status: MOVED, .. } => {
+                    self.decide(ORIGIN, self.placement, Event::Commit);
+                }
                 Command::Finish { status, .. } => {
-                    self.decide(ORIGIN, Event::Abort);
+                    self.decide(ORIGIN, self.placement, Event::Abort);
                     self.exit_status = Some(status);
                     self.at_home(home::Event::CallerGone { pid: PID });
                 }
@@ -119,8 +121,8 @@ impl World {
         let (commands, from) = (self.away.step(event), OTHER as u16);
         for command in &commands {
             match *command {
-                Command::Start(_) => self.decide(OTHER, Event::Commit),
-                Command::Discard(_) => self.decide(OTHER, Event::Abort),
+                Command::Start(key) => self.decide(OTHER, key.placement, Event::Commit),
+                Command::Discard(key) => self.decide(OTHER, key.placement, Event::Abort),
                 Command::Kill(key) => {
                     self.copies[OTHER] = Replica::Absent;
                     self.at_other(away::Event::Exited(key, KILLED));
@@ -137,15 +139,19 @@ impl World {
         commands
     }
 
-    fn decide(&mut self, node: usize, event: Event) {
-        if let Some(number) = self.holding[node] {
+    fn decide(&mut self, node: usize, placement: Placement, event: Event) {
+        if let Some((number, _)) = self.holding[node].filter(|held| held.1 == placement) {
             self.transfer(node, number, event);
         }
     }
 
     fn transfer(&mut self, node: usize, number: u32, event: Event) {
         let verdict = self.incoming.entry(number).or_default().step(event);
-        let Some(verdict) = verdict.filter(|_| self.holding[node] == Some(number)) else { return };
+        let Some(verdict) =
+            verdict.filter(|_| self.holding[node].is_some_and(|held| held.0 == number))
+        else {
+            return;
+        };
         self.holding[node] = None;
         let runs = verdict == Verdict::Run;
         self.copies[node] = if runs { Replica::Running } else { Replica::Absent };
@@ -196,7 +202,8 @@ impl World {
         } else {
             return false;
         }
-        (self.copies[node], self.holding[node]) = (Replica::Held, Some(number));
+        self.copies[node] = Replica::Held;
+        self.holding[node] = Some((number, departure.unwrap_or(self.placement)));
         self.transfer(node, number, Event::Restored);
         true
     }
