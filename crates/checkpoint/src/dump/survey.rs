@@ -139,6 +139,13 @@ pub(super) fn survey(
                 Err(Error::Busy(_)) if !is_frozen => continue,
                 Err(error) => return Err(error),
             };
+            // What `/proc/PID` shows depends on the node. Most programs close such a file at once.
+            if matches!(open.path.strip_prefix(b"/proc/"), Some([b'0'..=b'9', ..])) {
+                if is_frozen {
+                    return busy(format!("descriptor {number} is {}", shown(&open.path)));
+                }
+                continue;
+            }
             let same_link = by_link.entry(open.path.clone()).or_default();
             let is_same =
                 |at: &&usize| pipe::same_description(&opens[**at].fd, &open.fd) == Ok(true);

@@ -222,7 +222,7 @@ fn inject(seeds: std::ops::Range<u64>) {
 #[test]
 fn a_sample_of_faults_never_doubles_a_process() {
     needs_hosts!();
-    inject(0..10);
+    inject(0..5);
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn node_keeps_its_connections_and_takes_new_ones() {
 }
 
 #[test]
-fn a_threaded_jvm_program_moves() {
+fn a_threaded_jvm_program_moves_ten_times() {
     moves("javac", &[], "java -XX:TieredStopAtLevel=1 -Xmx64m Threads.java; exit", &[]);
 }
 

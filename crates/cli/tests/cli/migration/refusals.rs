@@ -10,6 +10,7 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
     let cases = [
         ("children", "add --tree"),
         ("pidfd", "pidfd"),
+        ("process_file", "/status"),
         ("netlink", "not Unix, TCP or UDP"),
         ("shared_memory", "shares memory"),
         ("shared_listener", "another process shares"),

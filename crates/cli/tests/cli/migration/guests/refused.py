@@ -24,6 +24,8 @@ if case == 'children':
         os._exit(0)
 elif case == 'pidfd':
     held = os.pidfd_open(os.getpid())
+elif case == 'process_file':
+    held = open('/proc/self/status')
 elif case == 'netlink':
     held = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW)
 elif case == 'shared_memory':
