@@ -15,6 +15,7 @@ use dvs_sys::{descriptor, pipe};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
 
 const F_GETSIG: i32 = 11;
 const F_GETOWN_EX: i32 = 16;
@@ -91,6 +92,30 @@ struct Dump<'a> {
     /// By link text of the pipe or of the first socket.
     channels: HashMap<&'a [u8], usize>,
     externals: usize,
+}
+
+/// Reads a timerfd. A timer that is due but has not fired yet reads like one that is disarmed.
+fn timerfd(tracee: &Tracee, number: i32) -> Result<FileKind> {
+    /// How long a timer with an interval is watched before it counts as disarmed.
+    const EXPIRY_TIMEOUT: Duration = Duration::from_millis(50);
+    let deadline = Instant::now() + EXPIRY_TIMEOUT;
+    loop {
+        // This brings the tick count of a periodic timer up to date.
+        syscall!(tracee, SYS_timerfd_gettime, number, DATA)?;
+        let info = proc::text(tracee.pid, &format!("fdinfo/{number}"))?;
+        let (clock, ticks) =
+            (proc::number(&info, "clockid:", 10)?, proc::number(&info, "ticks:", 10)?);
+        let mut setting: [u64; 4] = tracee.words(DATA)?;
+        let (is_periodic, is_counting) = (setting[..2] != [0; 2], setting[2..] != [0; 2]);
+        if ticks > 0 && !(is_periodic && is_counting) {
+            // It has just fired, so the next expiry is one interval away, or never.
+            setting.copy_within(..2, 2);
+        } else if is_periodic && !is_counting && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_micros(200));
+            continue;
+        }
+        return Ok(FileKind::TimerFd { clock, ticks, setting });
+    }
 }
 
 impl<'a> Dump<'a> {
@@ -174,18 +199,7 @@ impl<'a> Dump<'a> {
                 count: proc::number(&open.info, "eventfd-count:", 16)?,
                 semaphore: proc::word(&open.info, "eventfd-semaphore:") == Some("1"),
             },
-            "[timerfd]" => {
-                // This brings the tick count of a periodic timer up to date.
-                syscall!(tracee, SYS_timerfd_gettime, open.number(), DATA)?;
-                let info = proc::text(tracee.pid, &format!("fdinfo/{}", open.number()))?;
-                let (clock, ticks) =
-                    (proc::number(&info, "clockid:", 10)?, proc::number(&info, "ticks:", 10)?);
-                let mut setting: [u64; 4] = tracee.words(DATA)?;
-                if ticks > 0 && setting[..2] == [0; 2] {
-                    setting = [0; 4];
-                }
-                FileKind::TimerFd { clock, ticks, setting }
-            }
+            "[timerfd]" => timerfd(tracee, open.number())?,
             "[signalfd]" => FileKind::SignalFd(proc::number(&open.info, "sigmask:", 16)?),
             _ => {
                 let mut watches: Vec<_> = entries("inotify ")
