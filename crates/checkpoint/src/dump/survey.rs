@@ -41,11 +41,12 @@ impl Outsiders {
         self.by_link.get(link).map_or(&[], Vec::as_slice)
     }
 
-    fn share_description(&self, process: u32, open: &Open) -> bool {
-        let shares = |&(other, number): &(u32, i32)| {
+    /// The first process that shares this description. The caller comes last.
+    fn sharer(&self, process: u32, open: &Open) -> Option<u32> {
+        let shares = |&&(other, number): &&(u32, i32)| {
             ptrace::share(process, other, Shared::File(open.number(), number)) == Ok(true)
         };
-        self.holders(&open.path).iter().any(shares)
+        self.holders(&open.path).iter().find(shares).map(|holder| holder.0)
     }
 
     /// Whether one of them has the file with this link text and inode open.
@@ -210,8 +211,11 @@ fn classify(
         let Some(kind) = ANONYMOUS.into_iter().find(|kind| kind.as_bytes() == name) else {
             return open.refuse(&format!("of kind {}, which cannot move", shown(name)));
         };
-        if outsiders.share_description(process, open) {
-            return open.refuse(&format!("an {kind} that another process shares"));
+        if let Some(other) = outsiders.sharer(process, open) {
+            let shared =
+                format!("descriptor {} is an {kind} that another process shares", open.number());
+            // The caller duplicates descriptors briefly, also under numbers that it has just closed.
+            return if other == std::process::id() { busy(shared) } else { unsupported(shared) };
         }
         open.must_be_empty = kind == "inotify";
         return Ok(Class::Anonymous(kind));
@@ -250,7 +254,7 @@ fn classify(
             })
         }
         Origin::Shared if pipe::capacity(&open.fd).is_ok() => Ok(Class::External),
-        Origin::Shared if outsiders.share_description(process, open) => Ok(Class::External),
+        Origin::Shared if outsiders.sharer(process, open).is_some() => Ok(Class::External),
         Origin::Shared if is_deleted && outsiders.have_open(&open.path, open.inode) => {
             Ok(Class::External)
         }
