@@ -33,6 +33,22 @@ pub struct Settings {
     pub health_start_interval: Option<u64>,
     /// Hidden parts of the host that are shown without `-v`.
     pub host_view: HostView,
+    /// Running processes are not moved to balance the load.
+    pub no_balance: bool,
+    /// The container grows with its load up to this many nodes, and shrinks back to [`ContainerOptions::nodes`].
+    pub max_nodes: Option<u16>,
+    /// The names of the nodes that it may use. If empty, it may use any.
+    pub on: Vec<String>,
+    /// Programs see the CPUs and memory of all nodes.
+    pub view_all_nodes: bool,
+    /// CPU limit of all nodes together, in thousandths.
+    pub total_millicpus: Option<u32>,
+    /// Memory limit of all nodes together, in bytes.
+    pub total_memory: Option<u64>,
+    /// Limit of processes and threads on all nodes together.
+    pub total_pids: Option<u32>,
+    /// Its CPU weight against other containers on the same node.
+    pub cpu_shares: Option<u32>,
 }
 
 /// The caller's tools and project. Each path is the same on the host and in the container.

@@ -38,6 +38,8 @@ pub trait NodeContext: Send + Sync {
     fn link_members(&self) -> Result<(), Failure>;
     /// Reports that the kernel killed a process of the container for lack of memory.
     fn report_oom_kill(&self, container: &str);
+    /// Records an event of the container, for `dvs events`.
+    fn report_event(&self, container: &str, action: &str, attributes: Vec<(String, String)>);
     /// Reports that the container's programs have ended. Its name may be reused.
     fn container_ended(&self, home: &Arc<Home>);
     /// Reports that the container's resources are released.

@@ -5,7 +5,9 @@ pub(crate) mod man;
 pub(crate) mod mounts;
 pub(crate) mod named_signals;
 pub(crate) mod networks;
+pub(crate) mod node_range;
 pub(crate) mod quantities;
+pub(crate) mod resources;
 pub(crate) mod times;
 pub(crate) mod verbs;
 
@@ -13,9 +15,11 @@ use crate::arguments::containers::{
     ContainersArguments, DownArguments, EventsArguments, LabelMatch, LifeArguments,
     MetricsArguments, NamesArguments, ProjectArguments, UpArguments,
 };
+use crate::arguments::node_range::NodeRange;
+use crate::arguments::resources::ResourceArguments;
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::cluster::add::AddArguments;
-use crate::cluster::drain::NodesArguments;
+use crate::cluster::drain::{DrainArguments, NodesArguments};
 use crate::containers::snapshots::SnapshotCommand;
 use crate::run::host_view::HomeMode;
 use crate::run::sandbox::SandboxArguments;
@@ -302,10 +306,13 @@ copy-on-write. The rest of this machine's files are shown read-only; /home, /roo
 other private places are hidden, except for the toolchains on your PATH and the rest of the current
 repository (see --home).")]
 pub(crate) struct RunArguments {
-    /// On how many nodes. With no daemons running they are started for this command only
-    /// [default: all daemons that run, or one].
-    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
-    pub(crate) nodes: Option<u16>,
+    /// On how many nodes; with MIN:MAX the number follows the load. With no daemons running they are started for
+    /// this command only [default: all nodes of the cluster, also those that join later, or one].
+    #[arg(short, long, value_name = "N|MIN:MAX")]
+    pub(crate) nodes: Option<NodeRange>,
+    /// Use only these nodes of the cluster.
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', conflicts_with = "hosts")]
+    pub(crate) on: Vec<String>,
     /// On this host and on these, which are reached by your ssh. Nothing has to be installed there;
     /// only a cached copy of dvs remains.
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
@@ -339,6 +346,9 @@ pub(crate) struct RunArguments {
     /// Where programs run [default: load].
     #[arg(long, value_enum)]
     pub(crate) place: Option<PlaceArgument>,
+    /// With --place load, do not move running processes off overloaded nodes.
+    #[arg(long)]
+    pub(crate) no_balance: bool,
     /// Network: dc has one address and one localhost over all nodes, and a way outside; none is a
     /// loopback of its own on each node; host is the host's network. Any other NAME is dc, and finds the
     /// containers that are in NAME, too, by their names; can be given several times [default: dc].
@@ -365,6 +375,8 @@ pub(crate) struct RunArguments {
     /// Processes and threads it may have on each node; -1 or 0: any number.
     #[arg(long, value_name = "N", alias = "pids-limit", allow_negative_numbers = true, value_parser = -1..=i64::from(u32::MAX))]
     pub(crate) pids: Option<i64>,
+    #[command(flatten)]
+    pub(crate) resources: ResourceArguments,
     /// Keep all writes in the container: the current folder becomes copy-on-write.
     #[arg(long)]
     pub(crate) isolated: bool,
@@ -393,6 +405,7 @@ impl Default for RunArguments {
     fn default() -> Self {
         RunArguments {
             nodes: None,
+            on: Vec::new(),
             hosts: Vec::new(),
             ssh_only: false,
             name: None,
@@ -404,6 +417,7 @@ impl Default for RunArguments {
             image: "host".into(),
             layer: Vec::new(),
             place: None,
+            no_balance: false,
             network: Vec::new(),
             network_alias: Vec::new(),
             publish: Vec::new(),
@@ -412,6 +426,7 @@ impl Default for RunArguments {
             cpus: None,
             memory: None,
             pids: None,
+            resources: ResourceArguments::default(),
             isolated: false,
             stats: None,
             hostname: None,
@@ -555,17 +570,8 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
         after_help = "Examples:\n  dvs node add b me@c\n\nIf this host belongs to no cluster, one is made. The hosts must reach each other by TCP."
     )]
     Add(AddArguments),
-    /// Give nodes no new containers and programs; what runs there goes on.
-    #[command(
-        after_help = "Examples:\n  dvs node drain b\n  dvs node drain --wait b && ssh b reboot"
-    )]
-    Drain {
-        #[command(flatten)]
-        nodes: NodesArguments,
-        /// Return only when no container has a part on them any more.
-        #[arg(long)]
-        wait: bool,
-    },
+    /// Give nodes no new containers and programs; what runs there goes on or migrates.
+    Drain(DrainArguments),
     /// Give drained nodes work again.
     #[command(after_help = "Examples:\n  dvs node resume b")]
     Resume(NodesArguments),

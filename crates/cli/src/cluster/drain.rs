@@ -21,11 +21,23 @@ pub(crate) struct NodesArguments {
     list: ListArguments,
 }
 
+/// Arguments of `dvs node drain`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  dvs node drain b\n  dvs node drain --wait b && ssh b reboot")]
+pub(crate) struct DrainArguments {
+    #[command(flatten)]
+    nodes: NodesArguments,
+    /// Return only when no container has a part on them any more.
+    #[arg(long)]
+    wait: bool,
+}
+
 /// `dvs node drain`.
 ///
 /// # Errors
 /// When a node is not known or not reached.
-pub(crate) fn drain(arguments: &NodesArguments, wait: bool) -> Result<u8, Failure> {
+pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
+    let DrainArguments { nodes: arguments, wait } = arguments;
     let client = set(&arguments.nodes, true)?;
     loop {
         let found = find(&client, &arguments.nodes)?;

@@ -103,7 +103,7 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
         NodeCommand::Stop(arguments) => stop(&arguments),
         NodeCommand::Restart(arguments) => restart(&arguments),
         NodeCommand::Add(arguments) => add::add(&arguments),
-        NodeCommand::Drain { nodes, wait } => drain::drain(&nodes, wait),
+        NodeCommand::Drain(arguments) => drain::drain(&arguments),
         NodeCommand::Resume(nodes) => drain::resume(&nodes),
         NodeCommand::Token(arguments) => hosts::token(&arguments),
         NodeCommand::Join(arguments) => hosts::join(&arguments),

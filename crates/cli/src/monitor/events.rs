@@ -62,6 +62,15 @@ pub(crate) fn events(arguments: &EventsArguments) -> Result<u8, Failure> {
     }
 }
 
+/// The events that the reachable daemons of this host have recorded since a time.
+pub(crate) fn past(since: i64) -> Vec<Event> {
+    let mut events = Vec::new();
+    if let Err(failure) = (Daemons { since, ..Daemons::default() }).join(&mut events) {
+        log::debug!("not all events were read: {}", failure.message);
+    }
+    events
+}
+
 /// The daemons of this host, which come and go, by their folders.
 #[derive(Default)]
 struct Daemons {

@@ -3,4 +3,5 @@
 pub(crate) mod events;
 pub(crate) mod metrics;
 pub(crate) mod stats;
+pub(crate) mod summary;
 pub(crate) mod top;

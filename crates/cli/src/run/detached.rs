@@ -124,7 +124,7 @@ pub(crate) fn start(
 
 /// A node that stays; with none running they are started, and that is said.
 fn node(arguments: &RunArguments) -> Result<Client, Failure> {
-    staying_node(arguments.nodes.unwrap_or(1))
+    staying_node(arguments.nodes.map_or(1, |nodes| nodes.min))
 }
 
 /// The first node that stays, of so many at least; with none running they are started, and that is

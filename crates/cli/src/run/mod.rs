@@ -12,13 +12,12 @@ mod toolchains;
 use crate::arguments::mounts::Mount;
 use crate::arguments::named_signals;
 use crate::arguments::quantities;
-use crate::arguments::{
-    ExecArguments, NetworkArgument, ProgramArguments, RunArguments, StatsArgument,
-};
+use crate::arguments::{ExecArguments, NetworkArgument, ProgramArguments, RunArguments};
 use crate::cluster::bootstrap::Target;
 use crate::cluster::nodes::{self, Reached};
 use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
+use crate::monitor::summary::Summary;
 use crate::streams::attach::{self, Signals, Streams};
 use crate::streams::detach::DetachKeys;
 use crate::streams::line::{self, Line};
@@ -27,7 +26,7 @@ use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{
     ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, ProgramOptions, Publish, Request,
-    ShareOption, Statistics, Text,
+    ShareOption, Text,
 };
 use dvs_api::settings::Settings;
 use dvs_daemon::spawn::Ephemeral;
@@ -82,7 +81,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         _ => {
             folders.clean_stale();
             nodes::check_machine()?;
-            let count = arguments.nodes.unwrap_or(1);
+            let count = arguments.nodes.map_or(1, |nodes| nodes.min);
             let (session, client) = Ephemeral::start(&folders, count, &arguments.clock_offset)?;
             match ssh::connect(&remote, &client, session.cluster(), !arguments.ssh_only) {
                 Ok(made) => connections = Some(made),
@@ -113,7 +112,9 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         }
     };
     let mut line = Line::plain(client)?;
+    let began = dvs_sys::clock::real();
     let result = attach::follow(&mut line, request, streams, &signals, clean);
+    let summary = stats.map(|form| Summary::collect(form, line.started_in(), began));
     // The end of the connection ends the container, however the program's following ended.
     drop(line);
     shares::remove_anonymous(&folders.state);
@@ -128,8 +129,8 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         folders.clean_stale();
     }
     let ended = result?;
-    if let (Some(form), Some(statistics)) = (stats, &ended.statistics) {
-        print_statistics(form, statistics);
+    if let (Some(summary), Some(statistics)) = (summary, &ended.statistics) {
+        summary.print(statistics);
     }
     Ok(exit_code(&ended))
 }
@@ -196,6 +197,10 @@ pub(crate) fn options(
     let mut settings = Settings::default();
     settings.host_view = host_view::find(arguments, &image, &current, &shared)?;
     arguments.sandbox.apply(&mut settings, &shared)?;
+    arguments.resources.apply(&mut settings)?;
+    settings.no_balance = arguments.no_balance;
+    settings.max_nodes = arguments.nodes.and_then(|nodes| nodes.max);
+    settings.on.clone_from(&arguments.on);
     // Toolchains find their files through HOME. Another user has a home of its own.
     let keeps_home = host_view::home().is_some_and(|home| {
         let has_tools = settings.host_view.toolchains.iter().any(|it| it.starts_with(&home));
@@ -220,7 +225,7 @@ pub(crate) fn options(
     let networks = named_networks(arguments)?;
     let mut options = ContainerOptions {
         name: arguments.name.clone(),
-        nodes: arguments.nodes,
+        nodes: arguments.nodes.map(|nodes| nodes.min),
         image,
         hostname: arguments.hostname.clone(),
         network,
@@ -398,84 +403,5 @@ pub(crate) fn warn_of_lowered<'a>(home: &Client, ulimits: impl Iterator<Item = &
                 node.name
             ));
         }
-    }
-}
-
-fn print_statistics(form: StatsArgument, statistics: &Statistics) {
-    let text = match form {
-        StatsArgument::Json => json(statistics).to_string(),
-        StatsArgument::Text => readable(statistics),
-    };
-    eprintln!("{text}");
-}
-
-fn json(statistics: &Statistics) -> serde_json::Value {
-    let nodes: Vec<serde_json::Value> = statistics
-        .nodes
-        .iter()
-        .map(|node| {
-            serde_json::json!({
-                "id": node.id, "node": node.name, "placed": node.placed, "stayed": node.stayed,
-            })
-        })
-        .collect();
-    let stayed: serde_json::Map<String, serde_json::Value> =
-        statistics.stayed.iter().map(|(reason, count)| (reason.clone(), (*count).into())).collect();
-    serde_json::json!({
-        "wall_seconds": seconds(statistics.wall_microseconds),
-        "placed": statistics.nodes.iter().map(|node| node.placed).sum::<u64>(),
-        "nodes": nodes,
-        "stayed": stayed,
-    })
-}
-
-fn readable(statistics: &Statistics) -> String {
-    let mut lines = vec![format!("dvs: {:.3} s", seconds(statistics.wall_microseconds))];
-    for node in &statistics.nodes {
-        lines.push(match node.stayed {
-            Some(stayed) => format!(
-                "dvs: {}: {} programs placed from other nodes, {stayed} started there",
-                node.name, node.placed
-            ),
-            None => format!("dvs: {}: all programs, by itself", node.name),
-        });
-    }
-    for (reason, count) in &statistics.stayed {
-        lines.push(format!("dvs: {count} stayed where they were: {reason}"));
-    }
-    lines.join("\n")
-}
-
-fn seconds(microseconds: u64) -> f64 {
-    // Exact up to 285 years.
-    microseconds as f64 / 1e6
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dvs_api::protocol::NodeStatistics;
-
-    #[test]
-    fn statistics_are_told_in_both_forms() {
-        let node = |id: u16, placed| NodeStatistics {
-            id,
-            name: format!("n{id}"),
-            placed,
-            stayed: Some(2),
-        };
-        let statistics = Statistics {
-            nodes: vec![node(1, 0), node(2, 7)],
-            stayed: vec![("has children".into(), 3)],
-            wall_microseconds: 1_500_000,
-        };
-        let value = json(&statistics);
-        assert_eq!(value["placed"], 7);
-        assert_eq!(value["wall_seconds"], 1.5);
-        assert_eq!(value["nodes"][1]["placed"], 7);
-        assert_eq!(value["stayed"]["has children"], 3);
-        let text = readable(&statistics);
-        assert!(text.starts_with("dvs: 1.500 s\n") && text.contains("n2: 7 programs"), "{text}");
-        assert!(text.contains("3 stayed where they were: has children"));
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct Line {
     request: Option<Request>,
     /// Signals that were sent and not answered.
     unheard: VecDeque<Request>,
+    /// The name of the container in which the program has started.
+    started_in: Option<String>,
 }
 
 struct Container {
@@ -45,7 +47,18 @@ impl Line {
     /// Never in practice.
     pub(crate) fn plain(client: Client) -> Result<Line, Failure> {
         client.be_patient()?;
-        Ok(Line { client, container: None, request: None, unheard: VecDeque::new() })
+        Ok(Line {
+            client,
+            container: None,
+            request: None,
+            unheard: VecDeque::new(),
+            started_in: None,
+        })
+    }
+
+    /// The name of the container in which the program has started.
+    pub(crate) fn started_in(&self) -> Option<&str> {
+        self.started_in.as_deref()
     }
 
     /// To the home of a container.
@@ -134,6 +147,9 @@ impl Line {
 
     /// Notes where the next daemon has to go on.
     fn note(&mut self, response: &Response) {
+        if let Response::Started { container, .. } = response {
+            self.started_in = Some(container.clone());
+        }
         match &mut self.request {
             Some(Request::Exec(_, _, ticket)) => {
                 ticket.started |= matches!(response, Response::Started { .. });

@@ -3,10 +3,12 @@
 #[macro_use]
 mod world;
 
+mod balancing;
 mod commands;
 mod compat;
 mod datagrams;
 mod detached;
+mod elasticity;
 mod endpoints;
 mod error_kinds;
 mod faults;
@@ -25,6 +27,7 @@ mod passing;
 mod passthrough;
 mod placement;
 mod projects;
+mod resources;
 mod restart;
 mod rights;
 mod running;

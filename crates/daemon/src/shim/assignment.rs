@@ -108,6 +108,12 @@ impl Duty {
         self.shim.ask(&Report::OomKill, REPORT_TIMEOUT, Pending::wait::<()>);
     }
 
+    /// Has the daemon record an event of the container.
+    pub(crate) fn report_event(&self, action: &str, attributes: Vec<(String, String)>) {
+        let report = Report::Event { action: action.to_owned(), attributes };
+        self.shim.ask(&report, REPORT_TIMEOUT, Pending::wait::<()>);
+    }
+
     /// The container's neighbours, which the daemon knows.
     pub(crate) fn neighbours(&self) -> Arc<dyn Neighbours> {
         Arc::new(AtDaemon { shim: Arc::clone(&self.shim), id: self.id })

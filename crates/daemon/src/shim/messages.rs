@@ -154,4 +154,6 @@ pub(super) enum Report {
     ConnectNeighbour { of: u64, dial: Dial },
     /// The kernel killed a process of the container for lack of memory. Answer: nothing.
     OomKill,
+    /// An event of the container. Answer: nothing.
+    Event { action: String, attributes: Vec<(String, String)> },
 }

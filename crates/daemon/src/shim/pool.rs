@@ -196,6 +196,12 @@ impl Pool {
                 remote.inspect(|remote| host.report_oom_kill(&remote.name()));
                 reply.send(&(), None);
             }
+            Report::Event { action, attributes } => {
+                if let Some(remote) = remote {
+                    host.events().tell(&action, &remote.name(), attributes);
+                }
+                reply.send(&(), None);
+            }
             Report::Traffic(links) => {
                 remote.inspect(|remote| lock(&self.state).traffic.told(remote.id(), links));
             }

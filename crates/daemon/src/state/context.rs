@@ -68,6 +68,13 @@ impl NodeContext for Host {
         }
     }
 
+    fn report_event(&self, container: &str, action: &str, attributes: Vec<(String, String)>) {
+        match self.duty() {
+            Some(duty) => duty.report_event(action, attributes),
+            None => self.events().tell(action, container, attributes),
+        }
+    }
+
     fn container_ended(&self, home: &Arc<Home>) {
         let same = |slot: &Slot| slot.id() == home.id();
         let mut homes = lock(&self.homes);

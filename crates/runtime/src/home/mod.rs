@@ -1,9 +1,12 @@
 //! A container at its home: made over all its nodes, its programs, its end on all of them.
 
+mod balance;
 mod checkpoints;
+mod drain;
 mod linger;
 mod migration;
 mod oom;
+mod pool;
 mod running;
 mod update;
 
@@ -355,6 +358,8 @@ impl Home {
             return Err(failure);
         }
         home.monitor_oom_kills();
+        home.start_pool();
+        home.start_balancer();
         Ok(home)
     }
 

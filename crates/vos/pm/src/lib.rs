@@ -6,7 +6,10 @@
 
 #![forbid(unsafe_code)]
 
+pub mod balance;
 pub mod blocks;
 pub mod core;
+pub mod elasticity;
 pub mod messages;
 pub mod placement;
+pub mod quota;

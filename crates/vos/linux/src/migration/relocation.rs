@@ -53,6 +53,12 @@ impl Migrations {
 }
 
 impl Personality {
+    /// Whether a process with a pid of this block has moved to another node and still runs there.
+    #[must_use]
+    pub fn has_pids_of(&self, block: dvs_pm::blocks::Block) -> bool {
+        self.migrations.highest_relocated(block.first..block.end()).is_some()
+    }
+
     /// Tells all nodes that these pids belong to this node, or no longer do.
     pub(super) fn announce_relocation(&self, pids: Vec<u32>, ended: bool) {
         if !pids.is_empty() {

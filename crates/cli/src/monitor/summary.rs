@@ -1,0 +1,120 @@
+//! `dvs run --stats`: what ran where, printed when the container has ended.
+
+use crate::arguments::StatsArgument;
+use crate::monitor::events;
+use dvs_api::manage::Event;
+use dvs_api::protocol::Statistics;
+use std::collections::BTreeMap;
+
+/// The part of the summary that must be collected while the nodes still run.
+pub(crate) struct Summary {
+    form: StatsArgument,
+    migrations: Vec<Event>,
+}
+
+impl Summary {
+    /// Collects the migrations of a container that was created after `since`.
+    pub(crate) fn collect(form: StatsArgument, container: Option<&str>, since: i64) -> Summary {
+        let mut migrations = events::past(since);
+        migrations.retain(|it| it.action == "migrate" && Some(it.container.as_str()) == container);
+        Summary { form, migrations }
+    }
+
+    /// Prints the summary on standard error.
+    pub(crate) fn print(&self, statistics: &Statistics) {
+        let text = match self.form {
+            StatsArgument::Json => json(statistics, &self.migrations).to_string(),
+            StatsArgument::Text => readable(statistics, &self.migrations),
+        };
+        eprintln!("{text}");
+    }
+}
+
+fn json(statistics: &Statistics, migrations: &[Event]) -> serde_json::Value {
+    let nodes: Vec<serde_json::Value> = statistics
+        .nodes
+        .iter()
+        .map(|node| {
+            serde_json::json!({
+                "id": node.id, "node": node.name, "placed": node.placed, "stayed": node.stayed,
+            })
+        })
+        .collect();
+    let stayed: serde_json::Map<String, serde_json::Value> =
+        statistics.stayed.iter().map(|(reason, count)| (reason.clone(), (*count).into())).collect();
+    serde_json::json!({
+        "wall_seconds": seconds(statistics.wall_microseconds),
+        "placed": statistics.nodes.iter().map(|node| node.placed).sum::<u64>(),
+        "nodes": nodes,
+        "stayed": stayed,
+        "migrations": migrations.iter().map(migration_json).collect::<Vec<_>>(),
+    })
+}
+
+fn readable(statistics: &Statistics, migrations: &[Event]) -> String {
+    let mut lines = vec![format!("dvs: {:.3} s", seconds(statistics.wall_microseconds))];
+    for node in &statistics.nodes {
+        lines.push(match node.stayed {
+            Some(stayed) => format!(
+                "dvs: {}: {} programs placed from other nodes, {stayed} started there",
+                node.name, node.placed
+            ),
+            None => format!("dvs: {}: all programs, by itself", node.name),
+        });
+    }
+    for (reason, count) in &statistics.stayed {
+        lines.push(format!("dvs: {count} stayed where they were: {reason}"));
+    }
+    let mut counts: BTreeMap<[&str; 3], usize> = BTreeMap::new();
+    for event in migrations {
+        *counts.entry(["from", "to", "reason"].map(|name| attribute(event, name))).or_default() +=
+            1;
+    }
+    for ([from, to, reason], count) in counts {
+        lines.push(format!("dvs: {count} migrated from {from} to {to}: {reason}"));
+    }
+    lines.join("\n")
+}
+
+fn attribute<'a>(event: &'a Event, name: &str) -> &'a str {
+    event.attributes.iter().find(|it| it.0 == name).map_or("", |it| &it.1)
+}
+
+fn migration_json(event: &Event) -> serde_json::Value {
+    let [pid, from, to, reason] = ["pid", "from", "to", "reason"].map(|it| attribute(event, it));
+    serde_json::json!({ "pid": pid.parse::<u32>().ok(), "from": from, "to": to, "reason": reason })
+}
+
+fn seconds(microseconds: u64) -> f64 {
+    // Exact up to 285 years.
+    microseconds as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dvs_api::protocol::NodeStatistics;
+
+    #[test]
+    fn statistics_are_told_in_both_forms() {
+        let node = |id: u16, placed| NodeStatistics {
+            id,
+            name: format!("n{id}"),
+            placed,
+            stayed: Some(2),
+        };
+        let statistics = Statistics {
+            nodes: vec![node(1, 0), node(2, 7)],
+            stayed: vec![("has children".into(), 3)],
+            wall_microseconds: 1_500_000,
+        };
+        let value = json(&statistics, &[]);
+        assert_eq!(value["placed"], 7);
+        assert_eq!(value["wall_seconds"], 1.5);
+        assert_eq!(value["nodes"][1]["placed"], 7);
+        assert_eq!(value["stayed"]["has children"], 3);
+        let text = readable(&statistics, &[]);
+        assert!(text.starts_with("dvs: 1.500 s\n") && text.contains("n2: 7 programs"), "{text}");
+        assert!(text.contains("3 stayed where they were: has children"));
+    }
+}

@@ -1,0 +1,1 @@
+//! The load balancer, worker pools and the evacuation of a node.

@@ -1,0 +1,1 @@
+//! Containers that grow and shrink while they run.

@@ -1,0 +1,1 @@
+//! `--view dc` and limits that span nodes.

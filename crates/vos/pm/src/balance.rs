@@ -1,0 +1,1 @@
+//! Decides which running process moves to which node.

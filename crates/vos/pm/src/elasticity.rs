@@ -1,0 +1,1 @@
+//! Decides when a container takes another node or gives one back.

@@ -1,0 +1,1 @@
+//! Divides a container's total limits among its nodes.
