@@ -60,6 +60,13 @@ pub trait Sandbox: Sync {
     fn keeps_inodes(&self) -> bool;
     /// Opens a file of the shared file system as the sandbox's root, if the path leads to this inode.
     fn open_as_root(&self, path: &[u8], flags: i32, inode: u64) -> Option<std::os::fd::OwnedFd>;
+    /// Opens a file that was classified as [`Origin::Unnamed`].
+    ///
+    /// # Errors
+    /// The file no longer exists.
+    fn open_unnamed(&self, inode: u64, flags: i32) -> Result<std::os::fd::OwnedFd>;
+    /// Whether a listening socket stands in for one of another node.
+    fn is_remote_listener(&self, socket: &std::os::fd::OwnedFd) -> bool;
     /// The path of a directory of the shared file system.
     fn directory_path(&self, inode: u64) -> Option<Vec<u8>>;
     /// While `active`, a process's `F_GETLK` lists its own locks, and its lock requests always
@@ -80,6 +87,8 @@ pub trait Sandbox: Sync {
 pub enum Origin {
     /// In a file system that the destination sees under the same paths and inode numbers.
     Shared,
+    /// Shared memory in that file system, which the destination reaches by its inode number alone.
+    Unnamed,
     /// Somewhere that only the source can reach.
     Local,
     /// The file cannot move. The text completes "it has ...".

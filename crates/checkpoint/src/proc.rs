@@ -120,6 +120,8 @@ impl Mounts {
             let id = words.next()?.parse().ok()?;
             let (major, minor) = words.nth(1)?.split_once(':')?;
             let kind = words.skip_while(|word| *word != "-").nth(1)?;
+            // The view's files stand in for those of procfs, under the same paths on every node.
+            let kind = if line.contains(" - fuse dvs-view ") { "proc" } else { kind };
             Some((id, ((major.parse().ok()?, minor.parse().ok()?), kind.to_owned())))
         };
         Ok(Mounts(text(process, "mountinfo")?.lines().filter_map(parse).collect()))

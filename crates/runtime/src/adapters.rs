@@ -400,6 +400,13 @@ impl Hooks for TreeHooks {
         });
     }
 
+    fn broken_pipe(&self, thread: u32) {
+        if let Ok(status) = dvs_sys::task::TaskStatus::read(thread) {
+            // The thread may have been killed meanwhile.
+            let _ = dvs_sys::process::tgkill(status.process, thread, libc::SIGPIPE);
+        }
+    }
+
     fn shared_memory_seen(&self, pid: u32, name: &[u8], is_new: bool) {
         if let Some(personality) = self.personality() {
             personality.shares_memory(pid, name, is_new);

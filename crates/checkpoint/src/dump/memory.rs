@@ -108,16 +108,19 @@ fn backing(dumper: &Dumper<'_>, area: &Area) -> Result<Option<Backing>> {
     if !area.shared && (area.inode == 0 || path == b"/dev/zero") {
         return Ok(Some(if area.has_flag("gd") { Backing::Stack } else { Backing::Anonymous }));
     }
-    if path.ends_with(b" (deleted)") || path.starts_with(b"[anon_shmem") {
-        return if area.shared { Ok(None) } else { refuse("a deleted file privately") };
-    }
+    let file = |path: &[u8]| Backing::File {
+        file: NamedFile { path: path.to_vec().into(), inode: Some(area.inode) },
+        base: area.range.start.wrapping_sub(area.offset),
+        shared: area.shared,
+        may_write: area.shared && area.has_flag("mw"),
+    };
+    let is_deleted = path.ends_with(b" (deleted)") || path.starts_with(b"[anon_shmem");
+    let copied = || if area.shared { Ok(None) } else { refuse("a deleted file privately") };
     match dumper.sandbox.origin(path, dumper.mounts.by_device(area.device), area.inode) {
-        Origin::Shared => Ok(Some(Backing::File {
-            file: NamedFile { path: path.to_vec().into(), inode: Some(area.inode) },
-            base: area.range.start.wrapping_sub(area.offset),
-            shared: area.shared,
-            may_write: area.shared && area.has_flag("mw"),
-        })),
+        Origin::Unnamed if dumper.sandbox.keeps_inodes() => Ok(Some(file(b""))),
+        Origin::Unnamed => copied(),
+        _ if is_deleted => copied(),
+        Origin::Shared => Ok(Some(file(path))),
         Origin::Local => refuse("a file that only this node can open"),
         Origin::Unsupported(what) => refuse(what),
     }

@@ -45,6 +45,8 @@ pub struct External {
     pub position: u64,
     /// Its link text in `/proc`.
     pub path: Vec<u8>,
+    /// Other processes use this end of the pipe, or accept from this listener, too.
+    pub is_shared: bool,
 }
 
 /// A process of the tree.

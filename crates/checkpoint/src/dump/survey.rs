@@ -49,6 +49,15 @@ impl Outsiders {
         self.holders(&open.path).iter().find(shares).map(|holder| holder.0)
     }
 
+    /// Whether one of them has the same end of a pipe open.
+    fn have_end(&self, open: &Open) -> bool {
+        self.holders(&open.path).iter().any(|(process, number)| {
+            let info = proc::text(*process, &format!("fdinfo/{number}"));
+            let flags = info.and_then(|info| proc::number(&info, "flags:", 8));
+            flags.is_ok_and(|flags| (flags as i32 ^ open.flags) & libc::O_ACCMODE == 0)
+        })
+    }
+
     /// Whether one of them has the file with this link text and inode open.
     pub(super) fn have_open(&self, link: &[u8], inode: u64) -> bool {
         self.holders(link).iter().any(|(process, number)| {
@@ -89,6 +98,8 @@ pub(super) struct Open {
     pub(super) class: Class,
     /// What is queued in it cannot be copied.
     pub(super) must_be_empty: bool,
+    /// See [`External::is_shared`].
+    is_shared: bool,
 }
 
 impl Open {
@@ -106,6 +117,7 @@ impl Open {
                 flags: self.flags,
                 position: self.position,
                 path: self.path.clone(),
+                is_shared: self.is_shared,
             })
         })
     }
@@ -196,6 +208,7 @@ fn read(
         info,
         class: Class::External,
         must_be_empty: false,
+        is_shared: false,
     };
     Ok((open, mount))
 }
@@ -221,6 +234,7 @@ fn classify(
         return Ok(Class::Anonymous(kind));
     }
     if open.path.starts_with(b"pipe:") {
+        open.is_shared = outsiders.have_end(open);
         return Ok(if outsiders.holders(&open.path).is_empty() {
             Class::Pipe
         } else {
@@ -228,7 +242,7 @@ fn classify(
         });
     }
     if open.path.starts_with(b"socket:") {
-        return classify_socket(open, outsiders);
+        return classify_socket(dumper.sandbox, open, outsiders);
     }
     if open.info.contains("\nlock:") {
         return open.refuse("a file with a lock or lease that only this node knows");
@@ -241,6 +255,15 @@ fn classify(
     let is_deleted = open.path.ends_with(b" (deleted)");
     match dumper.sandbox.origin(&open.path, file_system, open.inode) {
         Origin::Unsupported(what) => open.refuse(what),
+        Origin::Unnamed if !dumper.sandbox.keeps_inodes() => open.refuse("a file in /dev/shm"),
+        // Reopening gives it an offset of its own, which only a file that is mapped does not need.
+        Origin::Unnamed if open.position != 0 && outsiders.sharer(process, open).is_some() => {
+            open.refuse("a file in /dev/shm whose offset another process shares")
+        }
+        Origin::Unnamed => {
+            open.path.clear();
+            Ok(Class::Named { verify: true })
+        }
         Origin::Local => {
             let is_stateless = |it: stat::Stat| {
                 it.mode & libc::S_IFMT == libc::S_IFCHR && libc::major(it.rdev) == 1
@@ -263,12 +286,17 @@ fn classify(
     }
 }
 
-fn classify_socket(open: &mut Open, outsiders: &Outsiders) -> Result<Class> {
+fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders) -> Result<Class> {
     let info = SocketInfo::of(&open.fd)?;
     let holders = outsiders.holders(&open.path);
     let is_unix_stream = (info.family, info.kind) == (libc::AF_UNIX, libc::SOCK_STREAM);
     let is_connected_stream = is_unix_stream && inet::unix_peer(&open.fd).is_ok();
     if is_connected_stream && !holders.is_empty() {
+        return Ok(Class::External);
+    }
+    let has_other_user = holders.iter().any(|holder| holder.0 != std::process::id());
+    if has_other_user && listener::listens(&open.fd) || sandbox.is_remote_listener(&open.fd) {
+        open.is_shared = true;
         return Ok(Class::External);
     }
     let shared = format!("descriptor {} is a socket that another process shares", open.number());

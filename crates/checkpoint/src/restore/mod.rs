@@ -320,6 +320,10 @@ fn pid_is_taken(pid: u32) -> Result<()> {
 /// Opens a file in the tracee and checks that it is the dumped one.
 fn open(sandbox: &dyn Sandbox, tracee: &Tracee, file: &NamedFile, flags: i32) -> Result<u64> {
     let flags = flags & !(libc::O_CREAT | libc::O_EXCL | libc::O_TRUNC) | libc::O_NOCTTY;
+    if let Some(inode) = file.inode.filter(|_| file.path.is_empty()) {
+        // `O_TMPFILE` stays among the flags of a file that was created with it.
+        return tracee.give(sandbox.open_unnamed(inode, flags & !libc::O_TMPFILE)?.as_fd());
+    }
     let opened =
         syscall!(tracee, SYS_openat, libc::AT_FDCWD, tracee.put_string(&file.path)?, flags, 0);
     // A ghost has given up the privileges with which its program opened the file.

@@ -67,8 +67,8 @@ fn readable(statistics: &Statistics, migrations: &[Event]) -> String {
     }
     let mut counts: BTreeMap<[&str; 3], usize> = BTreeMap::new();
     for event in migrations {
-        *counts.entry(["from", "to", "reason"].map(|name| attribute(event, name))).or_default() +=
-            1;
+        let [_, way @ ..] = migration(event);
+        *counts.entry(way).or_default() += 1;
     }
     for ([from, to, reason], count) in counts {
         lines.push(format!("dvs: {count} migrated from {from} to {to}: {reason}"));
@@ -76,13 +76,22 @@ fn readable(statistics: &Statistics, migrations: &[Event]) -> String {
     lines.join("\n")
 }
 
-fn attribute<'a>(event: &'a Event, name: &str) -> &'a str {
-    event.attributes.iter().find(|it| it.0 == name).map_or("", |it| &it.1)
+/// The pid, source, destination and reason of a `migrate` event.
+pub(crate) fn migration(event: &Event) -> [&str; 4] {
+    let value = |name| event.attributes.iter().find(|it| it.0 == name).map_or("", |it| &*it.1);
+    ["pid", "from", "to", "reason"].map(value)
 }
 
-fn migration_json(event: &Event) -> serde_json::Value {
-    let [pid, from, to, reason] = ["pid", "from", "to", "reason"].map(|it| attribute(event, it));
-    serde_json::json!({ "pid": pid.parse::<u32>().ok(), "from": from, "to": to, "reason": reason })
+/// A `migrate` event for programs.
+pub(crate) fn migration_json(event: &Event) -> serde_json::Value {
+    let [pid, from, to, reason] = migration(event);
+    serde_json::json!({
+        "container": event.container,
+        "pid": pid.parse::<u32>().ok(),
+        "from": from,
+        "to": to,
+        "reason": reason,
+    })
 }
 
 fn seconds(microseconds: u64) -> f64 {

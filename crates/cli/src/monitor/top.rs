@@ -6,10 +6,11 @@ use crate::cluster::nodes;
 use crate::containers::{self, AGAIN, lists};
 use crate::failure::{Failure, one_line};
 use crate::monitor::stats::{self, Meter, Row};
+use crate::monitor::{events, summary};
 use crate::output::{self, Table};
 use crate::streams::attach::Signals;
 use crate::streams::terminal::{self, Raw};
-use dvs_api::manage::ContainerDetails;
+use dvs_api::manage::{ContainerDetails, Event};
 use dvs_api::protocol::{LinkInfo, NodeInfo, ProcessInfo, WindowSize};
 use dvs_store::folders::Folders;
 use dvs_sys::clock;
@@ -24,6 +25,9 @@ const PAUSE: u32 = 1000;
 const SHORT: Duration = Duration::from_millis(500);
 /// Most processes shown.
 const BUSIEST: usize = 20;
+/// Most migrations shown, and the nanoseconds for which each one is.
+const MIGRATIONS: usize = 5;
+const MIGRATION_AGE: i64 = 60_000_000_000;
 /// Lines of a screen that are no rows: its title, and the heads of the tables with the gaps.
 const FRAME: usize = 10;
 /// Into the other screen, cursor hidden; and back.
@@ -36,6 +40,8 @@ struct View {
     containers: Vec<ContainerDetails>,
     rows: Vec<Row>,
     processes: Vec<ProcessInfo>,
+    /// The latest first.
+    migrations: Vec<Event>,
 }
 
 /// `dvs top`.
@@ -124,7 +130,11 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
     processes.sort_by_key(|process| std::cmp::Reverse(process.cpu_microseconds));
     let mut rows = meter.rows(usage, clock::monotonic());
     rows.sort_by(|left, right| right.cpu_percent.total_cmp(&left.cpu_percent));
-    Ok(View { nodes, containers: found, rows, processes })
+    let mut migrations = events::past(clock::real() - MIGRATION_AGE);
+    migrations.retain(|event| event.action == "migrate");
+    migrations.sort_by_key(|event| std::cmp::Reverse(event.time));
+    migrations.truncate(MIGRATIONS);
+    Ok(View { nodes, containers: found, rows, processes, migrations })
 }
 
 /// The processes of the busiest parts of containers; within each, those that have used most come first.
@@ -220,7 +230,13 @@ fn text(view: &View, most: usize) -> String {
         ]);
     }
     let between = if links.is_empty() { String::new() } else { between.text() + "\n" };
-    format!("{}\n{between}{}\n{}", nodes.text(), parts.text(), processes.text())
+    let mut moves = Table::new(&["MIGRATED PID", "CONTAINER", "FROM", "TO", "REASON"]);
+    for event in view.migrations.iter().take(most) {
+        let [pid, from, to, reason] = summary::migration(event);
+        moves.row([pid, &event.container, from, to, reason].map(str::to_owned).into());
+    }
+    let moves = if view.migrations.is_empty() { String::new() } else { moves.text() + "\n" };
+    format!("{}\n{between}{}\n{moves}{}", nodes.text(), parts.text(), processes.text())
 }
 
 /// The text as a screen of this size: cut, not wrapped.
@@ -265,7 +281,14 @@ fn json(view: &View) -> serde_json::Value {
         })
     });
     let (processes, links): (Vec<_>, Vec<_>) = (processes.collect(), links.collect());
-    serde_json::json!({ "nodes": nodes, "links": links, "containers": parts, "processes": processes })
+    let migrations: Vec<_> = view.migrations.iter().map(summary::migration_json).collect();
+    serde_json::json!({
+        "nodes": nodes,
+        "links": links,
+        "containers": parts,
+        "processes": processes,
+        "migrations": migrations,
+    })
 }
 
 #[cfg(test)]
@@ -294,6 +317,7 @@ mod tests {
             ..NodeInfo::default()
         };
         View {
+            migrations: Vec::new(),
             nodes: vec![node("n1", 1), node("n2", 2)],
             containers: Vec::new(),
             rows: vec![row("n2", 150.0), row("n1", 25.0), row("n1", 0.5)],

@@ -3,7 +3,6 @@
 #[macro_use]
 mod world;
 
-mod balancing;
 mod commands;
 mod compat;
 mod datagrams;

@@ -46,7 +46,7 @@ fn workers_of_python_stay_with_their_semaphores_and_what_they_start_is_spread() 
     }
     let world = World::new();
     std::fs::write(world.work().join("pool.py"), POOL).unwrap();
-    for (way, said) in [("fork", "0 2 0 0\n"), ("spawn", "0 2 0 1\n"), ("forkserver", "0 2 0 0\n")]
+    for (way, said) in [("fork", "0 2 1 0\n"), ("spawn", "0 2 1 1\n"), ("forkserver", "0 2 1 0\n")]
     {
         let ran =
             world.run(&["--nodes=3", "--place=spread", "/usr/bin/python3", "-B", "pool.py", way]);

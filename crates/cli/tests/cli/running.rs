@@ -554,11 +554,11 @@ fn programs_are_kept_together_as_long_as_they_share_something() {
             eval "$1"; together=$(nodes); sleep 1.2; echo $together $(nodes)
             eval "$2"; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
         }
-        shared ': >/dev/shm/memory' 'rm /dev/shm/memory'
+        : >/dev/shm/memory; nodes
         shared 'perl -e "semget 77, 1, 01600"' 'ipcrm -S 77'
         shared 'perl -e "msgget 77, 01600"' 'ipcrm -Q 77'"#;
     let ran = world.run(&["--nodes", "3", "--place", "spread", "--", "bash", "-c", script]);
-    assert_eq!(ran.good(), "1 1\n1 1\n1 1\n");
+    assert_eq!(ran.good(), "2\n1 1\n1 1\n");
     world.nothing_left();
 }
 
@@ -570,7 +570,7 @@ fn the_memory_of_postgresql_gathers_nobody_and_is_one() {
         cp $(command -v perl) postgres
         ./postgres -e 'shmget 77, 56, 01600; open F, ">/dev/shm/PostgreSQL.1"'
         nodes() { for i in 1 2 3 4; do sh -c ': & echo $(($! / 8192))'; done >blocks; sort -u blocks | wc -l; }
-        nodes; : >/dev/shm/other; nodes; rm /dev/shm/other; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
+        nodes; perl -e 'semget 78, 1, 01600'; nodes; ipcrm -S 78; until [ $(nodes) -gt 1 ]; do sleep 0.1; done
         for i in 1 2 3 4; do ./postgres -e 'print defined(shmget 77, 56, 01600)'; done
         ./postgres -MIPC::SysV=shmat -e 'shmat shmget(77, 56, 01600), undef, 0; open F, ">held"; sleep 600' &
         until [ -e held ]; do sleep 0.02; done

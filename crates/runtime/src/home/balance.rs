@@ -1,9 +1,41 @@
 //! Starts the load balancer of a container and reports its moves.
 
-use super::Home;
-use std::sync::Arc;
+use super::{Home, lock};
+use dvs_api::settings::Settings;
+use dvs_linux::balancer::Owner;
+use dvs_pm::balance::Move;
+use dvs_pm::placement::Policy;
+use std::sync::{Arc, Weak};
+
+struct WeakHome(Weak<Home>);
+
+impl Owner for WeakHome {
+    fn allows_moves(&self) -> bool {
+        self.0.upgrade().is_some_and(|home| !home.is_frozen() && home.outcome().is_none())
+    }
+
+    fn memory_limit(&self) -> Option<u64> {
+        self.0.upgrade().and_then(|home| lock(&home.options).memory)
+    }
+
+    fn moved(&self, Move { pid, from, to, cause }: Move) {
+        if let Some(home) = self.0.upgrade() {
+            home.report_migration(pid, (from, to), &cause.to_string());
+        }
+    }
+}
 
 impl Home {
     /// Starts the balancer, if the container's placement policy has one.
-    pub(super) fn start_balancer(self: &Arc<Self>) {}
+    pub(super) fn start_balancer(self: &Arc<Self>) {
+        let is_off = Settings::of(&lock(&self.options)).is_ok_and(|it| it.no_balance);
+        if is_off || self.description.policy != Policy::Load || self.description.members.len() == 1
+        {
+            return;
+        }
+        let owner = Arc::new(WeakHome(Arc::downgrade(self)));
+        if let Err(error) = self.part.personality.start_balancer(owner) {
+            log::warn!("container {}: no thread for the balancer: {error}", self.name());
+        }
+    }
 }

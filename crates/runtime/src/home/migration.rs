@@ -25,6 +25,12 @@ impl Home {
             },
         };
         let status = self.part.personality.migrate(request);
+        if matches!(status.outcome, None | Some(Ok(()))) {
+            self.part.personality.exempt_from_balancing(status.pid);
+        }
+        if status.outcome == Some(Ok(())) && status.from != status.to {
+            self.report_migration(status.pid, (status.from, status.to), "requested");
+        }
         let (pid, to) = (status.pid, self.name_of(status.to));
         match status.outcome {
             Some(Err(Refusal::NoProcess)) => Err(ErrorKind::NotFound
@@ -51,6 +57,18 @@ impl Home {
                 done: outcome.is_some(),
             }),
         }
+    }
+
+    /// Records a completed migration for `dvs events`, `dvs top` and `--stats`.
+    pub(super) fn report_migration(&self, pid: u32, (from, to): (u16, u16), reason: &str) {
+        let attributes = [
+            ("pid", pid.to_string()),
+            ("from", self.name_of(from)),
+            ("to", self.name_of(to)),
+            ("reason", reason.to_owned()),
+        ];
+        let attributes = attributes.map(|(name, value)| (name.to_owned(), value));
+        self.host.report_event(&self.name(), "migrate", attributes.into());
     }
 
     fn member_named(&self, node: &str) -> Result<u16, Error> {

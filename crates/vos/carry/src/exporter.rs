@@ -26,17 +26,25 @@ const CARRIED_FLAGS: i32 = libc::O_NONBLOCK;
 pub struct Exporter {
     engine: Arc<Engine>,
     named_sockets: bool,
+    shared_pipes: Vec<i32>,
 }
 
 impl Exporter {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
-        Exporter { engine, named_sockets: false }
+        Exporter { engine, named_sockets: false, shared_pipes: Vec::new() }
     }
 
     /// Also accepts connected Unix sockets that have names. Their stand-ins show none.
     #[must_use]
     pub fn with_named_sockets(&self) -> Self {
         Exporter { named_sockets: true, ..self.clone() }
+    }
+
+    /// Makes proxy files of the pipes with these numbers, so that each read and write happens on the real pipe
+    /// before it returns. Processes that share a pipe under a lock depend on that.
+    #[must_use]
+    pub fn with_shared_pipes(&self, numbers: Vec<i32>) -> Self {
+        Exporter { shared_pipes: numbers, ..self.clone() }
     }
 
     /// Takes the descriptors of a program that shall run on node `to`.
@@ -118,10 +126,11 @@ impl Exporter {
         });
         let owner = (attributes.uid, attributes.gid);
         let pipe = (attributes.device, attributes.inode);
+        let is_shared = self.shared_pipes.contains(&number);
         let input = |own: OwnedFd| Prepared::Input {
             own,
             pipe,
-            ahead: !stores.contains(&pipe),
+            ahead: !is_shared && !stores.contains(&pipe),
             flags: kept_flags,
             attributes,
         };
@@ -137,7 +146,13 @@ impl Exporter {
                     Err(error) if error.errno == libc::ENXIO => None,
                     Err(error) => return Err(failure(error)),
                 };
-                Prepared::Output { own, flags: kept_flags, owner }
+                match own {
+                    Some(own) if is_shared => {
+                        let flags = kept_flags | libc::O_WRONLY.cast_unsigned();
+                        Prepared::Input { own, pipe, ahead: false, flags, attributes }
+                    }
+                    own => Prepared::Output { own, flags: kept_flags, owner },
+                }
             }
             Class::PipeReader => {
                 let own = own_pipe(fd, libc::O_RDONLY).map_err(failure)?;

@@ -59,6 +59,28 @@ impl Carrier {
         }
     }
 
+    /// The origin and the original of a stand-in that has outlived its program: a terminal, a proxy for a pipe, or
+    /// the write end of a pipe.
+    #[must_use]
+    pub fn origin_of(&self, fd: &OwnedFd, flags: i32) -> Option<(u16, Original)> {
+        let engine = &self.engine;
+        let Ok(found) = stat::fstat(fd) else {
+            let inode = inode_number(fd).ok().filter(|it| it & FOREIGN_INODE != 0)?;
+            return engine
+                .shared_pipe(inode)
+                .map(|it| (it.home(), Original::Description(it.description)));
+        };
+        engine.locked(|state, _| match found.mode & libc::S_IFMT {
+            libc::S_IFIFO if access(flags) == libc::O_WRONLY => {
+                state.away_stream_with(found.inode).map(|(home, it)| (home, Original::Pipe(it)))
+            }
+            libc::S_IFCHR => {
+                state.away_terminal(found.rdev).map(|(home, it)| (home, Original::Terminal(it)))
+            }
+            _ => None,
+        })
+    }
+
     /// At the origin: a descriptor for an original, with the access mode in `flags`.
     ///
     /// `None` if the original is closed, or is a named FIFO.

@@ -16,6 +16,8 @@ use std::collections::HashMap;
 
 /// What names of FIFOs in the tree's root begin with.
 pub const FIFO_PREFIX: &str = ".dvs-fifo-";
+/// What the one-time names of shared memory files begin with, see [`crate::Client::open_shared_memory`].
+pub const MEMORY_PREFIX: &str = ".dvs-shm-";
 /// Most names that wait to be opened.
 pub const MAX_FIFO_NAMES: usize = 1024;
 
@@ -26,11 +28,20 @@ pub(crate) struct FifoNames(HashMap<Vec<u8>, (InodeId, bool)>);
 impl FifoNames {
     /// A name for an end of a FIFO.
     pub(crate) fn add(&mut self, fifo: InodeId, writers: bool, random: u128) -> Option<Vec<u8>> {
+        self.insert(FIFO_PREFIX, (fifo, writers), random)
+    }
+
+    /// A name for a shared memory file.
+    pub(crate) fn add_memory(&mut self, file: InodeId, random: u128) -> Option<Vec<u8>> {
+        self.insert(MEMORY_PREFIX, (file, false), random)
+    }
+
+    fn insert(&mut self, prefix: &str, target: (InodeId, bool), random: u128) -> Option<Vec<u8>> {
         if self.0.len() >= MAX_FIFO_NAMES {
             return None;
         }
-        let name = format!("{FIFO_PREFIX}{random:032x}").into_bytes();
-        self.0.insert(name.clone(), (fifo, writers));
+        let name = format!("{prefix}{random:032x}").into_bytes();
+        self.0.insert(name.clone(), target);
         Some(name)
     }
 

@@ -104,6 +104,9 @@ pub trait Hooks: Send + Sync {
     /// Another node has taken the pages of a file that programs here have mapped, and may change them.
     fn pages_taken(&self) {}
 
+    /// A thread has written to a proxy of a pipe that has no reader, and must get `SIGPIPE`.
+    fn broken_pipe(&self, _thread: u32) {}
+
     /// Somebody who sees the mount is to look a path up, without following a link at its end; may wait for that.
     fn look_up(&self, _path: &[u8]) {}
 

@@ -2,6 +2,10 @@
 
 use dvs_fs::messages::{InodeId, LockKind};
 use dvs_fs_client::OpenFolder;
+use std::os::fd::OwnedFd;
+
+/// Opens a path inside the container.
+pub type Opener<'a> = dyn Fn(&[u8]) -> Result<OwnedFd, i32> + 'a;
 
 /// An execve as it is about to happen.
 #[derive(Debug, Clone, Copy)]
@@ -78,9 +82,17 @@ pub trait Files: Send + Sync {
         Err(libc::ENOLCK)
     }
 
-    /// Whether there may be anything below `/dev/shm` that [gathers programs](crate::core::sharing::is_own_file).
+    /// Whether there may be anything below `/dev/shm` apart from [private segments](crate::core::sharing::is_own_file).
     fn has_shared_memory(&self) -> bool {
         true
+    }
+
+    /// See [`dvs_fs_client::Client::open_shared_memory`].
+    ///
+    /// # Errors
+    /// errno.
+    fn open_shared_memory(&self, _inode: u64, _open: &Opener<'_>) -> Result<OwnedFd, i32> {
+        Err(libc::ENOSYS)
     }
 
     /// A program of this node is about to watch files; when this returns, changes by others are told.

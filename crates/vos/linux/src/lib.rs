@@ -13,6 +13,7 @@
 //! | [`quirks`] | special cases by program name |
 //! | `supervisor` | trapped calls, conversion, ghosts, placed programs, signals, identities |
 //! | [`migration`] | moving running processes between nodes |
+//! | [`balancer`] | choosing the processes to move |
 //! | `view` | the processes of other nodes in `/proc` |
 //! | [`messages`] | what the personalities of a DC say to each other |
 //! | [`ports`], [`adapters`] | launcher, carrier, other nodes |
@@ -27,6 +28,7 @@
 #![forbid(unsafe_code)]
 
 pub mod adapters;
+pub mod balancer;
 mod both_ends;
 pub mod core;
 pub mod files;
@@ -34,12 +36,12 @@ pub mod ids;
 pub mod image;
 pub mod messages;
 pub mod migration;
-mod multiprocessing;
 pub mod observers;
 mod output_sync;
 pub mod ports;
 pub mod quirks;
 pub mod reason;
+mod shared_memory;
 pub mod statistics;
 mod supervisor;
 pub mod traps;

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const VERSION: u16 = 17;
+pub const VERSION: u16 = 18;
 /// Longest frame: a program's strings and its descriptors.
 pub const MAX_FRAME: usize = MAX_STRINGS + (64 << 10);
 
@@ -190,6 +190,13 @@ pub enum Request {
     Migrate(MigrationRequest),
     /// One step of the transfer with this number, which the asking node chose. Answer: `Restore`.
     Restore(u64, Box<Step>),
+    /// List the roots of the node's process trees. Answer: `Roots`.
+    Roots,
+    /// Measure the node's processes for the balancer. Answer: `Sample`.
+    Sample {
+        /// The container's memory limit on each node.
+        memory_limit: Option<u64>,
+    },
     /// A restored checkpoint uses these pids, so they must not be allocated. Answer: `Done`.
     SkipPids(Vec<u32>),
 }
@@ -275,6 +282,10 @@ pub enum Answer {
     Migration(MigrationStatus),
     /// The outcome of a [`Step`]. The value is 0 unless the step says otherwise.
     Restore(Result<u64, dvs_checkpoint::Error>),
+    /// Pids and process names.
+    Roots(Vec<(u32, String)>),
+    /// The measurements of one node.
+    Sample(dvs_pm::balance::Sample),
 }
 
 /// Where a process stands, in the DC's pids.

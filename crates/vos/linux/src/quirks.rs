@@ -32,13 +32,8 @@ pub enum Quirk {
     OutputSync,
     /// Its shared memory does not pull other programs to its node. By `comm`.
     PrivateMemory,
-    /// The file's existence does not pull programs to its node. By file name in `/dev/shm`.
+    /// Mapping the file does not keep a process's children on its node. By file name in `/dev/shm`.
     PrivateMemoryFile,
-    /// Neither the file's existence nor its use pulls programs to its node. By file name in
-    /// `/dev/shm`.
-    WorkerSemaphore,
-    /// Stays if its parent has mapped a semaphore. By any argument.
-    Worker,
     /// Stays on its caller's node. By any argument.
     ForkServer,
     /// `wait4` includes the resource usage of placed descendants. By `comm`.
@@ -188,19 +183,6 @@ pub const TABLE: &[Row] = &[
         matching: Match::Prefix,
         quirk: Quirk::PrivateMemoryFile,
         reason: "Only the server's forks open PostgreSQL's dynamic shared memory segments.",
-    },
-    Row {
-        names: &["sem.mp-"],
-        matching: Match::Prefix,
-        quirk: Quirk::WorkerSemaphore,
-        reason: "Python's multiprocessing gives semaphores random names that only its workers \
-                 learn.",
-    },
-    Row {
-        names: &["--multiprocessing-fork", "--billiard-fork"],
-        matching: Match::Exact,
-        quirk: Quirk::Worker,
-        reason: "Workers of multiprocessing and billiard open their parent's semaphores.",
     },
     Row {
         names: &[".forkserver import "],

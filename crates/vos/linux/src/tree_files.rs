@@ -4,13 +4,14 @@
 //! outdated answer is harmless: whoever executes the program finds out what is true.
 
 use crate::core::sharing::is_own_file;
-use crate::files::{Files, Probe, Verdict};
+use crate::files::{Files, Opener, Probe, Verdict};
 use crate::quirks::Quirk;
 use dvs_fs::messages::{
     Attributes, Credentials, DirectoryEntry, InodeId, LockKind, Operation, Outcome,
 };
 use dvs_fs_client::{Client, OpenFolder};
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -215,6 +216,10 @@ impl Files for TreeFiles {
         let folder = self.client.root().and_then(|root| below(below(root, b"dev")?, b"shm"));
         let gathers = |entry: &DirectoryEntry| is_name(entry) && !is_own_file(&entry.name);
         folder.is_none_or(|folder| self.entry(folder.inode, gathers) != Ok(None))
+    }
+
+    fn open_shared_memory(&self, inode: u64, open: &Opener<'_>) -> Result<OwnedFd, i32> {
+        self.client.open_shared_memory(InodeId { number: inode, generation: 0 }, open)
     }
 
     fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {

@@ -196,6 +196,16 @@ impl Placement {
         self.nodes.keys().copied()
     }
 
+    /// The last report of each node. Nodes on one kernel are not counted as each other's rivals.
+    #[must_use]
+    pub fn loads(&self) -> BTreeMap<u16, Load> {
+        let rivals = |view: &View| if view.shares_kernel { 0 } else { view.load.rivals };
+        self.nodes
+            .iter()
+            .map(|(node, it)| (*node, Load { rivals: rivals(it), ..it.load }))
+            .collect()
+    }
+
     /// The CPUs of all nodes that take programs; a part of one counts as one.
     #[must_use]
     pub fn cpus(&self) -> usize {

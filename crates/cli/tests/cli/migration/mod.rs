@@ -1,5 +1,6 @@
 //! Live migration. Each guest checks its own state until the file `stop` appears.
 
+mod balancing;
 mod checkpoints;
 mod faults;
 mod programs;

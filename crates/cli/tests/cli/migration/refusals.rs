@@ -13,7 +13,7 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
         ("process_file", "/status"),
         ("netlink", "not Unix, TCP or UDP"),
         ("shared_memory", "shares memory"),
-        ("shared_listener", "another process shares"),
+        ("shared_socket", "another process shares"),
         ("seccomp", "seccomp filter"),
         ("locked_directory", "locked with flock"),
         ("half_closed", "half closed"),

@@ -204,6 +204,15 @@ impl State {
         self.away.bodies.get(&program)?.streams.iter().find(is_it).map(|(_, stream)| *stream)
     }
 
+    /// The origin and the stream of the stand-in pipe with this inode, whichever program it was made for.
+    pub(crate) fn away_stream_with(&self, inode: u64) -> Option<(u16, StreamId)> {
+        let is_it = |stream: &Stream| {
+            let found = dvs_sys::stat::fstat(&stream.fd);
+            found.is_ok_and(|it| it.inode == inode && it.mode & libc::S_IFMT == libc::S_IFIFO)
+        };
+        self.away.streams.iter().find(|(_, stream)| is_it(stream)).map(|(name, _)| *name)
+    }
+
     /// Whether a program has sockets.
     pub(crate) fn away_has_sockets(&self, program: ProgramKey) -> bool {
         self.away.bodies.get(&program).is_some_and(|body| body.sockets)

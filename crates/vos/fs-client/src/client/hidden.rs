@@ -65,6 +65,24 @@ impl Client {
         opened
     }
 
+    /// Opens a shared memory file that may have no name any more. `open` gets a path that is valid once.
+    ///
+    /// The kernel sees the same inode as under any other name, so all users on this node share its pages and futexes.
+    ///
+    /// # Errors
+    /// `ENFILE` over [`crate::fifo::MAX_FIFO_NAMES`]; those of `open`.
+    pub fn open_shared_memory<T>(
+        &self,
+        file: InodeId,
+        open: impl FnOnce(&[u8]) -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        let name = self.fifos.lock().unwrap().add_memory(file, rand::random());
+        let name = name.ok_or(libc::ENFILE)?;
+        let opened = open(&[b"/", name.as_slice()].concat());
+        self.take_fifo(&name);
+        opened
+    }
+
     pub(crate) fn take_fifo(&self, name: &[u8]) -> Option<(InodeId, bool)> {
         self.fifos.lock().unwrap().take(name)
     }

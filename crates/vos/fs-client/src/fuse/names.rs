@@ -38,6 +38,9 @@ impl Session {
         if h.node == ROOT_ID && name.starts_with(crate::fifo::FIFO_PREFIX.as_bytes()) {
             return self.lookup_fifo(h, name, body);
         }
+        if tree && h.node == ROOT_ID && name.starts_with(crate::fifo::MEMORY_PREFIX.as_bytes()) {
+            return self.lookup_shared_memory(h, name, body);
+        }
         if tree && h.node == ROOT_ID && name.starts_with(crate::sockets::FOLDER_PREFIX.as_bytes()) {
             return self.lookup_socket_folder(name, body);
         }
@@ -48,6 +51,16 @@ impl Session {
         let found = self.client.look_ahead(convert::credentials(h), parent, name)?;
         let entry = self.entry(h, place.below(name), found).ok_or(libc::EIO)?;
         self.looked_up(h, (parent, name), found, entry, body)
+    }
+
+    /// Looks up a name from [`crate::Client::open_shared_memory`].
+    fn lookup_shared_memory(&self, h: &Header, name: &[u8], body: &mut Body) -> Served {
+        let (file, _) = self.client.take_fifo(name).ok_or(libc::ENOENT)?;
+        let attributes = self.client.attributes(convert::credentials(h), file)?.0;
+        let node = self.nodes.lock().unwrap().enter_unnamed(file).ok_or(libc::ENOENT)?;
+        self.spend_fifo_name(name);
+        body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
+        Ok(Answer::Body)
     }
 
     /// Answers a lookup from what is kept here. `None`: that is not enough.

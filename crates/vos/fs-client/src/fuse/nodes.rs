@@ -183,6 +183,14 @@ impl Nodes {
         Some(id)
     }
 
+    /// Enters a shared memory file for which the server has counted no reference. Opening it keeps it alive.
+    pub(super) fn enter_unnamed(&mut self, inode: InodeId) -> Option<u64> {
+        if !self.by_inode.contains_key(&inode) {
+            self.insert(Node::new(Some(inode), Place::SharedMemory));
+        }
+        self.enter(inode, Place::SharedMemory, false)
+    }
+
     /// An id of its own for an attached description, whether its file is in the tree or not: so it
     /// can be opened with the rights of the description, not of the file.
     pub(super) fn enter_attached(&mut self, inode: Option<InodeId>) -> u64 {

@@ -54,9 +54,14 @@ impl Session {
         flags: u32,
     ) -> Served {
         let (data, wait) = (data.to_vec(), flags & libc::O_NONBLOCK.cast_unsigned() == 0);
+        let (session, thread) = (Arc::clone(self), h.pid);
         self.on_description(device, h, file, wait, move |file, call, wait| {
+            let sent = file.description.send(call, &data, wait);
+            if sent == Err(libc::EPIPE) {
+                session.hooks.broken_pipe(thread);
+            }
             let mut body = Body::new();
-            body.size(file.description.send(call, &data, wait)?);
+            body.size(sent?);
             Ok(body.bytes().to_vec())
         })
     }

@@ -26,26 +26,23 @@ pub fn keeps_to_itself(name: &[u8]) -> bool {
     Quirk::PrivateMemory.applies_to(name)
 }
 
-/// Whether a name below `/dev/shm` is of such a program, or a semaphore of Python's `multiprocessing`, whose workers
-/// are kept with their parent.
+/// Whether a name below `/dev/shm` is of such a program.
 #[must_use]
 pub fn is_own_file(name: &[u8]) -> bool {
-    Quirk::PrivateMemoryFile.applies_to(name) || Quirk::WorkerSemaphore.applies_to(name)
+    Quirk::PrivateMemoryFile.applies_to(name)
 }
 
-/// Whether the use of a file below `/dev/shm` gathers programs. glibc makes each semaphore under a passing name, and
-/// links it to the one that tells what it is.
+/// Whether a process that maps this file below `/dev/shm` keeps the programs that it starts on its node.
+/// Semaphores, which glibc names `sem.*`, do not.
 #[must_use]
-pub fn gathers(name: &[u8], is_new: bool) -> bool {
-    let is_passing =
-        is_new && name.strip_prefix(b"sem.").is_some_and(|rest| rest.len() == b"XXXXXX".len());
-    !is_passing && !Quirk::WorkerSemaphore.applies_to(name)
+pub fn gathers(name: &[u8], _is_new: bool) -> bool {
+    !name.starts_with(b"sem.") && !is_own_file(name)
 }
 
 /// Something that programs share.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Thing {
-    /// Memory below `/dev/shm`, or an object of System V without a key.
+    /// An object of System V without a key.
     Unnamed,
     /// A socket that does not reach over nodes, or not with what it passes.
     Socket,
@@ -166,6 +163,19 @@ impl Sharing {
         self.nodes.keys().next().copied()
     }
 
+    /// What is shared on this node, as [`Sharing::begins`] must hear it on a node that joins.
+    #[must_use]
+    pub fn shared_here(&self) -> Vec<Thing> {
+        let can_end = self.nodes.get(&self.here);
+        let unnamed = can_end.map(|can_end| if *can_end { Thing::Unnamed } else { Thing::Socket });
+        let here = self.things.iter().filter(|(_, node)| **node == self.here);
+        let named = here.map(|(thing, _)| match thing {
+            Thing::Memory(key) if self.is_own(*key) => Thing::OwnMemory(*key),
+            other => other.clone(),
+        });
+        named.chain(unnamed).collect()
+    }
+
     /// The other nodes that have, or had, a [`Thing::OwnMemory`] with this key.
     #[must_use]
     pub fn others_with_own(&self, key: i32) -> Vec<u16> {
@@ -268,8 +278,8 @@ mod tests {
 
     #[test]
     fn a_semaphore_gathers_by_its_true_name() {
-        assert!(!gathers(b"sem.Ab3dEf", true) && !gathers(b"sem.mp-x1y2z3w4", false));
-        assert!(gathers(b"sem.Ab3dEf", false) && gathers(b"sem.jobs", true) && gathers(b"", false));
+        assert!(!gathers(b"sem.jobs", false) && !gathers(b"PostgreSQL.1", false));
+        assert!(gathers(b"ring", false));
     }
 
     #[test]

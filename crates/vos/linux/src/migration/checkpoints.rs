@@ -108,7 +108,7 @@ impl Personality {
         loop {
             self.gather(&job, process).map_err(text_of)?;
             let attempt = || {
-                let container = Container::new(self)?;
+                let container = Container::new(self)?.with_new_inodes();
                 let mut dumper = Dumper::new(&container, process, true)?;
                 let bytes = dumper.check()?.0;
                 let mut frozen = dumper.freeze()?;

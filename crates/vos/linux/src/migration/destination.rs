@@ -140,11 +140,12 @@ impl Personality {
                 name,
                 pid: opening.pid,
                 holder,
-                imports: Imports::new(self),
+                imports: Imports::new(self, name.0),
                 restorer: Restorer::new(&container, placeholder, pages),
                 state: Vec::new(),
                 signals: Vec::new(),
                 descendants: Vec::new(),
+                is_orphan: false,
                 restore_began: Instant::now(),
             };
             last_answer.take().into_iter().for_each(|answered| answered(Ok(0)));
@@ -194,7 +195,7 @@ impl Personality {
 
     fn launch_placeholder(&self, opening: &Opening) -> Result<(Holder, Tracee)> {
         let (id, launched) = self.launch_idle(LaunchSpec {
-            session: if opening.has_terminal {
+            session: if opening.leads_session {
                 SessionSpec::New { terminal: None }
             } else {
                 SessionSpec::OwnGroup
@@ -237,6 +238,8 @@ struct Arrival<'a> {
     state: Vec<u8>,
     signals: Vec<PendingSignal>,
     descendants: Vec<u32>,
+    /// The root has no ghost.
+    is_orphan: bool,
     restore_began: Instant,
 }
 
@@ -253,6 +256,10 @@ impl Arrival<'_> {
                 Ok(Input::Step(Step::Confirm, answered)) => {
                     *last_answer = Some(answered);
                     continue;
+                }
+                Ok(Input::Step(Step::Commit, answered)) => {
+                    *last_answer = Some(answered);
+                    if self.is_orphan { Event::Commit } else { Event::Abort }
                 }
                 Ok(Input::Step(step, answered)) => {
                     let completes = matches!(step, Step::Restore(_));
@@ -313,7 +320,9 @@ impl Arrival<'_> {
                 self.signals = signals;
                 Ok(())
             }
-            Step::Open(_) | Step::Confirm => Err(Error::Failed("a step came out of order".into())),
+            Step::Open(_) | Step::Commit | Step::Confirm => {
+                Err(Error::Failed("a step came out of order".into()))
+            }
         }
     }
 
@@ -329,6 +338,10 @@ impl Arrival<'_> {
                 self.personality.home_event(home::Event::Returning(*placement, true));
                 let supplied = self.imports.supply(&state.files, Vec::new())?;
                 self.restorer.restore(image, supplied)
+            }
+            (None, Holder::Placeholder { .. }) => {
+                self.is_orphan = true;
+                self.restorer.restore(image, self.imports.supply(&state.files, Vec::new())?)
             }
             _ => Err(Error::Failed("the transfer changed its direction".into())),
         }
@@ -390,6 +403,10 @@ impl Arrival<'_> {
 
     fn resume(mut self) -> Result<u64> {
         let (personality, process) = (self.personality, self.holder.process());
+        if self.is_orphan {
+            self.descendants.push(self.pid);
+            personality.adopt(process);
+        }
         personality.announce_relocation(self.descendants, false);
         personality.migrations.note_result(process, Ok(self.name.0));
         if let Holder::Ghost { placement, .. } = self.holder {

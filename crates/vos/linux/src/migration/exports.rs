@@ -1,30 +1,35 @@
 //! The source's side of external files: TCP and UDP sockets, and what `dvs_carry` relays.
 
 use super::messages::{Exported, Step};
-use super::source::Link;
+use super::source::{Link, Route};
 use crate::Personality;
 use dvs_carry::{CarriedDescriptor, Carrier, InheritedDescriptor, ProgramKey};
 use dvs_checkpoint::{Error, External, Frozen, Result};
+use dvs_net::lending::{Lending, Passed};
 use dvs_net::member::migration::{Port, SocketSettings};
 use dvs_net::{Member, Move};
+use dvs_sys::error::SysError;
 use dvs_sys::inet::{self, SocketInfo};
-use dvs_sys::listener;
+use dvs_sys::{listener, pipe};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 /// How an external file moves.
 enum Way {
     Port(Port),
     Connection(i32),
     Unbound,
+    Listener,
     Relay,
 }
 
 /// The network state that has begun to move. Dropping it takes that back.
 pub(super) struct Exports<'a> {
     personality: &'a Personality,
-    /// Set if the process is a placed program, which can only return to its origin.
-    returning: Option<ProgramKey>,
+    route: Route,
+    to: u16,
     user: u32,
+    listeners: Vec<Passed>,
     ports: Vec<Port>,
     connections: Vec<(Move, OwnedFd)>,
 }
@@ -44,6 +49,10 @@ impl Personality {
             )
         })
     }
+
+    pub(super) fn lending(&self) -> Result<Arc<Lending>> {
+        self.member()?.lending().ok_or_else(|| network_error("the container has no other node"))
+    }
 }
 
 pub(super) fn network_error(error: impl std::fmt::Display) -> Error {
@@ -59,15 +68,20 @@ fn check_typed(file: &External) -> Result<()> {
 }
 
 impl<'a> Exports<'a> {
-    pub(super) fn new(
-        personality: &'a Personality,
-        returning: Option<ProgramKey>,
-        user: u32,
-    ) -> Self {
-        Exports { personality, returning, user, ports: Vec::new(), connections: Vec::new() }
+    pub(super) fn new(personality: &'a Personality, route: Route, to: u16, user: u32) -> Self {
+        let (listeners, ports, connections) = Default::default();
+        Exports { personality, route, to, user, listeners, ports, connections }
+    }
+
+    /// Whether the destination gets real descriptors for the process's stand-ins.
+    fn reclaims(&self) -> bool {
+        self.route != Route::Depart
     }
 
     fn way(&self, file: &External) -> Result<Way> {
+        if file.is_shared && file.path.starts_with(b"socket:") {
+            return self.personality.lending().map(|_| Way::Listener);
+        }
         let Some(info) = SocketInfo::of(&file.fd).ok().filter(|info| info.family != libc::AF_UNIX)
         else {
             return Ok(Way::Relay);
@@ -94,20 +108,26 @@ impl<'a> Exports<'a> {
         }
     }
 
-    fn original(&self, program: ProgramKey, file: &External) -> Result<Exported> {
-        let original =
-            self.personality.carrier()?.original_of(program, &file.fd).ok_or_else(|| {
-                let reason = format!(
-                    "descriptor {} leads to another process or a device on its present node",
-                    file.number
-                );
-                // The other end of a pipe may belong to a child that is just starting.
-                if file.path.starts_with(b"pipe:") {
-                    Error::Busy(reason)
-                } else {
-                    Error::Unsupported(reason)
-                }
-            })?;
+    fn original(&self, file: &External) -> Result<Exported> {
+        let carrier = self.personality.carrier()?;
+        let original = match self.route {
+            Route::Return(key) => carrier.original_of(Personality::away_key(key), &file.fd),
+            _ => {
+                carrier.origin_of(&file.fd, file.flags).filter(|it| it.0 == self.to).map(|it| it.1)
+            }
+        };
+        let original = original.ok_or_else(|| {
+            let reason = format!(
+                "descriptor {} leads to another process or a device on its present node",
+                file.number
+            );
+            // The other end of a pipe may belong to a child that is just starting.
+            if file.path.starts_with(b"pipe:") {
+                Error::Busy(reason)
+            } else {
+                Error::Unsupported(reason)
+            }
+        })?;
         Ok(Exported::Original(original, file.flags))
     }
 
@@ -121,7 +141,10 @@ impl<'a> Exports<'a> {
         let inherited = |(number, External { fd, flags, position, path, .. })| {
             InheritedDescriptor { number, fd, flags: i32::cast_unsigned(flags), position, path }
         };
+        // Standard streams must still look like pipes.
+        let shared = files.iter().filter(|(_, it)| it.is_shared && it.number > libc::STDERR_FILENO);
         let exporter = self.personality.carrier()?.exporter().with_named_sockets();
+        let exporter = exporter.with_shared_pipes(shared.map(|(number, _)| *number).collect());
         let exported =
             exporter.export_of(to, program, process, files.into_iter().map(inherited).collect());
         exported.map_err(|refusal| Error::Unsupported(refusal.to_string()))
@@ -131,13 +154,13 @@ impl<'a> Exports<'a> {
     pub(super) fn check(&self, link: &Link<'_>, files: Vec<External>) -> Result<()> {
         let mut relayed = Vec::new();
         for file in files {
-            let checked = match (self.way(&file), self.returning) {
-                (Ok(Way::Relay), Some(program)) => self.original(program, &file).map(drop),
-                (Ok(Way::Relay), None) => {
+            let checked = match self.way(&file) {
+                Ok(Way::Relay) if self.reclaims() => self.original(&file).map(drop),
+                Ok(Way::Relay) => {
                     relayed.push((file.number, file));
                     continue;
                 }
-                (way, _) => way.map(drop),
+                way => way.map(drop),
             };
             // The freeze waits for what is only temporary.
             if !matches!(checked, Err(Error::Busy(_))) {
@@ -172,24 +195,25 @@ impl<'a> Exports<'a> {
 
     /// Checks that the files of the frozen process can move at this instant.
     pub(super) fn check_frozen(&self, files: &[External]) -> Result<()> {
-        files.iter().try_for_each(|file| match (self.way(file)?, self.returning) {
-            (Way::Port(port), _) if !self.is_moved(&port) => {
+        files.iter().try_for_each(|file| match self.way(file)? {
+            Way::Port(port) if !self.is_moved(&port) => {
                 Err(Error::Busy("it keeps opening new ports".into()))
             }
-            (Way::Relay, Some(program)) => {
-                self.original(program, file).and_then(|_| check_typed(file))
+            // Nothing drains an orphan's stand-ins at the commit, so its later output could overtake.
+            Way::Relay
+                if self.route == Route::Orphan
+                    && pipe::available(&file.fd).is_ok_and(|it| it > 0) =>
+            {
+                Err(Error::Busy(format!("descriptor {} has output that is not read", file.number)))
             }
+            Way::Relay if self.reclaims() => self.original(file).and_then(|_| check_typed(file)),
             _ => Ok(()),
         })
     }
 
     /// Checks once more, right before the commit, that no typed input would be left behind.
     pub(super) fn check_terminals(&self, frozen: &Frozen) -> Result<()> {
-        if self.returning.is_some() {
-            frozen.externals()?.iter().try_for_each(check_typed)
-        } else {
-            Ok(())
-        }
+        if self.reclaims() { frozen.externals()?.iter().try_for_each(check_typed) } else { Ok(()) }
     }
 
     /// Exports the files of the frozen process. `program` is its placement, new or ending.
@@ -220,6 +244,13 @@ impl<'a> Exports<'a> {
         for (file, way) in files.into_iter().zip(ways) {
             exported.push(match way {
                 Way::Port(port) => Exported::Port(port.cookie),
+                Way::Listener => {
+                    let passed = self.personality.lending()?.pass(link.to, file.fd);
+                    let passed =
+                        passed.map_err(|errno| SysError::new("sharing a listener", errno))?;
+                    self.listeners.push(passed.clone());
+                    Exported::Listener(passed)
+                }
                 Way::Unbound => Exported::Unbound(SocketSettings::of(&file.fd)?),
                 Way::Connection(_) => {
                     let (step, socket) = connections
@@ -231,7 +262,7 @@ impl<'a> Exports<'a> {
                         dumped.map_err(|error| Error::Busy(error.to_string()))?,
                     ))
                 }
-                Way::Relay if self.returning.is_some() => self.original(program, &file)?,
+                Way::Relay if self.reclaims() => self.original(&file)?,
                 Way::Relay => {
                     // Two processes of a tree can have different files under one number.
                     let is_free = |number: &i32| relayed.iter().all(|(taken, _)| taken != number);
@@ -241,7 +272,7 @@ impl<'a> Exports<'a> {
                 }
             });
         }
-        let carried = if self.returning.is_some() {
+        let carried = if self.reclaims() {
             Vec::new()
         } else {
             self.relay(link.to, program, process, relayed)?
@@ -251,6 +282,7 @@ impl<'a> Exports<'a> {
 
     /// Leaves the ports and connections with the destination.
     pub(super) fn commit(&mut self) {
+        self.listeners.clear();
         self.ports.clear();
         self.connections.clear();
     }
@@ -269,6 +301,9 @@ impl<'a> Exports<'a> {
 
 impl Drop for Exports<'_> {
     fn drop(&mut self) {
+        if let Ok(lending) = self.personality.lending() {
+            self.listeners.iter().for_each(|passed| lending.take_back(self.to, passed));
+        }
         for port in &self.ports {
             if let Ok(Err(error)) =
                 self.personality.member().map(|member| member.reclaim_port(port))

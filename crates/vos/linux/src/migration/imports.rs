@@ -17,6 +17,8 @@ use std::os::fd::OwnedFd;
 /// The sockets that were made for an arriving process. Dropping it silences its connections.
 pub(super) struct Imports<'a> {
     personality: &'a Personality,
+    /// The source node.
+    from: u16,
     ports: HashMap<u64, OwnedFd>,
     connections: Vec<(Move, OwnedFd)>,
 }
@@ -56,8 +58,8 @@ impl Personality {
 }
 
 impl<'a> Imports<'a> {
-    pub(super) fn new(personality: &'a Personality) -> Self {
-        Imports { personality, ports: HashMap::new(), connections: Vec::new() }
+    pub(super) fn new(personality: &'a Personality, from: u16) -> Self {
+        Imports { personality, from, ports: HashMap::new(), connections: Vec::new() }
     }
 
     pub(super) fn adopt_ports(&mut self, ports: &[Port]) -> Result<()> {
@@ -88,6 +90,10 @@ impl<'a> Imports<'a> {
         let mut supply = |file: &Exported| {
             Ok(Supplied::File(match file {
                 Exported::Port(cookie) => ports.remove(cookie).ok_or_else(missing)?,
+                Exported::Listener(passed) => {
+                    let taken = self.personality.lending()?.take(self.from, passed);
+                    taken.map_err(|errno| SysError::new("sharing a listener", errno))?
+                }
                 Exported::Unbound(settings) => self.personality.unbound_socket(settings)?,
                 Exported::Connection(connection) => {
                     let (_, socket) = connections.next().ok_or_else(missing)?;

@@ -2,6 +2,7 @@
 //!
 //! A node that does not have the process passes the request on and mirrors the progress.
 
+use super::source::Route;
 use super::{MigrationRequest, MigrationStatus, Refusal};
 use crate::Personality;
 use crate::core::Placement;
@@ -65,7 +66,16 @@ impl Personality {
     /// Starts a migration or looks one up, and waits briefly for its end. The end is reported once.
     pub fn migrate(self: &Arc<Self>, request: MigrationRequest) -> MigrationStatus {
         let job = match request {
-            MigrationRequest::Start { pid, to, tree } => self.start_job(pid, to, tree),
+            MigrationRequest::Start { pid, to, tree } => {
+                self.start_job(pid, to, move |this, job| this.run_job(job, pid, to, tree))
+            }
+            MigrationRequest::Balance { pid, to } => self.start_job(pid, to, move |this, job| {
+                this.check_balanceable(pid)?;
+                this.run_job(job, pid, to, false)
+            }),
+            MigrationRequest::Evacuate { pid, home } => {
+                self.start_job(pid, home, move |this, job| this.evacuate_tree(job, pid, home))
+            }
             MigrationRequest::Poll(id) => match self.migrations.jobs.lock().unwrap().get(&id) {
                 Some(job) => Arc::clone(job),
                 None => {
@@ -87,7 +97,12 @@ impl Personality {
         status
     }
 
-    fn start_job(self: &Arc<Self>, pid: u32, to: u16, tree: bool) -> Arc<Job> {
+    fn start_job(
+        self: &Arc<Self>,
+        pid: u32,
+        to: u16,
+        run: impl FnOnce(&Arc<Self>, &Job) -> Result<(), Refusal> + Send + 'static,
+    ) -> Arc<Job> {
         let (id, job) = (self.migrations.next.fetch_add(1, Relaxed), Arc::new(Job::default()));
         job.update(|status| {
             *status = MigrationStatus { id, pid, from: self.config.node, to, ..Default::default() }
@@ -99,7 +114,7 @@ impl Personality {
         }
         let (personality, own) = (Arc::clone(self), Arc::clone(&job));
         let work = move || {
-            let outcome = personality.run_job(&own, pid, to, tree);
+            let outcome = run(&personality, &own);
             own.update(|status| status.outcome = Some(outcome));
             own.ended.notify_all();
         };
@@ -142,18 +157,42 @@ impl Personality {
         if to != here && !self.other_nodes().contains(&to) {
             return Err(Refusal::Failed("the destination is lost".into()));
         }
-        let leaving = Leaving::new(self, process)?;
-        let next = body.map_or(to, |key| key.home);
+        if to == here {
+            let _leaving = Leaving::new(self, process)?;
+            return if tree { self.gather(job, process) } else { Ok(()) };
+        }
+        let (route, next) = body.map_or((Route::Depart, to), |key| (Route::Return(key), key.home));
+        self.run_attempts(job, process, route, next, tree)?;
+        if next == to {
+            return Ok(());
+        }
+        let stranded = |reason| format!("{reason}; it now runs on the node where it started");
+        self.delegate(job, next, MigrationRequest::Start { pid, to, tree }, false).map_err(
+            |refusal| match refusal {
+                Refusal::Unsupported(reason) => Refusal::Unsupported(stranded(reason)),
+                Refusal::Failed(reason) => Refusal::Failed(stranded(reason)),
+                other => other,
+            },
+        )
+    }
+
+    /// Runs one leg, and repeats it while the process has state that usually passes.
+    pub(super) fn run_attempts(
+        self: &Arc<Self>,
+        job: &Job,
+        process: u32,
+        route: Route,
+        to: u16,
+        tree: bool,
+    ) -> Result<(), Refusal> {
+        let _leaving = Leaving::new(self, process)?;
         let mut attempt = 1;
         loop {
             if tree {
                 self.gather(job, process)?;
             }
-            if to == here {
-                return Ok(());
-            }
-            let refusal = match on_own_thread(|| self.run_leg(job, process, body, next, tree)) {
-                Ok(()) => break,
+            let refusal = match on_own_thread(|| self.run_leg(job, process, route, to, tree)) {
+                Ok(()) => return Ok(()),
                 Err(_)
                     if !TaskStat::read(process)
                         .is_ok_and(|it| it.state != b'Z' || it.threads > 1) =>
@@ -173,18 +212,24 @@ impl Personality {
             };
             return Err(refusal);
         }
-        drop(leaving);
-        if next == to {
-            return Ok(());
+    }
+
+    /// Has a node, which may be this one, run a request to its end.
+    pub(crate) fn run_on(
+        self: &Arc<Self>,
+        node: u16,
+        request: MigrationRequest,
+    ) -> MigrationStatus {
+        if node != self.config.node {
+            let job = Job::default();
+            let outcome = Some(self.delegate(&job, node, request, true));
+            return MigrationStatus { outcome, ..job.status.into_inner().unwrap() };
         }
-        let stranded = |reason| format!("{reason}; it now runs on the node where it started");
-        self.delegate(job, next, MigrationRequest::Start { pid, to, tree }, false).map_err(
-            |refusal| match refusal {
-                Refusal::Unsupported(reason) => Refusal::Unsupported(stranded(reason)),
-                Refusal::Failed(reason) => Refusal::Failed(stranded(reason)),
-                other => other,
-            },
-        )
+        let mut status = self.migrate(request);
+        while status.outcome.is_none() {
+            status = self.migrate(MigrationRequest::Poll(status.id));
+        }
+        status
     }
 
     /// Brings back the descendants that run on other nodes.
@@ -225,7 +270,9 @@ impl Personality {
                 return Err(Refusal::Failed("a node stopped answering".into()));
             };
             job.update(|status| {
-                status.from = if is_whole { theirs.from } else { before.from };
+                if is_whole {
+                    (status.from, status.to) = (theirs.from, theirs.to);
+                }
                 status.processes = before.processes.max(theirs.processes);
                 status.bytes = before.bytes + theirs.bytes;
                 status.total_bytes = before.total_bytes + theirs.total_bytes;

@@ -5,6 +5,7 @@ use dvs_carry::{CarriedDescriptor, Original};
 use dvs_checkpoint::Record;
 use dvs_checkpoint::image::PendingSignal;
 use dvs_net::Move;
+use dvs_net::lending::Passed;
 use dvs_net::member::migration::{Connection, Port, SocketSettings};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -23,6 +24,20 @@ pub enum MigrationRequest {
     },
     /// Report on the migration with this id.
     Poll(u64),
+    /// Start moving a process for the balancer, unless it is pinned.
+    Balance {
+        /// The process.
+        pid: u32,
+        /// The destination.
+        to: u16,
+    },
+    /// Start moving a tree off the asked node, so that nothing of it remains there.
+    Evacuate {
+        /// The root of the tree.
+        pid: u32,
+        /// The destination of a tree that has no ties to another node.
+        home: u16,
+    },
 }
 
 /// Why a migration did not happen.
@@ -80,6 +95,8 @@ pub enum Step {
     Restore(ByteBuf),
     /// More signals have arrived at the frozen source. This list replaces the earlier one.
     Signals(Vec<PendingSignal>),
+    /// An orphan has ended on the source. Run the copy, and answer as for [`Step::Confirm`].
+    Commit,
     /// Answer when the copy runs, with the microseconds since [`Step::Restore`] arrived.
     Confirm,
 }
@@ -94,8 +111,8 @@ pub struct Opening {
     pub(super) cpu_features: Vec<String>,
     /// Effective user and group, for a container that has no root.
     pub(super) ids: (u32, u32),
-    /// The process needs a session of its own, for a controlling terminal.
-    pub(super) has_terminal: bool,
+    /// The process needs a session of its own: it has a controlling terminal, or is an orphan that leads one.
+    pub(super) leads_session: bool,
     pub(super) limits: Vec<(u32, u64, u64)>,
     pub(super) oom_score_adjust: Option<i32>,
 }
@@ -107,7 +124,7 @@ pub(super) struct FinalState {
     pub(super) signals: Vec<PendingSignal>,
     /// One for each external file of the image.
     pub(super) files: Vec<Exported>,
-    /// `None` if the process returns to its ghost.
+    /// `None` if the process returns to its ghost, or is an orphan that leaves none.
     pub(super) departure: Option<Departure>,
 }
 
@@ -134,6 +151,8 @@ pub(super) enum Exported {
     Port(u64),
     /// The next connection of [`Step::Hold`].
     Connection(Box<Connection>),
+    /// A listener that other processes share. It stays on its node, and the destination gets a stand-in.
+    Listener(Passed),
     /// A TCP or UDP socket without a port.
     Unbound(SocketSettings),
 }

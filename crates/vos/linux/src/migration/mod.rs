@@ -10,6 +10,8 @@
 //! | `source`, `exports` | Dump one leg and commit it |
 //! | `destination`, `imports` | Restore one leg |
 //! | `placeholder` | Starts the idle process that a copy is built in |
+//! | `evacuation` | Empties a node |
+//! | `pins` | Which processes the balancer must leave alone |
 //! | `checkpoints` | The same dump and restore, through a file |
 //! | `sandbox` | The container, as `dvs_checkpoint` sees it |
 //! | `resources` | CPU features and free memory of this node |
@@ -17,10 +19,12 @@
 
 mod checkpoints;
 mod destination;
+mod evacuation;
 mod exports;
 mod imports;
 mod jobs;
 mod messages;
+mod pins;
 mod placeholder;
 mod relocation;
 mod resources;
@@ -28,6 +32,7 @@ mod sandbox;
 mod source;
 
 pub use checkpoints::Saved;
+pub use evacuation::Evacuated;
 pub use messages::{MigrationRequest, MigrationStatus, Opening, Refusal, Step};
 
 use crate::Personality;
@@ -61,6 +66,8 @@ pub(crate) struct Migrations {
     locked_directories: Mutex<HashSet<u64>>,
     /// The node that a process came from, or why it could not leave.
     results: Mutex<VecDeque<(Incarnation, Result<u16, String>)>>,
+    /// Orphans that have moved here.
+    adopted: Mutex<Vec<Incarnation>>,
     cgroups: OnceLock<Vec<String>>,
 }
 

@@ -37,6 +37,12 @@ impl Migrations {
         self.relocated.lock().unwrap().get(&pid).copied()
     }
 
+    /// The pids that were relocated to a node.
+    pub(crate) fn relocated_on(&self, node: u16) -> Vec<u32> {
+        let relocated = self.relocated.lock().unwrap();
+        relocated.iter().filter(|(_, at)| **at == node).map(|(pid, _)| *pid).collect()
+    }
+
     pub(crate) fn highest_relocated(&self, pids: Range<u32>) -> Option<u32> {
         self.relocated.lock().unwrap().keys().copied().filter(|pid| pids.contains(pid)).max()
     }

@@ -1,6 +1,7 @@
 //! Whether this node can run an arriving process.
 
 use dvs_checkpoint::{Error, Result};
+use dvs_pm::balance::Memory;
 use std::path::Path;
 
 /// Prefixes of the flags in `/proc/cpuinfo` for instructions that programs select at start.
@@ -40,6 +41,17 @@ impl crate::Personality {
         check_cpu(features, &cpu_features())?;
         check_memory(bytes, self.migrations.cgroups.get().map_or(&[], Vec::as_slice))
     }
+
+    /// The host's memory or the container's `limit` on this node, whichever has less room.
+    pub(crate) fn memory(&self, limit: Option<u64>) -> Memory {
+        let [free, total] = ["MemAvailable:", "MemTotal:"].map(|key| host_memory(key).unwrap_or(0));
+        let mut cgroups = self.migrations.cgroups.get().into_iter().flatten();
+        let limited = limit.and_then(|total| {
+            let used = cgroups.find_map(|folder| anonymous(Path::new(folder)))?;
+            Some(Memory { free: total.saturating_sub(used), total })
+        });
+        limited.filter(|it| it.free < free).unwrap_or(Memory { free, total })
+    }
 }
 
 /// The instruction sets of this node's CPU.
@@ -69,25 +81,30 @@ fn check_cpu(needed: &[String], available: &[String]) -> Result<()> {
     )))
 }
 
+/// The number after `key` in a file of the kernel.
+fn value(path: &Path, key: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok())
+}
+
+fn host_memory(key: &str) -> Option<u64> {
+    value(Path::new("/proc/meminfo"), key).map(|kib| kib << 10)
+}
+
+/// Bytes of anonymous memory in a cgroup of either version.
+fn anonymous(folder: &Path) -> Option<u64> {
+    let stat = folder.join("memory.stat");
+    value(&stat, "anon ").or_else(|| value(&stat, "total_rss "))
+}
+
 /// Refuses a process that does not fit into the host's free memory or the container's limit.
 fn check_memory(bytes: u64, cgroups: &[String]) -> Result<()> {
-    let value = |path: &Path, key: &str| {
-        let text = std::fs::read_to_string(path).ok()?;
-        text.lines()
-            .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse::<u64>().ok())
-    };
-    let room = |folder: &Path, limit: &str, used: &str| {
-        Some(
-            value(&folder.join(limit), "")?
-                .saturating_sub(value(&folder.join("memory.stat"), used)?),
-        )
-    };
     let in_cgroups = cgroups.iter().map(Path::new).filter_map(|folder| {
-        room(folder, "memory.max", "anon ")
-            .or_else(|| room(folder, "memory.limit_in_bytes", "total_rss "))
+        let limit = |name| value(&folder.join(name), "");
+        let limit = limit("memory.max").or_else(|| limit("memory.limit_in_bytes"))?;
+        Some(limit.saturating_sub(anonymous(folder)?))
     });
-    let on_host = value(Path::new("/proc/meminfo"), "MemAvailable:").map(|kib| kib << 10);
-    match in_cgroups.chain(on_host).min() {
+    match in_cgroups.chain(host_memory("MemAvailable:")).min() {
         Some(free) if free < bytes => Err(Error::Unsupported(format!(
             "it needs {} MiB of memory, and the destination has {} MiB free for the container",
             bytes.div_ceil(1 << 20),

@@ -7,6 +7,7 @@ use crate::image::Baseline;
 use dvs_checkpoint::image::Credentials;
 use dvs_checkpoint::{Error, Origin, Result, Sandbox};
 use dvs_container::launch::{OPEN_FLAGS, SignalSender};
+use dvs_fs_client::fifo::MEMORY_PREFIX;
 use dvs_sys::descriptor::set_status_flags;
 use dvs_sys::error::SysError;
 use dvs_sys::task::TaskStatus;
@@ -32,7 +33,7 @@ impl<'a> Container<'a> {
         Ok(Container { personality, baseline, keeps_inodes: true, borrowed: Mutex::default() })
     }
 
-    /// For a container whose files are copies of those that were dumped.
+    /// For a checkpoint, whose files are restored as copies.
     pub(super) fn with_new_inodes(self) -> Self {
         Container { keeps_inodes: false, ..self }
     }
@@ -105,7 +106,11 @@ impl Sandbox for Container<'_> {
         if file_system != "fuse" || name.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes())
         {
             Origin::Local
-        } else if name.starts_with(b"dev/shm/") {
+        } else if name.starts_with(MEMORY_PREFIX.as_bytes())
+            || name.starts_with(b"dev/shm/") && name.ends_with(b" (deleted)")
+        {
+            Origin::Unnamed
+        } else if name.starts_with(b"dev/shm/") && !self.keeps_inodes {
             Origin::Unsupported("a file in /dev/shm")
         } else if locked.contains(&inode) || locked.len() >= MAX_LOCKED_DIRECTORIES {
             Origin::Unsupported("a directory that has been locked with flock")
@@ -124,6 +129,23 @@ impl Sandbox for Container<'_> {
         let is_it = dvs_sys::stat::fstat(&fd).is_err() && dvs_carry::inode_number(&fd) == Ok(inode);
         (is_it && (flags & libc::O_PATH != 0 || set_status_flags(fd.as_fd(), flags).is_ok()))
             .then_some(fd)
+    }
+
+    fn open_unnamed(&self, inode: u64, flags: i32) -> Result<OwnedFd> {
+        let open = |path: &[u8]| self.personality.launcher.open(path, flags | OPEN_FLAGS);
+        let opened = self.personality.files.open_shared_memory(inode, &open);
+        // The process may have released the file since it was listed.
+        let fd = opened.map_err(|errno| {
+            Error::Busy(SysError::new("opening its shared memory", errno).to_string())
+        })?;
+        if flags & libc::O_PATH == 0 {
+            set_status_flags(fd.as_fd(), flags)?;
+        }
+        Ok(fd)
+    }
+
+    fn is_remote_listener(&self, socket: &OwnedFd) -> bool {
+        self.personality.lending().is_ok_and(|lending| lending.is_stand_in(socket))
     }
 
     fn directory_path(&self, inode: u64) -> Option<Vec<u8>> {

@@ -32,6 +32,17 @@ const FREEZE_WINDOW: Duration = Duration::from_millis(500);
 /// Time for connections that were already on their way to reach the old listener.
 const PORT_SETTLING: Duration = Duration::from_millis(2);
 
+/// How a leg changes the place of a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// It leaves a ghost on its origin.
+    Depart,
+    /// It is a placed program that returns to its ghost.
+    Return(Key),
+    /// It has no parent to wait for it, and leaves nothing behind.
+    Orphan,
+}
+
 /// The way to the destination for one transfer.
 pub(super) struct Link<'a> {
     personality: &'a Personality,
@@ -76,8 +87,7 @@ struct Leg<'a> {
     personality: &'a Arc<Personality>,
     link: &'a Link<'a>,
     status: TaskStatus,
-    /// Set if the process is a placed program that returns to its origin.
-    body: Option<Key>,
+    route: Route,
     exports: Exports<'a>,
     /// The new placement of a process that leaves its origin, until the commit.
     placement: Option<Placement>,
@@ -99,7 +109,7 @@ impl Personality {
         self: &Arc<Self>,
         job: &Job,
         process: u32,
-        body: Option<Key>,
+        route: Route,
         to: u16,
         tree: bool,
     ) -> Result<()> {
@@ -107,13 +117,9 @@ impl Personality {
         let status = TaskStatus::read(process)?;
         let link =
             Link { personality: self, job, to, number: self.migrations.next.fetch_add(1, Relaxed) };
-        let exports = Exports::new(
-            self,
-            body.map(Personality::away_key),
-            container.baseline.user(status.uids[1]),
-        );
+        let exports = Exports::new(self, route, to, container.baseline.user(status.uids[1]));
         let mut leg =
-            Leg { personality: self, link: &link, status, body, exports, placement: None };
+            Leg { personality: self, link: &link, status, route, exports, placement: None };
         let result = leg.run(&container, Dumper::new(&container, process, tree)?);
         if result.is_err() {
             self.post(to, &Note::AbortTransfer(link.number));
@@ -174,7 +180,7 @@ impl Leg<'_> {
         self.commit(frozen, prepared)?;
         let rest = self
             .link
-            .step(Step::Confirm)
+            .step(if self.route == Route::Orphan { Step::Commit } else { Step::Confirm })
             .map_err(|error| Error::Failed(format!("after the commit, {error}")))?;
         self.link.job.update(|status| {
             status.processes = processes;
@@ -189,12 +195,13 @@ impl Leg<'_> {
         let (bytes, files) = dumper.check()?;
         if personality.sharing.lock().unwrap().together() == Some(personality.config.node) {
             return Err(Error::Unsupported(
-                "the container uses shared memory, System V IPC or local sockets on its node"
+                "the container uses System V IPC, message queues or local sockets on its node"
                     .into(),
             ));
         }
         let has_terminal = terminal_of(process, &files).is_some();
-        if has_terminal && self.body.is_none() && Quirk::Shell.applies_to(&self.status.name) {
+        if has_terminal && self.route == Route::Depart && Quirk::Shell.applies_to(&self.status.name)
+        {
             return Err(Error::Unsupported("it is a shell with a terminal".into()));
         }
         self.exports.check(self.link, files)?;
@@ -202,14 +209,20 @@ impl Leg<'_> {
             String::from_utf8_lossy(&task::text(process, "oom_score_adj")?).trim().parse().ok();
         Ok(Opening {
             pid: self.status.inner_process(),
-            returning: self.body.map(|key| key.placement),
+            returning: match self.route {
+                Route::Return(key) => Some(key.placement),
+                Route::Depart | Route::Orphan => None,
+            },
             bytes,
             cpu_features: resources::cpu_features(),
             ids: (
                 container.baseline.user(self.status.uids[1]),
                 container.baseline.group(self.status.gids[1]),
             ),
-            has_terminal,
+            leads_session: match self.route {
+                Route::Orphan => self.status.ns_session[0] == process,
+                Route::Depart | Route::Return(_) => has_terminal,
+            },
             limits: task::limits(process)?,
             oom_score_adjust: oom_score.filter(|score| *score > 0),
         })
@@ -253,9 +266,10 @@ impl Leg<'_> {
             .filter_map(|file| Some((file.number, file.fd.try_clone().ok()?)))
             .collect();
         let terminal = terminal_of(process, &files);
-        let (program, departure) = match self.body {
-            Some(key) => (Personality::away_key(key), None),
-            None => {
+        let (program, departure) = match self.route {
+            Route::Return(key) => (Personality::away_key(key), None),
+            Route::Orphan => (personality.key_of(Placement(self.link.number)), None),
+            Route::Depart => {
                 // There is no trapped call. Answering notification 0 does nothing.
                 let event = Event::Exec { pid, thread: process, call: Call(0), node: self.link.to };
                 let commands = personality.home.lock().unwrap().step(event);
@@ -324,7 +338,7 @@ impl Leg<'_> {
         self.exports.commit();
         personality.migrations.relocate(&prepared.descendants, self.link.to, false);
         let ended = |error: Error| Error::Failed(format!("after the commit, {error}"));
-        if let Some(key) = self.body {
+        if let Route::Return(key) = self.route {
             // The origin waits until the stand-ins are closed. Freeing the memory can come later.
             drop(prepared.kept_files);
             let root = frozen.retire(&prepared.signals).map_err(ended)?;
@@ -336,6 +350,9 @@ impl Leg<'_> {
             personality.become_ghost(pid, root, &arguments, &prepared.kept_files).map_err(ended)?;
             personality.note_group(pid);
             personality.note_ancestors(pid, placement, self.status.parent);
+        } else {
+            personality.migrations.relocate(&[pid], self.link.to, false);
+            drop(frozen.retire(&prepared.signals).map_err(ended)?);
         }
         Ok(())
     }

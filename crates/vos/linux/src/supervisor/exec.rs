@@ -11,16 +11,18 @@ use crate::core::Placement;
 use crate::core::home::{Call, Command, Event};
 use crate::image::{self, ExecArguments, Image};
 use crate::messages::{Answer, Prepare, Request, decode, encode};
-use crate::multiprocessing::gets_semaphores;
 use crate::observers::{looks_at_processes, starts_daemons, tuned};
 use crate::output_sync::shares_output_lock;
 use crate::ports::PeerError;
+use crate::quirks::Quirk;
 use crate::reason::Reason;
+use crate::shared_memory;
 use dvs_container::launch::SessionSpec;
 use dvs_pm::placement::{Cause, Policy};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{TaskStat, TaskStatus};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// How long another node may take to hold a program ready; then it runs at home.
@@ -183,7 +185,10 @@ impl Personality {
             stays(Reason::Observer, Event::Withdrawn(placement));
             return;
         }
-        if gets_semaphores(call.pid, arguments) {
+        if arguments.iter().any(|word| Quirk::ForkServer.applies_to(word))
+            || self.uses_dev_shm.load(Relaxed)
+                && shared_memory::is_related(call.pid, &image.descriptors)
+        {
             stays(Reason::Sharing, Event::Withdrawn(placement));
             return;
         }

@@ -29,6 +29,10 @@ impl Personality {
             {
                 !self.has_branch_here()
             }
+            libc::SYS_getppid if self.is_adopted(call.pid) => {
+                let _ = self.listener.answer(call.id, 1);
+                return true;
+            }
             libc::SYS_getppid | libc::SYS_setsid | libc::SYS_setpgid => {
                 self.body_of_thread(call.pid).is_none()
             }

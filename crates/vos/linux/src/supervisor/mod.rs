@@ -161,12 +161,15 @@ pub struct Personality {
     /// With `blocks`: a block is leased, or the personality stops.
     blocks_changed: Condvar,
     pub(crate) sharing: Mutex<Sharing>,
+    /// A program of this node has used a file in `/dev/shm`.
+    uses_dev_shm: AtomicBool,
     pub(crate) objects: Mutex<objects::Objects>,
     pub(crate) pinned: Mutex<shared::Pinned>,
     pub(crate) watchers: watchers::Watchers,
     pub(crate) view: crate::view::View,
     pub(crate) counters: Counters,
     pub(crate) migrations: crate::migration::Migrations,
+    pub(crate) balancing: crate::balancer::Balancing,
     pub(crate) watcher: Epoll,
     wake: dvs_sys::poll::EventFd,
     pub(crate) reception: reception::Reception,
@@ -261,12 +264,14 @@ impl Personality {
             placement: Mutex::new(placement),
             blocks: Mutex::default(),
             blocks_changed: Condvar::new(),
+            uses_dev_shm: AtomicBool::new(false),
             objects: Mutex::default(),
             pinned: Mutex::default(),
             watchers: watchers::Watchers::default(),
             view: crate::view::View::default(),
             counters: Counters::default(),
             migrations: crate::migration::Migrations::default(),
+            balancing: crate::balancer::Balancing::default(),
             watcher,
             wake,
             reception: reception::Reception::default(),
@@ -308,6 +313,7 @@ impl Personality {
         self.lockers.stop();
         self.queuers.stop();
         self.view.wake();
+        self.balancing.wake();
         let _ = self.wake.signal();
         *self.ticking.lock().unwrap() = true;
         self.tick_wanted.notify_all();
@@ -381,6 +387,7 @@ impl Personality {
     pub fn node_load(&self, node: u16, load: Load) {
         let now = self.now();
         self.placement.lock().unwrap().report(node, load, now, &family::Family);
+        self.balancing.wake();
     }
 
     /// Has the home side decide, and does what it wants.

@@ -141,8 +141,7 @@ impl Personality {
         }
         let queues = self.launcher.open(b"/dev/mqueue", libc::O_PATH | libc::O_DIRECTORY).ok()?;
         let mut queues = std::fs::read_dir(format!("/proc/self/fd/{}", queues.as_raw_fd())).ok()?;
-        let gathers = queues.next().is_some() || self.files.has_shared_memory();
-        Some(if gathers { Left::Others } else { left })
+        Some(if queues.next().is_some() { Left::Others } else { left })
     }
 }
 

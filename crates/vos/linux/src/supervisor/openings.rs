@@ -175,8 +175,9 @@ impl Personality {
     /// Whether programs of the DC may run on other nodes.
     #[must_use]
     pub fn is_spread(&self) -> bool {
-        self.config.policy != Policy::Home
-            && self.placement.lock().unwrap().nodes().nth(1).is_some()
+        let has_others = || self.placement.lock().unwrap().nodes().nth(1).is_some();
+        // A container with one node has connections if it can grow.
+        self.config.policy != Policy::Home && (self.connections.is_some() || has_others())
     }
 
     /// What a thread (its pid outside) is opening; it must be about to wait for the file system.

@@ -68,6 +68,8 @@ impl Personality {
             Request::Prepare(_) | Request::Restore(..) => Answer::NotPrepared,
             Request::SkipPids(pids) => Answer::Done(self.skip_pids(&pids)),
             Request::Migrate(request) => Answer::Migration(self.migrate(request)),
+            Request::Roots => Answer::Roots(self.roots()),
+            Request::Sample { memory_limit } => Answer::Sample(self.sample(memory_limit)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),
             Request::SetGroup { pid, group } => self.for_owner(from, pid, Order::SetGroup(group)),
             Request::NewSession { pid } => self.for_owner(from, pid, Order::NewSession),

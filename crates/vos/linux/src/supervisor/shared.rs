@@ -1,7 +1,7 @@
 //! Calls by which programs begin to share something or leave the baseline without a trace.
 
 use super::Personality;
-use crate::core::sharing::{Found, MAX_NAME, Thing, gathers, keeps_to_itself};
+use crate::core::sharing::{Found, MAX_NAME, Thing, keeps_to_itself};
 use crate::messages::{Answer, Note, Request};
 use dvs_sys::descriptor::{Poll, poll};
 use dvs_sys::fsids::set_thread_file_ids;
@@ -18,6 +18,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a node may take to say whether memory is in use.
@@ -139,10 +140,8 @@ impl Personality {
     }
 
     /// A file-system hook: a thread here has made (`is_new`), opened or linked a file below `/dev/shm`.
-    pub fn shares_memory(&self, thread: u32, name: &[u8], is_new: bool) {
-        if gathers(name, is_new) && !is_among_its_own(thread) {
-            self.begin(&Thing::Unnamed, None);
-        }
+    pub fn shares_memory(&self, _thread: u32, _name: &[u8], _is_new: bool) {
+        self.uses_dev_shm.store(true, Ordering::Relaxed);
     }
 
     /// A program here has a socket that does not reach over nodes.

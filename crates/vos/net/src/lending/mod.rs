@@ -159,6 +159,14 @@ pub struct Lending {
     apart: Mutex<pairs::Apart>,
 }
 
+impl Member {
+    /// The lending of this node's listeners, if the container has other nodes.
+    #[must_use]
+    pub fn lending(&self) -> Option<Arc<Lending>> {
+        self.lending.get()?.upgrade()
+    }
+}
+
 impl std::fmt::Debug for Lending {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Lending").field("node", &self.node).finish_non_exhaustive()
@@ -211,6 +219,19 @@ impl Lending {
         };
         let stream = self.streams()?.lend(to, end, 0)?;
         Ok(Passed { origin, stream, address, listens, settings })
+    }
+
+    /// Takes back a socket that was passed to `to` and not taken there.
+    pub fn take_back(&self, to: u16, passed: &Passed) {
+        if let Ok(streams) = self.streams() {
+            streams.returned(to, passed.stream);
+        }
+    }
+
+    /// Whether a socket is the stand-in for a listener of another node.
+    #[must_use]
+    pub fn is_stand_in(&self, socket: &OwnedFd) -> bool {
+        SocketInfo::of(socket).is_ok_and(|info| self.tables().borrowed.contains_key(&info.cookie))
     }
 
     /// The socket for a program here that the node `from` has passed. May wait.

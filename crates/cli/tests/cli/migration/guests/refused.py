@@ -31,8 +31,8 @@ elif case == 'netlink':
 elif case == 'shared_memory':
     held = mmap.mmap(-1, 4096)
     as_child()
-elif case == 'shared_listener':
-    held = socket.create_server(('', 8000))
+elif case == 'shared_socket':
+    held = socket.socket(type=socket.SOCK_DGRAM)
     as_child()
 elif case == 'seccomp':
     libc, allow_all = ctypes.CDLL(None), ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7fff0000))

@@ -1,1 +1,0 @@
-//! The load balancer, worker pools and the evacuation of a node.

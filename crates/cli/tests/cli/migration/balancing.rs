@@ -1,0 +1,156 @@
+//! The load balancer, and worker pools whose semaphores, pipes and listeners span nodes.
+
+use super::{Guest, ROUTE};
+use crate::world::cluster::Cluster;
+use crate::world::{World, eventually, finish};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// The limit makes three nodes of one machine count as separate CPUs.
+const BALANCED: [&str; 5] = ["--place", "load", "--cpus", "0.4", "--stats=json"];
+
+/// The migrations so far, as `dvs events` tells them.
+fn migrations(cluster: &Cluster) -> Vec<Value> {
+    let lines = cluster.good(&["events", "--since", "1h", "--until", "0s", "--json"]);
+    let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    events.filter(|it| it["action"] == "migrate").map(|it| it["attributes"].clone()).collect()
+}
+
+/// Waits without taking the CPU that the guests need.
+fn patiently(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually(what, || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        holds()
+    });
+}
+
+/// Runs a script until the balancer has moved work to both other nodes. The script must print `ok`.
+fn spreads(script: &str) {
+    let cluster = Cluster::new("3");
+    let mut guest = Guest::start(&cluster, &BALANCED, script);
+    patiently("workers have moved to both other nodes", || {
+        let targets: BTreeSet<_> =
+            migrations(&cluster).iter().map(|it| it["to"].to_string()).collect();
+        targets.len() >= 2 || guest.command.try_wait().unwrap().is_some()
+    });
+    guest.await_progress();
+    let top = cluster.0.output(&["top", "--json"]).json();
+    let ran = guest.finish();
+    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{ran:?}");
+    let statistics: Value = serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
+    assert_eq!(statistics["migrations"][0]["reason"], "overload", "{statistics}");
+    assert_eq!(top["migrations"][0]["container"], "it", "{top}");
+    cluster.end();
+}
+
+fn has_module(name: &str) -> bool {
+    let found = Command::new("/usr/bin/python3").args(["-c", &format!("import {name}")]).output();
+    let is_there = found.is_ok_and(|it| it.status.success());
+    if !is_there {
+        println!("SKIPPED: Python's {name} is not installed");
+    }
+    is_there
+}
+
+#[test]
+fn a_multiprocessing_pool_spreads() {
+    needs_python!();
+    spreads("python3 pools.py fork 0.1");
+}
+
+#[test]
+fn a_process_pool_executor_spreads() {
+    needs_python!();
+    spreads("python3 pools.py executor 0.1");
+}
+
+#[test]
+fn joblib_spreads() {
+    needs_python!();
+    if has_module("joblib") {
+        spreads("python3 pools.py joblib 0.1");
+    }
+}
+
+#[test]
+fn gunicorn_spreads() {
+    needs_python!();
+    if has_module("gunicorn") {
+        // The clients are pinned, so that only workers move.
+        spreads(
+            "exec python3 -m gunicorn -w3 --log-level warning prefork & \
+             taskset 1 python3 prefork.py 8000 $! && wait",
+        );
+    }
+}
+
+#[test]
+fn a_pool_worker_keeps_its_semaphores_queues_and_shared_values_over_moves() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    for (kind, route) in [("fork", &ROUTE[..4]), ("spawn", &ROUTE[..2])] {
+        let guest = Guest::start(&cluster, &[], &format!("python3 pools.py {kind} 0"));
+        assert_eq!(guest.travel(route, &[]).0.good(), "ok\n", "{kind}");
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_moved_writer_of_a_shared_pipe_gets_sigpipe() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let script = "exec 3> >(until [ -e stop ]; do sleep .02; done); \
+                  (echo $BASHPID >pid; until [ -e stop ]; do :; done; while echo >&3; do :; done); echo $?";
+    let guest = Guest::start(&cluster, &[], script);
+    guest.migrate("n2", &[]).good();
+    assert_eq!(guest.finish().good(), format!("{}\n", 128 + libc::SIGPIPE));
+    cluster.end();
+}
+
+#[test]
+fn pinned_processes_stay_and_no_balance_moves_nothing() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let spin = "fork; fork; sub busy { $n++ for 1..1e6 } busy until -e q(stop)";
+    let forks = "fork; 1 while 1";
+    cluster.good(&["run", "-d", "--name=off", "--no-balance", "--cpus=0.4", "perl", "-e", forks]);
+    let script = format!("echo $$ >pid; exec taskset 1 perl -e '{spin}; 1 while wait > 0'");
+    let guest = Guest::start(&cluster, &BALANCED, &script);
+    patiently("the balancer has tried a pinned process", || {
+        cluster.good(&["ps", "it", "--why"]).contains("cannot migrate: has a scheduling policy")
+    });
+    assert_eq!(migrations(&cluster), [] as [Value; 0]);
+    assert_eq!(guest.finish().code, 0);
+    cluster.good(&["rm", "-f", "off"]);
+    cluster.end();
+}
+
+#[test]
+fn a_node_that_is_short_of_memory_gives_a_process_away() {
+    needs_cgroups!();
+    let cluster = Cluster::new("3");
+    let fill = "fork; $x = q(x); $x x= 47 << 20; open F, qq(>pid); print F qq($$\\n); close F; \
+                select undef, undef, undef, .05 and $x or do { $n++ for 1..1e5 } until -e q(stop); wait";
+    let guest = Guest::start(
+        &cluster,
+        &["--place", "load", "-m", "102m"],
+        &format!("exec perl -e '{fill}'"),
+    );
+    patiently("a process has moved", || !migrations(&cluster).is_empty());
+    assert_eq!(migrations(&cluster)[0]["reason"], "memory shortage");
+    assert_eq!(guest.finish().code, 0);
+    cluster.end();
+}
+
+#[test]
+fn the_balancing_example_runs() {
+    needs_python!();
+    let world = World::new();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/balancing/run");
+    let mut example = Command::new(path);
+    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
+    let ran = finish(example);
+    assert!(ran.code == 0 && ran.err.contains("migrated from"), "{ran:?}");
+    world.nothing_left();
+}

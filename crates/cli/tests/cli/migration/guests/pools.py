@@ -1,0 +1,56 @@
+"""Worker pools that check their results: pools.py KIND [SECONDS PER TASK]."""
+import concurrent.futures
+import multiprocessing
+import os
+import sys
+import time
+
+from common import ready, rounds, same
+
+WORKERS = 3
+counter = None
+
+
+def keep(value):
+    global counter
+    counter = value
+
+
+def task(number, seconds):
+    """Its result is larger than a pipe, so the workers must take turns."""
+    end = time.process_time() + seconds
+    while time.process_time() < end:
+        sum(range(20_000))
+    if counter:
+        with counter.get_lock():
+            counter.value += 1
+    return os.getpid(), bytes([number]) * 70_000
+
+
+def check(run):
+    """Runs batches until the test ends. Returns the number of tasks."""
+    numbers, done = range(4 * WORKERS), 0
+    for count in rounds(0):
+        pids, results = zip(*run([(number, seconds) for number in numbers]))
+        assert list(results) == [bytes([number]) * 70_000 for number in numbers]
+        done += len(results)
+        if count == 0:
+            ready(pids[0])
+    return done
+
+
+if __name__ == '__main__':
+    kind, seconds = sys.argv[1], float(sys.argv[2])
+    if kind == 'joblib':
+        import joblib
+        with joblib.Parallel(WORKERS, batch_size=1) as parallel:
+            check(lambda batch: parallel(joblib.delayed(task)(*it) for it in batch))
+    elif kind == 'executor':
+        with concurrent.futures.ProcessPoolExecutor(WORKERS) as executor:
+            check(lambda batch: executor.map(task, *zip(*batch)))
+    else:
+        context = multiprocessing.get_context(kind)
+        total = context.Value('i')
+        with context.Pool(WORKERS, keep, [total]) as pool:
+            same(check(lambda batch: pool.starmap(task, batch, 1)), total.value)
+    print('ok')
