@@ -4,9 +4,11 @@
 //! texts to write where. [`Cgroups`] does it. A container's folders lie below the maker's own cgroup
 //! (`dvs/NAME.PID`), so that whatever limits the maker limits the container, too.
 
+mod control;
 mod live;
 pub mod plan;
 pub mod swap;
 pub mod unit;
 
+pub use control::Control;
 pub use live::{Cgroups, is_frozen, remove, sweep, thaw};
