@@ -51,6 +51,30 @@ pub struct Settings {
     pub cpu_shares: Option<u32>,
 }
 
+/// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Resources {
+    /// See [`Settings::view_all_nodes`].
+    pub view_all_nodes: bool,
+    /// See [`Settings::total_millicpus`].
+    pub total_millicpus: Option<u32>,
+    /// See [`Settings::total_memory`].
+    pub total_memory: Option<u64>,
+    /// See [`Settings::total_pids`].
+    pub total_pids: Option<u32>,
+    /// See [`Settings::cpu_shares`].
+    pub cpu_shares: Option<u32>,
+}
+
+impl Resources {
+    /// Whether one of them is enforced by cgroups.
+    #[must_use]
+    pub fn need_cgroups(self) -> bool {
+        Resources { view_all_nodes: false, ..self } != Resources::default()
+    }
+}
+
 /// The caller's tools and project. Each path is the same on the host and in the container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -80,6 +104,15 @@ impl Settings {
         serde_json::from_str(json).map_err(|error| {
             Failure::new(format!("the container's options need a newer dvs ({error}); after an upgrade run: dvs node restart --all"))
         })
+    }
+
+    /// Those for resources that span nodes.
+    #[must_use]
+    pub fn resources(&self) -> Resources {
+        let Settings {
+            view_all_nodes, total_millicpus, total_memory, total_pids, cpu_shares, ..
+        } = *self;
+        Resources { view_all_nodes, total_millicpus, total_memory, total_pids, cpu_shares }
     }
 
     /// Changes the settings of a container.
@@ -113,8 +146,15 @@ impl Settings {
     /// # Errors
     /// The daemon is too old.
     pub fn check_support(client: &Client, options: &ContainerOptions) -> Result<(), Failure> {
-        let Settings { sandbox, read_only, extra_hosts, .. } = Settings::of(options)?;
-        if read_only || sandbox != SandboxOptions::default() || !extra_hosts.is_empty() {
+        // A container also works without these.
+        let asked_for = Settings {
+            directories: Vec::new(),
+            health_arguments: Vec::new(),
+            health_start_interval: None,
+            host_view: HostView::default(),
+            ..Settings::of(options)?
+        };
+        if asked_for != Settings::default() {
             client.ask(&Request::CheckSettings(Box::new(options.clone()))).map_err(|failure| {
                 Failure::new(format!("the running node does not support these options: {failure}"))
             })?;

@@ -19,6 +19,14 @@ pub const STANDING: [&str; 2] = ["stat", "status"];
 /// The tables of sockets in `net`, which [`Cover::Network`] has from all nodes.
 pub const TABLES: [&str; 5] = ["tcp", "tcp6", "udp", "udp6", "unix"];
 
+/// What [`ViewRequest::Machine`] covers: the name in the view's root, and the place.
+pub const MACHINE: [(&str, &std::ffi::CStr); 4] = [
+    ("cpuinfo", c"/proc/cpuinfo"),
+    ("meminfo", c"/proc/meminfo"),
+    ("stat", c"/proc/stat"),
+    ("cpus", c"/sys/devices/system/cpu"),
+];
+
 /// What a name in the folder of a process is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -228,6 +236,8 @@ pub enum ViewRequest {
     Look(Look),
     /// Opens one of [`TABLES`]. Answer: `Done`, with it: its ids are the container's whoever reads it, and that takes long.
     Table(u8),
+    /// Covers the places of [`MACHINE`] for good. Answer: `Done`.
+    Machine,
 }
 
 /// Launcher to daemon.

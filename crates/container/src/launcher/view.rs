@@ -3,7 +3,9 @@
 use super::looking;
 use super::script::Base;
 use crate::launch::LauncherRequest;
-use crate::view::{Cover, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, TABLES, ViewRequest};
+use crate::view::{
+    Cover, MACHINE, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, TABLES, ViewRequest,
+};
 use dvs_sys::birth::{Birth, Script};
 use dvs_sys::error::SysError;
 use dvs_sys::{hostfile, mount, process};
@@ -72,6 +74,16 @@ impl View {
                 // What fails has ended meanwhile, or finds no room; others may.
                 for (pid, cover) in processes {
                     let _ = self.show(base, pid, cover);
+                }
+                Seen::Done
+            }
+            ViewRequest::Machine => {
+                for (name, place) in MACHINE {
+                    match self.cover(name.to_owned(), place) {
+                        // An image need not have `/sys`.
+                        Ok(()) | Err(libc::ENOENT) => {}
+                        Err(errno) => return Err(errno),
+                    }
                 }
                 Seen::Done
             }

@@ -1,6 +1,8 @@
 //! Which system calls of a guest come to the supervisor. Everything else runs natively: fork, clone,
 //! wait, exit, read, write, mmap, futex are never seen here.
 
+pub use crate::view::machine::{Machine, Memory};
+
 /// Numbers for the container's filter, each with what it is trapped for.
 pub const TRAPS: [(i64, &str); 41] = [
     (libc::SYS_execve, "placement"),
@@ -65,6 +67,13 @@ const ALONE: [i64; 3] = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_inotify_add
 pub fn numbers(alone: bool) -> Vec<u32> {
     let wanted = TRAPS.iter().filter(|(number, _)| !alone || ALONE.contains(number));
     wanted.filter_map(|(number, _)| u32::try_from(*number).ok()).collect()
+}
+
+/// Adds what `--view dc` needs to the numbers of a container that may span nodes.
+pub fn add_for_view(numbers: &mut Vec<u32>) {
+    if numbers.contains(&(libc::SYS_sched_getaffinity as u32)) {
+        numbers.push(libc::SYS_sysinfo as u32);
+    }
 }
 
 #[cfg(test)]

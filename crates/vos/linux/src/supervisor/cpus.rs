@@ -2,6 +2,7 @@
 //!
 //! Programs that count them to start as many *programs* are told those of all nodes, so `make -j$(nproc)`, `ninja` and
 //! `cargo build` fill the container. All others are told those of their node: threads stay there.
+//! With `--view dc` every program is told those of all nodes.
 
 use super::Personality;
 use crate::quirks::Quirk;
@@ -18,10 +19,17 @@ fn mask(cpus: usize, room: usize) -> Vec<u8> {
 }
 
 impl Personality {
+    /// The CPUs of all nodes that take programs.
+    #[must_use]
+    pub fn all_cpus(&self) -> usize {
+        self.placement.lock().unwrap().cpus()
+    }
+
     /// Lets the call go on, unless it is one of these programs'.
     pub(crate) fn cpus_at_once(&self, call: &Notification) -> bool {
         let is_starter = |name: Vec<u8>| Quirk::CountsAllCpus.applies_to(name.trim_ascii_end());
-        let native = !self.is_spread() || !task::text(call.pid, "comm").is_ok_and(is_starter);
+        let native = self.machine().is_none()
+            && (!self.is_spread() || !task::text(call.pid, "comm").is_ok_and(is_starter));
         if native {
             let _ = self.listener.proceed(call.id);
         }
@@ -32,10 +40,11 @@ impl Personality {
     pub(crate) fn cpus(&self, call: &Notification) {
         let [_, room, address, ..] = call.arguments;
         let room = room as u32 as usize;
-        let all = self.placement.lock().unwrap().cpus();
+        let shown = self.machine().map(|machine| usize::from(machine.cpus));
+        let all = shown.unwrap_or_else(|| self.all_cpus());
         let is_told = |status: TaskStatus| {
             self.baseline().is_some_and(|baseline| baseline.has_all_cpus(&status))
-                && all > status.cpus.count_ones() as usize
+                && (shown.is_some() || all > status.cpus.count_ones() as usize)
         };
         let mask = mask(all, room);
         let told = room > 0

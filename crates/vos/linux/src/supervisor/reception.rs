@@ -173,7 +173,9 @@ impl Personality {
             }
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
-            libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs => return false,
+            libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sysinfo => {
+                return false;
+            }
             libc::SYS_tkill | libc::SYS_tgkill => return self.terminal_at_once(call),
             libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
@@ -213,6 +215,7 @@ impl Personality {
             }
             libc::SYS_getrusage | libc::SYS_times => self.usage(call),
             libc::SYS_sched_getaffinity => self.cpus(call),
+            libc::SYS_sysinfo => self.sysinfo(call),
             libc::SYS_socket => self.socket_for_lists(call),
             libc::SYS_sync | libc::SYS_syncfs => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),

@@ -4,9 +4,12 @@
 //! follows it ([`wanted`]); then what the path needs is covered ([`showing`]), and uncovered when nobody has looked for a
 //! while. Nothing that is read is kept: the view's file system ([`mount`], [`tree`]) passes each question on to the node
 //! of the process ([`looking`]), which puts parent, group, session and terminal right ([`standing`]). The tables
-//! of `/proc/net` are joined in the same way ([`sockets`]).
+//! of `/proc/net` are joined in the same way ([`sockets`]). With `--view dc` the same file system also has the CPUs
+//! and memory of all nodes ([`machine`], [`hardware`]).
 
+mod hardware;
 mod looking;
+pub(crate) mod machine;
 mod mount;
 mod showing;
 mod sockets;
@@ -28,6 +31,8 @@ pub(crate) struct View {
     changed: Condvar,
     /// Held while the launcher changes covers, so that they change in the order of `state`.
     changing: Mutex<()>,
+    /// What programs are shown instead of this node's CPUs and memory.
+    machine: Mutex<Option<machine::Machine>>,
 }
 
 #[derive(Debug, Default)]

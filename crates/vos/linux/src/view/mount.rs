@@ -197,6 +197,12 @@ impl Server {
                 Node::Of(found) if found.name().is_none() => {
                     return Ok(Step::Ask(Work::Lookup(found)));
                 }
+                // CPUs come and go with nodes.
+                Node::Hardware(found) => {
+                    let machine = self.personality.upgrade().and_then(|it| it.machine());
+                    machine.filter(|it| found.cpu < it.cpus).ok_or(libc::ENOENT)?;
+                    entry(Node::Hardware(found), Duration::ZERO)
+                }
                 found => entry(found, NAME_LIFE),
             },
             (Operation::GetAttr { .. }, None) => {
@@ -257,8 +263,10 @@ impl Server {
 
     fn work(&self, header: &Header, work: Work) -> Result<Vec<u8>, i32> {
         let personality = self.personality.upgrade().ok_or(libc::ENOENT)?;
-        personality.note_use();
         let node = Node::of(header.node);
+        if !matches!(node, Node::Hardware(_)) {
+            personality.note_use();
+        }
         // The kernel's words for a process that is gone: before a file is open, and afterwards.
         let is_open = matches!(work, Work::Read(_) | Work::Write(..));
         let gone = if is_open { libc::ESRCH } else { libc::ENOENT };
@@ -273,6 +281,14 @@ impl Server {
                 look(object, Question::Status).map(|_| listing(names))
             }
             (_, Some(names)) => Ok(listing(names)),
+            (Node::Hardware(item), _) => {
+                let machine = personality.machine().ok_or(libc::ENOENT)?;
+                let host = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
+                Ok(match item.is_folder() {
+                    true => listing(item.names(machine)),
+                    false => item.text(machine, host).into_bytes(),
+                })
+            }
             (Node::InNetwork(table), _) => personality.sockets(table),
             (Node::Of(object), None) => match look(object, Question::Read)? {
                 Seen::Numbers(numbers) if is_folder(node) => {

@@ -186,7 +186,7 @@ impl Personality {
         }
     }
 
-    fn begin_view(self: &Arc<Self>) -> bool {
+    pub(super) fn begin_view(self: &Arc<Self>) -> bool {
         let begun = self.launcher.view(ViewRequest::Begin).and_then(|(_, device)| {
             mount::serve(self, device.ok_or(libc::EPROTO)?)?;
             self.thread("linux-sweeper", Personality::sweep).map_err(|error| error.errno)

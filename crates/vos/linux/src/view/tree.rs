@@ -2,6 +2,7 @@
 //!
 //! An id says all about its object, so there is no table, and nothing to be forgotten.
 
+use super::hardware::Item;
 use dvs_container::view::{ENTRIES, Kind, Object, Part, STANDING, TABLES, entry, number};
 use dvs_sys::fuse::abi::ROOT_ID;
 
@@ -22,6 +23,8 @@ pub(super) enum Node {
     Socket(u32),
     /// Of a process.
     Of(Object),
+    /// Of the machine that `--view dc` shows.
+    Hardware(Item),
 }
 
 fn network_names() -> impl Iterator<Item = &'static str> {
@@ -35,6 +38,8 @@ const NUMBER: u32 = 32;
 const PID: u32 = 23;
 /// The first id of a [`Node::Socket`].
 const SOCKETS: u64 = 1 << NUMBER;
+/// The first id of a [`Node::Hardware`].
+const HARDWARE: u64 = 1 << 24;
 const _: () = assert!(ENTRIES.len() < 1 << ENTRY);
 
 impl Node {
@@ -45,6 +50,7 @@ impl Node {
             Node::Network => return ROOT_ID + 1,
             Node::InNetwork(place) => return ROOT_ID + 2 + u64::from(place),
             Node::Socket(inode) => return SOCKETS + u64::from(inode),
+            Node::Hardware(it) => return HARDWARE | u64::from(it.cpu) << 8 | u64::from(it.name),
             Node::Of(object) => object,
         };
         let (part, number, entry) = match object.part {
@@ -71,6 +77,9 @@ impl Node {
             (0, 0) => Node::Root,
             (0, 1) => Node::Network,
             (0, _) if id >= SOCKETS => Node::Socket(id as u32),
+            (0, _) if id >= HARDWARE => {
+                Node::Hardware(Item { name: id as u8, cpu: (id >> 8) as u16 })
+            }
             (0, place) => Node::InNetwork((place - 2) as u8),
             (pid, _) => Node::Of(Object { pid, part }),
         }
@@ -80,7 +89,8 @@ impl Node {
     pub(super) fn child(self, name: &[u8]) -> Option<Node> {
         match self {
             Node::Root if name == b"net" => Some(Node::Network),
-            Node::Root => in_root(name).map(Node::Of),
+            Node::Root => in_root(name).map(Node::Of).or(Item::in_root(name).map(Node::Hardware)),
+            Node::Hardware(folder) => folder.child(name).map(Node::Hardware),
             Node::Network => {
                 let place = network_names().position(|known| known.as_bytes() == name)?;
                 u8::try_from(place).ok().map(Node::InNetwork)
@@ -136,7 +146,8 @@ impl Node {
         let kind = match self {
             _ if self.own_link().is_some() => Some(Kind::Link),
             Node::Root | Node::Network => Some(Kind::Folder),
-            Node::InNetwork(_) => Some(Kind::File),
+            Node::Hardware(item) if item.is_folder() => Some(Kind::Folder),
+            Node::InNetwork(_) | Node::Hardware(_) => Some(Kind::File),
             Node::Socket(_) => return libc::S_IFSOCK | 0o777,
             Node::Of(object) => object.kind(),
         };
@@ -190,6 +201,8 @@ mod tests {
             assert_eq!(Node::of(found.id()), found);
         }
         let network = network_names().map(|name| walk(&format!("net/{name}")).unwrap());
+        let network =
+            network.chain(["cpuinfo", "cpus/cpu1023/topology"].map(|it| walk(it).unwrap()));
         for node in network.chain([Node::Root, Node::Network, walk("9/fd/socket:[77]").unwrap()]) {
             assert_eq!(Node::of(node.id()), node);
         }
