@@ -13,10 +13,15 @@ const MIN_MEMORY: u64 = 4 << 20;
 /// # Errors
 /// A sentence that quotes the word.
 pub(crate) fn millicpus(word: &str) -> Result<u32, Failure> {
+    millicpus_of("--cpus", word)
+}
+
+/// The same for any flag.
+pub(crate) fn millicpus_of(flag: &str, word: &str) -> Result<u32, Failure> {
     let cpus: Option<f64> = word.parse().ok().filter(|cpus| (0.01..=MAX_CPUS).contains(cpus));
     let cpus = cpus.ok_or_else(|| {
         Failure::new(format!(
-            "--cpus {word}: give a number of CPUs between 0.01 and {MAX_CPUS}, such as 0.5 or 2"
+            "{flag} {word}: give a number of CPUs between 0.01 and {MAX_CPUS}, such as 0.5 or 2"
         ))
     })?;
     // In range by the filter above.
@@ -49,9 +54,14 @@ pub(crate) fn limit<T>(
 /// # Errors
 /// A sentence that quotes the word.
 pub(crate) fn memory(word: &str) -> Result<u64, Failure> {
+    memory_of("--memory", word)
+}
+
+/// The same for any flag.
+pub(crate) fn memory_of(flag: &str, word: &str) -> Result<u64, Failure> {
     size(word).filter(|bytes| *bytes >= MIN_MEMORY).ok_or_else(|| {
         Failure::new(format!(
-            "--memory {word}: give bytes, or a number with k, m, g or t, at least 4m"
+            "{flag} {word}: give bytes, or a number with k, m, g or t, at least 4m"
         ))
     })
 }

@@ -156,7 +156,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
         |it: &Service| arguments.force_recreate && (names.is_empty() || names.contains(&it.name));
     // All mistakes are found before anything is done.
     let mut requests = requests(&project, &plan(&project, &there, &is_forced), &there)?;
-    let client = detached::staying_node(nodes_needed(&project, &requests))?;
+    let client = detached::staying_node(nodes_needed(&project, &requests), &[])?;
     for (options, ..) in requests.iter().flatten() {
         Settings::check_support(&client, options)?;
         run::shares::create_missing(&options.shares)?;
@@ -336,7 +336,7 @@ pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
     let mut todo = plan(&project, &there, &|_| false);
     let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);
     if needed > 1 && !dvs_store::folders::Folders::of_process().live_nodes().is_empty() {
-        detached::staying_node(needed)?;
+        detached::staying_node(needed, &[])?;
     }
     todo.retain(|step| step.step != Step::Keep);
     if !arguments.list.json {

@@ -124,7 +124,7 @@ pub(crate) fn start(
 
 /// A node that stays; with none running they are started, and that is said.
 fn node(arguments: &RunArguments) -> Result<Client, Failure> {
-    staying_node(arguments.nodes.map_or(1, |nodes| nodes.min))
+    staying_node(arguments.nodes.map_or(1, |nodes| nodes.min), &arguments.on)
 }
 
 /// The first node that stays, of so many at least; with none running they are started, and that is
@@ -132,7 +132,7 @@ fn node(arguments: &RunArguments) -> Result<Client, Failure> {
 ///
 /// # Errors
 /// When there are too few, or none can be started.
-pub(crate) fn staying_node(wanted: u16) -> Result<Client, Failure> {
+pub(crate) fn staying_node(wanted: u16, on: &[String]) -> Result<Client, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     let mut running = nodes::staying(&folders)?.nodes;
@@ -146,7 +146,7 @@ pub(crate) fn staying_node(wanted: u16) -> Result<Client, Failure> {
         ));
         running = nodes::staying(&folders)?.nodes;
     }
-    let (client, info) = nodes::home(running)?;
+    let (client, info) = super::home_among(running, on)?;
     // Itself and those that it is linked to, on this host and on others.
     let count = info.linked.len() + 1;
     if count < usize::from(wanted) {

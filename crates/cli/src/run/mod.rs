@@ -25,8 +25,8 @@ use dvs_api::client::Client;
 use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{
-    ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, ProgramOptions, Publish, Request,
-    ShareOption, Text,
+    ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, NodeInfo, ProgramOptions, Publish,
+    Request, ShareOption, Text,
 };
 use dvs_api::settings::Settings;
 use dvs_daemon::spawn::Ephemeral;
@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
     let mut connections = None;
     let (session, client, available) = match running {
         Reached { nodes, .. } if !nodes.is_empty() => {
-            let (client, info) = nodes::home(nodes)?;
+            let (client, info) = home_among(nodes, &arguments.on)?;
             // Itself and those that it is linked to, on this host and on others.
             let count = u16::try_from(info.linked.len() + 1).unwrap_or(u16::MAX);
             (None, client, count)
@@ -133,6 +133,17 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         summary.print(statistics);
     }
     Ok(exit_code(&ended))
+}
+
+/// The daemon that becomes a new container's home. It is one that `--on` names, if there is one.
+fn home_among(
+    mut running: Vec<(Client, NodeInfo)>,
+    on: &[String],
+) -> Result<(Client, NodeInfo), Failure> {
+    if running.iter().any(|(_, info)| on.contains(&info.name)) {
+        running.retain(|(_, info)| on.contains(&info.name));
+    }
+    nodes::home(running)
 }
 
 /// `dvs exec`.

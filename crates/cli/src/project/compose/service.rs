@@ -15,13 +15,13 @@ use std::collections::{HashMap, HashSet};
 const DEFAULT: &str = "default";
 /// Keys of compose's services that are warned about.
 const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_parent configs cpu_count \
-    cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpuset credential_spec \
+    cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset credential_spec \
     develop dns dns_opt dns_search domainname external_links group_add ipc isolation \
     label_file links logging mac_address mem_reservation mem_swappiness memswap_limit \
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
     secrets storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
-const SCALARS: [(&str, &str); 13] = [
+const SCALARS: [(&str, &str); 18] = [
     ("working_dir", "--workdir"),
     ("user", "--user"),
     ("hostname", "--hostname"),
@@ -30,6 +30,11 @@ const SCALARS: [(&str, &str); 13] = [
     ("mem_limit", "--memory"),
     ("pids", "--pids"),
     ("pids_limit", "--pids"),
+    ("cpu_shares", "--cpu-shares"),
+    ("total_cpus", "--total-cpus"),
+    ("total_memory", "--total-memory"),
+    ("total_pids", "--total-pids"),
+    ("view", "--view"),
     ("place", "--place"),
     ("home", "--home"),
     ("shm_size", "--shm-size"),

@@ -57,6 +57,9 @@ services:
       PLAIN:
     cpus: 0.5
     mem_limit: 512m
+    cpu_shares: 512
+    total_memory: 1g
+    view: dc
     nodes: 2
     place: spread
     tty: true
@@ -90,6 +93,9 @@ fn services_become_words() {
         "--env=PLAIN",
         "--cpus=0.5",
         "--memory=512m",
+        "--cpu-shares=512",
+        "--total-memory=1g",
+        "--view=dc",
         "--nodes=2",
         "--place=spread",
         "--tty",
