@@ -55,3 +55,4 @@ pub use supervisor::openings::{OpenCall, names_offset};
 pub use supervisor::peers::Reply;
 pub use supervisor::programs::{Ended, Place, ProcessInfo, ProgramRef};
 pub use supervisor::{Config, Parts, Personality};
+pub use view::machine::{Machine, Memory};

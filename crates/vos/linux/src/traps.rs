@@ -1,8 +1,6 @@
 //! Which system calls of a guest come to the supervisor. Everything else runs natively: fork, clone,
 //! wait, exit, read, write, mmap, futex are never seen here.
 
-pub use crate::view::machine::{Machine, Memory};
-
 /// Numbers for the container's filter, each with what it is trapped for.
 pub const TRAPS: [(i64, &str); 41] = [
     (libc::SYS_execve, "placement"),

@@ -28,6 +28,7 @@ mod pins;
 mod placeholder;
 mod relocation;
 mod resources;
+mod room;
 mod sandbox;
 mod source;
 
@@ -69,6 +70,7 @@ pub(crate) struct Migrations {
     /// Orphans that have moved here.
     adopted: Mutex<Vec<Incarnation>>,
     cgroups: OnceLock<Vec<String>>,
+    room: room::Room,
 }
 
 impl Migrations {

@@ -39,7 +39,8 @@ impl crate::Personality {
     /// Refuses a process that needs other instructions or more memory than this node has.
     pub(super) fn check_resources(&self, features: &[String], bytes: u64) -> Result<()> {
         check_cpu(features, &cpu_features())?;
-        check_memory(bytes, self.migrations.cgroups.get().map_or(&[], Vec::as_slice))
+        let cgroups = self.migrations.cgroups.get().map_or(&[][..], Vec::as_slice);
+        self.migrations.room.wait_for(bytes, || check_memory(bytes, cgroups))
     }
 
     /// The host's memory or the container's `limit` on this node, whichever has less room.
