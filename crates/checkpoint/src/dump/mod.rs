@@ -234,7 +234,12 @@ impl<'a> Dumper<'a> {
         for thread in task::threads(process) {
             let Ok(own) = TaskStatus::read(thread) else { continue };
             if own.tracer != 0 && own.tracer != dvs_sys::process::thread_id() {
-                return unsupported("it is traced by a debugger");
+                // The caller stops a thread briefly to wake it from a futex of another node.
+                let is_own = |it: TaskStatus| it.process == std::process::id();
+                return match TaskStatus::read(own.tracer).map(is_own) {
+                    Ok(false) => unsupported("it is traced by a debugger"),
+                    Ok(true) | Err(_) => busy("it is being traced"),
+                };
             }
             self.sandbox.admit(thread, &own)?;
             if self.sandbox.credentials(&own) != credentials {
