@@ -2,7 +2,8 @@
 //!
 //! They travel in [`crate::protocol::Request::Manage`] and [`crate::protocol::Response::Manage`].
 
-use crate::protocol::{ContainerInfo, ContainerOptions, ProgramOptions, WindowSize};
+use crate::protocol::{ContainerInfo, ContainerOptions, Failure, ProgramOptions, WindowSize};
+use crate::settings::Settings;
 use serde::{Deserialize, Serialize};
 
 /// Most labels of one container.
@@ -230,6 +231,46 @@ impl NewLimits {
     }
 }
 
+/// How many nodes a container has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeCount {
+    /// All nodes of the cluster, also those that join later.
+    All,
+    /// From the first number to the second, by load.
+    Between(u16, u16),
+}
+
+/// New nodes for a container; none: as before.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct NewSize {
+    /// How many.
+    pub nodes: Option<NodeCount>,
+    /// The names of the nodes that it may use; if empty, any.
+    pub on: Option<Vec<String>>,
+}
+
+impl NewSize {
+    /// Writes it into a container's options.
+    ///
+    /// # Errors
+    /// The range is empty or starts at zero, or the container's settings cannot be read.
+    pub fn apply(&self, options: &mut ContainerOptions) -> Result<(), Failure> {
+        let (min, max) = match self.nodes {
+            None => (options.nodes, Settings::of(options)?.max_nodes),
+            Some(NodeCount::All) => (None, None),
+            Some(NodeCount::Between(min, max)) if min == 0 || min > max => {
+                return Err(Failure::new(format!("{min}:{max} nodes: give 1 <= MIN <= MAX")));
+            }
+            Some(NodeCount::Between(min, max)) => (Some(min), (max > min).then_some(max)),
+        };
+        options.nodes = min;
+        Settings::update(options, |settings| {
+            settings.max_nodes = max;
+            self.on.iter().for_each(|on| settings.on.clone_from(on));
+        })
+    }
+}
+
 /// What a container uses on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Usage {
@@ -374,6 +415,10 @@ pub enum ManageRequest {
         /// The name of the checkpoint.
         name: String,
     },
+    /// Change the nodes of a container. Answer: `Done`, when it has them.
+    Resize(String, NewSize),
+    /// Move all containers off this drained node of the cluster. Answer: `Warnings`, which name what stays.
+    Evacuate(u16),
 }
 
 impl ManageRequest {
@@ -387,6 +432,7 @@ impl ManageRequest {
             | Self::Rename { name, .. }
             | Self::Network(name, _)
             | Self::Migrate(name, _)
+            | Self::Resize(name, _)
             | Self::Wait(name)
             | Self::Output { name, .. }
             | Self::Attach { name, .. }
@@ -397,7 +443,11 @@ impl ManageRequest {
             | Self::Restore { container: name, .. }
             | Self::Snapshot { container: name, .. } => Some(name),
             Self::Usage(name) => name.as_mut(),
-            Self::Run(..) | Self::List { .. } | Self::WindDown | Self::Events { .. } => None,
+            Self::Run(..)
+            | Self::List { .. }
+            | Self::WindDown
+            | Self::Events { .. }
+            | Self::Evacuate(_) => None,
         }
     }
 }

@@ -37,6 +37,10 @@ pub enum Call {
     Info,
     /// Is there a newer roster than that of this version? Answer: `Roster`, or `Done`.
     RosterAfter(u64),
+    /// Move all containers off the node. Answer: `Obstacles`.
+    Evacuate,
+    /// To the home of the container with this number: move it off the asking node. Answer: `Obstacles`.
+    Vacate(u64),
 }
 
 /// An answer.
@@ -64,6 +68,8 @@ pub enum Answer {
     Info(Box<NodeInfo>),
     /// The last one that the node has heard of.
     Roster(Box<SignedRoster>),
+    /// A sentence for each thing that could not be moved.
+    Obstacles(Vec<String>),
 }
 
 impl rpc::Call for Call {

@@ -1,9 +1,11 @@
 //! Exchanges standings with linked nodes, chooses the nodes of a new container, and drains nodes.
 
 use crate::state::Host;
-use dvs_api::protocol::Failure;
+use dvs_api::protocol::{ContainerOptions, Failure};
+use dvs_api::settings::Settings;
 use dvs_cluster::eligibility::Standing;
 use dvs_cluster::messages::{Answer, Call};
+use dvs_runtime::context::Eligible;
 use dvs_sys::clock;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,17 +60,55 @@ impl Host {
     }
 
     /// This node and as many others as asked for; none asked for: all that take part.
-    pub(crate) fn members(&self, wanted: Option<u16>) -> Result<Vec<(u16, String)>, Failure> {
+    pub(crate) fn members(
+        &self,
+        options: &ContainerOptions,
+    ) -> Result<Vec<(u16, String)>, Failure> {
         if let Some(duty) = self.duty() {
             return Ok(duty.members());
         }
-        let linked = if wanted == Some(1) { Vec::new() } else { self.linked() };
+        let Settings { max_nodes, on, .. } = Settings::of(options)?;
+        if max_nodes.is_some() && self.config().session.is_some() {
+            return Err(Failure::new(
+                "--nodes MIN:MAX needs permanent nodes; start them first: dvs node start --count MAX",
+            ));
+        }
+        if options.nodes == Some(1) && on.is_empty() {
+            return Ok(vec![(self.node(), self.name_of(self.node()))]);
+        }
+        let Eligible { mut nodes, advice } = self.eligible(&on)?;
+        let available = nodes.len();
+        let wanted = options.nodes.map_or(available, usize::from);
+        if wanted == 0 || wanted > available {
+            return Err(Failure::new(format!(
+                "{wanted} nodes are asked for and {available} are available; {advice}"
+            )));
+        }
+        nodes.truncate(wanted);
+        Ok(nodes)
+    }
+
+    /// This node and the others that take work, among those named in `on` unless that is empty.
+    pub(crate) fn eligible(&self, on: &[String]) -> Result<Eligible, Failure> {
+        let allows = |name: &String| on.is_empty() || on.contains(name);
+        if let Some(name) = on.iter().find(|name| !self.knows_name(name)) {
+            return Err(Failure::new(format!("--on: no node is called {name}; see: dvs node ls")));
+        }
+        let home = &self.config().name;
+        if !allows(home) {
+            return Err(Failure::new(format!(
+                "--on must include node {home}, the container's home; for another home, run it on that node's host"
+            )));
+        }
+        let mut linked = self.linked();
+        linked.retain(|node| allows(&self.name_of(*node)));
         let mut unknown = linked.clone();
         unknown.retain(|node| self.standing_of(*node).is_none());
         self.greet_all(&unknown);
         let own = self.standings.own();
         let mut members = vec![(self.node(), self.name_of(self.node()))];
-        let mut fix = "start more: dvs node start".to_owned();
+        let more = if on.is_empty() { "start more: dvs node start" } else { "name more with --on" };
+        let mut fix = more.to_owned();
         for node in linked {
             let name = self.name_of(node);
             match self.standing_of(node) {
@@ -80,15 +120,7 @@ impl Host {
                 Some(_) => members.push((node, name)),
             }
         }
-        let available = members.len();
-        let wanted = wanted.map_or(available, usize::from);
-        if wanted == 0 || wanted > available {
-            return Err(Failure::new(format!(
-                "{wanted} nodes are asked for and {available} are available; {fix}"
-            )));
-        }
-        members.truncate(wanted);
-        Ok(members)
+        Ok(Eligible { nodes: members, advice: fix })
     }
 
     /// A sentence about a linked node with which no container can be shared.

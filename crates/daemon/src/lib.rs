@@ -13,6 +13,7 @@ pub mod logging;
 mod machine;
 mod peers;
 mod reconnect;
+mod resizing;
 pub mod shim;
 pub mod spawn;
 mod state;

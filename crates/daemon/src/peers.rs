@@ -124,6 +124,9 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
         Ok(()) => Answer::Done,
         Err(failure) => Answer::Failed(failure.message),
     };
+    let obstacles = |result: Result<Vec<String>, Failure>| {
+        result.map_or_else(|failure| Answer::Failed(failure.message), Answer::Obstacles)
+    };
     match call {
         Call::Hello { name, address, standing } => {
             host.heard_standing(from, standing);
@@ -154,6 +157,8 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
             }
         }
         Call::Renewed => done(retire(host, from)),
+        Call::Evacuate => obstacles(host.evacuate(host.node())),
+        Call::Vacate(container) => obstacles(host.vacate(container, from)),
     }
 }
 

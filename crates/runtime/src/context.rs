@@ -44,6 +44,40 @@ pub trait NodeContext: Send + Sync {
     fn container_ended(&self, home: &Arc<Home>);
     /// Reports that the container's resources are released.
     fn container_released(&self, home: &Arc<Home>);
+    /// The cluster, if containers of this process can change their nodes.
+    fn cluster(&self) -> Option<&dyn Cluster> {
+        None
+    }
+}
+
+/// The nodes that a container can use.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub struct Eligible {
+    /// Numbers and names, the home first.
+    pub nodes: Vec<(u16, String)>,
+    /// What the user can do to get more.
+    pub advice: String,
+}
+
+/// What a container needs from its cluster to grow and shrink. Lists of nodes have the home first.
+pub trait Cluster {
+    /// The nodes that take work, among those named in `on` unless that is empty.
+    ///
+    /// # Errors
+    /// `on` names an unknown node or lacks the home, or the daemon does not answer.
+    fn eligible(&self, on: &[String]) -> Result<Eligible, Failure>;
+    /// Has the last of these nodes assign a shim to the container.
+    ///
+    /// # Errors
+    /// The node refuses or does not answer.
+    fn recruit(&self, members: &[(u16, String)]) -> Result<(), Failure>;
+    /// Releases the shim of a node that failed to join.
+    fn dismiss(&self, node: u16);
+    /// Links to the nodes that are new in this list, and drops the links to those that it lacks.
+    ///
+    /// # Errors
+    /// A new node is unreachable.
+    fn set_members(&self, members: &[(u16, String)]) -> Result<(), Failure>;
 }
 
 impl dyn NodeContext + '_ {

@@ -33,6 +33,11 @@ impl Programs {
         Programs { dc }
     }
 
+    /// Only these nodes reach their endpoints from now on.
+    pub(crate) fn restrict(&self, nodes: &[NodeId]) {
+        self.dc.restrict(nodes);
+    }
+
     /// Takes those who come by the container's own socket.
     pub(crate) fn admit(&self, socket: OwnedFd) -> Result<(), dvs_dvk::ConnectError> {
         self.dc.listen_at(UnixListener::from(socket))

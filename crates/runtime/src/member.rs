@@ -81,11 +81,7 @@ fn build(
 
 /// Its processes, as an answer.
 pub fn processes(part: &Part) -> Answer {
-    let name_of = |node: u16| {
-        let member = part.description.members.iter().find(|(member, _)| *member == node);
-        member.map_or_else(|| format!("node {node}"), |(_, name)| name.clone())
-    };
-    let mut list = part.processes(&name_of);
+    let mut list = part.processes(&|node| part.name_of(node));
     list.truncate(MAX_PROCESSES);
     Answer::Processes(list)
 }

@@ -12,11 +12,12 @@ use dvs_api::rpc;
 use dvs_container::messages::Bind;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
+use dvs_pm::elasticity::Admission;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-const VERSION: u16 = 22;
+const VERSION: u16 = 23;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -29,8 +30,12 @@ pub struct Description {
     pub name: String,
     /// Its home node.
     pub home: u16,
-    /// Numbers and names of its nodes, the home first.
+    /// Numbers and names of its nodes when this part was built, the home first.
     pub(crate) members: Vec<(u16, String)>,
+    /// If it can grow: the nodes that it was created on, ascending.
+    pub(crate) founders: Option<Vec<u16>>,
+    /// This part joins a container that runs already.
+    pub(crate) is_late: bool,
     /// How programs are placed.
     pub(crate) policy: Policy,
     /// Host name inside.
@@ -65,6 +70,18 @@ pub struct Description {
     pub(crate) manager: Address,
     /// Endpoint of the net server, if the container has a network over its nodes.
     pub(crate) net_server: Option<Address>,
+}
+
+impl Description {
+    /// Whether it has several nodes or may get them. If not, it uses the faster one-node mode.
+    pub(crate) fn spans_nodes(&self) -> bool {
+        self.members.len() > 1 || self.founders.is_some()
+    }
+
+    /// The founders, if a part's network is built for its node alone and opened to the others afterwards.
+    pub(crate) fn founders_to_meet(&self) -> Option<&Vec<u16>> {
+        self.founders.as_ref().filter(|_| self.is_late || self.members.len() == 1)
+    }
 }
 
 /// Endpoints of one node's part.
@@ -171,6 +188,29 @@ pub enum Call {
         /// The container.
         dc: u64,
     },
+    /// The container has these nodes now: link to the new ones and drop the others. Answer: `Done`.
+    Members {
+        /// The container.
+        dc: u64,
+        /// Numbers and names, the home first.
+        members: Vec<(u16, String)>,
+    },
+    /// A node has joined: tell it what it has missed. Answer: `Done`.
+    Introduce {
+        /// The container.
+        dc: u64,
+        /// The node.
+        node: u16,
+        /// Its endpoints.
+        addresses: Box<PartAddresses>,
+    },
+    /// Take only these processes from now on. Answer: `Remains` if it is closed, else `Done`.
+    Admit {
+        /// The container.
+        dc: u64,
+        /// Which.
+        admission: Admission,
+    },
 }
 
 /// An answer.
@@ -205,6 +245,8 @@ pub enum Answer {
     OomKills(u64),
     /// Containers that have no shim.
     Missing(Vec<u64>),
+    /// What would be lost with the part: a phrase for each process or object, and the data that it has yet to send.
+    Remains(Vec<String>, dvs_net::linger::Unsent),
 }
 
 /// What one part did.
@@ -218,6 +260,21 @@ pub struct PartStatistics {
     pub(crate) starved: u64,
     /// The errno of a change of a file that was refused after its program had been answered.
     pub(crate) lost: Option<i32>,
+}
+
+impl PartStatistics {
+    /// Adds the figures of another incarnation of the same node.
+    pub(crate) fn add(&mut self, other: PartStatistics) {
+        self.received += other.received;
+        self.starved += other.starved;
+        self.lost = self.lost.or(other.lost);
+        for (reason, count) in other.stayed {
+            match self.stayed.iter_mut().find(|(known, _)| *known == reason) {
+                Some((_, sum)) => *sum += count,
+                None => self.stayed.push((reason, count)),
+            }
+        }
+    }
 }
 
 impl rpc::Call for Call {

@@ -12,6 +12,8 @@
 //! | `streams@N` | every node of several | see [`crate::net::socket_proxy`] |
 //! | `datagrams@N` | every node of several | see [`crate::net::datagrams`] |
 
+mod resizing;
+
 use crate::adapters::{AttachPort, FifoPort, TerminalPort, TreeHooks, WatchPort};
 use crate::clock_offset::Clocks;
 use crate::context::NodeContext;
@@ -44,9 +46,11 @@ use dvs_linux::{Personality, Place};
 use dvs_net::linger::Unsent;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
+use dvs_pm::blocks::growable_divisor;
 use dvs_pm::messages::{Load, Notice};
 use dvs_pm::placement::Policy;
 use dvs_store::folders::OwnedFolder;
+use resizing::Gate;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -168,6 +172,9 @@ pub struct Part {
     container: Container,
     mount: MountHandle,
     meter: Option<Arc<LoadMeter>>,
+    gate: Arc<Mutex<Gate>>,
+    /// The names of all nodes that the container has had since this part was built.
+    names: Mutex<BTreeMap<u16, String>>,
     cpu_time: Mutex<Counter>,
     client: Arc<Client>,
     carrier: Arc<Carrier>,
@@ -202,11 +209,14 @@ impl Part {
         let millicpus = description.millicpus.unwrap_or(u32::MAX).min(site.millicpus);
         let guest = guest::select();
         // Load only matters where processes can be placed on another node.
-        let mut rivals = (guest.spreads() && description.members.len() > 1).then(Rivals::new);
+        let mut rivals = (guest.spreads() && description.spans_nodes()).then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
+        let nodes = description.members.len();
+        let can_grow = description.founders.is_some();
+        let divisor = if can_grow { growable_divisor(nodes, description.is_late) } else { nodes };
         let block = manager
-            .join(load, description.members.len(), dvs_sys::features::pid_limit())
+            .join(load, divisor, dvs_sys::features::pid_limit())
             .map_err(|error| failed("joining it", &error))?;
         let bind = |service: &str| {
             dc.bind(&format!("{service}@{node}")).map_err(|error| failed("its endpoints", &error))
@@ -216,7 +226,7 @@ impl Part {
         let late: Arc<LateEvents> = Arc::default();
         let (mut container, mount, spec) = sandbox(&site, block.first, ready, &hooks, &late)?;
         let mut tree_note = None;
-        if description.members.len() > 1 {
+        if description.spans_nodes() {
             // Those that placed programs have inherited.
             container.holds_files();
             tree_note = dvs_store::fuse_recovery::note(&site.trees, &container);
@@ -233,7 +243,7 @@ impl Part {
         let network = match (&spec.network, container.network.take(), description.net_server) {
             (Network::Dc(network), Some(handles), Some(server)) => {
                 let part = NetPart::start(
-                    network.clone(),
+                    (network.clone(), description.founders_to_meet().cloned()),
                     handles,
                     bind("net")?,
                     (server, site.net_service.clone()),
@@ -252,7 +262,7 @@ impl Part {
         let passing =
             Passing::new(*node, container.launcher.clone(), sockets.clone(), users.clone());
         let passing = Arc::new(passing);
-        let (streams, doors) = if description.members.len() > 1 {
+        let (streams, doors) = if description.spans_nodes() {
             let doors = PartDoors {
                 launcher: container.launcher.clone(),
                 member: sockets,
@@ -362,7 +372,9 @@ impl Part {
             streams: streams.as_ref().map(|streams| Arc::downgrade(&streams.streams)),
             datagrams: streams.as_ref().map(|part| Arc::downgrade(&part.datagrams.datagrams)),
         };
-        let member_listener = listen(&personality, &carrier, gone, &linux, &carry, &member);
+        let gate = Arc::new(Mutex::new(Gate::new(description.millicpus)));
+        let member_listener =
+            listen(&personality, &carrier, gone, (&linux, &gate), &carry, &member);
         log::debug!("part of {} on node {node}: pid 1 is {}", description.name, container.init);
         Ok(Part {
             addresses,
@@ -374,6 +386,8 @@ impl Part {
             programs: Arc::clone(&site.programs),
             mount,
             meter,
+            gate,
+            names: Mutex::new(description.members.iter().cloned().collect()),
             client: Arc::clone(client),
             carrier,
             network,
@@ -476,7 +490,7 @@ impl Part {
 
     /// The processes of this part.
     pub(crate) fn processes(&self, name_of: &dyn Fn(u16) -> String) -> Vec<ProcessInfo> {
-        let alone = self.description.members.len() == 1;
+        let alone = !self.description.spans_nodes();
         let shown = |process: dvs_linux::ProcessInfo| ProcessInfo {
             container: self.description.name.clone(),
             pid: process.pid,
@@ -540,8 +554,8 @@ impl Part {
     /// Gives it other limits; see [`crate::limits::change`].
     pub fn limit(&self, wanted: &NewLimits) -> Result<Vec<String>, Failure> {
         let warnings = crate::limits::change(&self.container.cgroups, wanted)?;
-        if let (Some(meter), Some(millicpus)) = (&self.meter, wanted.millicpus) {
-            meter.limit(millicpus);
+        if let Some(millicpus) = wanted.millicpus {
+            self.offer_cpus(millicpus);
         }
         Ok(warnings)
     }
@@ -585,6 +599,10 @@ impl Part {
     /// Ends its programs; what they have sent and has yet to go out here.
     pub fn linger(&self) -> Unsent {
         self.end_programs();
+        self.unsent()
+    }
+
+    fn unsent(&self) -> Unsent {
         // In the order in which a client passes them.
         let greeted = self.last_publisher.get().and_then(|it| Some(it.upgrade()?.unsent()));
         let carried = self.streams.as_ref().map(|part| part.streams.unsent());
@@ -637,17 +655,19 @@ fn listen(
     personality: &Arc<Personality>,
     carrier: &Arc<Carrier>,
     concerned: Concerned,
-    linux: &Endpoint,
+    (linux, gate): (&Endpoint, &Arc<Mutex<Gate>>),
     carry: &Endpoint,
     member: &Endpoint,
 ) -> NoticeListener {
-    let weak = Arc::downgrade(personality);
+    let (weak, gate) = (Arc::downgrade(personality), Arc::clone(gate));
     linux.set_handler(move |mut message: Message| {
         let Some(personality) = weak.upgrade() else { return };
         let from = message.source.node.0;
         match message.take_reply() {
             Some(reply) => {
-                personality.handle_call(
+                let admission = dvs_api::sync::lock(&gate).admission;
+                personality.handle_call_with(
+                    admission,
                     from,
                     &message.body,
                     Box::new(move |body| reply.reply(body)),
@@ -694,9 +714,11 @@ fn hear(personality: &Arc<Personality>, concerned: &Concerned, notice: &Notice) 
     log::trace!("the process manager says {notice:?}");
     match notice {
         Notice::Joined(member) => personality.node_load(member.client.node, member.load),
-        Notice::Gone(client) => {
-            if let Some(member) = concerned.member.as_ref().and_then(Weak::upgrade) {
-                member.node_lost(client.node);
+        Notice::Gone(client) | Notice::Left(client) => {
+            match concerned.member.as_ref().and_then(Weak::upgrade) {
+                Some(member) if *notice == Notice::Left(*client) => member.node_left(client.node),
+                Some(member) => member.node_lost(client.node),
+                None => {}
             }
             if let Some(streams) = concerned.streams.as_ref().and_then(Weak::upgrade) {
                 streams.node_lost(client.node);

@@ -1,12 +1,13 @@
 //! The process manager of a container: the pure core of `dvs-pm`, at its home, and its clients.
 
 use crate::send_queue::Poster;
+use dvs_api::sync::lock;
 use dvs_dvk::{Address, Endpoint};
 use dvs_pm::blocks::{Block, share};
 use dvs_pm::core::{Command, Event, Manager};
 use dvs_pm::messages::{Answer, Ask, Client, Load, Member, Notice, PROTOCOL, Request};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long the manager may take to answer.
@@ -18,28 +19,96 @@ pub(crate) type Listener = Arc<dyn Fn(Notice) + Send + Sync>;
 /// The manager of one container.
 pub(crate) struct ManagerService {
     core: Mutex<Manager>,
-    /// Ways to the members; set once all are there.
-    members: OnceLock<BTreeMap<u16, Listener>>,
+    /// Locked after `core`.
+    audience: Mutex<Audience>,
+}
+
+/// Who hears the manager's notices.
+#[derive(Default)]
+struct Audience {
+    listeners: BTreeMap<u16, Listener>,
+    /// A node that is joining. The others do not hear of it before they can reach it.
+    hidden: Option<u16>,
+}
+
+impl Audience {
+    fn tell(&self, node: u16, notice: Notice) {
+        let subject = match notice {
+            Notice::Joined(Member { client: Client { node, .. }, .. })
+            | Notice::Leased(_, node)
+            | Notice::Load(node, _) => Some(node),
+            Notice::Gone(_) | Notice::Left(_) => None,
+        };
+        let is_hidden = subject.is_some() && subject == self.hidden;
+        if let Some(listener) = self.listeners.get(&node).filter(|_| !is_hidden) {
+            listener(notice);
+        }
+    }
+
+    /// Tells a node of the blocks and loads of those members that `is_news` selects.
+    fn replay(&self, to: u16, core: &Manager, is_news: impl Fn(u16) -> bool) {
+        for member in core.members().filter(|member| is_news(member.client.node)) {
+            let node = member.client.node;
+            if let Some(block) = core.blocks().of_node(node) {
+                self.tell(to, Notice::Leased(block, node));
+            }
+            self.tell(to, Notice::Joined(member));
+        }
+    }
 }
 
 impl ManagerService {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(ManagerService { core: Mutex::new(Manager::new()), members: OnceLock::new() })
+        Arc::new(ManagerService { core: Mutex::new(Manager::new()), audience: Mutex::default() })
     }
 
     /// From now on notices reach the members; what happened before they know from joining, or are
     /// told now.
     pub(crate) fn begin(&self, members: BTreeMap<u16, Listener>) {
-        let core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
-        let known: Vec<Member> = core.members().collect();
-        let leases: Vec<(Block, u16)> = core.blocks().leases().collect();
-        for listener in members.values() {
-            known.iter().for_each(|member| listener(Notice::Joined(*member)));
-            leases.iter().for_each(|(block, node)| listener(Notice::Leased(*block, *node)));
+        let (core, mut audience) = (lock(&self.core), lock(&self.audience));
+        for (node, listener) in members {
+            audience.listeners.insert(node, listener);
+            audience.replay(node, &core, |_| true);
         }
-        if self.members.set(members).is_err() {
-            log::error!("the members of a container were named twice");
+    }
+
+    /// Keeps the notices about a node that is about to join from the others, until [`ManagerService::reveal`].
+    pub(crate) fn hide(&self, node: u16) {
+        let mut audience = lock(&self.audience);
+        audience.listeners.remove(&node);
+        audience.hidden = Some(node);
+    }
+
+    /// Tells all members of the hidden node, if it has joined.
+    pub(crate) fn reveal(&self) {
+        let (core, mut audience) = (lock(&self.core), lock(&self.audience));
+        let hidden = audience.hidden.take();
+        for member in core.members() {
+            audience.replay(member.client.node, &core, |node| Some(node) == hidden);
         }
+    }
+
+    /// The last load that each member has reported.
+    pub(crate) fn loads(&self) -> Vec<(u16, Load)> {
+        lock(&self.core).members().map(|member| (member.client.node, member.load)).collect()
+    }
+
+    /// The pid block of a member.
+    pub(crate) fn block_of(&self, node: u16) -> Option<Block> {
+        lock(&self.core).blocks().of_node(node)
+    }
+
+    /// Frees the blocks of former members, unless they are in use.
+    pub(crate) fn free_blocks(&self, is_in_use: impl Fn(Block) -> bool) {
+        let retired: Vec<Block> = lock(&self.core).blocks().retired().collect();
+        for block in retired.into_iter().filter(|block| !is_in_use(*block)) {
+            self.step(Event::BlockFreed(block));
+        }
+    }
+
+    /// A node is removed after it was emptied.
+    pub(crate) fn node_left(&self, node: u16) {
+        self.step(Event::NodeLeft(node));
     }
 
     /// Answers a request.
@@ -59,12 +128,7 @@ impl ManagerService {
         for command in core.step(event) {
             match command {
                 Command::Reply { answer, .. } => answered = Some(answer),
-                Command::Tell { node, notice } => {
-                    let listener = self.members.get().and_then(|members| members.get(&node));
-                    if let Some(listener) = listener {
-                        listener(notice);
-                    }
-                }
+                Command::Tell { node, notice } => lock(&self.audience).tell(node, notice),
             }
         }
         answered
@@ -92,7 +156,7 @@ impl ManagerClient {
         ManagerClient { client: Client { node, incarnation }, sequence: Mutex::new(0), way }
     }
 
-    /// Joins a container of so many nodes; this one's pid block, which is below `pid_limit`.
+    /// Joins with a share of one in `nodes` of the pids; this one's pid block, which is below `pid_limit`.
     ///
     /// # Errors
     /// A sentence.
@@ -164,7 +228,7 @@ mod tests {
         second.report(load);
         service.node_lost(2);
         let heard = heard.lock().unwrap();
-        assert_eq!(heard[3], Notice::Leased(blocks[1], 2));
+        assert_eq!(heard[2], Notice::Leased(blocks[1], 2));
         assert_eq!(heard[4], Notice::Load(2, load));
         assert_eq!(heard[5], Notice::Gone(Client { node: 2, incarnation: 1 }));
         assert!(second.join(load, 2, 32_768).is_err(), "a lost node gets nothing");

@@ -40,7 +40,7 @@ pub(super) fn sandbox(
     let failed = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(format!("container {}: {what}: {error}", description.name))
     };
-    let alone = description.members.len() == 1;
+    let alone = !description.spans_nodes();
     let options = MountOptions { alone, ..MountOptions::default() };
     let (client, tree) = (Arc::clone(client), Arc::clone(hooks));
     if let Some(LastingSite { lasting, files, .. }) = &site.lasting
@@ -126,7 +126,7 @@ fn bare(
         Failure::new(format!("container {}: {what}: {error}", description.name))
     };
     let range = u32::try_from(description.id % ID_RANGES).unwrap_or(0);
-    let spec = wanted(&base_spec(range, description.single, description.members.len() == 1));
+    let spec = wanted(&base_spec(range, description.single, !description.spans_nodes()));
     let program = site.warm.as_ref().map_or_else(KeeperProgram::own, |warm| warm.keeper());
     let program = program.map_err(|error| failed("its keeper", &error))?;
     let prepared = Prepared::new(&spec, &program).map_err(|error| failed("building it", &error))?;
@@ -200,7 +200,9 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
     let mut spec = base;
     spec.name = format!("dvs-{:x}-{}", description.id, site.node);
     spec.hostname.clone_from(&description.hostname);
-    spec.network = network_of(description.network, site.node, &description.members);
+    let own = [(site.node, String::new())];
+    let members = description.founders_to_meet().map_or(&description.members[..], |_| &own);
+    spec.network = network_of(description.network, site.node, members);
     spec.limits = Limits {
         milli_cpus: description.millicpus,
         memory: description.memory,

@@ -10,7 +10,7 @@ use dvs_fs::{FileServer, Notifier};
 use dvs_fs_client::{Client, ClientError, ClientOptions, FsTransport, TransportError};
 use dvs_linux::ports::{PeerError, Peers};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 /// How long a file operation may take: locks and full pipes are waited for as long as a program
@@ -22,23 +22,29 @@ const _: () =
 
 /// Addresses of one service on the other nodes; known once all parts are there.
 #[derive(Debug, Default)]
-pub(crate) struct Directory(OnceLock<BTreeMap<u16, Address>>);
+pub(crate) struct Directory(RwLock<BTreeMap<u16, Address>>);
 
 impl Directory {
-    /// Learns them, once.
+    /// Adds addresses, or replaces those of earlier incarnations.
     pub(crate) fn learn(&self, addresses: BTreeMap<u16, Address>) {
-        if self.0.set(addresses).is_err() {
-            log::error!("the nodes of a container were named twice");
-        }
+        self.0.write().unwrap_or_else(PoisonError::into_inner).extend(addresses);
+    }
+
+    /// Forgets all nodes but these.
+    pub(crate) fn keep(&self, nodes: &[u16]) {
+        self.0
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|node, _| nodes.contains(node));
     }
 
     /// All of them.
     pub(crate) fn nodes(&self) -> Vec<u16> {
-        self.0.get().into_iter().flat_map(|known| known.keys().copied()).collect()
+        self.0.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
     pub(crate) fn of(&self, node: u16) -> Option<Address> {
-        self.0.get()?.get(&node).copied()
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 }
 

@@ -1,7 +1,9 @@
 //! The grammar of the commands about containers that are there; see [`crate::arguments`].
 
+use super::node_range::NodeRange;
 use crate::arguments::ListArguments;
 use clap::Args;
+use dvs_api::manage::NodeCount;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -311,6 +313,7 @@ pub(crate) struct EventsArguments {
   dvs update --cpus 1.5 --memory 2g web
   dvs update --restart unless-stopped web
   dvs update --pids -1 web            no limit any more
+  dvs update --nodes 4 build          add or remove nodes; processes migrate
 
 Limits take effect at once. A container that was run without -d and without any limit can get none.")]
 pub(crate) struct UpdateArguments {
@@ -326,8 +329,22 @@ pub(crate) struct UpdateArguments {
     /// When it is started again.
     #[arg(long, value_name = "POLICY")]
     pub(crate) restart: Option<String>,
+    /// On how many nodes; with MIN:MAX the number follows the load, with `all` the cluster.
+    #[arg(short, long, value_name = "N|MIN:MAX|all", value_parser = node_count)]
+    pub(crate) nodes: Option<NodeCount>,
+    /// Use only these nodes of the cluster; '': any.
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    pub(crate) on: Option<Vec<String>>,
     #[command(flatten)]
     pub(crate) names: NamesArguments,
+}
+
+fn node_count(text: &str) -> Result<NodeCount, String> {
+    if text == "all" {
+        return Ok(NodeCount::All);
+    }
+    let NodeRange { min, max } = text.parse()?;
+    Ok(NodeCount::Between(min, max.unwrap_or(min)))
 }
 
 /// Arguments of `dvs cp`.

@@ -2,9 +2,10 @@
 
 use crate::arguments::ListArguments;
 use crate::cluster::nodes;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_error};
 use dvs_api::client::Client;
-use dvs_api::protocol::{NodeInfo, Request};
+use dvs_api::manage::{ManageRequest, ManageResponse};
+use dvs_api::protocol::{EXIT_DVS, NodeInfo, Request, Response};
 use dvs_store::folders::Folders;
 use std::time::Duration;
 
@@ -23,13 +24,18 @@ pub(crate) struct NodesArguments {
 
 /// Arguments of `dvs node drain`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  dvs node drain b\n  dvs node drain --wait b && ssh b reboot")]
+#[command(
+    after_help = "Examples:\n  dvs node drain b\n  dvs node drain --migrate --wait b && ssh b reboot"
+)]
 pub(crate) struct DrainArguments {
     #[command(flatten)]
     nodes: NodesArguments,
     /// Return only when no container has a part on them any more.
     #[arg(long)]
     wait: bool,
+    /// Move running processes to other nodes, and name what cannot move.
+    #[arg(long)]
+    migrate: bool,
 }
 
 /// `dvs node drain`.
@@ -37,15 +43,32 @@ pub(crate) struct DrainArguments {
 /// # Errors
 /// When a node is not known or not reached.
 pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
-    let DrainArguments { nodes: arguments, wait } = arguments;
+    let DrainArguments { nodes: arguments, wait, migrate } = arguments;
     let client = set(&arguments.nodes, true)?;
     loop {
+        if *migrate && !evacuate(&client, &find(&client, &arguments.nodes)?)? {
+            return Ok(EXIT_DVS);
+        }
         let found = find(&client, &arguments.nodes)?;
         if !wait || found.iter().all(|node| node.containers == 0) {
             return nodes::print_nodes(&found, &arguments.list).map(|()| 0);
         }
         std::thread::sleep(LOOK_AGAIN);
     }
+}
+
+/// Moves all containers off these nodes and prints what stays. Returns whether everything has moved.
+fn evacuate(client: &Client, nodes: &[NodeInfo]) -> Result<bool, Failure> {
+    client.be_patient()?;
+    let mut is_complete = true;
+    for node in nodes {
+        let answer = client.ask(&Request::Manage(ManageRequest::Evacuate(node.id)))?;
+        if let Response::Manage(ManageResponse::Warnings(obstacles)) = answer {
+            is_complete &= obstacles.is_empty();
+            obstacles.iter().for_each(|obstacle| print_error(obstacle));
+        }
+    }
+    Ok(is_complete)
 }
 
 /// `dvs node resume`.

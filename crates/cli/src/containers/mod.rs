@@ -22,7 +22,9 @@ use crate::cluster::nodes;
 use crate::failure::{Failure, print_warning};
 use crate::output;
 use dvs_api::client::Client;
-use dvs_api::manage::{ContainerDetails, ContainerState, ManageRequest, ManageResponse, NewLimits};
+use dvs_api::manage::{
+    ContainerDetails, ContainerState, ManageRequest, ManageResponse, NewLimits, NewSize,
+};
 use dvs_api::names;
 use dvs_api::protocol::{Request, Response};
 use dvs_daemon::spawn;
@@ -470,15 +472,21 @@ pub(crate) fn update(arguments: &UpdateArguments) -> Result<u8, Failure> {
         pids: quantities::limit(pids.as_deref(), NewLimits::NO_PIDS, quantities::pids)?,
         restart: arguments.restart.as_deref().map(quantities::restart).transpose()?,
     };
-    if limits == NewLimits::default() {
+    let named = |on: &Vec<String>| on.iter().filter(|name| !name.is_empty()).cloned().collect();
+    let size = NewSize { nodes: arguments.nodes, on: arguments.on.as_ref().map(named) };
+    let (has_limits, has_size) = (limits != NewLimits::default(), size != NewSize::default());
+    if !has_limits && !has_size {
         return Err(Failure::new(
-            "nothing to change; give --cpus, --memory, --pids or --restart; see: dvs update --help",
+            "nothing to change; give --cpus, --memory, --pids, --nodes, --on or --restart; see: dvs update --help",
         ));
     }
     each(&arguments.names.containers, &arguments.names.list, "updated", |name| {
         let request = ManageRequest::Update { name: name.to_owned(), limits: limits.clone() };
-        if let Some(ManageResponse::Warnings(warnings)) = patiently(name, request)? {
+        if has_limits && let Some(ManageResponse::Warnings(warnings)) = patiently(name, request)? {
             warnings.iter().for_each(|warning| print_warning(&format!("{name}: {warning}")));
+        }
+        if has_size {
+            patiently(name, ManageRequest::Resize(name.to_owned(), size.clone()))?;
         }
         Ok(())
     })

@@ -1,1 +1,241 @@
-//! Containers that grow and shrink while they run.
+//! Running containers that grow and shrink.
+
+use crate::world::cluster::Cluster;
+use crate::world::{World, eventually, finish, serving_shims, wait};
+use std::collections::BTreeSet;
+use std::fs;
+
+/// Echo servers on every kind of socket, and their client.
+const SOCKETS: &str = include_str!("elasticity.py");
+
+/// A cluster whose containers sample their load and their cluster often.
+fn cluster(count: &str) -> Cluster {
+    let cluster = Cluster(World::new());
+    start_nodes(&cluster, &["--count", count]);
+    cluster
+}
+
+fn start_nodes(cluster: &Cluster, options: &[&str]) {
+    let mut command = cluster.0.dvs(&[&["node", "start"], options].concat());
+    command.env("DVS_TEST_TICK_MS", "30");
+    finish(command).good();
+}
+
+/// Starts the detached container `it`.
+fn start(cluster: &Cluster, options: &[&str], script: &str) {
+    cluster.good(&[&["run", "-d", "--name", "it"], options, &["sh", "-c", script]].concat());
+}
+
+fn nodes(cluster: &Cluster) -> String {
+    let list = cluster.0.output(&["dc", "ls", "--json"]).json();
+    let names = list[0]["nodes"].as_array().into_iter().flatten();
+    names.filter_map(|name| name.as_str()).collect::<Vec<_>>().join(",")
+}
+
+fn await_nodes(cluster: &Cluster, wanted: &str) {
+    eventually(&format!("the container is on {wanted}"), || nodes(cluster) == wanted);
+}
+
+fn resize(cluster: &Cluster, options: &[&str]) -> String {
+    cluster.good(&[&["update"], options, &["it"]].concat());
+    nodes(cluster)
+}
+
+fn shell(cluster: &Cluster, script: &str) -> String {
+    cluster.good(&["exec", "it", "sh", "-c", script])
+}
+
+/// The nodes of the processes whose command contains a word.
+fn nodes_of(cluster: &Cluster, word: &str) -> Vec<String> {
+    let rows = cluster.0.output(&["ps", "it", "--json"]).json();
+    let rows =
+        rows.as_array().unwrap().iter().filter(|it| it["command"].to_string().contains(word));
+    rows.map(|row| row["node"].as_str().unwrap().to_owned()).collect()
+}
+
+fn await_file(cluster: &Cluster, name: &str) {
+    eventually(&format!("the file {name} exists"), || cluster.0.work().join(name).exists());
+}
+
+fn end(cluster: Cluster) {
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
+/// Runs the client once on each node but the home, under `--place spread`. Returns their ranges of ephemeral ports.
+fn run_clients(cluster: &Cluster, count: usize) -> BTreeSet<String> {
+    let script = "python3 sockets.py client; ".repeat(count) + "exit";
+    shell(cluster, &script).lines().map(str::to_owned).collect()
+}
+
+fn start_servers(cluster: &Cluster, options: &[&str]) {
+    fs::write(cluster.0.work().join("sockets.py"), SOCKETS).unwrap();
+    let run = ["run", "-d", "--name", "it", "--place", "spread"];
+    cluster.good(&[&run, options, &["python3", "sockets.py", "server"]].concat());
+    await_file(cluster, "listening");
+}
+
+#[test]
+fn a_container_on_all_nodes_takes_in_nodes_that_join_or_come_back() {
+    needs_python!();
+    let cluster = cluster("2");
+    start_servers(&cluster, &[]);
+    start_nodes(&cluster, &[]);
+    await_nodes(&cluster, "n1,n2,n3");
+    let ranges = run_clients(&cluster, 2);
+    assert_eq!(ranges.len(), 2, "{ranges:?}");
+    // One that it was created on, and one that joined.
+    for (node, rest) in [("n2", "n1,n3"), ("n3", "n1,n2")] {
+        cluster.good(&["node", "stop", "--force", node]);
+        await_nodes(&cluster, rest);
+        start_nodes(&cluster, &[]);
+        await_nodes(&cluster, "n1,n2,n3");
+        assert_eq!(run_clients(&cluster, 2), ranges);
+    }
+    end(cluster);
+}
+
+#[test]
+fn update_resizes_a_container_and_is_remembered() {
+    needs_python!();
+    let cluster = cluster("3");
+    start_servers(&cluster, &["--nodes", "1:2"]);
+    assert_eq!(nodes(&cluster), "n1");
+    assert_eq!(resize(&cluster, &["--nodes", "3"]), "n1,n2,n3");
+    assert_eq!(run_clients(&cluster, 2).len(), 2);
+    shell(&cluster, "for n in 1 2; do sh -c \"echo $n > /tmp/$n\"; done");
+    assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
+    assert_eq!(shell(&cluster, "cat /tmp/1 /tmp/2"), "1\n2\n");
+    let serves = |node| !serving_shims(&cluster.0.run_folder(), node).is_empty();
+    assert_eq!(["n1", "n2", "n3"].map(serves), [true, false, false]);
+    assert_eq!(resize(&cluster, &["--nodes", "all", "--on", "n1,n3"]), "n1,n3");
+    let events = cluster.good(&["events", "--since", "1h", "--until", "0s"]);
+    assert_eq!([" grow ", " shrink "].map(|it| events.matches(it).count()), [3, 2], "{events}");
+    cluster.good(&["restart", "-t", "0", "it"]);
+    assert_eq!(nodes(&cluster), "n1,n3");
+    end(cluster);
+}
+
+#[test]
+fn shrinking_moves_processes_and_reports_no_loss() {
+    needs_containers!();
+    let cluster = cluster("3");
+    let script = "for n in 1 2; do sh -c ': > ready$0; read word < /dev/null; while ! [ -e stop ]; do sleep 0.05; done; echo worker' $n & done; wait";
+    let run = ["run", "--name", "it", "--place", "spread", "--stats=json", "sh", "-c", script];
+    let command = cluster.begin(&run);
+    ["ready1", "ready2"].into_iter().for_each(|name| await_file(&cluster, name));
+    assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    let ran = wait(command);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "worker\nworker\n"), "{ran:?}");
+    // Standard error holds nothing but the statistics, which include the nodes that have left.
+    let statistics: serde_json::Value = serde_json::from_str(&ran.err).expect(&ran.err);
+    assert!(statistics["nodes"][2]["placed"].as_u64() > Some(0), "{statistics}");
+    cluster.end();
+}
+
+#[test]
+fn a_range_follows_the_load() {
+    needs_containers!();
+    let cluster = cluster("3");
+    // More tasks than the high water mark of two nodes, none of which leaves the home.
+    let tasks = 3 * std::thread::available_parallelism().unwrap().get();
+    let work = "nice -n 19 sh -c 'while :; do :; done' & pids=\"$pids $!\"";
+    let script = format!(
+        "for n in $(seq {tasks}); do {work}; done; until [ -e stop ]; do sleep 0.05; done; kill $pids; sleep 600"
+    );
+    start(&cluster, &["--nodes", "1:2", "--place", "home"], &script);
+    await_nodes(&cluster, "n1,n2");
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    await_nodes(&cluster, "n1");
+    end(cluster);
+}
+
+#[test]
+fn on_picks_the_nodes() {
+    needs_containers!();
+    let cluster = cluster("3");
+    start(&cluster, &["--on", "n1,n3"], "sleep 600");
+    assert_eq!(nodes(&cluster), "n1,n3");
+    assert_eq!(resize(&cluster, &["--on", "n2,n1"]), "n1,n2");
+    cluster.complains(&["update", "--nodes", "3", "it"], &["2 are available", "--on"]);
+    cluster.complains(&["update", "--on", "n2,n3", "it"], &["must include node n1"]);
+    cluster.complains(&["run", "--on", "n1,n9", "true"], &["no node is called n9"]);
+    assert_eq!(resize(&cluster, &["--on", ""]), "n1,n2,n3");
+    end(cluster);
+}
+
+#[test]
+fn what_cannot_grow_is_refused() {
+    needs_containers!();
+    let cluster = Cluster(World::new());
+    cluster.complains(&["run", "--nodes", "1:2", "true"], &["permanent nodes", "dvs node start"]);
+    let script = ": > ready; cat";
+    let mut command = cluster.begin(&["run", "-i", "--name", "it", "-n", "2", "sh", "-c", script]);
+    await_file(&cluster, "ready");
+    cluster.complains(&["update", "--nodes", "1", "it"], &["temporary nodes"]);
+    drop(command.stdin.take());
+    wait(command).good();
+
+    start_nodes(&cluster, &["--count", "2"]);
+    start(&cluster, &["--nodes", "1"], "sleep 600");
+    cluster.complains(&["update", "--nodes", "2", "it"], &["one-node mode", "--nodes 1:MAX"]);
+    cluster.good(&["stop", "-t", "0", "it"]);
+    cluster.good(&["update", "--nodes", "2", "it"]);
+    cluster.good(&["start", "it"]);
+    assert_eq!(nodes(&cluster), "n1,n2");
+    cluster.complains(&["update", "--nodes", "3", "it"], &["2 are available", "dvs node start"]);
+    cluster.good(&["pause", "it"]);
+    cluster.complains(&["update", "--nodes", "1", "it"], &["paused", "dvs unpause it"]);
+    end(cluster);
+}
+
+#[test]
+fn a_drained_node_can_be_killed_and_is_taken_in_again() {
+    needs_containers!();
+    let cluster = cluster("2");
+    let worker =
+        "echo before > /tmp/log; : > ready; until [ -e stop ]; do :; done; echo after >> /tmp/log";
+    let script = format!("nice -n 19 sh -c '{worker}'; cat /tmp/log");
+    let command = cluster.begin(&["run", "--name", "it", "--place", "spread", "sh", "-c", &script]);
+    await_file(&cluster, "ready");
+    cluster.complains(&["node", "drain", "--migrate", "n1"], &["container it", "its home"]);
+    cluster.good(&["node", "resume", "n1"]);
+    cluster.good(&["node", "drain", "--migrate", "--wait", "n2"]);
+    assert_eq!(nodes(&cluster), "n1");
+    assert!(nodes_of(&cluster, "until").iter().all(|node| node == "n1"));
+    cluster.0.kill_daemon_of("n2");
+    cluster.good(&["node", "resume", "n2"]);
+    await_nodes(&cluster, "n1,n2");
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    assert_eq!(wait(command).good(), "before\nafter\n");
+    cluster.end();
+}
+
+/// Has a node join and leave. Each time it must get the same pids and ports, and its programs must run.
+fn join_and_leave(rounds: usize) {
+    let cluster = cluster("2");
+    start(&cluster, &["--nodes", "1:2", "--place", "spread"], "exec sleep 600");
+    let probe = "sh -c '(read pid rest < /proc/self/stat; read ports < /proc/sys/net/ipv4/ip_local_port_range; echo $((pid / 8192)) $ports); exit'; exit";
+    let mut seen = BTreeSet::new();
+    for _ in 0..rounds {
+        assert_eq!(resize(&cluster, &["--nodes", "2"]), "n1,n2");
+        seen.insert(shell(&cluster, probe));
+        cluster.good(&["update", "--nodes", "1", "it"]);
+    }
+    assert_eq!(seen.len(), 1, "{seen:?}");
+    assert!(!seen.contains(&shell(&cluster, probe)), "the probe ran on the home: {seen:?}");
+    end(cluster);
+}
+
+#[test]
+fn a_node_that_leaves_gives_its_blocks_back() {
+    needs_containers!();
+    join_and_leave(3);
+}
+
+#[test]
+fn a_hundred_rounds_of_joining_and_leaving_exhaust_nothing() {
+    needs_containers!();
+    join_and_leave(100);
+}

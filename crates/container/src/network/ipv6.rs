@@ -7,7 +7,7 @@
 //! address goes the same way between nodes; to the outside it goes as that of IPv4 does.
 
 use super::ports::{self, Scope};
-use super::{ALL_LOCAL, DEVICE, DcNetwork, GATEWAY_MAC, GATEWAY_MARK, mac_of, mark_of, table_of};
+use super::{ALL_LOCAL, DEVICE, DcNetwork, GATEWAY_MAC, GATEWAY_MARK, mac_of, mark_rule, table_of};
 use dvs_sys::error::Result;
 use dvs_sys::inet;
 use dvs_sys::netlink::route::{self, LOCAL_TABLE, MAIN_TABLE, Rule};
@@ -58,11 +58,7 @@ pub(super) fn rule(rule: Rule) -> Rule {
 pub fn meet(routes: &Netlink, filter: &Netlink, network: &DcNetwork) -> Result<()> {
     let device = route::find_device(routes, DEVICE)?;
     for peer in network.peers() {
-        let neighbour = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 1, peer);
-        route::add_neighbour(routes, device, neighbour.into(), mac_of(peer))?;
-        route::add_ipv6_default(routes, table_of(peer), device, neighbour)?;
-        let marked = Rule { mark: Some(mark_of(peer)), ..Rule::new(10, table_of(peer)) };
-        route::add_rule(routes, &rule(marked))?;
+        add_routes(routes, device, peer)?;
         for rule in
             ports::range_rules(peer, ports::share_of(&network.members, peer), Scope::AnyIpv6)
         {
@@ -70,4 +66,19 @@ pub fn meet(routes: &Netlink, filter: &Netlink, network: &DcNetwork) -> Result<(
         }
     }
     nft::pass_ipv6(filter, DEVICE, FLAG)
+}
+
+/// Adds the routes to a node that joins after [`meet`].
+///
+/// # Errors
+/// The kernel's error; `EEXIST` if it has them.
+pub fn add_peer(routes: &Netlink, node: u16) -> Result<()> {
+    add_routes(routes, route::find_device(routes, DEVICE)?, node)
+}
+
+fn add_routes(routes: &Netlink, device: u32, node: u16) -> Result<()> {
+    let neighbour = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 1, node);
+    route::add_neighbour(routes, device, neighbour.into(), mac_of(node))?;
+    route::add_ipv6_default(routes, table_of(node), device, neighbour)?;
+    route::add_rule(routes, &rule(mark_rule(node)))
 }

@@ -136,7 +136,7 @@ impl DcNetwork {
     fn peer_rules(&self) -> Vec<Rule> {
         let mut rules = Vec::new();
         for peer in self.peers() {
-            rules.push(Rule { mark: Some(mark_of(peer)), ..Rule::new(10, table_of(peer)) });
+            rules.push(mark_rule(peer));
             rules.extend(ports::range_rules(
                 peer,
                 ports::share_of(&self.members, peer),
@@ -145,6 +145,20 @@ impl DcNetwork {
         }
         rules
     }
+}
+
+/// The rule that leads packets with a node's mark to its table.
+fn mark_rule(node: u16) -> Rule {
+    Rule { mark: Some(mark_of(node)), ..Rule::new(10, table_of(node)) }
+}
+
+/// Adds the routes to a node that joins a running container.
+///
+/// # Errors
+/// The kernel's error; `EEXIST` if it has them.
+pub fn add_peer(routes: &Netlink, node: u16) -> dvs_sys::error::Result<()> {
+    add_routes(routes, table_of(node), route::find_device(routes, DEVICE)?, node)?;
+    route::add_rule(routes, &mark_rule(node))
 }
 
 /// Fills a table with the routes that lead to a node by a device.
@@ -236,9 +250,21 @@ impl Handles {
     /// # Errors
     /// The step that failed.
     pub(crate) fn meet(&self, network: &DcNetwork) -> Result<(), BuildError> {
-        if network.peers().next().is_none() {
-            return Ok(());
-        }
+        if network.peers().next().is_none() { Ok(()) } else { self.connect(network) }
+    }
+
+    /// Prepares a network that was built for one node for others, which may join later. The `founders` divide the
+    /// lower ephemeral ports; this node need not be one of them.
+    ///
+    /// # Errors
+    /// The step that failed.
+    pub fn open_to(&self, founders: &DcNetwork) -> Result<(), String> {
+        self.connect(founders).map_err(|BuildError { step, errno }| {
+            format!("{step}: {}", std::io::Error::from_raw_os_error(errno))
+        })
+    }
+
+    fn connect(&self, network: &DcNetwork) -> Result<(), BuildError> {
         self.ports
             .choose_from(ports::share_of(&network.members, network.node))
             .step("choose the ephemeral ports")?;

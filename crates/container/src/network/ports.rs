@@ -1,7 +1,8 @@
 //! Which node has which port, as its kernel and those of the others are told.
 //!
 //! No two nodes may choose the same ephemeral port. The lower half of them is divided among the nodes when
-//! the DC is made (their *shares*); the upper half is a pool of *blocks*, leased to nodes that need more.
+//! the DC is made (their *shares*); the upper half is a pool of *blocks*, leased to nodes that need more. A node
+//! that joins later leases one block as its share.
 //! Datagrams find their node by rules: one for each share and leased block, and before those one for each
 //! port that is bound elsewhere than these say.
 

@@ -152,6 +152,7 @@ impl Host {
                 let mut details = entry.details(facts.is_some_and(|facts| facts.frozen));
                 if let Some(facts) = facts {
                     details.info.ports.clone_from(&facts.info.ports);
+                    details.info.nodes.clone_from(&facts.info.nodes);
                 }
                 details
             })

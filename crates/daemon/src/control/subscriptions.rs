@@ -112,6 +112,12 @@ pub(crate) fn manage(
         ManageRequest::Update { name, limits } => {
             answer(host.update(&name, &limits).map(|list| told(ManageResponse::Warnings(list))))
         }
+        ManageRequest::Resize(name, size) => done(host.resize(&name, &size)),
+        ManageRequest::Evacuate(node) => {
+            let obstacles =
+                host.evacuate(node).map_err(|it| dvs_api::ErrorKind::Unavailable.wrap(it));
+            answer(obstacles.map(|list| told(ManageResponse::Warnings(list))))
+        }
         ManageRequest::Snapshot { container, name } => done(host.take_snapshot(&container, &name)),
         ManageRequest::Checkpoint { container, name, leave_running } => {
             done(host.create_checkpoint(&container, &name, leave_running))

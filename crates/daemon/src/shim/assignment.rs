@@ -6,14 +6,15 @@ use super::messages::{Assignment, Member, Report};
 use super::process::Shim;
 use crate::state::Host;
 use dvs_api::protocol::Failure;
+use dvs_api::sync::lock;
 use dvs_dvk::LinkAddress;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_store::folders::link_socket;
 use dvs_sys::descriptor;
 use std::io::Error;
 use std::net::{Ipv4Addr, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How long a link to another shim may take.
@@ -27,27 +28,46 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module.
 pub(crate) struct Duty {
-    shim: Arc<Shim>,
+    pub(super) shim: Arc<Shim>,
     /// The container's number.
     pub(crate) id: u64,
-    members: Vec<Member>,
+    members: Mutex<Vec<Member>>,
     begun: AtomicBool,
 }
 
 impl Duty {
     pub(super) fn new(shim: &Arc<Shim>, assignment: &Assignment) -> Duty {
-        let members = assignment.members.clone();
+        let members = Mutex::new(assignment.members.clone());
         Duty { shim: Arc::clone(shim), id: assignment.id, members, begun: AtomicBool::new(false) }
     }
 
     /// Numbers and names of the container's nodes, the home first.
     pub(crate) fn members(&self) -> Vec<(u16, String)> {
-        self.members.iter().map(|member| (member.node, member.name.clone())).collect()
+        self.ways().into_iter().map(|member| (member.node, member.name)).collect()
+    }
+
+    /// The same with their addresses.
+    pub(super) fn ways(&self) -> Vec<Member> {
+        lock(&self.members).clone()
+    }
+
+    /// Removes the nodes that are no members any more, and returns them.
+    pub(super) fn drop_members(&self, is_member: impl Fn(u16) -> bool) -> Vec<u16> {
+        lock(&self.members).extract_if(.., |it| !is_member(it.node)).map(|it| it.node).collect()
+    }
+
+    /// Adds those of these nodes that are new, and links to them.
+    pub(super) fn add_members(&self, host: &Host, mut ways: Vec<Member>) -> Result<(), Failure> {
+        let mut members = lock(&self.members);
+        ways.retain(|way| members.iter().all(|known| known.node != way.node));
+        members.extend(ways.iter().cloned());
+        drop(members);
+        self.dial(host, ways.iter())
     }
 
     /// Whether a node is the container's home.
     pub(crate) fn is_home(&self, node: u16) -> bool {
-        self.members.first().is_some_and(|home| home.node == node)
+        lock(&self.members).first().is_some_and(|home| home.node == node)
     }
 
     /// Links to the shims on the nodes that come after this one. All are there once the home has its order.
@@ -55,7 +75,7 @@ impl Duty {
     /// # Errors
     /// When one is not reached.
     pub(crate) fn link(&self, host: &Host) -> Result<(), Failure> {
-        self.dial(host, self.members.iter().skip_while(|it| it.node != host.node()).skip(1))
+        self.dial(host, self.ways().iter().skip_while(|it| it.node != host.node()).skip(1))
     }
 
     /// Links to those before it that do not come by themselves: a host behind NAT can only call out.
@@ -66,7 +86,8 @@ impl Duty {
             return;
         }
         let linked = host.dvk().peers();
-        let before = self.members.iter().take_while(|it| it.node != host.node());
+        let members = self.ways();
+        let before = members.iter().take_while(|it| it.node != host.node());
         let missing = before.filter(|it| linked.iter().all(|(node, _)| node.0 != it.node));
         if let Err(failure) = self.dial(host, missing) {
             log::info!("{failure}");

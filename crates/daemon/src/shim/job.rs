@@ -4,10 +4,12 @@
 
 use super::assignment::Duty;
 use super::channel::{Line, Reply};
-use super::messages::{Action, Assignment, First, Greeting, Layout, Question, Report, Role};
+use super::messages::{
+    Action, Assignment, First, Greeting, Layout, Question, RESIZABLE, Report, Role,
+};
 use super::process::{Busy, Shim};
 use super::spawn;
-use crate::state::Host;
+use crate::state::{Host, can_grow, new_incarnation};
 use crate::{control, peers};
 use dvs_api::error::reason;
 use dvs_api::protocol::{Ended, EndedHow, Failure, LinkInfo, ProgramOptions};
@@ -32,6 +34,8 @@ pub(super) struct Job {
     pub(super) id: u64,
     pub(super) role: Role,
     assignment: Mutex<Assignment>,
+    /// The container has other nodes or may get them.
+    spans_nodes: bool,
     host: Arc<Host>,
     /// Tells commands that it is here while there is no daemon to ask.
     mark: PathBuf,
@@ -50,11 +54,15 @@ pub(super) fn begin(
     reply: Reply,
 ) -> Result<(), Failure> {
     let Assignment { id, role, .. } = assignment;
+    // A node that returns to a container needs a higher incarnation than it had, whichever shim serves it.
+    let incarnation = if role == Role::Part { new_incarnation() } else { shim.incarnation };
+    let spans_nodes =
+        assignment.members.len() > 1 || first.as_ref().is_some_and(|it| can_grow(&it.options));
     // The route is said in the clear, the proof is not.
     let links = NodeConfig {
         route: Some(id),
         proof: id.to_le_bytes().to_vec(),
-        ..crate::state::link_config(&shim.config, shim.incarnation)
+        ..crate::state::link_config(&shim.config, incarnation)
     };
     let duty = Duty::new(shim, &assignment);
     let host = Host::for_shim(
@@ -65,13 +73,14 @@ pub(super) fn begin(
         duty,
     )?;
     let mark = container_folder(&shim.config.folder, &format!("{id:x}"));
-    if let Err(error) = std::fs::File::create(&mark) {
+    if let Err(error) = std::fs::write(&mark, RESIZABLE) {
         log::warn!("cannot write {}: {}", mark.display(), reason(&error));
     }
     let job = Arc::new(Job {
         id,
         role,
         assignment: Mutex::new(assignment),
+        spans_nodes,
         host,
         mark,
         kept: OnceLock::new(),
@@ -151,7 +160,7 @@ impl Job {
     pub(super) fn end(&self, shim: &Shim) {
         self.host.stop();
         self.host.end();
-        if self.role == Role::Part {
+        if self.role == Role::Part && shim.serves(self) {
             shim.ended(self.id, None);
         }
     }
@@ -240,8 +249,10 @@ impl Job {
     /// Tells a new daemon of it.
     pub(super) fn greet(&self, daemon: &UnixStream) -> Result<(), WireError> {
         lock(&self.traffic).clear();
+        let mut assignment = lock(&self.assignment).clone();
+        self.host.duty().inspect(|duty| assignment.members = duty.ways());
         let greeting = Greeting {
-            assignment: lock(&self.assignment).clone(),
+            assignment,
             streams: self.kept.get().map(|(layout, _)| layout.clone()).unwrap_or_default(),
             outcome: self.outcome.get().cloned(),
         };
@@ -256,7 +267,7 @@ impl Job {
         if links != *told && line.offer(&Report::Traffic(links.clone()), &[]) {
             *told = links;
         }
-        lock(&self.assignment).members.len() > 1
+        self.spans_nodes
     }
 
     pub(super) fn set_outcome(&self, outcome: EndedHow) {
@@ -282,6 +293,8 @@ fn answer(home: &Arc<Home>, question: Question, reply: Reply) {
         Question::Checkpoint { name, leave_running } => {
             reply.send(&home.checkpoint(&name, leave_running), None);
         }
+        Question::Resize(size) => reply.send(&home.resize(&size), None),
+        Question::Vacate(node) => reply.send(&home.vacate(node), None),
         Question::Usage => reply.send(&home.usage(), None),
         Question::Limit(limits) => reply.send(&home.limit(&limits), None),
         Question::Processes => reply.send(&home.processes(), None),

@@ -1,6 +1,6 @@
 //! What a daemon and its shims say to each other.
 
-use dvs_api::manage::NewLimits;
+use dvs_api::manage::{NewLimits, NewSize};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{ContainerOptions, EndedHow, LinkInfo, ProgramOptions};
 use dvs_cluster::membership::Trust;
@@ -15,6 +15,10 @@ use std::path::PathBuf;
 /// Version of these messages: the first thing that a shim tells a new daemon, which ends the shims of another one. It
 /// is that of the control socket, whose types are in them and whose connections shims take over: raise that.
 pub(super) const VERSION: u32 = dvs_api::protocol::PROTOCOL;
+
+/// What a shim writes into its container's mark if it knows [`Question::Resize`] and [`Question::Vacate`]. An older one
+/// would take them for a broken connection.
+pub(super) const RESIZABLE: &str = "resizable\n";
 
 /// The first message to a new shim. Descriptors: the lock of its folder, its listening socket, the keepers' binary.
 #[derive(Serialize, Deserialize)]
@@ -130,6 +134,8 @@ pub(super) enum Question {
     ChangeNetworks(NetworkChange),
     Migrate(dvs_api::migration::MigrationRequest),
     Checkpoint { name: String, leave_running: bool },
+    Resize(NewSize),
+    Vacate(u16),
 }
 
 /// Shim to daemon.
@@ -156,4 +162,19 @@ pub(super) enum Report {
     OomKill,
     /// An event of the container. Answer: nothing.
     Event { action: String, attributes: Vec<(String, String)> },
+    /// The container changes its nodes.
+    Growth(Growth),
+}
+
+/// What a shim asks of its daemon when its container changes its nodes. Lists of nodes have the home first.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Growth {
+    /// Which nodes take work, among those with these names? Reply: `Eligible`, or the failure.
+    Eligible(Vec<String>),
+    /// Have the last of these nodes assign a shim. Reply: `()`, or the failure.
+    Recruit(Vec<(u16, String)>),
+    /// Release the shim on this node. Reply: `()`.
+    Dismiss(u16),
+    /// These are its nodes now. Reply: each as a [`Member`].
+    Members(Vec<(u16, String)>),
 }

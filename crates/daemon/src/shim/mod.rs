@@ -11,11 +11,13 @@
 //! | `remote`: a container in a shim | `messages` | `job`: its container |
 //! | `starting`: gives a new container to shims | | `duty`: links and neighbours |
 //! | `peers`, `traffic`: the links of shims | | |
+//! | `growth`: finds and assigns shims for a running container | | `growth`: asks for that, and links |
 //! | `programs`: programs that the daemon follows | | |
 
 mod assignment;
 mod channel;
 mod child;
+mod growth;
 mod job;
 mod messages;
 mod peers;

@@ -5,9 +5,9 @@ use super::child::Child;
 use super::messages::{Assignment, First, Order, Report, Role};
 use super::peers::tell_lost;
 use super::remote::Remote;
-use super::spawn;
 use super::traffic::Traffic;
-use crate::state::{Host, Served};
+use super::{growth, spawn};
+use crate::state::{Host, Served, can_grow};
 use dvs_api::protocol::{EndedHow, Failure, LinkInfo};
 use dvs_api::sync::lock;
 use dvs_runtime::context::NodeContext;
@@ -114,7 +114,8 @@ impl Pool {
         first: Option<First>,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<(Arc<Remote>, Pending), Failure> {
-        let membership = host.membership().filter(|_| assignment.members.len() > 1);
+        let grows = first.as_ref().is_some_and(|first| can_grow(&first.options));
+        let membership = host.membership().filter(|_| grows || assignment.members.len() > 1);
         let _trusting = membership.map(|_| lock(&self.trusting));
         let order =
             Order::Serve(Box::new((assignment.clone(), membership.map(|it| it.trust()), first)));
@@ -198,9 +199,14 @@ impl Pool {
             }
             Report::Event { action, attributes } => {
                 if let Some(remote) = remote {
+                    remote.forget_facts();
                     host.events().tell(&action, &remote.name(), attributes);
                 }
                 reply.send(&(), None);
+            }
+            Report::Growth(request) => {
+                let (host, Some(remote)) = (Arc::clone(host), remote) else { return };
+                spawn("growth", move || growth::answer(&host, &remote, request, reply));
             }
             Report::Traffic(links) => {
                 remote.inspect(|remote| lock(&self.state).traffic.told(remote.id(), links));
@@ -266,9 +272,9 @@ impl Pool {
         lock(&self.state).serving.values().filter(|it| it.role() == Role::Part).cloned().collect()
     }
 
-    /// Containers that have other nodes.
+    /// Containers that have other nodes or may get them.
     pub(super) fn linked(&self) -> Vec<Arc<Remote>> {
-        lock(&self.state).serving.values().filter(|it| it.nodes().len() > 1).cloned().collect()
+        lock(&self.state).serving.values().cloned().collect()
     }
 
     /// Adds what the shims' links carry to the daemon's own.

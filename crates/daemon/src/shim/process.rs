@@ -227,6 +227,11 @@ impl Shim {
         lock(&self.state).job.clone()
     }
 
+    /// Whether it still serves this job. The same container may have come back as another one.
+    pub(super) fn serves(&self, job: &Job) -> bool {
+        self.job().is_some_and(|own| std::ptr::eq(&*own, job))
+    }
+
     /// It serves this from now on.
     pub(super) fn take(&self, job: Arc<Job>) {
         lock(&self.state).job = Some(job);

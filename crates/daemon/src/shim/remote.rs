@@ -1,9 +1,10 @@
 //! A container in a shim, as its node's daemon has it.
 
 use super::child::Child;
-use super::messages::{Action, Assignment, Layout, Order, Question, Role};
+use super::messages::{Action, Assignment, Layout, Member, Order, Question, RESIZABLE, Role};
+use crate::resizing::RESIZE_TIMEOUT;
 use crate::state::Host;
-use dvs_api::manage::{NewLimits, Usage};
+use dvs_api::manage::{NewLimits, NewSize, Usage};
 use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{EndedHow, Failure, ProcessInfo, ProgramOptions};
@@ -15,7 +16,7 @@ use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_runtime::home::Facts;
 use dvs_runtime::net::neighbours::{Reach, Resident};
 use dvs_runtime::takeover::{KeptStreams, Lasting};
-use dvs_store::folders::programs_socket;
+use dvs_store::folders::{container_folder, programs_socket};
 use serde::de::DeserializeOwned;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -35,6 +36,8 @@ pub(crate) struct Remote {
     pub(super) child: Arc<Child>,
     assignment: Assignment,
     name: Mutex<String>,
+    /// Its present nodes, the home first.
+    members: Mutex<Vec<Member>>,
     /// Asked for once: lists are not to wait for every shim.
     facts: Mutex<Option<Facts>>,
     outcome: OnceLock<EndedHow>,
@@ -60,6 +63,7 @@ impl Remote {
         let remote = Arc::new(Remote {
             child,
             name: Mutex::new(assignment.name.clone()),
+            members: Mutex::new(assignment.members.clone()),
             assignment,
             facts: Mutex::default(),
             outcome: OnceLock::new(),
@@ -94,11 +98,25 @@ impl Remote {
 
     /// The home first.
     pub(super) fn nodes(&self) -> Vec<u16> {
-        self.assignment.members.iter().map(|member| member.node).collect()
+        lock(&self.members).iter().map(|member| member.node).collect()
+    }
+
+    pub(crate) fn home(&self) -> u16 {
+        self.assignment.members.first().map_or(0, |home| home.node)
+    }
+
+    pub(super) fn set_members(&self, members: Vec<Member>) {
+        *lock(&self.members) = members;
+        self.forget_facts();
+    }
+
+    /// Something has happened that may have changed them.
+    pub(super) fn forget_facts(&self) {
+        lock(&self.facts).take();
     }
 
     pub(crate) fn node_names(&self) -> Vec<String> {
-        self.assignment.members.iter().map(|member| member.name.clone()).collect()
+        lock(&self.members).iter().map(|member| member.name.clone()).collect()
     }
 
     pub(super) fn neighbours(&self) -> Option<Arc<dyn Neighbours>> {
@@ -124,6 +142,7 @@ impl Remote {
         let patience = match action {
             Action::Ask(Question::Facts) => FACTS_PATIENCE,
             Action::Ask(Question::Checkpoint { .. }) => CHECKPOINT_TIMEOUT,
+            Action::Ask(Question::Resize(_) | Question::Vacate(_)) => RESIZE_TIMEOUT,
             _ => PATIENCE,
         };
         Ok(self.child.line.call(&Order::About(self.id(), action), &[])?.wait(patience)?.0)
@@ -174,6 +193,29 @@ impl Remote {
     pub(crate) fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
         let answer = self.ask(Question::Checkpoint { name: name.to_owned(), leave_running });
         answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
+    }
+
+    pub(crate) fn resize(&self, size: &NewSize) -> Result<(), Error> {
+        self.check_resizable().map_err(|failure| ErrorKind::Conflict.wrap(failure))?;
+        let answer = self.ask(Question::Resize(size.clone()));
+        self.forget_facts();
+        answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
+    }
+
+    pub(crate) fn vacate(&self, node: u16) -> Result<Vec<String>, Failure> {
+        self.check_resizable()?;
+        self.ask(Question::Vacate(node))
+    }
+
+    fn check_resizable(&self) -> Result<(), Failure> {
+        let mark = container_folder(&self.child.folder, &format!("{:x}", self.id()));
+        if std::fs::read_to_string(mark).is_ok_and(|text| text == RESIZABLE) {
+            return Ok(());
+        }
+        let name = self.name();
+        Err(Failure::new(format!(
+            "container {name} was started by an older dvs and keeps its nodes; start it again"
+        )))
     }
 
     pub(crate) fn usage(&self) -> Vec<Usage> {

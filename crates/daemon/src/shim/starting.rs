@@ -5,7 +5,7 @@ use super::channel::Pending;
 use super::messages::{Assignment, First, Member, Role};
 use super::peers::tell_lost;
 use super::remote::Remote;
-use crate::state::Host;
+use crate::state::{Host, can_grow};
 use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
@@ -28,7 +28,7 @@ type Nodes = Vec<(u16, String)>;
 
 impl Host {
     /// The nodes of a new container, if shims are to serve it. Not where daemons end with their command anyway, nor
-    /// for a detached container on one node, which has a journal.
+    /// for a detached container that stays on one node, which has a journal.
     pub(crate) fn nodes_for_shims(
         &self,
         options: &ContainerOptions,
@@ -37,7 +37,7 @@ impl Host {
         if self.config().session.is_some() || self.duty().is_some() {
             return None;
         }
-        self.members(options.nodes).ok().filter(|nodes| !detached || nodes.len() > 1)
+        self.members(options).ok().filter(|nodes| !detached || nodes.len() > 1 || can_grow(options))
     }
 
     /// Has a shim run a container for a command, and answer it.
@@ -93,23 +93,30 @@ impl Host {
         let (name, dc) = self.reserve(first.options.name.as_deref(), first.kept.is_some())?;
         first.options.name = Some(name.clone());
         let others: Vec<u16> = nodes.iter().skip(1).map(|(node, _)| *node).collect();
-        let call = || Call::Assign { dc, name: name.clone(), nodes: nodes.clone() };
-        let answers = self.ask_all(&others, ASSIGN_PATIENCE, call).wait();
-        let assigned = match answers.iter().find(|(_, answer)| !matches!(answer, Ok(Answer::Done)))
-        {
-            Some((node, answer)) => Err(self.failure(*node, answer)),
-            None => {
-                let role = if first.kept.is_some() { Role::Detached } else { Role::Followed };
-                let resident = Resident::of(&name, &first.options);
-                let assignment =
-                    Assignment { id: dc, name, role, members: self.ways_to(nodes), resident };
-                self.shims().assign(self, &assignment, Some(first), descriptors)
-            }
-        };
+        let assigned = self.assign_others(&others, (dc, &name), nodes).and_then(|()| {
+            let role = if first.kept.is_some() { Role::Detached } else { Role::Followed };
+            let resident = Resident::of(&name, &first.options);
+            let assignment =
+                Assignment { id: dc, name, role, members: self.ways_to(nodes), resident };
+            self.shims().assign(self, &assignment, Some(first), descriptors)
+        });
         assigned.inspect_err(|_| {
             tell_lost(self, dc, &others);
             self.release(dc);
         })
+    }
+
+    /// Has other daemons assign shims to a container on `nodes`.
+    pub(super) fn assign_others(
+        &self,
+        others: &[u16],
+        (dc, name): (u64, &str),
+        nodes: &Nodes,
+    ) -> Result<(), Failure> {
+        let call = || Call::Assign { dc, name: name.to_owned(), nodes: nodes.clone() };
+        let answers = self.ask_all(others, ASSIGN_PATIENCE, call).wait();
+        let failed = answers.iter().find(|(_, answer)| !matches!(answer, Ok(Answer::Done)));
+        failed.map_or(Ok(()), |(node, answer)| Err(self.failure(*node, answer)))
     }
 
     /// Assigns a shim to a container whose home is the node that asks.
@@ -139,7 +146,7 @@ impl Host {
         self.shims().assign(self, &assignment, None, &[]).map(drop)
     }
 
-    fn ways_to(&self, nodes: &Nodes) -> Vec<Member> {
+    pub(super) fn ways_to(&self, nodes: &Nodes) -> Vec<Member> {
         let hosts = self.membership().map(|membership| membership.members()).unwrap_or_default();
         let member = |(node, name): &(u16, String)| {
             let address = hosts.iter().find(|host| host.0 == *node).and_then(|host| host.2);

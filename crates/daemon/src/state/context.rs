@@ -6,7 +6,7 @@ use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_dvk::Node;
 use dvs_net::outside::neighbours::Neighbours;
-use dvs_runtime::context::NodeContext;
+use dvs_runtime::context::{Cluster, NodeContext};
 use dvs_runtime::home::Home;
 use dvs_runtime::net::neighbours::Neighbourhood;
 use dvs_runtime::prewarm::Warm;
@@ -73,6 +73,10 @@ impl NodeContext for Host {
             Some(duty) => duty.report_event(action, attributes),
             None => self.events().tell(action, container, attributes),
         }
+    }
+
+    fn cluster(&self) -> Option<&dyn Cluster> {
+        self.duty().map(|_| self as _)
     }
 
     fn container_ended(&self, home: &Arc<Home>) {

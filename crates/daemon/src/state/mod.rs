@@ -138,6 +138,11 @@ impl Host {
         lock(&self.names).get(&node).cloned().unwrap_or_else(|| format!("n{node}"))
     }
 
+    /// Whether a node of this name is or was linked, or is a member of the cluster.
+    pub(crate) fn knows_name(&self, name: &str) -> bool {
+        lock(&self.names).values().any(|known| known == name)
+    }
+
     /// The name of a node is known.
     pub(crate) fn name_node(&self, node: u16, name: String) {
         lock(&self.names).insert(node, name);
@@ -373,7 +378,7 @@ impl Host {
             let (name, id) = self.reserve(options.name.as_deref(), kept.is_some())?;
             let told = Arc::clone(&notify);
             let notify = Box::new(move |text: String| told(text));
-            let made = self.members(options.nodes).and_then(|members| {
+            let made = self.members(&options).and_then(|members| {
                 let (options, kept) = (options.clone(), kept.clone());
                 self.make_home(options, program, members, (&name, id), notify, kept)
             });
@@ -412,7 +417,7 @@ impl Host {
     ) -> Result<Arc<Home>, Failure> {
         let mut path = self.container_folder(id);
         let called = program.arguments.first().map(|word| word.0.as_slice());
-        let plain = kept.is_none() && Ahead::suits(&options, members.len());
+        let plain = kept.is_none() && !can_grow(&options) && Ahead::suits(&options, members.len());
         let folder = match self.ahead(plain.then_some(options.network), called) {
             Some(ready) => {
                 path.clone_from(&ready.1.folder.path);
@@ -427,7 +432,7 @@ impl Host {
         let words = program.arguments.iter().map(|word| String::from_utf8_lossy(&word.0));
         let command: Vec<_> = words.collect();
         // Of containers over several nodes more than one daemon knows a part.
-        let lasts = kept.is_some() && members.len() == 1;
+        let lasts = kept.is_some() && members.len() == 1 && self.duty.is_none();
         let lasting = lasts.then(Lasting::new).transpose().map_err(|error| {
             Failure::new(format!("container {name}: {}", dvs_api::error::reason(&error)))
         })?;
@@ -724,6 +729,11 @@ impl Host {
         change();
         Ok(())
     }
+}
+
+/// Whether a container needs multi-node mode even if it starts on one node.
+pub(crate) fn can_grow(options: &ContainerOptions) -> bool {
+    dvs_api::settings::Settings::of(options).is_ok_and(|settings| settings.max_nodes.is_some())
 }
 
 fn check_name(name: &str) -> Result<(), Error> {

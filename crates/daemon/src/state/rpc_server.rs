@@ -6,6 +6,7 @@ use dvs_api::protocol::Failure;
 use dvs_api::rpc::{self, encode_stable};
 use dvs_api::sync::lock;
 use dvs_dvk::Message;
+use dvs_runtime::context::Cluster;
 use dvs_runtime::messages::{Answer, Call, Description, decode, encode};
 use dvs_runtime::part::Part;
 use dvs_runtime::{clock_offset, member};
@@ -70,10 +71,23 @@ impl Host {
                 Some(part) => {
                     part.begin(&parts);
                     self.duty().inspect(|duty| duty.begun());
-                    Answer::Done
+                    done(part.enter(&parts))
                 }
                 None => unknown(dc),
             },
+            Call::Members { dc, members } => self.part_of(dc, from).map_or_else(
+                || unknown(dc),
+                |part| {
+                    part.set_members(&members);
+                    done(self.set_members(&members))
+                },
+            ),
+            Call::Introduce { dc, node, addresses } => self
+                .part_of(dc, from)
+                .map_or_else(|| unknown(dc), |part| done(part.introduce(node, *addresses))),
+            Call::Admit { dc, admission } => {
+                self.part_of(dc, from).map_or_else(|| unknown(dc), |part| part.admit(admission))
+            }
             Call::Linger { dc } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Unsent(part.linger())),
@@ -230,7 +244,7 @@ impl Host {
     }
 
     /// A node is gone: containers at home here go on without it, parts of its containers end.
-    pub(super) fn node_lost(self: &Arc<Self>, node: u16) {
+    pub(super) fn node_lost(self: &Arc<Self>, node: u16, incarnation: u64) {
         self.neighbourhood.node_lost(node);
         // The links of a shim end with every container.
         let level = if self.duty.is_some() { log::Level::Debug } else { log::Level::Warn };
@@ -241,7 +255,7 @@ impl Host {
         }
         // Shims have links of their own.
         for home in self.running().into_iter().filter_map(Served::here) {
-            home.node_lost(node);
+            home.link_lost(node, incarnation);
         }
         let ending: Vec<(u64, Arc<Part>)> = lock(&self.parts)
             .iter()
@@ -263,6 +277,10 @@ impl Host {
             }
         }
     }
+}
+
+fn done(result: Result<(), Failure>) -> Answer {
+    result.map_or_else(|failure| Answer::Failed(failure.message), |()| Answer::Done)
 }
 
 fn unknown(dc: u64) -> Answer {

@@ -139,8 +139,8 @@ impl Host {
                     }
                     host.shims.compare(&host, node.0);
                 }
-                NodeEvent::NodeDown { node, .. } => {
-                    host.node_lost(node.0);
+                NodeEvent::NodeDown { node, incarnation, .. } => {
+                    host.node_lost(node.0, *incarnation);
                     let stays = host.duty.is_none() && host.config.session.is_none();
                     if stays && host.membership.is_none() && !host.is_stopping() {
                         crate::reconnect::with(&host, node.0);

@@ -4,10 +4,12 @@ mod balance;
 mod checkpoints;
 mod drain;
 mod linger;
+mod members;
 mod migration;
 mod oom;
 mod pool;
 mod running;
+mod size;
 mod update;
 
 use crate::context::NodeContext;
@@ -22,7 +24,7 @@ use crate::net::publish::Everywhere;
 use crate::part::{LastingSite, Part, Ready, Site};
 use crate::preflight::check_user;
 use crate::prewarm::tree::{Ahead, PlannedFolder};
-use crate::process_manager::{Listener, ManagerClient, ManagerService, Way, remote_listener};
+use crate::process_manager::{Listener, ManagerClient, ManagerService, Way};
 use crate::program::{self, Defaults};
 use crate::send_queue::Poster;
 use crate::takeover::exec::{self, Command, Waiting};
@@ -110,6 +112,8 @@ pub struct Home {
     net_server: Option<Arc<NetService>>,
     /// Other nodes whose part is there.
     others: Mutex<BTreeSet<u16>>,
+    roster: members::Roster,
+    sizer: size::Sizer,
     folder: Mutex<Option<OwnedFolder>>,
     image: ImageOption,
     info: Mutex<ContainerInfo>,
@@ -185,6 +189,11 @@ impl Home {
         let dc = host.dvk().dc(DcId(id), NodeId(node));
         let nodes: Vec<NodeId> = members.iter().map(|(node, _)| NodeId(*node)).collect();
         dc.restrict(&nodes);
+        let spans_nodes = members.len() > 1 || settings.max_nodes.is_some();
+        let founders = host.cluster().filter(|_| spans_nodes).map(|_| {
+            let ascending: BTreeSet<u16> = members.iter().map(|(node, _)| *node).collect();
+            ascending.into_iter().collect::<Vec<u16>>()
+        });
         let single = (identity.uid, identity.gid);
         let hostname = options.hostname.as_deref().unwrap_or(&name);
         let wanted = Files { options: &options, single, hostname };
@@ -193,7 +202,7 @@ impl Home {
                 let clients = Arc::new(Clients::default());
                 let (told, lasts) = (Arc::clone(&clients), lasting.as_deref());
                 let files = FileService::start(&wanted, &folder.path, kept, told, lasts)?;
-                if members.len() == 1 {
+                if members.len() == 1 && founders.is_none() {
                     files.one_client();
                 }
                 (folder, clients, Arc::new(files), None)
@@ -226,6 +235,8 @@ impl Home {
             name: name.clone(),
             home: node,
             members: members.clone(),
+            founders,
+            is_late: false,
             policy: options.placement,
             hostname: options.hostname.clone().unwrap_or_else(|| name.clone()),
             network: options.network,
@@ -317,6 +328,8 @@ impl Home {
             manager,
             net_server,
             others: Mutex::new(others.iter().copied().collect()),
+            roster: members::Roster::new(Poster::new(pm, Lane::Small), &parts),
+            sizer: size::Sizer::default(),
             folder: Mutex::new(Some(folder)),
             image,
             info: Mutex::new(info),
@@ -340,7 +353,7 @@ impl Home {
                 home.cut_off(node);
             }
         }));
-        let begun = home.begin(&pm, &parts, &others);
+        let begun = home.begin(&parts, &others);
         if let Some(lasting) = &home.lasting {
             lasting.keep_ports(&reserved);
         }
@@ -358,6 +371,7 @@ impl Home {
             return Err(failure);
         }
         home.monitor_oom_kills();
+        home.start_sizer();
         home.start_pool();
         home.start_balancer();
         Ok(home)
@@ -370,7 +384,7 @@ impl Home {
 
     /// Whether it has a part on a node.
     pub fn has_member(&self, node: u16) -> bool {
-        self.description.members.iter().any(|(member, _)| *member == node)
+        node == self.host.node() || self.others().contains(&node)
     }
 
     /// Its programs find its neighbours from now on, and these find them.
@@ -404,12 +418,7 @@ impl Home {
     }
 
     /// Introduces all parts to each other.
-    fn begin(
-        &self,
-        pm: &dvs_dvk::Endpoint,
-        parts: &[(u16, PartAddresses)],
-        others: &[u16],
-    ) -> Result<(), Failure> {
+    fn begin(&self, parts: &[(u16, PartAddresses)], others: &[u16]) -> Result<(), Failure> {
         self.part.begin(parts);
         if let Some(server) = &self.net_server {
             let members = parts.iter().filter_map(|(node, part)| Some((*node, part.network?)));
@@ -423,11 +432,8 @@ impl Home {
                 other => return Err(self.host.failure(node, &other)),
             }
         }
-        let poster = Poster::new(pm.clone(), Lane::Small);
-        let mut members: BTreeMap<u16, Listener> = parts
-            .iter()
-            .map(|(node, part)| (*node, remote_listener(Arc::clone(&poster), part.member)))
-            .collect();
+        let mut members: BTreeMap<u16, Listener> =
+            parts.iter().map(|(node, part)| (*node, self.roster.listener(part))).collect();
         members.insert(self.host.node(), self.part.listener());
         self.manager.begin(members);
         Ok(())
@@ -693,8 +699,7 @@ impl Home {
     }
 
     fn name_of(&self, node: u16) -> String {
-        let member = self.description.members.iter().find(|(member, _)| *member == node);
-        member.map_or_else(|| format!("node {node}"), |(_, name)| name.clone())
+        self.part.name_of(node)
     }
 
     fn others(&self) -> std::sync::MutexGuard<'_, BTreeSet<u16>> {
@@ -725,14 +730,8 @@ impl Home {
             return;
         }
         log::warn!("container {}: node {node} is lost", self.name());
-        for client in self.clients.forget_node(node) {
-            self.files.client_gone(client);
-        }
-        if let Some(server) = &self.net_server {
-            server.node_lost(node);
-        }
-        // The manager tells every part that is left, this node's too.
-        self.manager.node_lost(node);
+        self.forget_node(node);
+        self.sizer.wake();
         (self.notify)(format!(
             "node {} was lost: programs that ran there ended as killed (137); the container goes on without it",
             self.name_of(node)
@@ -770,6 +769,7 @@ impl Home {
             }
         }
         self.report_oom_kills(&parts);
+        self.roster.add_former(&mut parts);
         if let Some((hints, how)) = self.hints.get().and_then(Option::as_ref).zip(self.outcome()) {
             hints.after_exit(&self.files, how.exit_code()).into_iter().for_each(&self.notify);
         }
@@ -806,9 +806,9 @@ impl Home {
         }
         let mut stayed: Vec<(String, u64)> = stayed.into_iter().collect();
         stayed.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        let nodes = self
-            .description
-            .members
+        let mut names: Vec<(u16, String)> = self.part.names().into_iter().collect();
+        names.sort_by_key(|(node, _)| *node != self.host.node());
+        let nodes = names
             .iter()
             .map(|(id, name)| {
                 let part = parts.get(id).cloned().unwrap_or_default();
@@ -816,7 +816,9 @@ impl Home {
                     id: *id,
                     name: name.clone(),
                     placed: part.received,
-                    stayed: (self.description.members.len() > 1)
+                    stayed: self
+                        .description
+                        .spans_nodes()
                         .then(|| part.stayed.iter().map(|(_, count)| count).sum()),
                 }
             })

@@ -64,6 +64,11 @@ impl Home {
         }
     }
 
+    /// Starts a node's count anew, because it has a new part.
+    pub(super) fn reset_oom_kills(&self, node: u16) {
+        lock(&self.oom.reported).remove(&node);
+    }
+
     fn count_oom_kills(&self, node: u16, kills: u64) {
         let mut reported = lock(&self.oom.reported);
         let reported = reported.entry(node).or_default();

@@ -167,6 +167,11 @@ impl DatagramPart {
         self.ground.directory.learn(others.collect());
     }
 
+    /// The addresses of the other nodes.
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.ground.directory
+    }
+
     /// Ends it, after the container.
     pub(crate) fn end(&self) {
         self.endpoint.close();

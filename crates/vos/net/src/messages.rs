@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Version of these messages.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
 /// Longest message.
 pub const MAX_MESSAGE: usize = 8192;
 
@@ -111,6 +111,8 @@ pub enum Ask {
         /// Its claim.
         binding: Binding,
     },
+    /// The node has joined a running container. Answer: `Done` once it has confirmed every route.
+    Routes,
 }
 
 /// One of the things that a member has from earlier incarnations of the server.

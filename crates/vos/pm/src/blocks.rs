@@ -4,7 +4,7 @@
 //! process on every node and `clone3(set_tid)` of another node's pid does not collide. The model's
 //! name for this is SLOTS (Pessolani, distributed allocation of process slots). Forks are not seen, and no
 //! kernel stops at the end of a block: so each node has one large one, and goes round in it. A dead node's
-//! block is not given out again while ghosts of its programs may live, that is until the node is forgotten.
+//! block is not given out again while ghosts of its programs may live, that is until it is freed.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,6 +44,15 @@ impl Block {
 #[must_use]
 pub fn share(limit: u32, nodes: usize) -> u32 {
     limit.saturating_sub(BLOCK) / u32::try_from(nodes.max(1)).unwrap_or(u32::MAX)
+}
+
+/// The divisor for [`share`] in a container that can grow and has `nodes` nodes, the new one included.
+///
+/// The nodes that it is created on take at most half of the pids. Each later one takes less than the one before, so
+/// that the container can grow to at least seven times its first size.
+#[must_use]
+pub fn growable_divisor(nodes: usize, is_late: bool) -> usize {
+    nodes * if is_late { 4 } else { 2 }
 }
 
 /// Why no block was leased.
@@ -98,6 +107,16 @@ impl PidBlocks {
         self.lost.retain(|_, lost| *lost != node);
     }
 
+    /// The blocks of nodes that are gone, which are kept out of use.
+    pub fn retired(&self) -> impl Iterator<Item = Block> + '_ {
+        self.lost.keys().copied()
+    }
+
+    /// No pid of a retired block is alive: it may be leased again.
+    pub fn free(&mut self, block: Block) {
+        self.lost.remove(&block);
+    }
+
     /// The node that a pid belongs to, if it is leased and its node alive.
     #[must_use]
     pub fn owner(&self, pid: u32) -> Option<u16> {
@@ -112,6 +131,7 @@ impl PidBlocks {
 
     /// Takes note of a lease, in a node's copy of the table.
     pub fn note(&mut self, block: Block, node: u16) {
+        self.lost.retain(|old, _| old.end() <= block.first || block.end() <= old.first);
         self.owners.insert(block, node);
     }
 
@@ -136,6 +156,17 @@ mod tests {
             }
             assert!(end <= limit);
             assert_eq!([1, end].map(|pid| blocks.owner(pid)), [None; 2]);
+        }
+    }
+
+    #[test]
+    fn a_growable_container_has_room_for_seven_times_its_nodes() {
+        for founders in 1..=16 {
+            let mut blocks = PidBlocks::default();
+            for node in 1..=(7 * founders).max(30) {
+                let divisor = growable_divisor(node.max(founders), node > founders);
+                blocks.lease(node as u16, share(PID_LIMIT, divisor)).unwrap();
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! The authority for the nodes and pid blocks of one DC, as a deterministic state machine.
 
-use crate::blocks::PidBlocks;
+use crate::blocks::{Block, PidBlocks};
 use crate::messages::{
     Answer, Ask, Client, Load, MAX_MEMBERS, Member, Notice, PROTOCOL, Refusal, Request,
 };
@@ -16,6 +16,10 @@ pub enum Event {
     NodeLost(u16),
     /// Every node has confirmed that nothing of a lost node is left.
     NodeForgotten(u16),
+    /// A node is removed after it was emptied.
+    NodeLeft(u16),
+    /// No pid of a retired block is alive.
+    BlockFreed(Block),
 }
 
 /// What the manager wants done.
@@ -70,6 +74,15 @@ impl Manager {
             Event::NodeLost(node) => self.lost(node),
             Event::NodeForgotten(node) => {
                 self.blocks.forget(node);
+                Vec::new()
+            }
+            Event::NodeLeft(node) => {
+                let left = self.nodes.get(&node).map(|state| member(node, state).client);
+                self.remove(node);
+                left.map_or_else(Vec::new, |client| self.tell_others(node, &Notice::Left(client)))
+            }
+            Event::BlockFreed(block) => {
+                self.blocks.free(block);
                 Vec::new()
             }
         }
@@ -271,6 +284,23 @@ mod tests {
         let again = Client { node: 2, incarnation: 2 };
         assert!(matches!(answer(&join(&mut manager, again)), Answer::Joined { .. }));
         assert!(manager.blocks().owner(BLOCK) == Some(1));
+    }
+
+    #[test]
+    fn only_freed_blocks_are_leased_again() {
+        let mut manager = Manager::new();
+        join(&mut manager, client(1));
+        for incarnation in 1..=1000 {
+            let life = Client { node: 2, incarnation };
+            let Answer::Joined { block, .. } = *answer(&join(&mut manager, life)) else { panic!() };
+            let told = manager.step(Event::NodeLeft(2));
+            assert_eq!(told, [Command::Tell { node: 1, notice: Notice::Left(life) }]);
+            // A process of the first incarnation lives on.
+            assert_eq!(block.first, if incarnation == 1 { 2 * BLOCK } else { 3 * BLOCK });
+            if incarnation > 1 {
+                manager.step(Event::BlockFreed(block));
+            }
+        }
     }
 
     #[test]

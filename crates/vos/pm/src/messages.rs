@@ -4,7 +4,7 @@ use crate::blocks::{Block, LeaseError};
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
 /// Most nodes of one DC.
 pub const MAX_MEMBERS: usize = 256;
 
@@ -125,4 +125,6 @@ pub enum Notice {
     Leased(Block, u16),
     /// Load of a node.
     Load(u16, Load),
+    /// A node was removed after it had been emptied.
+    Left(Client),
 }

@@ -23,7 +23,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 /// How long the server may take to answer: it may wait for every node in turn.
@@ -35,8 +35,9 @@ const NOTICE_PATIENCE: Duration = Duration::from_secs(40);
 struct Core {
     server: Server,
     incarnation: u16,
+    /// The nodes that the container was created on.
     parts: Vec<u16>,
-    lost: BTreeSet<u16>,
+    members: BTreeSet<u16>,
 }
 
 /// The net server of one container.
@@ -46,7 +47,7 @@ pub(crate) struct NetService {
     next: AtomicU64,
     endpoint: Endpoint,
     /// Set once all parts are there.
-    members: OnceLock<Vec<(u16, Address)>>,
+    members: Directory,
 }
 
 impl NetService {
@@ -57,12 +58,12 @@ impl NetService {
                 server: Server::new(members.iter().copied()),
                 incarnation: 0,
                 parts: members.to_vec(),
-                lost: BTreeSet::new(),
+                members: members.iter().copied().collect(),
             }),
             replies: Mutex::default(),
             next: AtomicU64::new(1),
             endpoint: endpoint.clone(),
-            members: OnceLock::new(),
+            members: Directory::default(),
         });
         let weak = Arc::downgrade(&service);
         endpoint.set_handler(move |message| {
@@ -80,9 +81,14 @@ impl NetService {
 
     /// All parts are there.
     pub(crate) fn begin(&self, members: Vec<(u16, Address)>) {
-        if self.members.set(members).is_err() {
-            log::error!("the members of a network were named twice");
-        }
+        self.members.learn(members.into_iter().collect());
+    }
+
+    /// A node joins the running container.
+    pub(crate) fn node_joined(self: &Arc<Self>, node: u16, address: Address) {
+        self.begin(vec![(node, address)]);
+        self.core.lock().unwrap_or_else(PoisonError::into_inner).members.insert(node);
+        self.step(Event::NodeJoined(node));
     }
 
     /// Who takes what a program of this node sends to an address, if the server knows.
@@ -93,7 +99,7 @@ impl NetService {
 
     /// A node was given up.
     pub(crate) fn node_lost(self: &Arc<Self>, node: u16) {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner).lost.insert(node);
+        self.core.lock().unwrap_or_else(PoisonError::into_inner).members.remove(&node);
         self.step(Event::NodeLost(node));
     }
 
@@ -135,7 +141,11 @@ impl NetService {
             return Vec::new();
         };
         log::error!("the net server has failed, and is restarted");
-        let (server, mut commands) = Server::restarted(core.parts.clone(), &core.lost, incarnation);
+        let lost = core.parts.iter().copied().filter(|it| !core.members.contains(it)).collect();
+        let (mut server, mut commands) = Server::restarted(core.parts.clone(), &lost, incarnation);
+        for late in core.members.iter().filter(|it| !core.parts.contains(it)) {
+            commands.extend(server.step(Event::NodeJoined(*late)));
+        }
         (core.server, core.incarnation) = (server, incarnation);
         let replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
         let again = |number: &u64| Command::Answer { number: *number, answer: Answer::Again };
@@ -154,10 +164,7 @@ impl NetService {
                 }
             }
             Command::Tell { node, ticket, notice } => {
-                let members = self.members.get();
-                let address =
-                    members.and_then(|all| all.iter().find(|(member, _)| *member == node));
-                let Some((_, address)) = address else {
+                let Some(address) = self.members.of(node) else {
                     self.step(Event::Confirmed { ticket, confirmation: None });
                     return;
                 };
@@ -165,7 +172,7 @@ impl NetService {
                 // The home's frames may have taken all room there.
                 self.endpoint.call_soon(
                     Lane::Small,
-                    *address,
+                    address,
                     encode(&notice),
                     NOTICE_PATIENCE,
                     move |answer, _| confirmed(&service, ticket, answer),
@@ -255,16 +262,16 @@ impl Transport for Links {
 pub(crate) struct NetPart {
     pub(crate) member: Arc<Member>,
     endpoint: Endpoint,
-    directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
 }
 
 impl NetPart {
-    /// Takes over the container's network.
+    /// Takes over the container's network. For `founders`, see [`Description::founders_to_meet`].
     ///
     /// # Errors
     /// A sentence.
     pub(crate) fn start(
-        network: DcNetwork,
+        (network, founders): (DcNetwork, Option<Vec<u16>>),
         handles: NetworkHandles,
         endpoint: Endpoint,
         (server, service): (Address, Option<Arc<NetService>>),
@@ -280,7 +287,10 @@ impl NetPart {
             directory: Arc::clone(&directory),
         };
         let config = MemberConfig { network, handles, sockets, host_name };
-        let member = Member::start(config, Arc::new(links)).map_err(|error| error.to_string())?;
+        let member = match founders {
+            Some(founders) => Member::start_growable(config, founders, Arc::new(links))?,
+            None => Member::start(config, Arc::new(links)).map_err(|error| error.to_string())?,
+        };
         let weak = Arc::downgrade(&member);
         endpoint.set_handler(move |mut message| {
             let Some(member) = weak.upgrade() else { return };
@@ -348,7 +358,9 @@ pub(crate) fn open_tunnel(
     node: u16,
     container: &mut Container,
 ) -> Option<Tunnel> {
-    let subnet = description.trusted_network.filter(|_| description.members.len() > 1)?;
+    // A node that joins later uses its links.
+    let is_founder = description.members.len() > 1 && !description.is_late;
+    let subnet = description.trusted_network.filter(|_| is_founder)?;
     let opened = vxlan::open(container.network.as_ref()?, node, container.init, subnet);
     let warning =
         |error| format!("--trusted-network: node {node} goes on using its links: {error}");

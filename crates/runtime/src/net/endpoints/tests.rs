@@ -44,8 +44,14 @@ impl Linked {
             let (handles, space) = std::thread::scope(|scope| scope.spawn(build).join().unwrap());
             let server = (service.address(), (node == 1).then(|| Arc::clone(&service)));
             let (endpoint, sockets) = (dc.endpoint().unwrap(), Box::new(|_| Err(libc::ENOSYS)));
-            let part =
-                NetPart::start(network, handles.unwrap(), endpoint, server, sockets, "test".into());
+            let part = NetPart::start(
+                (network, None),
+                handles.unwrap(),
+                endpoint,
+                server,
+                sockets,
+                "test".into(),
+            );
             (part.unwrap(), space.unwrap())
         };
         let parts: Vec<_> = NODES.into_iter().zip(&dcs).map(start).collect();

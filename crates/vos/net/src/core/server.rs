@@ -46,6 +46,8 @@ pub enum Event {
     },
     /// A node is gone.
     NodeLost(u16),
+    /// A node joins, or comes back.
+    NodeJoined(u16),
 }
 
 /// What the server wants done.
@@ -108,7 +110,7 @@ enum About {
 /// State of the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Server {
-    /// All nodes that there ever were, which have their shares of the ephemeral ports for ever.
+    /// The nodes that the container was created on, which have their shares of the ephemeral ports for ever.
     parts: Vec<u16>,
     members: BTreeSet<u16>,
     claims: BTreeMap<SocketKey, Claim>,
@@ -146,6 +148,10 @@ impl Server {
                 self.confirmed(ticket, confirmation, &mut commands);
             }
             Event::NodeLost(node) => self.lost(node, &mut commands),
+            Event::NodeJoined(node) => {
+                self.members.insert(node);
+                self.announce(node, 0, &mut commands);
+            }
         }
         self.resume(&mut commands);
         commands
@@ -194,6 +200,10 @@ impl Server {
                 self.done_after(number, Pending { from, ask, waits })
             }
             Ask::Lease(_) => Some(Answer::InUse),
+            Ask::Routes => {
+                let waits = self.replay_routes(from, number, commands);
+                self.done_after(number, Pending { from, ask, waits })
+            }
             Ask::Return(block) => {
                 self.end_lease(from, block, commands);
                 None
@@ -522,6 +532,23 @@ impl Server {
         members.into_iter().map(tell).collect()
     }
 
+    /// Tells one member all routes; the tickets.
+    fn replay_routes(
+        &mut self,
+        member: u16,
+        request: u64,
+        commands: &mut Vec<Command>,
+    ) -> BTreeSet<u64> {
+        let routes = self.routes.clone();
+        let tell = |(key, node)| {
+            let ticket = self.ticket(member, About::Route(key), Some(request));
+            let notice = Notice::Route { version: self.version, key, node: Some(node) };
+            commands.push(Command::Tell { node: member, ticket, notice });
+            ticket
+        };
+        routes.into_iter().map(tell).collect()
+    }
+
     /// Where a way has to lead: to the youngest socket that takes its datagrams. Nowhere if its node holds
     /// the port as an ephemeral one, since that way is known.
     fn destination(&self, key: RouteKey) -> Option<u16> {
@@ -536,7 +563,8 @@ impl Server {
         let (_, node) = takers.max()?;
         let (first, last) = share_of(&self.parts, node);
         let leased = block_of(port).is_some_and(|block| self.leases.get(&block) == Some(&node));
-        (!leased && !(first..=last).contains(&port)).then_some(node)
+        let in_share = self.parts.contains(&node) && (first..=last).contains(&port);
+        (!leased && !in_share).then_some(node)
     }
 
     fn ticket(&mut self, node: u16, about: About, request: Option<u64>) -> u64 {

@@ -110,6 +110,8 @@ struct Own {
     door: Vec<u8>,
     /// Whether that is a hidden name.
     hidden: bool,
+    /// Where other nodes find its name, once it has a door.
+    place: Place,
     /// Something has reached it, so it has its name by now.
     reached: bool,
     since: Instant,
@@ -295,6 +297,7 @@ impl Datagrams {
             written: written.to_vec(),
             door: Vec::new(),
             hidden: false,
+            place: Place::Own,
             reached: false,
             since: Instant::now(),
             incoming: Incoming::default(),
@@ -456,7 +459,7 @@ impl Datagrams {
             Place::Tree(file) => self.ground.door(file)?,
             Place::Own => name.written.clone(),
         };
-        {
+        let mut nodes = {
             let mut state = self.state();
             let Some(known) = state.own.get_mut(&number) else {
                 drop(state);
@@ -467,8 +470,10 @@ impl Datagrams {
             };
             known.door = door;
             known.hidden = place != Place::Own;
-        }
-        let mut nodes = self.ground.others();
+            known.place = place;
+            // Under the lock: a node that joins hears of the name once, here or in `node_joined`.
+            self.ground.others()
+        };
         nodes.sort_unstable();
         // Of two nodes that want the same name at once one comes second at the first of all, and goes no further.
         let first = usize::from(nodes.first().is_some_and(|node| *node < self.node));
@@ -656,6 +661,30 @@ impl Datagrams {
             // Everybody concerned hears of a lost node.
             log::debug!("a message about datagrams to node {node} was not sent");
         }
+    }
+
+    /// Tells a node that joins of the named sockets here. `add` must make it one of [`Ground::others`].
+    ///
+    /// # Errors
+    /// The errno with which it refused a name.
+    pub fn node_joined(&self, node: u16, add: impl FnOnce()) -> Result<(), i32> {
+        let state = self.state();
+        add();
+        let named = state.own.iter().filter(|(_, own)| !own.door.is_empty());
+        let name = |own: &Own| Name { written: own.written.clone(), place: own.place };
+        let names: Vec<(u64, Name)> = named.map(|(number, own)| (*number, name(own))).collect();
+        drop(state);
+        for (number, name) in names {
+            let told = self.ask(&[node], &Ask::Bound(number, name));
+            // The news of its end may have overtaken that.
+            if self.state().own.get(&number).is_none_or(|own| own.door.is_empty()) {
+                self.ask(&[node], &Ask::Gone(vec![number]))?;
+            } else if told != Err(libc::ENOENT) && told != Err(libc::ESTALE) {
+                // These two mean that its file was removed.
+                told?;
+            }
+        }
+        Ok(())
     }
 
     /// A node is gone: who sends to its sockets is refused.

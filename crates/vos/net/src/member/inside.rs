@@ -52,7 +52,7 @@ impl Member {
     /// The node on which a client is taken that comes to a port of the DC's address.
     pub(crate) fn taker(&self, protocol: Protocol, port: u16, client: IpAddr) -> Option<u16> {
         let target = SocketAddr::new(address_for(client), port);
-        if self.network.members.len() < 2 {
+        if !self.spans {
             // Who has no other nodes registers nothing. Only datagrams of IPv6 must know before they try.
             let mut bound = protocol == Protocol::Tcp || client.is_ipv4();
             if !bound {

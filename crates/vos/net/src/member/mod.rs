@@ -6,6 +6,7 @@
 
 mod asking;
 mod ends;
+mod growth;
 mod inside;
 pub mod migration;
 mod moving;
@@ -224,7 +225,10 @@ enum Jobs {
 
 /// See the module.
 pub struct Member {
+    /// This node, and the nodes that the container was created on.
     network: DcNetwork,
+    /// The container has other nodes, or may get some.
+    spans: bool,
     transport: Arc<dyn Transport>,
     device: OwnedFd,
     routing: Mutex<Netlink>,
@@ -273,8 +277,17 @@ impl Member {
         config: MemberConfig,
         transport: Arc<dyn Transport>,
     ) -> Result<Arc<Member>, SysError> {
+        let spans = config.network.members.len() > 1;
+        Member::start_with(config, spans, transport)
+    }
+
+    fn start_with(
+        config: MemberConfig,
+        spans: bool,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Arc<Member>, SysError> {
         let Handles { device, routes, sockets, ends, outside, filter, ports } = config.handles;
-        let ipv6 = config.network.members.len() > 1
+        let ipv6 = spans
             && ipv6::meet(&routes, &filter, &config.network)
                 .inspect_err(|error| log::warn!("::1 does not leave this node: {error}"))
                 .is_ok();
@@ -283,7 +296,8 @@ impl Member {
         let member = Arc::new_cyclic(|own| Member {
             own: Weak::clone(own),
             wire: wire::Wire::new(&config.network),
-            ports: ports::Ports::new(&config.network, ports),
+            ports: ports::Ports::new(&config.network, spans, ports),
+            spans,
             ipv6,
             network: config.network,
             transport,
@@ -391,6 +405,8 @@ impl Member {
             // The switch answers for it, if it has had a tunnel or not.
             let _ = vxlan::part(&member.routing.lock().unwrap(), node);
             member.end_connections(node);
+            // Now, since the node may come back before the next tidying.
+            member.expire_flows();
         });
     }
 
@@ -454,7 +470,7 @@ impl Member {
     /// Takes news until the member ends: sockets that have gone, connections that were made outside,
     /// answers from there.
     fn hear(self: &Arc<Self>, outside: &[TcpListener; 2]) {
-        let timeout = (self.network.members.len() > 1).then_some(TIDY_EVERY);
+        let timeout = self.spans.then_some(TIDY_EVERY);
         let mut tidied = Instant::now();
         while !self.is_stopped() {
             let answers = self.datagrams.ready();
@@ -567,7 +583,7 @@ impl Sockets for Member {
 
     fn known(&self, protocol: Protocol, target: SocketAddr) -> Option<Way> {
         let here = self.claims.lock().unwrap().has(protocol, target);
-        if here || self.network.members.len() < 2 {
+        if here || !self.spans {
             return Some(Way::Here);
         }
         if protocol == Protocol::Tcp

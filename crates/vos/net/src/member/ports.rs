@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(super) struct Ports {
     settings: Settings,
-    standing: Standing,
     /// Calls that may take a port until the next look.
     budget: AtomicUsize,
     held: Mutex<Held>,
@@ -23,22 +22,21 @@ pub(super) struct Ports {
 }
 
 struct Held {
+    standing: Standing,
     blocks: BTreeSet<u8>,
     /// What the kernel chooses from.
     range: (u16, u16),
 }
 
 impl Ports {
-    pub(super) fn new(network: &DcNetwork, settings: Settings) -> Ports {
+    pub(super) fn new(network: &DcNetwork, spans: bool, settings: Settings) -> Ports {
         let standing = Standing::new(&network.members, network.node);
         let blocks = BTreeSet::new();
-        let budget = match network.members.len() {
-            // It has all ports.
-            1 => usize::MAX,
-            _ => standing.choose(&blocks, &Usage::default()).budget,
-        };
-        let held = Mutex::new(Held { blocks, range: standing.share });
-        Ports { settings, standing, budget: budget.into(), held, reserved: Mutex::default() }
+        // A single node has all ports.
+        let budget =
+            if spans { standing.choose(&blocks, &Usage::default()).budget } else { usize::MAX };
+        let held = Mutex::new(Held { standing, blocks, range: standing.share });
+        Ports { settings, budget: budget.into(), held, reserved: Mutex::default() }
     }
 
     /// Counts a call that may take a port; false if it is time for a look.
@@ -58,6 +56,22 @@ impl Member {
         {
             log::warn!("looking for free ephemeral ports: {error}");
         }
+    }
+
+    /// Leases a block as the share of a node that has none. The server takes it back when the node leaves.
+    pub(super) fn lease_share(&self) -> Result<(), String> {
+        let mut held = self.ports.held.lock().unwrap();
+        let is_free =
+            |block: &u8| self.routes.lock().unwrap().get(RouteKey::Block(*block)).is_none();
+        // From the top: crowded nodes look for adjacent blocks from the bottom.
+        for block in (0..ports::BLOCKS).rev().filter(is_free) {
+            if self.ask(&Ask::Lease(block)).map_err(|error| error.to_string())? == Answer::Done {
+                held.standing.share = ports::ports_of(block);
+                return self.review_ports(&mut held, false).map_err(|error| error.to_string());
+            }
+        }
+        Err("all blocks of ephemeral ports are in use; try again with fewer connections or nodes"
+            .into())
     }
 
     /// Returns the blocks that are not needed any more.
@@ -86,7 +100,7 @@ impl Member {
             }
             needed
         });
-        let standing = &self.ports.standing;
+        let standing = held.standing;
         let mut choice = standing.choose(&held.blocks, &usage);
         if choice.crowded && !may_lease {
             // The budget runs out as planned, and that call leases.

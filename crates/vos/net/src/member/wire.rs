@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 /// Frames read before what was read is sent.
@@ -79,7 +79,7 @@ pub(super) struct Wire {
     relief: Relief,
     /// What was read last looked like a stream.
     streams: AtomicBool,
-    peers: BTreeMap<u16, Arc<Peer>>,
+    peers: RwLock<BTreeMap<u16, Arc<Peer>>>,
     counters: Arc<Counters>,
 }
 
@@ -91,14 +91,28 @@ impl Wire {
             reading: Mutex::default(),
             relief: Relief::default(),
             streams: AtomicBool::new(false),
-            peers,
+            peers: RwLock::new(peers),
             counters: Arc::default(),
         }
     }
 
+    fn peer(&self, node: u16) -> Option<Arc<Peer>> {
+        self.peers.read().unwrap().get(&node).cloned()
+    }
+
+    /// Whether a node is or was a peer.
+    pub(super) fn knows(&self, node: u16) -> bool {
+        self.peer(node).is_some()
+    }
+
+    /// Frames are sent to a node from now on, also if it was lost.
+    pub(super) fn add(&self, node: u16) {
+        self.peers.write().unwrap().entry(node).or_default().outgoing.lock().unwrap().lost = false;
+    }
+
     /// Whether frames wait for room on a link.
     fn has_waiting(&self) -> bool {
-        self.peers.values().any(|peer| peer.outgoing.lock().unwrap().sending)
+        self.peers.read().unwrap().values().any(|peer| peer.outgoing.lock().unwrap().sending)
     }
 
     pub(super) fn traffic(&self) -> Traffic {
@@ -114,7 +128,7 @@ impl Wire {
 
     /// Nothing is sent to a node any more.
     pub(super) fn lost(&self, node: u16) {
-        let Some(peer) = self.peers.get(&node) else { return };
+        let Some(peer) = self.peer(node) else { return };
         let mut outgoing = peer.outgoing.lock().unwrap();
         outgoing.lost = true;
         outgoing.queue.clear();
@@ -123,7 +137,8 @@ impl Wire {
 
     /// The other nodes that live.
     pub(super) fn others(&self) -> impl Iterator<Item = u16> + '_ {
-        self.peers.keys().copied().filter(|node| !self.is_lost(*node))
+        let nodes: Vec<u16> = self.peers.read().unwrap().keys().copied().collect();
+        nodes.into_iter().filter(|node| !self.is_lost(*node))
     }
 
     pub(super) fn count_dropped(&self) {
@@ -131,13 +146,11 @@ impl Wire {
     }
 
     pub(super) fn is_lost(&self, node: u16) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.outgoing.lock().unwrap().lost)
+        self.peers.read().unwrap().get(&node).is_some_and(|peer| peer.outgoing.lock().unwrap().lost)
     }
 
     pub(super) fn wake(&self) {
-        for node in self.peers.keys() {
-            self.lost(*node);
-        }
+        self.others().for_each(|node| self.lost(node));
     }
 
     /// Sends a message, waiting at most `patience` for room.
@@ -150,7 +163,7 @@ impl Wire {
         patience: Duration,
     ) {
         let count = |counter: &AtomicU64| counter.fetch_add(frames, Ordering::Relaxed);
-        let Some(peer) = self.peers.get(&node) else {
+        let Some(peer) = self.peer(node) else {
             count(&self.counters.refused);
             return;
         };
@@ -189,7 +202,7 @@ impl Wire {
         count(&self.counters.sent);
         if !outgoing.sending {
             outgoing.sending = true;
-            let (peer, transport) = (Arc::clone(peer), Arc::clone(transport));
+            let (peer, transport) = (Arc::clone(&peer), Arc::clone(transport));
             let spawned = std::thread::Builder::new()
                 .name("net-peer".into())
                 .spawn(move || send_waiting(&peer, &*transport, node));

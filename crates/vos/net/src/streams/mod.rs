@@ -240,6 +240,14 @@ impl Streams {
         ends.iter().filter_map(unsent).sum()
     }
 
+    /// The connections whose data from this node has not all been sent to the other one.
+    #[must_use]
+    pub fn unforwarded(&self) -> Unsent {
+        let ends: Vec<Arc<End>> = self.table().by_id.values().cloned().collect();
+        let open = ends.iter().filter(|end| !end.state().flow.has_ended());
+        Unsent { connections: open.count() as u64, progress: 0 }
+    }
+
     fn new_id(&self) -> StreamId {
         StreamId { opener: self.node, number: self.next.fetch_add(1, Ordering::Relaxed) }
     }

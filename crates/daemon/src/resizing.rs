@@ -1,0 +1,70 @@
+//! The daemon's side of `dvs update --nodes` and `dvs node drain --migrate`. The container's home does the work.
+
+use crate::state::{Host, Served};
+use dvs_api::manage::NewSize;
+use dvs_api::protocol::Failure;
+use dvs_api::settings::Settings;
+use dvs_api::{Error, ErrorKind};
+use dvs_cluster::messages::{Answer, Call};
+use std::time::Duration;
+
+/// How long it may take to copy the memory of all processes on a node.
+pub(crate) const RESIZE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+impl Host {
+    /// Changes the nodes of a container: now if it runs, and at its next starts.
+    pub(crate) fn resize(&self, name: &str, size: &NewSize) -> Result<(), Error> {
+        let invalid = |failure| ErrorKind::InvalidInput.wrap(failure);
+        let entry = self.detached().get(name);
+        if let Some(entry) = &entry {
+            let (mut options, _) = entry.options();
+            size.apply(&mut options).map_err(invalid)?;
+            self.eligible(&Settings::of(&options)?.on).map_err(invalid)?;
+        }
+        match self.home(name) {
+            Ok(Served::Here(home)) => home.resize(size)?,
+            Ok(Served::Shim(remote)) => remote.resize(size)?,
+            Err(error) if entry.is_none() => return Err(error),
+            Err(_) => {}
+        }
+        let mut stored = Ok(());
+        entry.inspect(|entry| entry.change(|options, _| stored = size.apply(options)));
+        self.events().tell("update", name, Vec::new());
+        Ok(stored?)
+    }
+
+    /// Moves all containers off a node. Returns a sentence for each thing that stays there.
+    pub(crate) fn evacuate(&self, node: u16) -> Result<Vec<String>, Failure> {
+        if node != self.node() {
+            return self.ask_to_move(node, &Call::Evacuate);
+        }
+        let own = &self.config().name;
+        let at_home = |home: Served| {
+            let name = home.name();
+            format!(
+                "container {name} cannot leave node {own}, which is its home; stop it: dvs stop {name}"
+            )
+        };
+        let mut obstacles: Vec<String> = self.running().into_iter().map(at_home).collect();
+        for part in self.shims().parts() {
+            let stays = |why| format!("container {} cannot leave node {own}: {why}", part.name());
+            let answer = self.ask_to_move(part.home(), &Call::Vacate(part.id()));
+            obstacles.extend(answer.unwrap_or_else(|failure| vec![stays(failure)]));
+        }
+        Ok(obstacles)
+    }
+
+    /// Moves a container whose home is here off a node; see [`Host::evacuate`].
+    pub(crate) fn vacate(&self, container: u64, node: u16) -> Result<Vec<String>, Failure> {
+        let remote = self.shims().get(container).filter(|it| it.home() == self.node());
+        remote.map_or(Ok(Vec::new()), |remote| remote.vacate(node))
+    }
+
+    fn ask_to_move(&self, node: u16, call: &Call) -> Result<Vec<String>, Failure> {
+        match self.ask_all(&[node], RESIZE_TIMEOUT, || call.clone()).wait().pop() {
+            Some((_, Ok(Answer::Obstacles(obstacles)))) => Ok(obstacles),
+            Some((_, other)) => Err(self.failure(node, &other)),
+            None => Ok(Vec::new()),
+        }
+    }
+}
