@@ -14,6 +14,7 @@ use crate::tls::TlsStream;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -151,6 +152,8 @@ struct Dialer {
     until: Instant,
     /// Why there will be no session.
     failure: Mutex<Option<ConnectError>>,
+    /// There was a session. All lanes stop with it: one that went on alone would open half of the next.
+    had_session: AtomicBool,
     /// Threads that have not ended.
     running: Mutex<usize>,
 }
@@ -171,6 +174,7 @@ pub(crate) fn connect(
         address: address.clone(),
         until,
         failure: Mutex::new(None),
+        had_session: AtomicBool::new(false),
         running: Mutex::new(Lane::ALL.len()),
     });
     // While an earlier session's threads wind up, its end is waited for.
@@ -207,14 +211,14 @@ pub(crate) fn connect(
 
 impl Dialer {
     fn run(&self, shared: &Arc<Shared>, lane: Lane) {
-        let mut session = None;
         loop {
-            let current = self.peer.incarnation();
-            if session.is_some() && current.is_none() {
+            // In this order: a session that begins in between has not ended.
+            let had_session = self.had_session.load(Ordering::SeqCst);
+            let has_session = self.note_session();
+            if had_session && !has_session {
                 return;
             }
-            session = session.or(current);
-            let over = session.is_none() && Instant::now() >= self.until;
+            let over = !has_session && Instant::now() >= self.until;
             if over || shared.is_closed() || self.failure.lock().unwrap().is_some() {
                 return;
             }
@@ -228,13 +232,20 @@ impl Dialer {
                 // A socket that is not there yet, or not any more, may come (again); and what was
                 // said in the dark while a session was there is no reason to end it.
                 let passing = matches!(error, ConnectError::Socket { .. })
-                    || (session.is_some() && matches!(error, ConnectError::Tls { .. }));
-                if !passing || (session.is_none() && Instant::now() >= self.until) {
+                    || (has_session && matches!(error, ConnectError::Tls { .. }));
+                if !passing || (!has_session && Instant::now() >= self.until) {
                     failure.get_or_insert(error);
                 }
             }
             self.pause(shared);
         }
+    }
+
+    /// Whether there is a session now.
+    fn note_session(&self) -> bool {
+        let has_session = self.peer.incarnation().is_some();
+        self.had_session.fetch_or(has_session, Ordering::SeqCst);
+        has_session
     }
 
     /// Waits before the next attempt; not longer than the node lives.
@@ -269,7 +280,7 @@ impl Dialer {
             Err(_) => Err(LinkError::Hello(HelloError::NotALink)),
         };
         match greeted {
-            Ok(()) => {}
+            Ok(()) => _ = self.note_session(),
             Err(error) => {
                 if let LinkError::Hello(HelloError::Ended { .. }) = error {
                     let frame = Frame::control(Kind::Goodbye, Goodbye::Ended as u8, 0, Vec::new());
