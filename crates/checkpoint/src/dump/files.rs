@@ -47,7 +47,9 @@ pub(super) fn check_objects(
     if objects.values().map(|(_, size)| size).sum::<u64>() > MAX_OBJECT_BYTES {
         return too_large();
     }
-    let maps = outsiders.processes.iter().filter_map(|process| proc::read(*process, "maps").ok());
+    // The caller maps the message rings of programs that use the DVK.
+    let others = outsiders.processes.iter().copied().chain([std::process::id()]);
+    let maps = others.filter_map(|process| proc::read(process, "maps").ok());
     let mapped: Vec<_> =
         maps.flat_map(|text| proc::parse_areas(&text)).map(|it| (it.device, it.inode)).collect();
     match objects

@@ -72,7 +72,7 @@ impl Home {
     }
 
     fn member_named(&self, node: &str) -> Result<u16, Error> {
-        let (name, members) = (self.name(), &self.description.members);
+        let (name, members) = (self.name(), self.members());
         if members.len() == 1 {
             return Err(ErrorKind::Conflict
                 .error(format!("container {name} has one node; run it with --nodes 2 or more")));

@@ -59,10 +59,9 @@ impl Carrier {
         }
     }
 
-    /// The origin and the original of a stand-in that has outlived its program: a terminal, a proxy for a pipe, or
-    /// the write end of a pipe.
+    /// The origin and the original of a stand-in that has outlived its program: a terminal or a pipe.
     #[must_use]
-    pub fn origin_of(&self, fd: &OwnedFd, flags: i32) -> Option<(u16, Original)> {
+    pub fn origin_of(&self, fd: &OwnedFd) -> Option<(u16, Original)> {
         let engine = &self.engine;
         let Ok(found) = stat::fstat(fd) else {
             let inode = inode_number(fd).ok().filter(|it| it & FOREIGN_INODE != 0)?;
@@ -71,7 +70,7 @@ impl Carrier {
                 .map(|it| (it.home(), Original::Description(it.description)));
         };
         engine.locked(|state, _| match found.mode & libc::S_IFMT {
-            libc::S_IFIFO if access(flags) == libc::O_WRONLY => {
+            libc::S_IFIFO => {
                 state.away_stream_with(found.inode).map(|(home, it)| (home, Original::Pipe(it)))
             }
             libc::S_IFCHR => {

@@ -26,6 +26,10 @@ const MIN_GAIN: u64 = 125;
 const UNDO_BELOW: u64 = 70;
 /// Calls per second above which a slow process is waiting for others, rather than idle.
 const ACTIVE_CALLS: u64 = 20;
+/// For this long after a move, a process whose memory grows is taken to be loading code into cold caches.
+const WARM_UP: u64 = 8000;
+/// The least growth that counts for that, in bytes per second.
+const WARM_UP_GROWTH: u64 = 128 << 10;
 /// The assumed cost of one call after a move, in microseconds.
 const CALL_COST: u64 = 1000;
 /// The assumed CPU time of moving an empty process.
@@ -139,6 +143,7 @@ struct Tracked {
     moving: Option<(Move, u64)>,
     /// The node that it left for CPU, and its work rate there.
     before: Option<(u16, u64)>,
+    moved_at: u64,
     stays_until: u64,
     failures: u32,
     is_exempt: bool,
@@ -196,11 +201,12 @@ impl Tracked {
     }
 
     /// The node to go back to, if its last move has made it slower.
-    fn regret(&self) -> Option<u16> {
+    fn regret(&self, now: u64) -> Option<u16> {
         let (node, before) = self.before?;
         let is_slower = self.rate(|it| it.user_time) * 100 < before * UNDO_BELOW;
         let is_active = self.rate(|it| it.calls) >= ACTIVE_CALLS;
-        (self.span() >= WINDOW / 2 && is_slower && is_active).then_some(node)
+        let is_warm = now >= self.moved_at + WARM_UP || self.rate(|it| it.bytes) < WARM_UP_GROWTH;
+        (self.span() >= WINDOW * 3 / 4 && is_slower && is_active && is_warm).then_some(node)
     }
 
     fn back_off(&mut self, now: u64) {
@@ -289,7 +295,7 @@ impl Balancer {
         let mut moves = Vec::new();
         let regrets = self.processes.iter().filter(|(_, it)| it.moving.is_none() && it.misses == 0);
         let regrets: Vec<_> =
-            regrets.filter_map(|(pid, it)| Some((*pid, it.node, it.regret()?))).collect();
+            regrets.filter_map(|(pid, it)| Some((*pid, it.node, it.regret(now)?))).collect();
         for (pid, from, to) in regrets {
             let bytes = self.processes[&pid].latest().bytes;
             if nodes.get(&to).is_some_and(|it| it.millicpus > 0 && it.memory.has_room_for(bytes)) {
@@ -323,7 +329,7 @@ impl Balancer {
             process.back_off(now);
         }
         if has_moved {
-            process.node = step.to;
+            (process.node, process.moved_at) = (step.to, now);
             process.history.clear();
         }
         if has_moved || step.cause == Cause::Undo {

@@ -2,6 +2,7 @@
 
 mod balancing;
 mod checkpoints;
+mod evacuation;
 mod faults;
 mod programs;
 mod refusals;

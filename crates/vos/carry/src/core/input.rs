@@ -216,6 +216,12 @@ impl InputFeeder {
         Some(self.reported)
     }
 
+    /// Whether the origin has been told of all that was read, if so many bytes are in the pipe.
+    #[must_use]
+    pub fn is_reported(&self, available: usize) -> bool {
+        self.fed.saturating_sub(available as u64) == self.reported
+    }
+
     /// Bytes that the body has really read.
     #[must_use]
     pub fn total_consumed(&self) -> u64 {

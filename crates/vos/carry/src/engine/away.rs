@@ -205,12 +205,17 @@ impl State {
     }
 
     /// The origin and the stream of the stand-in pipe with this inode, whichever program it was made for.
+    /// `None` also while the real pipe holds bytes that have been read here.
     pub(crate) fn away_stream_with(&self, inode: u64) -> Option<(u16, StreamId)> {
         let is_it = |stream: &Stream| {
             let found = dvs_sys::stat::fstat(&stream.fd);
             found.is_ok_and(|it| it.inode == inode && it.mode & libc::S_IFMT == libc::S_IFIFO)
         };
-        self.away.streams.iter().find(|(_, stream)| is_it(stream)).map(|(name, _)| *name)
+        let (name, stream) = self.away.streams.iter().find(|(_, stream)| is_it(stream))?;
+        match &stream.kind {
+            Kind::Input { core, .. } if !core.is_reported(pipe::available(&stream.fd).ok()?) => None,
+            _ => Some(*name),
+        }
     }
 
     /// Whether a program has sockets.

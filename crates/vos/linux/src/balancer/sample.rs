@@ -49,7 +49,8 @@ impl Personality {
         let parents: HashSet<u32> = all.iter().map(|(.., stat)| stat.parent).collect();
         let is_program = |process: u32, pid: u32| {
             let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
-            pid != 1 && !is_ghost && !self.is_placeholder(pid, process)
+            let is_copy = self.migrations.is_arriving(pid);
+            pid != 1 && !is_ghost && !is_copy && !self.is_placeholder(pid, process)
         };
         let programs = all.iter().filter(|(process, pid, _)| is_program(*process, *pid));
         let mut processes: Vec<Process> = programs

@@ -44,6 +44,8 @@ enum Input {
 pub(super) struct Transfer {
     inputs: Sender<Input>,
     pages: Pages,
+    /// The pid of the root.
+    pid: u32,
     /// The pid of the ghost that the process returns to.
     ghost: Option<u32>,
     /// The placement of a process that has left its origin, once it is known.
@@ -55,6 +57,11 @@ impl Migrations {
         let arriving = self.arriving.lock().unwrap();
         let found = arriving.iter().filter(|(name, transfer)| matches(name, transfer));
         found.filter(|(_, transfer)| transfer.inputs.send(Input::Event(event)).is_ok()).count() > 0
+    }
+
+    /// Whether a pid belongs to a copy that is still being built.
+    pub(crate) fn is_arriving(&self, pid: u32) -> bool {
+        self.arriving.lock().unwrap().values().any(|it| it.pid == pid && it.ghost.is_none())
     }
 
     pub(crate) fn abort_transfer(&self, from: u16, number: u64) {
@@ -101,7 +108,7 @@ impl Personality {
                     )));
                 }
                 let ((inputs, received), pages) = (channel(), Pages::default());
-                let transfer = Transfer { inputs, pages: pages.clone(), ghost, key: None };
+                let transfer = Transfer { inputs, pages: pages.clone(), pid: opening.pid, ghost, key: None };
                 let personality = Arc::clone(self);
                 let work = move || {
                     personality.receive((from, number), &opening, pages, &received, answered);

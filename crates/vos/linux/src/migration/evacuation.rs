@@ -109,7 +109,7 @@ impl Personality {
     fn origin_of_streams(&self, root: u32) -> Option<u16> {
         let (container, carrier) = (Container::new(self).ok()?, self.carrier().ok()?);
         let (_, files) = Dumper::new(&container, root, true).ok()?.check().ok()?;
-        files.iter().find_map(|file| Some(carrier.origin_of(&file.fd, file.flags)?.0))
+        files.iter().find_map(|file| Some(carrier.origin_of(&file.fd)?.0))
     }
 
     /// Whether a process is an orphan that has moved here. The launcher started it in place of pid 1.

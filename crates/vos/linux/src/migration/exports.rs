@@ -113,7 +113,7 @@ impl<'a> Exports<'a> {
         let original = match self.route {
             Route::Return(key) => carrier.original_of(Personality::away_key(key), &file.fd),
             _ => {
-                carrier.origin_of(&file.fd, file.flags).filter(|it| it.0 == self.to).map(|it| it.1)
+                carrier.origin_of(&file.fd).filter(|it| it.0 == self.to).map(|it| it.1)
             }
         };
         let original = original.ok_or_else(|| {
@@ -202,6 +202,7 @@ impl<'a> Exports<'a> {
             // Nothing drains an orphan's stand-ins at the commit, so its later output could overtake.
             Way::Relay
                 if self.route == Route::Orphan
+                    && file.flags & libc::O_ACCMODE == libc::O_WRONLY
                     && pipe::available(&file.fd).is_ok_and(|it| it > 0) =>
             {
                 Err(Error::Busy(format!("descriptor {} has output that is not read", file.number)))

@@ -245,6 +245,7 @@ impl Personality {
 
     fn process_info(&self, process: u32, pid: u32) -> Option<ProcessInfo> {
         if pid == 1
+            || self.migrations.is_arriving(pid)
             || self.ghosts.lock().unwrap().get(pid).is_some_and(super::ghosts::Ghost::is_committed)
         {
             return None;

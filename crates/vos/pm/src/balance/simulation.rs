@@ -159,6 +159,17 @@ fn a_harmful_move_is_undone_and_retried_ever_more_rarely() {
 }
 
 #[test]
+fn a_process_that_still_loads_its_code_gets_more_time() {
+    let mut world = World::new(&[500; 2], vec![Job { suffers: true, ..Job::default() }; 2]);
+    for _ in 0..12 {
+        world.jobs.iter_mut().for_each(|job| job.bytes += MIB);
+        world.run(1);
+    }
+    let [(moved, _), (undone, _)] = world.started[..] else { panic!("{:?}", world.started) };
+    assert!(undone >= moved + WARM_UP);
+}
+
+#[test]
 fn a_process_that_falls_idle_is_not_taken_back() {
     let mut world = World::new(&[500; 2], busy(2));
     world.run(2);
