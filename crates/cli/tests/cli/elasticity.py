@@ -1,8 +1,10 @@
-"""Echo servers on every kind of socket (`server`), and a client of all of them (`client`)."""
+"""Guests of the tests in elasticity.rs. The argument names a function."""
 import os
 import select
 import socket
+import subprocess
 import sys
+import time
 
 ADDRESSES = [
     (socket.AF_INET, socket.SOCK_STREAM, ("127.0.0.1", 7001)),
@@ -15,6 +17,7 @@ ADDRESSES = [
 
 
 def server():
+    """Echoes on every kind of socket."""
     servers = []
     for family, kind, address in ADDRESSES:
         if isinstance(address, str) and address.startswith("/") and os.path.exists(address):
@@ -47,4 +50,48 @@ def client():
         print(*ports.read().split())
 
 
-{"server": server, "client": client}[sys.argv[1]]()
+def await_stop():
+    open("ready", "w").close()
+    while not os.path.exists("stop"):
+        time.sleep(0.02)
+
+
+def pinned():
+    """Holds a netlink socket, which cannot migrate."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW):
+        await_stop()
+
+
+def fork():
+    """Has a child whose pid is from this node's block."""
+    child = os.fork()
+    if child == 0:
+        await_stop()
+        os._exit(7)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+    open("reaped", "w").close()
+
+
+def streams():
+    return [(socket.socket(family, kind), address) for family, kind, address in ADDRESSES[0:3:2]]
+
+
+def send():
+    for own, address in streams():
+        own.connect(address)
+        own.sendall(bytes(10000))
+
+
+def receive():
+    """Reads what `send` wrote only after that has ended and the test says so."""
+    servers = streams()
+    for own, address in servers:
+        own.bind(address)
+        own.listen()
+    subprocess.run(["python3", sys.argv[0], "send"], check=True)
+    connections = [own.accept()[0] for own, _ in servers]
+    await_stop()
+    print(*(len(connection.makefile("rb").read()) for connection in connections))
+
+
+globals()[sys.argv[1]]()

@@ -1,12 +1,17 @@
 //! Running containers that grow and shrink.
 
+use crate::hosts::{all_linked, needs_hosts};
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually, finish, serving_shims, wait};
+use crate::world::net::{self, Net};
+use crate::world::{REBUILD, World, eventually, finish, serving_shims, wait};
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::{Command, Stdio};
 
-/// Echo servers on every kind of socket, and their client.
-const SOCKETS: &str = include_str!("elasticity.py");
+/// The programs that the tests run in containers.
+const GUEST: &str = include_str!("elasticity.py");
+/// Under `--place spread`: prints where another node's pids begin, and its ephemeral ports.
+const PROBE: &str = "sh -c '(read pid rest < /proc/self/stat; read ports < /proc/sys/net/ipv4/ip_local_port_range; echo $((pid / 8192)) $ports); exit'; exit";
 
 /// A cluster whose containers sample their load and their cluster often.
 fn cluster(count: &str) -> Cluster {
@@ -64,14 +69,14 @@ fn end(cluster: Cluster) {
 
 /// Runs the client once on each node but the home, under `--place spread`. Returns their ranges of ephemeral ports.
 fn run_clients(cluster: &Cluster, count: usize) -> BTreeSet<String> {
-    let script = "python3 sockets.py client; ".repeat(count) + "exit";
+    let script = "python3 guest.py client; ".repeat(count) + "exit";
     shell(cluster, &script).lines().map(str::to_owned).collect()
 }
 
 fn start_servers(cluster: &Cluster, options: &[&str]) {
-    fs::write(cluster.0.work().join("sockets.py"), SOCKETS).unwrap();
+    fs::write(cluster.0.work().join("guest.py"), GUEST).unwrap();
     let run = ["run", "-d", "--name", "it", "--place", "spread"];
-    cluster.good(&[&run, options, &["python3", "sockets.py", "server"]].concat());
+    cluster.good(&[&run, options, &["python3", "guest.py", "server"]].concat());
     await_file(cluster, "listening");
 }
 
@@ -104,13 +109,15 @@ fn update_resizes_a_container_and_is_remembered() {
     assert_eq!(resize(&cluster, &["--nodes", "3"]), "n1,n2,n3");
     assert_eq!(run_clients(&cluster, 2).len(), 2);
     shell(&cluster, "for n in 1 2; do sh -c \"echo $n > /tmp/$n\"; done");
+    // The next daemons take the grown container over.
+    ["n1", "n3"].into_iter().for_each(|node| cluster.0.kill_daemon_of(node));
     assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
     assert_eq!(shell(&cluster, "cat /tmp/1 /tmp/2"), "1\n2\n");
     let serves = |node| !serving_shims(&cluster.0.run_folder(), node).is_empty();
     assert_eq!(["n1", "n2", "n3"].map(serves), [true, false, false]);
     assert_eq!(resize(&cluster, &["--nodes", "all", "--on", "n1,n3"]), "n1,n3");
     let events = cluster.good(&["events", "--since", "1h", "--until", "0s"]);
-    assert_eq!([" grow ", " shrink "].map(|it| events.matches(it).count()), [3, 2], "{events}");
+    assert_eq!([" grow ", " shrink "].map(|it| events.matches(it).count()), [1, 2], "{events}");
     cluster.good(&["restart", "-t", "0", "it"]);
     assert_eq!(nodes(&cluster), "n1,n3");
     end(cluster);
@@ -212,19 +219,137 @@ fn a_drained_node_can_be_killed_and_is_taken_in_again() {
     cluster.end();
 }
 
+#[test]
+fn a_drain_names_what_cannot_move_and_leaves_it_running() {
+    needs_python!();
+    let cluster = cluster("2");
+    fs::write(cluster.0.work().join("guest.py"), GUEST).unwrap();
+    start(&cluster, &["--place", "spread"], "python3 guest.py pinned; sleep 600");
+    await_file(&cluster, "ready");
+    let told = ["container it cannot leave node n2", "(python3) cannot move"];
+    cluster.complains(&["node", "drain", "--migrate", "--wait", "n2"], &told);
+    cluster.good(&["node", "resume", "n2"]);
+    cluster.complains(&["update", "--nodes", "1", "it"], &told);
+    assert_eq!(nodes(&cluster), "n1,n2");
+    assert!(nodes_of(&cluster, "pinned").contains(&"n2".to_owned()));
+    end(cluster);
+}
+
+#[test]
+fn a_pid_block_stays_reserved_while_a_process_of_it_lives() {
+    needs_python!();
+    let cluster = cluster("2");
+    fs::write(cluster.0.work().join("guest.py"), GUEST).unwrap();
+    start(&cluster, &["--place", "spread"], "python3 guest.py fork; sleep 600");
+    await_file(&cluster, "ready");
+    let first = shell(&cluster, PROBE);
+    let rejoin = || {
+        assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
+        assert_eq!(resize(&cluster, &["--nodes", "2"]), "n1,n2");
+        shell(&cluster, PROBE)
+    };
+    assert_ne!(rejoin(), first);
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    await_file(&cluster, "reaped");
+    assert_eq!(rejoin(), first);
+    end(cluster);
+}
+
+#[test]
+fn what_a_node_has_sent_stays_readable_after_it_leaves() {
+    needs_python!();
+    let cluster = cluster("2");
+    fs::write(cluster.0.work().join("guest.py"), GUEST).unwrap();
+    let run = ["run", "--name", "it", "--place", "spread", "python3", "guest.py", "receive"];
+    let command = cluster.begin(&run);
+    await_file(&cluster, "ready");
+    assert_eq!(resize(&cluster, &["--nodes", "1"]), "n1");
+    fs::write(cluster.0.work().join("stop"), "").unwrap();
+    assert_eq!(wait(command).good(), "10000 10000\n");
+    cluster.end();
+}
+
+#[test]
+fn builds_go_on_while_nodes_join_and_leave() {
+    needs_containers!();
+    let cluster = cluster("3");
+    let run = ["run", "--name", "it", "--nodes", "2", "--place", "spread", "sh", "-c", REBUILD];
+    let command = cluster.begin(&run);
+    for count in ["3", "1", "3"] {
+        cluster.0.builds_on();
+        cluster.good(&["update", "--nodes", count, "it"]);
+    }
+    cluster.0.finish_builds(command);
+    cluster.end();
+}
+
+#[test]
+fn hosts_join_and_are_drained_from_any_host() {
+    needs_hosts!();
+    needs_python!();
+    let world = World::new();
+    let net = Net::new(&world, 3);
+    let join = |host| {
+        let token = net.output(1, &["node", "token"]).good().to_owned();
+        net.output_of(host, &["node", "join", "--token-file", "-"], &token).good();
+    };
+    let await_nodes = |wanted: &[&str]| {
+        let nodes = || net.output(1, &["dc", "ls", "--json"]).json()[0]["nodes"].clone();
+        eventually("the container has its nodes", || nodes() == serde_json::json!(wanted));
+    };
+    net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
+    fs::write(world.work().join("guest.py"), GUEST).unwrap();
+    let script =
+        ": > started; until [ -e go ]; do sleep 0.05; done; python3 guest.py fork; echo $?";
+    let mut run =
+        net.dvs(1, &["run", "--name", "it", "-n", "1:2", "--place", "spread", "sh", "-c", script]);
+    let command = run.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("it runs", || world.work().join("started").exists());
+    net.output(1, &["update", "--nodes", "all", "it"]).good();
+    join(2);
+    await_nodes(&["n1", "n2"]);
+    // A program on the second host, which is then drained from the third.
+    fs::write(world.work().join("go"), "").unwrap();
+    eventually("the program runs", || world.work().join("ready").exists());
+    join(3);
+    await_nodes(&["n1", "n2", "n3"]);
+    all_linked(&net, &[3], &["n1", "n2", "n3"]);
+    net.output(3, &["node", "drain", "--migrate", "--wait", "n2"]).good();
+    net.kill_all(2);
+    net.output(2, &["node", "start"]).good();
+    all_linked(&net, &[1, 2], &["n1", "n2", "n3"]);
+    await_nodes(&["n1", "n3"]);
+    net.output(2, &["node", "resume", "n2"]).good();
+    await_nodes(&["n1", "n2", "n3"]);
+    fs::write(world.work().join("stop"), "").unwrap();
+    assert_eq!(wait(command).good(), "0\n");
+    net.end();
+}
+
+#[test]
+fn the_example_runs() {
+    needs_python!();
+    let world = World::new();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/elasticity/run");
+    let mut example = Command::new(path);
+    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
+    let ran = finish(example);
+    assert!(ran.code == 0 && ran.out.ends_with("3 workers finished\n"), "{ran:?}");
+    world.nothing_left();
+}
+
 /// Has a node join and leave. Each time it must get the same pids and ports, and its programs must run.
 fn join_and_leave(rounds: usize) {
     let cluster = cluster("2");
     start(&cluster, &["--nodes", "1:2", "--place", "spread"], "exec sleep 600");
-    let probe = "sh -c '(read pid rest < /proc/self/stat; read ports < /proc/sys/net/ipv4/ip_local_port_range; echo $((pid / 8192)) $ports); exit'; exit";
     let mut seen = BTreeSet::new();
     for _ in 0..rounds {
         assert_eq!(resize(&cluster, &["--nodes", "2"]), "n1,n2");
-        seen.insert(shell(&cluster, probe));
+        seen.insert(shell(&cluster, PROBE));
         cluster.good(&["update", "--nodes", "1", "it"]);
     }
     assert_eq!(seen.len(), 1, "{seen:?}");
-    assert!(!seen.contains(&shell(&cluster, probe)), "the probe ran on the home: {seen:?}");
+    assert!(!seen.contains(&shell(&cluster, PROBE)), "the probe ran on the home: {seen:?}");
     end(cluster);
 }
 

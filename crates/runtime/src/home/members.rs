@@ -174,11 +174,10 @@ impl Home {
             self.admit(node, Admission::Open).map(drop).unwrap_or_else(|it| log::warn!("{it:?}"));
             return Err(obstacles);
         }
-        if !self.others().remove(&node) {
-            return Err(vec!["the node was lost".into()]);
-        }
         self.manager.node_left(node);
         let left = self.ask(node, Call::Leave { dc: self.id() });
+        // Only now, so that a container that ends meanwhile waits for the node's files.
+        self.others().remove(&node);
         self.forget_node(node);
         self.send_members(cluster, &self.members()).unwrap_or_else(|it| log::warn!("{it}"));
         self.report_members("shrink", node);
@@ -213,7 +212,7 @@ impl Home {
             }
             if !linger.goes_on(began.elapsed(), Unsent { connections, ..unsent }) {
                 let data = (unsent.connections > 0)
-                    .then(|| format!("unsent data of {} connections", unsent.connections));
+                    .then(|| format!("{} connections with data to deliver", unsent.connections));
                 return Err(remains
                     .into_iter()
                     .chain(data)

@@ -67,6 +67,32 @@ fn listeners_are_found_until_they_go() {
 }
 
 #[test]
+fn a_node_that_joins_gets_all_routes_and_gives_its_block_back() {
+    let mut server = Server::new([1, 2]);
+    let bind = Ask::Bind { socket: 7, binding: claim(Protocol::Udp, "0.0.0.0:53") };
+    assert_eq!(ask(&mut server, 1, 1, bind, true), Some(Answer::Done));
+    for node in 3..=103 {
+        assert_eq!(server.step(Event::NodeJoined(node)), []);
+        let told = server.clone().step(Event::Ask { from: node, number: 2, ask: Ask::Routes });
+        let is_route = |command: &Command| {
+            matches!(command, Command::Tell { notice: Notice::Route { node: Some(1), .. }, .. })
+        };
+        assert!(told.len() == 1 && told.iter().all(is_route), "{told:?}");
+        assert_eq!(ask(&mut server, node, 2, Ask::Routes, true), Some(Answer::Done));
+        assert_eq!(ask(&mut server, node, 3, Ask::Lease(BLOCKS - 1), true), Some(Answer::Done));
+        // It has no share, so a port in the first founder's needs a route.
+        let bind = Ask::Bind { socket: 7, binding: claim(Protocol::Udp, "0.0.0.0:32768") };
+        assert_eq!(ask(&mut server, node, 4, bind, true), Some(Answer::Done));
+        assert_eq!(server.routes.values().filter(|to| **to == node).count(), 2);
+        for command in server.step(Event::NodeLost(node)) {
+            let Command::Tell { ticket, .. } = command else { panic!("{command:?}") };
+            server.step(Event::Confirmed { ticket, confirmation: Some(Confirmation::Yes) });
+        }
+    }
+    assert!(server.leases.is_empty() && server.tickets.is_empty());
+}
+
+#[test]
 fn the_own_node_comes_first_among_equals() {
     let mut server = Server::new([1, 2, 3]);
     let binding = Binding { reuse_port: true, ..claim(Protocol::Tcp, "0.0.0.0:80") };
