@@ -3,8 +3,11 @@
 //! Each cgroup costs time at the start. So a container that is detached or has any limit gets all of them, and
 //! others get none: they are mostly short.
 
+pub(crate) mod share;
+
 use dvs_api::manage::NewLimits;
 use dvs_api::protocol::{ContainerOptions, Failure};
+use dvs_api::settings::Settings;
 use dvs_container::cgroup::plan::{Purpose, settings};
 use dvs_container::cgroup::swap;
 use dvs_container::spec::Limits;
@@ -26,10 +29,15 @@ pub(crate) fn or_open(options: &ContainerOptions) -> NewLimits {
     }
 }
 
+/// Whether a container has a limit of any kind, or a CPU weight.
+pub(crate) fn need_cgroups(options: &ContainerOptions) -> bool {
+    options.is_limited() || Settings::of(options).is_ok_and(|it| it.resources().need_cgroups())
+}
+
 /// Those that a container's parts are made with.
 pub(crate) fn at_start(options: &ContainerOptions, detached: bool) -> NewLimits {
     let open = detached && !dvs_sys::features::is_left_out("cgroups");
-    if open || options.is_limited() { or_open(options) } else { NewLimits::default() }
+    if open || need_cgroups(options) { or_open(options) } else { NewLimits::default() }
 }
 
 /// Writes them into a container's cgroups; what has no effect, a sentence each.

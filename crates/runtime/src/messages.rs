@@ -4,6 +4,7 @@
 //! Inside the container itself its servers and parts have endpoints of their own (see [`crate::part`]).
 
 use crate::clock_offset::Clocks;
+use crate::limits::share::{Order, Report};
 use crate::net::neighbours::Wanted;
 use crate::net::publish::Everywhere;
 use dvs_api::manage::{NewLimits, Usage};
@@ -64,6 +65,8 @@ pub struct Description {
     pub(crate) binds: Vec<Bind>,
     /// What each node applies to its sandbox.
     pub(crate) sandbox: dvs_api::settings::SandboxOptions,
+    /// Its totals, its CPU weight and its view.
+    pub(crate) resources: dvs_api::settings::Resources,
     /// Endpoint of the file-system server.
     pub(crate) files: Address,
     /// Endpoint of the process manager.
@@ -211,6 +214,13 @@ pub enum Call {
         /// Which.
         admission: Admission,
     },
+    /// Report what the part uses of the container's totals, after applying an order. Answer: `Pool`.
+    Pool {
+        /// The container.
+        dc: u64,
+        /// New shares, and a number that rises with each order.
+        order: Option<(u64, Order)>,
+    },
 }
 
 /// An answer.
@@ -247,6 +257,8 @@ pub enum Answer {
     Missing(Vec<u64>),
     /// What would be lost with the part: a phrase for each process or object, and the data that it has yet to send.
     Remains(Vec<String>, dvs_net::linger::Unsent),
+    /// What it uses of the totals.
+    Pool(Box<Report>),
 }
 
 /// What one part did.

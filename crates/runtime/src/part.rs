@@ -21,6 +21,7 @@ use crate::counter::Counter;
 use crate::dvk_socket::Programs;
 use crate::fs::server::FileService;
 use crate::guest::{self, Services};
+use crate::limits::share::Share;
 use crate::load::external::Rivals;
 use crate::load::{LoadMeter, Subject};
 use crate::messages::{Description, PartAddresses, PartStatistics};
@@ -162,6 +163,8 @@ pub struct Part {
     pub addresses: PartAddresses,
     /// Warnings for the user from building the part.
     pub warnings: Vec<String>,
+    /// Its share of the container's totals.
+    pub share: Share,
     pub(crate) personality: Arc<Personality>,
     pub(crate) ids: IdMap,
     node: u16,
@@ -379,6 +382,7 @@ impl Part {
         Ok(Part {
             addresses,
             warnings: container.warnings.clone(),
+            share: Share::new(description, &container.cgroups, site.millicpus, &personality),
             personality,
             ids,
             node: *node,
@@ -553,7 +557,7 @@ impl Part {
 
     /// Gives it other limits; see [`crate::limits::change`].
     pub fn limit(&self, wanted: &NewLimits) -> Result<Vec<String>, Failure> {
-        let warnings = crate::limits::change(&self.container.cgroups, wanted)?;
+        let warnings = self.share.limit(wanted)?;
         if let Some(millicpus) = wanted.millicpus {
             self.offer_cpus(millicpus);
         }

@@ -96,6 +96,9 @@ pub(super) fn sandbox(
         Box::new(move |event| events.deliver(event)),
     );
     let mut container = finished.map_err(|error| failed("building it", &error))?;
+    container
+        .warnings
+        .extend(crate::limits::share::prepare(&description.resources, &container.cgroups));
     if !alone && description.policy != Policy::Home && !description.sandbox.tmpfs.is_empty() {
         container.warnings.push("each node has its own tmpfs; if programs share files there, use --place home or a volume".into());
     }
@@ -214,6 +217,9 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
         boot: site.behind_home.1 + site.own_clock_offset + description.clock_lead.1,
     };
     spec.first_pid = Some(first_pid);
+    if description.resources.view_all_nodes {
+        dvs_linux::traps::add_for_view(&mut spec.traps);
+    }
     spec
 }
 

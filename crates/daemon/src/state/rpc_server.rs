@@ -114,6 +114,10 @@ impl Host {
             Call::OomKills { dc } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::OomKills(part.oom_kills())),
+            Call::Pool { dc, order } => self.part_of(dc, from).map_or_else(
+                || unknown(dc),
+                |part| Answer::Pool(Box::new(part.share.answer(order.as_ref()))),
+            ),
             Call::Usage { dc } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Usage(Box::new(part.usage()))),

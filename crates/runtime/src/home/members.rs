@@ -133,6 +133,7 @@ impl Home {
         if self.manager.block_of(node).is_some_and(|it| self.part.personality.has_pids_of(it)) {
             return Err(Failure::new("restored processes use its pid block; try again"));
         }
+        self.admit_to_pool(node)?;
         let mut known = lock(&self.roster.addresses);
         known.insert(node, addresses);
         let parts =

@@ -132,6 +132,7 @@ pub struct Home {
     /// It is ended by force: nothing is waited for.
     forced: AtomicBool,
     oom: oom::Monitor,
+    pool: pool::Pool,
     /// Set with the first program, on the host image.
     hints: OnceLock<Option<Hints>>,
 }
@@ -250,6 +251,7 @@ impl Home {
             own_usr,
             clock_lead,
             binds: files.binds(&wanted),
+            resources: settings.resources(),
             sandbox: settings.sandbox,
             files: fs.address(),
             manager: pm.address(),
@@ -345,6 +347,7 @@ impl Home {
             clean: Mutex::new(false),
             forced: AtomicBool::new(false),
             oom: oom::Monitor::default(),
+            pool: pool::Pool::default(),
             hints: OnceLock::new(),
         });
         let weak = Arc::downgrade(&home);
@@ -366,13 +369,12 @@ impl Home {
                 })
                 .map_err(|error| Failure::new(format!("container {name}: {error}")))
         });
-        if let Err(failure) = begun {
+        if let Err(failure) = begun.and_then(|()| home.start_pool()) {
             home.end();
             return Err(failure);
         }
         home.monitor_oom_kills();
         home.start_sizer();
-        home.start_pool();
         home.start_balancer();
         Ok(home)
     }

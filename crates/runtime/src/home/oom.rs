@@ -24,7 +24,7 @@ impl Default for Monitor {
 impl Home {
     /// Starts polling if the container has a memory limit. A killed worker need not end its container.
     pub(super) fn monitor_oom_kills(self: &Arc<Self>) {
-        if lock(&self.options).memory.is_none() {
+        if lock(&self.options).memory.or(self.description.resources.total_memory).is_none() {
             return;
         }
         let home = Arc::downgrade(self);
@@ -54,10 +54,15 @@ impl Home {
 
     /// Reports the final counts when the container ends.
     pub(super) fn report_oom_kills(&self, parts: &BTreeMap<u16, PartStatistics>) {
+        let flag = match (lock(&self.options).memory, self.description.resources.total_memory) {
+            (_, None) => "--memory",
+            (None, Some(_)) => "--total-memory",
+            (Some(_), Some(_)) => "--memory or --total-memory",
+        };
         for (node, part) in parts.iter().filter(|(_, part)| part.starved > 0) {
             self.count_oom_kills(*node, part.starved);
             (self.notify)(format!(
-                "node {}: the container had used up its memory there, so the kernel ended {} of its processes (137); give more with --memory",
+                "node {}: the container had used up its memory there, so the kernel ended {} of its processes (137); give more with {flag}",
                 self.name_of(*node),
                 part.starved
             ));

@@ -15,10 +15,8 @@ pub(crate) struct Rivals {
 
 impl Rivals {
     pub(crate) fn new() -> Self {
-        let boot = read("/proc/sys/kernel/random/boot_id").replace('-', "");
-        let kernel = boot.get(..16).and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(0);
         let online = listed_cpus(&read("/sys/devices/system/cpu/online"));
-        Rivals { kernel, online, before: None }
+        Rivals { kernel: kernel_id(), online, before: None }
     }
 
     /// The load now, where the container has `runnable` tasks and may use so many thousandths of a CPU.
@@ -37,6 +35,12 @@ impl Rivals {
         let spare_cpus = self.online.saturating_sub(millicpus.div_ceil(1000));
         Some(now.min(before).saturating_sub(spare_cpus))
     }
+}
+
+/// A number that is equal for all nodes on this kernel.
+pub(crate) fn kernel_id() -> u64 {
+    let boot = read("/proc/sys/kernel/random/boot_id").replace('-', "");
+    boot.get(..16).and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(0)
 }
 
 fn read(path: &str) -> String {

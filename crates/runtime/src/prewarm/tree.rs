@@ -96,7 +96,7 @@ impl Ahead {
     /// Whether a container with these options can have such a tree.
     pub fn suits(options: &ContainerOptions, nodes: usize) -> bool {
         let plain = options.image == ImageOption::Host && options.network != NetworkOption::Host;
-        nodes == 1 && plain && !options.is_limited()
+        nodes == 1 && plain && !crate::limits::need_cgroups(options)
     }
 
     /// Whether what was looked at in the image has not been changed since.
