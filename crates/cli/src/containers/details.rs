@@ -177,7 +177,15 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
     value["networks"] = options.networks.clone().into();
     value["volumes"] = shares.into();
     let settings = Settings::of(options).unwrap_or_default();
+    value["min_nodes"] = options.nodes.into();
+    value["max_nodes"] = settings.max_nodes.or(options.nodes).into();
+    value["on"] = settings.on.clone().into();
     value["read_only"] = settings.read_only.into();
+    value["view"] = if settings.view_all_nodes { "dc" } else { "node" }.into();
+    value["total_cpus"] = settings.total_millicpus.map(|it| f64::from(it) / 1000.0).into();
+    value["total_memory_bytes"] = settings.total_memory.into();
+    value["total_pids"] = settings.total_pids.into();
+    value["cpu_shares"] = settings.cpu_shares.into();
     value["tmpfs"] = settings.sandbox.tmpfs.iter().map(|it| it.path.to_string_lossy()).collect();
     value["shm_size_bytes"] = settings.sandbox.shm_size.into();
     value["cap_drop"] =

@@ -165,6 +165,7 @@ fn on_picks_the_nodes() {
     start(&cluster, &["--on", "n1,n3"], "sleep 600");
     assert_eq!(nodes(&cluster), "n1,n3");
     assert_eq!(resize(&cluster, &["--on", "n2,n1"]), "n1,n2");
+    assert_eq!(cluster.inspect("it")["on"], serde_json::json!(["n2", "n1"]));
     cluster.complains(&["update", "--nodes", "3", "it"], &["2 are available", "--on"]);
     cluster.complains(&["update", "--on", "n2,n3", "it"], &["must include node n1"]);
     cluster.complains(&["run", "--on", "n1,n9", "true"], &["no node is called n9"]);
@@ -274,7 +275,7 @@ fn builds_go_on_while_nodes_join_and_leave() {
     needs_containers!();
     let cluster = cluster("3");
     let run = ["run", "--name", "it", "--nodes", "2", "--place", "spread", "sh", "-c", REBUILD];
-    let command = cluster.begin(&run);
+    let command = cluster.begin(&[&run[..], &["sh", "3"]].concat());
     for count in ["3", "1", "3"] {
         cluster.0.builds_on();
         cluster.good(&["update", "--nodes", count, "it"]);
