@@ -22,6 +22,7 @@ mod pause;
 mod peers;
 mod programs;
 mod quota;
+mod scaling;
 mod ssh;
 mod start;
 mod store;
@@ -40,6 +41,7 @@ use std::process::ExitCode;
   dvs-bench start --rounds 50
   dvs-bench placed --pin 0
   dvs-bench build --files 240
+  dvs-bench scaling lua pool --round-trip 0
 
 iceoryx2, gRPC and redb are measured once bench/run --peers has built them, or if $DVS_PEERS names that program."
 )]
@@ -88,6 +90,8 @@ enum What {
         #[arg(long)]
         only: Option<String>,
     },
+    /// Builds, test runners and worker pools on three hosts of half a core each; one such host and icecc beside them.
+    Scaling(scaling::Selection),
     /// Jobs of unequal lengths on three nodes of half a core each; one machine with as much beside it.
     Jobs,
     /// Connections within a node, between nodes and with the outside; VXLAN, rustls and slirp4netns beside them.
@@ -171,6 +175,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
+        What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
         What::Network => network::measure(&bench, rounds(5), &mut report)?,
         What::Build { files, nodes, only } => {
@@ -210,6 +215,12 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             endpoints::measure(rounds(7), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;
             build::measure(&bench, (200, 3), None, rounds(1).min(3), &mut report)?;
+            scaling::measure(
+                &bench,
+                &scaling::Selection::default(),
+                rounds(1).min(3),
+                &mut report,
+            )?;
         }
         What::Inner { .. } => {}
     }
