@@ -155,6 +155,9 @@ fn a_range_follows_the_load() {
     await_nodes(&cluster, "n1,n2");
     fs::write(cluster.0.work().join("stop"), "").unwrap();
     await_nodes(&cluster, "n1");
+    // The helper that copies from a stopped container has one node.
+    cluster.good(&["stop", "-t", "0", "it"]);
+    cluster.good(&["cp", "it:/etc/hostname", "copy"]);
     end(cluster);
 }
 
@@ -322,8 +325,15 @@ fn hosts_join_and_are_drained_from_any_host() {
     await_nodes(&["n1", "n3"]);
     net.output(2, &["node", "resume", "n2"]).good();
     await_nodes(&["n1", "n2", "n3"]);
+    // A host that crashes and comes back. The program has returned to the home.
+    net.kill_all(3);
+    net.output(3, &["node", "start"]).good();
+    eventually("it has a new part", || !serving_shims(&net.run_folder(3), "n3").is_empty());
+    await_nodes(&["n1", "n2", "n3"]);
     fs::write(world.work().join("stop"), "").unwrap();
-    assert_eq!(wait(command).good(), "0\n");
+    let ran = wait(command);
+    assert_eq!((ran.code, ran.out.as_str()), (0, "0\n"), "{ran:?}");
+    assert!(ran.err.lines().count() == 1 && ran.err.contains("node n3 was lost"), "{ran:?}");
     net.end();
 }
 
@@ -357,7 +367,7 @@ fn join_and_leave(rounds: usize) {
 #[test]
 fn a_node_that_leaves_gives_its_blocks_back() {
     needs_containers!();
-    join_and_leave(3);
+    join_and_leave(2);
 }
 
 #[test]

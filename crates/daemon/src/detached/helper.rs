@@ -85,7 +85,10 @@ impl Entry {
             pids,
             ..ContainerOptions::default()
         };
-        Settings::update(&mut options, |it| it.sandbox = SandboxOptions::default())?;
+        Settings::update(&mut options, |it| {
+            it.sandbox = SandboxOptions::default();
+            (it.max_nodes, it.on) = (None, Vec::new());
+        })?;
         let notify = Box::new(|text| log::warn!("{text}"));
         let started = host.run(options, program, descriptors, notify, Some(self.files()))?;
         Ok(Started { program: Arc::new(Visitor { program: started.program, visit }), ..started })

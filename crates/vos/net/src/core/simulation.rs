@@ -195,7 +195,7 @@ impl World {
                 match event {
                     Event::Ask { number, .. } => self.taken.insert(number),
                     Event::NodeLost(node) => self.lost.insert(node),
-                    Event::Confirmed { .. } => false,
+                    Event::Confirmed { .. } | Event::NodeJoined(_) => false,
                 };
                 for command in self.server.step(event) {
                     self.command(command);

@@ -467,6 +467,7 @@ fn sockets_stand_ins_and_requests_are_bounded() {
             written: Vec::new(),
             door: Vec::new(),
             hidden: false,
+            place: Place::Own,
             reached: false,
             since: Instant::now(),
             incoming: Incoming::default(),
