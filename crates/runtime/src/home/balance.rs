@@ -29,8 +29,7 @@ impl Home {
     /// Starts the balancer, if the container's placement policy has one.
     pub(super) fn start_balancer(self: &Arc<Self>) {
         let is_off = Settings::of(&lock(&self.options)).is_ok_and(|it| it.no_balance);
-        if is_off || self.description.policy != Policy::Load || !self.description.spans_nodes()
-        {
+        if is_off || self.description.policy != Policy::Load || !self.description.spans_nodes() {
             return;
         }
         let owner = Arc::new(WeakHome(Arc::downgrade(self)));

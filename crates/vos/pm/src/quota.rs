@@ -158,6 +158,8 @@ impl Quota {
         readings: &BTreeMap<u16, Reading>,
     ) -> BTreeMap<u16, u64> {
         let unused = budget.saturating_sub(readings.values().map(|it| it.used).sum());
+        // The end of the total is divided equally, so that every node can still start a small program.
+        let reserve = unused.min(self.total / EXHAUSTED_PART) / readings.len().max(1) as u64;
         let mut claims = Vec::new();
         for (number, node) in &mut self.nodes {
             let Some(reading) = readings.get(number) else { continue };
@@ -170,9 +172,9 @@ impl Quota {
             }
             let growth_weight = GROWTH_WEIGHT * readings.len() as u64;
             let weight = if now < node.growing_until { growth_weight } else { 1 };
-            let (least, most) = (reading.used, reading.ceiling);
-            // The other nodes keep some headroom, whatever is expected.
-            let wanted = least + reading.expected.min(unused - unused / DEADBAND);
+            let most = reading.ceiling;
+            let least = reading.used + reserve.min(most.saturating_sub(reading.used));
+            let wanted = reading.used + reading.expected;
             claims.push(Claim { node: *number, least, wanted, most, weight });
         }
         let targets = divide(budget, &claims);

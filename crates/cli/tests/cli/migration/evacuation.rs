@@ -7,7 +7,8 @@ use crate::world::cluster::Cluster;
 fn children_orphans_and_ghosts_leave_a_drained_node() {
     needs_python!();
     let cluster = Cluster::new("3");
-    let mut guest = Guest::start(&cluster, &["--place", "spread"], "python3 stranded.py | cat; exit");
+    let mut guest =
+        Guest::start(&cluster, &["--place", "spread"], "python3 stranded.py | cat; exit");
     let node = guest.row()["node"].as_str().unwrap().to_owned();
     assert_ne!(node, "n1");
     cluster.good(&["node", "drain", "--migrate", "--wait", &node]);
@@ -26,7 +27,8 @@ fn children_orphans_and_ghosts_leave_a_drained_node() {
 fn a_process_that_cannot_leave_is_named_and_runs_on() {
     needs_python!();
     let cluster = Cluster::new("3");
-    let mut guest = Guest::start(&cluster, &["--place", "spread"], "python3 refused.py netlink; exit");
+    let mut guest =
+        Guest::start(&cluster, &["--place", "spread"], "python3 refused.py netlink; exit");
     let ran = cluster.0.output(&["node", "drain", "--migrate", "--wait", "n2"]);
     let named = format!("process {} (python3) cannot move", guest.pid);
     assert!(ran.code != 0 && ran.err.contains(&named) && ran.err.contains("not Unix"), "{ran:?}");

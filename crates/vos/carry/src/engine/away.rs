@@ -213,7 +213,9 @@ impl State {
         };
         let (name, stream) = self.away.streams.iter().find(|(_, stream)| is_it(stream))?;
         match &stream.kind {
-            Kind::Input { core, .. } if !core.is_reported(pipe::available(&stream.fd).ok()?) => None,
+            Kind::Input { core, .. } if !core.is_reported(pipe::available(&stream.fd).ok()?) => {
+                None
+            }
             _ => Some(*name),
         }
     }

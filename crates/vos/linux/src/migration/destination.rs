@@ -108,7 +108,8 @@ impl Personality {
                     )));
                 }
                 let ((inputs, received), pages) = (channel(), Pages::default());
-                let transfer = Transfer { inputs, pages: pages.clone(), pid: opening.pid, ghost, key: None };
+                let transfer =
+                    Transfer { inputs, pages: pages.clone(), pid: opening.pid, ghost, key: None };
                 let personality = Arc::clone(self);
                 let work = move || {
                     personality.receive((from, number), &opening, pages, &received, answered);

@@ -112,9 +112,7 @@ impl<'a> Exports<'a> {
         let carrier = self.personality.carrier()?;
         let original = match self.route {
             Route::Return(key) => carrier.original_of(Personality::away_key(key), &file.fd),
-            _ => {
-                carrier.origin_of(&file.fd).filter(|it| it.0 == self.to).map(|it| it.1)
-            }
+            _ => carrier.origin_of(&file.fd).filter(|it| it.0 == self.to).map(|it| it.1),
         };
         let original = original.ok_or_else(|| {
             let reason = format!(

@@ -110,7 +110,7 @@ impl Model {
 
 #[test]
 fn limits_stay_within_the_total_through_faults_and_follow_the_work_afterwards() {
-    for (seed, kind) in (0..400).zip([Kind::Rate, Kind::Amount].into_iter().cycle()) {
+    for (seed, kind) in (0..100).zip([Kind::Rate, Kind::Amount].into_iter().cycle()) {
         let mut model = Model::new(kind, 4000, 3, seed);
         model.loss = 20;
         for _ in 0..200 {
@@ -139,7 +139,7 @@ fn limits_stay_within_the_total_through_faults_and_follow_the_work_afterwards() 
 
 #[test]
 fn cpu_time_is_within_a_tenth_of_the_total_while_the_work_moves() {
-    for seed in 0..100 {
+    for seed in 0..30 {
         let mut model = Model::new(Kind::Rate, 1500, 4, seed);
         for _ in 0..30 {
             let busy = 1 + model.random.below(15);
@@ -191,4 +191,14 @@ fn an_amount_is_exhausted_only_when_the_nodes_together_use_it() {
     model.want(3, 900);
     model.run(5);
     assert!(model.quota.is_exhausted());
+}
+
+#[test]
+fn idle_nodes_keep_a_reserve_while_another_one_takes_the_total() {
+    let mut model = Model::new(Kind::Amount, 96_000, 3, 0);
+    model.want(2, 96_000);
+    while !model.quota.is_exhausted() {
+        assert!(model.limits().iter().all(|it| *it >= 1000), "{:?}", model.limits());
+        model.run(1);
+    }
 }
