@@ -285,7 +285,7 @@ impl Dc {
     /// # Errors
     /// Nobody has bound it in time, or the registry cannot be asked.
     pub fn resolve(&self, name: &str, timeout: Duration) -> Result<Address, NameError> {
-        if let Some(address) = self.dc.cache.lock().unwrap().get(name) {
+        if let Some(address) = self.cached(name) {
             return Ok(address);
         }
         self.found(name, self.ask(resolve_request(name, timeout), timeout)?)
@@ -297,10 +297,16 @@ impl Dc {
     /// # Errors
     /// As [`Dc::resolve`].
     pub async fn resolve_async(&self, name: &str, timeout: Duration) -> Result<Address, NameError> {
-        if let Some(address) = self.dc.cache.lock().unwrap().get(name) {
+        if let Some(address) = self.cached(name) {
             return Ok(address);
         }
         self.found(name, self.ask_async(resolve_request(name, timeout), timeout).await?)
+    }
+
+    /// The cache hears of a node's end later than its observers may, so the exchange is asked too.
+    fn cached(&self, name: &str) -> Option<Address> {
+        let address = self.dc.cache.lock().unwrap().get(name)?;
+        self.shared.exchange.lock().unwrap().check_address(&address).is_ok().then_some(address)
     }
 
     fn found(&self, name: &str, answer: Option<Address>) -> Result<Address, NameError> {
