@@ -29,7 +29,7 @@ fn measure(process: u32, pid: u32, stat: &TaskStat) -> Process {
     let runs = |thread: &u32| TaskStat::read(*thread).is_ok_and(|it| it.state == b'R');
     let running = match stat.threads {
         1 => usize::from(stat.state == b'R'),
-        _ => task::threads(process).into_iter().filter(runs).count(),
+        _ => task::threads(process).filter(runs).count(),
     };
     Process {
         pid,
