@@ -144,6 +144,8 @@ struct Tracked {
     /// The node that it left for CPU, and its work rate there.
     before: Option<(u16, u64)>,
     moved_at: u64,
+    /// Its demand before its last move, for as long as it waits for cold caches and so shows less.
+    reserved: u64,
     stays_until: u64,
     failures: u32,
     is_exempt: bool,
@@ -158,6 +160,10 @@ impl Tracked {
         self.history.push_back((now, process));
         while self.history.get(1).is_some_and(|(time, _)| time + WINDOW <= now) {
             self.history.pop_front();
+        }
+        let is_quiet = self.span() >= OVERLOAD_DELAY && self.rate(|it| it.calls) < ACTIVE_CALLS;
+        if is_quiet || now >= self.moved_at + WARM_UP {
+            self.reserved = 0;
         }
     }
 
@@ -178,7 +184,7 @@ impl Tracked {
     /// The CPUs that it would use if it had them.
     fn demand(&self) -> u64 {
         let running: u64 = self.history.iter().map(|it| u64::from(it.1.running)).sum();
-        running * 1000 / self.history.len().max(1) as u64
+        (running * 1000 / self.history.len().max(1) as u64).max(self.reserved)
     }
 
     fn may_move(&self, now: u64) -> bool {
@@ -330,6 +336,7 @@ impl Balancer {
         }
         if has_moved {
             (process.node, process.moved_at) = (step.to, now);
+            process.reserved = process.demand();
             process.history.clear();
         }
         if has_moved || step.cause == Cause::Undo {

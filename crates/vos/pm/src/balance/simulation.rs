@@ -10,12 +10,20 @@ struct Job {
     node: u16,
     is_idle: bool,
     bytes: u64,
+    /// Bytes by which it grows in each step.
+    growth: u64,
     /// Calls per second of work.
     calls: u64,
     /// Away from node 0 it gets only a tenth of its work done.
     suffers: bool,
     is_pinned: bool,
     counters: (u64, u64),
+}
+
+impl Job {
+    fn is_slowed(&self) -> bool {
+        self.suffers && self.node != 0
+    }
 }
 
 #[derive(Default)]
@@ -51,7 +59,7 @@ impl World {
         let processes: Vec<Process> = here
             .map(|(pid, job)| Process {
                 pid,
-                running: (!job.is_idle).into(),
+                running: (!job.is_idle && !job.is_slowed()).into(),
                 user_time: job.counters.0 / 1000,
                 calls: job.counters.1 / 1_000_000,
                 bytes: job.bytes,
@@ -70,8 +78,9 @@ impl World {
             for job in self.jobs.iter_mut().filter(|job| !job.is_idle) {
                 let node = usize::from(job.node);
                 let share = (u64::from(self.loads[node].millicpus) / busy[node]).min(1000);
-                let is_slowed = job.suffers && job.node != 0;
+                let is_slowed = job.is_slowed();
                 let work = if is_slowed { share * STEP / 10 } else { share * STEP };
+                job.bytes += job.growth;
                 job.counters.0 += work;
                 job.counters.1 += if is_slowed { 100_000 * STEP } else { work * job.calls };
             }
@@ -160,13 +169,12 @@ fn a_harmful_move_is_undone_and_retried_ever_more_rarely() {
 
 #[test]
 fn a_process_that_still_loads_its_code_gets_more_time() {
-    let mut world = World::new(&[500; 2], vec![Job { suffers: true, ..Job::default() }; 2]);
-    for _ in 0..12 {
-        world.jobs.iter_mut().for_each(|job| job.bytes += MIB);
-        world.run(1);
-    }
-    let [(moved, _), (undone, _)] = world.started[..] else { panic!("{:?}", world.started) };
-    assert!(undone >= moved + WARM_UP);
+    let loading = Job { suffers: true, growth: MIB / 16, ..Job::default() };
+    let mut world = World::new(&[500; 2], vec![loading; 3]);
+    world.run(WARM_UP / 1000);
+    assert_eq!(world.causes(), [Cause::Cpu], "it stays, and its node does not count as free");
+    world.run(2);
+    assert!(world.causes().contains(&Cause::Undo));
 }
 
 #[test]
