@@ -30,8 +30,8 @@ const ACTIVE_CALLS: u64 = 20;
 const WARM_UP: u64 = 8000;
 /// The least growth that counts for that, in bytes per second.
 const WARM_UP_GROWTH: u64 = 128 << 10;
-/// The assumed cost of one call after a move, in microseconds.
-const CALL_COST: u64 = 1000;
+/// The assumed cost of one call after a move, in microseconds of the CPU of the node that the process has left.
+const CALL_COST: u64 = 500;
 /// The assumed CPU time of moving an empty process.
 const MOVE_COST: u64 = 40;
 /// The assumed bytes that a move copies in a millisecond.
@@ -198,10 +198,11 @@ impl Tracked {
         self.span() >= OVERLOAD_DELAY && user_time >= MOVE_COST + bytes / COPY_RATE
     }
 
-    /// Its speed on a node where each thread gets `speed`, if its calls cross nodes.
-    fn speed_with_traffic(&self, speed: u64) -> u64 {
+    /// Its speed on a node where each thread gets `speed`, if its calls go back to a node with `source_speed`.
+    fn speed_with_traffic(&self, speed: u64, source_speed: u64) -> u64 {
         let calls = self.rate(|it| it.calls).saturating_mul(1000);
         let waiting = (calls / self.rate(|it| it.user_time).max(1)).saturating_mul(CALL_COST);
+        let waiting = waiting.saturating_mul(1000) / source_speed.max(1);
         // Both terms are microseconds per second of work.
         1_000_000_000 / (1_000_000_000 / speed.max(1)).saturating_add(waiting)
     }
@@ -407,7 +408,7 @@ impl Balancer {
             let roomy = nodes.iter().filter(|(_, it)| it.memory.has_room_for(bytes));
             let speeds = roomy.map(|(to, it)| (source.speed_on(it, demand), Reverse(*to)));
             let (speed, Reverse(to)) = speeds.max()?;
-            let speed = process.speed_with_traffic(speed);
+            let speed = process.speed_with_traffic(speed, source.speed(0));
             let step = Move { pid, from, to, cause: Cause::Cpu };
             (to != from && source.gains(speed)).then_some((speed * demand.min(1000), bytes, step))
         });

@@ -135,6 +135,7 @@ fn nothing_moves_without_a_gain() {
         ("drained destination", World::new(&[500, 0], busy(3))),
         ("drained source", World::new(&[0, 500], busy(3))),
         ("chatty", World::new(&[500; 3], chatty)),
+        ("loading", World::new(&[500; 3], vec![Job { calls: 2000, ..Job::default() }; 8])),
         ("one host", one_host),
         ("rivals", rivals),
         ("exempt", exempt),
