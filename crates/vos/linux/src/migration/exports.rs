@@ -80,7 +80,14 @@ impl<'a> Exports<'a> {
 
     fn way(&self, file: &External) -> Result<Way> {
         if file.is_shared && file.path.starts_with(b"socket:") {
-            return self.personality.lending().map(|_| Way::Listener);
+            // A process that leaves nothing behind must not depend on this node afterwards.
+            if !self.personality.lending()?.is_stand_in(&file.fd) && self.reclaims() {
+                return Err(Error::Unsupported(format!(
+                    "descriptor {} is a listener that another process of its present node shares",
+                    file.number
+                )));
+            }
+            return Ok(Way::Listener);
         }
         let Some(info) = SocketInfo::of(&file.fd).ok().filter(|info| info.family != libc::AF_UNIX)
         else {
