@@ -234,12 +234,10 @@ impl<'a> Dumper<'a> {
         for thread in task::threads(process) {
             let Ok(own) = TaskStatus::read(thread) else { continue };
             if own.tracer != 0 && own.tracer != dvs_sys::process::thread_id() {
-                // The caller stops a thread briefly to wake it from a futex of another node.
-                let is_own = |it: TaskStatus| it.process == std::process::id();
-                return match TaskStatus::read(own.tracer).map(is_own) {
-                    Ok(false) => unsupported("it is traced by a debugger"),
-                    Ok(true) | Err(_) => busy("it is being traced"),
-                };
+                if is_debugged(thread, own.tracer) {
+                    return unsupported("it is traced by a debugger");
+                }
+                return busy("it is being traced");
             }
             self.sandbox.admit(thread, &own)?;
             if self.sandbox.credentials(&own) != credentials {
@@ -285,6 +283,17 @@ impl<'a> Dumper<'a> {
         }
         sink.send(Record::Layout(spaces.iter().map(|space| space.space.clone()).collect()))
     }
+}
+
+/// Whether a thread's tracer is a debugger, rather than the caller, which stops threads briefly for other purposes.
+fn is_debugged(thread: u32, tracer: u32) -> bool {
+    /// While a tracer attaches or detaches, `/proc` names the parent in its place.
+    const ATTACH_TIME: Duration = Duration::from_millis(50);
+    if !TaskStatus::read(tracer).is_ok_and(|it| it.process != std::process::id()) {
+        return false;
+    }
+    std::thread::sleep(ATTACH_TIME);
+    TaskStatus::read(thread).is_ok_and(|it| it.tracer == tracer)
 }
 
 fn is_zombie(status: &TaskStatus) -> bool {

@@ -47,7 +47,7 @@ fn json(statistics: &Statistics, migrations: &[Event]) -> serde_json::Value {
         "placed": statistics.nodes.iter().map(|node| node.placed).sum::<u64>(),
         "nodes": nodes,
         "stayed": stayed,
-        "migrations": migrations.iter().map(migration_json).collect::<Vec<_>>(),
+        "process_migrations": migrations.iter().map(migration_json).collect::<Vec<_>>(),
     })
 }
 

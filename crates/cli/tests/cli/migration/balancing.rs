@@ -39,7 +39,7 @@ fn spreads(script: &str) {
     let ran = guest.finish();
     assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{ran:?}");
     let statistics: Value = serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
-    assert_eq!(statistics["migrations"][0]["reason"], "overload", "{statistics}");
+    assert_eq!(statistics["process_migrations"][0]["reason"], "overload", "{statistics}");
     assert_eq!(top["migrations"][0]["container"], "it", "{top}");
     cluster.end();
 }
