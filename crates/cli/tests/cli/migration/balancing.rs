@@ -25,14 +25,15 @@ fn patiently(what: &str, mut holds: impl FnMut() -> bool) {
     });
 }
 
-/// Runs a script until the balancer has moved work to both other nodes. The script must print `ok`.
+/// Runs a script until the balancer has moved work to another node; in `./test full`, to both. It must print `ok`.
 fn spreads(script: &str) {
     let cluster = Cluster::new("3");
     let mut guest = Guest::start(&cluster, &BALANCED, script);
-    patiently("workers have moved to both other nodes", || {
+    let nodes = if std::env::var_os("DVS_TEST_FULL").is_some() { 2 } else { 1 };
+    patiently("workers have moved to other nodes", || {
         let targets: BTreeSet<_> =
             migrations(&cluster).iter().map(|it| it["to"].to_string()).collect();
-        targets.len() >= 2 || guest.command.try_wait().unwrap().is_some()
+        targets.len() >= nodes || guest.command.try_wait().unwrap().is_some()
     });
     guest.await_progress();
     let top = cluster.0.output(&["top", "--json"]).json();

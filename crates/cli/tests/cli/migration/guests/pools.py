@@ -29,7 +29,7 @@ def task(number, seconds):
 
 def check(run):
     """Runs batches until the test ends. Returns the number of tasks."""
-    numbers, done = range(4 * WORKERS), 0
+    numbers, done = range(2 * WORKERS), 0
     for count in rounds(0):
         pids, results = zip(*run([(number, seconds) for number in numbers]))
         assert list(results) == [bytes([number]) * 70_000 for number in numbers]

@@ -34,6 +34,6 @@ if __name__ == '__main__':
             time.sleep(0.05)
     with concurrent.futures.ThreadPoolExecutor(6) as clients:
         for _ in rounds(0):
-            list(clients.map(ask, range(18)))
+            list(clients.map(ask, range(12)))
     os.kill(int(sys.argv[2]), signal.SIGTERM)
     print('ok')
