@@ -126,8 +126,9 @@ impl<'a> Exports<'a> {
                 "descriptor {} leads to another process or a device on its present node",
                 file.number
             );
-            // The other end of a pipe may belong to a child that is just starting.
-            if file.path.starts_with(b"pipe:") {
+            // The other end of a pipe may belong to a child that is just starting, and the supervisor
+            // duplicates a socket briefly to answer a trapped call.
+            if file.path.starts_with(b"pipe:") || file.path.starts_with(b"socket:") {
                 Error::Busy(reason)
             } else {
                 Error::Unsupported(reason)
