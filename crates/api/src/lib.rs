@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod error;
+pub mod guest;
 pub mod manage;
 pub mod migration;
 pub mod names;

@@ -5,6 +5,7 @@
 //! setting needs a default; a daemon refuses settings that it does not know.
 
 use crate::client::Client;
+use crate::guest::{Disk, Vos};
 use crate::protocol::{ContainerOptions, Failure, Request};
 pub use dvs_container::options::{SandboxOptions, Tmpfs};
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,14 @@ pub struct Settings {
     pub total_pids: Option<u32>,
     /// Its CPU weight against other containers on the same node.
     pub cpu_shares: Option<u32>,
+    /// The guest system.
+    pub vos: Vos,
+    /// How many copies of the first program run, each with its rank.
+    pub instances: Option<u16>,
+    /// The kernel of a uml guest, on the host.
+    pub kernel: Option<PathBuf>,
+    /// The block devices of a uml guest.
+    pub disks: Vec<Disk>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

@@ -7,6 +7,7 @@ mod cluster;
 mod containers;
 mod doctor;
 mod failure;
+mod guests;
 mod monitor;
 mod output;
 mod project;
@@ -101,6 +102,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Internal(InternalCommand::Look { container, path }) => {
             copy::look(&container, &path)
         }
+        Command::Internal(InternalCommand::Runner(runner)) => guests::runners::run(runner),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))

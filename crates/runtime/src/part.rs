@@ -20,7 +20,6 @@ use crate::context::NodeContext;
 use crate::counter::Counter;
 use crate::dvk_socket::Programs;
 use crate::fs::server::FileService;
-use crate::guest::{self, Services};
 use crate::limits::share::Share;
 use crate::load::external::Rivals;
 use crate::load::{LoadMeter, Subject};
@@ -34,6 +33,7 @@ use crate::net::socket_proxy::{OutsideDatagrams, PartDoors, StreamPart};
 use crate::prewarm::Warm;
 use crate::process_manager::{Listener as NoticeListener, ManagerClient};
 use crate::sandbox::{id_map, sandbox};
+use crate::supervisor::{self, Services};
 use crate::takeover::Lasting;
 use crate::transport::{CarryLinks, Directory};
 use crate::usage;
@@ -49,7 +49,6 @@ use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
 use dvs_pm::blocks::growable_divisor;
 use dvs_pm::messages::{Load, Notice};
-use dvs_pm::placement::Policy;
 use dvs_store::folders::OwnedFolder;
 use resizing::Gate;
 use std::collections::BTreeMap;
@@ -210,9 +209,8 @@ impl Part {
             Failure::new(format!("container {}: {what}: {error}", description.name))
         };
         let millicpus = description.millicpus.unwrap_or(u32::MAX).min(site.millicpus);
-        let guest = guest::select();
         // Load only matters where processes can be placed on another node.
-        let mut rivals = (guest.spreads() && description.spans_nodes()).then(Rivals::new);
+        let mut rivals = description.spans_nodes().then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
         let nodes = description.members.len();
@@ -316,10 +314,10 @@ impl Part {
             passing.begin(&carrier, &part.streams, container.launcher_pid);
             carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
         }
-        let personality = guest.start_supervisor(Services {
+        let personality = supervisor::start(Services {
             name: &description.name,
             node: *node,
-            policy: if guest.spreads() { description.policy } else { Policy::Home },
+            policy: description.policy,
             spec: &spec,
             container: &container,
             client,

@@ -1,8 +1,10 @@
 //! Checks of a container's options that need no running node.
 
+use crate::guest::Context;
 use crate::users::{self, Identity};
 use dvs_api::manage::{MAX_LABELS, MAX_STOP_SECONDS};
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
+use dvs_api::settings::Settings;
 use dvs_fs::config::IDS;
 use dvs_net::publish::MAX_PORTS;
 use std::path::Path;
@@ -19,8 +21,9 @@ pub fn preflight(
     check_limits(options)?;
     let snapshot = dvs_store::snapshots::folder_of(state, &options.image);
     let identity = users::resolve(program.user.as_deref(), snapshot.as_slice(), &options.image)?;
-    let is_rootless = check_user(&identity)?;
-    crate::program::launch_spec(program, &[], &identity, !is_rootless).map(drop)
+    let (settings, single_id) = (&Settings::of(options)?, check_user(&identity)?);
+    let context = Context { options, settings, is_first: true, single_id };
+    crate::program::launch_spec(program, &[], &identity, &context).map(drop)
 }
 
 /// Checks the options against the limits on their number and size.

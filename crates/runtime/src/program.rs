@@ -1,6 +1,6 @@
 //! A program as the launcher is told of it, from what the user asked for; and why it did not start.
 
-use crate::guest::{self, Command};
+use crate::guest::{Command, Context};
 use crate::users::Identity;
 use dvs_api::protocol::{
     EXIT_CANNOT_EXECUTE, EXIT_DVS, EXIT_NOT_FOUND, Failure, ProgramOptions, Text,
@@ -16,21 +16,21 @@ use std::path::{Path, PathBuf};
 /// Standard input, output and error.
 pub(crate) const STANDARD: usize = 3;
 
-/// The launch of a program. `groups`: whether supplementary groups can be set (not with one id).
+/// The launch of a program.
 ///
 /// # Errors
-/// When it has no name, or its strings are too long.
+/// It has no name, its guest cannot run it, or its strings are too long.
 pub(crate) fn launch_spec(
     options: &ProgramOptions,
     base: &[Text],
     identity: &Identity,
-    groups: bool,
+    context: &Context<'_>,
 ) -> Result<LaunchSpec, Failure> {
     let no_program = || Failure::new("no program was given");
     options.arguments.first().filter(|path| !path.0.is_empty()).ok_or_else(no_program)?;
     let environment = environment(options, base, identity);
     let command = Command { arguments: options.arguments.clone(), environment };
-    let Command { arguments, environment } = guest::select().launch(command, !groups);
+    let Command { arguments, environment } = context.launch(command, options)?;
     let path = arguments.first().ok_or_else(no_program)?;
     let strings: usize = arguments.iter().chain(&environment).map(|text| text.0.len() + 1).sum();
     if strings > MAX_STRINGS {
@@ -58,7 +58,7 @@ pub(crate) fn launch_spec(
         credentials: LaunchCredentials {
             uids: [identity.uid; 3],
             gids: [identity.gid; 3],
-            groups: groups.then(|| identity.groups.clone()),
+            groups: (!context.single_id).then(|| identity.groups.clone()),
             capabilities: None,
         },
         blocked_signals: 0,
@@ -171,18 +171,24 @@ mod tests {
         Identity { uid: 0, gid: 0, groups: vec![], home: "/root".into() }
     }
 
+    fn launch(program: &ProgramOptions, base: &[Text]) -> Result<LaunchSpec, Failure> {
+        let (options, settings) = &Default::default();
+        let context = Context { options, settings, is_first: true, single_id: false };
+        launch_spec(program, base, &root(), &context)
+    }
+
     #[test]
     fn specs_have_what_was_asked_for() {
         let base = [Text::from("A=1"), Text::from("B=1")];
-        let spec = launch_spec(&options(&["make", "-j"]), &base, &root(), true).unwrap();
+        let spec = launch(&options(&["make", "-j"]), &base).unwrap();
         let environment: Vec<&[u8]> = spec.environment.iter().collect();
         assert_eq!(environment, [&b"B=1"[..], b"A=2", b"HOME=/root"]);
         assert!(spec.search_path && spec.descriptors.len() == STANDARD);
-        assert!(!launch_spec(&options(&["./x"]), &[], &root(), true).unwrap().search_path);
-        assert!(launch_spec(&options(&[]), &[], &root(), true).is_err());
-        assert!(launch_spec(&options(&[""]), &[], &root(), true).is_err());
+        assert!(!launch(&options(&["./x"]), &[]).unwrap().search_path);
+        assert!(launch(&options(&[]), &[]).is_err());
+        assert!(launch(&options(&[""]), &[]).is_err());
         let long = "x".repeat(MAX_STRINGS);
-        let failure = launch_spec(&options(&["a", &long]), &[], &root(), true).unwrap_err();
+        let failure = launch(&options(&["a", &long]), &[]).unwrap_err();
         assert_eq!(failure.exit, 126);
     }
 

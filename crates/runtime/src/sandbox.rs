@@ -6,12 +6,12 @@ use crate::net::endpoints::network_of;
 use crate::part::{LastingSite, LateEvents, Ready, Site};
 use crate::prewarm::Guess;
 use crate::prewarm::tree::Ahead;
-use crate::{guest, takeover};
+use crate::takeover;
 use dvs_api::protocol::Failure;
 use dvs_carry::{IdMap, IdRange};
 use dvs_container::{
     ClockOffsets, Container, ContainerSpec, DcNetwork, IdMapping, KeeperProgram, Limits, Network,
-    Prepared, StartError,
+    Prepared, RootSpec, StartError,
 };
 use dvs_fs::config::IDS;
 use dvs_fs::messages::ClientId;
@@ -144,15 +144,14 @@ fn exec_cookie() -> u32 {
 /// What all containers of this node begin from, with one of the ranges of ids; `single`: the one id
 /// of an ordinary user's container; `alone`: it is of this node only.
 fn base_spec(range: u32, single: (u32, u32), alone: bool) -> ContainerSpec {
-    let guest = guest::select();
-    let spec = ContainerSpec::new("dvs", guest.root());
+    let spec = ContainerSpec::new("dvs", RootSpec::Fuse { max_read: None });
     let (uid, gid) = process::effective_ids();
     let mut spec = if uid == 0 {
         spec.with_id_range(FIRST_ID + range * IDS)
     } else {
         spec.with_single_id(single, (uid, gid))
     };
-    spec.traps = guest.traps(alone);
+    spec.traps = dvs_linux::traps::numbers(alone);
     spec.exec_cookie = exec_cookie();
     spec
 }

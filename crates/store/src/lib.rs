@@ -8,6 +8,7 @@ pub mod durable;
 pub mod folders;
 pub mod fuse_recovery;
 pub mod logs;
+pub mod module_cache;
 pub mod networks;
 pub mod record;
 mod removal;

@@ -41,6 +41,7 @@ pub mod procevents;
 pub mod ptrace;
 pub mod repair;
 pub mod ring;
+pub mod runner;
 pub mod seccomp;
 pub mod shared;
 pub mod signals;

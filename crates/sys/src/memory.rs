@@ -82,12 +82,8 @@ impl SharedMemory {
     /// `ENOMEM`.
     pub fn map(fd: BorrowedFd<'_>, length: usize) -> Result<SharedMemory> {
         // The seal first: the size that is looked at afterwards stays.
-        let status = if seals(fd)? & libc::F_SEAL_SHRINK == 0 {
-            None
-        } else {
-            Some(crate::hostfile::status(fd)?)
-        };
-        if length == 0 || status.is_none_or(|status| status.size != length as u64) {
+        let is_sealed = seals(fd)? & libc::F_SEAL_SHRINK != 0;
+        if length == 0 || !is_sealed || crate::runner::size_of_file(fd)? != length as u64 {
             return Err(SysError::new("mmap", libc::EINVAL));
         }
         // SAFETY: a new mapping at an address of the kernel's choice touches nothing that exists.

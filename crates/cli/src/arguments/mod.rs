@@ -21,6 +21,7 @@ use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::cluster::add::AddArguments;
 use crate::cluster::drain::{DrainArguments, NodesArguments};
 use crate::containers::snapshots::SnapshotCommand;
+use crate::guests::GuestArguments;
 use crate::run::host_view::HomeMode;
 use crate::run::sandbox::SandboxArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -333,6 +334,8 @@ pub(crate) struct RunArguments {
     pub(crate) life: LifeArguments,
     #[command(flatten)]
     pub(crate) sandbox: SandboxArguments,
+    #[command(flatten)]
+    pub(crate) guest: GuestArguments,
     /// How much of your home folder is shown [default: tools; none with -d or another image].
     #[arg(long, value_enum)]
     pub(crate) home: Option<HomeMode>,
@@ -396,7 +399,7 @@ pub(crate) struct RunArguments {
     )]
     pub(crate) clock_offset: Vec<i64>,
     /// The program and its arguments.
-    #[arg(required_unless_present = "entrypoint", trailing_var_arg = true, value_name = "CMD")]
+    #[arg(required_unless_present_any = ["entrypoint", "vos"], trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }
 
@@ -413,6 +416,7 @@ impl Default for RunArguments {
             program: ProgramArguments::default(),
             life: LifeArguments::default(),
             sandbox: SandboxArguments::default(),
+            guest: GuestArguments::default(),
             home: None,
             image: "host".into(),
             layer: Vec::new(),
@@ -697,6 +701,8 @@ pub(crate) struct NodeStopArguments {
 /// `dvs internal ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum InternalCommand {
+    #[command(flatten)]
+    Runner(crate::guests::runners::Runner),
     /// Serves one container for the daemon at standard input.
     Shim {
         /// Its node, for who looks at the list of processes.

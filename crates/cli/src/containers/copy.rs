@@ -136,13 +136,14 @@ impl Inside {
     ) -> Result<Inside, Failure> {
         let (client, details) = super::find(container)?;
         let (complaints, error) = std::io::pipe().map_err(|error| streams(&error))?;
-        let program = ProgramOptions {
+        let mut program = ProgramOptions {
             arguments,
             directory: Some("/".into()),
             user: Some("0:0".into()),
             umask: 0o22,
             ..ProgramOptions::default()
         };
+        program.mark_as_tool();
         let (name, program) = (container.to_owned(), Box::new(program));
         let (mut line, request) = if details.state == ContainerState::Exited {
             (Line::plain(client)?, Request::Visit(name, program))

@@ -53,8 +53,17 @@ fn now() -> u64 {
 }
 
 fn table(found: &[ContainerDetails], now: u64) -> Table {
-    let mut table =
-        Table::new(&["CONTAINER", "ID", "STATUS", "NODES", "IMAGE", "PLACE", "PORTS", "COMMAND"]);
+    let mut table = Table::new(&[
+        "CONTAINER",
+        "ID",
+        "STATUS",
+        "NODES",
+        "VOS",
+        "IMAGE",
+        "PLACE",
+        "PORTS",
+        "COMMAND",
+    ]);
     for container in found {
         let info = &container.info;
         table.row(vec![
@@ -62,6 +71,7 @@ fn table(found: &[ContainerDetails], now: u64) -> Table {
             info.id.clone(),
             status(container, now) + if is_oom_killed(container) { " (out of memory)" } else { "" },
             info.nodes.join(","),
+            vos(container).into(),
             info.image.clone(),
             info.placement.clone(),
             ports::text(&ports::listed(container)),
@@ -92,6 +102,10 @@ fn status(container: &ContainerDetails, now: u64) -> String {
     }
 }
 
+fn vos(container: &ContainerDetails) -> &'static str {
+    Settings::of(&container.options).unwrap_or_default().vos.name()
+}
+
 fn is_oom_killed(container: &ContainerDetails) -> bool {
     container.error.as_deref() == Some(OUT_OF_MEMORY)
 }
@@ -114,6 +128,7 @@ pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
         "finished": container.finished,
         "created": info.created,
         "nodes": info.nodes,
+        "vos": vos(container),
         "image": info.image,
         "place": info.placement,
         "command": info.command,
@@ -180,6 +195,13 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
     value["min_nodes"] = options.nodes.into();
     value["max_nodes"] = settings.max_nodes.or(options.nodes).into();
     value["on"] = settings.on.clone().into();
+    value["instances"] = settings.instances.unwrap_or(1).into();
+    value["kernel"] = settings.kernel.as_ref().map(|it| it.to_string_lossy()).into();
+    value["disks"] = settings
+        .disks
+        .iter()
+        .map(|it| serde_json::json!({ "name": it.name, "bytes": it.bytes }))
+        .collect();
     value["read_only"] = settings.read_only.into();
     value["view"] = if settings.view_all_nodes { "dc" } else { "node" }.into();
     value["total_cpus"] = settings.total_millicpus.map(|it| f64::from(it) / 1000.0).into();

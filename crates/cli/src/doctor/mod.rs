@@ -8,6 +8,7 @@ use crate::arguments::ListArguments;
 use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
 use crate::output;
+use dvs_api::guest::Vos;
 use dvs_api::protocol::NodeInfo;
 use dvs_store::folders::Folders;
 use dvs_sys::process;
@@ -127,6 +128,7 @@ fn look() -> Vec<Line> {
     lines.push(pid_space(&read("/proc/sys/kernel/pid_max")));
     lines.push(user(process::effective_ids().0));
     lines.extend(host::look(process::effective_ids().0));
+    lines.extend(Vos::ALL.iter().map(|vos| guest(*vos)));
     let reached = nodes::all(&folders);
     lines.push(daemons(&reached));
     lines.extend(cluster(&nodes::with_other_hosts(&reached.nodes)));
@@ -146,6 +148,15 @@ fn folder(name: &str, path: &Path, failure: Option<Failure>) -> Line {
             sentence: format!("{failure}."),
         },
     }
+}
+
+/// What a guest system lacks beyond what every container needs.
+fn guest(vos: Vos) -> Line {
+    let (verdict, sentence) = match dvs_runtime::guest::missing(vos) {
+        None => (Verdict::Good, format!("--vos {} has all that it needs.", vos.name())),
+        Some(missing) => (Verdict::Limited, missing),
+    };
+    Line { name: format!("{} guest", vos.name()), verdict, sentence }
 }
 
 /// A node holds a descriptor or more for every open file of its programs.

@@ -13,9 +13,7 @@ use crate::streams::line::ticket;
 use crate::streams::{attached, terminal};
 use dvs_api::client::Client;
 use dvs_api::error::reason;
-use dvs_api::manage::{
-    DetachedOptions, HealthOptions, ManageRequest, RestartPolicy, UNSEEN_TERMINAL,
-};
+use dvs_api::manage::{DetachedOptions, HealthOptions, ManageRequest, RestartPolicy};
 use dvs_api::protocol::{Request, Response};
 use dvs_api::settings::Settings;
 use dvs_daemon::spawn;
@@ -75,9 +73,7 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
             "the nodes of --hosts end with their command, and -d waits for none; make a cluster that stays: dvs node add HOST",
         ));
     }
-    let (mut options, mut program) = run::options(arguments)?;
-    options.placement = arguments.place.map(Into::into).unwrap_or_default();
-    program.terminal = arguments.program.tty.then_some(UNSEEN_TERMINAL);
+    let (mut options, program) = run::options(arguments)?;
     let restart = quantities::restart(&arguments.life.restart)?;
     if arguments.life.rm && restart != RestartPolicy::No {
         return Err(Failure::new(format!(

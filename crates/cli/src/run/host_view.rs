@@ -61,6 +61,9 @@ pub(super) fn find(
     shares: &[ShareOption],
 ) -> Result<HostView, Failure> {
     let mut view = HostView::default();
+    if !arguments.guest.has_linux_tree() {
+        return Ok(view);
+    }
     if image.folder().is_some() {
         return match arguments.home {
             Some(HomeMode::Tools) => Err(Failure::new(

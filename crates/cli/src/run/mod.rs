@@ -17,12 +17,14 @@ use crate::cluster::bootstrap::Target;
 use crate::cluster::nodes::{self, Reached};
 use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
+use crate::guests;
 use crate::monitor::summary::Summary;
 use crate::streams::attach::{self, Signals, Streams};
 use crate::streams::detach::DetachKeys;
 use crate::streams::line::{self, Line};
 use dvs_api::client::Client;
 use dvs_api::error::reason;
+use dvs_api::manage::UNSEEN_TERMINAL;
 use dvs_api::names;
 use dvs_api::protocol::{
     ContainerOptions, EXIT_DVS, Ended, EndedHow, NetworkOption, NodeInfo, ProgramOptions, Publish,
@@ -53,9 +55,8 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         ));
     }
     let stats = arguments.stats;
-    let place = arguments.place;
     let signals = Signals::take()?;
-    let (mut options, mut program) = options(&arguments)?;
+    let (options, mut program) = options(&arguments)?;
     program.ignored_signals = signals.ignored();
     let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty, None)?;
     program.terminal = streams.terminal();
@@ -102,7 +103,6 @@ pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
         )));
     }
     warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
-    options.placement = place.map(Into::into).unwrap_or_default();
     Settings::check_support(&client, &options)?;
     let request = Request::Run(Box::new(options), Box::new(program));
     let clean = || {
@@ -223,20 +223,25 @@ pub(crate) fn options(
     if let Some(entrypoint) = arguments.life.entrypoint.as_ref().filter(|word| !word.is_empty()) {
         command.insert(0, entrypoint.clone());
     }
-    let mut program = program(&arguments.program, command, &shows, true)?;
+    guests::apply(arguments, &current, &shared, (&mut settings, &mut command))?;
+    let mut program =
+        program(&arguments.program, command, &shows, arguments.guest.has_linux_tree())?;
+    program.terminal = arguments.program.tty.then_some(UNSEEN_TERMINAL);
     for word in &arguments.life.ulimit {
         let limit = named_signals::ulimit(word)?;
         program.limits.retain(|(resource, ..)| *resource != limit.0);
         program.limits.push(limit);
     }
-    let logical = host_view::logical_directory(&directory).filter(|_| image.folder().is_none());
+    let has_host_tree = image.folder().is_none() && arguments.guest.has_linux_tree();
+    let logical = host_view::logical_directory(&directory).filter(|_| has_host_tree);
     begin_in(&mut program, logical.unwrap_or_else(|| directory.clone()));
     program.directory = Some(directory);
     let (network, ports) = network(arguments)?;
     let networks = named_networks(arguments)?;
     let mut options = ContainerOptions {
         name: arguments.name.clone(),
-        nodes: arguments.nodes.map(|nodes| nodes.min),
+        nodes: arguments.nodes.map(|nodes| nodes.min).or(guests::default_nodes(arguments)),
+        placement: arguments.place.map(Into::into).unwrap_or_default(),
         image,
         hostname: arguments.hostname.clone(),
         network,
@@ -261,6 +266,7 @@ pub(crate) fn options(
         ..ContainerOptions::default()
     };
     Settings::update(&mut options, |it| *it = settings)?;
+    dvs_runtime::guest::configure(&mut options, &program)?;
     Ok((options, program))
 }
 

@@ -105,8 +105,9 @@ fn check(
     let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
     let streams: Result<Vec<OwnedFd>, _> = (0..3).map(|_| null()).collect();
     let Ok(streams) = streams else { return false };
-    let program =
+    let mut program =
         ProgramOptions { arguments: arguments.to_vec(), umask: 0o22, ..ProgramOptions::default() };
+    program.mark_as_tool();
     let started = match host.exec(&entry.name(), program, streams) {
         Ok(started) => started,
         Err(failure) => {

@@ -88,6 +88,7 @@ impl Entry {
         Settings::update(&mut options, |it| {
             it.sandbox = SandboxOptions::default();
             (it.max_nodes, it.on) = (None, Vec::new());
+            (it.vos, it.instances, it.disks) = Default::default();
         })?;
         let notify = Box::new(|text| log::warn!("{text}"));
         let started = host.run(options, program, descriptors, notify, Some(self.files()))?;

@@ -8,6 +8,7 @@ use dvs_api::error::reason;
 use dvs_api::protocol::Failure;
 use dvs_api::wire::{self, WireError};
 use dvs_container::KeeperProgram;
+use dvs_runtime::guest;
 use dvs_runtime::prewarm::Guess;
 use dvs_store::config::DaemonConfig;
 use dvs_store::folders::Folders;
@@ -51,6 +52,7 @@ impl Child {
             let pid = Command::new(format!("/proc/self/fd/{}", binary.as_raw_fd()))
                 .arg0("dvs-shim")
                 .args(["internal", "shim", &node.name])
+                .env(guest::EXECUTABLE_VARIABLE, guest::executable())
                 .stdin(OwnedFd::from(theirs))
                 .stdout(Stdio::null())
                 .spawn()?

@@ -363,12 +363,14 @@ impl Files<'_> {
             IdMap::Single { host_uid, host_gid, uid: single.0, gid: single.1 }
         };
         let folders = Folders::of_process();
+        let runners =
+            crate::guest::runner_shares(options, &Settings::of(options).unwrap_or_default());
         TreeConfig {
             image: options.image.folder().map_or(Image::Host, |path| Image::Directory(path.into())),
             layers: options.image.layers().to_vec(),
             upper,
             kept,
-            shares: [self.shares(&folders.state), self.implicit_shares(kept)].concat(),
+            shares: [self.shares(&folders.state), self.implicit_shares(kept), runners].concat(),
             ids,
             hidden: vec![folders.run, folders.state],
             hostname: hostname.to_owned(),

@@ -1,76 +1,204 @@
 //! Guest systems: what runs inside a container's sandbox.
 //!
-//! The sandbox, file tree, network and descriptor carrier are the same for every guest. A [`Guest`]
-//! supplies what differs. To add one, implement the trait in this folder and return it from
-//! [`select`].
+//! The sandbox, file tree, network and supervisor are the same for every guest. Every guest but Linux has a *runner*, an
+//! unprivileged Linux program that the home shows below [`RUNNER_FOLDER`] and that other nodes read through the tree. A
+//! [`Guest`] says which options it honours and how its runner is started. To add one, implement the trait in this folder
+//! and return it from [`select`].
 
+mod instances;
 mod linux;
+mod native;
+mod options;
+mod uml;
+mod wasi;
 
-use crate::net::endpoints::NetPart;
-use crate::net::socket_proxy::StreamPart;
-use crate::takeover::Lasting;
-use crate::transport::Directory;
-use dvs_api::protocol::{Failure, Text};
-use dvs_carry::Carrier;
-use dvs_container::{Container, ContainerSpec, RootSpec};
-use dvs_dvk::Endpoint;
-use dvs_fs_client::Client;
-use dvs_linux::Personality;
-use dvs_pm::placement::Policy;
-use std::sync::Arc;
+use dvs_api::guest::Vos;
+use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions, Text};
+use dvs_api::settings::Settings;
+use dvs_fs::{Share, ShareMode};
+pub use dvs_linux::RANK_VARIABLE;
+pub use instances::COUNT_VARIABLE;
+pub(crate) use instances::Instances;
+use options::Feature;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+pub(crate) use uml::DiskLocks;
 
-/// What a guest system needs from the node that runs it.
-pub(super) trait Guest {
-    /// The root file system of the sandbox.
-    fn root(&self) -> RootSpec;
+/// The folder of a container that holds the files of runners.
+const RUNNER_FOLDER: &str = "/.dvs";
+/// The `dvs` command in a container.
+const DVS: &str = "/.dvs/dvs";
+/// Tells a process that runs from a copy in memory where [`executable`] is.
+pub const EXECUTABLE_VARIABLE: &str = "DVS_EXECUTABLE";
 
-    /// The system calls that seccomp sends to the supervisor. `alone`: the container has one node.
-    fn traps(&self, alone: bool) -> Vec<u32>;
+/// One kind of guest system.
+pub(crate) trait Guest {
+    /// The options that it cannot honour, each with the reason.
+    fn unsupported(&self) -> &'static [(Feature, &'static str)];
 
-    /// Whether processes may be placed on other nodes than the one that starts them.
-    fn spreads(&self) -> bool;
-
-    /// Turns the user's command into the one that the sandbox executes. `single_id`: the container
-    /// maps only one user and group id.
-    fn launch(&self, command: Command, single_id: bool) -> Command;
-
-    /// Starts the supervisor, which launches programs and answers their trapped system calls.
+    /// Adds the mounts and restrictions that its runner needs to the options of a new container.
     ///
     /// # Errors
-    /// The seccomp listener, the takeover journal or the supervisor's threads cannot be set up.
-    fn start_supervisor(&self, services: Services<'_>) -> Result<Arc<Personality>, Failure>;
+    /// The options conflict with them.
+    fn configure(&self, _: &mut ContainerOptions, _: &mut Settings) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Whether its processes are placed at `execve` and balanced. Instances spread in any case.
+    fn spreads(&self) -> bool {
+        false
+    }
+
+    /// The host's files that its runner needs, with their names in [`RUNNER_FOLDER`].
+    fn runner_files(&self, _: &Settings) -> Vec<(PathBuf, String)> {
+        Vec::new()
+    }
+
+    /// Turns the user's command into the one that the sandbox executes.
+    ///
+    /// # Errors
+    /// The runner is not installed, or cannot run such a command.
+    fn launch(&self, command: Command, context: &Context<'_>) -> Result<Command, Failure>;
+
+    /// Descriptor 3 of the container's first program.
+    ///
+    /// # Errors
+    /// The descriptor cannot be created.
+    fn first_descriptor(&self, _: &Settings) -> std::io::Result<Option<OwnedFd>> {
+        Ok(None)
+    }
+
+    /// What this host lacks to run it, and the remedy.
+    fn missing(&self) -> Option<String> {
+        None
+    }
 }
 
-/// The guest system of a container. Linux is the only one so far.
-pub(super) fn select() -> &'static dyn Guest {
-    &linux::Linux
+/// The guest of a kind.
+pub(crate) fn select(vos: Vos) -> &'static dyn Guest {
+    match vos {
+        Vos::Wasi => &wasi::Wasi,
+        Vos::Uml => &uml::Uml,
+        Vos::Native => &native::Native,
+        _ => &linux::Linux,
+    }
 }
 
 /// A command to run in a container.
-pub(super) struct Command {
+pub(crate) struct Command {
     /// The program, followed by its arguments.
-    pub(super) arguments: Vec<Text>,
+    pub(crate) arguments: Vec<Text>,
     /// `NAME=value` entries.
-    pub(super) environment: Vec<Text>,
+    pub(crate) environment: Vec<Text>,
 }
 
-/// The sandbox and services of one node that a supervisor is connected to.
-pub(super) struct Services<'a> {
-    /// The container's name, for error messages.
-    pub(super) name: &'a str,
-    pub(super) node: u16,
-    pub(super) policy: Policy,
-    /// The spec that the sandbox was created with; after a takeover, by an earlier daemon.
-    pub(super) spec: &'a ContainerSpec,
-    pub(super) container: &'a Container,
-    pub(super) client: &'a Arc<Client>,
-    pub(super) carrier: &'a Arc<Carrier>,
-    /// The supervisor's own endpoint.
-    pub(super) endpoint: &'a Endpoint,
-    /// The endpoints of the supervisors on the other nodes.
-    pub(super) peers: &'a Arc<Directory>,
-    pub(super) network: Option<&'a NetPart>,
-    pub(super) streams: Option<&'a StreamPart>,
-    /// Takeover state, if the container outlives its daemon.
-    pub(super) lasting: Option<&'a Lasting>,
+impl Command {
+    /// Makes the command the last arguments of another one.
+    fn prefix(mut self, words: impl IntoIterator<Item = Text>) -> Command {
+        self.arguments.splice(..0, words);
+        self
+    }
+}
+
+/// The container that a command is launched in.
+pub(crate) struct Context<'a> {
+    pub(crate) options: &'a ContainerOptions,
+    pub(crate) settings: &'a Settings,
+    /// The command is the container's first program.
+    pub(crate) is_first: bool,
+    /// The container maps only one user and group id.
+    pub(crate) single_id: bool,
+}
+
+impl Context<'_> {
+    /// Turns a user's command into the one that the sandbox executes.
+    pub(crate) fn launch(
+        &self,
+        command: Command,
+        program: &ProgramOptions,
+    ) -> Result<Command, Failure> {
+        let vos = if program.is_tool() && !self.is_first { Vos::Linux } else { self.settings.vos };
+        select(vos).launch(command, self)
+    }
+
+    /// The command's instances, if they need a starter.
+    pub(crate) fn instances(&self) -> Option<Instances> {
+        Instances::of(self.options, self.settings).filter(|_| self.is_first)
+    }
+
+    /// The folders that a guest without a Linux file tree may use.
+    fn visible_folders(&self) -> impl Iterator<Item = Text> {
+        let shares = self.options.shares.iter().map(|share| &share.path);
+        shares.chain(self.settings.sandbox.tmpfs.iter().map(|it| &it.path)).map(|it| text(it))
+    }
+}
+
+/// Checks that a new container's guest honours its options, and adds what the guest needs.
+///
+/// # Errors
+/// An option cannot be honoured. The message names it.
+pub fn configure(options: &mut ContainerOptions, program: &ProgramOptions) -> Result<(), Failure> {
+    let mut settings = Settings::of(options)?;
+    options::check(options, &settings, program)?;
+    select(settings.vos).configure(options, &mut settings)?;
+    Settings::update(options, |it| *it = settings)
+}
+
+/// What this host lacks to run a guest, and the remedy.
+#[must_use]
+pub fn missing(vos: Vos) -> Option<String> {
+    select(vos).missing()
+}
+
+/// The read-only shares that bring the runners into a container.
+pub(crate) fn runner_shares(options: &ContainerOptions, settings: &Settings) -> Vec<Share> {
+    let mut files = select(settings.vos).runner_files(settings);
+    if Instances::of(options, settings).is_some() {
+        files.extend(instances::runner_files(options));
+    }
+    files.sort();
+    files.dedup();
+    // A missing file is reported when the runner is launched.
+    let share = |(host, name): (PathBuf, String)| {
+        let path = Path::new(RUNNER_FOLDER).join(name);
+        Some(Share { host: host.canonicalize().ok()?, path, mode: ShareMode::ReadOnly })
+    };
+    files.into_iter().filter_map(share).collect()
+}
+
+/// The path of the installed `dvs` command. After an upgrade it leads to the new version.
+#[must_use]
+pub fn executable() -> PathBuf {
+    let own = std::env::current_exe().unwrap_or_default();
+    let own = own.as_os_str().as_bytes();
+    match std::env::var_os(EXECUTABLE_VARIABLE) {
+        Some(installed) if !Path::new(std::ffi::OsStr::from_bytes(own)).exists() => {
+            installed.into()
+        }
+        _ => std::ffi::OsStr::from_bytes(own.strip_suffix(b" (deleted)").unwrap_or(own)).into(),
+    }
+}
+
+/// The entry of [`Guest::runner_files`] for a runner that is built into `dvs`.
+fn built_in_runner() -> (PathBuf, String) {
+    (executable(), "dvs".into())
+}
+
+/// The first words of the command that starts a runner that is built into `dvs`.
+fn internal(runner: &str) -> Vec<Text> {
+    [DVS, "internal", runner].map(Text::from).into()
+}
+
+/// Finds a program beside `dvs`, or in `PATH`.
+fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = executable().parent().map(Path::to_owned).into_iter();
+    // A guest may be able to write to a relative folder.
+    let folders = folders.chain(std::env::split_paths(&path).filter(|it| it.is_absolute()));
+    folders.chain(["/usr/bin".into()]).map(|folder| folder.join(name)).find(|file| file.is_file())
+}
+
+fn text(path: &Path) -> Text {
+    Text(path.as_os_str().as_bytes().to_vec())
 }

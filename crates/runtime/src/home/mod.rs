@@ -3,6 +3,7 @@
 mod balance;
 mod checkpoints;
 mod drain;
+mod launch;
 mod linger;
 mod members;
 mod migration;
@@ -15,6 +16,7 @@ mod update;
 use crate::context::NodeContext;
 use crate::dvk_socket::Programs;
 use crate::fs::server::{FileService, Files, connect, fit_standard};
+use crate::guest::{self, Context, DiskLocks};
 use crate::handle::Started;
 use crate::hints::Hints;
 use crate::messages::{Answer, Call, Description, PartAddresses, PartStatistics};
@@ -44,6 +46,7 @@ use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
+use dvs_pm::placement::Policy;
 use dvs_store::folders::OwnedFolder;
 use dvs_sys::clock;
 pub(crate) use running::Running;
@@ -115,6 +118,7 @@ pub struct Home {
     roster: members::Roster,
     sizer: size::Sizer,
     folder: Mutex<Option<OwnedFolder>>,
+    disk_locks: Mutex<Option<DiskLocks>>,
     image: ImageOption,
     info: Mutex<ContainerInfo>,
     options: Mutex<ContainerOptions>,
@@ -186,6 +190,7 @@ impl Home {
             None => reserve(&options).map_err(|error| failed(&error))?,
         };
         dvs_store::volumes::make_wanted(&host.config().state, &options.shares)?;
+        let disk_locks = DiskLocks::take(&host.config().state, &settings)?;
         let ports = reserved.ports.clone();
         let dc = host.dvk().dc(DcId(id), NodeId(node));
         let nodes: Vec<NodeId> = members.iter().map(|(node, _)| NodeId(*node)).collect();
@@ -238,7 +243,11 @@ impl Home {
             members: members.clone(),
             founders,
             is_late: false,
-            policy: options.placement,
+            policy: if guest::select(settings.vos).spreads() {
+                options.placement
+            } else {
+                Policy::Home
+            },
             hostname: options.hostname.clone().unwrap_or_else(|| name.clone()),
             network: options.network,
             has_neighbours: !options.networks.is_empty(),
@@ -333,6 +342,7 @@ impl Home {
             roster: members::Roster::new(Poster::new(pm, Lane::Small), &parts),
             sizer: size::Sizer::default(),
             folder: Mutex::new(Some(folder)),
+            disk_locks: Mutex::new(Some(disk_locks)),
             image,
             info: Mutex::new(info),
             options: Mutex::new(options),
@@ -613,7 +623,10 @@ impl Home {
         let identity = users::resolve(options.user.as_deref(), written, &self.image)?;
         let single = check_user(&identity)?;
         let base = if first { &[][..] } else { &self.defaults.environment };
-        let mut spec = program::launch_spec(options, base, &identity, !single)?;
+        let container = lock(&self.options).clone();
+        let settings = &Settings::of(&container)?;
+        let context = Context { options: &container, settings, is_first: first, single_id: single };
+        let mut spec = program::launch_spec(options, base, &identity, &context)?;
         let noted = match (follower, &self.lasting) {
             (Follower::Command { ticket, pid }, Some(lasting)) => Some((ticket, pid, lasting)),
             _ => None,
@@ -637,7 +650,7 @@ impl Home {
             .and_then(|kept| dvs_store::checkpoints::being_restored(kept));
         let program = match checkpoint {
             Some(folder) => self.restore(&folder, &spec, &descriptors)?,
-            None => self.part.personality.run_program(spec, descriptors).map_err(|failure| {
+            None => self.launch(spec, descriptors, &context)?.map_err(|failure| {
                 let failure = program::not_started(options, failure);
                 hints().into_iter().fold(failure, |failure, it| it.explain(&self.files, failure))
             })?,
@@ -770,6 +783,7 @@ impl Home {
                 other => log::warn!("{}", self.host.failure(node, &other)),
             }
         }
+        lock(&self.disk_locks).take();
         self.report_oom_kills(&parts);
         self.roster.add_former(&mut parts);
         if let Some((hints, how)) = self.hints.get().and_then(Option::as_ref).zip(self.outcome()) {

@@ -54,5 +54,6 @@ pub use supervisor::lasting::LastingCalls;
 pub use supervisor::openings::{OpenCall, names_offset};
 pub use supervisor::peers::Reply;
 pub use supervisor::programs::{Ended, Place, ProcessInfo, ProgramRef};
+pub use supervisor::ranks::RANK_VARIABLE;
 pub use supervisor::{Config, Parts, Personality};
 pub use view::machine::{Machine, Memory};

@@ -21,7 +21,10 @@ const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_pare
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
     secrets storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
-const SCALARS: [(&str, &str); 18] = [
+const SCALARS: [(&str, &str); 21] = [
+    ("vos", "--vos"),
+    ("instances", "--instances"),
+    ("kernel", "--kernel"),
     ("working_dir", "--workdir"),
     ("user", "--user"),
     ("hostname", "--hostname"),
@@ -144,6 +147,7 @@ impl Translator<'_> {
             "tmpfs" | "cap_drop" | "cap_add" => {
                 field.texts()?.iter().for_each(|it| self.add(&same_name(), it));
             }
+            "disks" => field.texts()?.iter().for_each(|disk| self.add("--disk", disk)),
             "isolated" | "tty" | "init" | "read_only" => {
                 self.switches.extend(field.flag()?.then(same_name));
             }

@@ -63,7 +63,10 @@ impl Personality {
         }
         let now = self.now();
         let together = self.sharing.lock().unwrap().together();
-        let node = if let Some(node) = together
+        let node = if let Some(node) = self.node_of_rank(call) {
+            self.placement.lock().unwrap().count(node, call.pid, now, Cause::Bound);
+            node
+        } else if let Some(node) = together
             && self.config.policy != Policy::Home
         {
             if node == self.config.node {

@@ -29,6 +29,7 @@ mod own_signals;
 pub(crate) mod peers;
 pub(crate) mod pids;
 pub(crate) mod programs;
+pub(crate) mod ranks;
 pub(crate) mod reception;
 pub(crate) mod renames;
 pub(crate) mod settings;
@@ -157,6 +158,7 @@ pub struct Personality {
     pub(crate) branches: Mutex<groups::Branches>,
     pub(crate) programs: Mutex<programs::Programs>,
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
+    ranks: OnceLock<ranks::Ranks>,
     pub(crate) blocks: Mutex<dvs_pm::blocks::PidBlocks>,
     /// With `blocks`: a block is leased, or the personality stops.
     blocks_changed: Condvar,
@@ -264,6 +266,7 @@ impl Personality {
             placement: Mutex::new(placement),
             blocks: Mutex::default(),
             blocks_changed: Condvar::new(),
+            ranks: OnceLock::new(),
             uses_dev_shm: AtomicBool::new(false),
             objects: Mutex::default(),
             pinned: Mutex::default(),
