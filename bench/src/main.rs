@@ -11,6 +11,7 @@ mod figures;
 mod file_peers;
 mod files;
 mod floor;
+mod guests;
 mod idle;
 mod inner;
 mod ipc;
@@ -92,6 +93,8 @@ enum What {
     },
     /// Builds, test runners and worker pools on three hosts of half a core each; one such host and icecc beside them.
     Scaling(scaling::Selection),
+    /// The wasi, uml and native guests; wasmtime, plain UML and nginx beside them.
+    Guests,
     /// Jobs of unequal lengths on three nodes of half a core each; one machine with as much beside it.
     Jobs,
     /// Connections within a node, between nodes and with the outside; VXLAN, rustls and slirp4netns beside them.
@@ -176,6 +179,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
         What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
+        What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
         What::Network => network::measure(&bench, rounds(5), &mut report)?,
         What::Build { files, nodes, only } => {
@@ -213,6 +217,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             link::measure(&bench, rounds(7), &mut report)?;
             ipc::measure(&bench, rounds(5), &mut report)?;
             endpoints::measure(rounds(7), &mut report)?;
+            guests::measure(&bench, rounds(5), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;
             build::measure(&bench, (200, 3), None, rounds(1).min(3), &mut report)?;
             scaling::measure(

@@ -29,6 +29,12 @@ impl Vos {
     /// Every kind.
     pub const ALL: &[Vos] = &[Vos::Linux, Vos::Wasi, Vos::Uml, Vos::Native];
 
+    /// Whether its programs see a Linux file tree. The others get only the folders and variables that are named.
+    #[must_use]
+    pub fn has_linux_tree(self) -> bool {
+        matches!(self, Vos::Linux | Vos::Uml)
+    }
+
     /// The value of `--vos`.
     #[must_use]
     pub fn name(self) -> &'static str {

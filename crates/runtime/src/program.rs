@@ -28,7 +28,8 @@ pub(crate) fn launch_spec(
 ) -> Result<LaunchSpec, Failure> {
     let no_program = || Failure::new("no program was given");
     options.arguments.first().filter(|path| !path.0.is_empty()).ok_or_else(no_program)?;
-    let environment = environment(options, base, identity);
+    let environment =
+        environment(options, base, context.has_linux_tree(options).then_some(identity));
     let command = Command { arguments: options.arguments.clone(), environment };
     let Command { arguments, environment } = context.launch(command, options)?;
     let path = arguments.first().ok_or_else(no_program)?;
@@ -102,8 +103,8 @@ impl Defaults {
     }
 }
 
-/// The base with the program's own over it, and `HOME`.
-fn environment(options: &ProgramOptions, base: &[Text], identity: &Identity) -> Vec<Text> {
+/// The base with the program's own over it, and the `HOME` of `identity`.
+fn environment(options: &ProgramOptions, base: &[Text], identity: Option<&Identity>) -> Vec<Text> {
     let name = |text: &Text| text.0.split(|byte| *byte == b'=').next().map(<[u8]>::to_vec);
     let mut environment: Vec<Text> = base
         .iter()
@@ -111,7 +112,9 @@ fn environment(options: &ProgramOptions, base: &[Text], identity: &Identity) -> 
         .cloned()
         .collect();
     environment.extend(options.environment.iter().cloned());
-    if !environment.iter().any(|text| text.0.starts_with(b"HOME=")) {
+    if let Some(identity) = identity
+        && !environment.iter().any(|text| text.0.starts_with(b"HOME="))
+    {
         let home = identity.home.as_os_str().as_encoded_bytes();
         environment.push(Text([b"HOME=", home].concat()));
     }

@@ -57,7 +57,7 @@ impl GuestArguments {
 
     /// Whether the guest sees a Linux file tree, and with it the caller's tools and environment.
     pub(crate) fn has_linux_tree(&self) -> bool {
-        matches!(self.vos(), Vos::Linux | Vos::Uml)
+        self.vos().has_linux_tree()
     }
 }
 

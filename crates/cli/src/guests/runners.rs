@@ -60,7 +60,7 @@ pub(crate) fn run(runner: Runner) -> Result<u8, Failure> {
             let machine =
                 Machine { kernel, init, memory, memory_folder, disks: disk, has_network: network };
             let outcome = dvs_uml::run(&machine, command);
-            outcome.message.iter().for_each(|message| print_error(message));
+            outcome.message.iter().for_each(|message| print_error(&without_errno(message)));
             Ok(outcome.exit)
         }
         Runner::UmlInit => dvs_uml::init().map(|()| 0).map_err(failed),
@@ -68,10 +68,18 @@ pub(crate) fn run(runner: Runner) -> Result<u8, Failure> {
             let mut gateway = Command::new(own);
             gateway.args(["internal", "gateway"]);
             let Err(error) = dvs_native::runner::run(gateway, &folders, &command);
-            Err(Failure { exit: error.exit, message: error.message })
+            Err(Failure { exit: error.exit, message: without_errno(&error.message) })
         }
         Runner::Gateway { name, folders } => {
             dvs_native::runner::serve(&name, &folders).map(|()| 0).map_err(failed)
         }
     }
+}
+
+/// Removes the ` (os error N)` that `std` appends to a reason.
+fn without_errno(message: &str) -> String {
+    let parts = message
+        .split_once(" (os error ")
+        .and_then(|(head, rest)| Some([head, rest.split_once(')')?.1]));
+    parts.map_or_else(|| message.to_owned(), |parts| parts.concat())
 }

@@ -84,6 +84,8 @@ pub(crate) struct Sources<'a> {
     /// The caller's variables are passed (`run`), or only those that are named (`exec`, which adds
     /// them to the container's own).
     pub(crate) inherit: bool,
+    /// `TERM` is passed even without `inherit`.
+    pub(crate) passes_term: bool,
 }
 
 /// Builds the environment. Where `HOME` is missing the node puts the user's in.
@@ -93,7 +95,7 @@ pub(crate) struct Sources<'a> {
 pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
     let mut variables = Variables::new();
     for (name, value) in &sources.caller {
-        if (sources.inherit || name == "TERM") && passes(name) {
+        if (sources.inherit || sources.passes_term && name == "TERM") && passes(name) {
             variables.insert(name.clone(), value.clone());
         }
     }
@@ -239,6 +241,7 @@ mod tests {
 
     fn sources<'a>(options: &'a [OsString], shows: &'a dyn Fn(&Path) -> bool) -> Sources<'a> {
         Sources {
+            passes_term: true,
             caller: caller(),
             files: Vec::new(),
             options,

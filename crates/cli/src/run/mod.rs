@@ -151,7 +151,7 @@ fn home_among(
 /// # Errors
 /// When the program did not come to run.
 pub(crate) fn exec(arguments: ExecArguments) -> Result<u8, Failure> {
-    let mut program = program(&arguments.program, arguments.command, &|_| false, false)?;
+    let mut program = program(&arguments.program, arguments.command, &|_| false, (false, true))?;
     if let Some(directory) = &arguments.program.workdir {
         begin_in(&mut program, Path::new("/").join(directory));
     }
@@ -224,17 +224,19 @@ pub(crate) fn options(
         command.insert(0, entrypoint.clone());
     }
     guests::apply(arguments, &current, &shared, (&mut settings, &mut command))?;
+    let has_linux_tree = arguments.guest.has_linux_tree();
     let mut program =
-        program(&arguments.program, command, &shows, arguments.guest.has_linux_tree())?;
+        program(&arguments.program, command, &shows, (has_linux_tree, arguments.program.tty))?;
     program.terminal = arguments.program.tty.then_some(UNSEEN_TERMINAL);
     for word in &arguments.life.ulimit {
         let limit = named_signals::ulimit(word)?;
         program.limits.retain(|(resource, ..)| *resource != limit.0);
         program.limits.push(limit);
     }
-    let has_host_tree = image.folder().is_none() && arguments.guest.has_linux_tree();
-    let logical = host_view::logical_directory(&directory).filter(|_| has_host_tree);
-    begin_in(&mut program, logical.unwrap_or_else(|| directory.clone()));
+    if has_linux_tree {
+        let logical = host_view::logical_directory(&directory).filter(|_| image.folder().is_none());
+        begin_in(&mut program, logical.unwrap_or_else(|| directory.clone()));
+    }
     program.directory = Some(directory);
     let (network, ports) = network(arguments)?;
     let networks = named_networks(arguments)?;
@@ -362,7 +364,7 @@ fn program(
     arguments: &ProgramArguments,
     command: Vec<std::ffi::OsString>,
     shows: &dyn Fn(&Path) -> bool,
-    inherit: bool,
+    (inherit, passes_term): (bool, bool),
 ) -> Result<ProgramOptions, Failure> {
     let environment = environment::build(&Sources {
         caller: std::env::vars_os().collect(),
@@ -371,6 +373,7 @@ fn program(
         directory: None,
         shows,
         inherit,
+        passes_term,
     })?;
     Ok(ProgramOptions {
         arguments: command.into_iter().map(|word| Text(word.into_vec())).collect(),

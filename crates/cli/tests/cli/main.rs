@@ -13,6 +13,7 @@ mod error_kinds;
 mod faults;
 mod files;
 mod forms;
+mod guests;
 mod hosts;
 mod inherited_sockets;
 mod input;

@@ -118,8 +118,16 @@ impl Context<'_> {
         command: Command,
         program: &ProgramOptions,
     ) -> Result<Command, Failure> {
-        let vos = if program.is_tool() && !self.is_first { Vos::Linux } else { self.settings.vos };
-        select(vos).launch(command, self)
+        select(self.vos_of(program)).launch(command, self)
+    }
+
+    /// Whether a program sees a Linux file tree.
+    pub(crate) fn has_linux_tree(&self, program: &ProgramOptions) -> bool {
+        self.vos_of(program).has_linux_tree()
+    }
+
+    fn vos_of(&self, program: &ProgramOptions) -> Vos {
+        if program.is_tool() && !self.is_first { Vos::Linux } else { self.settings.vos }
     }
 
     /// The command's instances, if they need a starter.

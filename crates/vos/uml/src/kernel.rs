@@ -1,5 +1,6 @@
 //! Starts the kernel, and finds out from its log why it ended.
 
+use crate::line::SPOOL_VARIABLE;
 use crate::net::MTU;
 use dvs_sys::descriptor::{self, SocketKind};
 use dvs_sys::process;
@@ -69,6 +70,8 @@ impl Disk {
 pub(crate) struct Devices {
     pub(crate) from_guest: File,
     pub(crate) to_guest: File,
+    /// See [`crate::line`].
+    pub(crate) spool: PathBuf,
     pub(crate) network: Option<OwnedFd>,
 }
 
@@ -101,6 +104,9 @@ impl Kernel {
                 .iter()
                 .map(|it| format!("vec0:transport=fd,fd={},mtu={MTU}", it.as_raw_fd())),
         );
+        let spool = machine.memory_folder.join(format!("spool-{}", process::id()));
+        std::fs::create_dir_all(&spool)?;
+        command.arg(format!("{SPOOL_VARIABLE}={}", spool.display()));
         command.args(arguments(machine));
         runner::set_up_child(&mut command, Session::New);
         // The kernel counts the random gap before its heap as memory, and spends real memory to describe it.
@@ -116,7 +122,8 @@ impl Kernel {
             status
         });
         let log = std::thread::spawn(move || Log::read(log));
-        let devices = Devices { from_guest: from_guest.into(), to_guest: to_guest.into(), network };
+        let devices =
+            Devices { from_guest: from_guest.into(), to_guest: to_guest.into(), spool, network };
         Ok((Kernel { group, status, log }, devices))
     }
 

@@ -2,12 +2,13 @@
 //!
 //! The *runner* ([`run`]) is an ordinary process of the sandbox. It boots the kernel, relays the command's streams and
 //! signals, and translates the guest's packets to the container's sockets. [`init`] is pid 1 of the guest. The two talk
-//! over a serial line, which the guest's firewall rules cannot cut.
+//! over a serial line, which the guest's firewall rules cannot block.
 
 #![forbid(unsafe_code)]
 
 mod init;
 mod kernel;
+mod line;
 mod net;
 mod protocol;
 mod runner;

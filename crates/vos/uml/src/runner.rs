@@ -2,8 +2,9 @@
 
 use crate::Outcome;
 use crate::kernel::{Devices, Kernel, Machine};
+use crate::line::{RunnerSender, receive_from_guest};
 use crate::net::Translator;
-use crate::protocol::{self, CHUNK, FromGuest, Sender, Start, Stream, ToGuest};
+use crate::protocol::{CHUNK, FromGuest, Start, Stream, ToGuest};
 use dvs_sys::signals::SignalFd;
 use dvs_sys::{descriptor, poll, process, runner, terminal};
 use serde_bytes::ByteBuf;
@@ -90,10 +91,10 @@ fn serve(
     devices: Devices,
     signals: SignalFd,
 ) -> Result<Outcome, End> {
-    let Devices { from_guest, to_guest, network } = devices;
+    let Devices { from_guest, to_guest, spool, network } = devices;
     wait_for_boot(from_guest.as_fd(), &signals)?;
-    let (mut line, guest) = (BufReader::new(from_guest), Sender::new(to_guest));
-    let Ok(FromGuest::Ready) = protocol::receive(&mut line) else { return Err(End::NoBoot) };
+    let (mut line, guest) = (BufReader::new(from_guest), RunnerSender::new(to_guest, spool));
+    let Ok(FromGuest::Ready) = receive_from_guest(&mut line) else { return Err(End::NoBoot) };
     let translator = network.map(Translator::start).transpose()?;
     let terminal = RawTerminal::enter()?;
     let umask = process::set_umask(0o022);
@@ -110,21 +111,21 @@ fn serve(
             .filter_map(|disk| Some(disk.folder.file_name()?.into()))
             .collect(),
         has_network: machine.has_network,
-    }));
+    }))?;
     let (input_taken, credits) = mpsc::sync_channel(1);
     let senders = (guest.clone(), guest.clone());
     std::thread::spawn(move || relay_input(&senders.0, &credits));
     let has_terminal = terminal.is_some();
     std::thread::spawn(move || relay_signals(&senders.1, &signals, has_terminal));
     loop {
-        match protocol::receive(&mut line) {
+        match receive_from_guest(&mut line) {
             Ok(FromGuest::Output(stream, data)) => {
                 let written = match stream {
                     Stream::Output => write_all(io::stdout().as_fd(), &data),
                     Stream::Error => write_all(io::stderr().as_fd(), &data),
                 };
                 if written.is_err() {
-                    guest.send(&ToGuest::Closed(stream));
+                    let _ = guest.send(&ToGuest::Closed(stream));
                 }
             }
             Ok(FromGuest::InputTaken) => drop(input_taken.try_send(())),
@@ -158,28 +159,28 @@ fn wait_for_boot(line: BorrowedFd<'_>, signals: &SignalFd) -> Result<(), End> {
     Err(End::NoBoot)
 }
 
-fn relay_input(guest: &Sender, credits: &Receiver<()>) {
+fn relay_input(guest: &RunnerSender, credits: &Receiver<()>) {
     let mut buffer = vec![0; CHUNK];
     loop {
         let count =
             retry(io::stdin().as_fd(), libc::POLLIN, |fd| rustix::io::read(fd, &mut buffer))
                 .unwrap_or(0);
-        guest.send(&ToGuest::Input(ByteBuf::from(&buffer[..count])));
-        if count == 0 || credits.recv().is_err() {
+        let sent = guest.send(&ToGuest::Input(ByteBuf::from(&buffer[..count])));
+        if count == 0 || sent.is_err() || credits.recv().is_err() {
             return;
         }
     }
 }
 
-fn relay_signals(guest: &Sender, signals: &SignalFd, has_terminal: bool) {
+fn relay_signals(guest: &RunnerSender, signals: &SignalFd, has_terminal: bool) {
     while descriptor::wait_readable(signals.as_fd(), None).is_ok() {
         match signals.take().ok().flatten().map(|taken| taken.signal) {
             None | Some(libc::SIGCHLD) => {}
             Some(libc::SIGWINCH) if has_terminal => {
                 let (rows, columns) = window_size();
-                guest.send(&ToGuest::Resize(rows, columns));
+                _ = guest.send(&ToGuest::Resize(rows, columns));
             }
-            Some(signal) => guest.send(&ToGuest::Signal(signal)),
+            Some(signal) => _ = guest.send(&ToGuest::Signal(signal)),
         }
     }
 }
@@ -200,7 +201,7 @@ fn retry(
     loop {
         match call(fd) {
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {
-                drop(poll::one(fd, events, None)?)
+                _ = poll::one(fd, events, None)?
             }
             result => return Ok(result?),
         }

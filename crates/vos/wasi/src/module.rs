@@ -63,7 +63,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
             path,
             "no such module; give the path of a .wasm file",
         ),
-        _ => refuse(&error.to_string()),
+        kind => refuse(&kind.to_string()),
     };
     let metadata = path.metadata().map_err(failed)?;
     if !metadata.is_file() {

@@ -94,6 +94,7 @@ impl World {
             .env("DVS_STATE_DIR", self.state_folder())
             .envs(without_toolchains())
             .env_remove("NO_COLOR")
+            .env_remove("LD_LIBRARY_PATH")
             .stdin(Stdio::null());
         command
     }

@@ -1,7 +1,8 @@
 //! Starts the command in the guest and connects its streams to the runner.
 
 use crate::Outcome;
-use crate::protocol::{self, CHUNK, FromGuest, Sender, Start, Stream, ToGuest};
+use crate::line::{GuestReceiver, GuestSender};
+use crate::protocol::{CHUNK, FromGuest, Start, Stream, ToGuest};
 use dvs_sys::runner::{self, Session};
 use dvs_sys::terminal::{self, WindowSize};
 use dvs_sys::{descriptor, process};
@@ -33,8 +34,8 @@ struct Streams {
 impl Running {
     pub(super) fn start(
         start: &Start,
-        line: impl Read + Send + 'static,
-        runner: &Sender,
+        line: GuestReceiver,
+        runner: &GuestSender,
     ) -> Result<Running, Outcome> {
         let (program, arguments) =
             start.command.split_first().ok_or_else(|| Outcome::failed("no program was given"))?;
@@ -96,12 +97,17 @@ fn connect(command: &mut Command, size: Option<(u16, u16)>) -> io::Result<Stream
 }
 
 /// Handles the runner's messages. It never waits for the command, so that signals always get through.
-fn obey(mut line: impl Read, pid: u32, chunks: &mpsc::Sender<ByteBuf>, terminal: Option<&OwnedFd>) {
-    while let Ok(message) = protocol::receive(&mut line) {
+fn obey(
+    mut line: GuestReceiver,
+    pid: u32,
+    chunks: &mpsc::Sender<ByteBuf>,
+    terminal: Option<&OwnedFd>,
+) {
+    while let Ok(message) = line.receive() {
         match message {
             ToGuest::Input(chunk) => drop(chunks.send(chunk)),
             ToGuest::Signal(signal) => {
-                drop(process::kill(runner::forwarding_target(pid, signal), signal))
+                _ = process::kill(runner::forwarding_target(pid, signal), signal)
             }
             ToGuest::Resize(rows, columns) => {
                 let size = WindowSize { rows, columns, ..WindowSize::default() };
@@ -113,7 +119,7 @@ fn obey(mut line: impl Read, pid: u32, chunks: &mpsc::Sender<ByteBuf>, terminal:
     }
 }
 
-fn relay_input(mut input: File, chunks: &Receiver<ByteBuf>, runner: &Sender) {
+fn relay_input(mut input: File, chunks: &Receiver<ByteBuf>, runner: &GuestSender) {
     for chunk in chunks {
         if chunk.is_empty() || input.write_all(&chunk).is_err() {
             return;
@@ -122,7 +128,7 @@ fn relay_input(mut input: File, chunks: &Receiver<ByteBuf>, runner: &Sender) {
     }
 }
 
-fn relay_output(stream: Stream, mut output: File, runner: &Sender) {
+fn relay_output(stream: Stream, mut output: File, runner: &GuestSender) {
     let mut buffer = vec![0; CHUNK];
     // Returning closes the pipe, so the command gets SIGPIPE.
     while !IS_CLOSED[stream as usize].load(Ordering::Relaxed)

@@ -5,12 +5,13 @@ mod ports;
 mod system;
 
 use crate::Outcome;
-use crate::protocol::{self, FromGuest, Sender, Start, ToGuest};
+use crate::line::{GuestReceiver, GuestSender};
+use crate::protocol::{FromGuest, Start, ToGuest};
 use command::Running;
 use dvs_sys::process::{self, WaitState};
 use dvs_sys::terminal;
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 pub(crate) use system::disk_letter;
 
@@ -30,10 +31,11 @@ pub fn init() -> io::Result<()> {
     terminal::set_attributes(&line, &terminal::raw(&terminal::attributes(&line)?))?;
     // A stray write by the guest would corrupt the line.
     std::fs::remove_file(LINE)?;
-    let runner = Sender::new(line.try_clone()?);
+    let runner = GuestSender::new(line.try_clone()?);
+    let spool = std::env::var_os(crate::line::SPOOL_VARIABLE).unwrap_or_default();
+    let mut line = GuestReceiver::new(line, spool.as_ref())?;
     runner.send(&FromGuest::Ready);
-    let mut line = BufReader::new(line);
-    let ToGuest::Start(start) = protocol::receive(&mut line)? else {
+    let ToGuest::Start(start) = line.receive()? else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let outcome = run(&start, line, &runner).unwrap_or_else(|outcome| outcome);
@@ -44,11 +46,7 @@ pub fn init() -> io::Result<()> {
     }
 }
 
-fn run(
-    start: &Start,
-    line: impl Read + Send + 'static,
-    runner: &Sender,
-) -> Result<Outcome, Outcome> {
+fn run(start: &Start, line: GuestReceiver, runner: &GuestSender) -> Result<Outcome, Outcome> {
     system::set_up(start).map_err(Outcome::failed)?;
     let running = Running::start(start, line, runner)?;
     if start.has_network {

@@ -1,6 +1,7 @@
 //! Reads the guest's socket tables (proc_net(5)).
 
-use crate::protocol::{FromGuest, Ports, Sender};
+use crate::line::GuestSender;
+use crate::protocol::{FromGuest, Ports};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ struct Socket {
 }
 
 /// Tells the runner whenever the set of listening ports changes.
-pub(super) fn report(runner: &Sender) {
+pub(super) fn report(runner: &GuestSender) {
     let listening = |protocol, state| -> BTreeSet<u16> {
         sockets(protocol).iter().filter(|it| it.state == state).map(|it| it.port).collect()
     };

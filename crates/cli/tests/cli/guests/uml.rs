@@ -1,0 +1,105 @@
+//! The uml guest.
+
+use super::{exchange, nodes_of, pattern, write};
+use crate::world::cluster::Cluster;
+use crate::world::{World, eventually, finish, read_until, wait};
+use dvs_sys::terminal::{self, WindowSize};
+use std::fs::{self, File};
+use std::io::Write;
+
+#[test]
+fn a_command_has_real_root_and_its_own_streams_and_status() {
+    needs_guests!(Uml);
+    let world = World::new();
+    write(&world, "input", pattern(2 << 20));
+    let script = r#"mount -t tmpfs none /mnt && /sbin/modprobe dummy && cat >/mnt/copy && cp /mnt/copy output &&
+        yes | head -n 1 >/dev/stderr && echo "$A $(grep -c ^dummy /proc/modules) $(grep -c hostfs /proc/mounts)"; exit 3"#;
+    let mut command = world.dvs(&["run", "--vos", "uml", "-e", "A=a b", "--", "sh", "-c", script]);
+    command.stdin(File::open(world.work().join("input")).unwrap());
+    let ran = finish(command);
+    assert_eq!((ran.code, &*ran.out, &*ran.err), (3, "a b 1 2\n", "y\n"));
+    assert!(fs::read(world.work().join("output")).unwrap() == pattern(2 << 20));
+    world.nothing_left();
+}
+
+#[test]
+fn a_terminal_gets_a_shell_with_job_control() {
+    needs_guests!(Uml);
+    let world = World::new();
+    let (ours, theirs) = terminal::open_pair(terminal::PTMX.as_ref()).unwrap();
+    terminal::set_window_size(&ours, WindowSize { rows: 33, columns: 111, width: 0, height: 0 })
+        .unwrap();
+    let copy = || theirs.try_clone().unwrap();
+    let child = world
+        .dvs(&["run", "--vos", "uml", "-it"])
+        .stdin(copy())
+        .stdout(copy())
+        .stderr(copy())
+        .spawn()
+        .unwrap();
+    let mut ours = File::from(ours);
+    ours.write_all(b"sh -c 'stty size; exec sleep 600'\n").unwrap();
+    read_until(&mut ours, "33 111");
+    ours.write_all(b"\x1a").unwrap();
+    read_until(&mut ours, "Stopped");
+    ours.write_all(b"exec sh -c 'exit 7'\n").unwrap();
+    assert_eq!(wait(child).code, 7);
+    world.nothing_left();
+}
+
+#[test]
+fn a_guest_on_another_node_serves_and_calls_its_neighbours() {
+    needs_python!();
+    needs_guests!(Uml);
+    let cluster = Cluster::new("2");
+    write(&cluster.0, "echo.py", include_str!("echo.py"));
+    cluster.good(&["network", "create", "lan"]);
+    let start = |name, options: &[&str], words: &[&str]| {
+        let common = ["run", "-d", "--name", name, "--network", "lan", "-p", "127.0.0.1::7"];
+        cluster.good(&[&common[..], options, &["--", "python3", "-u", "echo.py"], words].concat());
+        eventually("it answers", || {
+            exchange(&cluster, name, b"ping").is_ok_and(|answer| answer == b"ping")
+        });
+    };
+    start("peer", &[], &[]);
+    start("guest", &["--vos", "uml", "--place", "spread", "--disk", "data:8m"], &["peer"]);
+    assert_eq!(cluster.good(&["logs", "guest"]), "peer: tcp udp refused\n");
+    assert!(nodes_of(&cluster, "guest", "/.dvs/kernel").iter().all(|node| node == "n2"));
+    assert!(exchange(&cluster, "guest", &pattern(4 << 20)).unwrap() == pattern(4 << 20));
+    assert_eq!(
+        cluster.good(&["exec", "peer", "--", "python3", "echo.py", "guest", "only"]),
+        "guest: tcp udp refused\n"
+    );
+
+    cluster.complains(&["exec", "guest", "--", "true"], &["dvs exec", "dvs attach"]);
+    cluster.complains(
+        &["run", "--vos", "uml", "--disk", "data:8m", "--", "true"],
+        &["data is in use"],
+    );
+    cluster.good(&["stop", "guest"]);
+    assert_eq!(cluster.inspect("guest")["exit_code"], 42, "the command handles SIGTERM");
+    cluster.complains(
+        &["run", "--vos", "uml", "--disk", "data:4m", "--", "true"],
+        &["data", "cannot shrink"],
+    );
+    cluster.good(&["rm", "-f", "guest", "peer"]);
+    cluster.good(&["volume", "rm", "data"]);
+    cluster.good(&["network", "rm", "lan"]);
+    cluster.end();
+}
+
+#[test]
+fn every_failure_is_one_line() {
+    needs_guests!(Uml);
+    let world = World::new();
+    let run = |options: &[&str], script| {
+        world.run(&[&["--vos", "uml"], options, &["--", "sh", "-c", script]].concat())
+    };
+    run(&["--kernel", "/bin/true"], "").complains(125, &["did not boot", "User-Mode Linux kernel"]);
+    run(&[], "echo c >/proc/sysrq-trigger").complains(125, &["panicked", "sysrq"]);
+    if dvs_sys::process::effective_ids().0 == 0 {
+        run(&["-m", "96m"], "exec awk 'BEGIN { for (;;) lines[n++] = sprintf(\"%4000d\", n) }'")
+            .complains(137, &["out of memory", "--memory"]);
+    }
+    world.nothing_left();
+}
