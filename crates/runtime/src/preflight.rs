@@ -22,7 +22,8 @@ pub fn preflight(
     let snapshot = dvs_store::snapshots::folder_of(state, &options.image);
     let identity = users::resolve(program.user.as_deref(), snapshot.as_slice(), &options.image)?;
     let (settings, single_id) = (&Settings::of(options)?, check_user(&identity)?);
-    let context = Context { options, settings, is_first: true, single_id };
+    let nodes = options.nodes.map_or(usize::MAX, usize::from);
+    let context = Context { options, settings, nodes, is_first: true, single_id };
     crate::program::launch_spec(program, &[], &identity, &context).map(drop)
 }
 

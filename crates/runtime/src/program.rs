@@ -176,7 +176,7 @@ mod tests {
 
     fn launch(program: &ProgramOptions, base: &[Text]) -> Result<LaunchSpec, Failure> {
         let (options, settings) = &Default::default();
-        let context = Context { options, settings, is_first: true, single_id: false };
+        let context = Context { options, settings, nodes: 1, is_first: true, single_id: false };
         launch_spec(program, base, &root(), &context)
     }
 

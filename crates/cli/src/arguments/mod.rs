@@ -299,6 +299,9 @@ pub(crate) struct ProgramArguments {
   dvs run --read-only --tmpfs /tmp --cap-drop ALL -- ./server
   dvs run --image ./rootfs -it -- sh     another root than this machine's
   dvs run --layer ./staged -- tool       this machine's root, with ./staged/usr/… in /usr/…
+  dvs run --vos wasi -- app.wasm         a WebAssembly module, which sees only the current folder
+  dvs run --vos uml --disk d:1g -it      a root shell on a kernel of its own, with a disk
+  dvs run --instances 3 -- ./worker      three copies, each with its DVS_RANK
   seq 5 | dvs run -- wc -l               pipes and files are connected as they are
   dvs run -d --name web --restart always -- python3 -m http.server
 

@@ -92,7 +92,7 @@ pub(crate) fn apply(
     settings.kernel = guest.kernel.as_ref().map(real).transpose()?;
     match command.first_mut() {
         None if guest.vos() == Vos::Uml && arguments.program.interactive => {
-            command.push("bash".into())
+            command.push("bash".into());
         }
         None => return Err(Failure::new("no program was given; name it after --")),
         Some(program) if !guest.has_linux_tree() => {

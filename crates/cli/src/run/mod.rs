@@ -265,7 +265,6 @@ pub(crate) fn options(
             .map(named_signals::signal)
             .transpose()?,
         stop_seconds: arguments.life.stop_timeout,
-        ..ContainerOptions::default()
     };
     Settings::update(&mut options, |it| *it = settings)?;
     dvs_runtime::guest::configure(&mut options, &program)?;

@@ -50,7 +50,8 @@ pub(crate) trait Guest {
         false
     }
 
-    /// The host's files that its runner needs, with their names in [`RUNNER_FOLDER`].
+    /// The host's files that its runner needs, with their names in [`RUNNER_FOLDER`]. The tree refuses a path that leads
+    /// through a symbolic link, because a guest may have planted it.
     fn runner_files(&self, _: &Settings) -> Vec<(PathBuf, String)> {
         Vec::new()
     }
@@ -105,6 +106,8 @@ impl Command {
 pub(crate) struct Context<'a> {
     pub(crate) options: &'a ContainerOptions,
     pub(crate) settings: &'a Settings,
+    /// How many nodes it has; before it exists, the most that it could get.
+    pub(crate) nodes: usize,
     /// The command is the container's first program.
     pub(crate) is_first: bool,
     /// The container maps only one user and group id.
@@ -167,12 +170,13 @@ pub(crate) fn runner_shares(options: &ContainerOptions, settings: &Settings) -> 
     }
     files.sort();
     files.dedup();
-    // A missing file is reported when the runner is launched.
-    let share = |(host, name): (PathBuf, String)| {
-        let path = Path::new(RUNNER_FOLDER).join(name);
-        Some(Share { host: host.canonicalize().ok()?, path, mode: ShareMode::ReadOnly })
+    let share = |(host, name): (PathBuf, String)| Share {
+        host,
+        path: Path::new(RUNNER_FOLDER).join(name),
+        mode: ShareMode::ReadOnly,
     };
-    files.into_iter().filter_map(share).collect()
+    // A missing file is reported when the runner is launched.
+    files.into_iter().filter(|(host, _)| host.exists()).map(share).collect()
 }
 
 /// The path of the installed `dvs` command. After an upgrade it leads to the new version.
@@ -198,13 +202,18 @@ fn internal(runner: &str) -> Vec<Text> {
     [DVS, "internal", runner].map(Text::from).into()
 }
 
-/// Finds a program beside `dvs`, or in `PATH`.
+/// The real path of a program beside `dvs`, or in `PATH`.
 fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = executable().parent().map(Path::to_owned).into_iter();
     // A guest may be able to write to a relative folder.
     let folders = folders.chain(std::env::split_paths(&path).filter(|it| it.is_absolute()));
-    folders.chain(["/usr/bin".into()]).map(|folder| folder.join(name)).find(|file| file.is_file())
+    folders
+        .chain(["/usr/bin".into()])
+        .map(|folder| folder.join(name))
+        .find(|file| file.is_file())?
+        .canonicalize()
+        .ok()
 }
 
 fn text(path: &Path) -> Text {

@@ -6,6 +6,7 @@ use super::{
 use dvs_api::error::reason;
 use dvs_api::protocol::{ContainerOptions, Failure, NetworkOption, ShareMode, ShareOption, Text};
 use dvs_api::settings::{Settings, Tmpfs};
+use dvs_pm::placement::Policy;
 use dvs_store::folders::Folders;
 use dvs_store::volumes;
 use dvs_sys::flock::flock;
@@ -49,7 +50,7 @@ impl Guest for Uml {
         options: &mut ContainerOptions,
         settings: &mut Settings,
     ) -> Result<(), Failure> {
-        memory(options, settings)?;
+        memory(options, settings, options.nodes.map_or(usize::MAX, usize::from))?;
         if settings.disks.len() > MAX_DISKS {
             return Err(Failure::new(format!("--disk: a guest has at most {MAX_DISKS} disks")));
         }
@@ -96,7 +97,7 @@ impl Guest for Uml {
         linux::keep_tar_working(&mut command, context);
         let mut flags = vec![
             "--kernel=/.dvs/kernel".to_owned(),
-            format!("--memory={}", memory(options, settings)?),
+            format!("--memory={}", memory(options, settings, context.nodes)?),
             format!("--memory-folder={MEMORY_FOLDER}"),
         ];
         flags.extend(
@@ -137,11 +138,10 @@ fn kernel(settings: &Settings) -> Result<PathBuf, Failure> {
 
 /// The bytes of one guest. A quarter of the container's limit is left to the runner and the host's page tables, and
 /// the rest is divided among the instances that may share it.
-fn memory(options: &ContainerOptions, settings: &Settings) -> Result<u64, Failure> {
+fn memory(options: &ContainerOptions, settings: &Settings, nodes: usize) -> Result<u64, Failure> {
     let instances = u64::from(settings.instances.unwrap_or(1).max(1));
-    let spread_over =
-        options.nodes.filter(|_| options.placement != dvs_pm::placement::Policy::Home);
-    let per_node = instances.div_ceil(spread_over.unwrap_or(1).max(1).into());
+    let nodes = if options.placement == Policy::Home { 1 } else { nodes.max(1) };
+    let per_node = instances.div_ceil(nodes as u64);
     let limits = [
         options.memory.map(|bytes| (bytes / per_node, "--memory")),
         settings.total_memory.map(|bytes| (bytes / instances, "--total-memory")),

@@ -625,7 +625,9 @@ impl Home {
         let base = if first { &[][..] } else { &self.defaults.environment };
         let container = lock(&self.options).clone();
         let settings = &Settings::of(&container)?;
-        let context = Context { options: &container, settings, is_first: first, single_id: single };
+        let nodes = self.description.members.len();
+        let context =
+            Context { options: &container, settings, nodes, is_first: first, single_id: single };
         let mut spec = program::launch_spec(options, base, &identity, &context)?;
         let noted = match (follower, &self.lasting) {
             (Follower::Command { ticket, pid }, Some(lasting)) => Some((ticket, pid, lasting)),

@@ -165,6 +165,8 @@ fn arguments(machine: &Machine) -> Vec<OsString> {
 pub(crate) struct Log {
     /// The reason of its first panic.
     pub(crate) panic: Option<String>,
+    /// The guest asked it to halt.
+    pub(crate) has_halted: bool,
     /// Its last line that is not empty.
     pub(crate) last: Option<String>,
 }
@@ -177,6 +179,7 @@ impl Log {
             if let Some((_, reason)) = text.split_once("Kernel panic - not syncing:") {
                 found.panic.get_or_insert_with(|| reason.trim().to_owned());
             }
+            found.has_halted |= text.contains("reboot: ");
             found.last = Some(text.trim().to_owned()).filter(|it| !it.is_empty()).or(found.last);
             line.clear();
         }

@@ -51,8 +51,9 @@ pub fn run(machine: &Machine, command: Vec<OsString>) -> Outcome {
         (None, End::NoBoot) => {
             Outcome::failed(format!("the kernel did not boot{last}; {KERNEL_HINT}"))
         }
+        // The container reports why, if it was for lack of memory.
         (None, End::Closed)
-            if status.and_then(|it| it.signal()) == Some(libc::SIGKILL) && last_is_quiet(&last) =>
+            if !log.has_halted && status.and_then(|it| it.signal()) == Some(libc::SIGKILL) =>
         {
             Outcome { exit: 137, message: None }
         }
@@ -60,11 +61,6 @@ pub fn run(machine: &Machine, command: Vec<OsString>) -> Outcome {
             Outcome::failed(format!("the guest's kernel stopped before its command ended{last}"))
         }
     }
-}
-
-/// Whether the kernel did not announce a halt. Then it was killed from outside, and the container reports why.
-fn last_is_quiet(last: &str) -> bool {
-    !last.contains("reboot:")
 }
 
 const KERNEL_HINT: &str = "give a User-Mode Linux kernel with hostfs and serial lines built in";
@@ -130,7 +126,7 @@ fn serve(
             }
             Ok(FromGuest::InputTaken) => drop(input_taken.try_send(())),
             Ok(FromGuest::Listening(ports)) => {
-                translator.iter().for_each(|it| it.listen(ports.clone()))
+                translator.iter().for_each(|it| it.listen(ports.clone()));
             }
             Ok(FromGuest::Ended(outcome)) => {
                 translator.into_iter().for_each(Translator::finish);
@@ -201,7 +197,7 @@ fn retry(
     loop {
         match call(fd) {
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => {
-                _ = poll::one(fd, events, None)?
+                _ = poll::one(fd, events, None)?;
             }
             result => return Ok(result?),
         }

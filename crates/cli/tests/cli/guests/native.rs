@@ -76,7 +76,8 @@ fn the_web_server_serves_files_from_another_node() {
             .starts_with(b"HTTP/1.1 403")
     );
     let usage = cluster.good(&["stats", "--no-stream", "--json"]);
-    let mut rows = usage.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let mut rows =
+        usage.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     assert!(rows.any(|it| it["node"] == "n2" && it["processes"].as_u64() >= Some(2)), "{usage}");
     cluster.good(&["stop", "it"]);
     assert_eq!(cluster.inspect("it")["exit_code"], 143);

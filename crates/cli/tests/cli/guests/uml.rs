@@ -89,6 +89,22 @@ fn a_guest_on_another_node_serves_and_calls_its_neighbours() {
 }
 
 #[test]
+fn a_link_that_replaces_the_kernel_is_not_followed_at_a_restart() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let kernel = cluster.0.work().join("kernel");
+    fs::copy("/bin/true", &kernel).unwrap();
+    cluster
+        .good(&["run", "-d", "--name", "it", "--vos", "uml", "--kernel", "kernel", "--", "true"]);
+    cluster.0.output(&["wait", "it"]);
+    fs::remove_file(&kernel).unwrap();
+    std::os::unix::fs::symlink("/bin/false", &kernel).unwrap();
+    cluster.complains(&["start", "it"], &["symbolic link"]);
+    cluster.good(&["rm", "it"]);
+    cluster.end();
+}
+
+#[test]
 fn every_failure_is_one_line() {
     needs_guests!(Uml);
     let world = World::new();

@@ -107,7 +107,7 @@ fn obey(
         match message {
             ToGuest::Input(chunk) => drop(chunks.send(chunk)),
             ToGuest::Signal(signal) => {
-                _ = process::kill(runner::forwarding_target(pid, signal), signal)
+                _ = process::kill(runner::forwarding_target(pid, signal), signal);
             }
             ToGuest::Resize(rows, columns) => {
                 let size = WindowSize { rows, columns, ..WindowSize::default() };

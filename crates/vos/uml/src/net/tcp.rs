@@ -253,7 +253,7 @@ impl Connection {
                 // Reading reports the failure, after the peer's last data.
                 Err(_) => {
                     (self.unsent, self.has_failed) =
-                        (Vec::new(), self.has_failed || !inside.may_send())
+                        (Vec::new(), self.has_failed || !inside.may_send());
                 }
             }
         }
