@@ -56,17 +56,19 @@ impl Guests<'_> {
     fn wasi(&self, report: &mut Report) -> anyhow::Result<()> {
         fs::write(self.folder.join("primes.wat"), PRIMES)?;
         let mut compute =
-            vec![self.ours("dvs run --vos wasi", "run --vos wasi -- primes.wat 60").goal("1.05 x")];
-        match find_program("wasmtime") {
+            vec![self.ours("dvs run --vos wasi", "run --vos wasi -- primes.wat 20").goal("1.05 x")];
+        // The caller's PATH, where cargo installs it.
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        match std::env::split_paths(&path).map(|it| it.join("wasmtime")).find(|it| it.is_file()) {
             Some(wasmtime) => {
                 let plain =
-                    move || self.command(self.bench.dvs.native(&wasmtime), "run primes.wat 60");
+                    move || self.command(self.bench.dvs.native(&wasmtime), "run primes.wat 20");
                 compute.insert(0, Contestant::new("wasmtime", Kind::Peer, plain));
             }
             None => report
                 .note("wasmtime is not in PATH: no figure for it (cargo install wasmtime-cli)"),
         }
-        turns("wasi: 60 sieves of ten million numbers", compute, self.rounds, report)?;
+        turns("wasi: 20 sieves of ten million numbers", compute, self.rounds, report)?;
         let start = vec![
             self.ours("linux, /bin/true", "run -- /bin/true"),
             self.ours("wasi, a cached module", "run --vos wasi -- primes.wat 0").goal("2 x"),

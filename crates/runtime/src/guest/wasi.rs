@@ -41,6 +41,9 @@ impl Guest for Wasi {
         for entry in &mut command.environment {
             entry.0.splice(..0, *b"WASI_");
         }
+        command
+            .environment
+            .extend(context.settings.instances.map(|_| Text::from("DVS_SHOW_RANK=1")));
         let module = command.arguments.first().cloned().unwrap_or_default();
         let has_starter = context.instances().is_some();
         let mode = if context.is_first && !has_starter { "store-and-run" } else { "run" };

@@ -6,7 +6,8 @@
 //! | `store-and-run FOLDER... -- MODULE ARGUMENT...` | The same, after caching the compiled module |
 //! | `store MODULE COMMAND...` | Caches the module, then executes the command that starts the instances |
 //!
-//! The module's environment is the runner's variables that start with `WASI_`, without that prefix.
+//! The module's environment is the runner's variables that start with `WASI_`, without that prefix. With
+//! `DVS_SHOW_RANK` set, it also has the rank and the number of instances.
 
 #![deny(unsafe_code)]
 
@@ -51,9 +52,13 @@ fn run(words: &[OsString]) -> Result<u8, Failure> {
             let end = words.iter().position(|word| word == "--").ok_or_else(usage)?;
             let (folders, command) = (&words[..end], &words[end + 1..]);
             let module = Path::new(command.first().ok_or_else(usage)?);
-            let context = view::context(folders, command)?;
             // `load` closes the writer, so no guest code runs while it is open.
-            let linked = execute::link(&Program::load(module, writer)?, module)?;
+            let program = Program::load(module, writer)?;
+            let linked = execute::link(&program, module)?;
+            let mut context = view::context(command)?;
+            if program.uses_folders() {
+                view::open_folders(&mut context, folders)?;
+            }
             execute::run(linked, context, module)
         }
         _ => Err(usage()),

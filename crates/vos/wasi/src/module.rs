@@ -47,6 +47,15 @@ impl Program {
         Ok(program)
     }
 
+    /// Whether it imports a function that finds or uses a folder. If not, it gets none.
+    pub(crate) fn uses_folders(&self) -> bool {
+        let Program::Module(module) = self else { return true };
+        let is_for_folders = |name: &str| {
+            ["path_", "fd_prestat_", "fd_readdir"].iter().any(|it| name.starts_with(it))
+        };
+        module.imports().any(|import| is_for_folders(import.name()))
+    }
+
     fn serialize(&self) -> wasmtime::Result<Vec<u8>> {
         match self {
             Program::Module(module) => module.serialize(),

@@ -8,11 +8,9 @@ use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 /// Variables that the starter of the instances sets.
 const RANK_VARIABLES: [&str; 2] = ["DVS_RANK", "DVS_INSTANCES"];
 
-/// The working directory is the module's `/`. Each of `folders` is also at its own path.
-pub(crate) fn context(
-    folders: &[OsString],
-    command: &[OsString],
-) -> Result<WasiCtxBuilder, Failure> {
+/// Everything but the folders.
+pub(crate) fn context(command: &[OsString]) -> Result<WasiCtxBuilder, Failure> {
+    let shows_rank = std::env::var_os("DVS_SHOW_RANK").is_some();
     let mut context = WasiCtxBuilder::new();
     context.inherit_stdio().allow_blocking_current_thread(true);
     context.inherit_network().allow_tcp(true).allow_udp(true).allow_ip_name_lookup(true);
@@ -21,12 +19,23 @@ pub(crate) fn context(
     }
     for (name, value) in std::env::vars_os() {
         let name = utf8(&name)?;
-        match name.strip_prefix("WASI_").or(RANK_VARIABLES.contains(&name).then_some(name)) {
+        match name
+            .strip_prefix("WASI_")
+            .or((shows_rank && RANK_VARIABLES.contains(&name)).then_some(name))
+        {
             Some("PWD") => context.env("PWD", "/"),
             Some(name) => context.env(name, utf8(&value)?),
             None => continue,
         };
     }
+    Ok(context)
+}
+
+/// The working directory becomes the module's `/`. Each of `folders` is also at its own path.
+pub(crate) fn open_folders(
+    context: &mut WasiCtxBuilder,
+    folders: &[OsString],
+) -> Result<(), Failure> {
     // By its real path, because a module can replace a subfolder with a symbolic link.
     let current = std::env::current_dir().unwrap_or_default();
     let contains_current =
@@ -54,7 +63,7 @@ pub(crate) fn context(
             return Err(Failure::new(EXIT_DVS, message));
         }
     }
-    Ok(context)
+    Ok(())
 }
 
 fn utf8(text: &OsStr) -> Result<&str, Failure> {
