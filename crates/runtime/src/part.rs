@@ -227,9 +227,12 @@ impl Part {
         let late: Arc<LateEvents> = Arc::default();
         let (mut container, mount, spec) = sandbox(&site, block.first, ready, &hooks, &late)?;
         let mut tree_note = None;
-        if description.spans_nodes() {
-            // Those that placed programs have inherited.
+        // A killed daemon can wait for its own tree: to close a file that a placed program inherited, or for a page that
+        // a program is reading. The tree of a container that outlives its daemon must not be cut off.
+        if description.spans_nodes() || site.lasting.is_none() {
             container.holds_files();
+        }
+        if description.spans_nodes() {
             tree_note = dvs_store::fuse_recovery::note(&site.trees, &container);
         }
         let attach = container.attach.take();

@@ -85,7 +85,7 @@ fn the_daemon_is_killed() {
 fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_daemon() {
     needs_containers!();
     let world = World::new();
-    let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LONG]);
+    let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LOADED]);
     let daemon = daemon(&world, "n1");
     let keeper = children(daemon, "dvs-keeper")[0];
     process::kill(daemon, libc::SIGSTOP).unwrap();

@@ -114,8 +114,7 @@ fn every_failure_is_one_line() {
     run(&["--kernel", "/bin/true"], "").complains(125, &["did not boot", "User-Mode Linux kernel"]);
     run(&[], "echo c >/proc/sysrq-trigger").complains(125, &["panicked", "sysrq"]);
     if dvs_sys::process::effective_ids().0 == 0 {
-        run(&["-m", "96m"], "exec awk 'BEGIN { for (;;) lines[n++] = sprintf(\"%4000d\", n) }'")
-            .complains(137, &["out of memory", "--memory"]);
+        run(&["-m", "64m"], "exec tail /dev/zero").complains(137, &["out of memory", "--memory"]);
     }
     world.nothing_left();
 }
