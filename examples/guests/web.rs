@@ -44,10 +44,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         for _ in 0..WORKERS {
             scope.spawn(|| {
                 loop {
-                    if let Err(error) = listener.accept().and_then(|stream| server.respond(&stream))
-                    {
+                    let stream = listener.accept().unwrap_or_else(|error| {
+                        eprintln!("web: cannot accept connections: {error}");
+                        std::process::exit(1)
+                    });
+                    if let Err(error) = server.respond(&stream) {
                         eprintln!("web: {error}");
-                        std::thread::sleep(Duration::from_millis(100));
                     }
                 }
             });

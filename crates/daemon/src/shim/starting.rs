@@ -7,8 +7,10 @@ use super::peers::tell_lost;
 use super::remote::Remote;
 use crate::state::{Host, can_grow};
 use dvs_api::error::reason;
+use dvs_api::guest::Vos;
 use dvs_api::names;
 use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
+use dvs_api::settings::Settings;
 use dvs_runtime::handle::Started;
 use dvs_runtime::messages::{Answer, Call};
 use dvs_runtime::net::neighbours::Resident;
@@ -28,7 +30,8 @@ type Nodes = Vec<(u16, String)>;
 
 impl Host {
     /// The nodes of a new container, if shims are to serve it. Not where daemons end with their command anyway, nor
-    /// for a detached container that stays on one node, which has a journal.
+    /// for a detached Linux container that stays on one node, which has a journal. A takeover from the journal would
+    /// close a native guest's endpoints, and an upgrade replaces the files of every runner.
     pub(crate) fn nodes_for_shims(
         &self,
         options: &ContainerOptions,
@@ -37,7 +40,9 @@ impl Host {
         if self.config().session.is_some() || self.duty().is_some() {
             return None;
         }
-        self.members(options).ok().filter(|nodes| !detached || nodes.len() > 1 || can_grow(options))
+        let has_runner = Settings::of(options).is_ok_and(|it| it.vos != Vos::Linux);
+        let needs_shim = !detached || has_runner || can_grow(options);
+        self.members(options).ok().filter(|nodes| needs_shim || nodes.len() > 1)
     }
 
     /// Has a shim run a container for a command, and answer it.

@@ -84,3 +84,28 @@ fn the_web_server_serves_files_from_another_node() {
     cluster.good(&["rm", "it"]);
     cluster.end();
 }
+
+#[test]
+fn a_guest_on_one_node_outlives_its_daemon() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    build_native(&Path::new(EXAMPLES).join("web.rs"), &cluster.0);
+    write(&cluster.0, "index.html", "page");
+    cluster.good(&[
+        "run",
+        "-d",
+        "--name",
+        "it",
+        "--vos",
+        "native",
+        "-p",
+        "127.0.0.1::8080",
+        "--",
+        "web",
+    ]);
+    eventually("it listens", || cluster.good(&["logs", "it"]).contains("listening"));
+    cluster.0.kill_daemon();
+    assert!(exchange(&cluster, "it", b"GET / HTTP/1.1\r\n\r\n").unwrap().ends_with(b"page"));
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
