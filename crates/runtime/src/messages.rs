@@ -13,6 +13,7 @@ use dvs_api::rpc;
 use dvs_container::messages::Bind;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
+use dvs_pm::blocks::growable_divisor;
 use dvs_pm::elasticity::Admission;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,12 @@ impl Description {
     /// Whether it has several nodes or may get them. If not, it uses the faster one-node mode.
     pub(crate) fn spans_nodes(&self) -> bool {
         self.members.len() > 1 || self.founders.is_some()
+    }
+
+    /// Into how many shares the pid space is divided for this part's block.
+    pub(crate) fn pid_divisor(&self) -> usize {
+        let nodes = self.members.len();
+        if self.founders.is_some() { growable_divisor(nodes, self.is_late) } else { nodes }
     }
 
     /// The founders, if a part's network is built for its node alone and opened to the others afterwards.

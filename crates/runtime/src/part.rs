@@ -47,7 +47,6 @@ use dvs_linux::{Personality, Place};
 use dvs_net::linger::Unsent;
 use dvs_net::outside::neighbours::{Dial, Neighbours};
 use dvs_net::publish::{Publisher, Reserved};
-use dvs_pm::blocks::growable_divisor;
 use dvs_pm::messages::{Load, Notice};
 use dvs_store::folders::OwnedFolder;
 use resizing::Gate;
@@ -213,11 +212,8 @@ impl Part {
         let mut rivals = description.spans_nodes().then(Rivals::new);
         let idle = Load { millicpus, ..Load::default() };
         let load = rivals.as_mut().map_or(idle, |rivals| rivals.load(0, millicpus));
-        let nodes = description.members.len();
-        let can_grow = description.founders.is_some();
-        let divisor = if can_grow { growable_divisor(nodes, description.is_late) } else { nodes };
         let block = manager
-            .join(load, divisor, dvs_sys::features::pid_limit())
+            .join(load, description.pid_divisor(), dvs_sys::features::pid_limit())
             .map_err(|error| failed("joining it", &error))?;
         let bind = |service: &str| {
             dc.bind(&format!("{service}@{node}")).map_err(|error| failed("its endpoints", &error))

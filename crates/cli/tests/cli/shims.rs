@@ -153,6 +153,10 @@ fn the_death_of_a_shim_costs_its_own_container_that_node() {
     assert_eq!(cluster.good(&["wait", "other"]), "137\n");
     assert!(cluster.inspect("other")["error"].as_str().unwrap().contains("shim"));
     cluster.good(&["rm", "other"]);
+    // Nobody waits for a part whose home has died.
+    eventually("n2 has ended its part", || {
+        cluster.list(&["node", "ls"]).iter().all(|it| it["containers"] == 0)
+    });
     cluster.good(&["node", "stop", "--all"]);
     cluster.0.nothing_left();
 }

@@ -46,6 +46,7 @@ use dvs_dvk::{DcId, Lane, NodeId};
 use dvs_fs::messages::ClientId;
 use dvs_linux::ProgramRef;
 use dvs_net::publish::{MAX_PORTS, Reserved};
+use dvs_pm::messages::Load;
 use dvs_pm::placement::Policy;
 use dvs_store::folders::OwnedFolder;
 use dvs_sys::clock;
@@ -269,6 +270,16 @@ impl Home {
         // The others build while this node does.
         let others: Vec<u16> =
             members.iter().map(|(member, _)| *member).filter(|member| *member != node).collect();
+        let way = Way::Here(Arc::clone(&manager));
+        let own_client = Arc::new(ManagerClient::new(node, host.dvk().incarnation(), way));
+        if !others.is_empty() {
+            // Takes the first pid block before another node can. The part joins again, and reports any failure.
+            let _ = own_client.join(
+                Load::default(),
+                description.pid_divisor(),
+                dvs_sys::features::pid_limit(),
+            );
+        }
         let joining =
             host.ask_all(&others, JOIN_PATIENCE, || Call::Join(Box::new((*description).clone())));
         let client_id = ClientId { node, incarnation: host.dvk().incarnation() };
@@ -286,8 +297,6 @@ impl Home {
             None => (connect(&files, &clients, client_id), None),
         };
         let part = client.map_err(|error| failed(&error)).and_then(|client| {
-            let incarnation = host.dvk().incarnation();
-            let way = Way::Here(Arc::clone(&manager));
             Part::build(Site {
                 node,
                 description: Arc::clone(&description),
@@ -295,7 +304,7 @@ impl Home {
                 programs: Arc::new(Programs::open(&**host, &description)),
                 client,
                 ready,
-                manager: Arc::new(ManagerClient::new(node, incarnation, way)),
+                manager: own_client,
                 net_service: net_server.clone(),
                 millicpus: host.millicpus(),
                 drain_marker: host.drain_marker(),
