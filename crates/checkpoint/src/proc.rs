@@ -89,6 +89,20 @@ pub(crate) fn parse_areas(text: &[u8]) -> Vec<Area> {
     areas
 }
 
+/// Cuts from each area what an earlier one covers. The kernel writes the file in pieces, so an area that a running
+/// process merges meanwhile appears again with a lower start.
+pub(crate) fn without_overlaps(mut areas: Vec<Area>) -> Vec<Area> {
+    let mut end = 0;
+    areas.retain_mut(|area| {
+        let overlap = u64::saturating_sub(end, area.range.start);
+        area.range.start += overlap;
+        area.offset = area.offset.wrapping_add(overlap);
+        end = end.max(area.range.end);
+        !area.range.is_empty()
+    });
+    areas
+}
+
 fn parse_header(line: &[u8]) -> Option<Area> {
     let mut words = line.splitn(6, |byte| *byte == b' ');
     let mut next = || str::from_utf8(words.next()?).ok();
@@ -170,6 +184,14 @@ mod tests {
         assert_eq!((file.offset, file.device, file.inode), (4096, (0, 0x2e), 77));
         assert_eq!((&file.path[..], file.private_bytes), (&b"/a b\xff (deleted)"[..], 12 << 10));
         assert!(file.has_flag("mw") && !anonymous.has_flag("mw") && anonymous.path.is_empty());
+    }
+
+    #[test]
+    fn an_area_that_was_merged_during_the_read_is_cut() {
+        let text = b"1000-3000 rw-p 0 00:01 7 /f\n1000-5000 rw-p 0 00:01 7 /f\n4000-5000 rw-p 3000 00:01 7 /f\n";
+        let areas = without_overlaps(parse_areas(text));
+        let found: Vec<_> = areas.into_iter().map(|it| (it.range, it.offset)).collect();
+        assert_eq!(found, [(0x1000..0x3000, 0), (0x3000..0x5000, 0x2000)]);
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl AddressSpace {
         let process = member.process();
         let (mut mappings, mut populated, mut shared) = (Vec::new(), Vec::new(), Vec::new());
         let (mut data, mut code) = (u64::MAX, 0..0);
-        for area in proc::parse_areas(&proc::read(process, "smaps")?) {
+        for area in proc::without_overlaps(proc::parse_areas(&proc::read(process, "smaps")?)) {
             match &area.path[..] {
                 b"[vsyscall]" | b"[uprobes]" => {}
                 b"[vdso]" => code = area.range,
