@@ -7,6 +7,7 @@
 pub mod client;
 pub mod error;
 pub mod guest;
+pub mod image;
 pub mod manage;
 pub mod migration;
 pub mod names;

@@ -133,6 +133,8 @@ pub enum Request {
     Move(String, MoveStep),
     /// Does the daemon know all [settings](crate::settings) of these options? Answer: `Done`.
     CheckSettings(Box<ContainerOptions>),
+    /// About the images of other nodes. Answer: `Image`.
+    Image(crate::image::ImageRequest),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -189,6 +191,8 @@ pub enum Response {
     Moving(Move),
     /// Replaces `Failed` for a client that [asked for kinds](Hello::with_error_kinds).
     Error(crate::Error),
+    /// To `Image`.
+    Image(crate::image::ImageResponse),
 }
 
 /// Another daemon of the cluster.

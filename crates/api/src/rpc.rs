@@ -18,6 +18,8 @@ const STABLE: [u8; 2] = [0, 0];
 pub trait Call {
     /// The protocol's answers.
     type Answer: Answer;
+    /// The lane of the call and its answer.
+    const LANE: Lane = Lane::Small;
     /// The message, with its version.
     fn encode(&self) -> Vec<u8>;
 }
@@ -124,20 +126,14 @@ pub fn ask_all<C: Call>(
                     continue;
                 };
                 let keep = endpoint.clone();
-                endpoint.call_with(
-                    Lane::Small,
-                    &address,
-                    call().encode(),
-                    patience,
-                    move |answer| {
-                        let answer = answer
-                            .map_err(|error| error.to_string())
-                            .and_then(|bytes| C::Answer::decode(&bytes));
-                        // Nobody waits any more where the asking one has given up.
-                        let _ = sender.send((node, answer));
-                        drop(keep);
-                    },
-                );
+                endpoint.call_with(C::LANE, &address, call().encode(), patience, move |answer| {
+                    let answer = answer
+                        .map_err(|error| error.to_string())
+                        .and_then(|bytes| C::Answer::decode(&bytes));
+                    // Nobody waits any more where the asking one has given up.
+                    let _ = sender.send((node, answer));
+                    drop(keep);
+                });
             }
             Err(error) => {
                 let _ = sender.send((node, Err(error)));

@@ -58,6 +58,12 @@ pub struct Settings {
     pub kernel: Option<PathBuf>,
     /// The block devices of a uml guest.
     pub disks: Vec<Disk>,
+    /// Rootless nodes give the container their subordinate ids instead of one id.
+    pub subordinate_ids: bool,
+    /// The stored image whose layers [`ContainerOptions::image`] lists.
+    pub image: Option<crate::image::ContainerImage>,
+    /// A host folder in which a foreground container leaves its writable layer, for an image build.
+    pub output_layer: Option<PathBuf>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.
@@ -173,6 +179,20 @@ impl Settings {
 }
 
 impl ContainerOptions {
+    /// The volumes that `--rm` and `rm -v` remove with a container of an OCI image.
+    #[must_use]
+    pub fn anonymous_volumes(&self) -> Vec<String> {
+        let stored = Settings::of(self).ok().and_then(|settings| settings.image);
+        stored.map(|image| image.anonymous_volumes).unwrap_or_default()
+    }
+
+    /// The image as lists show it.
+    #[must_use]
+    pub fn image_name(&self) -> String {
+        let stored = Settings::of(self).ok().and_then(|settings| settings.image);
+        stored.map_or_else(|| self.image.to_string(), |image| image.name)
+    }
+
     /// The labels without the reserved one that holds the [`Settings`].
     pub fn user_labels(&self) -> impl Iterator<Item = &(String, String)> {
         self.labels.iter().filter(|(name, _)| name != LABEL)

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 pub(crate) fn read(task: u32, name: &str) -> Result<Vec<u8>> {
-    match std::fs::read(format!("/proc/{task}/{name}")) {
+    match dvs_sys::guest_file::read(task, name) {
         Ok(bytes) => Ok(bytes),
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => {
             busy("the process has ended")
@@ -153,12 +153,7 @@ impl Mounts {
 
 /// The numbers and link texts of a process's descriptors, ascending. Empty if the process is gone.
 pub(crate) fn descriptors(process: u32) -> Vec<(i32, Vec<u8>)> {
-    let link = |entry: std::fs::DirEntry| {
-        let target = std::fs::read_link(entry.path()).ok()?.into_os_string().into_encoded_bytes();
-        Some((entry.file_name().to_str()?.parse().ok()?, target))
-    };
-    let entries = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
-    entries.flatten().filter_map(link).collect()
+    dvs_sys::guest_file::descriptor_links(process).collect()
 }
 
 /// The children of all threads of a process.

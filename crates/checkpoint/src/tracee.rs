@@ -586,7 +586,7 @@ fn make_restartable(registers: &mut Registers) {
 }
 
 pub(crate) fn open_memory(pid: u32) -> Result<File> {
-    let file = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"));
+    let file = dvs_sys::guest_file::open(pid, "mem", libc::O_RDWR);
     file.map_err(|error| Error::Busy(format!("cannot open the memory of the process: {error}")))
 }
 

@@ -8,6 +8,7 @@ mod containers;
 mod doctor;
 mod failure;
 mod guests;
+mod images;
 mod monitor;
 mod output;
 mod project;
@@ -21,6 +22,7 @@ use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, snapshots, volumes};
 use failure::{EXIT_DVS, Failure};
+use images::ImageCommand;
 use monitor::{events, metrics, stats, top};
 use project::up;
 use run::ports;
@@ -77,6 +79,12 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Ls(arguments) | Command::Container(ContainerCommand::Ls(arguments)) => {
             details::list(&arguments)
         }
+        Command::Image(command) => images::execute(command),
+        Command::ImageVerb(verb) => images::execute(ImageCommand::Verb(verb)),
+        Command::Images(arguments) => images::list(&arguments),
+        Command::Rmi(arguments) => images::execute(ImageCommand::Rm(arguments)),
+        Command::Login(arguments) => images::login::login(arguments),
+        Command::Logout(arguments) => images::login::logout(&arguments),
         Command::Metrics(arguments) => metrics::metrics(&arguments),
         Command::Events(arguments) => events::events(&arguments),
         Command::Up(arguments) => up::up(&arguments),
@@ -103,6 +111,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
             copy::look(&container, &path)
         }
         Command::Internal(InternalCommand::Runner(runner)) => guests::runners::run(runner),
+        Command::Internal(InternalCommand::BuildStep) => images::step::child(),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))
@@ -112,7 +121,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
 
 fn execute_verb(verb: Verb) -> Result<u8, Failure> {
     match verb {
-        Verb::Run(arguments) => run::run(*arguments),
+        Verb::Run(arguments) => run::run(&arguments),
         Verb::Exec(arguments) => run::exec(arguments),
         Verb::Logs(arguments) => logs::logs(&arguments),
         Verb::Attach(arguments) => attached::attach(&arguments),
@@ -140,6 +149,7 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
             label_match: None,
             list,
         }),
+        Verb::Commit(arguments) => images::commit::commit(&arguments),
         Verb::Cp(arguments) => copy::cp(&arguments, None),
     }
 }

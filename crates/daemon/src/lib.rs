@@ -7,6 +7,7 @@ pub mod detached;
 mod eligibility;
 mod events;
 mod guard;
+mod images;
 pub mod lifecycle;
 mod listener;
 pub mod logging;

@@ -19,7 +19,7 @@ use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-const VERSION: u16 = 23;
+const VERSION: u16 = 24;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -58,6 +58,8 @@ pub struct Description {
     pub(crate) pids: Option<u32>,
     /// User that a container of an ordinary user shows its one id as.
     pub(crate) single: (u32, u32),
+    /// Rootless nodes map their subordinate ids.
+    pub(crate) subordinate_ids: bool,
     /// Its `/usr` has a mount of its own on each node.
     pub(crate) own_usr: bool,
     /// Nanoseconds by which its clocks lead those of the home's daemon, after a restore.

@@ -165,6 +165,8 @@ pub struct Part {
     pub share: Share,
     pub(crate) personality: Arc<Personality>,
     pub(crate) ids: IdMap,
+    /// The same for groups.
+    pub(crate) group_ids: IdMap,
     node: u16,
     dc: Dc,
     programs: Arc<Programs>,
@@ -255,6 +257,7 @@ impl Part {
             (Network::Dc(_), ..) => return Err(failed("its network", &"it has no server")),
             _ => None,
         };
+        crate::sandbox::enable_guest_files(&spec, container.init)?;
         let ids = id_map(&spec.users);
         let later: Arc<OnceLock<Weak<Personality>>> = Arc::default();
         let sockets = network.as_ref().map(|network| Arc::downgrade(&network.member));
@@ -382,6 +385,7 @@ impl Part {
             share: Share::new(description, &container.cgroups, site.millicpus, &personality),
             personality,
             ids,
+            group_ids: id_map(&spec.groups),
             node: *node,
             dc: dc.clone(),
             programs: Arc::clone(&site.programs),

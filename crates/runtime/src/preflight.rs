@@ -21,10 +21,19 @@ pub fn preflight(
     check_limits(options)?;
     let snapshot = dvs_store::snapshots::folder_of(state, &options.image);
     let identity = users::resolve(program.user.as_deref(), snapshot.as_slice(), &options.image)?;
-    let (settings, single_id) = (&Settings::of(options)?, check_user(&identity)?);
+    let settings = &Settings::of(options)?;
+    let single_id = check_user(&identity, settings)?;
     let nodes = options.nodes.map_or(usize::MAX, usize::from);
     let context = Context { options, settings, nodes, is_first: true, single_id };
     crate::program::launch_spec(program, &[], &identity, &context).map(drop)
+}
+
+/// The user and group ids of `USER[:GROUP]` in an image.
+///
+/// # Errors
+/// The image does not know a name.
+pub fn user_ids(word: &str, image: &dvs_api::protocol::ImageOption) -> Result<(u32, u32), Failure> {
+    users::resolve(Some(word), &[], image).map(|identity| (identity.uid, identity.gid))
 }
 
 /// Checks the options against the limits on their number and size.
@@ -43,13 +52,16 @@ pub fn check_limits(options: &ContainerOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The container of an ordinary user has one user, root inside. Whether this is such a one.
-pub(super) fn check_user(identity: &Identity) -> Result<bool, Failure> {
-    let single = dvs_sys::process::effective_ids().0 != 0;
+/// Checks that a container has a user. Returns whether it is rootless with one id.
+pub(super) fn check_user(identity: &Identity, settings: &Settings) -> Result<bool, Failure> {
+    let single = dvs_sys::process::effective_ids().0 != 0 && !settings.subordinate_ids;
     if single && (identity.uid, identity.gid) != (0, 0) {
+        let remedy = dvs_sys::subordinate::maps().err();
         return Err(Failure::new(format!(
-            "no program can run as user {}:{} here: a container that you start without being root has one user, you, shown as root; leave -u away, or run dvs as root",
-            identity.uid, identity.gid
+            "no program can run as user {}:{} here: this container has one user, you, shown as root. Give -u 0, or run dvs as root. For more users: {}",
+            identity.uid,
+            identity.gid,
+            remedy.as_deref().unwrap_or("create it with --subordinate-ids")
         )));
     }
     if let Some(id) = [identity.uid, identity.gid].into_iter().find(|id| *id >= IDS) {

@@ -17,7 +17,7 @@ use dvs_fs::config::IDS;
 use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Mount, MountHandle, MountOptions};
 use dvs_pm::placement::Policy;
-use dvs_sys::process;
+use dvs_sys::{namespace, process, subordinate};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -54,7 +54,25 @@ pub(super) fn sandbox(
         let mount = estate.resume(&known, client, tree, options, lasting.mount());
         return Ok((container, mount.map_err(|error| failed("its file tree", &error))?, spec));
     }
-    let wanted = |base: &ContainerSpec| container_spec(site, first_pid, base.clone());
+    let maps =
+        (description.subordinate_ids && process::effective_ids().0 != 0).then(subordinate::maps);
+    let maps = maps.transpose().map_err(|why| {
+        let node = description.members.iter().find(|it| it.0 == site.node).map_or("", |it| &it.1);
+        failed(&format!("node {node} has no subordinate ids"), &why)
+    })?;
+    let wanted = |base: &ContainerSpec| {
+        let mut spec = container_spec(site, first_pid, base.clone());
+        if let Some(maps) = &maps {
+            let mapping = |it: &namespace::IdRange| IdMapping {
+                inside: it.inside,
+                outside: it.outside,
+                count: it.count,
+            };
+            [spec.users, spec.groups] =
+                [&maps.users, &maps.groups].map(|map| map.iter().map(mapping).collect());
+        }
+        spec
+    };
     let (mut prepared, spec, mut mounted, usr) = match ready {
         Some(Ready { mut container, mount, .. }) => {
             let spec = wanted(container.spec());
@@ -220,6 +238,21 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
         dvs_linux::traps::add_for_view(&mut spec.traps);
     }
     spec
+}
+
+/// Lets a rootless daemon use the pipes and `/proc` files of all users of a sandbox.
+pub(super) fn enable_guest_files(spec: &ContainerSpec, init: u32) -> Result<(), Failure> {
+    if spec.users.len() == 1 {
+        return Ok(());
+    }
+    let range = |it: &IdMapping| namespace::IdRange {
+        inside: it.inside,
+        outside: it.outside,
+        count: it.count,
+    };
+    let [users, groups] = [&spec.users, &spec.groups].map(|map| map.iter().map(range).collect());
+    dvs_sys::guest_file::enable(init, subordinate::Maps { users, groups })
+        .map_err(|error| Failure::new(format!("the container's user namespace: {error}")))
 }
 
 pub(super) fn id_map(ranges: &[IdMapping]) -> IdMap {

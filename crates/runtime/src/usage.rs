@@ -75,7 +75,7 @@ fn processes(container: &Container) -> Vec<u32> {
 }
 
 fn share(process: u32) -> Share {
-    let read = |name: &str| std::fs::read_to_string(format!("/proc/{process}/{name}"));
+    let read = |name: &str| dvs_sys::guest_file::read_to_string(process, name);
     let stat = std::fs::read(format!("/proc/{process}/stat")).unwrap_or_default();
     let statm = read("statm").unwrap_or_default();
     // Another user's may not be read; root's daemon may.

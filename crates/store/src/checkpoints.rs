@@ -262,3 +262,9 @@ pub fn end_restore(files: &Path, succeeded: bool) -> io::Result<()> {
     }
     if former(files).exists() { remove_tree(&former(files)) } else { Ok(()) }
 }
+
+/// The lowest folder of the image that a checkpoint was taken over; `None` for the host's root.
+#[must_use]
+pub fn image_folder(state: &Path, name: &str) -> Option<PathBuf> {
+    snapshots::describe(&folder(state, name).ok()?, FILES).ok()?.image
+}

@@ -7,6 +7,7 @@ pub mod config;
 pub mod durable;
 pub mod folders;
 pub mod fuse_recovery;
+pub mod images;
 pub mod logs;
 pub mod module_cache;
 pub mod networks;

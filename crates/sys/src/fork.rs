@@ -17,8 +17,13 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 /// `EDEADLK` where the process has more than one thread; otherwise what `fork` says (`EAGAIN`: too
 /// many processes, `ENOMEM`).
 pub fn fork_daemon(keep: Vec<OwnedFd>, body: impl FnOnce(Vec<OwnedFd>) -> i32) -> Result<u32> {
-    if threads()? != 1 {
-        return Err(SysError::new("fork", libc::EDEADLK));
+    // A thread that was joined is still listed until the kernel has finished its exit.
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(2);
+    while threads()? != 1 {
+        if std::time::Instant::now() > deadline {
+            return Err(SysError::new("fork", libc::EDEADLK));
+        }
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
     // SAFETY: this is the only thread (checked above; no other thread exists that could start one),
     // so the child's copy of every lock and allocator is in a state that its own code left.

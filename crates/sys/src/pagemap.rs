@@ -78,7 +78,7 @@ impl PageMap {
     /// # Errors
     /// The process is gone or may not be traced.
     pub fn open(process: u32) -> Result<PageMap> {
-        let file = File::open(format!("/proc/{process}/pagemap"));
+        let file = crate::guest_file::open(process, "pagemap", libc::O_RDONLY);
         file.map(PageMap).map_err(|error| failed("/proc/PID/pagemap", &error))
     }
 

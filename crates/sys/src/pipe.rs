@@ -130,7 +130,11 @@ pub fn reopen(fd: impl AsFd, flags: i32) -> Result<OwnedFd> {
     // SAFETY: `path` ends with NUL and lives across the call.
     let result =
         unsafe { libc::open(path.as_ptr().cast(), flags | libc::O_CLOEXEC | libc::O_NOCTTY) };
-    check("open", i64::from(result))?;
+    if let Err(error) = check("open", i64::from(result)) {
+        let again =
+            (error.errno == libc::EACCES).then(|| crate::guest_file::reopen(fd.as_fd(), flags));
+        return again.flatten().unwrap_or(Err(error));
+    }
     // SAFETY: open succeeded, so this is a new descriptor that nothing else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(result) })
 }
@@ -165,8 +169,10 @@ pub fn seek(fd: impl AsFd, offset: u64, whence: i32) -> Result<u64> {
 pub fn change_owner(fd: impl AsFd, uid: u32, gid: u32) -> Result<()> {
     // SAFETY: fchown takes a descriptor and plain numbers.
     let result = unsafe { libc::fchown(fd.as_fd().as_raw_fd(), uid, gid) };
-    check("fchown", i64::from(result))?;
-    Ok(())
+    let changed = check("fchown", i64::from(result)).map(drop);
+    changed.or_else(|error| {
+        crate::guest_file::change_owner(fd.as_fd(), uid, gid).unwrap_or(Err(error))
+    })
 }
 
 fn length(call: &'static str, result: isize) -> Result<usize> {

@@ -657,9 +657,7 @@ pub fn has_children(process: u32, threads: u32) -> Result<bool> {
 /// # Errors
 /// `ESRCH`, `EACCES`.
 pub fn link(task: u32, name: &str) -> Result<Vec<u8>> {
-    std::fs::read_link(format!("/proc/{task}/{name}"))
-        .map(|path| path.into_os_string().into_vec())
-        .map_err(|error| gone("/proc/PID", &error))
+    crate::guest_file::read_link(task, name).map_err(|error| gone("/proc/PID", &error))
 }
 
 /// A small file of a task below `/proc/PID`, at most 64 KiB of it.
@@ -667,7 +665,7 @@ pub fn link(task: u32, name: &str) -> Result<Vec<u8>> {
 /// # Errors
 /// `ESRCH`, `EACCES`.
 pub fn text(task: u32, name: &str) -> Result<Vec<u8>> {
-    read_small(&format!("/proc/{task}/{name}"))
+    read_opened(crate::guest_file::open(task, name, libc::O_RDONLY))
 }
 
 /// Looks at a file that mostly fits on the stack.
@@ -683,7 +681,11 @@ fn with_small<T>(path: &str, look: impl FnOnce(&[u8]) -> T) -> Result<T> {
 }
 
 fn read_small(path: &str) -> Result<Vec<u8>> {
-    let mut file = File::open(path).map_err(|error| gone("/proc/PID", &error))?;
+    read_opened(File::open(path))
+}
+
+fn read_opened(file: std::io::Result<File>) -> Result<Vec<u8>> {
+    let mut file = file.map_err(|error| gone("/proc/PID", &error))?;
     let mut buffer = vec![0; PAGE];
     let mut length = 0;
     while length < 16 * PAGE {
@@ -726,9 +728,7 @@ pub fn named_by(task: u32, descriptor: u32) -> Option<u32> {
 /// The mount's id and the inode's number behind a link such as `cwd`; its file system is not asked. Since Linux 5.14.
 #[must_use]
 pub fn behind_link(task: u32, name: &str) -> Option<(u64, u64)> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let path = format!("/proc/{task}/{name}");
-    let file = std::fs::File::options().read(true).custom_flags(libc::O_PATH).open(path).ok()?;
+    let file = crate::guest_file::open(task, name, libc::O_PATH).ok()?;
     let info = text(std::process::id(), &format!("fdinfo/{}", file.as_raw_fd())).ok()?;
     let info = str::from_utf8(&info).ok()?;
     let value = |key| info.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok();

@@ -51,18 +51,21 @@ pub(crate) struct LifeArguments {
     /// With -d: look whether it is well by running this in its shell; status 0 is well.
     #[arg(long, value_name = "CMD")]
     pub(crate) health_cmd: Option<String>,
-    /// Time between two looks.
-    #[arg(long, value_name = "TIME", default_value = "30s")]
-    pub(crate) health_interval: String,
-    /// A look that takes longer has failed.
-    #[arg(long, value_name = "TIME", default_value = "30s")]
-    pub(crate) health_timeout: String,
-    /// So many failures in a row make it unhealthy.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) health_retries: u32,
-    /// Failures do not count in this time after the start.
-    #[arg(long, value_name = "TIME", default_value = "0s")]
-    pub(crate) health_start_period: String,
+    /// Do not run the image's health check.
+    #[arg(long, conflicts_with = "health_cmd")]
+    pub(crate) no_healthcheck: bool,
+    /// Time between two looks [default: the image's, or 30s].
+    #[arg(long, value_name = "TIME")]
+    pub(crate) health_interval: Option<String>,
+    /// A look that takes longer has failed [default: the image's, or 30s].
+    #[arg(long, value_name = "TIME")]
+    pub(crate) health_timeout: Option<String>,
+    /// So many failures in a row make it unhealthy [default: the image's, or 3].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) health_retries: Option<u32>,
+    /// Failures do not count in this time after the start [default: the image's, or 0s].
+    #[arg(long, value_name = "TIME")]
+    pub(crate) health_start_period: Option<String>,
     /// Time between checks during the start period [default: 5s, or the interval if that is shorter].
     #[arg(long, value_name = "TIME")]
     pub(crate) health_start_interval: Option<String>,
@@ -85,10 +88,11 @@ impl Default for LifeArguments {
             ulimit: Vec::new(),
             init: false,
             health_cmd: None,
-            health_interval: "30s".into(),
-            health_timeout: "30s".into(),
-            health_retries: 3,
-            health_start_period: "0s".into(),
+            health_interval: None,
+            health_timeout: None,
+            no_healthcheck: false,
+            health_retries: None,
+            health_start_period: None,
             health_start_interval: None,
         }
     }
@@ -215,6 +219,9 @@ pub(crate) struct KillArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  dvs rm web\n  dvs rm -f web db")]
 pub(crate) struct RemoveArguments {
+    /// Also remove the anonymous volumes of containers with an OCI image.
+    #[arg(short, long)]
+    pub(crate) volumes: bool,
     /// Also those that run: they are ended first.
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -449,6 +456,15 @@ pub(crate) struct UpArguments {
     /// Replace the containers although they are as described.
     #[arg(long)]
     pub(crate) force_recreate: bool,
+    /// Build images even if they exist.
+    #[arg(long)]
+    pub(crate) build: bool,
+    /// Pull missing images instead of building them.
+    #[arg(long, conflicts_with = "build")]
+    pub(crate) no_build: bool,
+    /// When to ask the registries [default: each service's pull_policy, or missing].
+    #[arg(long, value_enum)]
+    pub(crate) pull: Option<crate::images::pull::PullPolicy>,
     /// Accepted as docker has it: services always run detached.
     #[arg(short, long)]
     pub(crate) detach: bool,

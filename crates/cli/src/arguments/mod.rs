@@ -22,6 +22,7 @@ use crate::cluster::add::AddArguments;
 use crate::cluster::drain::{DrainArguments, NodesArguments};
 use crate::containers::snapshots::SnapshotCommand;
 use crate::guests::GuestArguments;
+use crate::images::{self, pull::PullPolicy};
 use crate::run::host_view::HomeMode;
 use crate::run::sandbox::SandboxArguments;
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -40,6 +41,7 @@ use std::path::PathBuf;
   dvs run -- make -j4                       build here, in a container on one node
   dvs run --nodes 3 -- make -j6             the same over three nodes
   dvs run -it -- bash                       a shell inside
+  dvs run -d -p 8080:80 --image nginx       an image from a registry; see also: dvs build
   dvs run -d --name web -- python3 -m http.server
   dvs logs -f web                           what it writes; also: attach, stop, restart, rm
   dvs exec web -- ps ax                     one more program in a running container
@@ -96,6 +98,23 @@ pub(crate) enum Command {
     Ps(PsArguments),
     /// List the containers: the same as dvs dc ls.
     Ls(ContainersArguments),
+    #[command(flatten)]
+    ImageVerb(images::ImageVerb),
+    /// List the images of this host.
+    Images(images::ImagesArguments),
+    /// Remove images.
+    Rmi(images::RemoveArguments),
+    /// Manage OCI images.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs image ls\n  dvs image inspect nginx\n  dvs image prune"
+    )]
+    Image(images::ImageCommand),
+    /// Store the credentials for a registry.
+    Login(images::login::LoginArguments),
+    /// Remove the credentials for a registry.
+    #[command(after_help = "Examples:\n  dvs logout registry.example.com")]
+    Logout(images::login::RegistryArguments),
     /// Print figures for Prometheus, or serve them.
     Metrics(MetricsArguments),
     /// Show what happens to containers.
@@ -297,6 +316,7 @@ pub(crate) struct ProgramArguments {
   dvs run --isolated -- make install     all writes stay in the container and vanish with it
   dvs run -v /srv/data:/data:ro -- ls /data
   dvs run --read-only --tmpfs /tmp --cap-drop ALL -- ./server
+  dvs run --image alpine -- echo hi      an OCI image, pulled if it is missing
   dvs run --image ./rootfs -it -- sh     another root than this machine's
   dvs run --layer ./staged -- tool       this machine's root, with ./staged/usr/… in /usr/…
   dvs run --vos wasi -- app.wasm         a WebAssembly module, which sees only the current folder
@@ -308,7 +328,8 @@ pub(crate) struct ProgramArguments {
 The current folder is shared read-write at the same path unless --isolated, which makes it
 copy-on-write. The rest of this machine's files are shown read-only; /home, /root, /tmp, /run and
 other private places are hidden, except for the toolchains on your PATH and the rest of the current
-repository (see --home).")]
+repository (see --home). With an OCI image, only what -v and -e name is passed.")]
+#[command(group(clap::ArgGroup::new("published").multiple(true)))]
 pub(crate) struct RunArguments {
     /// On how many nodes; with MIN:MAX the number follows the load. With no daemons running they are started for
     /// this command only [default: all nodes of the cluster, also those that join later, or one].
@@ -342,9 +363,23 @@ pub(crate) struct RunArguments {
     /// How much of your home folder is shown [default: tools; none with -d or another image].
     #[arg(long, value_enum)]
     pub(crate) home: Option<HomeMode>,
-    /// Files to start from: `host`, a folder with a root file system, or `snapshot:NAME`.
+    /// Files to start from: `host`, a folder with a root file system, `snapshot:NAME`, or else the name or id of
+    /// an OCI image. `docker://NAME` is always an image.
     #[arg(long, value_name = "IMAGE", default_value = "host")]
     pub(crate) image: PathBuf,
+    /// When to ask the image's registry [default: missing].
+    #[arg(long, value_enum)]
+    pub(crate) pull: Option<PullPolicy>,
+    /// Show no progress while the image is pulled.
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// The options are only checked, so an OCI image is not looked at.
+    #[arg(skip)]
+    pub(crate) assume_image: bool,
+    /// Without root: give the container your subordinate ids instead of one user [default: with an OCI image or -u, if you
+    /// have such ids].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
+    pub(crate) subordinate_ids: Option<bool>,
     /// Lay a folder over the image, read-only; a later one over an earlier one. It may have the whiteouts of an
     /// unpacked OCI layer or of overlayfs.
     #[arg(long, value_name = "FOLDER")]
@@ -364,10 +399,13 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "NAME")]
     pub(crate) network_alias: Vec<String>,
     /// Reach a port of the container at this host; without HOSTPORT, or with 0, at any free one.
-    #[arg(short, long, value_name = "[[IP:]HOSTPORT:]PORT[/udp]")]
+    #[arg(short, long, value_name = "[[IP:]HOSTPORT:]PORT[/udp]", group = "published")]
     pub(crate) publish: Vec<String>,
+    /// Publish the ports that the image exposes, each at a free port.
+    #[arg(short = 'P', long, group = "published")]
+    pub(crate) publish_all: bool,
     /// Publish those ports at every host of the container, not only at this one.
-    #[arg(long, requires = "publish")]
+    #[arg(long, requires = "published")]
     pub(crate) publish_everywhere: bool,
     /// Between hosts in this network, send programs' TCP by VXLAN: faster, but unencrypted. Needs root.
     #[arg(long, value_name = "IP/PREFIX")]
@@ -402,7 +440,7 @@ pub(crate) struct RunArguments {
     )]
     pub(crate) clock_offset: Vec<i64>,
     /// The program and its arguments.
-    #[arg(required_unless_present_any = ["entrypoint", "vos"], trailing_var_arg = true, value_name = "CMD")]
+    #[arg(required_unless_present_any = ["entrypoint", "vos", "image"], trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 }
 
@@ -422,6 +460,11 @@ impl Default for RunArguments {
             guest: GuestArguments::default(),
             home: None,
             image: "host".into(),
+            pull: None,
+            quiet: false,
+            assume_image: false,
+            subordinate_ids: None,
+            publish_all: false,
             layer: Vec::new(),
             place: None,
             no_balance: false,
@@ -713,6 +756,8 @@ pub(crate) enum InternalCommand {
     },
     /// A node that lives as long as its standard input; started over ssh.
     Host,
+    /// Runs the step of an image build that is described on standard input.
+    BuildStep,
     /// The far side of `dvs node add`.
     Member,
     /// Tells a `dvs --host ... cp` by its exit code what is at its target.

@@ -10,18 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Docker's options that change nothing here: SELinux labels, macOS caching, and what is the default anyway.
-const NO_EFFECT: [&str; 10] = [
-    "z",
-    "Z",
-    "cached",
-    "delegated",
-    "consistent",
-    "nocopy",
-    "private",
-    "rprivate",
-    "slave",
-    "rslave",
-];
+const NO_EFFECT: [&str; 9] =
+    ["z", "Z", "cached", "delegated", "consistent", "private", "rprivate", "slave", "rslave"];
 /// Options of `--tmpfs` that set a mount flag, those that clear it, and the flag.
 const TMPFS_FLAGS: [(&str, &str, u64); 7] = [
     ("ro", "rw", libc::MS_RDONLY),
@@ -53,6 +43,8 @@ pub(crate) struct Share {
     /// `None`: the same path as on the host.
     pub(crate) target: Option<PathBuf>,
     pub(crate) mode: ShareMode,
+    /// An empty volume does not get the image's files.
+    pub(crate) no_copy: bool,
 }
 
 /// What one `--mount` asks for.
@@ -68,12 +60,13 @@ pub(crate) fn short(word: &OsStr) -> Result<Share, String> {
         word.as_bytes().split(|byte| *byte == b':').map(OsStr::from_bytes).collect();
     let has_options = parts.len() > 1;
     let options = parts.pop_if(|last| has_options && !last.as_bytes().contains(&b'/'));
-    let mut mode = ShareMode::ReadWrite;
+    let (mut mode, mut no_copy) = (ShareMode::ReadWrite, false);
     for option in options.map_or("rw".into(), OsStr::to_string_lossy).split(',') {
         match option {
             "ro" => mode = ShareMode::ReadOnly,
             "rw" => mode = ShareMode::ReadWrite,
             "cow" => mode = ShareMode::CopyOnWrite,
+            "nocopy" => no_copy = true,
             _ if NO_EFFECT.contains(&option) => {}
             _ => {
                 return Err(format!(
@@ -91,7 +84,7 @@ pub(crate) fn short(word: &OsStr) -> Result<Share, String> {
         Some(name) if target.is_some() => Source::Volume(name.to_owned()),
         _ => Source::Host { path: source.into(), create: false },
     };
-    Ok(Share { source, target, mode })
+    Ok(Share { source, target, mode, no_copy })
 }
 
 /// Parses the CSV line of `--mount`.
@@ -121,11 +114,11 @@ fn from_fields<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<M
         Some(other) => Err(format!("{key}={other}: write true or false")),
     };
     let (read_only, create) = (flag("readonly")?, flag("bind-create-src")?);
-    flag("volume-nocopy")?;
+    let no_copy = flag("volume-nocopy")?;
     let path =
         target(Path::new(fields.remove("target").ok_or("target, the path inside, is missing")?))?;
     let mode = if read_only { ShareMode::ReadOnly } else { ShareMode::ReadWrite };
-    let share = |source| Mount::Share(Share { source, target: Some(path.clone()), mode });
+    let share = |source| Mount::Share(Share { source, target: Some(path.clone()), mode, no_copy });
     let kind = fields.remove("type").unwrap_or("volume");
     let mount = match (kind, fields.remove("source").filter(|source| !source.is_empty())) {
         ("bind", Some(source)) => share(Source::Host { path: source.into(), create }),

@@ -92,6 +92,8 @@ pub(crate) enum Verb {
     },
     /// Copy files into and out of containers.
     Cp(CopyArguments),
+    /// Make an image of a detached container's files.
+    Commit(crate::images::commit::CommitArguments),
 }
 
 #[cfg(test)]

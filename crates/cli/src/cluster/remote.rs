@@ -9,6 +9,7 @@ use crate::arguments::containers::{DownArguments, UpArguments};
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::containers::copy;
 use crate::failure::{Failure, print_warning};
+use crate::images::{ImageCommand, ImageVerb};
 use crate::project::local_file;
 use crate::run::{detached, environment};
 use crate::streams::line::ticket;
@@ -269,6 +270,21 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
                 print_warning(&format!(
                     "{} of this machine is not read: the file is looked for on {}, from the home folder there",
                     file.display(),
+                    target.destination
+                ));
+            }
+            None
+        }
+        arguments::Command::ImageVerb(verb)
+        | arguments::Command::Image(ImageCommand::Verb(verb)) => {
+            if matches!(
+                verb,
+                ImageVerb::Build(_)
+                    | ImageVerb::Load { input: Some(_), .. }
+                    | ImageVerb::Save { output: Some(_), .. }
+            ) {
+                print_warning(&format!(
+                    "paths are those of {}, from the home folder there",
                     target.destination
                 ));
             }

@@ -192,6 +192,7 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
     value["networks"] = options.networks.clone().into();
     value["volumes"] = shares.into();
     let settings = Settings::of(options).unwrap_or_default();
+    value["image_id"] = settings.image.as_ref().map(|image| image.id.to_string()).into();
     value["min_nodes"] = options.nodes.into();
     value["max_nodes"] = settings.max_nodes.or(options.nodes).into();
     value["on"] = settings.on.clone().into();

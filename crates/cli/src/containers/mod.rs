@@ -311,7 +311,18 @@ pub(crate) fn kill(arguments: &KillArguments) -> Result<u8, Failure> {
 /// # Errors
 /// See [`each`].
 pub(crate) fn remove(arguments: &RemoveArguments) -> Result<u8, Failure> {
-    remove_each(&arguments.names.containers, &arguments.names.list, arguments.force)
+    let RemoveArguments { volumes, force, names } = arguments;
+    if !volumes {
+        return remove_each(&names.containers, &names.list, *force);
+    }
+    let state = dvs_store::folders::Folders::of_process().state;
+    each(&names.containers, &names.list, "removed", |name| {
+        let anonymous = find(name)?.1.options.anonymous_volumes();
+        patiently(name, ManageRequest::Remove { name: name.to_owned(), force: *force })?;
+        let mut left =
+            anonymous.iter().filter(|it| dvs_store::volumes::folder(&state, it).exists());
+        left.try_for_each(|volume| volumes::remove(&state, volume))
+    })
 }
 
 /// The same.

@@ -54,7 +54,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<u8, Failure> {
     }
 }
 
-fn create(container: &str, name: &str) -> Result<(), Failure> {
+pub(crate) fn create(container: &str, name: &str) -> Result<(), Failure> {
     let (client, found) = containers::find(container)?;
     client.be_patient()?;
     containers::ask(

@@ -197,13 +197,15 @@ fn pid_space(pid_max: &str) -> Line {
 fn user(uid: u32) -> Line {
     let (verdict, sentence) = if uid == 0 {
         (Verdict::Good, "Run as root: a container has 65536 users of its own.".to_owned())
-    } else {
+    } else if let Err(why) = dvs_sys::subordinate::maps() {
         (
             Verdict::Limited,
             format!(
-                "A container has one user (yours, shown as root): programs that change owners fail. More need subordinate ids, which this version does not use yet, or root (uid {uid} now)."
+                "A container has one user (yours, shown as root), so programs that change owners or users fail: {why}."
             ),
         )
+    } else {
+        (Verdict::Good, "Subordinate ids give 65536 users to containers with an OCI image, -u or --subordinate-ids.".to_owned())
     };
     Line { name: "users".to_owned(), verdict, sentence }
 }

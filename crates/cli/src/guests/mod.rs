@@ -51,7 +51,7 @@ fn disk(word: &str) -> Result<Disk, String> {
 }
 
 impl GuestArguments {
-    fn vos(&self) -> Vos {
+    pub(crate) fn vos(&self) -> Vos {
         self.vos.unwrap_or_default()
     }
 

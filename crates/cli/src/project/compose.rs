@@ -5,7 +5,9 @@
 //! without it, and refused where they do not.
 
 mod dependencies;
+mod images;
 mod resources;
+mod secrets;
 mod service;
 mod volumes;
 
@@ -14,8 +16,10 @@ use super::interpolation::{Variable, filled, interpolate};
 use super::{merge, yaml};
 use crate::failure::Failure;
 pub(super) use dependencies::{Condition, Dependency};
+pub(super) use images::ServiceImage;
 pub(super) use resources::Resource;
 use resources::Resources;
+pub(super) use secrets::{Secret, SecretSource};
 use serde_norway::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +32,8 @@ pub(crate) const PROJECT: &str = "dvs.project";
 pub(crate) const SERVICE: &str = "dvs.service";
 /// Label with a mark of what the service was made from.
 pub(crate) const MARK: &str = "dvs.mark";
+/// Label with a digest of the service's secrets and configs, if it has any.
+pub(crate) const SECRETS: &str = "dvs.secrets";
 /// Label with the project's folder. Containers from before volumes had recorded owners lack it.
 pub(crate) const DIRECTORY: &str = "dvs.directory";
 
@@ -70,6 +76,21 @@ pub(super) struct Service {
     /// Changes when the words do.
     pub(super) mark: String,
     pub(super) dependencies: Vec<Dependency>,
+    pub(super) image: Option<ServiceImage>,
+    /// Its secrets and configs. The first release ignored them, so they are not part of the mark.
+    pub(super) secrets: Vec<Secret>,
+    /// Why one of those cannot be provided. This must not prevent `dvs down`.
+    pub(super) secret_error: Option<Failure>,
+    /// Targets of volumes with `nocopy` in the long form, which is not part of the mark either.
+    pub(super) no_copy: Vec<std::path::PathBuf>,
+}
+
+impl Service {
+    /// The value of the label [`SECRETS`].
+    pub(super) fn secrets_mark(&self) -> Option<String> {
+        let json = serde_json::to_vec(&self.secrets).ok().filter(|_| !self.secrets.is_empty())?;
+        Some(dvs_image::digest_of(&json).short().to_owned())
+    }
 }
 
 /// What files are read in.
@@ -93,6 +114,7 @@ pub(super) struct Surroundings<'a> {
 struct Context<'a> {
     around: Surroundings<'a>,
     project: &'a str,
+    root: Field<'a>,
     networks: Resources,
     volumes: Resources,
 }
@@ -163,17 +185,19 @@ fn translate(root: &Field<'_>, name: &str, around: Surroundings<'_>) -> Result<P
     for (key, field) in root.options()? {
         match key {
             "nodes" => project.nodes = Some(field.node_count()?),
-            "name" | "version" | "services" | "networks" | "volumes" => {}
-            "secrets" | "configs" => warnings
-                .push(format!("{key}: not built yet; services that need it will not find it")),
+            "name" | "version" | "services" | "networks" | "volumes" | "secrets" | "configs" => {}
             "include" => return Err(field.error(INCOMPLETE)),
-            _ => return Err(root.unknown(key, "name, nodes, services, networks, volumes")),
+            _ => {
+                return Err(
+                    root.unknown(key, "name, nodes, services, networks, volumes, secrets, configs")
+                );
+            }
         }
     }
     let networks = Resources::read(root.get("networks"), warnings)?;
     let volumes = Resources::read(root.get("volumes"), warnings)?;
     project.volumes = volumes.all(name);
-    let context = Context { around, project: name, networks, volumes };
+    let context = Context { around, project: name, root: root.clone(), networks, volumes };
     let mut services = BTreeMap::from_iter(root.require("services")?.entries()?);
     if services.len() > MAX_SERVICES {
         return Err(Failure::new(format!("services: more than {MAX_SERVICES}; split the project")));

@@ -11,7 +11,10 @@ fn merge_at(path: &[&str], base: &mut Value, over: Value) {
     let key = if let ["services", _, key @ ..] = path { key } else { &[] };
     let replaces = matches!(
         key,
-        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["environment" | "labels", _]
+        ["command" | "entrypoint"]
+            | ["healthcheck", "test"]
+            | ["environment" | "labels", _]
+            | ["build", "args" | "labels", _]
     );
     match (long_form(key, over), base) {
         (Value::Tagged(tagged), base) => {
@@ -49,9 +52,13 @@ fn long_form(key: &[&str], value: Value) -> Value {
     };
     let long = match (key, &value) {
         (_, Value::Tagged(_)) => None,
-        (["environment" | "labels"], Value::Sequence(_)) => to_mapping(|item| {
-            item.split_once('=').map_or((item, Value::Null), |(name, value)| (name, value.into()))
-        }),
+        (["build"], Value::String(_)) => to_mapping(|folder| ("context", folder.into())),
+        (["environment" | "labels"] | ["build", "args" | "labels"], Value::Sequence(_)) => {
+            to_mapping(|item| {
+                item.split_once('=')
+                    .map_or((item, Value::Null), |(name, value)| (name, value.into()))
+            })
+        }
         (["networks"], Value::Sequence(_)) => to_mapping(|name| (name, Value::Null)),
         (["depends_on"], _) => to_mapping(|name| {
             let defaults = [("condition", "service_started"), ("required", "true")];

@@ -7,10 +7,12 @@ mod compose;
 mod dotenv;
 mod field;
 mod files;
+mod images;
 mod interpolation;
 mod merge;
 mod ownership;
 mod request;
+mod secrets;
 pub(crate) mod up;
 mod yaml;
 

@@ -118,7 +118,10 @@ pub(super) fn create_volumes(
             share.host.clone_from(&before.host);
             continue;
         }
-        if is_anonymous && share.path.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        if is_anonymous
+            && service.image.is_none()
+            && share.path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
+        {
             print_warning(&format!(
                 "services.{}.volumes: {1} is a new, empty volume; for the host's folder write {1}:{1}",
                 service.name,

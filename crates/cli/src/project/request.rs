@@ -1,11 +1,11 @@
 //! Builds the requests for a project's containers and checks them, the same way for `dvs diff` and `dvs up`.
 
-use super::compose::{Condition, Project, Service};
-use super::ownership;
+use super::compose::{Condition, Project, SECRETS, Service};
+use super::{images, ownership, secrets};
 use crate::arguments::mounts::{self, Mount, Share, Source};
 use crate::arguments::verbs::Verb;
 use crate::arguments::{Command, CommandLine};
-use crate::failure::{Failure, of_clap};
+use crate::failure::{Failure, of_clap, print_warning};
 use crate::run::detached::{self, Parts};
 use clap::Parser;
 use dvs_api::protocol::Publish;
@@ -17,21 +17,31 @@ use std::path::Path;
 /// Variables of the caller that a service gets although it does not name them.
 const BASE: [&str; 5] = ["PATH", "HOME", "PWD", "LANG", "TERM"];
 
-fn failed(service: &Service, what: impl std::fmt::Display) -> Failure {
+pub(super) fn failed(service: &Service, what: impl std::fmt::Display) -> Failure {
     Failure::new(format!("services.{}: {what}", service.name))
 }
 
 /// Checks one service as `dvs run -d` would. Nothing is created.
 pub(super) fn build(service: &Service) -> Result<Parts, Failure> {
-    parts(service).map_err(|failure| failed(service, failure))
+    check(service, service.image.is_some() && images::id(service).is_none())
 }
 
-fn parts(service: &Service) -> Result<Parts, Failure> {
+/// The same. With `assume_image`, the checks that depend on the service's OCI image pass.
+pub(super) fn check(service: &Service, assume_image: bool) -> Result<Parts, Failure> {
+    service.secret_error.clone().map_or(Ok(()), Err)?;
+    parts(service, assume_image).map_err(|failure| failed(service, failure))
+}
+
+fn parts(service: &Service, assume_image: bool) -> Result<Parts, Failure> {
     let words = ["dvs", "run"].into_iter().chain(service.words.iter().map(String::as_str));
     let line = CommandLine::try_parse_from(words).map_err(|error| Failure::new(of_clap(&error)))?;
     let Command::Verb(Verb::Run(mut arguments)) = line.command else {
         return Err(Failure::new("it is no service"));
     };
+    if assume_image && service.image.is_some() {
+        images::check(service)?;
+        (arguments.assume_image, arguments.program.user) = (true, None);
+    }
     for word in std::mem::take(&mut arguments.volume) {
         arguments.sandbox.mount.push(Mount::Share(mounts::short(&word).map_err(Failure::new)?));
     }
@@ -41,15 +51,28 @@ fn parts(service: &Service) -> Result<Parts, Failure> {
         }
     }
     let (mut options, mut program, detached) = detached::request(&arguments)?;
+    for secret in &service.secrets {
+        match secrets::share(service, secret) {
+            // Such a service started without its secrets in the first release.
+            Err(failure) if service.image.is_none() => {
+                print_warning(&failed(service, failure).message)
+            }
+            share => options.shares.push(share?),
+        }
+    }
+    options.shares = crate::run::shares::ordered(options.shares)?;
+    options.labels.extend(service.secrets_mark().map(|mark| (SECRETS.to_owned(), mark)));
+    let has_image = Settings::of(&options)?.image.is_some();
     Settings::update(&mut options, |settings| {
-        settings.health_arguments.clone_from(&service.health_arguments);
+        settings.health_arguments.extend_from_slice(&service.health_arguments);
+        settings.image.iter_mut().for_each(|it| it.no_copy.extend_from_slice(&service.no_copy));
         settings.directories.extend(arguments.program.workdir.and(program.directory.clone()));
     })?;
     // A service does not depend on who starts it.
     let names: HashSet<&[u8]> =
         service.variables.iter().map(String::as_str).chain(BASE).map(str::as_bytes).collect();
     program.environment.retain(|text| {
-        text.0.split(|byte| *byte == b'=').next().is_some_and(|it| names.contains(it))
+        has_image || text.0.split(|byte| *byte == b'=').next().is_some_and(|it| names.contains(it))
     });
     dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
     Ok((options, program, detached))

@@ -1,9 +1,9 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
-use super::compose::{Condition, DIRECTORY, MARK, Project, SERVICE, Service};
+use super::compose::{Condition, DIRECTORY, MARK, Project, SECRETS, SERVICE, Service};
 use super::files::{self, Loaded};
 use super::ownership::{self, label};
-use super::request;
+use super::{images, request, secrets};
 use crate::arguments::ListArguments;
 use crate::arguments::containers::{DownArguments, ProjectArguments, UpArguments};
 use crate::containers;
@@ -67,9 +67,7 @@ fn plan(
         let found = ours().find(|container| label(container, SERVICE) == Some(&service.name));
         let step = match found {
             None => Step::Create,
-            Some(found) if is_forced(service) || label(found, MARK) != Some(&service.mark) => {
-                Step::Replace
-            }
+            Some(found) if is_forced(service) || has_changed(service, found) => Step::Replace,
             Some(found) if found.state == ContainerState::Exited => Step::Start,
             Some(_)
                 if service
@@ -94,6 +92,22 @@ fn plan(
         }
     }
     todo
+}
+
+fn has_changed(service: &Service, container: &ContainerDetails) -> bool {
+    let secrets = label(container, SECRETS);
+    // An upgrade must not replace a container of the first release, which ignored secrets.
+    let knows_secrets = secrets.or(label(container, DIRECTORY)).is_some();
+    label(container, MARK) != Some(&service.mark)
+        || knows_secrets && secrets != service.secrets_mark().as_deref()
+}
+
+/// Whether the name of a service's image now means another image than the one its container has.
+fn has_new_image(project: &Project, service: &Service, there: &[ContainerDetails]) -> bool {
+    let container = ownership::containers_of(project, there)
+        .find(|it| label(it, SERVICE) == Some(&service.name));
+    let used = container.and_then(|it| Settings::of(&it.options).ok()?.image);
+    used.zip(images::id(service)).is_some_and(|(used, id)| used.id != id)
 }
 
 /// The checked request of each service. `None`: it cannot be made any more, as when its snapshot is gone, and need not
@@ -154,12 +168,22 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let Loaded { project, directory } = files::load(&arguments.project, names, &there)?;
     let is_forced =
         |it: &Service| arguments.force_recreate && (names.is_empty() || names.contains(&it.name));
-    // All mistakes are found before anything is done.
-    let mut requests = requests(&project, &plan(&project, &there, &is_forced), &there)?;
+    let steps = |there: &[_]| {
+        plan(&project, there, &|it| is_forced(it) || has_new_image(&project, it, there))
+    };
+    for (service, step) in project.services.iter().zip(steps(&there)) {
+        if service.image.is_some() && matches!(step.step, Step::Create | Step::Replace) {
+            request::check(service, true)?;
+        }
+    }
+    images::provide(&project, arguments)?;
+    // All mistakes are found before a container is touched.
+    let mut requests = requests(&project, &steps(&there), &there)?;
     let client = detached::staying_node(nodes_needed(&project, &requests), &[])?;
     for (options, ..) in requests.iter().flatten() {
         Settings::check_support(&client, options)?;
-        run::shares::create_missing(&options.shares)?;
+        let shares = options.shares.iter().filter(|it| !secrets::is_generated(it));
+        run::shares::create_missing(&Vec::from_iter(shares.cloned()))?;
     }
     let words = project.services.iter().flat_map(|service| &service.words);
     run::warn_of_lowered(&client, words.filter_map(|word| word.strip_prefix("--ulimit=")));
@@ -168,7 +192,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     if directory.is_some() {
         ownership::adopt_volumes(&project, &there)?;
     }
-    let mut todo = plan(&project, &there, &is_forced);
+    let mut todo = steps(&there);
     // Orphans go first: a renamed service needs their ports and names.
     todo.sort_by_key(|step| step.step != Step::Remove);
     let mut done = Vec::new();
@@ -211,6 +235,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
                 if replaced.is_some() {
                     end(&name, ending.timeout)?;
                 }
+                secrets::create(service)?;
                 detached::start(&client, options, program, detached)?;
             }
         }
@@ -280,7 +305,7 @@ fn end(name: &str, seconds: Option<u32>) -> Result<(), Failure> {
     if containers::of_node(&home, true)?.iter().any(|found| found.info.name == name) {
         containers::ask(&home, ManageRequest::Remove { name: name.to_owned(), force: true })?;
     }
-    Ok(())
+    secrets::remove(name)
 }
 
 /// `dvs down`.
@@ -314,6 +339,13 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
             output::print_line(&format!("remove {}", step.container))?;
         }
     }
+    project
+        .services
+        .iter()
+        .filter(|it| {
+            !it.secrets.is_empty() && there.iter().all(|other| other.info.name != it.container)
+        })
+        .try_for_each(|it| secrets::remove(&it.container))?;
     if arguments.volumes {
         let removed =
             there.iter().filter(|it| todo.iter().any(|step| step.container == it.info.name));
@@ -333,7 +365,7 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
 pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
     let there = containers::of_all(true);
     let Loaded { project, .. } = files::load(arguments, &[], &there)?;
-    let mut todo = plan(&project, &there, &|_| false);
+    let mut todo = plan(&project, &there, &|it| has_new_image(&project, it, &there));
     let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);
     if needed > 1 && !dvs_store::folders::Folders::of_process().live_nodes().is_empty() {
         detached::staying_node(needed, &[])?;

@@ -73,24 +73,19 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
             "the nodes of --hosts end with their command, and -d waits for none; make a cluster that stays: dvs node add HOST",
         ));
     }
-    let (mut options, program) = run::options(arguments)?;
+    let (mut options, program, stored) = run::options(arguments)?;
     let restart = quantities::restart(&arguments.life.restart)?;
     if arguments.life.rm && restart != RestartPolicy::No {
         return Err(Failure::new(format!(
             "--rm and --restart {restart} exclude each other: leave one away"
         )));
     }
-    if let Some(word) = &arguments.life.health_start_interval {
-        let interval = milliseconds("--health-start-interval", word)?;
-        Settings::update(&mut options, |it| {
-            it.health_start_interval = (interval > 0).then_some(interval);
-        })?;
-    }
+    let image = stored.map(|it| it.defaults).unwrap_or_default();
     let detached = DetachedOptions {
         restart,
         remove_at_end: arguments.life.rm,
         open_input: arguments.program.interactive,
-        health: health(&arguments.life)?,
+        health: health(&arguments.life, &image, &mut options)?,
     };
     Ok((options, program, detached))
 }
@@ -107,6 +102,7 @@ pub(crate) fn start(
 ) -> Result<String, Failure> {
     Settings::check_support(client, &options)?;
     run::shares::create_missing(&options.shares)?;
+    run::stored::populate_volumes(&options)?;
     client.be_patient()?;
     let request = ManageRequest::Run(Box::new(options), Box::new(program), Box::new(detached));
     match client.ask(&Request::Manage(request))? {
@@ -187,19 +183,47 @@ fn milliseconds(option: &str, word: &str) -> Result<u64, Failure> {
     times::duration(option, word).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn health(arguments: &LifeArguments) -> Result<Option<HealthOptions>, Failure> {
-    let Some(command) = &arguments.health_cmd else { return Ok(None) };
-    let interval = milliseconds("--health-interval", &arguments.health_interval)?;
-    let timeout = milliseconds("--health-timeout", &arguments.health_timeout)?;
+/// The health check of the command line or the image. What [`HealthOptions`] lacks goes into the settings.
+fn health(
+    arguments: &LifeArguments,
+    image: &dvs_image::config::Defaults,
+    options: &mut dvs_api::protocol::ContainerOptions,
+) -> Result<Option<HealthOptions>, Failure> {
+    let check = &image.healthcheck;
+    let time = |name: &str, word: &Option<String>, nanoseconds: u64, default| match word {
+        Some(word) => milliseconds(&format!("--health-{name}"), word),
+        None => Ok(if nanoseconds == 0 { default } else { nanoseconds.div_ceil(1_000_000) }),
+    };
+    let start_interval =
+        time("start-interval", &arguments.health_start_interval, check.start_interval, 0)?;
+    let words = match check.test.split_first() {
+        _ if arguments.no_healthcheck || arguments.health_cmd.is_some() => Vec::new(),
+        Some((kind, words)) if kind == "CMD" => words.to_vec(),
+        Some((kind, words)) if kind == "CMD-SHELL" => image.in_shell(&words.join(" ")),
+        _ => Vec::new(),
+    };
+    let of_image =
+        shlex::try_join(words.iter().map(String::as_str)).ok().filter(|it| !it.is_empty());
+    Settings::update(options, |it| {
+        it.health_start_interval = (start_interval > 0).then_some(start_interval);
+        it.health_arguments = words;
+    })?;
+    let Some(command) = arguments.health_cmd.clone().or(of_image) else { return Ok(None) };
+    let interval = time("interval", &arguments.health_interval, check.interval, 30_000)?;
+    let timeout = time("timeout", &arguments.health_timeout, check.timeout, 30_000)?;
     if interval == 0 || timeout == 0 {
         return Err(Failure::new("--health-interval and --health-timeout must be above 0"));
     }
     Ok(Some(HealthOptions {
-        command: command.clone(),
+        command,
         interval,
         timeout,
-        retries: arguments.health_retries,
-        start_period: milliseconds("--health-start-period", &arguments.health_start_period)?,
+        retries: arguments.health_retries.unwrap_or(if check.retries == 0 {
+            3
+        } else {
+            check.retries
+        }),
+        start_period: time("start-period", &arguments.health_start_period, check.start_period, 0)?,
     }))
 }
 

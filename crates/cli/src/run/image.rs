@@ -1,43 +1,74 @@
 //! What a container's files begin with: `--image` and `--layer`.
 
+use super::stored::Stored;
+use crate::arguments::RunArguments;
 use crate::failure::Failure;
+use crate::images::{self, pull::PullPolicy};
 use dvs_api::error::reason;
+use dvs_api::guest::Vos;
 use dvs_api::protocol::ImageOption;
 use dvs_store::folders::Folders;
 use std::path::{Path, PathBuf};
 
-/// The image that the options name; paths may be relative to `current`.
+/// Makes `--image` name an OCI image, even if there is a folder of that name.
+pub(crate) const OCI_PREFIX: &str = "docker://";
+
+/// The folders below a container's own files, and the OCI image that they belong to.
+pub(super) type Root = (ImageOption, Option<Stored>);
+
+/// The image that the options name; paths may be relative to `current`. A missing OCI image is pulled.
 ///
 /// # Errors
 /// A sentence that quotes the option.
-pub(super) fn image(
-    word: &Path,
-    layers: &[PathBuf],
-    current: &Path,
-) -> Result<ImageOption, Failure> {
-    if let Some(name) = word.to_str().and_then(|word| word.strip_prefix(ImageOption::SNAPSHOT)) {
+pub(super) fn image(arguments: &RunArguments, current: &Path) -> Result<Root, Failure> {
+    let (word, layers) = (arguments.image.as_path(), &arguments.layer);
+    let text = word.to_str().unwrap_or_default();
+    if let Some(name) = text.strip_prefix(ImageOption::SNAPSHOT) {
         if !layers.is_empty() {
             return Err(Failure::new(
                 "--layer: a snapshot has the layers of its container, and takes no others",
             ));
         }
         let snapshot = dvs_store::snapshots::describe(&Folders::of_process().state, name)?;
-        return Ok(ImageOption::new(snapshot.image, snapshot.layers, Some(name.to_owned())));
+        let id = snapshot.image.as_ref().and_then(|root| images::store().layout.id_of_root(root));
+        let mut stored = id
+            .map(|id| Stored::obtain(&id.to_string(), PullPolicy::Never, true))
+            .transpose()?
+            .map(|it| it.1);
+        stored.iter_mut().for_each(|it| text.clone_into(&mut it.name));
+        return Ok((
+            ImageOption::new(snapshot.image, snapshot.layers, Some(name.to_owned())),
+            stored,
+        ));
     }
-    let lowest = (word != Path::new("host")).then(|| folder(&current.join(word)));
-    let lowest = lowest.transpose().map_err(|what| {
-        Failure::new(format!(
-            "--image {}: {what}; give 'host', snapshot:NAME or a folder with a root file system",
-            word.display()
-        ))
-    })?;
     let layer = |word: &PathBuf| {
         let wrong = |what: &str| Failure::new(format!("--layer {}: {what}", word.display()));
         let real = folder(&current.join(word)).map_err(|what| wrong(&what))?;
         real.ok_or_else(|| wrong("the host's root can only be the image itself"))
     };
-    let layers = layers.iter().map(layer).collect::<Result<_, _>>()?;
-    Ok(ImageOption::new(lowest.flatten(), layers, None))
+    let layers: Vec<PathBuf> = layers.iter().map(layer).collect::<Result<_, _>>()?;
+    let is_host = word == Path::new("host");
+    let is_oci = !is_host && dvs_image::Name::parse(text).is_ok() && !current.join(word).is_dir();
+    if let Some(name) = text.strip_prefix(OCI_PREFIX).or(is_oci.then_some(text)) {
+        // Other guests refuse the image, so it need not be pulled for them.
+        let (below, stored) = if arguments.assume_image || arguments.guest.vos() != Vos::Linux {
+            Stored::assume(name)?
+        } else {
+            Stored::obtain(name, arguments.pull.unwrap_or_default(), arguments.quiet)?
+        };
+        let layers = [below.layers(), &layers].concat();
+        return Ok((
+            ImageOption::new(below.folder().map(Path::to_owned), layers, None),
+            Some(stored),
+        ));
+    }
+    let lowest = (!is_host).then(|| folder(&current.join(word))).transpose().map_err(|what| {
+        Failure::new(format!(
+            "--image {}: {what}; give 'host', snapshot:NAME, a folder with a root file system, or an image's name in lower case",
+            word.display()
+        ))
+    })?;
+    Ok((ImageOption::new(lowest.flatten(), layers, None), None))
 }
 
 /// A folder that can be read, without links; none for the host's root.
@@ -57,7 +88,9 @@ mod tests {
 
     fn parse(word: &str, layers: &[&str]) -> Result<ImageOption, Failure> {
         let layers: Vec<PathBuf> = layers.iter().map(PathBuf::from).collect();
-        image(Path::new(word), &layers, Path::new("/"))
+        let arguments =
+            RunArguments { image: word.into(), layer: layers, ..RunArguments::default() };
+        image(&arguments, Path::new("/")).map(|it| it.0)
     }
 
     #[test]

@@ -3,10 +3,11 @@
 pub(crate) mod detached;
 pub(crate) mod environment;
 pub(crate) mod host_view;
-mod image;
+pub(crate) mod image;
 pub(crate) mod ports;
 pub(crate) mod sandbox;
 pub(crate) mod shares;
+mod stored;
 mod toolchains;
 
 use crate::arguments::mounts::Mount;
@@ -37,26 +38,47 @@ use dvs_sys::process;
 use environment::Sources;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
+use stored::Stored;
+
+/// The programs of an OCI image do not depend on the caller's file creation mask.
+pub(crate) const IMAGE_UMASK: u32 = 0o022;
 
 /// `dvs run`.
 ///
 /// # Errors
 /// When the program did not come to run.
-pub(crate) fn run(arguments: RunArguments) -> Result<u8, Failure> {
+pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
+    start(arguments).map_err(|failure| {
+        shares::remove_anonymous(&Folders::of_process().state);
+        stored::suggest_image(arguments, failure)
+    })
+}
+
+fn start(arguments: &RunArguments) -> Result<u8, Failure> {
     if arguments.life.detach {
-        return detached::run(&arguments);
+        return detached::run(arguments);
     }
     if let Some(keys) = &arguments.life.detach_keys {
-        return detached::run_attached(&arguments, keys);
+        return detached::run_attached(arguments, keys);
     }
     if arguments.life.restart != "no" || arguments.life.health_cmd.is_some() {
         return Err(Failure::new(
             "--restart and --health-cmd are for containers that their node keeps; add -d",
         ));
     }
+    let (options, program, _) = options(arguments)?;
+    stored::populate_volumes(&options)?;
+    in_foreground(arguments, options, program)
+}
+
+/// Runs a container to its end. `arguments` selects its nodes and its streams.
+pub(crate) fn in_foreground(
+    arguments: &RunArguments,
+    options: ContainerOptions,
+    mut program: ProgramOptions,
+) -> Result<u8, Failure> {
     let stats = arguments.stats;
     let signals = Signals::take()?;
-    let (options, mut program) = options(&arguments)?;
     program.ignored_signals = signals.ignored();
     let streams = Streams::arrange(arguments.program.interactive, arguments.program.tty, None)?;
     program.terminal = streams.terminal();
@@ -189,7 +211,7 @@ fn exit_code(ended: &Ended) -> u8 {
 /// For options that make no sense.
 pub(crate) fn options(
     arguments: &RunArguments,
-) -> Result<(ContainerOptions, ProgramOptions), Failure> {
+) -> Result<(ContainerOptions, ProgramOptions, Option<Stored>), Failure> {
     let current = std::env::current_dir().map_err(|error| {
         Failure::new(format!("the current folder: {}; change to one that exists", reason(&error)))
     })?;
@@ -199,13 +221,18 @@ pub(crate) fn options(
     if let Some(name) = &arguments.hostname {
         names::check("host", name)?;
     }
+    let (image, stored) = image::image(arguments, &current)?;
+    let default_directory = stored.as_ref().map_or_else(|| current.clone(), Stored::directory);
     let directory = match &arguments.program.workdir {
-        Some(directory) => inside(directory, &current)?,
-        None => current.clone(),
+        Some(directory) => inside(directory, &default_directory)?,
+        None => default_directory,
     };
-    let shared = all_shares(arguments, &current)?;
-    let image = image::image(&arguments.image, &arguments.layer, &current)?;
+    let shared = all_shares(arguments, &current, stored.as_ref())?;
     let mut settings = Settings::default();
+    let is_root = |user: &String| user.split(':').all(|it| ["", "0", "root"].contains(&it));
+    let needs_users = stored.is_some() || !arguments.program.user.iter().all(is_root);
+    settings.subordinate_ids =
+        arguments.subordinate_ids.unwrap_or_else(|| needs_users && has_subordinate_ids());
     settings.host_view = host_view::find(arguments, &image, &current, &shared)?;
     arguments.sandbox.apply(&mut settings, &shared)?;
     arguments.resources.apply(&mut settings)?;
@@ -219,14 +246,23 @@ pub(crate) fn options(
             || arguments.home.is_some() && shares::shows(&shared, &home)
     });
     let shows = |home: &Path| keeps_home || shares::shows(&shared, home);
-    let mut command = arguments.command.clone();
+    let mut command = match &stored {
+        Some(stored) if arguments.life.entrypoint.is_none() => {
+            stored.command(&arguments.command)?
+        }
+        _ => arguments.command.clone(),
+    };
     if let Some(entrypoint) = arguments.life.entrypoint.as_ref().filter(|word| !word.is_empty()) {
         command.insert(0, entrypoint.clone());
     }
     guests::apply(arguments, &current, &shared, (&mut settings, &mut command))?;
     let has_linux_tree = arguments.guest.has_linux_tree();
-    let mut program =
-        program(&arguments.program, command, &shows, (has_linux_tree, arguments.program.tty))?;
+    let mut program = program(
+        &arguments.program,
+        command,
+        &shows,
+        (has_linux_tree && stored.is_none(), arguments.program.tty),
+    )?;
     program.terminal = arguments.program.tty.then_some(UNSEEN_TERMINAL);
     for word in &arguments.life.ulimit {
         let limit = named_signals::ulimit(word)?;
@@ -266,15 +302,28 @@ pub(crate) fn options(
             .transpose()?,
         stop_seconds: arguments.life.stop_timeout,
     };
+    if let Some(stored) = &stored {
+        stored.complete(arguments, (&mut options, &mut settings), &mut program)?;
+    }
     Settings::update(&mut options, |it| *it = settings)?;
     dvs_runtime::guest::configure(&mut options, &program)?;
-    Ok((options, program))
+    Ok((options, program, stored))
 }
 
-/// The home folder, the working directory, `-v` and `--mount`.
-fn all_shares(arguments: &RunArguments, current: &Path) -> Result<Vec<ShareOption>, Failure> {
+/// Whether the caller is an ordinary user with subordinate ids.
+pub(crate) fn has_subordinate_ids() -> bool {
+    process::effective_ids().0 != 0 && dvs_sys::subordinate::maps().is_ok()
+}
+
+/// The home folder, the working directory, `-v`, `--mount` and the image's volumes.
+fn all_shares(
+    arguments: &RunArguments,
+    current: &Path,
+    stored: Option<&Stored>,
+) -> Result<Vec<ShareOption>, Failure> {
     let mut shared = Vec::from_iter(host_view::home_share(arguments)?);
     match shares::working_directory(current, arguments.isolated) {
+        _ if stored.is_some() => {}
         // Inside a writable home, a second share would make renames out of it fail.
         Ok(share)
             if shared
@@ -294,6 +343,9 @@ fn all_shares(arguments: &RunArguments, current: &Path) -> Result<Vec<ShareOptio
         let target = share.target.clone().unwrap_or_default();
         let failed = |what| Failure::new(format!("the mount at {}: {what}", target.display()));
         shared.push(shares::resolve(share, current, &state).map_err(failed)?);
+    }
+    if let Some(stored) = stored {
+        stored.add_volumes(arguments, &mut shared)?;
     }
     let tmpfs = arguments.sandbox.all_tmpfs();
     if let Some(share) = shared.iter().find(|share| tmpfs.contains_key(share.path.as_path())) {

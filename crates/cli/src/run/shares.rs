@@ -18,6 +18,9 @@ const SYSTEM: [&str; 15] = [
 /// Places that are the kernel's: nothing of the host can be shown in or below them.
 const KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
 
+/// How the refusal to share such a folder begins.
+pub(super) const SYSTEM_FOLDER: &str = "the current folder would be shared with the container";
+
 /// The anonymous volumes that this command has named.
 static ANONYMOUS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -30,7 +33,7 @@ pub(crate) fn working_directory(current: &Path, isolated: bool) -> Result<ShareO
     let kernel = KERNEL.iter().any(|folder| current.starts_with(folder));
     if current == Path::new("/") || kernel || (system && !isolated) {
         return Err(Failure::new(format!(
-            "the current folder would be shared with the container, and {} is the system's; change to a folder of your own, or give -w DIR and share with -v what is needed",
+            "{SYSTEM_FOLDER}, and {} is the system's; change to a folder of your own, or give -w DIR and share with -v what is needed",
             current.display()
         )));
     }
@@ -106,7 +109,17 @@ pub(crate) fn create_missing(shares: &[ShareOption]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Removes the anonymous volumes of a followed container that has ended.
+/// The anonymous volumes that this command has named for these shares.
+pub(super) fn anonymous_among(shares: &[ShareOption]) -> Vec<String> {
+    let names = dvs_api::sync::lock(&ANONYMOUS);
+    names
+        .iter()
+        .filter(|name| shares.iter().any(|share| share.host.ends_with(name)))
+        .cloned()
+        .collect()
+}
+
+/// Removes the anonymous volumes of a container that has ended in the foreground, or has failed to start.
 pub(super) fn remove_anonymous(state: &Path) {
     let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     for name in names.iter().filter(|name| volumes::folder(state, name).exists()) {

@@ -267,7 +267,7 @@ fn mistakes_in_a_file_are_found_before_anything_is_done() {
     wrong("services: [", &["dvs.yaml", "line"]);
     wrong("services: {web: {command: x, frob: 1}}", &["services.web", "'frob'"]);
     wrong("services: {web: {command: x, cpus: many}}", &["services.web", "--cpus many"]);
-    wrong("services: {web: {command: x, image: nginx}}", &["services.web.image", "registries"]);
+    wrong("services: {web: {command: x, image: Nginx}}", &["services.web.image", "lower case"]);
     world.nothing_left();
 }
 

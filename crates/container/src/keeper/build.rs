@@ -23,8 +23,8 @@ use dvs_sys::capability;
 use dvs_sys::descriptor::{self, Poll, SocketKind};
 use dvs_sys::namespace::{self, IdRange};
 use dvs_sys::process::{self, CloneOptions, SingleThreaded};
-use dvs_sys::seccomp;
 use dvs_sys::untrapped::{self, Untrapped};
+use dvs_sys::{seccomp, subordinate};
 use serde::{Deserialize, Serialize};
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
@@ -110,11 +110,19 @@ pub(super) fn prepare(
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         BuildError::new(format!("enter the cgroup {}", file.display()), errno)
     })?;
-    // Without privilege, groups must be denied before the map may be written.
-    let deny_groups = process::effective_ids().0 != 0;
     let (users, groups) = (ranges(&spec.users), ranges(&spec.groups));
-    namespace::write_id_maps(child.pid, &users, &groups, deny_groups)
-        .step("map user and group ids (more than one id needs root)")?;
+    let is_rootless = process::effective_ids().0 != 0;
+    let has_subordinate_ids = is_rootless && users.len() > 1;
+    // Without privilege, groups must be denied before the map may be written.
+    let deny_groups = is_rootless && !has_subordinate_ids;
+    if has_subordinate_ids {
+        subordinate::write_maps(child.pid, &subordinate::Maps { users, groups }).map_err(
+            |error| BuildError::new(format!("map subordinate ids ({error})"), libc::EPERM),
+        )?;
+    } else {
+        namespace::write_id_maps(child.pid, &users, &groups, deny_groups)
+            .step("map user and group ids (more than one id needs root)")?;
+    }
     // All files of the child in /proc are written: nobody needs to look at this process any more.
     process::set_dumpable(false).step("become undumpable")?;
     frame::send(ours.as_fd(), &deny_groups, &[]).step("start the launcher")?;

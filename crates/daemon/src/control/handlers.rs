@@ -135,7 +135,16 @@ impl Host {
     /// Forgets a detached container that has ended.
     pub(crate) fn remove_detached(&self, entry: &Arc<Entry>) {
         let name = entry.name();
+        let details = entry.details(false);
         self.detached().remove(entry);
+        if details.detached_options.remove_at_end {
+            let state = &self.config().state;
+            for volume in details.options.anonymous_volumes() {
+                if let Err(error) = dvs_store::volumes::remove(state, &volume) {
+                    log::warn!("{error}");
+                }
+            }
+        }
         self.events().tell("destroy", &name, Vec::new());
     }
 

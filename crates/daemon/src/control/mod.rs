@@ -315,6 +315,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
         Request::CheckSettings(options) => {
             dvs_api::settings::Settings::of(&options).map(|_| Response::Done)
         }
+        Request::Image(request) => crate::images::forward(host, &request).map(Response::Image),
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
         Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),

@@ -50,7 +50,11 @@ impl Host {
         let entry = self.detached_files(container)?;
         let opened = Opened::new(&self.config().state, name)?;
         let (info, saved) = (entry.details(false).info, &opened.checkpoint);
-        if (&info.image, &info.command) != (&saved.image, &saved.command) {
+        // A tag can have moved to another image.
+        let root = dvs_store::checkpoints::image_folder(&self.config().state, name);
+        if (&info.image, &info.command) != (&saved.image, &saved.command)
+            || root.as_deref() != entry.options().0.image.folder()
+        {
             return Err(ErrorKind::InvalidInput.error(format!(
                 "checkpoint {name} is of container {}, which had another image or command than {container}; see: dvs checkpoint ls",
                 saved.container

@@ -223,7 +223,7 @@ impl Entry {
                 name: record.name.clone(),
                 id: record.number.clone(),
                 nodes: record.nodes.clone(),
-                image: record.options.image.to_string(),
+                image: record.options.image_name(),
                 placement: record.options.placement.to_string(),
                 command: command.join(" "),
                 created: record.created,

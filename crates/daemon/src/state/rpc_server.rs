@@ -1,7 +1,7 @@
 //! What a daemon answers those of other nodes: its parts of containers whose home is elsewhere.
 
 use super::{Host, Served};
-use crate::{peers, tunnel};
+use crate::{images, peers, tunnel};
 use dvs_api::protocol::Failure;
 use dvs_api::rpc::{self, encode_stable};
 use dvs_api::sync::lock;
@@ -31,7 +31,9 @@ impl Host {
         let Some(reply) = message.take_reply() else { return };
         let host = Arc::clone(self);
         let answer: Result<Box<dyn FnOnce() -> Vec<u8> + Send>, String> =
-            if rpc::is_stable(&message.body) {
+            if let Ok(call) = rpc::decode_stable::<images::Call>(&message.body) {
+                Ok(Box::new(move || images::answer(&host, &call)))
+            } else if rpc::is_stable(&message.body) {
                 rpc::decode_stable(&message.body).map(|call| {
                     log::debug!("node {from} asks: {call:?}");
                     Box::new(move || encode_stable(&peers::answer(&host, from, call))) as _

@@ -105,9 +105,10 @@ impl FileService {
                 }
             }
         }
-        let upper = folder.join("upper");
-        let is_clone = prepare(&upper, false)?;
-        let server = Mutex::new(Some(Arc::new(open(&upper, is_clone).map_err(failed)?)));
+        let output = Settings::of(files.options)?.output_layer;
+        let upper = output.clone().unwrap_or_else(|| folder.join("upper"));
+        let has_marks = prepare(&upper, false)? || output.is_some();
+        let server = Mutex::new(Some(Arc::new(open(&upper, has_marks).map_err(failed)?)));
         Ok(FileService { server, clients, upper, is_kept: false, is_lasting })
     }
 
@@ -344,6 +345,7 @@ impl Files<'_> {
             self.options.shares.iter().filter(|it| it.host.parent() == Some(&all_volumes));
         let mut layout = LayoutOptions::default();
         layout.read_only = settings.read_only;
+        layout.stored_owners = settings.subordinate_ids;
         layout.hosts = settings.extra_hosts;
         layout.directories = settings.directories;
         layout.directories.extend(settings.sandbox.tmpfs.into_iter().map(|tmpfs| tmpfs.path));

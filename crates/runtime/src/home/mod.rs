@@ -183,7 +183,7 @@ impl Home {
         let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image);
         // One that has removed its user while it ran must still be taken over.
         let identity = resolve(&written).or_else(|_| resolve(&[]))?;
-        check_user(&identity)?;
+        check_user(&identity, &settings)?;
         let failed =
             |error: &dyn std::fmt::Display| Failure::new(format!("container {name}: {error}"));
         let reserved = match lasting.as_ref().and_then(|lasting| lasting.ports()) {
@@ -201,7 +201,7 @@ impl Home {
             let ascending: BTreeSet<u16> = members.iter().map(|(node, _)| *node).collect();
             ascending.into_iter().collect::<Vec<u16>>()
         });
-        let single = (identity.uid, identity.gid);
+        let single = if settings.subordinate_ids { (0, 0) } else { (identity.uid, identity.gid) };
         let hostname = options.hostname.as_deref().unwrap_or(&name);
         let wanted = Files { options: &options, single, hostname };
         let (folder, clients, files, ready) = match folder {
@@ -258,6 +258,7 @@ impl Home {
             memory,
             pids,
             single,
+            subordinate_ids: settings.subordinate_ids,
             own_usr,
             clock_lead,
             binds: files.binds(&wanted),
@@ -333,7 +334,7 @@ impl Home {
             name: name.clone(),
             id: format!("{id:x}"),
             nodes: members.iter().map(|(_, name)| name.clone()).collect(),
-            image: options.image.to_string(),
+            image: options.image_name(),
             placement: options.placement.to_string(),
             command,
             created: u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0),
@@ -630,10 +631,10 @@ impl Home {
         let first = matches!(follower, Follower::First);
         let written = std::slice::from_ref(self.files.upper());
         let identity = users::resolve(options.user.as_deref(), written, &self.image)?;
-        let single = check_user(&identity)?;
         let base = if first { &[][..] } else { &self.defaults.environment };
         let container = lock(&self.options).clone();
         let settings = &Settings::of(&container)?;
+        let single = check_user(&identity, settings)?;
         let nodes = self.description.members.len();
         let context =
             Context { options: &container, settings, nodes, is_first: first, single_id: single };
@@ -643,8 +644,8 @@ impl Home {
             _ => None,
         };
         spec.hold = noted.is_some();
-        let outside = |id: u32| self.part.ids.outside(id).unwrap_or(id);
-        let owner = (outside(identity.uid), outside(identity.gid));
+        let ids = [(&self.part.ids, identity.uid), (&self.part.group_ids, identity.gid)];
+        let owner = ids.map(|(map, id)| map.outside(id).unwrap_or(id)).into();
         let (descriptors, master) = match options.terminal {
             Some(size) => {
                 let (master, slaves) =

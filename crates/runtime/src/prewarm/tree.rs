@@ -96,7 +96,9 @@ impl Ahead {
     /// Whether a container with these options can have such a tree.
     pub fn suits(options: &ContainerOptions, nodes: usize) -> bool {
         let plain = options.image == ImageOption::Host && options.network != NetworkOption::Host;
-        nodes == 1 && plain && !crate::limits::need_cgroups(options)
+        let has_default_ids =
+            dvs_api::settings::Settings::of(options).is_ok_and(|it| !it.subordinate_ids);
+        nodes == 1 && plain && has_default_ids && !crate::limits::need_cgroups(options)
     }
 
     /// Whether what was looked at in the image has not been changed since.

@@ -46,6 +46,8 @@ pub struct LayoutOptions {
     pub toolchains: Vec<PathBuf>,
     /// Shares that, while empty, take the owner and mode of the directory that they cover.
     pub volumes: Vec<PathBuf>,
+    /// A rootless server uses [stored owners](crate::tree::host::stored) in the image and in shares.
+    pub stored_owners: bool,
 }
 
 /// The read-only part of a tree.

@@ -4,22 +4,21 @@
 //! spelling and order must stay the same between releases.
 
 use super::{Context, Failure, Field, INCOMPLETE, MARK, PROJECT, SERVICE, Service, WEAKER};
-use super::{expand_home, unset_warnings, volumes};
+use super::{expand_home, images, secrets, unset_warnings, volumes};
 use crate::arguments::times;
 use crate::project::dotenv::Variables;
-use crate::run::ports;
-use dvs_api::protocol::ImageOption;
+use crate::run::{image::OCI_PREFIX, ports};
 use std::collections::{HashMap, HashSet};
 
 /// The network of services that name none.
 const DEFAULT: &str = "default";
 /// Keys of compose's services that are warned about.
-const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_parent configs cpu_count \
+const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_parent cpu_count \
     cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset credential_spec \
     develop dns dns_opt dns_search domainname external_links group_add ipc isolation \
     label_file links logging mac_address mem_reservation mem_swappiness memswap_limit \
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
-    secrets storage_opt sysctls userns_mode uts";
+    storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
 const SCALARS: [(&str, &str); 21] = [
     ("vos", "--vos"),
@@ -68,6 +67,7 @@ pub(super) fn translate(
     let service = Service {
         name: name.to_owned(),
         container: format!("{}-{name}", context.project),
+        image: images::translate(context, name, field, warnings)?,
         ..Service::default()
     };
     let (switches, entrypoint, command, environment) = Default::default();
@@ -82,8 +82,15 @@ pub(super) fn translate(
     if let Some(files) = field.get("env_file") {
         translator.env_files(&files)?;
     }
-    if translator.command.is_empty() && translator.entrypoint.is_none() {
-        return Err(field.error("no command; without an image from a registry it has to be said"));
+    if let Some(image) = &translator.service.image {
+        translator.add("--image", format!("{OCI_PREFIX}{}", image.name));
+        let is_empty =
+            |it: Field<'_>| it.value == "" || it.texts().is_ok_and(|words| words.is_empty());
+        if field.get("entrypoint").is_some_and(is_empty) {
+            translator.add("--entrypoint", "");
+        }
+    } else if translator.command.is_empty() && translator.entrypoint.is_none() {
+        return Err(field.error("no command; give one, or an image that has one"));
     }
     Ok(translator.finish())
 }
@@ -114,10 +121,23 @@ impl Translator<'_> {
                 }
             }
             "container_name" => self.service.container = field.text()?,
-            "image" => self.add("--image", image(field)?),
+            "image" | "build" | "pull_policy" | "platform" if self.service.image.is_some() => {}
+            "image" => self.add("--image", field.text()?),
+            "secrets" | "configs" => {
+                for item in field.items()? {
+                    match secrets::translate(self.context, key, &item) {
+                        Ok(secret) => self.service.secrets.push(secret),
+                        Err(failure) if self.service.image.is_some() => {
+                            self.service.secret_error = Some(failure)
+                        }
+                        Err(failure) => self.warnings.push(failure.message),
+                    }
+                }
+            }
             "volumes" => {
                 for entry in volumes::translate(self.context, field)? {
                     self.service.words.push(entry.word);
+                    self.service.no_copy.extend(entry.target.filter(|_| entry.no_copy));
                     self.service.folders.extend(entry.folder);
                     self.service.volumes.extend(entry.volume);
                 }
@@ -341,13 +361,17 @@ impl Translator<'_> {
             "test, interval, timeout, retries, start_period, start_interval, disable",
         )?;
         let test = match field.get("test") {
-            _ if field.flag_of("disable", false)? => return Ok(()),
+            _ if field.flag_of("disable", false)? => vec!["NONE".to_owned()],
             Some(test) if test.value.is_sequence() => test.texts()?,
             Some(test) => vec!["CMD-SHELL".to_owned(), test.text()?],
             None => Vec::new(),
         };
         let command = match test.split_first().map(|(kind, words)| (kind.as_str(), words)) {
-            Some(("NONE", _)) => return Ok(()),
+            Some(("NONE", _)) => {
+                self.switches
+                    .extend(self.service.image.is_some().then(|| "--no-healthcheck".into()));
+                return Ok(());
+            }
             None => None,
             Some(("CMD-SHELL", words)) => Some(words.join(" ")),
             Some(("CMD", words @ [_, ..])) => {
@@ -416,31 +440,24 @@ impl Translator<'_> {
 
 fn refusal(service: &Field<'_>, key: &str, field: &Field<'_>) -> Failure {
     match key {
-        "build" => field.error("images are not built by dvs; name a folder with a root file system as image, or leave it away for the host's files"),
         "security_opt" | "runtime" => field.error(WEAKER),
         "extends" | "volumes_from" => field.error(INCOMPLETE),
-        "privileged" | "devices" | "device_cgroup_rules" | "gpus" => field.error("a container never gets a privilege of the host; leave it away"),
-        _ => service.unknown(key, "command, image, volumes, environment, restart, nodes, place, depends_on, ..."),
+        "privileged" | "devices" | "device_cgroup_rules" | "gpus" => {
+            field.error("a container never gets a privilege of the host; leave it away")
+        }
+        _ => service.unknown(
+            key,
+            "command, image, volumes, environment, restart, nodes, place, depends_on, ...",
+        ),
     }
 }
 
 /// The names and values of `environment` or `labels`.
-fn pairs(field: &Field<'_>) -> Result<Vec<(String, Option<String>)>, Failure> {
+pub(super) fn pairs(field: &Field<'_>) -> Result<Vec<(String, Option<String>)>, Failure> {
     let entries =
         field.entries().map_err(|_| field.error("write NAME: VALUE, or a list of NAME=VALUE"))?;
     let value = |field: Field<'_>| (!field.value.is_null()).then(|| field.text()).transpose();
     entries.into_iter().map(|(name, field)| Ok((name.to_owned(), value(field)?))).collect()
-}
-
-/// A path stays one; anything else would be an image of a registry.
-fn image(field: &Field<'_>) -> Result<String, Failure> {
-    let word = field.text()?;
-    if word == "host" || word.starts_with(ImageOption::SNAPSHOT) || word.starts_with(['.', '/']) {
-        return Ok(word);
-    }
-    Err(field.error(format!(
-        "images from registries are not built yet ('{word}'); give host, or a folder with a root file system as ./FOLDER"
-    )))
 }
 
 fn long_port(field: &Field<'_>) -> Result<String, Failure> {

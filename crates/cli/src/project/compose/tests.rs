@@ -198,8 +198,8 @@ fn mistakes_are_named_with_their_place() {
     wrong("services: {web: {}}", "services.web: no command");
     wrong("services: {web: {command: x, frob: 1}}", "'frob'");
     wrong("services: {web: {command: \"'x\"}}", "services.web.command: a quotation mark");
-    wrong("services: {web: {command: x, image: nginx}}", "registries");
-    wrong("services: {web: {command: x, build: .}}", "services.web.build");
+    wrong("services: {web: {command: x, image: Nginx}}", "lower case");
+    wrong("services: {web: {command: x, build: {ssh: [a]}}}", "services.web.build.ssh");
     wrong("services: {web: {command: x, privileged: true}}", "privilege");
     wrong("services: {web: {command: x, security_opt: [a]}}", "less confinement");
     wrong("services: {web: {command: x, volumes: [./data]}}", "anonymous volume");

@@ -13,7 +13,8 @@ pub(super) struct Entry {
     /// A host folder to create if it is missing.
     pub(super) folder: Option<String>,
     pub(super) volume: Option<Resource>,
-    target: Option<PathBuf>,
+    pub(super) target: Option<PathBuf>,
+    pub(super) no_copy: bool,
 }
 
 /// Translates all entries. Of several with one target, the last counts.
@@ -21,7 +22,9 @@ pub(super) fn translate(context: &Context<'_>, field: &Field<'_>) -> Result<Vec<
     let mut entries: Vec<Entry> = Vec::new();
     for item in field.items()? {
         let entry = if item.value.is_mapping() {
-            long(context, &item)?
+            let no_copy =
+                item.get("volume").is_some_and(|it| it.flag_of("nocopy", false) == Ok(true));
+            Entry { no_copy, ..long(context, &item)? }
         } else {
             short(context, &item, &item.text()?)?
         };

@@ -1,7 +1,6 @@
 //! Who has a socket open, as `/proc` shows it.
 
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 
 use dvs_sys::task;
 
@@ -64,9 +63,7 @@ pub(super) fn find(inode: u64, program: Option<u32>, reaper: u32) -> Option<Hold
 
 fn search(inode: u64, ancestors: Vec<u32>, most: usize) -> Option<Holder> {
     let descriptors = task::descendants(ancestors).flat_map(|process| {
-        let entries = PathBuf::from(format!("/proc/{process}/fd")).read_dir();
-        let entries = entries.into_iter().flatten().map_while(Result::ok);
-        let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let numbers = dvs_sys::guest_file::descriptor_numbers(process).into_iter();
         numbers.map(move |number| Holder { process, number })
     });
     descriptors.take(most).find(|holder| holder.has(inode))

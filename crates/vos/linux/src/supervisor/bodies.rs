@@ -201,9 +201,13 @@ impl Personality {
         spec.descriptors = list;
         // Hosts differ in their limits, if only because they differ in memory.
         spec.limits = limits::attainable(&spec.limits);
-        // And in their users' groups. A node without root cannot set any, and need not for those that grant nothing.
+        // And in their users' groups. A sandbox with one id cannot set any, and need not for those that grant nothing.
         let [_, own, _] = spec.credentials.gids;
-        if dvs_sys::process::effective_ids().0 != 0 {
+        let denies_groups = || {
+            dvs_sys::task::text(self.launcher.process(), "setgroups")
+                .map_or(true, |it| it.starts_with(b"deny"))
+        };
+        if dvs_sys::process::effective_ids().0 != 0 && denies_groups() {
             let is_idle = |group: &u32| [own, crate::ids::OVERFLOW].contains(group);
             spec.credentials.groups.take_if(|groups| groups.iter().all(is_idle));
         }

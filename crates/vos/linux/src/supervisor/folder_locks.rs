@@ -11,7 +11,6 @@ use dvs_sys::seccomp::Notification;
 use dvs_sys::task::TaskStatus;
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -25,15 +24,15 @@ pub(super) const LOCKERS: Limits =
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(16)];
 
 /// Asks no file system.
-fn is_directory(process: impl std::fmt::Display, number: i32) -> bool {
-    let path = format!("/proc/{process}/fd/{number}");
-    File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(path).is_ok()
+fn is_directory(process: u32, number: i32) -> bool {
+    dvs_sys::guest_file::open(process, &format!("fd/{number}"), libc::O_PATH | libc::O_DIRECTORY)
+        .is_ok()
 }
 
 /// Whether a program is flock(1) and may lock a directory for its caller: elsewhere that would be opened anew.
 pub(super) fn locks_for_caller(path: &[u8], descriptors: &[InheritedDescriptor]) -> bool {
     Quirk::LocksForCaller.applies_to(path)
-        && descriptors.iter().any(|it| is_directory("self", it.fd.as_raw_fd()))
+        && descriptors.iter().any(|it| is_directory(std::process::id(), it.fd.as_raw_fd()))
 }
 
 impl Personality {

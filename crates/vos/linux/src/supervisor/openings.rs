@@ -88,7 +88,7 @@ fn place(line: &str) -> Place {
 }
 
 fn line(thread: u32) -> std::io::Result<String> {
-    std::fs::read_to_string(format!("/proc/{thread}/syscall"))
+    dvs_sys::guest_file::read_to_string(thread, "syscall")
 }
 
 /// The line of a thread that is about to wait for the file system, once it does.
@@ -135,8 +135,8 @@ pub(super) fn awaited_signals(thread: u32) -> Option<u64> {
 
 /// `syscr` and `syscw` of proc_pid_io(5) together.
 fn transfers(thread: u32) -> u64 {
-    let text =
-        std::fs::read_to_string(format!("/proc/{thread}/task/{thread}/io")).unwrap_or_default();
+    let text = dvs_sys::guest_file::read_to_string(thread, &format!("task/{thread}/io"))
+        .unwrap_or_default();
     let counts = text.lines().filter_map(|line| line.strip_prefix("sysc")?.split_once(' '));
     counts.filter_map(|(_, count)| count.parse::<u64>().ok()).sum()
 }

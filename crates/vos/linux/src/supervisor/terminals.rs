@@ -132,7 +132,7 @@ fn wait(line: &str) -> Wait {
 
 /// Device number behind a descriptor of a task.
 fn device_of(task: u32, descriptor: u64) -> Option<u64> {
-    let found = std::fs::metadata(format!("/proc/{task}/fd/{descriptor}")).ok()?.rdev();
+    let found = dvs_sys::guest_file::descriptor_metadata(task, descriptor).ok()?.rdev();
     if found == OWN_TERMINAL {
         return TaskStat::read(task).ok().map(|stat| u64::from(stat.terminal));
     }
@@ -140,7 +140,7 @@ fn device_of(task: u32, descriptor: u64) -> Option<u64> {
 }
 
 fn wait_of(thread: u32) -> Wait {
-    wait(&std::fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap_or_default())
+    wait(&dvs_sys::guest_file::read_to_string(thread, "syscall").unwrap_or_default())
 }
 
 /// Whether a thread is in a `read` of a terminal.
@@ -250,7 +250,7 @@ impl Personality {
     /// A program makes its output non-blocking.
     pub(crate) fn stops_waiting(&self, call: &Notification) {
         let found =
-            std::fs::metadata(format!("/proc/{}/fd/{}", call.pid, call.arguments[0] as u32));
+            dvs_sys::guest_file::descriptor_metadata(call.pid, u64::from(call.arguments[0] as u32));
         if let Some(pipe) = found.ok().filter(|it| it.mode() & libc::S_IFMT == libc::S_IFIFO) {
             self.carry.keep_room(pipe.ino());
         }

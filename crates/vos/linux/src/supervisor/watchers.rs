@@ -53,15 +53,8 @@ fn is_adding(line: &str) -> bool {
 
 /// The descriptors of a process that are for `inotify`.
 fn descriptors(process: u32) -> Vec<i32> {
-    let Ok(entries) = fs::read_dir(format!("/proc/{process}/fd")) else { return Vec::new() };
-    let is_one = |path: &std::path::Path| {
-        fs::read_link(path).is_ok_and(|target| target.as_os_str() == "anon_inode:inotify")
-    };
-    entries
-        .filter_map(Result::ok)
-        .filter(|entry| is_one(&entry.path()))
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .collect()
+    let all = dvs_sys::guest_file::descriptor_links(process);
+    all.filter(|(_, target)| target == b"anon_inode:inotify").map(|(number, _)| number).collect()
 }
 
 impl State {
@@ -69,7 +62,7 @@ impl State {
     fn read(&mut self, all: impl FnOnce() -> Vec<u32>) -> HashSet<u64> {
         // First, so that what is added from now on is still awaited.
         self.calling.retain(|thread| {
-            fs::read_to_string(format!("/proc/{thread}/syscall")).is_ok_and(|it| is_adding(&it))
+            dvs_sys::guest_file::read_to_string(*thread, "syscall").is_ok_and(|it| is_adding(&it))
         });
         let mut found = HashSet::new();
         let mut look = |of: &(u32, i32)| {

@@ -238,13 +238,10 @@ impl Personality {
     fn named_by_pidfds(&self) -> HashSet<u32> {
         let mut named = HashSet::new();
         for process in task::descendants(vec![self.init, self.launcher.process()]) {
-            let all = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
-            let is_pidfd = |entry: &std::fs::DirEntry| {
-                std::fs::read_link(entry.path()).is_ok_and(|it| it.ends_with("anon_inode:[pidfd]"))
-            };
-            named.extend(all.flatten().filter(is_pidfd).filter_map(|entry| {
-                let other = task::named_by(process, number(entry.file_name().as_encoded_bytes())?)?;
-                self.pid_inside(other)
+            let all = dvs_sys::guest_file::descriptor_links(process);
+            let pidfds = all.filter(|(_, target)| target == b"anon_inode:[pidfd]");
+            named.extend(pidfds.filter_map(|(descriptor, _)| {
+                self.pid_inside(task::named_by(process, descriptor.cast_unsigned())?)
             }));
         }
         named

@@ -19,7 +19,7 @@ services:
     extra_hosts: ["one:192.0.2.1"]
     healthcheck: {test: "false", interval: 1m30s, retries: 0}
   tools:
-    image: from-a-registry
+    image: Not a name
     profiles: [tools]
 volumes:
   data:

@@ -155,7 +155,9 @@ impl HostTree {
             mode &= !libc::S_ISGID;
             set_mode(mode)?;
         }
-        if !self.overrides_in(record.region) {
+        let has_stored_owner =
+            dvs_sys::hostfile::status(fd).is_ok_and(|it| self.stored_owner(fd, &it).is_some());
+        if !self.overrides_in(record.region) && !has_stored_owner {
             return write(fd, name, &real);
         }
         // The daemon can always use its own files.

@@ -69,12 +69,12 @@ impl HostTree {
 
     /// As [`HostTree::found`], where its file has been looked at.
     pub(super) fn found_with(&self, record: &Record, fd: BorrowedFd<'_>, status: &Status) -> Found {
-        let mut found = self.found_without_acls(record, status);
+        let mut found = self.found_without_acls(record, fd, status);
         found.attributes.acls = self.acls_of(record, fd, found.life);
         found
     }
 
-    fn found_without_acls(&self, record: &Record, status: &Status) -> Found {
+    fn found_without_acls(&self, record: &Record, fd: BorrowedFd<'_>, status: &Status) -> Found {
         let region = &self.regions[record.region];
         let side = record.side();
         let placed = self.placed(record);
@@ -93,10 +93,12 @@ impl HostTree {
             changed: time(status.changed),
             acls: 0,
         };
-        if side == Side::Upper
-            && self.overrides_in(record.region)
-            && let Some(kept) = read(&self.overrides).get(&Key::from(status))
-        {
+        let kept = if side == Side::Upper && self.overrides_in(record.region) {
+            read(&self.overrides).get(&Key::from(status)).copied()
+        } else {
+            self.stored_owner(fd, status)
+        };
+        if let Some(kept) = kept {
             attributes.uid = kept.uid;
             attributes.gid = kept.gid;
             attributes.mode = status.mode & libc::S_IFMT | kept.mode;
@@ -148,12 +150,14 @@ impl HostTree {
         &self,
         fd: BorrowedFd<'_>,
         key: Key,
-        original: &Status,
+        (source, original): (BorrowedFd<'_>, &Status),
     ) -> Result<()> {
         let status = hostfile::status(fd).map_err(errno)?;
         debug_assert!(Key::from(&status) == key);
         let mode = original.mode & 0o7777;
         let (uid, gid) = (self.ids.uid_shown(original.uid), self.ids.gid_shown(original.gid));
+        let Override { uid, gid, mode } =
+            self.stored_owner(source, original).unwrap_or(Override { uid, gid, mode });
         // All regions with a lower and an upper layer have a private upper one.
         self.set_owner_and_mode(0, fd, &status, uid, gid, mode)?;
         let to = |(seconds, nanoseconds): (i64, u32)| SetTime::To(seconds, nanoseconds);
@@ -175,6 +179,9 @@ impl HostTree {
             self.set_override(region, fd, status, Override { uid, gid, mode }, shown)?;
             return Ok(());
         }
+        if self.store_owner(region, fd, status, Override { uid, gid, mode })? {
+            return Ok(());
+        }
         // On the host's folders a rootless daemon owns what its DC makes, whoever asked there.
         if self.ids == IdMap::Identity && (status.uid, status.gid) != (uid, gid) {
             hostfile::set_owner(fd, Some(uid), Some(gid)).map_err(errno)?;
@@ -187,7 +194,7 @@ impl HostTree {
 
     /// Remembers what cannot be made true, and makes true what can and must: the daemon can always use
     /// its own files.
-    fn set_override(
+    pub(super) fn set_override(
         &self,
         region: usize,
         fd: BorrowedFd<'_>,
@@ -296,7 +303,7 @@ impl HostTree {
     ) -> Result<()> {
         let _modes = self.hold_modes(record.region);
         let status = hostfile::status(fd).map_err(errno)?;
-        let now = self.found_without_acls(record, &status).attributes;
+        let now = self.found_without_acls(record, fd, &status).attributes;
         let uid = changes.uid.unwrap_or(now.uid);
         let gid = changes.gid.unwrap_or(now.gid);
         let mut mode = now.mode;
@@ -309,6 +316,9 @@ impl HostTree {
             let shown = (self.ids.uid_shown(status.uid), self.ids.gid_shown(status.gid));
             let kept = Override { uid, gid, mode };
             return self.set_override(record.region, fd, &status, kept, shown);
+        }
+        if self.store_owner(record.region, fd, &status, Override { uid, gid, mode })? {
+            return Ok(());
         }
         let owns = changes.uid.is_some() || changes.gid.is_some();
         if owns {
@@ -337,7 +347,7 @@ impl HostTree {
         let record = self.record(inode)?;
         let fd = self.descriptor(&record)?;
         let status = hostfile::status(fd.as_fd()).map_err(errno)?;
-        let now = self.found_without_acls(&record, &status).attributes;
+        let now = self.found_without_acls(&record, fd.as_fd(), &status).attributes;
         if without_privileges(now.mode) == now.mode {
             return Ok(());
         }

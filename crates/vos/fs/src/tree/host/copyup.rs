@@ -121,7 +121,7 @@ impl HostTree {
         if self.placed(&record).is_none() {
             self.copy_acls(source.as_fd(), fd.as_fd())?;
         }
-        self.set_copied_attributes(fd.as_fd(), key, &status)?;
+        self.set_copied_attributes(fd.as_fd(), key, (source.as_fd(), &status))?;
         if record.kind == libc::S_IFREG && status.mode & 0o111 != 0 {
             // A change of its owner has taken the capabilities away.
             copy_xattrs(source.as_fd(), fd.as_fd())?;

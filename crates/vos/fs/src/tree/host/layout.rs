@@ -271,6 +271,7 @@ impl HostTree {
             partners: RwLock::default(),
             parted: RwLock::default(),
             overrides: RwLock::default(),
+            stored_owners: options.stored_owners && config.ids != crate::IdMap::Identity,
             mounts: RwLock::default(),
             room: Mutex::default(),
             watches: super::watch::Watches::default(),
@@ -373,7 +374,7 @@ impl HostTree {
         // The upper root looks like the folder that it stands for.
         if let (Some((key, fd)), Some((from, status))) = (upper_key, original.filter(|_| !again)) {
             self.copy_acls(from.as_fd(), fd.as_fd())?;
-            self.set_copied_attributes(fd.as_fd(), key, &status)?;
+            self.set_copied_attributes(fd.as_fd(), key, (from.as_fd(), &status))?;
         }
         Ok(())
     }

@@ -48,6 +48,7 @@ mod regions;
 mod resolve;
 mod shortage;
 pub mod snapshot;
+pub mod stored;
 mod succession;
 mod syncing;
 #[cfg(test)]
@@ -142,6 +143,8 @@ pub struct HostTree {
     parted: RwLock<HashMap<Key, Key>>,
     /// Ids and modes that the private upper layer cannot have (rootless).
     overrides: RwLock<HashMap<Key, Override>>,
+    /// Files of the image and of shares may have [stored] owners.
+    stored_owners: bool,
     /// Regions by the directory and name that they cover.
     mounts: RwLock<HashMap<(u64, Vec<u8>), usize>>,
     /// Whether each region had much room, and when that was looked at.

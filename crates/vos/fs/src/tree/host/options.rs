@@ -78,12 +78,17 @@ impl HostTree {
         let status = hostfile::status(volume).map_err(errno)?;
         let is_unused = (status.uid, status.gid) == dvs_sys::process::effective_ids()
             && status.mode & 0o7777 == 0o755
+            && self.stored_owner(volume, &status).is_none()
             && std::fs::read_dir(format!("/proc/self/fd/{}", volume.as_raw_fd()))
                 .is_ok_and(|mut entries| entries.next().is_none());
         if !is_unused {
             return Ok(());
         }
         let like = self.attributes(covered)?.attributes;
+        let owner = super::Override { uid: like.uid, gid: like.gid, mode: like.mode & 0o7777 };
+        if self.store_owner(REGION, volume, &status, owner)? {
+            return Ok(());
+        }
         hostfile::set_owner(volume, self.ids.uid_on_host(like.uid), self.ids.gid_on_host(like.gid))
             .map_err(errno)?;
         hostfile::set_mode(volume, like.mode & 0o7777 | 0o700).map_err(errno)
