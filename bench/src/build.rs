@@ -100,7 +100,7 @@ fn one(
 }
 
 /// A program of many files, each of some weight, and its Makefile.
-fn write_source(folder: &Path, files: u32) -> anyhow::Result<()> {
+pub(crate) fn write_source(folder: &Path, files: u32) -> anyhow::Result<()> {
     let mut main = String::from("#include <stdio.h>\n");
     let mut sum = String::from("0");
     for index in 0..files {

@@ -13,6 +13,7 @@ mod files;
 mod floor;
 mod guests;
 mod idle;
+mod images;
 mod inner;
 mod ipc;
 mod jobs;
@@ -95,6 +96,12 @@ enum What {
     Scaling(scaling::Selection),
     /// The wasi, uml and native guests; wasmtime, plain UML and nginx beside them.
     Guests,
+    /// Pulling, starting and building OCI images; podman and buildah beside them.
+    Images {
+        /// Only these parts [default: all].
+        #[arg(value_parser = images::PARTS)]
+        parts: Vec<String>,
+    },
     /// Jobs of unequal lengths on three nodes of half a core each; one machine with as much beside it.
     Jobs,
     /// Connections within a node, between nodes and with the outside; VXLAN, rustls and slirp4netns beside them.
@@ -180,6 +187,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
         What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
+        What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
         What::Network => network::measure(&bench, rounds(5), &mut report)?,
         What::Build { files, nodes, only } => {
@@ -218,6 +226,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             ipc::measure(&bench, rounds(5), &mut report)?;
             endpoints::measure(rounds(7), &mut report)?;
             guests::measure(&bench, rounds(5), &mut report)?;
+            images::measure(&bench, &[], rounds(1).min(3), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;
             build::measure(&bench, (200, 3), None, rounds(1).min(3), &mut report)?;
             scaling::measure(

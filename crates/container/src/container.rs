@@ -144,6 +144,17 @@ impl Container {
         result
     }
 
+    /// Its user namespace. After a takeover only its programs lead to it, since our own processes are not dumpable.
+    #[must_use]
+    pub fn user_namespace(&self) -> Option<std::fs::File> {
+        use dvs_sys::guest_file::{namespace_of, owner_of};
+        match self.mounts.lock().unwrap().last() {
+            Some(mounts) => owner_of(mounts.as_fd()).ok(),
+            None => dvs_sys::task::descendants(vec![self.init, self.launcher_pid])
+                .find_map(|it| namespace_of(it).ok()),
+        }
+    }
+
     /// Lets the mounts of an ended container go. They take the kernel longer than all the rest, and who ends last
     /// has to wait for it; so it need not be one of the container's processes, for which everybody waits.
     pub fn release_mounts(&self) {

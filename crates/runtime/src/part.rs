@@ -257,7 +257,7 @@ impl Part {
             (Network::Dc(_), ..) => return Err(failed("its network", &"it has no server")),
             _ => None,
         };
-        crate::sandbox::enable_guest_files(&spec, container.init)?;
+        crate::sandbox::enable_guest_files(&spec, &container);
         let ids = id_map(&spec.users);
         let later: Arc<OnceLock<Weak<Personality>>> = Arc::default();
         let sockets = network.as_ref().map(|network| Arc::downgrade(&network.member));

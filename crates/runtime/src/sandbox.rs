@@ -241,18 +241,18 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
 }
 
 /// Lets a rootless daemon use the pipes and `/proc` files of all users of a sandbox.
-pub(super) fn enable_guest_files(spec: &ContainerSpec, init: u32) -> Result<(), Failure> {
-    if spec.users.len() == 1 {
-        return Ok(());
-    }
+pub(super) fn enable_guest_files(spec: &ContainerSpec, container: &Container) {
+    let Some(namespace) = (spec.users.len() > 1).then(|| container.user_namespace()).flatten()
+    else {
+        return;
+    };
     let range = |it: &IdMapping| namespace::IdRange {
         inside: it.inside,
         outside: it.outside,
         count: it.count,
     };
     let [users, groups] = [&spec.users, &spec.groups].map(|map| map.iter().map(range).collect());
-    dvs_sys::guest_file::enable(init, subordinate::Maps { users, groups })
-        .map_err(|error| Failure::new(format!("the container's user namespace: {error}")))
+    dvs_sys::guest_file::enable(namespace, subordinate::Maps { users, groups });
 }
 
 pub(super) fn id_map(ranges: &[IdMapping]) -> IdMap {

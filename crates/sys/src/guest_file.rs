@@ -23,17 +23,26 @@ const STACK: usize = 64 << 10;
 /// The user namespace of the first container with subordinate ids. All containers of a user have the same maps.
 static NAMESPACE: OnceLock<(File, Maps)> = OnceLock::new();
 
-/// Enables the repeated calls. `process` is in a container with these maps.
-///
-/// # Errors
-/// Its namespace cannot be opened.
-pub fn enable(process: u32, maps: Maps) -> io::Result<()> {
-    let namespace = namespace_of(process)?;
+/// Enables the repeated calls, given a container's user namespace and its maps.
+pub fn enable(namespace: File, maps: Maps) {
     NAMESPACE.get_or_init(|| (namespace, maps));
-    Ok(())
 }
 
-fn namespace_of(task: u32) -> io::Result<File> {
+/// The user namespace that owns another namespace.
+///
+/// # Errors
+/// As `ioctl_nsfs(2)`.
+pub fn owner_of(namespace: BorrowedFd<'_>) -> io::Result<File> {
+    // SAFETY: this request has no argument.
+    let fd = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) };
+    Ok(own(check("NS_GET_USERNS", fd.into())?).into())
+}
+
+/// The user namespace of a task.
+///
+/// # Errors
+/// The task has ended, or may not be traced.
+pub fn namespace_of(task: u32) -> io::Result<File> {
     File::open(format!("/proc/{task}/ns/user"))
 }
 

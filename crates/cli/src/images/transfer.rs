@@ -49,7 +49,8 @@ pub(super) fn load(input: Option<&Path>, report: &Report) -> Result<u8, Failure>
         lines.extend(names.iter().map(|name| format!("Loaded image: {}", name.short())));
         lines.extend(names.is_empty().then(|| format!("Loaded image ID: {}", image.id())));
     }
-    print_result(report.json, &lines.join("\n"), &to_json(&loaded))
+    lines.iter().filter(|_| !report.json).try_for_each(|line| output::print_line(line))?;
+    output::done(report.json, &to_json(&loaded))
 }
 
 pub(super) fn save(path: Option<&Path>, words: &[String], is_json: bool) -> Result<u8, Failure> {

@@ -168,7 +168,9 @@ pub(crate) fn follow(
         |error| Failure::new(format!("a redirected stream: {}", dvs_api::error::reason(&error)));
     let redirects = match (&mut streams, &request) {
         (Streams::Plain(stdio), Request::Run(_, program) | Request::Exec(_, program, _)) => {
-            Redirects::substitute(&mut stdio.program, &program.arguments).map_err(failed)?
+            let has_image = matches!(&request, Request::Run(options, _) if dvs_api::settings::Settings::of(options).is_ok_and(|it| it.image.is_some()));
+            Redirects::substitute(&mut stdio.program, &program.arguments, has_image)
+                .map_err(failed)?
         }
         _ => Redirects::default(),
     };

@@ -2,7 +2,8 @@
 //!
 //! Opening those paths checks the file's permissions, and the users of root's containers own no file of the host. So
 //! input comes from an unnamed copy, and logs go through a pipe, as under docker. A plain `>file` stays a file, in
-//! which programs may seek, unless the command itself names `/dev/stdout`.
+//! which programs may seek, unless the command itself names `/dev/stdout`. OCI images link their logs to these paths and
+//! change their user, so they always get the substitutes.
 
 use super::relay::Relay;
 use dvs_api::protocol::Text;
@@ -24,9 +25,14 @@ pub(crate) struct Redirects {
 
 impl Redirects {
     /// Replaces those of a program's three standard descriptors that it could not open again. This starts threads.
-    pub(super) fn substitute(descriptors: &mut [OwnedFd], arguments: &[Text]) -> Result<Redirects> {
+    pub(super) fn substitute(
+        descriptors: &mut [OwnedFd],
+        arguments: &[Text],
+        has_image: bool,
+    ) -> Result<Redirects> {
         let mut redirects = Redirects::default();
-        let ([input, output, error], 0) = (descriptors, dvs_sys::process::effective_ids().0) else {
+        let is_needed = has_image || dvs_sys::process::effective_ids().0 == 0;
+        let ([input, output, error], true) = (descriptors, is_needed) else {
             return Ok(redirects);
         };
         // Without a copy the program still has its descriptor.
@@ -39,7 +45,8 @@ impl Redirects {
         let same_output = super::stdio::same_file(output.as_fd(), error.as_fd())?;
         let appends = dvs_sys::descriptor::status_flags(output.as_fd())? & libc::O_APPEND != 0;
         let mut arguments = arguments.iter().map(|text| String::from_utf8_lossy(&text.0));
-        let is_stream = appends
+        let is_stream = has_image
+            || appends
             || same_output
             || arguments.any(|it| it.contains("/dev/stdout") || it.contains("/fd/1"));
         if is_stream && redirects.pipe_output(output)? && same_output {

@@ -15,6 +15,7 @@ mod files;
 mod forms;
 mod guests;
 mod hosts;
+mod images;
 mod inherited_sockets;
 mod input;
 mod lifecycle;

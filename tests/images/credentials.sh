@@ -1,0 +1,70 @@
+# shellcheck shell=bash disable=SC2154 # run sets here.
+# TLS, proxies and every way to authenticate.
+make_base
+start_registry 5000
+start_registry 443 tls
+start_registry 5443 tls auth
+upload base library/base
+echo bearer >mode
+python3 "$here/front.py" 2>front.log &
+eventually curl -s localhost:5001
+forget() { dvs image prune --all >/dev/null; }
+config=$HOME/.docker/config.json
+
+echo '== private authorities, short names and proxies'
+says 125 certs.d/docker.io/ca.crt dvs pull base
+for registry in docker.io proxied.test localhost:5443; do trust $registry; done
+prints docker.io/library/base:latest dvs pull -q base
+forget
+HTTPS_PROXY=http://localhost:5001 dvs pull -q proxied.test/library/base
+grep -q 'CONNECT proxied.test:443' requests
+forget
+: >requests
+HTTPS_PROXY=http://localhost:5001 HTTP_PROXY=http://localhost:5001 dvs pull -q localhost:5000/library/base
+prints '' cat requests
+says 125 DVS_INSECURE_REGISTRIES dvs pull plain.test:5000/library/base
+DVS_INSECURE_REGISTRIES=other,plain.test:5000 dvs pull -q plain.test:5000/library/base
+
+echo '== basic and bearer authentication'
+printf '\xef\xbb\xbf{"other": 1}\r\n' >"$config"
+for r in localhost:5443 localhost:5001; do
+    forget
+    says 125 "dvs login $r" dvs pull $r/library/base
+    says 125 'rejects' dvs login -u me --password-stdin $r <<<wrong
+    {
+        dvs --debug login -u me --password-stdin $r <<<$'s3cret:word\r'
+        DVS_LOG=trace dvs --debug pull $r/library/base
+        dvs tag $r/library/base "$r/copy${r#*:}"
+        DVS_LOG=trace dvs --debug push "$r/copy${r#*:}"
+    } >>output 2>&1
+    skopeo inspect --tls-verify=false --authfile "$config" "docker://$r/copy${r#*:}" >/dev/null
+done
+says 1 '' grep -r -e s3cret -e "$(printf me:s3cret | base64)" output "$DVS_STATE_DIR"
+grep -q '^localhost:5002 .* None$' requests
+says 1 '' grep -E '^localhost:5002 .*(Basic|Bearer)' requests
+prints 600 stat -c %a "$config"
+dvs logout localhost:5443
+prints '[1,["localhost:5001"]]' jq -c '[.other, (.auths | keys)]' "$config"
+says 125 'denies' dvs pull localhost:5443/library/base
+echo '{"auths": {"http://localhost:5001/v2/": {"identitytoken": "s3cret-refresh"}}}' >"$config"
+dvs pull -q localhost:5001/library/base
+
+echo '== a credential helper'
+cat >/run/bin/docker-credential-file <<'END'
+#!/bin/sh
+echo "$*" >>helper-arguments
+case $1 in
+    store) cat >vault ;;
+    get) grep -sF "$(cat)" vault || { echo 'credentials not found in native keychain'; exit 1; } ;;
+    erase) rm vault ;;
+esac
+END
+chmod +x /run/bin/docker-credential-file
+echo '{"credsStore": "absent", "credHelpers": {"localhost:5443": "file"}}' >"$config"
+says 125 docker-credential-absent dvs pull localhost:5001/library/base
+dvs login -u me --password-stdin localhost:5443 <<<s3cret:word
+prints '{"localhost:5443":{}}' jq -c .auths "$config"
+dvs pull -q localhost:5443/library/base
+dvs logout localhost:5443
+says 125 denies dvs pull localhost:5443/library/base
+prints 'store get erase get' cat helper-arguments
