@@ -49,8 +49,13 @@ eventually curl -sf "$url"
 eventually holds '.[0].health == "unhealthy"' dvs inspect web
 dvs exec web -- touch /tmp/ready
 eventually holds '.[0].health == "healthy"' dvs inspect web
-dvs migrate web "$(dvs exec web -- pidof httpd | tr ' ' '\n' | sort -n | sed q)" --to n2
-prints old curl -sf "$url"
+server=$(dvs exec web -- pidof httpd | tr ' ' '\n' | sort -n | sed -n 1p)
+is_childless() { [ "$(dvs exec web -- pidof httpd)" = "$server" ]; }
+for node in n2 n1; do
+    eventually is_childless
+    dvs migrate web "$server" --to $node
+    prints old curl -sf "$url"
+done
 
 echo '== commit, and removal while in use'
 dvs exec -u 0 web -- sh -c 'rm gone; mv old new; echo more >>new/file; mkdir old; chown 5:6 new/file; chmod 4750 new/file'

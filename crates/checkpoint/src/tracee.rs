@@ -607,7 +607,8 @@ pub(crate) fn write_memory(pid: u32, memory: &File, address: u64, bytes: &[u8]) 
             memory.write_all_at(bytes, address).map_err(|_| SysError::new("write", libc::EFAULT))
         };
         let written = dvs_sys::fsids::with_file_ids(status.uids[3], status.gids[3], write);
-        written.map_err(|_| {
+        // A rootless daemon cannot take a subordinate id, and its own is one of those users.
+        written.or_else(|_| write()).map_err(|_| {
             failed(format!("cannot write memory at {address:#x}; the node may be out of memory"))
         })
     })

@@ -47,7 +47,7 @@ pub(crate) fn retry<T>(progress: &Progress, mut attempt: impl FnMut() -> Attempt
     for round in 0..ATTEMPTS - 1 {
         match attempt() {
             Err(error) if error.kind == ErrorKind::Unavailable => {
-                progress.line(&format!("Retrying: {error}"))
+                progress.line(&format!("Retrying: {error}"));
             }
             result => return result,
         }

@@ -76,7 +76,7 @@ pub(super) fn save(path: Option<&Path>, words: &[String], is_json: bool) -> Resu
         }
         None => write(&mut io::stdout().lock())?,
         Some(path) if path.symlink_metadata().is_ok_and(|it| !it.is_file()) => {
-            write(&mut File::create(path).map_err(of_file(path))?)?
+            write(&mut File::create(path).map_err(of_file(path))?)?;
         }
         // An earlier archive stays until the new one is complete.
         Some(path) => {

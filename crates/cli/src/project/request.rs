@@ -55,7 +55,7 @@ fn parts(service: &Service, assume_image: bool) -> Result<Parts, Failure> {
         match secrets::share(service, secret) {
             // Such a service started without its secrets in the first release.
             Err(failure) if service.image.is_none() => {
-                print_warning(&failed(service, failure).message)
+                print_warning(&failed(service, failure).message);
             }
             share => options.shares.push(share?),
         }

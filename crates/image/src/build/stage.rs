@@ -87,7 +87,7 @@ impl Stage {
         };
         match &step.operation {
             Operation::Cmd(command) => {
-                (defaults.cmd, self.has_own_cmd) = (arguments(command), true)
+                (defaults.cmd, self.has_own_cmd) = (arguments(command), true);
             }
             Operation::Entrypoint(command) => {
                 defaults.entrypoint = arguments(command);
@@ -117,10 +117,10 @@ impl Stage {
                 }
             }
             Operation::Healthcheck(command) => {
-                defaults.healthcheck = healthcheck(command.as_ref(), step, &expander)?
+                defaults.healthcheck = healthcheck(command.as_ref(), step, &expander)?;
             }
             Operation::Maintainer(name) => {
-                _ = self.configuration.other.insert("author".into(), json!(name))
+                _ = self.configuration.other.insert("author".into(), json!(name));
             }
             Operation::OnBuild(text) => defaults.on_build.push(text.clone()),
             Operation::Shell(words) => defaults.shell.clone_from(words),

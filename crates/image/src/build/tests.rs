@@ -110,7 +110,7 @@ fn random_text_is_parsed_or_refused_with_a_line() {
         match dockerfile::parse(&format!("{} {rest}", keywords.choose(random).unwrap())) {
             Ok(steps) => {
                 accepted +=
-                    steps.iter().filter(|step| Stage::new(None).configure(step).is_ok()).count()
+                    steps.iter().filter(|step| Stage::new(None).configure(step).is_ok()).count();
             }
             Err(failure) => assert!(failure.message.starts_with("line "), "{failure}"),
         }

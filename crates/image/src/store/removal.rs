@@ -119,6 +119,12 @@ impl Store {
             layers.extend(image.layers());
             blobs.extend([manifest, image.id().clone()]);
         }
+        if let Some((id, user)) = self.layout.users()?.iter().find(|(id, _)| !blobs.contains(id)) {
+            return fail(format!(
+                "the index has lost image {}, which {user} uses; get that image again, or remove its user",
+                id.short()
+            ));
+        }
         blobs.extend(layers.iter().map(|layer| layer.blob.digest.clone()));
         self.remove_unless("blobs", |digest| blobs.contains(digest))?;
         self.remove_unless("roots", |id| blobs.contains(id))?;

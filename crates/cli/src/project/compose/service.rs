@@ -128,7 +128,7 @@ impl Translator<'_> {
                     match secrets::translate(self.context, key, &item) {
                         Ok(secret) => self.service.secrets.push(secret),
                         Err(failure) if self.service.image.is_some() => {
-                            self.service.secret_error = Some(failure)
+                            self.service.secret_error = Some(failure);
                         }
                         Err(failure) => self.warnings.push(failure.message),
                     }
