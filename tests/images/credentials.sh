@@ -43,7 +43,7 @@ says 1 '' grep -r -e s3cret -e "$(printf me:s3cret | base64)" output "$DVS_STATE
 grep -q '^localhost:5002 .* None$' requests
 says 1 '' grep -E '^localhost:5002 .*(Basic|Bearer)' requests
 prints 600 stat -c %a "$config"
-dvs logout localhost:5443
+prints true query .removed dvs logout --json localhost:5443
 prints '[1,["localhost:5001"]]' jq -c '[.other, (.auths | keys)]' "$config"
 says 125 'denies' dvs pull localhost:5443/library/base
 echo '{"auths": {"http://localhost:5001/v2/": {"identitytoken": "s3cret-refresh"}}}' >"$config"
@@ -62,7 +62,7 @@ END
 chmod +x /run/bin/docker-credential-file
 echo '{"credsStore": "absent", "credHelpers": {"localhost:5443": "file"}}' >"$config"
 says 125 docker-credential-absent dvs pull localhost:5001/library/base
-dvs login -u me --password-stdin localhost:5443 <<<s3cret:word
+prints me query .user dvs login --json -u me --password-stdin localhost:5443 <<<s3cret:word
 prints '{"localhost:5443":{}}' jq -c .auths "$config"
 dvs pull -q localhost:5443/library/base
 dvs logout localhost:5443

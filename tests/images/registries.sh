@@ -52,6 +52,7 @@ printf '%s\n' "FROM $r/docker:1" 'RUN mv /srv/old /srv/new && chown app /srv/new
 dvs build -q -t $r/ours context
 says 0 Pushed dvs push $r/ours
 says 0 'Already exists' dvs push $r/ours
+prints "$(query .Digest skopeo inspect --tls-verify=false docker://$r/ours)" query .digest dvs push --json $r/ours
 skopeo copy -q --src-tls-verify=false docker://$r/ours oci:theirs:ours
 umoci unpack --image theirs:ours bundle
 jq '.process.terminal = false | del(.linux.resources, .process.rlimits) | .mounts |= map(select(.type != "cgroup"))' bundle/config.json >config.json

@@ -59,7 +59,7 @@ done
 
 echo '== commit, and removal while in use'
 dvs exec -u 0 web -- sh -c 'rm gone; mv old new; echo more >>new/file; mkdir old; chown 5:6 new/file; chmod 4750 new/file'
-dvs commit -c 'ENV OTHER=committed' web saved
+holds .id dvs commit --json -c 'ENV OTHER=committed' web saved
 prints 'committed . ./new ./new/deep ./new/deep/file ./new/file ./old 5:6:4750' \
     dvs run --image saved -- 'echo $OTHER; find | sort; stat -c %u:%g:%a new/file'
 says 125 'not allowed' dvs commit -c 'RUN true' web

@@ -66,11 +66,34 @@ up            |                     | shop-a    | "container":"shop-a" | -f noth
 diff          |                     |           | [                   | -f nothing     | nothing
 dc rm         | shop-a              | shop-a    | ["shop-a"]          | nobody         | nobody
 down          |                     | shop-b    | "container":"shop-b" | -f nothing    | nothing
+build         | -q -t app .         | sha256:   | "names":["app"]     | nothing        | nothing
+tag           | app two             |           | "image":"two:latest" | nothing two   | nothing
+images        |                     | two       | "repository":"two"  | Upper          | Upper
+image ls      | app                 | latest    | "tag":"latest"      | -f odd=1       | odd
+image inspect | app                 | RepoTags  | "two:latest"        | nothing        | nothing
+save          | -o app.tar app      |           | ["app:latest"]      | nothing        | nothing
+rmi           | app                 | Untagged  | ["app:latest"]      | nothing        | nothing
+image rm      | two                 | Deleted   | "deleted":["sha256: | nothing        | nothing
+load          | -q -i app.tar       | app:latest | ["app:latest"]     | -i main        | main
+image prune   | --all               | Deleted   | ["app:latest"]      | extra          | extra
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
-/// They need a terminal (`detached.rs`, `terminals.rs`) or other hosts (`hosts.rs`, `ssh.rs`).
-const ELSEWHERE: [&str; 7] =
-    ["attach", "node add", "node token", "node join", "node rm", "node leave", "node rotate"];
+/// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `ssh.rs`), or a registry or a
+/// runnable image (`images.rs`).
+const ELSEWHERE: [&str; 12] = [
+    "attach",
+    "node add",
+    "node token",
+    "node join",
+    "node rm",
+    "node leave",
+    "node rotate",
+    "pull",
+    "push",
+    "login",
+    "logout",
+    "commit",
+];
 
 fn rows() -> impl Iterator<Item = [&'static str; 6]> {
     SESSION
@@ -87,6 +110,7 @@ fn every_command_has_its_three_forms() {
         fs::write(world.work().join("main"), "exec sleep 1000").unwrap();
         let project = "{name: shop, services: {a: {command: sh main}, b: {command: sh main}}}";
         fs::write(world.work().join("dvs.yaml"), project).unwrap();
+        fs::write(world.work().join("Dockerfile"), "FROM scratch\nCOPY main /").unwrap();
         for [command, good, text, json, bad, error] in rows() {
             let run = |arguments: &str| {
                 let line = format!("{command} {arguments}");
@@ -105,6 +129,7 @@ fn every_command_has_its_three_forms() {
                 assert!(ran.good().contains(text), "{text} in {ran:?}");
             }
         }
+        fs::remove_dir_all(world.state_folder().join("images")).unwrap();
         world.nothing_left();
     }
 }
@@ -127,6 +152,10 @@ fn no_command_is_left_out() {
         // The other verbs share their grammar and code with the short spelling.
         .filter(|page| {
             page.strip_prefix("container ").is_none_or(|verb| ["ls", "prune"].contains(&verb))
+        })
+        .filter(|page| {
+            page.strip_prefix("image ")
+                .is_none_or(|verb| ["ls", "rm", "inspect", "prune"].contains(&verb))
         })
         .collect();
     assert_eq!(commands, rows().map(|row| row[0]).chain(ELSEWHERE).collect());
