@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inner {
+    /// Puts keys through a daemon, after killing the victims.
+    Puts { node: std::path::PathBuf, outstanding: u64, victims: Vec<i32> },
     /// Starts and awaits a program so many times; prints the microseconds of each.
     Spawn {
         /// How often.
@@ -142,6 +144,9 @@ const BATCH: u32 = 2000;
 
 pub(crate) fn run(what: &Inner) -> ExitCode {
     match what {
+        Inner::Puts { node, outstanding, victims } => {
+            said(crate::consensus::load(node, *outstanding, victims))
+        }
         Inner::Spawn { times, program } => {
             for _ in 0..*times {
                 let started = Instant::now();

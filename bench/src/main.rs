@@ -5,6 +5,7 @@
 mod build;
 mod cable;
 mod commands;
+mod consensus;
 mod endpoints;
 mod farms;
 mod figures;
@@ -96,6 +97,12 @@ enum What {
     Scaling(scaling::Selection),
     /// The wasi, uml and native guests; wasmtime, plain UML and nginx beside them.
     Guests,
+    /// Commits and failover of the replicated log, beside etcd; a daemon's cost at 5 and 50 hosts.
+    Consensus {
+        /// Only these parts.
+        #[arg(value_parser = consensus::PARTS)]
+        parts: Vec<String>,
+    },
     /// Pulling, starting and building OCI images; podman and buildah beside them.
     Images {
         /// Only these parts [default: all].
@@ -187,6 +194,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
         What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
+        What::Consensus { parts } => consensus::measure(&bench, parts, rounds(7), &mut report)?,
         What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
         What::Network => network::measure(&bench, rounds(5), &mut report)?,
@@ -226,6 +234,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             ipc::measure(&bench, rounds(5), &mut report)?;
             endpoints::measure(rounds(7), &mut report)?;
             guests::measure(&bench, rounds(5), &mut report)?;
+            consensus::measure(&bench, &[], rounds(3), &mut report)?;
             images::measure(&bench, &[], rounds(1).min(3), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;
             build::measure(&bench, (200, 3), None, rounds(1).min(3), &mut report)?;

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use tower::service_fn;
 
 /// Messages as they are.
-struct Plain;
+pub(crate) struct Plain;
 
 impl Codec for Plain {
     type Encode = Bytes;

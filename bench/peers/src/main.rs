@@ -2,6 +2,7 @@
 //! built (`bench/run --peers`). Every figure is microseconds of one round trip, or of one block.
 #![forbid(unsafe_code)]
 
+mod etcd;
 mod grpc;
 mod iceoryx;
 mod store;
@@ -21,6 +22,9 @@ fn main() -> Result<()> {
             iceoryx::server(Path::new(folder), way, id.parse()?)
         }
         ["grpc-client", folder, to, name] => grpc::client(Path::new(folder), to, name),
+        ["etcd", url, outstanding, ref victim @ ..] => {
+            etcd::load(url, outstanding.parse()?, victim.first().copied())
+        }
         ["grpc-server", folder] => grpc::server(Path::new(folder)),
         ["redb", way, folder, load, writers, count] => {
             let load = (load == "rewrite", writers.parse()?, count.parse()?);

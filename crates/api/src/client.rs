@@ -59,6 +59,8 @@ pub struct Client {
     ended: AtomicBool,
     /// Its greeting has come.
     greeted: AtomicBool,
+    /// The name of the member at the other end of a tunnel.
+    remote: Option<String>,
 }
 
 impl Client {
@@ -108,7 +110,7 @@ impl Client {
 
     fn new(stream: UnixStream, whom: String) -> Self {
         let (ended, greeted) = (AtomicBool::new(false), AtomicBool::new(false));
-        Client { stream, whom, ended, greeted }
+        Client { stream, whom, ended, greeted, remote: None }
     }
 
     /// Speaks over a socket that leads to a daemon already.
@@ -201,6 +203,32 @@ impl Client {
         self.set_patience(None)
     }
 
+    /// A control connection to another member of the cluster, through this daemon. It cannot carry descriptors.
+    ///
+    /// # Errors
+    /// The member is unknown or unreachable.
+    pub fn tunnel(&self, node: &str) -> Result<Client, Failure> {
+        self.send(&Request::Tunnel(node.into()), &[])?;
+        let (response, mut descriptors) = self.receive()?;
+        let stream = descriptors.pop().ok_or_else(|| self.unexpected(&response))?;
+        Ok(Client {
+            remote: Some(node.into()),
+            ..Client::over(stream.into(), format!("node {node}"))?
+        })
+    }
+
+    /// The member that [`Client::tunnel`] connected to; `None` for a daemon of this host.
+    #[must_use]
+    pub fn remote(&self) -> Option<&str> {
+        self.remote.as_deref()
+    }
+
+    /// The socket, after a request that changes the connection's protocol.
+    #[must_use]
+    pub fn into_stream(self) -> UnixStream {
+        self.stream
+    }
+
     /// About the daemon.
     ///
     /// # Errors
@@ -272,6 +300,9 @@ impl Client {
         }
         let timed_out = matches!(kind, Some(ErrorKind::WouldBlock | ErrorKind::TimedOut));
         let message = match error {
+            _ if self.remote.is_some() && (gone || timed_out) => {
+                format!("the connection to {} was lost; see: dvs node ls", self.whom)
+            }
             _ if gone => format!(
                 "{} ended unexpectedly; its part of the container is gone (set DVS_LOG=debug to see more)",
                 self.whom

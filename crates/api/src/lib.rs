@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
+pub mod coordination;
 pub mod error;
 pub mod guest;
 pub mod image;

@@ -135,6 +135,14 @@ pub enum Request {
     CheckSettings(Box<ContainerOptions>),
     /// About the images of other nodes. Answer: `Image`.
     Image(crate::image::ImageRequest),
+    /// A request about the cluster's replicated state.
+    Consensus(crate::coordination::ConsensusRequest),
+    /// Turns this connection into one to a container's key space, or the operators'. Answer: `Done`.
+    KeySpace(Option<u64>),
+    /// Opens a control connection to the member with this name. Answer: `Done`, with the connection beside it.
+    Tunnel(String),
+    /// Hands this connection to a new `dvs internal serve-command`. Answer: `Done`.
+    ServeCommand,
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -193,6 +201,8 @@ pub enum Response {
     Error(crate::Error),
     /// To `Image`.
     Image(crate::image::ImageResponse),
+    /// The state of the cluster's consensus.
+    Consensus(crate::coordination::Status),
 }
 
 /// Another daemon of the cluster.

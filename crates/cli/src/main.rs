@@ -5,6 +5,7 @@
 mod arguments;
 mod cluster;
 mod containers;
+mod coordination;
 mod doctor;
 mod failure;
 mod guests;
@@ -63,12 +64,15 @@ fn shows_help(error: &clap::Error) -> bool {
     error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
 }
 
-fn execute(line: CommandLine) -> Result<u8, Failure> {
+fn execute(mut line: CommandLine) -> Result<u8, Failure> {
     if line.debug {
         dvs_daemon::logging::start_to_standard_error("dvs");
     }
     if let Some(address) = host(&line) {
         return remote::run(&address, &line.command);
+    }
+    if let Some(code) = cluster::routing::route(&mut line.command)? {
+        return Ok(code);
     }
     match line.command {
         Command::Verb(verb) | Command::Container(ContainerCommand::Verb(verb)) => {
@@ -98,6 +102,9 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         Command::Checkpoint(command) => containers::checkpoints::checkpoint(command),
         Command::Network(command) => networks::network(command),
         Command::Node(command) => nodes::command(command),
+        Command::Cluster(command) => coordination::cluster::execute(command),
+        Command::Kv(command) => coordination::kv::execute(command),
+        Command::Lock(arguments) => coordination::lock::execute(&arguments),
         Command::Doctor(list) => doctor::doctor(&list),
         Command::Completion { shell } => completion(shell),
         Command::Version(list) => version(&list),
@@ -112,6 +119,7 @@ fn execute(line: CommandLine) -> Result<u8, Failure> {
         }
         Command::Internal(InternalCommand::Runner(runner)) => guests::runners::run(runner),
         Command::Internal(InternalCommand::BuildStep) => images::step::child(),
+        Command::Internal(InternalCommand::ServeCommand) => cluster::forward::server::main(),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),
         Command::Internal(InternalCommand::Keeper { .. }) => {
             Err(Failure::new("the keeper is started by its daemon alone"))
@@ -143,6 +151,7 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
         Verb::Top { container, list } => lists::ps(&PsArguments {
             container,
             why: false,
+            cluster: false,
             all: false,
             quiet: false,
             filter: Vec::new(),

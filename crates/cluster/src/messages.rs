@@ -24,14 +24,14 @@ pub enum Call {
         /// Take none.
         drained: bool,
     },
-    /// The members of the cluster, from the registrar. Answer: `Done`.
+    /// The members of the cluster, from the leader. Answer: `Done`.
     Roster(Box<SignedRoster>),
-    /// To the registrar: certify a new key of the asking node. Answer: `Certificate`.
+    /// From or to a release without consensus: certify a new key of the asking node. Answer: `Certificate`.
     Renew {
         /// The key's public part.
         public: Vec<u8>,
     },
-    /// To the registrar: the asking node shows its new certificate everywhere. Answer: `Done`.
+    /// From or to a release without consensus: the asking node shows its new certificate everywhere. Answer: `Done`.
     Renewed,
     /// Facts about the node. Answer: `Info`.
     Info,

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod control;
+mod coordination;
 pub mod detached;
 mod eligibility;
 mod events;

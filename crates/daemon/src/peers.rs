@@ -3,6 +3,7 @@
 
 use crate::state::Host;
 use dvs_api::protocol::{Failure, LinkInfo, NodeInfo};
+use dvs_cluster::coordinator::Daemon;
 use dvs_cluster::membership::{Membership, SignedRoster};
 use dvs_cluster::messages::{Answer, Call};
 use dvs_dvk::core::hello::HelloError;
@@ -112,14 +113,11 @@ fn catch_up(host: &Host, membership: &Membership, node: u16, version: u64) {
 
 fn follow(host: &Host, membership: &Membership, from: u16, roster: SignedRoster) {
     membership.follow(from, roster, host.dvk());
-    host.shims().spread_trust(host);
-    for (node, name, _) in membership.members() {
-        host.name_node(node, name);
-    }
+    host.roster_changed();
 }
 
 /// What members ask of each other.
-pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
+pub(crate) fn answer(host: &Arc<Host>, from: u16, call: Call) -> Answer {
     let done = |result: Result<(), Failure>| match result {
         Ok(()) => Answer::Done,
         Err(failure) => Answer::Failed(failure.message),
@@ -133,8 +131,11 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
             // It is about to know better.
             host.clocks.forget(from);
             host.name_node(from, name);
-            if let Some(membership) = host.membership() {
-                membership.heard(from, address);
+            if let Some((membership, address)) = host.membership().zip(address)
+                && membership.heard(from, address)
+                && let Ok(coordinator) = host.coordinator()
+            {
+                coordinator.record_address(from, address);
             }
             Answer::Hello { clock: dvs_sys::clock::real(), standing: host.standings.own() }
         }
@@ -149,14 +150,12 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
             _ => Answer::Done,
         },
         Call::Renew { public } => {
-            match membership(host).and_then(|membership| membership.certify(from, &public)) {
-                Ok(issued) => {
-                    Answer::Certificate { certificate: issued.certificate, ends: issued.ends }
-                }
+            match host.coordinator().and_then(|coordinator| coordinator.certify(from, public)) {
+                Ok((certificate, ends)) => Answer::Certificate { certificate, ends },
                 Err(failure) => Answer::Failed(failure.message),
             }
         }
-        Call::Renewed => done(retire(host, from)),
+        Call::Renewed => done(host.coordinator().and_then(|coordinator| coordinator.retire(from))),
         Call::Evacuate => obstacles(host.evacuate(host.node())),
         Call::Vacate(container) => obstacles(host.vacate(container, from)),
     }
@@ -165,34 +164,38 @@ pub(crate) fn answer(host: &Host, from: u16, call: Call) -> Answer {
 /// Removes a member for good.
 ///
 /// # Errors
-/// When it is none, or this node does not decide.
-pub(crate) fn remove(host: &Host, name: &str) -> Result<(), Failure> {
-    membership(host)?.remove(name, host.dvk())?;
-    host.shims().spread_trust(host);
-    Ok(())
+/// When it is none, or the cluster has no majority.
+pub(crate) fn remove(host: &Arc<Host>, name: &str) -> Result<(), Failure> {
+    membership(host)?;
+    host.coordinator()?.remove(name)
 }
 
-/// Revokes the certificate that a member has replaced.
-fn retire(host: &Host, node: u16) -> Result<(), Failure> {
-    membership(host)?.retire(node, host.dvk())?;
-    host.shims().spread_trust(host);
-    Ok(())
+/// A token for `uses` hosts, valid for `life` seconds.
+pub(crate) fn token(host: &Arc<Host>, life: u64, uses: u32) -> Result<String, Failure> {
+    let token = membership(host)?.token();
+    host.coordinator()?.add_token(&token, life, uses)?;
+    Ok(token.word())
+}
+
+/// The node to ask for certificates while the cluster's first node runs a release without consensus.
+fn legacy_registrar(host: &Arc<Host>) -> Result<Option<u16>, Failure> {
+    let registrar = membership(host)?.registrar();
+    Ok((registrar != host.node() && !host.coordinator()?.has_log()).then_some(registrar))
 }
 
 /// Replaces the node's certificate and key, makes its links anew with them, and has the old
 /// certificate revoked.
 ///
 /// # Errors
-/// When the registrar cannot be asked; then the old certificate is valid still.
-pub(crate) fn rotate(host: &Host) -> Result<(), Failure> {
+/// When the cluster has no majority; then the old certificate is valid still.
+pub(crate) fn rotate(host: &Arc<Host>) -> Result<(), Failure> {
     let membership = membership(host)?;
     replace_certificate(host, membership)?;
     relink(host.dvk());
     host.shims().relink();
-    let registrar = membership.registrar();
-    if registrar == host.node() {
-        return retire(host, registrar);
-    }
+    let Some(registrar) = legacy_registrar(host)? else {
+        return host.coordinator()?.retire(host.node());
+    };
     match ask(host, registrar, || Call::Renewed)? {
         Answer::Done => Ok(()),
         other => Err(host.failure(registrar, &Ok(other))),
@@ -211,17 +214,15 @@ pub(crate) fn ask(host: &Host, node: u16, call: impl Fn() -> Call) -> Result<Ans
     }
 }
 
-fn replace_certificate(host: &Host, membership: &Arc<Membership>) -> Result<(), Failure> {
+fn replace_certificate(host: &Arc<Host>, membership: &Arc<Membership>) -> Result<(), Failure> {
     let key = NodeKey::generate().map_err(|error| Failure::new(error.to_string()))?;
-    let (node, registrar) = (host.node(), membership.registrar());
-    let issued = if registrar == node {
-        let issued = membership.certify(node, &key.public())?;
-        (issued.certificate, issued.ends)
-    } else {
+    let issued = if let Some(registrar) = legacy_registrar(host)? {
         match ask(host, registrar, || Call::Renew { public: key.public() })? {
             Answer::Certificate { certificate, ends } => (certificate, ends),
             other => return Err(host.failure(registrar, &Ok(other))),
         }
+    } else {
+        host.coordinator()?.certify(host.node(), key.public())?
     };
     membership.replace(host.dvk(), key.private(), issued)?;
     host.shims().spread_trust(host);
@@ -235,8 +236,10 @@ pub(crate) fn relink(dvk: &Node) {
         let lanes = Lane::ALL.iter().filter_map(|lane| dvk.link_statistics(node, *lane));
         lanes.map(|lane| lane.connections).collect()
     };
-    let before: BTreeMap<NodeId, Vec<u64>> =
-        dvk.peers().into_iter().map(|(node, _)| (node, counts(node))).collect();
+    // A peer without a connection gets the new certificate whenever it returns.
+    let open =
+        dvk.peers().into_iter().map(|(node, _)| node).filter(|node| is_connected(dvk, *node));
+    let before: BTreeMap<NodeId, Vec<u64>> = open.map(|node| (node, counts(node))).collect();
     before.keys().for_each(|node| dvk.cut(*node));
     let until = Instant::now() + RELINK_PATIENCE;
     let waits = |node: &NodeId, before: &Vec<u64>| {
@@ -246,6 +249,11 @@ pub(crate) fn relink(dvk: &Node) {
     while before.iter().any(|(node, before)| waits(node, before)) && Instant::now() < until {
         std::thread::sleep(Duration::from_millis(10));
     }
+}
+
+/// Whether a link has a connection now. A link waits for some time after it has lost them.
+fn is_connected(dvk: &Node, node: NodeId) -> bool {
+    Lane::ALL.iter().any(|lane| dvk.link_statistics(node, *lane).is_some_and(|lane| lane.open))
 }
 
 /// Figures of all links.
@@ -272,6 +280,7 @@ pub(crate) fn links(dvk: &Node) -> Vec<LinkInfo> {
 /// All nodes of the cluster: this one, those that answer, and those that are only known.
 pub(crate) fn nodes(host: &Host) -> Vec<NodeInfo> {
     let mut linked = host.linked();
+    linked.retain(|node| is_connected(host.dvk(), NodeId(*node)));
     // Clocks may have been set since the links were made.
     let silent = host.greet_all(&linked);
     linked.retain(|node| !silent.contains_key(node));

@@ -28,7 +28,13 @@ enum dvk_status {
     DVK_BROKEN_PIPE = -12, /* the other end of the stream reads no more */
     DVK_OTHER = -13,
     DVK_BUG = -14,
-    DVK_CANCELLED = -15   /* see dvk_cover */
+    DVK_CANCELLED = -15,  /* see dvk_cover */
+    DVK_NOT_FOUND = -16,  /* no such key, or the election has no candidate */
+    DVK_CONFLICT = -17,   /* the key is at another revision */
+    DVK_QUOTA = -18,
+    DVK_EXPIRED = -19,    /* the lease has ended */
+    DVK_COMPACTED = -20,  /* a watch or a group member fell too far behind */
+    DVK_UNAVAILABLE = -21 /* no majority answered; a write may still take effect */
 };
 
 typedef struct dvk_dc dvk_dc;             /* the container that this process is attached to */
@@ -151,6 +157,67 @@ int dvk_stream_write(const dvk_stream *stream, const void *data, size_t length);
 int dvk_stream_timeout(const dvk_stream *stream, int64_t timeout); /* of reads and writes */
 int dvk_stream_end(const dvk_stream *stream); /* half-close: no more is written */
 void dvk_stream_close(dvk_stream *stream);
+
+/* Coordination: the container's keys, leases, locks, elections and groups, kept by consensus.
+ * A ttl is in milliseconds, from 1 second to 24 hours. */
+typedef struct dvk_kv dvk_kv;
+typedef struct dvk_lease dvk_lease;
+typedef struct dvk_watch dvk_watch;
+typedef struct dvk_lock dvk_lock;
+typedef struct dvk_group dvk_group;
+
+enum dvk_item_kind { DVK_VALUE = 0, DVK_DELETED = 1, DVK_VIEW = 2, DVK_MULTICAST = 3 };
+
+/* A key, a change or a delivery. Its pointers are valid until dvk_item_free. */
+typedef struct dvk_item {
+    uint32_t kind, reserved;
+    uint64_t revision;       /* from dvk_leader: the leader's fencing token */
+    uint64_t sender;         /* of a multicast */
+    const char *key;
+    const void *data;        /* followed by a NUL, which length does not count */
+    size_t length;
+    const uint64_t *members; /* of a view, oldest first */
+    size_t member_count;
+    void *owner;             /* the library's */
+} dvk_item;
+void dvk_item_free(dvk_item *item);
+
+#define DVK_ANY_REVISION (-1)
+int dvk_kv_open(const dvk_dc *dc, dvk_kv **kv);
+void dvk_kv_close(dvk_kv *kv);
+int dvk_kv_get(const dvk_kv *kv, const char *key, dvk_item *item);
+/* Returns the new revision. if_revision 0 requires that the key is absent. lease may be NULL. */
+int64_t dvk_kv_put(const dvk_kv *kv, const char *key, const void *data, size_t length,
+                   int64_t if_revision, const dvk_lease *lease);
+int dvk_kv_delete(const dvk_kv *kv, const char *key, int64_t if_revision);
+/* Calls visit, which may be NULL, for each key; the item is valid during that call. Returns the
+ * revision from which to watch for later changes. */
+int64_t dvk_kv_list(const dvk_kv *kv, const char *prefix,
+                    void (*visit)(const dvk_item *item, void *context), void *context);
+
+int dvk_watch_open(const dvk_kv *kv, const char *prefix, uint64_t after, dvk_watch **watch);
+int dvk_watch_next(const dvk_watch *watch, dvk_item *item, int64_t timeout);
+void dvk_watch_close(dvk_watch *watch);
+
+int dvk_lease_grant(const dvk_kv *kv, int64_t ttl, dvk_lease **lease); /* renewed by a thread */
+int64_t dvk_lease_remaining(const dvk_lease *lease); /* milliseconds; at 0 it may have expired */
+void dvk_lease_revoke(dvk_lease *lease);             /* deletes its keys */
+
+/* Both return the fencing token. */
+int64_t dvk_lock_acquire(const dvk_kv *kv, const char *name, int64_t ttl, int64_t timeout,
+                         dvk_lock **lock);
+int64_t dvk_campaign(const dvk_kv *kv, const char *name, const void *data, size_t length,
+                     int64_t ttl, int64_t timeout, dvk_lock **lock);
+int dvk_leader(const dvk_kv *kv, const char *name, dvk_item *item);
+int64_t dvk_lock_remaining(const dvk_lock *lock); /* milliseconds; at 0 another may hold it */
+void dvk_lock_release(dvk_lock *lock);
+
+/* Returns this member's id. */
+int64_t dvk_group_join(const dvk_kv *kv, const char *name, int64_t ttl, dvk_group **group);
+/* Returns the message's revision, which is its position in the total order. */
+int64_t dvk_group_multicast(const dvk_group *group, const void *data, size_t length);
+int dvk_group_receive(const dvk_group *group, dvk_item *item, int64_t timeout);
+void dvk_group_leave(dvk_group *group);
 
 #ifdef __cplusplus
 }

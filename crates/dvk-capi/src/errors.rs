@@ -1,6 +1,6 @@
 //! Errors as C has them: a negative number, and a text that stays until the thread's next error.
 
-use dvs_dvk::{AttachError, CallError, MoveError, NameError, ReceiveError};
+use dvs_dvk::{AttachError, CallError, MoveError, NameError, ReceiveError, coordination};
 use std::cell::RefCell;
 use std::ffi::{CString, c_char};
 use std::io::ErrorKind;
@@ -22,6 +22,12 @@ const OTHER: i32 = -13;
 /// A bug of the library.
 pub(crate) const PANICKED: i32 = -14;
 pub(crate) const CANCELLED: i32 = -15;
+pub(crate) const NOT_FOUND: i32 = -16;
+const CONFLICT: i32 = -17;
+const QUOTA: i32 = -18;
+const EXPIRED: i32 = -19;
+const COMPACTED: i32 = -20;
+const UNAVAILABLE: i32 = -21;
 
 /// What goes wrong.
 #[derive(Debug)]
@@ -106,6 +112,24 @@ impl From<MoveError> for Failure {
             MoveError::Refused { .. } => DENIED,
             MoveError::Unreachable { error, .. } => call_code(error),
             MoveError::NotMovable | MoveError::InHandler => OTHER,
+        };
+        Failure::new(code, error.to_string())
+    }
+}
+
+impl From<coordination::Error> for Failure {
+    fn from(error: coordination::Error) -> Self {
+        use coordination::Error;
+        let code = match &error {
+            Error::Invalid(_) => INVALID,
+            Error::Conflict(_) => CONFLICT,
+            Error::Quota(_) => QUOTA,
+            Error::Expired => EXPIRED,
+            Error::Compacted(_) => COMPACTED,
+            Error::Unavailable(_) | Error::Disconnected(_) => UNAVAILABLE,
+            Error::TimedOut => TIMED_OUT,
+            Error::Call(error) => call_code(error),
+            _ => OTHER,
         };
         Failure::new(code, error.to_string())
     }

@@ -9,6 +9,7 @@
 #![allow(unreachable_pub)] // C reaches what it declares
 
 mod cancel;
+mod coordination;
 mod errors;
 mod messages;
 mod moving;

@@ -19,6 +19,7 @@
 //! | [`Endpoint::share`], [`Endpoint::copy`] | memory, and copies between it |
 //! | [`ByteStream`], [`StreamListener`] | what a pipe or a socket is, between endpoints |
 //! | [`Endpoint::move_to`], [`Dc::welcome`] | an endpoint goes on at another node (for programs: [`Dc::movable`]) |
+//! | [`coordination::Client`] | keys, leases, locks, elections and ordered multicast, by consensus |
 //!
 //! Whatever waits has a deadline and can be cancelled ([`Cancellation`]). Messages, copies, names, streams
 //! and typed clients have async forms ([`Endpoint::call_async`], [`Dc::resolve_async`],
@@ -48,6 +49,7 @@ mod attach;
 mod batch;
 mod bytes;
 mod cancel;
+pub mod coordination;
 pub mod core;
 mod dc;
 mod deliver;
@@ -96,4 +98,4 @@ pub use moving::{MAX_STATE, Moving, Ticket, Welcomed};
 pub use node::{HostTimes, MAX_PEERS, Node, NodeConfig, NodeEvent};
 pub use pending::{Pending, PendingMessage};
 pub use region::{Access, Region, RegionAddress};
-pub use route::Accepted;
+pub use route::{Accepted, route_preface};

@@ -64,5 +64,11 @@ fn take(stream: &mut (impl Read + AsFd)) -> Result<Option<u64>> {
 
 /// Begins a connection with a number, if there is one.
 pub(crate) fn announce(mut stream: impl Write, route: Option<u64>) -> Result<()> {
-    route.map_or(Ok(()), |number| stream.write_all(&[&MARK[..], &number.to_le_bytes()].concat()))
+    route.map_or(Ok(()), |number| stream.write_all(&route_preface(number)))
+}
+
+/// The first bytes of a connection that is meant for the listener's router.
+#[must_use]
+pub fn route_preface(number: u64) -> Vec<u8> {
+    [&MARK[..], &number.to_le_bytes()].concat()
 }

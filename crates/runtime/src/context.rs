@@ -17,6 +17,8 @@ use std::time::Duration;
 pub trait NodeContext: Send + Sync {
     /// The node's identity and folders.
     fn config(&self) -> &DaemonConfig;
+    /// The folder with the control socket of the node's daemon.
+    fn daemon_folder(&self) -> PathBuf;
     /// The node's links and endpoints.
     fn dvk(&self) -> &Node;
     /// CPUs that the node may use, in thousandths.

@@ -9,6 +9,7 @@
 mod adapters;
 pub mod clock_offset;
 pub mod context;
+mod coordination;
 pub mod counter;
 mod dvk_socket;
 pub mod fs;

@@ -59,7 +59,7 @@ fn build(
         node,
         description: Arc::clone(description),
         dc: dc.clone(),
-        programs: Arc::new(Programs::open(host, description)),
+        programs: Arc::new(Programs::open(host, description, None)),
         client,
         ready: None,
         manager: Arc::new(ManagerClient::new(node, incarnation, way)),

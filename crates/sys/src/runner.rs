@@ -41,6 +41,12 @@ pub fn set_up_child(command: &mut Command, session: Session) {
     unsafe { command.pre_exec(set_up) };
 }
 
+/// Makes the kernel kill the child when the thread that spawns it ends.
+pub fn end_with_parent(command: &mut Command) {
+    // SAFETY: the closure makes one system call. It neither allocates nor locks.
+    unsafe { command.pre_exec(|| Ok(crate::process::set_parent_death_signal(libc::SIGKILL)?)) };
+}
+
 /// Blocks the signals that a process passes on to the child that it stands for, and `SIGCHLD`. They arrive at the
 /// returned descriptor instead. Call it before any thread starts.
 ///

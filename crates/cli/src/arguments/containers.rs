@@ -105,10 +105,14 @@ impl Default for LifeArguments {
   dvs dc ls -a --filter status=exited
   dvs dc ls -q --filter label=app=shop
   dvs dc ls -a --json
+  dvs dc ls --cluster       on all hosts, as NODE/NAME, which other commands accept
 
 Filters: name=PART, status=created|running|paused|restarting|exited, exited=CODE, health=WORD,
 node=NAME, label=NAME[=VALUE]. Several of one kind: any of them; of different kinds: all.")]
 pub(crate) struct ContainersArguments {
+    /// Include the containers of all hosts of the cluster.
+    #[arg(long)]
+    pub(crate) cluster: bool,
     /// Ended ones, too.
     #[arg(short, long)]
     pub(crate) all: bool,
@@ -259,6 +263,9 @@ pub(crate) struct AttachArguments {
 One line for a container and node. CPU % is of one CPU: two busy ones are 200. Memory is what its
 processes have resident, pages that they share counted for each. With --json one object a line.")]
 pub(crate) struct StatsArguments {
+    /// Include the containers of all hosts of the cluster.
+    #[arg(long)]
+    pub(crate) cluster: bool,
     /// Once only.
     #[arg(long)]
     pub(crate) no_stream: bool,
@@ -301,6 +308,9 @@ fn listening(text: &str) -> Result<SocketAddr, String> {
 Actions: create, start, die, stop, restart, kill, pause, unpause, rename, update, destroy,
 exec_start, health_status, oom. Each daemon keeps its last 4096. With --json one object a line.")]
 pub(crate) struct EventsArguments {
+    /// Include the containers of all hosts of the cluster.
+    #[arg(long)]
+    pub(crate) cluster: bool,
     /// Those from then on: a time, or how long ago.
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,

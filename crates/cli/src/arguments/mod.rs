@@ -192,6 +192,20 @@ Hosts:
   a$ dvs run --nodes 2 -- make -j8"
     )]
     Node(NodeCommand),
+    /// Inspect, back up and recover the cluster's replicated state.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs cluster status\n  dvs cluster backup cluster.backup"
+    )]
+    Cluster(crate::coordination::cluster::ClusterCommand),
+    /// Read and write the cluster's key/value store.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs kv put colour blue\n  dvs kv get colour\n  dvs kv watch colour"
+    )]
+    Kv(crate::coordination::kv::KvCommand),
+    /// Run a command while holding a cluster-wide lock.
+    Lock(crate::coordination::lock::LockArguments),
     /// Say what this machine can do, what is missing and how to fix it.
     #[command(
         after_help = "Examples:\n  dvs doctor\n  dvs doctor --json\n\nExit code: 0 if containers can run, 1 if not."
@@ -521,6 +535,9 @@ pub(crate) struct ListArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  dvs ps\n  dvs ps web --why\n  dvs ps --json")]
 pub(crate) struct PsArguments {
+    /// Include the containers of all hosts of the cluster.
+    #[arg(long)]
+    pub(crate) cluster: bool,
     /// Only this container's.
     #[arg(value_name = "DC")]
     pub(crate) container: Option<String>,
@@ -649,7 +666,7 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
         after_help = "Examples:\n  dvs node leave\n\nThe others know this host until it is removed there: dvs node rm NODE."
     )]
     Leave {
-        /// Also when this host keeps the cluster's authority: nobody can join any more then.
+        /// Also when this host is the cluster's only voter.
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]
@@ -678,7 +695,7 @@ pub(crate) struct NodeTokenArguments {
 /// Arguments of `dvs node join`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeJoinArguments {
-    /// Where the cluster's first node is reached [default: as the token says].
+    /// Where the host that made the token is reached [default: as the token says].
     #[arg(value_name = "HOST[:PORT]")]
     pub(crate) address: Option<String>,
     /// File with the token; - is standard input.
@@ -747,6 +764,8 @@ pub(crate) struct NodeStopArguments {
 /// `dvs internal ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum InternalCommand {
+    /// Run a command for another member of the cluster.
+    ServeCommand,
     #[command(flatten)]
     Runner(crate::guests::runners::Runner),
     /// Serves one container for the daemon at standard input.

@@ -79,6 +79,7 @@ pub(crate) fn add(arguments: &AddArguments) -> Result<u8, Failure> {
         let _ = super::login_shell::reap(&mut ssh);
         added.push(info);
     }
+    hosts::await_voters();
     nodes::print_nodes(&added, &arguments.list).map(|()| 0)
 }
 

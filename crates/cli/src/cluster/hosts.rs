@@ -98,7 +98,7 @@ fn moved(
 }
 
 /// The running node of this host's place in a cluster.
-fn member() -> Result<Client, Failure> {
+pub(super) fn member() -> Result<Client, Failure> {
     let folders = Folders::of_process();
     let running = staying(&folders)?;
     let member = running.nodes.into_iter().find(|(_, info)| info.address.is_some());
@@ -128,7 +128,7 @@ pub(super) fn new_token(life: u64, uses: u32) -> Result<String, Failure> {
 /// `dvs node token`.
 ///
 /// # Errors
-/// When this host does not decide who joins.
+/// When the cluster has no majority.
 pub(crate) fn token(arguments: &NodeTokenArguments) -> Result<u8, Failure> {
     let life = times::duration("--for", &arguments.life)?.as_secs();
     let word = new_token(life, arguments.uses)?;
@@ -170,8 +170,17 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
     let name = arguments.name.as_deref();
     let identity = membership::join(&store, &token, at.transpose()?, name, listen, advertise)?;
     let info = spawn::start_member(&folders, &identity, arguments.clock_offset.unwrap_or(0))?;
+    await_voters();
     print_nodes(&[info], &arguments.list)?;
     Ok(0)
+}
+
+/// After a join: waits briefly, so that the cluster tolerates a failure by the time that the command returns.
+pub(super) fn await_voters() {
+    if let Err(failure) = member().and_then(|client| crate::coordination::cluster::settled(&client))
+    {
+        log::debug!("waiting for the voters: {failure}");
+    }
 }
 
 /// A host that is to join a cluster runs no node.
@@ -204,7 +213,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// `dvs node rm`.
 ///
 /// # Errors
-/// When one of them is no member, or this host does not decide.
+/// When one of them is no member, or the cluster has no majority.
 pub(crate) fn remove(names: &[String], list: &ListArguments) -> Result<u8, Failure> {
     let client = member()?;
     for name in names {
@@ -237,10 +246,9 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
     if running.nodes.iter().any(|(_, info)| info.address.is_some()) {
         return Err(Failure::new(format!("node {name} runs; stop it first: dvs node stop {name}")));
     }
-    let decides = matches!(&identity, Ok(Some(identity)) if identity.node == identity.registrar);
-    if decides && !force {
+    if !force && dvs_cluster::coordinator::is_only_voter(&store) {
         return Err(Failure::new(format!(
-            "{name} keeps the cluster's authority: without it no host can join or be removed any more; add --force if the cluster is to end"
+            "{name} is the only voter and holds the cluster's authority; start it and remove it on another member (dvs node rm {name}), or add --force if the cluster is to end"
         )));
     }
     store.forget()?;

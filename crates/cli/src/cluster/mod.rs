@@ -3,8 +3,11 @@
 pub(crate) mod add;
 pub(crate) mod bootstrap;
 pub(crate) mod drain;
+pub(crate) mod forward;
 pub(crate) mod hosts;
 mod login_shell;
+pub(crate) mod members;
 pub(crate) mod nodes;
 pub(crate) mod remote;
+pub(crate) mod routing;
 pub(crate) mod ssh;

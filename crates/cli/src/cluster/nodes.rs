@@ -2,9 +2,11 @@
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
 use crate::cluster::{add, drain, hosts};
+use crate::coordination::cluster::state;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::{Client, identify};
+use dvs_api::coordination::{ConsensusRequest, HostStatus, Role};
 use dvs_api::protocol::{LinkInfo, NodeInfo, Request};
 use dvs_daemon::spawn;
 use dvs_store::folders::Folders;
@@ -117,7 +119,16 @@ fn ls(list: &ListArguments) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     let reached = all(&folders);
-    print_nodes(&with_other_hosts(&reached.nodes), list)?;
+    let infos = with_other_hosts(&reached.nodes);
+    let member = reached.nodes.iter().find(|(_, info)| info.address.is_some());
+    // A daemon of an older release has no status.
+    let status = member
+        .and_then(|(client, _)| client.consensus(ConsensusRequest::Status, None).ok())
+        .unwrap_or_default();
+    if status.log.is_none() && !list.json {
+        status.warnings.iter().for_each(|warning| print_warning(warning));
+    }
+    print_with_roles(&infos, &status.hosts, list)?;
     report(reached.failures)
 }
 
@@ -130,29 +141,34 @@ fn report(failures: Vec<Failure>) -> Result<u8, Failure> {
 }
 
 pub(crate) fn print_nodes(infos: &[NodeInfo], list: &ListArguments) -> Result<(), Failure> {
+    print_with_roles(infos, &[], list)
+}
+
+fn print_with_roles(
+    infos: &[NodeInfo],
+    hosts: &[HostStatus],
+    list: &ListArguments,
+) -> Result<(), Failure> {
+    let host = |info: &NodeInfo| hosts.iter().find(|host| host.node == info.id && !info.ephemeral);
     for info in infos {
         if let Some(warning) = &info.warning {
             print_warning(&format!("node {}: {warning}", info.name));
         }
     }
     if list.json {
-        let rows: Vec<serde_json::Value> = infos.iter().map(json).collect();
+        let rows: Vec<serde_json::Value> =
+            infos.iter().map(|info| json(info, host(info))).collect();
         return output::print_json(&rows.into());
     }
-    let mut table = Table::new(&[
-        "NODE",
-        "ID",
-        "PID",
-        "CPUS",
-        "MEMORY",
-        "CONTAINERS",
-        "LINKS",
-        "KIND",
-        "ADDRESS",
-    ]);
+    let mut header =
+        vec!["NODE", "ID", "PID", "CPUS", "MEMORY", "CONTAINERS", "LINKS", "KIND", "ADDRESS"];
+    if !hosts.is_empty() {
+        header.extend(["ROLE", "STATE"]);
+    }
+    let mut table = Table::new(&header);
     for info in infos {
         let links: Vec<String> = info.linked.iter().map(ToString::to_string).collect();
-        table.row(vec![
+        let mut row = vec![
             info.name.clone(),
             info.id.to_string(),
             info.pid.to_string(),
@@ -162,7 +178,12 @@ pub(crate) fn print_nodes(infos: &[NodeInfo], list: &ListArguments) -> Result<()
             if links.is_empty() { "-".into() } else { links.join(",") },
             kind(info).into(),
             info.address.clone().unwrap_or_else(|| "-".into()),
-        ]);
+        ];
+        row.extend(
+            host(info).iter().flat_map(|host| [host.role.word(), state(host)]).map(String::from),
+        );
+        row.resize(header.len(), "-".into());
+        table.row(row);
     }
     table.print()
 }
@@ -176,7 +197,7 @@ fn kind(info: &NodeInfo) -> &'static str {
     }
 }
 
-fn json(info: &NodeInfo) -> serde_json::Value {
+fn json(info: &NodeInfo, host: Option<&HostStatus>) -> serde_json::Value {
     serde_json::json!({
         "node": info.name,
         "id": info.id,
@@ -191,6 +212,10 @@ fn json(info: &NodeInfo) -> serde_json::Value {
         "ephemeral": info.ephemeral,
         "address": info.address,
         "reached": !info.down,
+        "role": host.map(|host| host.role.word()),
+        "leader": host.map(|host| host.role == Role::Leader),
+        "voter": host.map(|host| host.role.votes()),
+        "state": host.map(state),
         "drained": info.drained,
         "warning": info.warning,
         "refused_connections": info.refused,

@@ -190,7 +190,7 @@ fn follow(mut ssh: Child, output: Option<OwnedFd>) -> std::io::Result<u8> {
     }
 }
 
-fn exit_code(status: ExitStatus) -> u8 {
+pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     u8::try_from(code).unwrap_or(u8::MAX)
 }

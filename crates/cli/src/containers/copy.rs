@@ -1,11 +1,12 @@
 //! `dvs cp`: files into and out of a container, as a tar stream that a `tar` inside makes or takes.
 //!
-//! With `--host` the stream goes through ssh, to a `dvs cp` there that has `-` as its other end.
+//! For another host's container the stream goes to a `dvs cp` there that has `-` as its other end.
 
 use super::archive::{self, Place};
 use super::beneath::Base;
 use crate::arguments::containers::CopyArguments;
 use crate::cluster::remote::Target;
+use crate::cluster::{forward, routing};
 use crate::failure::Failure;
 use crate::streams::copier::Copier;
 use crate::streams::line::{self, Line};
@@ -61,13 +62,51 @@ impl End {
         // Relative to the root, as docker has it.
         Ok(End::Inside(name.to_owned(), Path::new("/").join(OsStr::from_bytes(path))))
     }
+
+    /// Reads a local path of the form `NODE/DC:PATH` as an end in a container.
+    fn qualified(self) -> Result<End, Failure> {
+        let End::Here(path) = &self else { return Ok(self) };
+        let mut parts =
+            path.as_os_str().as_bytes().splitn(2, |byte| *byte == b'/').map(OsStr::from_bytes);
+        let node = parts
+            .next()
+            .and_then(OsStr::to_str)
+            .filter(|node| dvs_api::names::check("node", node).is_ok());
+        let Some((node, rest)) = node.zip(parts.next()) else { return Ok(self) };
+        Ok(match End::parse(rest)? {
+            End::Inside(name, path) => End::Inside(format!("{node}/{name}"), path),
+            _ => self,
+        })
+    }
 }
 
-/// `dvs cp`; `far`: the container is on that machine.
+/// The way to another host's `dvs`.
+enum Remote<'a> {
+    Ssh(&'a Target),
+    Member(String),
+}
+
+impl Remote<'_> {
+    fn dvs(
+        &self,
+        words: &[OsString],
+        input: Option<OwnedFd>,
+        output: Option<OwnedFd>,
+    ) -> Result<u8, Failure> {
+        match self {
+            Remote::Ssh(target) => {
+                target.dvs(words, input.map_or_else(Stdio::null, Stdio::from), output)
+            }
+            Remote::Member(node) => forward::run_piped(node, words, input, output),
+        }
+    }
+}
+
+/// `dvs cp`; `ssh`: the container is on that machine.
 ///
 /// # Errors
 /// When one of the ends does not exist or cannot be used.
-pub(crate) fn cp(arguments: &CopyArguments, far: Option<&Target>) -> Result<u8, Failure> {
+pub(crate) fn cp(arguments: &CopyArguments, ssh: Option<&Target>) -> Result<u8, Failure> {
     let CopyArguments { from, to, follow_link, list } = arguments;
     if list.json && to == "-" {
         return Err(Failure::new(
@@ -75,13 +114,27 @@ pub(crate) fn cp(arguments: &CopyArguments, far: Option<&Target>) -> Result<u8, 
         ));
     }
     let copied = serde_json::json!({ "from": from.to_string_lossy(), "to": to.to_string_lossy() });
-    match copy(far, End::parse(from)?, End::parse(to)?, *follow_link)? {
+    let (mut from, mut to) = (End::parse(from)?, End::parse(to)?);
+    // `a/b:c` is a local path whenever the other end is in a container.
+    if !matches!((&from, &to), (End::Inside(..), _) | (_, End::Inside(..))) {
+        (from, to) = (from.qualified()?, to.qualified()?);
+    }
+    let remote = match (ssh, &mut from, &mut to) {
+        (Some(target), ..) => Some(Remote::Ssh(target)),
+        (_, End::Inside(name, _), End::Here(_) | End::Stream) => {
+            routing::locate(name)?;
+            routing::split(name)?.map(Remote::Member)
+        }
+        (_, _, End::Inside(name, _)) => routing::split(name)?.map(Remote::Member),
+        _ => None,
+    };
+    match copy(remote.as_ref(), from, to, *follow_link)? {
         0 => crate::output::done(list.json, &copied),
         code => Ok(code),
     }
 }
 
-fn copy(far: Option<&Target>, from: End, to: End, follow: bool) -> Result<u8, Failure> {
+fn copy(far: Option<&Remote<'_>>, from: End, to: End, follow: bool) -> Result<u8, Failure> {
     match (from, to) {
         (End::Inside(name, path), End::Here(target)) => {
             copy_out(far, &name, &path, &target, follow)
@@ -255,7 +308,7 @@ fn handed_over(fd: BorrowedFd<'_>) -> Result<Option<OwnedFd>, Failure> {
 
 /// Writes a path inside as a tar stream. `follow`: if it is a link, what that leads to, under its name.
 fn send(
-    far: Option<&Target>,
+    far: Option<&Remote<'_>>,
     name: &str,
     path: &Path,
     follow: bool,
@@ -264,7 +317,7 @@ fn send(
     if let Some(far) = far {
         let mut words = vec!["cp".into(), spelled(name, path), "-".into()];
         words.splice(1..1, follow.then(|| "-L".into()));
-        return far.dvs(&words, Stdio::null(), Some(output));
+        return far.dvs(&words, None, Some(output));
     }
     let (folder, word) = split(path)?;
     let whole = format!("{name}:{}", path.display());
@@ -283,10 +336,15 @@ fn send(
 }
 
 /// Unpacks a tar stream in a folder inside.
-fn take(far: Option<&Target>, name: &str, folder: &Path, input: OwnedFd) -> Result<u8, Failure> {
+fn take(
+    far: Option<&Remote<'_>>,
+    name: &str,
+    folder: &Path,
+    input: OwnedFd,
+) -> Result<u8, Failure> {
     if let Some(far) = far {
         let words = ["cp".into(), "-".into(), spelled(name, folder)];
-        return far.dvs(&words, input.into(), None);
+        return far.dvs(&words, Some(input), None);
     }
     let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
     Inside::start(name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
@@ -329,7 +387,7 @@ pub(crate) fn piped<R, W: Send>(
 }
 
 fn copy_out(
-    far: Option<&Target>,
+    far: Option<&Remote<'_>>,
     name: &str,
     path: &Path,
     target: &Path,
@@ -352,7 +410,7 @@ fn copy_out(
 }
 
 fn copy_in(
-    far: Option<&Target>,
+    far: Option<&Remote<'_>>,
     source: &Path,
     name: &str,
     path: &Path,
@@ -372,7 +430,7 @@ fn copy_in(
     let code = match far {
         Some(far) => {
             let words = ["internal".into(), "look".into(), "--".into(), name.into(), path.into()];
-            far.dvs(&words, Stdio::null(), None)?
+            far.dvs(&words, None, None)?
         }
         None => look(name, path)?,
     };

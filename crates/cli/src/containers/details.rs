@@ -18,7 +18,8 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
     let filters = Filters::parse(&arguments.filter)?;
     // A filter for ended ones looks at ended ones.
     let all = arguments.all || filters.asks_for_ended();
-    let mut found = containers::of_all(all);
+    let mut found =
+        if arguments.cluster { containers::of_cluster(all) } else { containers::of_all(all) };
     found.retain(|container| filters.fit(container));
     let labels = filters.0.iter().filter(|(kind, _)| kind == "label");
     match arguments.label_match {
@@ -40,7 +41,8 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
         return Ok(0);
     }
     if arguments.list.json {
-        let rows: Vec<serde_json::Value> = found.iter().map(json).collect();
+        let rows: Vec<serde_json::Value> =
+            found.iter().map(json).map(crate::cluster::members::with_home).collect();
         output::print_json(&rows.into())?;
         return Ok(0);
     }
@@ -308,7 +310,7 @@ impl Filters {
 
 fn fits(container: &ContainerDetails, kind: &str, value: &str) -> bool {
     match kind {
-        "name" => container.info.name.contains(value),
+        "name" => container.info.name.rsplit('/').take(1).any(|name| name.contains(value)),
         "status" => container.state.word() == value,
         "exited" => {
             container.state == ContainerState::Exited

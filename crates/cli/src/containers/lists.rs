@@ -2,15 +2,13 @@
 
 use crate::arguments::containers::ContainersArguments;
 use crate::arguments::{DcCommand, ListArguments, PsArguments};
-use crate::cluster::nodes;
+use crate::cluster::members;
 use crate::containers;
 use crate::containers::details;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::Client;
 use dvs_api::protocol::{ProcessInfo, Request, Response};
-use dvs_daemon::spawn;
-use dvs_store::folders::Folders;
 
 /// `dvs ps`.
 ///
@@ -19,6 +17,7 @@ use dvs_store::folders::Folders;
 pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
     if arguments.all || arguments.quiet || !arguments.filter.is_empty() {
         return details::list(&ContainersArguments {
+            cluster: arguments.cluster,
             all: arguments.all,
             quiet: arguments.quiet,
             filter: arguments.filter.clone(),
@@ -31,10 +30,12 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
     let mut processes: Vec<ProcessInfo> = if let Some(name) = of {
         containers::question(name, ask)?
     } else {
-        let folders = nodes::all_folders(&Folders::of_process());
-        let (lists, failures) = spawn::ask_folders(&folders, ask);
+        let (mut rows, failures) = members::collect(&members::in_scope(arguments.cluster), ask);
         failures.iter().for_each(|failure| print_warning(&failure.message));
-        lists.into_iter().flat_map(|(_, list)| list).collect()
+        for (node, process) in rows.iter_mut().filter(|_| arguments.cluster) {
+            process.container.insert_str(0, &format!("{node}/"));
+        }
+        rows.into_iter().map(|(_, process)| process).collect()
     };
     processes
         .sort_by(|left, right| (&left.container, left.pid).cmp(&(&right.container, right.pid)));
@@ -102,7 +103,7 @@ pub(crate) fn process_json(process: &ProcessInfo, why: bool) -> serde_json::Valu
     if why {
         value["why"] = process.why.clone().into();
     }
-    value
+    members::with_home(value)
 }
 
 /// `dvs dc ...`.
@@ -138,6 +139,7 @@ mod tests {
     fn arguments(container: Option<&str>, why: bool) -> PsArguments {
         let list = ListArguments { json: false };
         PsArguments {
+            cluster: false,
             label_match: None,
             quiet: false,
             container: container.map(str::to_owned),

@@ -18,7 +18,8 @@ use crate::arguments::containers::{
 };
 use crate::arguments::named_signals;
 use crate::arguments::quantities;
-use crate::cluster::nodes;
+use crate::cluster::members::{self, Daemon};
+use crate::cluster::{forward, nodes, routing};
 use crate::failure::{Failure, print_warning};
 use crate::output;
 use dvs_api::client::Client;
@@ -98,11 +99,14 @@ pub(crate) fn of_all(all: bool) -> Vec<ContainerDetails> {
     found
 }
 
-/// The daemon that is a container's home, and the container, by its name or id.
+/// The daemon that is a container's home, and the container, by its name, its id or `NODE/NAME`.
 ///
 /// # Errors
 /// When there is no such container.
 pub(crate) fn find(container: &str) -> Result<(Client, ContainerDetails), Failure> {
+    if let Some((node, name)) = container.split_once('/') {
+        return find_on(node, name);
+    }
     names::check("container", container)?;
     // A name goes before an id.
     let found = find_by(|found| found.info.name == container).or_else(|unreached| {
@@ -114,10 +118,46 @@ pub(crate) fn find(container: &str) -> Result<(Client, ContainerDetails), Failur
         unreached.unwrap_or_else(|| {
             Failure::new(match of_stopped_nodes().into_iter().find(is_it) {
                 Some(Kept { node, .. }) => format!("container {container} is {}", kept_by(&node)),
+                None if !members::others().is_empty() => format!(
+                    "no container is called {container} on this host; for another host's write NODE/{container}; there are: dvs dc ls -a --cluster"
+                ),
                 None => format!("no container is called {container}; there are: dvs dc ls -a"),
             })
         })
     })
+}
+
+fn find_on(node: &str, name: &str) -> Result<(Client, ContainerDetails), Failure> {
+    let named = |failure| Failure::new(format!("{node}/{name}: {failure}"));
+    names::check("node", node).and_then(|()| names::check("container", name)).map_err(named)?;
+    let (client, list) =
+        Daemon::named(node).question(|client| of_node(client, true)).map_err(named)?;
+    let matching =
+        list.into_iter().filter(|found| found.info.name == name || found.info.id == name);
+    match matching.max_by_key(|found| found.info.name == name) {
+        Some(found) => Ok((client, found)),
+        None => Err(Failure::new(format!(
+            "no container is called {name} on node {node}; there are: dvs dc ls -a --cluster"
+        ))),
+    }
+}
+
+/// Whether this host is known to have no container with this name or id.
+pub(crate) fn is_absent(name: &str) -> bool {
+    matches!(find_by(|found| found.info.name == name || found.info.id == name), Err(None))
+        && !of_stopped_nodes().iter().any(|stored| stored.name == name || stored.id == name)
+}
+
+/// The containers of all hosts that answer, named `NODE/NAME`.
+pub(crate) fn of_cluster(all: bool) -> Vec<ContainerDetails> {
+    let (mut found, failures) =
+        members::collect(&members::in_scope(true), |client| of_node(client, all));
+    failures.iter().for_each(|failure| print_warning(&failure.message));
+    found.sort_by_key(|(node, _)| node.clone());
+    for (node, container) in &mut found {
+        container.info.name.insert_str(0, &format!("{node}/"));
+    }
+    found.into_iter().map(|(_, container)| container).collect()
 }
 
 /// The containers whose nodes do not run.
@@ -191,8 +231,13 @@ pub(crate) fn home_again(
         // Each run has another number.
         let is_it = |found: &ContainerDetails| found.info.id == known.id && !known.id.is_empty();
         let runs_anew = |found: &ContainerDetails| found.info.name == known.name;
-        if let Ok((next, found)) = find_by(|found| is_it(found) || runs_anew(found)) {
-            let (next, found) = find_by(is_it).unwrap_or((next, found));
+        let again = match client.remote() {
+            Some(node) => find_on(node, &known.id).or_else(|_| find_on(node, &known.name)).ok(),
+            None => find_by(|found| is_it(found) || runs_anew(found))
+                .ok()
+                .map(|any| find_by(is_it).unwrap_or(any)),
+        };
+        if let Some((next, found)) = again {
             *container = found;
             return Ok(next);
         }
@@ -317,6 +362,13 @@ pub(crate) fn remove(arguments: &RemoveArguments) -> Result<u8, Failure> {
     }
     let state = dvs_store::folders::Folders::of_process().state;
     each(&names.containers, &names.list, "removed", |name| {
+        if let Some(node) = routing::remote_node(name) {
+            let words = ["rm", if *force { "-fv" } else { "-v" }, name].map(Into::into);
+            return match forward::run_piped(node, &words, None, None)? {
+                0 => Ok(()),
+                exit => Err(Failure { exit, message: format!("{name} was not removed") }),
+            };
+        }
         let anonymous = find(name)?.1.options.anonymous_volumes();
         patiently(name, ManageRequest::Remove { name: name.to_owned(), force: *force })?;
         let mut left =

@@ -30,7 +30,7 @@ pub(crate) struct CommitArguments {
     author: Option<String>,
     /// The container.
     #[arg(value_name = "DC")]
-    container: String,
+    pub(crate) container: String,
     /// The image's name.
     #[arg(value_name = "NAME[:TAG]")]
     name: Option<String>,

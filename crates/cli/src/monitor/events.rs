@@ -2,9 +2,9 @@
 
 use crate::arguments::containers::EventsArguments;
 use crate::arguments::times;
-use crate::cluster::nodes;
+use crate::cluster::members::{self, Daemon};
 use crate::containers::AGAIN;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_warning};
 use crate::output;
 use dvs_api::client::Client;
 use dvs_api::manage::{Event, ManageRequest, ManageResponse};
@@ -14,11 +14,12 @@ use dvs_sys::clock;
 use dvs_sys::descriptor::{self, Poll};
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Between two looks for daemons that have come, milliseconds.
 const PAUSE: u32 = 250;
+/// The delay before an unreachable member is tried again. An attempt can hold up the events of the others.
+const REDIAL: Duration = Duration::from_secs(10);
 
 /// `dvs events`.
 ///
@@ -34,7 +35,12 @@ pub(crate) fn events(arguments: &EventsArguments) -> Result<u8, Failure> {
     let filters = Filters::parse(&arguments.filter)?;
     // The past needs no waiting; the future is waited for until it is over.
     let follow = until.is_none_or(|until| until > now);
-    let mut daemons = Daemons { since: since.unwrap_or(now), follow, ..Daemons::default() };
+    let mut daemons = Daemons {
+        since: since.unwrap_or(now),
+        follow,
+        cluster: arguments.cluster,
+        ..Daemons::default()
+    };
     let mut events = Vec::new();
     daemons.join(&mut events)?;
     let mut reached = Instant::now();
@@ -71,14 +77,17 @@ pub(crate) fn past(since: i64) -> Vec<Event> {
     events
 }
 
-/// The daemons of this host, which come and go, by their folders.
+/// The daemons that are listened to, which come and go.
 #[derive(Default)]
 struct Daemons {
     since: i64,
     follow: bool,
-    heard: BTreeMap<PathBuf, Client>,
+    cluster: bool,
+    /// When each unreachable member was last tried.
+    unreachable: BTreeMap<Daemon, Instant>,
+    heard: BTreeMap<Daemon, Client>,
     /// Time of a node's last event: its next daemon goes on behind it.
-    told: BTreeMap<PathBuf, i64>,
+    told: BTreeMap<Daemon, i64>,
 }
 
 impl Daemons {
@@ -88,25 +97,39 @@ impl Daemons {
     /// When one does not answer, or there is none.
     fn join(&mut self, events: &mut Vec<Event>) -> Result<(), Failure> {
         let folders = Folders::of_process();
-        let alive = nodes::all_folders(&folders);
+        let mut alive = members::in_scope(self.cluster);
         // The nodes of a single command do not come back.
-        self.told.retain(|folder, _| alive.contains(folder) || folder.starts_with(folders.nodes()));
-        let mut failure =
-            alive.is_empty().then(|| Failure::new("no node runs; start one: dvs node start"));
-        for folder in alive {
-            if self.heard.contains_key(&folder) {
-                continue;
-            }
+        self.told.retain(|daemon, _| {
+            alive.contains(daemon)
+                || matches!(daemon, Daemon::Local(folder) if folder.starts_with(folders.nodes()))
+        });
+        let mut failure = (!matches!(alive.first(), Some(Daemon::Local(_))))
+            .then(|| Failure::new("no node runs; start one: dvs node start"));
+        let is_due = |daemon: &Daemon| {
+            self.unreachable.get(daemon).is_none_or(|tried| tried.elapsed() > REDIAL)
+        };
+        alive.retain(|daemon| !self.heard.contains_key(daemon) && is_due(daemon));
+        let answers = dvs_pool::each(&alive, |daemon| {
             let since =
-                Some(self.told.get(&folder).map_or(self.since, |time| self.since.max(time + 1)));
-            let ask = |client: &Client| {
+                Some(self.told.get(daemon).map_or(self.since, |time| self.since.max(time + 1)));
+            daemon.question(|client| {
                 let request = ManageRequest::Events { since, follow: self.follow };
                 client.send(&Request::Manage(request), &[])?;
                 next(client)
-            };
-            match Client::question(&folder, ask) {
-                Ok((client, past)) => self.note(folder, client, past, events),
-                Err(error) => failure = Some(error),
+            })
+        });
+        for (daemon, answer) in alive.into_iter().zip(answers) {
+            match answer {
+                Ok((client, past)) => {
+                    self.unreachable.remove(&daemon);
+                    self.note(daemon, client, past, events);
+                }
+                Err(error) if matches!(daemon, Daemon::Local(_)) => failure = Some(error),
+                Err(error) => {
+                    if self.unreachable.insert(daemon, Instant::now()).is_none() {
+                        print_warning(&error.message);
+                    }
+                }
             }
         }
         failure.map_or(Ok(()), Err)
@@ -119,9 +142,9 @@ impl Daemons {
         descriptor::poll(&mut waits, Some(limit))
             .map_err(|error| Failure::new(format!("waiting for events: {error}")))?;
         let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
-        for ((folder, client), ready) in std::mem::take(&mut self.heard).into_iter().zip(ready) {
+        for ((daemon, client), ready) in std::mem::take(&mut self.heard).into_iter().zip(ready) {
             match if ready { next(&client) } else { Ok(Vec::new()) } {
-                Ok(more) => self.note(folder, client, more, events),
+                Ok(more) => self.note(daemon, client, more, events),
                 Err(_) if client.is_gone() => {}
                 Err(failure) => return Err(failure),
             }
@@ -129,9 +152,9 @@ impl Daemons {
         Ok(())
     }
 
-    fn note(&mut self, folder: PathBuf, client: Client, more: Vec<Event>, events: &mut Vec<Event>) {
-        self.told.extend(more.last().map(|last| (folder.clone(), last.time)));
-        self.heard.insert(folder, client);
+    fn note(&mut self, daemon: Daemon, client: Client, more: Vec<Event>, events: &mut Vec<Event>) {
+        self.told.extend(more.last().map(|last| (daemon.clone(), last.time)));
+        self.heard.insert(daemon, client);
         events.extend(more);
     }
 }

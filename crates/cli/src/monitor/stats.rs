@@ -1,14 +1,12 @@
 //! `dvs stats`: what containers use on each node, looked at again and again.
 
 use crate::arguments::containers::StatsArguments;
-use crate::cluster::nodes;
+use crate::cluster::members;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse, Usage};
-use dvs_daemon::spawn;
-use dvs_store::folders::Folders;
 use dvs_sys::clock;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -90,7 +88,8 @@ pub(crate) fn look(clients: &[Client]) -> Vec<Usage> {
 /// # Errors
 /// When a container that is named does not exist or run.
 pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
-    for name in &arguments.containers {
+    let StatsArguments { containers: names, cluster, .. } = arguments;
+    for name in names.iter().filter(|name| !cluster || name.contains('/')) {
         containers::question(name, |client| {
             containers::ask(client, ManageRequest::Usage(Some(name.clone())))
         })?;
@@ -98,15 +97,29 @@ pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
     let mut failed = Vec::new();
     // At the daemons that run at that moment. One that fails once is just being replaced.
     let mut look = || {
-        let folders = nodes::all_folders(&Folders::of_process());
-        let (lists, failures) = spawn::ask_folders(&folders, usage);
+        let mut daemons = members::in_scope(*cluster);
+        let local: Vec<String> = members::local().iter().map(members::Daemon::name).collect();
+        daemons.extend(
+            names
+                .iter()
+                .filter_map(|name| name.split_once('/'))
+                .map(|(node, _)| members::Daemon::named(node)),
+        );
+        daemons.sort();
+        daemons.dedup();
+        let (rows, failures) = members::collect(&daemons, usage);
         let again = failures.iter().filter(|failure| failed.contains(*failure));
         again.for_each(|failure| print_warning(&failure.message));
         failed = failures;
-        lists.into_iter().flat_map(|(_, list)| list).collect::<Vec<Usage>>()
-    };
-    let wanted = |usage: &Usage| {
-        arguments.containers.is_empty() || arguments.containers.contains(&usage.container)
+        let select = |(node, usage): (String, Usage)| {
+            let container = format!("{node}/{}", usage.container);
+            let has_bare_name = names.is_empty() || names.contains(&usage.container);
+            if names.contains(&container) || *cluster && has_bare_name {
+                return Some(Usage { container, ..usage });
+            }
+            (has_bare_name && local.contains(&node)).then_some(usage)
+        };
+        rows.into_iter().filter_map(select).collect::<Vec<Usage>>()
     };
     let mut meter = Meter::default();
     let once = arguments.no_stream;
@@ -115,11 +128,9 @@ pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
     let screen = std::io::stdout().is_terminal() && !once && !arguments.list.json;
     loop {
         std::thread::sleep(pause);
-        let mut looked = look();
-        looked.retain(wanted);
-        let rows = meter.rows(looked, clock::monotonic());
+        let rows = meter.rows(look(), clock::monotonic());
         let text = if arguments.list.json {
-            rows.iter().map(|row| format!("{}\n", json(row))).collect()
+            rows.iter().map(|row| format!("{}\n", members::with_home(json(row)))).collect()
         } else {
             table(&rows).text()
         };

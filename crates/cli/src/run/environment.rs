@@ -118,6 +118,13 @@ pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
     Ok(variables.into_iter().map(|(name, value)| text(name, &value)).collect())
 }
 
+/// The variables that `exec` adds to a container's own.
+pub(crate) fn explicit(
+    arguments: &crate::arguments::ProgramArguments,
+) -> Result<Vec<Text>, Failure> {
+    Ok(super::program(arguments, Vec::new(), &|_| false, (false, true))?.environment)
+}
+
 /// The texts of `--env-file`.
 ///
 /// # Errors

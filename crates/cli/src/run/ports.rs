@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) struct PortArguments {
     /// The container.
     #[arg(value_name = "DC")]
-    container: String,
+    pub(crate) container: String,
     /// Only where this port of the container is published.
     #[arg(value_name = "PORT[/PROTOCOL]")]
     port: Option<String>,

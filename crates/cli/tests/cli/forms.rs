@@ -76,11 +76,21 @@ rmi           | app                 | Untagged  | ["app:latest"]      | nothing 
 image rm      | two                 | Deleted   | "deleted":["sha256: | nothing        | nothing
 load          | -q -i app.tar       | app:latest | ["app:latest"]     | -i main        | main
 image prune   | --all               | Deleted   | ["app:latest"]      | extra          | extra
+kv put        | colour blue         | 1         | "revision":1        | .dvs/a b       | .dvs/
+kv get        | --prefix col        | blue      | "value":"blue"      |                | KEY
+cluster update | --lost-after 1m    | 60s       | "lost_after_seconds":60 | --lost-after x | --lost-after
+cluster backup | saved              |           | "file":"saved"      | no/such        | no
+kv rm         | colour              |           | ["colour"]          | .dvs/a         | .dvs/
+cluster restore | saved             | Term      | "term"              | main           | main
+cluster status |                    | 60s       | "key_bytes":138     | extra          | extra
+lock          | door echo inside    | inside    | -                   | --ttl 0 door true | time to live
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
-/// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `ssh.rs`), or a registry or a
+/// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
 /// runnable image (`images.rs`).
-const ELSEWHERE: [&str; 12] = [
+const ELSEWHERE: [&str; 14] = [
+    "kv watch",
+    "cluster recover",
     "attach",
     "node add",
     "node token",
@@ -130,6 +140,7 @@ fn every_command_has_its_three_forms() {
             }
         }
         fs::remove_dir_all(world.state_folder().join("images")).unwrap();
+        fs::remove_file(world.state_folder().join("keys-n1")).unwrap();
         world.nothing_left();
     }
 }

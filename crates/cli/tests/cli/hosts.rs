@@ -66,22 +66,6 @@ fn programs_run_on_other_hosts_and_files_are_at_home() {
 }
 
 #[test]
-fn a_change_of_members_that_cannot_be_written_has_not_happened() {
-    needs_hosts!();
-    let world = World::new();
-    let net = Net::new(&world, 2);
-    net.cluster();
-    all_linked(&net, &[1, 2], &["n1", "n2"]);
-    let in_the_way = net.state_folder(1).join("cluster/registrar.new");
-    std::fs::create_dir(&in_the_way).unwrap();
-    net.output(1, &["node", "rm", "n2"]).complains(125, &["write", "registrar"]);
-    std::fs::remove_dir(in_the_way).unwrap();
-    assert_eq!(reached(&net, 1), ["n1", "n2"]);
-    net.output(1, &["node", "rm", "n2"]).good();
-    net.end();
-}
-
-#[test]
 fn cut_cables_lose_nothing() {
     needs_hosts!();
     let world = World::new();
@@ -272,9 +256,7 @@ fn certificates_are_replaced_under_running_programs_and_revoked() {
     std::fs::write(world.work().join("stop"), "").unwrap();
     let ran = wait(child);
     assert_eq!((ran.code, ran.out.as_str(), ran.err.as_str()), (0, "up\nwhole\n", ""), "{ran:?}");
-    // Only the first node decides, and not against itself.
-    net.output(2, &["node", "rm", "n3"]).complains(125, &["n1", "10.77.0.1"]);
-    net.output(1, &["node", "rm", "n1"]).complains(125, &["n1", "authority"]);
+    net.output(1, &["node", "rm", "n1"]).complains(125, &["n1", "another member"]);
     net.output(1, &["node", "rm", "n9"]).complains(125, &["n9", "dvs node ls"]);
     assert_eq!(net.output(1, &["node", "rm", "n3"]).good(), "n3\n");
     all_linked(&net, &[1, 2], &["n1", "n2"]);

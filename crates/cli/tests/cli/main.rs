@@ -5,6 +5,7 @@ mod world;
 
 mod commands;
 mod compat;
+mod consensus;
 mod datagrams;
 mod detached;
 mod elasticity;

@@ -1,7 +1,6 @@
 //! Who belongs to a cluster of hosts, and who may come to: the pure part.
 //!
-//! One node, the registrar, decides; it made the cluster and has its authority's key. Every other
-//! node keeps a copy of the roster and follows newer ones of the registrar alone. A node's number is
+//! The [`Registrar`] is part of the replicated state, and every node keeps a copy of its roster. A node's number is
 //! given once and never again, so that a removed node cannot be mistaken for a later one.
 
 use dvs_dvk::tls::Fingerprint;
@@ -130,8 +129,8 @@ pub(crate) enum Refusal {
     /// No such member.
     #[error("no node of the cluster is called {0}; its nodes: dvs node ls")]
     Unknown(String),
-    /// The registrar itself.
-    #[error("{0} keeps the cluster's authority and cannot be removed from it")]
+    /// The requesting node itself.
+    #[error("{0} cannot remove itself; run this on another member")]
     Registrar(String),
     /// Versions.
     #[error("the other side runs another version of dvs; run the same on all hosts")]
@@ -139,6 +138,11 @@ pub(crate) enum Refusal {
     /// The key or certificate.
     #[error("{0}")]
     Certificate(String),
+    /// A voter that nobody can replace.
+    #[error(
+        "without {0}, too few upgraded hosts would answer to form a majority; bring the others back, or remove lost ones first"
+    )]
+    Needed(String),
 }
 
 /// The registrar's state.
@@ -161,8 +165,15 @@ impl Registrar {
         Registrar { roster, next, tokens: Vec::new(), replaced: Vec::new() }
     }
 
-    fn own(&self) -> u16 {
-        self.roster.members.first().map_or(0, |member| member.node)
+    /// After a recovery: adopts a roster that is newer than this state, and drops tokens, which may have been used.
+    pub(crate) fn catch_up(&mut self, roster: Roster) {
+        self.roster.follow(roster);
+        self.next = self
+            .roster
+            .members
+            .iter()
+            .fold(self.next, |next, member| next.max(member.node.saturating_add(1)));
+        self.tokens.clear();
     }
 
     /// A token is given out.
@@ -249,9 +260,6 @@ impl Registrar {
     /// Removes a member for good.
     pub(crate) fn remove(&mut self, name: &str, now: u64) -> Result<u16, Refusal> {
         let found = self.roster.named(name).ok_or_else(|| Refusal::Unknown(name.to_owned()))?;
-        if found.node == self.own() {
-            return Err(Refusal::Registrar(name.to_owned()));
-        }
         let (node, old) = (found.node, (found.fingerprint, found.ends));
         self.roster.members.retain(|member| member.node != node);
         self.retire(node, now);
@@ -335,7 +343,6 @@ mod tests {
         assert!(registrar.roster.version > version);
         assert_eq!(registrar.roster.revoked, [([2; 32], 1000)]);
         assert_eq!(registrar.remove("n2", 1), Err(Refusal::Unknown("n2".into())));
-        assert_eq!(registrar.remove("n1", 1), Err(Refusal::Registrar("n1".into())));
         assert_eq!(registrar.admit(&[1; 32], None, 1), Ok((3, "n3".into())));
         // What has ended by itself need not be remembered.
         registrar.enter(member(3, "n3"));

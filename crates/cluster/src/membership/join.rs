@@ -133,7 +133,7 @@ pub fn join(
     let (answer, authority) = ask(address, &token.invitation(), &encode(&question)).map_err(
         |error| {
             Failure::new(format!(
-                "the cluster's first node does not let this one in: {error}; is it up (dvs node ls there), can it be reached from here, and is the token new?"
+                "the host that made the token does not let this one in: {error}; is it up (dvs node ls there), can it be reached from here, and is the token new?"
             ))
         },
     )?;

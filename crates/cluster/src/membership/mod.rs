@@ -1,4 +1,4 @@
-//! A cluster of hosts: one node is the registrar, lets others in by tokens, and says who belongs.
+//! A host's identity and its copy of the roster. The [`crate::coordinator`] decides changes of the members.
 //!
 //! A host has at most one place in a cluster and one daemon for it. What it is, and whom it knows, is
 //! kept in its state folder (see [`store`]), so that it finds the others again after a restart.
@@ -11,18 +11,18 @@ mod simulation;
 pub mod store;
 pub mod token;
 
-pub(crate) use join::{Admission, Question};
+pub(crate) use join::{Admission, Question, encode as encode_answer};
 pub use join::{create, join, resolve};
 pub use signed::SignedRoster;
 
-use core::{Member, Refusal, Registrar, Roster};
+use core::{Refusal, Roster};
 use dvs_api::protocol::Failure;
-use dvs_dvk::tls::{Authority, CERTIFICATE_LIFE, Fingerprint, Issued, fingerprint, secret};
+use dvs_dvk::tls::{CERTIFICATE_LIFE, Fingerprint, Visitor, fingerprint, secret};
 use dvs_dvk::{Node, NodeId};
 use dvs_sys::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use store::{Identity, Office, Store};
 use token::Token;
@@ -39,7 +39,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 const AGAIN: Duration = Duration::from_millis(500);
 /// at most this.
 const AGAIN_AT_MOST: Duration = Duration::from_secs(10);
-/// So many members are asked for the roster each time that the registrar is not reached.
+/// So many members are asked for the roster each time that the leader is not reached.
 const ASKED_AT_ONCE: usize = 3;
 
 /// See the module.
@@ -47,6 +47,18 @@ pub struct Membership {
     store: Store,
     state: Mutex<State>,
     woken: Condvar,
+    /// Answers hosts that want to join.
+    visitor: OnceLock<Visitor>,
+    /// Serialises writes of the roster, which happen outside `state` so that a slow disk does not delay heartbeats.
+    storing: Mutex<()>,
+}
+
+/// This host's contact with the cluster's leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contact {
+    Leading,
+    Following,
+    None,
 }
 
 struct State {
@@ -54,8 +66,7 @@ struct State {
     roster: Roster,
     /// The last one as it came, without the addresses that were learnt here.
     signed: SignedRoster,
-    /// On the registrar's node.
-    office: Option<(Registrar, Authority)>,
+    contact: Contact,
     /// The address that others are told.
     address: SocketAddr,
     /// Something happened that may need doing.
@@ -97,16 +108,8 @@ impl Membership {
             .identity()?
             .ok_or_else(|| Failure::new("this host belongs to no cluster; dvs node join"))?;
         store.settle()?;
-        let office = match store.office()? {
-            Some(Office { registrar, certificate, key }) => {
-                let authority = Authority::load(identity.cluster, certificate, key)
-                    .map_err(|error| Failure::new(format!("the cluster's authority: {error}")))?;
-                Some((registrar, authority))
-            }
-            None => None,
-        };
-        let roster = match &office {
-            Some((registrar, _)) => registrar.roster.clone(),
+        let roster = match store.office()? {
+            Some(office) => office.registrar.roster,
             None => store.roster()?,
         };
         let failed = |error: &dyn std::fmt::Display| {
@@ -119,7 +122,7 @@ impl Membership {
             state: Mutex::new(State {
                 roster,
                 signed,
-                office,
+                contact: Contact::None,
                 address: identity.listen,
                 wake: true,
                 ending: false,
@@ -129,6 +132,8 @@ impl Membership {
                 identity: identity.clone(),
             }),
             woken: Condvar::new(),
+            visitor: OnceLock::new(),
+            storing: Mutex::default(),
         });
         membership.use_credentials(dvk, &identity).map_err(|error| failed(&error))?;
         let bound = dvk.listen_tcp(identity.listen).map_err(|error| {
@@ -146,7 +151,7 @@ impl Membership {
         state.address = identity.advertise.unwrap_or(bound);
         state.identity = identity;
         let (node, address) = (state.identity.node, state.address);
-        membership.moved(&mut state, node, address)?;
+        state.roster.moved(node, address);
         drop(state);
         Ok(membership)
     }
@@ -157,7 +162,7 @@ impl Membership {
         identity: &Identity,
     ) -> Result<(), dvs_dvk::tls::CredentialsError> {
         let weak = Arc::downgrade(self);
-        let visitor = move |question: &[u8]| weak.upgrade()?.visited(question);
+        let visitor = move |question: &[u8]| weak.upgrade()?.visitor.get()?(question);
         dvk.set_credentials(&identity.credentials(), Some(Arc::new(visitor)))
     }
 
@@ -165,40 +170,53 @@ impl Membership {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the registrar decide something. What cannot be written has not happened: nobody hears of a roster that a
-    /// restart would take back, and whose version would then be given to another one.
-    fn decide<T, E: From<Failure>>(
-        &self,
-        state: &mut State,
-        change: impl FnOnce(&mut Registrar, &Authority) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let (registrar, authority) = state.office()?;
-        let mut changed = registrar.clone();
-        let answer = change(&mut changed, authority)?;
-        if changed != *registrar {
-            let (certificate, key) = (authority.certificate().to_vec(), authority.key().to_vec());
-            let office = Office { registrar: changed, certificate, key };
-            self.store.set_office(&office)?;
-            *registrar = office.registrar;
-            state.roster = registrar.roster.clone();
-        }
-        Ok(answer)
+    pub(crate) fn set_visitor(&self, visitor: Visitor) {
+        self.visitor.get_or_init(|| visitor);
     }
 
-    /// A member, or this node, listens at an address.
-    fn moved(&self, state: &mut State, node: u16, address: SocketAddr) -> Result<(), Failure> {
-        if state.office.is_some() {
-            return self.decide(state, |registrar, _| {
-                // The others are to know it as well.
-                registrar.roster.version += u64::from(registrar.roster.moved(node, address));
-                Ok(())
-            });
+    pub(crate) fn set_contact(&self, contact: Contact) {
+        if std::mem::replace(&mut self.lock().contact, contact) != contact {
+            self.wake();
         }
-        if state.roster.moved(node, address) {
-            self.store.set_roster(&state.roster)
-        } else {
-            Ok(())
-        }
+    }
+
+    /// On a cluster's first node before it has a log: the state that the log starts with.
+    pub(crate) fn founding_office(&self) -> Result<Option<Office>, Failure> {
+        let Some(mut office) = self.store.office()? else { return Ok(None) };
+        let (node, roster) = (self.lock().identity.node, &mut office.registrar.roster);
+        roster.version += u64::from(roster.moved(node, self.address()));
+        self.store_roster()?;
+        Ok(Some(office))
+    }
+
+    pub(crate) fn remove_founding_office(&self) -> Result<(), Failure> {
+        self.store.remove_office()
+    }
+
+    fn store_roster(&self) -> Result<(), Failure> {
+        let _storing = dvs_api::sync::lock(&self.storing);
+        let (roster, signed) = {
+            let state = self.lock();
+            (state.roster.clone(), state.signed.clone())
+        };
+        self.store.set_roster(&roster)?;
+        self.store.set_signed(&signed)
+    }
+
+    pub(crate) fn cluster(&self) -> [u8; 16] {
+        self.lock().identity.cluster
+    }
+
+    pub(crate) fn has_authority(&self, certificate: &[u8]) -> bool {
+        self.lock().identity.authority == certificate
+    }
+
+    pub(crate) fn address_of(&self, node: u16) -> Option<SocketAddr> {
+        self.lock().roster.member(node)?.address
+    }
+
+    pub(crate) fn signed_version(&self) -> u64 {
+        self.lock().signed.roster.version
     }
 
     /// The address that others are told.
@@ -206,18 +224,14 @@ impl Membership {
         self.lock().address
     }
 
-    /// The node that decides.
+    /// The node that admitted this one. In a cluster without a log, it holds the certificate authority.
     pub fn registrar(&self) -> u16 {
         self.lock().identity.registrar
     }
 
     /// The roster, for others.
     pub fn roster(&self) -> SignedRoster {
-        let state = self.lock();
-        match &state.office {
-            Some((_, authority)) => SignedRoster::new(state.roster.clone(), authority),
-            None => state.signed.clone(),
-        }
+        self.lock().signed.clone()
     }
 
     /// What shims need for their own links.
@@ -240,9 +254,9 @@ impl Membership {
     /// What the user should know.
     pub fn warning(&self) -> Option<String> {
         let state = self.lock();
-        if state.identity.ends < now() && state.office.is_none() {
+        if state.identity.ends < now() {
             return Some(format!(
-                "this host's certificate has expired, or its clock is wrong; remove it on the first node (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it anew",
+                "this host's certificate has expired, or its clock is wrong; remove it on another member (dvs node rm {}), leave the cluster here (dvs node stop, dvs node leave) and join it anew",
                 state.identity.name
             ));
         }
@@ -303,90 +317,48 @@ impl Membership {
         self.lock().told.insert((node, life), version);
     }
 
-    /// A member says where it listens.
-    pub fn heard(&self, node: u16, address: Option<SocketAddr>) {
-        let mut state = self.lock();
-        if let Some(address) = address
-            && let Err(failure) = self.moved(&mut state, node, address)
-        {
+    /// Records where a member listens. Returns whether that has changed.
+    pub fn heard(&self, node: u16, address: SocketAddr) -> bool {
+        let has_moved = self.lock().roster.moved(node, address);
+        if has_moved && let Err(failure) = self.store_roster() {
             log::warn!("{failure}");
         }
+        has_moved
     }
 
-    /// A roster from another node; only the registrar's is followed, whoever brings it.
+    /// Adopts a newer roster that the cluster's authority has signed, whoever brings it.
     pub fn follow(&self, from: u16, signed: SignedRoster, dvk: &Node) {
         let mut state = self.lock();
-        let is_true = from == state.identity.registrar || signed.is_of(&state.identity.authority);
-        if !is_true || state.office.is_some() {
-            log::warn!("node {from} sent a roster that is not the registrar's");
+        if !signed.is_of(&state.identity.authority) {
+            log::warn!("node {from} sent a roster without the authority's signature");
             return;
         }
-        let is_news = state.roster.follow(signed.roster.clone());
-        if signed.roster.version == state.roster.version && signed != state.signed {
-            if let Err(failure) = self.store.set_signed(&signed) {
-                log::warn!("{failure}");
-            }
-            state.signed = signed;
-        }
-        if !is_news {
+        state.roster.follow(signed.roster.clone());
+        if signed.roster.version != state.roster.version || signed == state.signed {
             return;
         }
+        state.signed = signed;
         log::info!("roster {}: {} members", state.roster.version, state.roster.members.len());
-        if let Err(failure) = self.store.set_roster(&state.roster) {
+        drop(state);
+        if let Err(failure) = self.store_roster() {
             log::warn!("{failure}");
         }
-        let revoked = revoked(&state.roster);
-        drop(state);
-        dvk.set_revoked(revoked);
+        // Read again under this lock, so that an older list never replaces a newer one.
+        let _storing = dvs_api::sync::lock(&self.storing);
+        dvk.set_revoked(self.trust().revoked);
         self.wake();
     }
 
-    /// A token for `uses` nodes, valid for `life` seconds.
-    pub fn token(&self, life: u64, uses: u32) -> Result<String, Failure> {
-        let mut state = self.lock();
-        let (address, identity) = (state.address, state.identity.clone());
-        let token = Token {
-            address,
-            cluster: identity.cluster,
-            node: identity.node,
-            authority: fingerprint(&identity.authority),
+    /// A new token that leads to this host. It is not valid until the coordinator has added it.
+    pub fn token(&self) -> Token {
+        let state = self.lock();
+        Token {
+            address: state.address,
+            cluster: state.identity.cluster,
+            node: state.identity.node,
+            authority: fingerprint(&state.identity.authority),
             secret: secret(),
-        };
-        self.decide(&mut state, |registrar, _| {
-            registrar.add_token(fingerprint(&token.secret), now(), life, uses).map_err(refused)
-        })?;
-        Ok(token.word())
-    }
-
-    /// Removes a member for good; its number.
-    pub fn remove(&self, name: &str, dvk: &Node) -> Result<u16, Failure> {
-        let mut state = self.lock();
-        let remove = |registrar: &mut Registrar, _: &Authority| {
-            registrar.remove(name, now()).map_err(refused)
-        };
-        let node = self.decide(&mut state, remove)?;
-        let revoked = revoked(&state.roster);
-        drop(state);
-        log::info!("node {name} ({node}) was removed from the cluster");
-        dvk.set_revoked(revoked);
-        dvk.give_up(NodeId(node));
-        self.wake();
-        Ok(node)
-    }
-
-    /// A new certificate for a member, or for the registrar itself. The old one is valid until
-    /// [`Membership::retire`].
-    pub fn certify(&self, node: u16, public: &[u8]) -> Result<Issued, Failure> {
-        self.decide(&mut self.lock(), |registrar, authority| {
-            if registrar.roster.member(node).is_none() {
-                return Err(Failure::new(format!("node {node} is no member of the cluster")));
-            }
-            let issued = authority
-                .issue(NodeId(node), public, CERTIFICATE_LIFE)
-                .map_err(|error| Failure::new(error.to_string()))?;
-            registrar.renewed(node, issued.fingerprint, issued.ends, now());
-            Ok(issued)
-        })
+        }
     }
 
     /// From now on this certificate and key are shown. The lives of links go on.
@@ -404,76 +376,19 @@ impl Membership {
         state.identity = identity;
         Ok(())
     }
-
-    /// A member shows its new certificate everywhere.
-    pub fn retire(&self, node: u16, dvk: &Node) -> Result<(), Failure> {
-        let mut state = self.lock();
-        self.decide(&mut state, |registrar, _| {
-            registrar.retire(node, now());
-            Ok::<_, Failure>(())
-        })?;
-        let revoked = revoked(&state.roster);
-        drop(state);
-        dvk.set_revoked(revoked);
-        self.wake();
-        Ok(())
-    }
-
-    /// Somebody without a certificate asks.
-    fn visited(&self, question: &[u8]) -> Option<Vec<u8>> {
-        let question = Question::decode(question)?;
-        let admitted = self.admit(&question);
-        match &admitted {
-            Ok(admission) => log::info!("node {} joined the cluster", admission.name),
-            Err(refusal) => log::warn!("a node that wants to join is refused: {refusal}"),
-        }
-        self.wake();
-        Some(join::encode(&admitted))
-    }
-
-    fn admit(&self, question: &Question) -> Result<Admission, Refusal> {
-        let mut state = self.lock();
-        if state.office.is_none() {
-            return Err(Refusal::Token);
-        }
-        let (own, digest) = (state.identity.node, fingerprint(&question.secret));
-        self.decide(&mut state, |registrar, authority| {
-            let (node, name) = registrar.admit(&digest, question.name.as_deref(), now())?;
-            let Issued { certificate, fingerprint, ends } = authority
-                .issue(NodeId(node), &question.public, CERTIFICATE_LIFE)
-                .map_err(|error| Refusal::Certificate(error.to_string()))?;
-            registrar.enter(Member { node, name: name.clone(), address: None, fingerprint, ends });
-            let roster = registrar.roster.clone();
-            Ok(Admission { node, name, registrar: own, certificate, ends, roster })
-        })
-    }
 }
 
 impl State {
-    fn office(&mut self) -> Result<(&mut Registrar, &Authority), Failure> {
-        let registrar = self.identity.registrar;
-        let keeper = self.roster.member(registrar);
-        let name = keeper.map_or_else(|| format!("n{registrar}"), |member| member.name.clone());
-        let at = keeper.and_then(|member| member.address);
-        match self.office.as_mut() {
-            Some((registrar, authority)) => Ok((registrar, authority)),
-            None => Err(Failure::new(format!(
-                "the cluster's members are decided on node {name}{}; run this there",
-                at.map_or_else(String::new, |at| format!(" ({at})"))
-            ))),
-        }
-    }
-
     fn due(&self, linked: &[(NodeId, u64)], now: u64) -> Due {
         let own = self.identity.node;
         let is_linked = |node: u16| linked.iter().any(|(id, _)| id.0 == node);
         let others = self.roster.members.iter().filter(|m| m.node != own && !is_linked(m.node));
         let tell = linked.iter().map(|(id, life)| (id.0, *life)).filter(|key| {
-            self.office.is_some()
+            self.contact == Contact::Leading
                 && self.roster.member(key.0).is_some()
-                && self.told.get(key).is_none_or(|told| *told < self.roster.version)
+                && self.told.get(key).copied().unwrap_or(0) < self.signed.roster.version
         });
-        let is_told = self.office.is_some() || is_linked(self.identity.registrar);
+        let is_told = self.contact != Contact::None;
         // In turns: some know no more than we do, and one that was removed will not say so.
         let first = self.attempts as usize * ASKED_AT_ONCE % linked.len().max(1);
         let asked = if is_told { 0 } else { ASKED_AT_ONCE.min(linked.len()) };
@@ -493,11 +408,6 @@ fn pause(attempts: u32) -> Duration {
 
 fn revoked(roster: &Roster) -> BTreeSet<dvs_dvk::tls::Fingerprint> {
     roster.revoked.iter().map(|(fingerprint, _)| *fingerprint).collect()
-}
-
-#[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn refused(refusal: Refusal) -> Failure {
-    Failure::new(refusal.to_string())
 }
 
 impl From<Failure> for Refusal {

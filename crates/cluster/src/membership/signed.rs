@@ -1,4 +1,4 @@
-//! A roster with the authority's signature, which members pass on to those who cannot reach the registrar.
+//! A roster with the authority's signature, which members pass on to those who cannot reach the leader.
 //!
 //! Otherwise a member that was down while a node was removed would go on serving that node.
 
@@ -13,13 +13,13 @@ pub struct SignedRoster {
     /// The signed content.
     #[serde(flatten)]
     pub roster: Roster,
-    /// Without one it is believed from the registrar alone.
+    /// The authority's signature.
     #[serde(default)]
     pub(crate) signature: Vec<u8>,
 }
 
 impl SignedRoster {
-    pub(super) fn new(roster: Roster, authority: &Authority) -> Self {
+    pub(crate) fn new(roster: Roster, authority: &Authority) -> Self {
         SignedRoster { signature: authority.sign(&encode(&roster)).unwrap_or_default(), roster }
     }
 

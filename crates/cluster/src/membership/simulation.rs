@@ -1,6 +1,6 @@
 //! A registrar and hosts that join, are removed and join again, in the simulator: processes die between any two
 //! steps of a write, and the power fails. The cores, the bytes of the files and the steps are the real ones;
-//! they are driven as [`super::Membership`] does, without certificates and links.
+//! there are no certificates or links, and one file stands for the consensus log.
 
 use super::core::{Member, Registrar, Roster};
 use super::store::{decode, encode};
@@ -147,7 +147,7 @@ impl Host {
         match step.random.random_range(0..8) {
             _ if needed => token = registrar.add_token(fresh, NOW, 900, USES).ok().map(|()| fresh),
             _ if quiet => {}
-            // It refuses to remove itself.
+            0 | 1 if Some(one) == before.roster.members.first() => {}
             0 | 1 => drop(registrar.remove(&one.name, NOW)),
             2 => registrar.renewed(one.node, fresh, u64::MAX, NOW),
             3 => registrar.retire(one.node, NOW),

@@ -5,9 +5,10 @@
 //!   identity         the node: number, name, certificate, key
 //!   roster           the members that it knows
 //!   signed           the last roster as it came, to be passed on
-//!   registrar        on the first node only: the authority's key, the tokens, the roster
+//!   registrar        on the first node until its log exists: the authority's key, the tokens, the roster
+//!   log              the consensus log
 //! ```
-//! Every file is replaced as a whole (written beside it, synced, renamed), so that a power cut leaves
+//! Every other file is replaced as a whole (written beside it, synced, renamed), so that a power cut leaves
 //! the old one or the new one.
 
 use super::SignedRoster;
@@ -39,7 +40,7 @@ pub struct Identity {
     pub node: u16,
     /// Its name.
     pub name: String,
-    /// The node that decides who belongs to the cluster.
+    /// The node that admitted this one.
     pub registrar: u16,
     /// Where to listen.
     pub listen: SocketAddr,
@@ -151,6 +152,25 @@ impl Store {
 
     pub(crate) fn set_office(&self, office: &Office) -> Result<(), Failure> {
         self.write("registrar", office)
+    }
+
+    pub(crate) fn remove_office(&self) -> Result<(), Failure> {
+        dvs_store::durable::remove(&self.folder, "registrar")
+            .map_err(|error| self.failed("remove", &self.folder.join("registrar"), &error))
+    }
+
+    /// The file of the consensus log.
+    #[must_use]
+    pub fn log(&self) -> PathBuf {
+        self.folder.join("log")
+    }
+
+    /// The names of the members, as this host last stored them.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn member_names(&self) -> Result<Vec<String>, Failure> {
+        Ok(self.roster()?.members.into_iter().map(|member| member.name).collect())
     }
 
     /// Makes what is found here stay. A daemon that was killed may have renamed a file and not synced

@@ -4,7 +4,7 @@ pub(crate) mod handlers;
 pub(crate) mod subscriptions;
 
 use crate::state::{Host, Served};
-use crate::{peers, tunnel};
+use crate::{coordination, peers, tunnel};
 use dvs_api::Error;
 use dvs_api::client::check_hello;
 use dvs_api::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response, Ticket};
@@ -135,10 +135,10 @@ fn converse(
             other => other?,
         };
         log::debug!("asked: {}", brief(&request));
-        if let Some(container) = request.container_mut()
-            && let Some(name) = host.name_by_id(container)
-        {
-            *container = name;
+        if let Some(container) = request.container_mut() {
+            let own =
+                container.strip_prefix(&format!("{}/", host.config().name)).unwrap_or(container);
+            *container = host.name_by_id(own).unwrap_or_else(|| own.to_owned());
         }
         match request {
             Request::Signal { .. } | Request::EndNow | Request::Detach => {
@@ -199,6 +199,30 @@ fn converse(
                 let (answer, socket) = done.unwrap_or_else(|why| (Response::Failed(why), None));
                 answers.send(&answer, socket.as_ref().map(AsFd::as_fd).as_slice())?;
             }
+            Request::Consensus(request) => {
+                let status = coordination::manage(host, &request, descriptors.into_iter().next());
+                answers.send(&status.map_or_else(Response::Failed, Response::Consensus), &[])?;
+            }
+            Request::Tunnel(node) => match coordination::tunnel(host, &node) {
+                Ok(tunnel) => answers.send(&Response::Done, &[tunnel.as_fd()])?,
+                Err(failure) => answers.reply(Err(failure.into()))?,
+            },
+            Request::KeySpace(space) => match host.coordinator() {
+                Ok(coordinator) => {
+                    answers.send(&Response::Done, &[])?;
+                    coordinator.serve_keys(stream.try_clone()?, space);
+                    return Ok(());
+                }
+                Err(failure) => answers.reply(Err(failure.into()))?,
+            },
+            Request::ServeCommand => match coordination::serve_command(host, stream) {
+                Ok(mut server) => {
+                    let sent = answers.send(&Response::Done, &[]);
+                    server.wait()?;
+                    return sent;
+                }
+                Err(failure) => answers.reply(Err(failure.into()))?,
+            },
             plain => answers.reply(answer(host, plain))?,
         }
     }
@@ -321,9 +345,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
         Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),
         Request::Containers => Ok(Response::Containers(host.containers())),
         Request::Cluster => Ok(Response::Nodes(peers::nodes(host))),
-        Request::Token { life, uses } => {
-            peers::membership(host)?.token(life, uses).map(Response::Token)
-        }
+        Request::Token { life, uses } => peers::token(host, life, uses).map(Response::Token),
         Request::RemoveNode(name) => peers::remove(host, &name).map(|()| Response::Done),
         Request::Drain { node, drained } => host.drain(node, drained).map(|()| Response::Done),
         Request::Introduce(nodes) => tunnel::introduce(host, &nodes).map(|()| Response::Done),

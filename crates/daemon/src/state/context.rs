@@ -26,6 +26,15 @@ impl NodeContext for Host {
         &self.config
     }
 
+    fn daemon_folder(&self) -> PathBuf {
+        match self.duty() {
+            Some(_) => {
+                dvs_store::folders::Folders::of_node(&self.config).nodes().join(&self.config.name)
+            }
+            None => self.config.folder.clone(),
+        }
+    }
+
     fn dvk(&self) -> &Node {
         &self.dvk
     }

@@ -98,6 +98,7 @@ pub(crate) struct Host {
     pub(crate) clocks: Clocks,
     pub(crate) standings: Standings,
     membership: Option<Arc<Membership>>,
+    pub(crate) coordinator: Mutex<Option<Arc<dvs_cluster::coordinator::Coordinator>>>,
     streams: Streams,
     /// Its life was given up by others: it is to begin a new one.
     renewing: AtomicBool,
@@ -258,6 +259,8 @@ impl Host {
         self.await_joins();
         self.settle_detached(END_PATIENCE);
         self.shims.end();
+        let coordinator = lock(&self.coordinator).take();
+        coordinator.inspect(|coordinator| coordinator.stop());
         self.dvk.close();
     }
 

@@ -11,7 +11,7 @@ use dvs_cluster::clock_skew::Clocks;
 use dvs_cluster::eligibility::Standings;
 use dvs_cluster::membership::Membership;
 use dvs_cluster::membership::store::Store;
-use dvs_dvk::{DcId, Node, NodeConfig, NodeEvent, NodeId};
+use dvs_dvk::{Accepted, DcId, Node, NodeConfig, NodeEvent, NodeId};
 use dvs_runtime::prewarm::{Guess, Warm};
 use dvs_store::config::DaemonConfig;
 use dvs_store::folders::link_socket;
@@ -61,8 +61,20 @@ impl Host {
         let host = host.open();
         let weak = Arc::downgrade(&host);
         host.dvk.set_router(move |id, connection| {
-            weak.upgrade().is_some_and(|host| host.shims.route(id, &connection))
+            weak.upgrade().is_some_and(|host| match connection {
+                Accepted::Tcp(socket) if id == dvs_cluster::coordinator::ROUTE => {
+                    let accepted =
+                        host.coordinator().and_then(|coordinator| coordinator.accept(socket));
+                    accepted
+                        .inspect_err(|failure| log::debug!("consensus connection: {failure}"))
+                        .is_ok()
+                }
+                other => host.shims.route(id, &other),
+            })
         });
+        if host.membership.is_some() {
+            host.coordinator()?;
+        }
         host.neighbourhood.open(&host.context())?;
         peers::keep_linked(&host)?;
         Ok(host)
@@ -108,6 +120,7 @@ impl Host {
             clocks: Clocks::default(),
             standings: Standings::load(&config, dvs_runtime::messages::protocol_versions()),
             membership: None,
+            coordinator: Mutex::default(),
             streams: Streams::default(),
             renewing: AtomicBool::new(false),
             config,

@@ -1,6 +1,6 @@
 //! The cluster's authority: its key signs the certificates of nodes (X.509, RFC 5280; Ed25519).
 //!
-//! Whoever has the key can make nodes of the cluster; it stays on the node that made the cluster.
+//! Whoever has the key can make nodes of the cluster; only hosts with a copy of the consensus log have it.
 
 use super::{Fingerprint, fingerprint, node_name, secret};
 use crate::ids::NodeId;

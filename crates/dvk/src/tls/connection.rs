@@ -9,8 +9,6 @@ use crate::ids::NodeId;
 use crate::listen::HANDSHAKE;
 use dvs_sys::error::SysError;
 use dvs_sys::socket;
-use rustls::client::verify_server_name;
-use rustls::server::ParsedCertificate;
 use rustls::{ClientConnection, Connection, ServerConnection};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -100,11 +98,7 @@ impl TlsStream {
     pub(crate) fn speaks_for(&self, cluster: &[u8; 16], node: NodeId) -> bool {
         let connection = self.lock();
         let certificate = connection.peer_certificates().and_then(|chain| chain.first());
-        let (Some(certificate), Ok(name)) = (certificate, server_name(cluster, node)) else {
-            return false;
-        };
-        ParsedCertificate::try_from(certificate)
-            .is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+        certificate.is_some_and(|certificate| super::direct::names(certificate, cluster, node))
     }
 
     /// The protocol that both agreed on.

@@ -10,6 +10,7 @@
 
 mod authority;
 mod connection;
+mod direct;
 mod stranger;
 #[cfg(test)]
 mod tests;

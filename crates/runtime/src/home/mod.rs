@@ -173,6 +173,7 @@ impl Home {
         let settings = Settings::of(&options)?;
         let NewLimits { millicpus, memory, pids, .. } =
             crate::limits::at_start(&options, kept.is_some());
+        let space = crate::coordination::space_id(id, kept.as_deref());
         let clock_lead = checkpoints::clock_lead(kept.as_deref());
         let node = host.node();
         let image = options.image.clone();
@@ -302,7 +303,7 @@ impl Home {
                 node,
                 description: Arc::clone(&description),
                 dc: dc.clone(),
-                programs: Arc::new(Programs::open(&**host, &description)),
+                programs: Arc::new(Programs::open(&**host, &description, Some(space))),
                 client,
                 ready,
                 manager: own_client,

@@ -1,0 +1,114 @@
+//! This host's lease. Heartbeats renew it, and their replies bring the roster and the voters.
+
+use super::Coordinator;
+use super::messages::{Call, Heartbeat, Renewal};
+use crate::membership::Contact;
+use crate::state::Space;
+use dvs_api::sync::lock;
+use dvs_consensus::decode;
+use dvs_sys::clock;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a renewal for this long, the host has lost contact with the leader.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct OwnLease {
+    /// When the last successful heartbeat was sent, on the boot clock.
+    renewed: Option<i64>,
+    /// How long it lasts from then.
+    ttl: Duration,
+}
+
+impl OwnLease {
+    fn age(&self) -> Duration {
+        self.renewed
+            .map_or(Duration::MAX, |time| Duration::from_nanos(clock::boot().abs_diff(time)))
+    }
+}
+
+impl Coordinator {
+    /// How long this host is certain not to be declared lost. Work that only one host may do must stop at zero.
+    pub fn lease(&self) -> Duration {
+        let lease = lock(&self.lease);
+        lease.ttl.saturating_sub(lease.age())
+    }
+
+    pub(super) fn is_in_contact(&self) -> bool {
+        lock(&self.lease).age() < CONTACT_TIMEOUT
+    }
+
+    pub(super) async fn send_heartbeats(self: Arc<Self>) {
+        let (mut local, mut leader) = (self.local.subscribe(), self.leader.subscribe());
+        let mut ttl = None;
+        loop {
+            // While the replica starts or stops, a heartbeat would report it as failed.
+            let _ = local.wait_for(Option::is_some).await;
+            let renewal = self.renew(ttl).await;
+            let contact = match (&renewal, *leader.borrow_and_update()) {
+                (None, _) => Contact::None,
+                (_, Some(node)) if node == self.node => Contact::Leading,
+                _ => Contact::Following,
+            };
+            self.membership.iter().for_each(|membership| membership.set_contact(contact));
+            let Some(Renewal { lost_after, voters, roster, containers }) = renewal else {
+                continue;
+            };
+            *lock(&self.voters) = voters;
+            drop(roster.map(|roster| self.adopt_later(roster)));
+            if !containers.is_empty() {
+                self.drop_unused_spaces(containers);
+            }
+            if ttl.replace(lost_after) == Some(lost_after) {
+                tokio::select! {
+                    () = tokio::time::sleep((lost_after / 8).min(MAX_INTERVAL)) => {}
+                    _ = local.changed() => {}
+                    _ = leader.changed() => {}
+                }
+            }
+        }
+    }
+
+    async fn renew(self: &Arc<Self>, ttl: Option<Duration>) -> Option<Renewal> {
+        let store = self.local().map(|local| local.replica.store().clone());
+        let generation = self.generation();
+        let heartbeat = Heartbeat {
+            replica: store
+                .filter(|store| store.generation() == generation)
+                .map(|store| store.replica()),
+            generation,
+            address: self.membership.as_ref().map(|membership| membership.address()),
+            ttl,
+            roster_version: self
+                .membership
+                .as_ref()
+                .map_or(0, |membership| membership.signed_version()),
+        };
+        let sent = clock::boot();
+        let renewal: Renewal =
+            decode(&timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?)
+                .ok()?;
+        // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
+        let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
+        *lock(&self.lease) = OwnLease { renewed: Some(sent), ttl };
+        Some(renewal)
+    }
+
+    /// Drops the key spaces of containers that were removed.
+    fn drop_unused_spaces(self: &Arc<Self>, containers: Vec<u64>) {
+        let this = Arc::clone(self);
+        tokio::task::spawn_blocking(move || {
+            let Some(daemon) = this.daemon.upgrade() else { return };
+            for id in containers.into_iter().filter(|id| !daemon.has_container(*id)) {
+                let call = Call::DropSpace(Space::Container { home: this.node, id });
+                if let Err(failure) = this.block_on(|this| async move { this.forward(call).await })
+                {
+                    return log::debug!("the keys of container {id:x} stay for now: {failure}");
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,217 @@
+//! A daemon's part in the cluster's consensus.
+//!
+//! Up to five hosts hold the log. Every host sends its requests to the leader, over one tokio thread. A node outside a
+//! cluster runs the same code as the only voter of a private log.
+
+mod forward;
+mod heartbeat;
+mod leader;
+mod members;
+mod messages;
+mod recovery;
+mod server;
+mod status;
+mod supervisor;
+
+use crate::membership::Membership;
+use crate::state::State;
+use dvs_api::protocol::Failure;
+use dvs_api::sync::lock;
+use dvs_consensus::transport::Transport;
+use dvs_consensus::{Machine, Replica, decode, encode};
+use dvs_dvk::Node;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use std::thread::JoinHandle;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, watch};
+
+pub use dvs_consensus::transport::ROUTE;
+pub use dvs_consensus::voters::wanted as wanted_voters;
+pub use supervisor::is_only_voter;
+
+/// What the coordinator needs from its daemon. The methods may block.
+pub trait Daemon: Send + Sync {
+    /// The members or the revoked certificates have changed.
+    fn roster_changed(&self);
+    /// Whether a container of this node, and so its key space, still exists.
+    fn has_container(&self, id: u64) -> bool;
+    /// The socket that control connections from other members are led to.
+    fn control_socket(&self) -> PathBuf;
+}
+
+/// One daemon's consensus. Its public methods block, for at most seconds.
+pub struct Coordinator {
+    node: u16,
+    dvk: Node,
+    daemon: Weak<dyn Daemon>,
+    membership: Option<Arc<Membership>>,
+    /// The log's file; `None` keeps it in memory.
+    path: Option<PathBuf>,
+    runtime: Handle,
+    thread: Mutex<Option<JoinHandle<()>>>,
+    transport: Arc<Transport>,
+    orders: mpsc::UnboundedSender<supervisor::Order>,
+    /// The running replica, or why it has failed; `None` while it starts.
+    local: watch::Sender<Option<Result<Arc<Local>, String>>>,
+    /// Identifies the log. It is 0 until the host has heard of one, and grows with each recovery.
+    generation: watch::Sender<u64>,
+    /// The presumed leader.
+    leader: watch::Sender<Option<u16>>,
+    /// Starts a search for the leader.
+    leader_failed: Notify,
+    /// The last known voters.
+    voters: Mutex<BTreeSet<u16>>,
+    session: Mutex<forward::Session>,
+    lease: Mutex<heartbeat::OwnLease>,
+}
+
+/// This host's replica.
+struct Local {
+    replica: Replica,
+    state: Arc<SharedState>,
+    leadership: Mutex<leader::Leadership>,
+    /// Serialises changes of the members and of the voters.
+    changing: tokio::sync::Mutex<()>,
+}
+
+/// The state, as the log's [`Machine`].
+#[derive(Default)]
+struct SharedState {
+    current: Mutex<State>,
+    changed: Notify,
+}
+
+impl Machine for SharedState {
+    fn apply(&self, command: &[u8]) -> io::Result<Vec<u8>> {
+        let result = lock(&self.current).apply(decode(command)?);
+        self.changed.notify_waiters();
+        Ok(result)
+    }
+
+    fn save(&self) -> Vec<u8> {
+        encode(&*lock(&self.current))
+    }
+
+    fn load(&self, saved: &[u8]) -> io::Result<()> {
+        decode(saved).map(|state| *lock(&self.current) = state)
+    }
+}
+
+impl Local {
+    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        lock(&self.state.current)
+    }
+}
+
+impl Coordinator {
+    /// Starts the consensus thread. A log that cannot be opened is reported in the status, not here.
+    pub fn start(
+        dvk: &Node,
+        membership: Option<Arc<Membership>>,
+        path: Option<PathBuf>,
+        daemon: Weak<dyn Daemon>,
+    ) -> Result<Arc<Coordinator>, Failure> {
+        let failed =
+            |error: io::Error| Failure::new(format!("cannot start the consensus thread: {error}"));
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().thread_name("consensus-io").build().map_err(failed)?;
+        let (orders, queue) = mpsc::unbounded_channel();
+        let members = membership.clone();
+        let coordinator = Arc::new(Coordinator {
+            // Outside a cluster, a node's number can change between starts.
+            node: if membership.is_some() { dvk.id().0 } else { 1 },
+            dvk: dvk.clone(),
+            daemon,
+            membership,
+            path,
+            runtime: runtime.handle().clone(),
+            thread: Mutex::default(),
+            transport: Transport::new(dvk.clone(), move |node| members.as_ref()?.address_of(node)),
+            orders,
+            local: watch::Sender::default(),
+            generation: watch::Sender::default(),
+            leader: watch::Sender::default(),
+            leader_failed: Notify::new(),
+            voters: Mutex::default(),
+            session: Mutex::new(forward::Session::new()),
+            lease: Mutex::default(),
+        });
+        if let Some(membership) = &coordinator.membership {
+            let weak = Arc::downgrade(&coordinator);
+            membership.set_visitor(Arc::new(move |question| weak.upgrade()?.admit(question)));
+        }
+        runtime.spawn(Arc::clone(&coordinator).find_leaders());
+        runtime.spawn(Arc::clone(&coordinator).send_heartbeats());
+        let supervise = Arc::clone(&coordinator).supervise(queue);
+        let thread = std::thread::Builder::new().name("consensus".into()).spawn(move || {
+            runtime.block_on(supervise);
+            runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+        });
+        *lock(&coordinator.thread) = Some(thread.map_err(failed)?);
+        Ok(coordinator)
+    }
+
+    /// Closes the log and all connections.
+    pub fn stop(&self) {
+        if self.orders.send(supervisor::Order::Stop).is_ok()
+            && let Some(thread) = lock(&self.thread).take()
+            && thread.join().is_err()
+        {
+            log::error!("the consensus thread panicked");
+        }
+    }
+
+    /// Whether the cluster has a log. It has none while its first node runs a release without consensus.
+    pub fn has_log(&self) -> bool {
+        self.generation() != 0
+    }
+
+    fn generation(&self) -> u64 {
+        *self.generation.borrow()
+    }
+
+    fn local(&self) -> Option<Arc<Local>> {
+        self.local.borrow().as_ref()?.as_ref().ok().cloned()
+    }
+
+    /// Runs a task on the consensus thread and waits for it.
+    fn block_on<T, F>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) -> Result<T, Failure>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let (sender, result) = std::sync::mpsc::channel();
+        let task = task(Arc::clone(self));
+        self.spawn(Box::pin(async move { drop(sender.send(task.await)) }));
+        result.recv().map_err(|_| stopping())?
+    }
+
+    /// Takes a boxed task, so that tokio's task code is compiled once.
+    fn spawn(&self, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.runtime.spawn(task);
+    }
+
+    /// The numbers of all members, including this node.
+    fn members(&self) -> BTreeSet<u16> {
+        let members = self.membership.iter().flat_map(|membership| membership.members());
+        members.map(|(node, ..)| node).chain([self.node]).collect()
+    }
+
+    /// The names of some nodes, for a message.
+    fn names(&self, nodes: impl IntoIterator<Item = u16>) -> String {
+        let members =
+            self.membership.as_ref().map(|membership| membership.members()).unwrap_or_default();
+        let name = |node| match members.iter().find(|(number, ..)| *number == node) {
+            Some((_, name, _)) => name.clone(),
+            None => format!("n{node}"),
+        };
+        nodes.into_iter().map(name).collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn stopping() -> Failure {
+    Failure::new("the node stopped before it had an answer; see: dvs cluster status")
+}

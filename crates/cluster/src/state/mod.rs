@@ -1,0 +1,154 @@
+//! The cluster's replicated state: members, host leases and keys. A pure core.
+//!
+//! [`State`] and [`Command`] are stored in logs and backups. Only append variants; a new field needs a migration.
+
+mod keys;
+#[cfg(test)]
+mod tests;
+pub(crate) mod timers;
+
+use crate::membership::core::Registrar;
+use crate::membership::store::Office;
+use dvs_api::coordination::HostLease;
+use dvs_consensus::encode;
+use dvs_dvk::coordination::protocol::Request;
+use keys::Keys;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a host may be silent, unless the operator sets another time.
+pub(crate) const DEFAULT_LOST_AFTER: Duration = Duration::from_secs(5);
+
+/// The owner of a key space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Space {
+    /// The keys of `dvs kv` and `dvs lock`.
+    Operator,
+    /// The keys of one container.
+    Container {
+        /// Its home node.
+        home: u16,
+        /// The number of its record if it is detached, and otherwise that of its run.
+        id: u64,
+    },
+}
+
+/// Who holds a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Holder {
+    Host { node: u16, epoch: u64 },
+    Client { space: Space, lease: u64 },
+}
+
+/// A change of the [`State`].
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Keys(Space, Request),
+    /// Replaces the members. The leader computes this, because issuing a certificate is not deterministic.
+    Members {
+        registrar: Registrar,
+        result: Vec<u8>,
+    },
+    /// Gives a host a lease with this time to live, under a new epoch if it was lost.
+    LeaseHost(u16, Duration),
+    Expire(Vec<Holder>),
+    DropSpace(Space),
+    SetLostAfter(Duration),
+}
+
+/// Everything that the log replicates.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct State {
+    /// The members and the certificate authority; `None` on a node outside a cluster.
+    pub(crate) office: Option<Office>,
+    pub(crate) hosts: BTreeMap<u16, HostLease>,
+    pub(crate) keys: Keys,
+    last_epoch: u64,
+    lost_after: Option<Duration>,
+}
+
+impl State {
+    pub(crate) fn new(office: Option<Office>) -> State {
+        State { office, ..State::default() }
+    }
+
+    pub(crate) fn lost_after(&self) -> Duration {
+        self.lost_after.unwrap_or(DEFAULT_LOST_AFTER)
+    }
+
+    pub(crate) fn is_member(&self, node: u16) -> bool {
+        is_member(self.office.as_ref(), node)
+    }
+
+    /// All unexpired leases, with their times to live.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (Holder, Duration)> {
+        let live = self.hosts.iter().filter(|(_, lease)| !lease.lost);
+        let hosts =
+            live.map(|(&node, lease)| (Holder::Host { node, epoch: lease.epoch }, lease.ttl));
+        hosts.chain(
+            self.keys.leases().map(|(space, lease, ttl)| (Holder::Client { space, lease }, ttl)),
+        )
+    }
+
+    /// Applies a command and returns its encoded result.
+    pub(crate) fn apply(&mut self, command: Command) -> Vec<u8> {
+        match command {
+            Command::Keys(space, request) => return encode(&self.keys.execute(space, request)),
+            Command::Members { registrar, result } => {
+                if let Some(office) = &mut self.office {
+                    office.registrar = registrar;
+                }
+                self.forget_former_members();
+                return result;
+            }
+            Command::LeaseHost(node, _) if !self.is_member(node) => {}
+            Command::LeaseHost(node, ttl) => match self.hosts.get_mut(&node) {
+                Some(lease) if !lease.lost => lease.ttl = ttl,
+                _ => {
+                    self.last_epoch += 1;
+                    self.hosts.insert(node, HostLease { epoch: self.last_epoch, ttl, lost: false });
+                }
+            },
+            Command::Expire(holders) => holders.into_iter().for_each(|holder| self.expire(holder)),
+            Command::DropSpace(dropped) => self.keys.retain_spaces(|space| space != dropped),
+            Command::SetLostAfter(time) => self.lost_after = Some(time),
+        }
+        Vec::new()
+    }
+
+    /// Raises every counter above `floor`, so that a recovered cluster repeats no fencing token.
+    pub(crate) fn restart_at(&mut self, floor: u64) {
+        self.forget_former_members();
+        self.keys.restart_at(floor);
+        self.last_epoch = floor.max(self.last_epoch + 1);
+        self.hosts.values_mut().for_each(|lease| lease.epoch = self.last_epoch);
+        if let Some(Office { registrar, .. }) = &mut self.office {
+            registrar.roster.version = floor.max(registrar.roster.version + 1);
+        }
+    }
+
+    fn expire(&mut self, holder: Holder) {
+        match holder {
+            Holder::Host { node, epoch } => {
+                self.hosts.entry(node).and_modify(|lease| lease.lost |= lease.epoch == epoch);
+            }
+            // Its holder may have revoked it meanwhile.
+            Holder::Client { space, lease } => {
+                drop(self.keys.execute(space, Request::Revoke(lease)));
+            }
+        }
+    }
+
+    fn forget_former_members(&mut self) {
+        let office = self.office.as_ref();
+        self.hosts.retain(|node, _| is_member(office, *node));
+        self.keys.retain_spaces(
+            |space| !matches!(space, Space::Container { home, .. } if !is_member(office, home)),
+        );
+    }
+}
+
+fn is_member(office: Option<&Office>, node: u16) -> bool {
+    office.is_none_or(|office| office.registrar.roster.member(node).is_some())
+}

@@ -1,0 +1,151 @@
+use super::timers::{TICK, Timers};
+use super::*;
+use dvs_consensus::decode;
+use dvs_dvk::coordination::protocol::{MAX_VALUE, Reply};
+use dvs_dvk::coordination::{Error, EventKind, PutOptions};
+use dvs_sim::seeds;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+const TTL: Duration = Duration::from_secs(2);
+
+fn container(id: u64) -> Space {
+    Space::Container { home: 1, id }
+}
+
+fn watch(after: u64) -> Request {
+    Request::Watch { prefix: String::new(), after, wait: Duration::ZERO }
+}
+
+fn large(key: impl ToString) -> Request {
+    Request::Put(key.to_string(), vec![0; MAX_VALUE], PutOptions::default())
+}
+
+fn random_request(random: &mut StdRng, revision: u64) -> Request {
+    let key = random.random_range(0..4).to_string();
+    let [recent, lease] = [(); 2].map(|()| {
+        random.random_bool(0.5).then(|| revision.saturating_sub(random.random_range(0..6)))
+    });
+    match random.random_range(0..6) {
+        0 => Request::Grant(TTL),
+        1 => Request::Revoke(lease.unwrap_or(0)),
+        2 => Request::Delete(key, recent),
+        _ => Request::Put(
+            key,
+            vec![random.random(); random.random_range(0..9)],
+            PutOptions { if_revision: recent, lease },
+        ),
+    }
+}
+
+#[test]
+fn a_watch_rebuilds_its_space_and_other_spaces_do_not_change() {
+    seeds::run("keys", 30, |seed| {
+        let (mut random, mut keys) = (StdRng::seed_from_u64(seed), Keys::default());
+        let (mut mirror, mut after) = (BTreeMap::new(), 0);
+        for _ in 0..200 {
+            let space = container(random.random_range(0..2));
+            let mut bytes = encode(&random_request(&mut random, keys.revision()));
+            // Damaged requests reach the store too, if they decode.
+            if let Some(byte) = bytes.get_mut(random.random_range(0..100)) {
+                *byte = random.random();
+            }
+            let Some(request) = decode::<Request>(&bytes).ok().filter(|it| it.check().is_ok())
+            else {
+                continue;
+            };
+            let result = keys.execute(space, request);
+            keys = decode(&encode(&keys)).unwrap();
+            let Ok(Reply::Events(events, revision)) = keys.execute(container(0), watch(after))
+            else {
+                panic!()
+            };
+            assert!(events.is_empty() || result.is_ok() && space == container(0));
+            after = revision;
+            for event in events {
+                assert_eq!(mirror.remove(&event.key).is_none(), event.kind == EventKind::Created);
+                mirror.extend(
+                    (event.kind != EventKind::Deleted)
+                        .then_some((event.key, (event.value, event.revision))),
+                );
+            }
+            let Ok(Reply::Entries(entries, _)) =
+                keys.execute(container(0), Request::List(String::new()))
+            else {
+                panic!()
+            };
+            assert!(
+                entries
+                    .iter()
+                    .flat_map(|entry| entry.lease)
+                    .all(|id| keys.has_lease(container(0), id))
+            );
+            assert_eq!(
+                mirror,
+                entries
+                    .into_iter()
+                    .map(|entry| (entry.key, (entry.value, entry.revision)))
+                    .collect()
+            );
+        }
+        keys.retain_spaces(|space| space == container(0));
+        let leases: Vec<_> = keys.leases().map(|(_, id, _)| Request::Revoke(id)).collect();
+        for request in mirror.into_keys().map(|key| Request::Delete(key, None)).chain(leases) {
+            keys.execute(container(0), request).unwrap();
+        }
+        assert_eq!(keys.bytes(), 0);
+    });
+}
+
+#[test]
+fn busy_containers_leave_room_for_operators_and_for_quiet_watches() {
+    let mut keys = Keys::default();
+    keys.execute(container(0), large("quiet")).unwrap();
+    for id in 1..20 {
+        let error = (0..).find_map(|key| keys.execute(container(id), large(key)).err()).unwrap();
+        assert_eq!(error.to_string().contains("all containers"), id > 16, "{id}: {error}");
+    }
+    for _ in 0..100 {
+        keys.execute(container(1), large(0)).unwrap();
+    }
+    keys.execute(Space::Operator, large(0)).unwrap();
+    assert!(matches!(keys.execute(container(1), watch(0)), Err(Error::Compacted(_))));
+    assert!(
+        matches!(keys.execute(container(0), watch(0)), Ok(Reply::Events(events, _)) if events.len() == 1)
+    );
+    assert!(encode(&keys).len() < 34 << 20);
+}
+
+/// A host renews through delays and losses, while leaders stall and change and the verdict is slow to commit.
+#[test]
+fn a_host_is_declared_lost_only_after_its_own_deadline() {
+    seeds::run("leases", 100, |seed| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let (mut state, mut timers) = (State::default(), Timers::default());
+        let (mut deadline, mut next_tick, mut verdicts) = (Duration::ZERO, Duration::ZERO, 0);
+        let mut proposed = Vec::new();
+        state.apply(Command::LeaseHost(1, TTL));
+        for now in (0..10_000).map(|step| step * TICK / 4) {
+            let HostLease { epoch, lost, .. } = state.hosts[&1];
+            assert!(!lost || now >= deadline, "lost at {now:?}, before {deadline:?}");
+            match random.random_range(0..400) {
+                0 => (timers, proposed) = (Timers::default(), Vec::new()),
+                1 => next_tick += 2 * TTL,
+                2 => timers.renew_all(),
+                3..8 if lost => {
+                    state.apply(Command::LeaseHost(1, TTL));
+                    assert!(state.hosts[&1].epoch > epoch);
+                    verdicts += 1;
+                }
+                3..8 if timers.renew(Holder::Host { node: 1, epoch }) => deadline = now + TTL,
+                8..30 => drop(state.apply(Command::Expire(proposed.clone()))),
+                _ if now >= next_tick => {
+                    proposed.extend(timers.tick(state.leases()));
+                    next_tick = now + TICK;
+                }
+                _ => {}
+            }
+        }
+        assert!(verdicts > 0);
+    });
+}
