@@ -25,7 +25,7 @@ const FIGURES: [(&str, &str, &str, Option<&str>); 9] = [
     ("memory", "its resident memory", "MB", None),
     ("cpu", "its CPU use", "% of a core", None),
     ("start", "run true on one node", "ms", None),
-    ("wide start", "run true on all nodes", "ms", None),
+    ("wide start", "run true on five nodes", "ms", None),
 ];
 
 pub(crate) fn measure(

@@ -85,7 +85,7 @@ scale() {
         idle "$(dvs_leader)" "$size hosts, leader"
         idle $size "$size hosts, last"
         for _ in $(seq "$rounds"); do milliseconds on 1 run --nodes 1 -- true | as "$size hosts" start; sleep 0.3; done
-        for _ in $(seq "$rounds"); do milliseconds on 1 run -- true | as "$size hosts" 'wide start'; sleep 1; done
+        for _ in $(seq "$rounds"); do milliseconds on 1 run --nodes 5 -- true | as "$size hosts" 'wide start'; sleep 1; done
     done
     dissolve
 }
