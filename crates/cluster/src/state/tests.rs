@@ -149,3 +149,28 @@ fn a_host_is_declared_lost_only_after_its_own_deadline() {
         assert!(verdicts > 0);
     });
 }
+
+/// Logs and backups hold these bytes. If they change, stored clusters need a migration.
+#[test]
+fn the_encoding_is_that_of_format_1() {
+    let options = PutOptions { if_revision: Some(0), lease: Some(1) };
+    let commands = [
+        Command::Keys(container(9), Request::Grant(TTL)),
+        Command::Keys(container(9), Request::Put("k".into(), vec![7], options)),
+        Command::Keys(Space::Operator, Request::Delete("k".into(), None)),
+        Command::LeaseHost(3, TTL),
+        Command::Expire(vec![Holder::Host { node: 3, epoch: 1 }]),
+        Command::DropSpace(Space::Operator),
+        Command::SetLostAfter(TTL),
+    ];
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let (log, mut state) = (hex(encode(&commands)), State::default());
+    commands.into_iter().for_each(|command| drop(state.apply(command)));
+    assert_eq!(
+        [log, hex(encode(&state))],
+        [
+            "000101090402000001010902016b010701000101000003016b000203020003010003010400050200",
+            "0001030102000102000101010901016b016b0107020201010101020001016b0100016b010702008209820101010200"
+        ]
+    );
+}

@@ -168,3 +168,28 @@ async fn torn_writes_lose_no_acknowledged_entry() {
         }
     }
 }
+
+/// The log stores openraft's types, so a new version of openraft must not change their encoding.
+#[test]
+fn the_encoding_is_that_of_format_1() {
+    let id = RequestId { session: 7, sequence: 8, oldest_pending: 6 };
+    let voters = Membership::new_with_defaults(vec![[1].into()], [4]);
+    let command = entry(5, Some(id), Some(2), &[9]);
+    let entries = [Entry { payload: EntryPayload::Membership(voters), ..command }, command];
+    let (tape, mut applied) = (Tape::default(), Applied::default());
+    entries.iter().for_each(|entry| drop(applied.apply(entry.clone(), &tape)));
+    let stored = [
+        encode(&VoteOf::<Types>::new_committed(2, 1)),
+        encode(&entries),
+        applied.snapshot(&tape.save()),
+    ];
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    assert_eq!(
+        stored.map(hex),
+        [
+            "020101",
+            "02010502010101020104020105010107080601020109",
+            "010201050102010501010102010401070506010801090109"
+        ]
+    );
+}
