@@ -83,6 +83,7 @@ fn spawn(invocation: &Invocation, size: Option<WindowSize>) -> io::Result<Runnin
     } else {
         command.stdin(if invocation.input { Stdio::piped() } else { Stdio::null() });
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        set_up_child(&mut command, Session::Inherited);
     }
     // The daemon may have inherited these as ignored, which the command would pass on to its program.
     for signal in [libc::SIGQUIT, libc::SIGXFSZ] {
