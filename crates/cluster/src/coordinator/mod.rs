@@ -54,8 +54,10 @@ pub struct Coordinator {
     thread: Mutex<Option<JoinHandle<()>>>,
     transport: Arc<Transport>,
     orders: mpsc::UnboundedSender<supervisor::Order>,
-    /// The running replica, or why it has failed; `None` while it starts.
-    local: watch::Sender<Option<Result<Arc<Local>, String>>>,
+    /// The running replica, or that it has failed; `None` while it starts or stops.
+    local: watch::Sender<Option<Result<Arc<Local>, ()>>>,
+    /// When and why the replica last failed.
+    last_failure: Mutex<Option<(std::time::Instant, String)>>,
     /// Identifies the log. It is 0 until the host has heard of one, and grows with each recovery.
     generation: watch::Sender<u64>,
     /// The presumed leader.
@@ -132,6 +134,7 @@ impl Coordinator {
             transport: Transport::new(dvk.clone(), move |node| members.as_ref()?.address_of(node)),
             orders,
             local: watch::Sender::default(),
+            last_failure: Mutex::default(),
             generation: watch::Sender::default(),
             leader: watch::Sender::default(),
             leader_failed: Notify::new(),

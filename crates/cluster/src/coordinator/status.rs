@@ -80,10 +80,6 @@ impl Coordinator {
             .collect()
     }
 
-    fn log_failure(&self) -> Option<String> {
-        self.local.borrow().as_ref()?.as_ref().err().cloned()
-    }
-
     /// Says why no leader answers, and what to do.
     pub(super) async fn diagnose(self: &Arc<Self>) -> String {
         let answers = self.survey(PROBE_TIMEOUT).await;

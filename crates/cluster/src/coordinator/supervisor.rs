@@ -3,11 +3,12 @@
 use super::{Coordinator, Local, SharedState};
 use crate::membership::store::Store as MembershipStore;
 use crate::state::State;
+use dvs_api::sync::lock;
 use dvs_consensus::{Replica, Store, encode, node_of};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 /// The delay before a failed replica starts again.
@@ -47,10 +48,11 @@ impl Coordinator {
                 Err(error) => {
                     let path = self.path.as_deref().unwrap_or(Path::new("in memory")).display();
                     let problem = format!("the consensus log {path} has failed: {error}");
-                    let before = self.local.send_replace(Some(Err(problem.clone())));
-                    if !matches!(before, Some(Err(known)) if known == problem) {
+                    if self.log_failure().is_none() {
                         log::error!("{problem}");
                     }
+                    *lock(&self.last_failure) = Some((Instant::now(), problem));
+                    self.local.send_replace(Some(Err(())));
                     tokio::time::timeout(RESTART_DELAY, orders.recv()).await.ok().flatten()
                 }
             };
@@ -117,6 +119,12 @@ impl Coordinator {
             }
             (opened, _) => opened,
         }
+    }
+
+    /// Why the replica has recently failed. On a full disk it runs for a moment after each restart.
+    pub(super) fn log_failure(&self) -> Option<String> {
+        let (time, problem) = lock(&self.last_failure).clone()?;
+        (time.elapsed() < 5 * RESTART_DELAY).then_some(problem)
     }
 
     pub(super) fn damaged_path(&self) -> Option<PathBuf> {
