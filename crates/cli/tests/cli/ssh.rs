@@ -204,7 +204,7 @@ fn a_command_runs_on_hosts_over_ssh_and_leaves_only_the_cache() {
     ];
     let ran = servers.run(&words);
     assert_eq!((ran.code, ran.out.as_str()), (0, "50\n3\nmade\nend\n"), "{ran:?}");
-    let statistics: serde_json::Value = serde_json::from_str(ran.err.trim()).unwrap();
+    let statistics: serde_json::Value = serde_json::from_str(ran.err.trim()).expect(&ran.err);
     let names: Vec<_> = (0..3).map(|node| statistics["nodes"][node]["node"].clone()).collect();
     assert_eq!(names, ["n1", "b", "c"], "{statistics}");
     for node in [1, 2] {
