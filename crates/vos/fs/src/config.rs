@@ -48,6 +48,8 @@ pub struct LayoutOptions {
     pub volumes: Vec<PathBuf>,
     /// A rootless server uses [stored owners](crate::tree::host::stored) in the image and in shares.
     pub stored_owners: bool,
+    /// The receivers of the changes in replicated folders.
+    pub mirrors: crate::tree::host::mirror::Mirrors,
 }
 
 /// The read-only part of a tree.

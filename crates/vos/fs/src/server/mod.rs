@@ -328,7 +328,8 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
             }
             Command::Execute { ticket, credentials, operation, files, number, promised } => {
                 let caller = Caller { credentials, now: shared.clock.real(), number };
-                let slow = is_slow(&*shared.tree, &operation);
+                let slow = is_slow(&*shared.tree, &operation)
+                    || waits_for_copies(&*shared.tree, &operation, files[0]);
                 let work = move |shared: &Shared| {
                     let tree = &*shared.tree;
                     let result = execute::run(tree, caller, &operation, files);
@@ -388,6 +389,21 @@ fn is_slow(tree: &dyn Tree, operation: &Operation) -> bool {
             tree.is_slow_to_change(*inode)
         }
         _ => false,
+    }
+}
+
+fn waits_for_copies(
+    tree: &dyn Tree,
+    operation: &Operation,
+    file: Option<crate::tree::FileToken>,
+) -> bool {
+    match operation {
+        Operation::Lookup { .. }
+        | Operation::GetAttributes { .. }
+        | Operation::Read { .. }
+        | Operation::ReadDirectory { .. } => false,
+        Operation::Write { .. } | Operation::WriteBack { .. } => tree.waits_for_copies(file),
+        _ => tree.waits_for_copies(None),
     }
 }
 

@@ -420,6 +420,11 @@ pub trait Tree: Send + Sync {
     fn is_slow_to_change(&self, _inode: InodeId) -> bool {
         false
     }
+    /// Whether a change, or a write to this file, may wait for another host.
+    fn waits_for_copies(&self, _written: Option<FileToken>) -> bool {
+        false
+    }
+
     /// The host's own file behind an open one, if it may be read and written past the tree.
     fn host_file(&self, _file: FileToken) -> Option<HostFile> {
         None

@@ -353,6 +353,7 @@ impl HostTree {
         }
         let changes = AttributeChanges { kill_privileges: true, ..AttributeChanges::default() };
         self.change_owner_and_mode(&record, fd.as_fd(), &changes)
+            .map(|()| self.reporter(inode).edited(inode, super::Edit::Attributes))
     }
 
     /// Whether there is room for much more than any client holds back, where a directory is. Looked at

@@ -91,6 +91,7 @@ impl HostTree {
             hostfile::link_descriptor(copy.as_fd(), folder.as_fd(), &name).map_err(errno)?;
             let before = SetTime::To(seconds, nanoseconds);
             let _ = hostfile::set_times(folder.as_fd(), SetTime::Keep, before);
+            self.reporter(record.id()).linked(record.id(), directory.id(), name.as_bytes());
             self.table().add_name(record.number, place.clone(), Side::Upper);
         }
         Ok(())
@@ -135,7 +136,7 @@ impl HostTree {
             return Ok(());
         };
         let directory = self.descriptor_of(parent, Side::Upper)?;
-        let _names = self.directory_locks.lock(parent);
+        let names = self.directory_locks.lock(parent);
         let now = self.record(inode)?;
         if now.place != record.place {
             // Renamed or removed meanwhile: what there is to do is looked at again.
@@ -171,6 +172,8 @@ impl HostTree {
             SetTime::To(seconds, nanoseconds),
         );
         self.table().set_upper(record.number, key, fd);
+        drop(names);
+        self.reporter(inode).created(InodeId { number: parent, generation: 0 }, name.as_bytes());
         Ok(())
     }
 

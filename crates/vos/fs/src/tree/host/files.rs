@@ -122,6 +122,7 @@ impl HostTree {
         if truncates {
             let _change = self.change_content(inode)?;
             hostfile::set_length(fd.as_fd(), 0).map_err(errno)?;
+            self.reporter(inode).edited(inode, super::Edit::Attributes);
             effects.push(Effect::Content(inode));
         }
         if flags & KEPT_FLAGS != 0 && access != libc::O_RDONLY && self.kept_file(inode).is_some() {
@@ -570,6 +571,7 @@ impl HostTree {
         name: &[u8],
         mode: u32,
     ) -> Result<InodeId> {
+        let _lock = self.mutate(parent)?;
         let found = self.make_object(caller, parent, name, Make::Directory(mode))?;
         Ok(found.attributes.inode)
     }

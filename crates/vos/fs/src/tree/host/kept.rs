@@ -12,7 +12,7 @@ use std::path::Path;
 /// The link that says that the layout is complete, and for which configuration. A link, because its text
 /// comes into being with its name: nothing is synced for it, and the journal of the host's file system
 /// keeps it behind all that was made before.
-const READY: &str = "ready";
+pub(super) const READY: &str = "ready";
 /// How its text begins.
 const HEAD: &str = "dvs tree 1 ";
 

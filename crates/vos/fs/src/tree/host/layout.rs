@@ -255,6 +255,7 @@ impl HostTree {
         let checksums = config.kept.then(|| Checksums::open(&config.upper).map(Arc::new));
         let mut tree = HostTree {
             regions: Regions::new(),
+            mirrors: options.mirrors.clone(),
             ids: config.ids,
             hidden,
             unmovable: RwLock::default(),
@@ -294,6 +295,7 @@ impl HostTree {
             root: ROOT,
             lower_life: Life::Image,
             upper_life: Life::Private,
+            mirror: options.mirrors.of(&config.upper.join("root")),
         };
         // A tree that exists has shown it. Its caller would take a failure for a reason to begin another one.
         if config.kept && !again {
@@ -574,6 +576,11 @@ impl HostTree {
         {
             log::debug!("the owner of {} stays: errno {errno}", share.host.display());
         }
+        if let Some(mirror) = options.mirrors.of(&share.host) {
+            let root =
+                super::mirror::Mutation::Edited(host.as_fd(), Some(b""), super::Edit::Attributes);
+            mirror.lock().map(|_lock| mirror.record(root)).map_err(place)?;
+        }
         let writable = share.mode != ShareMode::ReadOnly;
         let (lower, upper, whose) = match share.mode {
             ShareMode::ReadWrite => (None, Some(host), Upper::Host),
@@ -596,6 +603,7 @@ impl HostTree {
             root: at,
             lower_life: Life::Shared,
             upper_life: if whose == Upper::Private { Life::Private } else { Life::Shared },
+            mirror: options.mirrors.of(&share.host).filter(|_| share.mode == ShareMode::ReadWrite),
         };
         let covered = (directory.number, last.to_vec());
         let region = (region, kind);

@@ -34,6 +34,7 @@ mod layers;
 mod layout;
 pub mod listing;
 mod marks;
+pub mod mirror;
 mod moving;
 mod names;
 mod news;
@@ -73,6 +74,7 @@ use checksums::Checksums;
 use files::OpenFile;
 pub use hidden::{is_hidden_on_host, is_private_place};
 use layers::Layers;
+use mirror::{Edit, Mirror, Mirrors};
 use nodes::{Key, Lower, Table};
 use regions::Regions;
 use resolve::Stripes;
@@ -105,6 +107,8 @@ struct Region {
     lower_life: Life,
     /// Of what the upper layer has.
     upper_life: Life,
+    /// Receives the changes of the upper layer.
+    mirror: Option<Arc<dyn Mirror>>,
 }
 
 /// Names by region and lower directory.
@@ -114,6 +118,7 @@ type Masks = HashMap<(usize, Key), HashSet<Vec<u8>>>;
 #[derive(Debug)]
 pub struct HostTree {
     regions: Regions,
+    mirrors: Mirrors,
     ids: IdMap,
     /// Directories that are shown empty (as device and inode).
     hidden: HashSet<(u64, u64)>,
@@ -241,7 +246,7 @@ impl Tree for HostTree {
         file: Option<FileToken>,
         changes: &AttributeChanges,
     ) -> Result<Found> {
-        self.change_attributes(inode, file, changes)
+        self.mutate_attributes(inode, |_| self.change_attributes(inode, file, changes))
     }
 
     fn read_link(&self, inode: InodeId) -> Result<Vec<u8>> {
@@ -254,6 +259,7 @@ impl Tree for HostTree {
     }
 
     fn make(&self, caller: &Caller, parent: InodeId, name: &[u8], what: Make<'_>) -> Result<Found> {
+        let _lock = self.mutate(parent)?;
         self.make_object(caller, parent, name, what)
             .inspect(|made| self.has_made(parent, name, made.attributes.inode))
     }
@@ -265,10 +271,12 @@ impl Tree for HostTree {
         parent: InodeId,
         name: &[u8],
     ) -> Result<Found> {
+        let _lock = self.mutate(parent)?;
         self.link_object(inode, parent, name).inspect(|_| self.has_made(parent, name, inode))
     }
 
     fn unlink(&self, _caller: &Caller, parent: InodeId, name: &[u8]) -> Result<Option<InodeId>> {
+        let _lock = self.mutate(parent)?;
         self.remove(parent, name, false)
     }
 
@@ -278,6 +286,7 @@ impl Tree for HostTree {
         parent: InodeId,
         name: &[u8],
     ) -> Result<Option<InodeId>> {
+        let _lock = self.mutate(parent)?;
         self.remove(parent, name, true)
     }
 
@@ -290,12 +299,15 @@ impl Tree for HostTree {
         new_name: &[u8],
         flags: u32,
     ) -> Result<Renamed> {
+        let _lock = self.mutate(parent)?;
         let renamed = self.move_name(parent, name, new_parent, new_name, flags)?;
         renamed.moved.into_iter().for_each(|inode| self.has_made(new_parent, new_name, inode));
         Ok(renamed)
     }
 
     fn open(&self, _caller: &Caller, inode: InodeId, flags: u32) -> Result<Opened> {
+        let writes = flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY;
+        let _lock = writes.then(|| self.mutate(inode)).transpose()?;
         self.open_object(inode, flags)
     }
 
@@ -307,6 +319,7 @@ impl Tree for HostTree {
         mode: u32,
         flags: u32,
     ) -> Result<Opened> {
+        let _lock = self.mutate(parent)?;
         self.create_file(caller, parent, name, mode, flags)
     }
 
@@ -317,6 +330,7 @@ impl Tree for HostTree {
         mode: u32,
         flags: u32,
     ) -> Result<Opened> {
+        let _lock = self.mutate(parent)?;
         self.create_nameless(caller, parent, mode, flags)
     }
 
@@ -332,15 +346,24 @@ impl Tree for HostTree {
         kill_privileges: bool,
         data: &[u8],
     ) -> Result<Wrote> {
-        self.write_file(file, offset, kill_privileges, data)
+        let inode = self.file(file)?.inode;
+        let reporter = self.mutate(inode)?;
+        let wrote = self.write_file(file, offset, kill_privileges, data)?;
+        let offset = offset.unwrap_or(wrote.size.saturating_sub(wrote.length.into()));
+        reporter.edited(inode, Edit::Wrote(offset, &data[..wrote.length as usize]));
+        drop(reporter);
+        if let Some(data_only) = self.synchronous_writes(file) {
+            self.sync_mirrored(inode, data_only, || Ok(()))?;
+        }
+        Ok(wrote)
     }
 
     fn sync_all(&self) -> Result<()> {
-        self.sync_regions()
+        self.sync_regions().and(self.sync_mirrors())
     }
 
     fn sync(&self, file: FileToken, data_only: bool) -> Result<()> {
-        self.sync_file(file, data_only)
+        self.sync_mirrored(self.file(file)?.inode, data_only, || self.sync_file(file, data_only))
     }
 
     fn allocate(
@@ -351,7 +374,11 @@ impl Tree for HostTree {
         length: u64,
         mode: u32,
     ) -> Result<()> {
-        self.allocate_range(file, offset, length, mode)
+        let inode = self.file(file)?.inode;
+        self.mutate_attributes(inode, |reporter| {
+            self.allocate_range(file, offset, length, mode)
+                .map(|()| reporter.edited(inode, Edit::Allocated(mode, offset, length)))
+        })
     }
 
     fn seek(&self, file: FileToken, offset: u64, whence: u32) -> Result<u64> {
@@ -365,7 +392,10 @@ impl Tree for HostTree {
         to: (FileToken, u64),
         length: u64,
     ) -> Result<Wrote> {
+        let inode = self.file(to.0)?.inode;
+        let reporter = self.mutate(inode)?;
         self.copy_between(from, to, length)
+            .inspect(|wrote| reporter.edited(inode, Edit::Copied(to.1, wrote.length.into())))
     }
 
     fn read_directory(
@@ -394,11 +424,11 @@ impl Tree for HostTree {
     }
 
     fn set_xattr(&self, inode: InodeId, name: &[u8], value: &[u8], flags: u32) -> Result<()> {
-        self.change_xattr(inode, name, Some((value, flags)))
+        self.mutate_attributes(inode, |_| self.change_xattr(inode, name, Some((value, flags))))
     }
 
     fn remove_xattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
-        self.change_xattr(inode, name, None)
+        self.mutate_attributes(inode, |_| self.change_xattr(inode, name, None))
     }
 
     fn forget(&self, inode: InodeId, references: u64) {
@@ -446,7 +476,12 @@ impl Tree for HostTree {
     }
 
     fn host_file(&self, file: FileToken) -> Option<super::HostFile> {
-        self.shared_file(file)
+        self.shared_file(file).filter(|_| !self.is_mirrored())
+    }
+
+    fn waits_for_copies(&self, written: Option<FileToken>) -> bool {
+        self.mirrors.0.iter().any(|(_, mirror)| mirror.is_congested())
+            || written.is_some_and(|file| self.synchronous_writes(file).is_some())
     }
 
     fn is_slow_to_change(&self, inode: InodeId) -> bool {

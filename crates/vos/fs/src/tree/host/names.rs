@@ -4,6 +4,7 @@
 //! or after. What loses its name keeps a descriptor as long as somebody refers to it.
 
 use super::copyup::Temporary;
+use super::mirror::Mutation;
 use super::nodes::{Dead, Key, New, Record, Side};
 use super::resolve::{c_name, errno};
 use super::succession::Begun;
@@ -224,6 +225,7 @@ impl HostTree {
         object: OwnedFd,
         made: T,
     ) -> Result<(Found, T)> {
+        self.reporter(directory.id()).created(directory.id(), name);
         let object = Arc::new(object);
         let status = hostfile::status(object.as_fd()).map_err(errno)?;
         let new = New {
@@ -288,6 +290,7 @@ impl HostTree {
                 hostfile::link_descriptor(fd.as_fd(), directory_fd.as_fd(), &name_c).map_err(errno)
             })?;
         }
+        self.reporter(parent).linked(inode, parent, name);
         let mut table = self.table();
         table.add_name(record.number, (directory.number, name.to_vec()), Side::Upper);
         let known = table.get_mut(record.number)?;
@@ -359,6 +362,8 @@ impl HostTree {
             self.mask(&directory, name);
         }
         self.before_loss(&victim)?;
+        let reporter = self.reporter(parent);
+        reporter.name(parent, name, |path| Mutation::Unlinking(path));
         let done = c_name(name).and_then(|name| match (victim.upper.is_some(), kept) {
             (true, true) => {
                 self.remove_upper(directory_fd.as_fd(), &name, directory_wanted, uncovers)
@@ -376,6 +381,7 @@ impl HostTree {
             if uncovers {
                 self.mask(&directory, name);
             }
+            reporter.name(parent, name, |path| Mutation::Removed(path));
             self.lose_name(&victim, links);
         }
         if done.is_err() {
@@ -626,6 +632,8 @@ impl HostTree {
         if let Some(target) = target.filter(|_| !exchange) {
             self.before_loss(target)?;
         }
+        let reporter = self.reporter(to.id());
+        reporter.name(to.id(), new_name, |path| Mutation::Unlinking(path));
         let done = c_name(name).and_then(|name| {
             let new_name = c_name(new_name)?;
             if self.keeps_marks(from.region) && !exchange {
@@ -639,6 +647,7 @@ impl HostTree {
             })
         });
         if done.is_ok() {
+            reporter.renamed((from.id(), name), (to.id(), new_name), flags);
             if let Some(target) = target {
                 if exchange {
                     let place = Some((from.number, name.to_vec()));

@@ -67,6 +67,7 @@ mod tests {
         let regions = Regions::new();
         let region = |number| Region {
             lower: None,
+            mirror: None,
             writable: true,
             upper: Upper::Host,
             root: InodeId { number, generation: 0 },

@@ -130,6 +130,32 @@ pub fn clone(
     kept::finish(config)
 }
 
+/// Makes a persistent tree of a folder whose `root` came from another host, over this host's copy of the image.
+///
+/// # Errors
+/// Those of the disk, or its file system lacks what marks need.
+pub fn adopt(config: &TreeConfig) -> std::result::Result<(), ConfigError> {
+    if config.upper.join(kept::READY).is_symlink() {
+        return Ok(());
+    }
+    let (work, failed) = (config.upper.join("work"), |error| kept::failed(&config.upper, error));
+    let work = fs::create_dir_all(&work).and_then(|()| File::open(&work)).map_err(failed)?;
+    kept::check_support(config, work.as_fd())?;
+    kept::finish(config)?;
+    File::open(&config.upper).and_then(|folder| folder.sync_all()).map_err(failed)
+}
+
+/// Drops the checksums of a persistent tree that is about to be changed without a server.
+///
+/// # Errors
+/// Those of the disk.
+pub fn drop_checksums(folder: &Path) -> io::Result<()> {
+    match fs::remove_file(folder.join(LOG)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| File::open(folder)?.sync_all()),
+    }
+}
+
 /// The folder above a path, open, and the name in it.
 fn place(path: &Path) -> io::Result<(File, CString)> {
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;

@@ -75,7 +75,9 @@ impl HostTree {
             return Ok(false);
         }
         let Override { uid, gid, mode } = wanted;
-        let is_root = (uid, gid) == (0, 0);
+        // Replication must be able to read and write every file, whatever its mode.
+        let is_mirrored = self.regions[region].mirror.is_some() && can_have_mark(status);
+        let is_root = (uid, gid) == (0, 0) && !is_mirrored;
         match (is_root, can_have_mark(status)) {
             (true, _) if self.stored_owner(fd, status).is_none() => {}
             (true, true) => Mark::default().write(fd)?,
