@@ -15,6 +15,7 @@ pub mod names;
 pub mod network;
 pub mod path_bytes;
 pub mod protocol;
+pub mod replication;
 pub mod rpc;
 pub mod settings;
 pub mod sync;

@@ -143,6 +143,8 @@ pub enum Request {
     Tunnel(String),
     /// Hands this connection to a new `dvs internal serve-command`. Answer: `Done`.
     ServeCommand,
+    /// About replicated containers and volumes, or the move of a home. Answer: `Replication`.
+    Replication(crate::replication::ReplicationRequest),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -203,6 +205,8 @@ pub enum Response {
     Image(crate::image::ImageResponse),
     /// The state of the cluster's consensus.
     Consensus(crate::coordination::Status),
+    /// The encoded result that the request names.
+    Replication(Text),
 }
 
 /// Another daemon of the cluster.

@@ -64,6 +64,10 @@ pub struct Settings {
     pub image: Option<crate::image::ContainerImage>,
     /// A host folder in which a foreground container leaves its writable layer, for an image build.
     pub output_layer: Option<PathBuf>,
+    /// How many hosts hold its files, if they are replicated.
+    pub copies: Option<u8>,
+    /// The ids of its replicated volumes, by their folders in [`ContainerOptions::shares`].
+    pub replicated_volumes: std::collections::BTreeMap<PathBuf, u64>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.
@@ -119,6 +123,12 @@ impl Settings {
         serde_json::from_str(json).map_err(|error| {
             Failure::new(format!("the container's options need a newer dvs ({error}); after an upgrade run: dvs node restart --all"))
         })
+    }
+
+    /// Whether the container writes to replicated files, and so must stop when its host loses its lease.
+    #[must_use]
+    pub fn needs_fence(&self) -> bool {
+        self.copies.is_some() || !self.replicated_volumes.is_empty()
     }
 
     /// Those for resources that span nodes.

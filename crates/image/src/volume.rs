@@ -24,6 +24,16 @@ pub fn populate(state: &Path, name: &str, layers: &[PathBuf], mount_point: &Path
         .context(format!("volume {name}"))
 }
 
+/// Fills an existing folder from `layers`, unless it has content. `staging` is a free path on its file system.
+pub fn populate_folder(
+    folder: &Path,
+    staging: &Path,
+    layers: &[PathBuf],
+    mount_point: &Path,
+) -> io::Result<()> {
+    copy(folder, staging, &Node::of_layers(layers), mount_point)
+}
+
 fn copy(volume: &Path, staging: &Path, image: &Node, mount_point: &Path) -> io::Result<()> {
     let folder = File::open(volume)?;
     folder.lock()?;

@@ -22,6 +22,10 @@ pub const VERSION: u32 = 1;
 pub const FILES: &str = "files";
 /// The name of the process image inside a checkpoint's folder.
 pub const PROCESSES: &str = "processes";
+/// The name of the checkpoint that carries the processes of a moving container.
+pub const MOVING: &str = "moving";
+/// An empty file in a checkpoint without a file snapshot.
+const PROCESSES_ONLY: &str = "processes-only";
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -154,6 +158,11 @@ impl Draft {
         self.folder.join(PROCESSES)
     }
 
+    /// Marks the checkpoint as one without files.
+    pub fn omit_files(&self) -> Result<(), Error> {
+        fs::write(self.folder.join(PROCESSES_ONLY), []).map_err(|error| failed(&self.name, &error))
+    }
+
     /// Begins the snapshot of the files.
     ///
     /// # Errors
@@ -214,6 +223,9 @@ impl Opened {
     pub fn begin_restore(&self, files: &Path) -> io::Result<()> {
         std::os::unix::fs::symlink(&self.folder, marker(files))?;
         sync_beside(files)?;
+        if !has_files(&self.folder) {
+            return Ok(());
+        }
         fs::create_dir_all(files)?;
         fs::rename(files, former(files))?;
         sync_beside(files)
@@ -224,6 +236,12 @@ impl Opened {
 #[must_use]
 pub fn tree_in(folder: &Path) -> PathBuf {
     dvs_fs::tree::host::snapshot::tree_in(&folder.join("snapshots").join(FILES))
+}
+
+/// False for the processes of a moving container, which resume on its current files.
+#[must_use]
+pub fn has_files(folder: &Path) -> bool {
+    !folder.join(PROCESSES_ONLY).exists()
 }
 
 fn marker(files: &Path) -> PathBuf {

@@ -156,6 +156,9 @@ impl Layout {
             let root = snapshots::describe(&self.state, &name).ok().and_then(|it| it.image);
             add(root.as_deref(), format!("snapshot {name}"));
         }
+        for id in crate::replicas::images(&self.state) {
+            add(Some(&self.root(&id)), "the copy of a replicated container".into());
+        }
         for container in record::kept(&self.state)? {
             add(container.options.image.folder(), format!("container {}", container.name));
         }

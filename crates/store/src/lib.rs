@@ -13,5 +13,6 @@ pub mod module_cache;
 pub mod networks;
 pub mod record;
 mod removal;
+pub mod replicas;
 pub mod snapshots;
 pub mod volumes;

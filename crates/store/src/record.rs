@@ -79,13 +79,18 @@ impl Record {
                 reason(error)
             ))
         };
-        let bytes = postcard::to_extend(self, VERSION.to_le_bytes().to_vec())
-            .map_err(|error| Failure::new(format!("the record of {}: {error}", self.name)))?;
+        let bytes = self.encode()?;
         // A daemon that takes containers over saves what it has just read, and is in a hurry.
         if Record::load(folder).is_ok_and(|saved| saved == *self) {
             return Ok(());
         }
         crate::durable::replace(folder, "record", &bytes).map_err(|error| failed(&error))
+    }
+
+    /// The content of its file.
+    pub fn encode(&self) -> Result<Vec<u8>, Failure> {
+        postcard::to_extend(self, VERSION.to_le_bytes().to_vec())
+            .map_err(|error| Failure::new(format!("the record of {}: {error}", self.name)))
     }
 
     /// Reads it.
@@ -97,6 +102,11 @@ impl Record {
         std::fs::File::open(folder.join("record"))
             .and_then(|file| file.take(MAX_RECORD).read_to_end(&mut bytes))
             .map_err(|error| reason(&error))?;
+        Record::decode(bytes)
+    }
+
+    /// Parses the content of its file.
+    pub fn decode(mut bytes: Vec<u8>) -> Result<Record, String> {
         let version = bytes.first_chunk().ok_or("it is empty")?;
         match u16::from_le_bytes(*version) {
             VERSION => {}
@@ -137,6 +147,12 @@ fn add_options(bytes: &mut Vec<u8>) -> Result<(), String> {
 /// The folder that holds the detached containers of a node.
 pub fn folder_of_node(state: &Path, node: &str) -> PathBuf {
     state.join(FOLDER).join(node)
+}
+
+/// The id of a detached container, which names its folders on every host and outlasts its runs.
+#[must_use]
+pub fn id_of(folder: &Path) -> Option<u64> {
+    u64::from_str_radix(folder.file_name()?.to_str()?, 16).ok()
 }
 
 /// A detached container as its record has it.

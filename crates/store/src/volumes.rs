@@ -106,12 +106,16 @@ pub fn owner(state: &Path, name: &str) -> Option<Owner> {
 pub fn set_owner(state: &Path, name: &str, owner: &Owner) -> Result<(), Failure> {
     names::check("volume", name)?;
     let all = folder(state, "");
+    if !all.exists() {
+        crate::folders::private_folder(&all)?;
+    }
     let json = serde_json::to_vec(owner).map_err(io::Error::from);
     json.and_then(|json| crate::durable::replace(&all, &owner_file(name), &json))
         .map_err(|error| failed(name, &all, &error))
 }
 
-fn forget_owner(state: &Path, name: &str) -> Result<(), Failure> {
+/// Removes the record of a volume's owner.
+pub fn forget_owner(state: &Path, name: &str) -> Result<(), Failure> {
     let all = folder(state, "");
     crate::durable::remove(&all, &owner_file(name)).map_err(|error| failed(name, &all, &error))
 }

@@ -55,4 +55,5 @@ pub mod task;
 pub mod terminal;
 pub mod text;
 pub mod untrapped;
+pub mod watchdog;
 pub mod words;

@@ -1,0 +1,140 @@
+//! Compares the copies that are in sync, each at the same point of its stream.
+//!
+//! The home's version counts, unless a majority disagrees with it or it is known to be damaged.
+
+use crate::change::{Inspection, Object};
+use crate::folder::{self, absent, join, window};
+use crate::resync::BATCH;
+use crate::stream::{Stream, detached};
+use dvs_sys::hostfile::{self, SetTime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Result;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+
+/// Most paths that are named for each copy.
+const MAX_PATHS: usize = 100;
+
+type Paths = BTreeSet<Vec<u8>>;
+
+/// The paths at which copies differ.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Differences {
+    pub(crate) backups: BTreeMap<u16, Paths>,
+    /// The home's content was wrong, and has been replaced.
+    pub(crate) repaired: Paths,
+    /// The home's names or attributes are wrong.
+    pub(crate) home: Paths,
+}
+
+fn note(paths: &mut Paths, path: &[u8]) {
+    if paths.len() < MAX_PATHS {
+        paths.insert(path.to_vec());
+    }
+}
+
+/// The backup whose version outvotes the home's, if there is one.
+fn outvoter<T: PartialEq>(own: &T, is_damaged: bool, theirs: &[(u16, T)]) -> Option<u16> {
+    let votes = |value: &T| theirs.iter().filter(|it| it.1 == *value).count();
+    let needed = votes(own) + usize::from(!is_damaged);
+    theirs.iter().filter(|it| votes(&it.1) > needed).max_by_key(|it| votes(&it.1)).map(|it| it.0)
+}
+
+/// What must be equal besides names and content. Hosts differ in the precision of times.
+fn metadata(found: &Inspection) -> Option<Object> {
+    let Object { mode, owner, size, target, xattrs, .. } = found.object.clone()?;
+    Some(Object { mode, owner, size, target, xattrs, ..Object::default() })
+}
+
+impl Stream {
+    /// `damaged` are the home's files that fail their checksums.
+    pub(crate) fn compare(
+        &self,
+        backups: &BTreeSet<u16>,
+        damaged: &[Vec<u8>],
+    ) -> Result<Differences> {
+        let (mut pending, mut found) = (vec![(Vec::new(), 0)], Differences::default());
+        while !pending.is_empty() {
+            let mut asked = Vec::new();
+            for (path, offset) in pending.split_off(pending.len().saturating_sub(BATCH)) {
+                let _guard = self.exclusive()?;
+                let answers = Vec::from_iter(
+                    backups.iter().map(|node| (*node, self.inspect(*node, &path, offset, false))),
+                );
+                asked.push((self.root.inspect(&path, offset, false)?, answers, path, offset));
+            }
+            self.flush();
+            for (own, answers, path, offset) in asked {
+                let theirs = answers
+                    .iter()
+                    .map(|(node, answer)| Ok((*node, answer.recv().map_err(|_| detached())?)));
+                let theirs = theirs.collect::<Result<Vec<_>>>()?;
+                self.judge((&path, offset), (&own, damaged.contains(&path)), &theirs, &mut found)?;
+                let all = || theirs.iter().map(|it| &it.1).chain([&own]);
+                pending.extend(
+                    BTreeSet::from_iter(all().flat_map(|it| &it.names))
+                        .into_iter()
+                        .map(|name| (join(&path, name), 0)),
+                );
+                pending.extend(
+                    all()
+                        .map(|it| it.next)
+                        .min()
+                        .filter(|next| *next != u64::MAX)
+                        .map(|next| (path, next)),
+                );
+            }
+        }
+        Ok(found)
+    }
+
+    fn judge(
+        &self,
+        (path, offset): (&[u8], u64),
+        (own, is_damaged): (&Inspection, bool),
+        theirs: &[(u16, Inspection)],
+        found: &mut Differences,
+    ) -> Result<()> {
+        let objects = Vec::from_iter(theirs.iter().map(|(node, it)| (*node, metadata(it))));
+        if outvoter(&metadata(own), is_damaged, &objects).is_some() {
+            note(&mut found.home, path);
+            return Ok(());
+        }
+        let mut right = own.hashes.clone();
+        for ((index, right), offset) in right.iter_mut().enumerate().zip(window(offset, u64::MAX)) {
+            let unreadable = Some(serde_bytes::ByteBuf::new());
+            let hashes =
+                theirs.iter().filter_map(|(node, it)| Some((*node, it.hashes.get(index)?.clone())));
+            let hashes = Vec::from_iter(hashes.filter(|it| it.1 != unreadable));
+            if let Some(node) = outvoter(right, is_damaged || *right == unreadable, &hashes) {
+                self.restore_chunk(node, path, offset)?;
+                note(&mut found.repaired, path);
+                *right = hashes.into_iter().find(|it| it.0 == node).and_then(|it| it.1);
+            }
+        }
+        for (node, _) in
+            theirs.iter().filter(|(_, it)| metadata(it) != metadata(own) || it.hashes != right)
+        {
+            note(found.backups.entry(*node).or_default(), path);
+        }
+        Ok(())
+    }
+
+    /// Replaces one chunk at the home with a backup's.
+    fn restore_chunk(&self, node: u16, path: &[u8], offset: u64) -> Result<()> {
+        let _guard = self.exclusive()?;
+        let answer = self.inspect(node, path, offset, true);
+        self.flush();
+        let (theirs, (fd, object)) =
+            (answer.recv().map_err(|_| detached())?, self.root.find(path)?.ok_or_else(absent)?);
+        let file = folder::open(fd.as_fd(), libc::O_WRONLY)?;
+        file.write_all_at(&theirs.data, offset)?;
+        // The file's checksums are valid for this time.
+        hostfile::set_times(
+            file.as_fd(),
+            SetTime::Keep,
+            SetTime::To(object.modified.0, object.modified.1),
+        )?;
+        file.sync_all()
+    }
+}

@@ -1,0 +1,155 @@
+//! Brings a stale or empty copy up to date while the folder keeps changing.
+//!
+//! Corrections travel in the backup's ordinary stream, between the live changes. Content is compared by hash, so only
+//! chunks that differ are sent.
+
+use crate::change::{Change, Inspection, Object, Target, WINDOW, encode};
+use crate::folder::{self, has_hash, is_absent, join, next_data, read_chunk, window};
+use crate::queue::{Phase, Queues};
+use crate::stream::{Stream, detached};
+use crate::worklist::{Job, Worklist};
+use serde_bytes::Bytes;
+use std::io::Result;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The paths that are compared in one round trip.
+pub(crate) const BATCH: usize = 32;
+
+/// Makes the receiver's folder equal to `root`, and returns the bytes of content that this took.
+///
+/// If `root` changes meanwhile, the result is only a head start for another call.
+pub fn send_folder(socket: &UnixStream, root: &Path) -> Result<u64> {
+    let (stream, sent) = (Stream::new(root, Queues::new(0, None, [].into()))?, AtomicU64::new(0));
+    stream.update(|state| state.queues.attach(0, None));
+    stream.begin_resync(0);
+    stream.send_with_resync(0, socket, &sent, || stream.update(|state| state.queues.detach(0)))?;
+    Ok(sent.into_inner())
+}
+
+impl Stream {
+    /// Must follow the backup's attachment under one [`Stream::exclusive`].
+    pub(crate) fn begin_resync(&self, node: u16) {
+        let mut list = Worklist::default();
+        list.add(b"");
+        self.state().worklists.insert(node, list);
+        self.push(Some(node), &Change::BeginResync);
+    }
+
+    /// Like [`Stream::send`], and compares meanwhile. Calls `done` when the backup is in sync.
+    pub(crate) fn send_with_resync(
+        &self,
+        node: u16,
+        socket: &UnixStream,
+        sent: &AtomicU64,
+        done: impl FnOnce() + Send,
+    ) -> Result<()> {
+        let abort = |_: &std::io::Error| {
+            self.update(|state| {
+                state.worklists.remove(&node);
+                if !state.queues.in_sync().contains(&node) {
+                    state.queues.detach(node);
+                }
+            });
+        };
+        std::thread::scope(|scope| {
+            let compare = || self.resync(node, sent).map(|()| done()).inspect_err(abort);
+            let thread = std::thread::Builder::new()
+                .name("resync".into())
+                .spawn_scoped(scope, compare)
+                .inspect_err(abort)?;
+            self.send(node, socket).inspect_err(abort).and(thread.join().map_err(|_| detached())?)
+        })
+    }
+
+    fn resync(&self, node: u16, sent: &AtomicU64) -> Result<()> {
+        loop {
+            let guard = self.exclusive()?;
+            let jobs = self.with_worklist(node, |list| list.first(BATCH))?;
+            if jobs.is_empty() {
+                self.state().worklists.remove(&node);
+                self.state()
+                    .queues
+                    .finish_resync(node, &Arc::new((encode(&Change::EndResync), None)));
+                break;
+            }
+            let ask = |(path, job): &(Vec<u8>, Job)| {
+                self.ensure(node, path).map(|()| self.inspect(node, path, job.offset, false))
+            };
+            let answers = jobs.iter().map(ask).collect::<Result<Vec<_>>>()?;
+            drop(guard);
+            self.flush();
+            for ((path, job), answer) in jobs.iter().zip(answers) {
+                let theirs = answer.recv().map_err(|_| detached())?;
+                let _guard = self.exclusive()?;
+                if self.with_worklist(node, |list| list.is_current(path, *job))? {
+                    match self.correct(node, (path, *job), theirs) {
+                        // Only an unmirrored folder changes under the lock. The job is repeated.
+                        Err(error) if is_absent(&error) => {}
+                        bytes => drop(sent.fetch_add(bytes?, Relaxed)),
+                    }
+                }
+            }
+        }
+        self.flush();
+        self.wait_until(|state| {
+            state.queues.backups().get(&node).is_none_or(|it| it.phase == Phase::InSync)
+        })
+    }
+
+    fn with_worklist<T>(&self, node: u16, action: impl FnOnce(&mut Worklist) -> T) -> Result<T> {
+        self.state().worklists.get_mut(&node).map(action).ok_or_else(detached)
+    }
+
+    /// Gives the backup the object at a path, without its content.
+    fn ensure(&self, node: u16, path: &[u8]) -> Result<()> {
+        let found = self.root.find(path)?;
+        let change = found.as_ref().map_or(Change::Remove(path.into()), |(_, object)| {
+            let is_linked = object.is_linked || self.state().unlinked.contains(&object.id);
+            Change::Ensure(path.into(), Object { is_linked, ..object.clone() })
+        });
+        self.push(Some(node), &change);
+        Ok(())
+    }
+
+    /// Acts on the backup's answer for one job, and returns the bytes of content that it queues.
+    fn correct(&self, node: u16, (path, job): (&[u8], Job), mut theirs: Inspection) -> Result<u64> {
+        let (mut left, mut sent) = (0..0, 0);
+        match self.root.find(path)? {
+            Some((fd, object)) if object.kind() == libc::S_IFDIR => {
+                theirs.names.extend(folder::names(fd.as_fd())?);
+            }
+            Some((fd, object)) if object.kind() == libc::S_IFREG => {
+                let (file, target) = (
+                    folder::open(fd.as_fd(), libc::O_RDONLY)?,
+                    Target { id: object.id, path: Some(path.into()) },
+                );
+                for (index, offset) in window(job.offset, object.size).enumerate() {
+                    let data = read_chunk(&file, offset)?;
+                    if !has_hash(&data, theirs.hashes.get(index).unwrap_or(&None)) {
+                        self.push(
+                            Some(node),
+                            &Change::Write(target, offset, Bytes::new(&data), object.modified),
+                        );
+                        sent += data.len() as u64;
+                    }
+                }
+                left = theirs.next.min(next_data(&file, job.offset + WINDOW))
+                    ..job.end.min(object.size);
+                // Writing has cleared the file's capabilities.
+                if sent > 0 {
+                    self.push(Some(node), &Change::SetAttributes(target, object));
+                }
+            }
+            _ => {}
+        }
+        self.with_worklist(node, |list| {
+            list.advance(path, job, left);
+            theirs.names.iter().for_each(|name| list.add(&join(path, name)));
+            sent
+        })
+    }
+}

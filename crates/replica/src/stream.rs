@@ -1,0 +1,206 @@
+//! The sending end of a folder's streams: the queues behind a lock, and the loop that drains one of them.
+
+use crate::change::{Change, FileId, Inspection, Reply, encode};
+use crate::folder::Folder;
+use crate::queue::Queues;
+use crate::worklist::Worklist;
+use dvs_api::coordination::{read_frame, write_frame};
+use dvs_api::sync::lock;
+use std::collections::{BTreeMap, HashSet};
+use std::io::{self, BufReader, Result};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A frame takes no further change once it has this many bytes.
+const MAX_FRAME: usize = 1 << 20;
+/// How long changes that nobody waits for are collected.
+const DELAY: Duration = Duration::from_millis(10);
+/// What a queued change costs beyond its bytes.
+const OVERHEAD: usize = 128;
+
+/// An encoded change, and the way to whoever waits for its answer.
+pub(crate) type Item = Arc<(Vec<u8>, Option<Sender<Inspection>>)>;
+
+#[derive(Debug)]
+pub(crate) struct Stream {
+    pub(crate) root: Folder,
+    /// Held while the folder changes or is compared. Taken before `state`.
+    pub(crate) mutation: Mutex<()>,
+    state: Mutex<State>,
+    /// Wakes the senders.
+    queued: Condvar,
+    /// Wakes those who wait for backups.
+    progressed: Condvar,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) queues: Queues<Item>,
+    pub(crate) worklists: BTreeMap<u16, Worklist>,
+    /// Files that have lost one of several names. The file server may know none of the rest.
+    pub(crate) unlinked: HashSet<FileId>,
+    /// The folder must not change any more.
+    pub(crate) is_closed: bool,
+    /// The last ticket that somebody waits for.
+    pub(crate) urgent: u64,
+}
+
+pub(crate) fn detached() -> io::Error {
+    io::Error::other("the stream was interrupted")
+}
+
+impl Stream {
+    pub(crate) fn new(root: &Path, queues: Queues<Item>) -> Result<Stream> {
+        let state = Mutex::new(State {
+            queues,
+            worklists: BTreeMap::new(),
+            unlinked: HashSet::new(),
+            is_closed: false,
+            urgent: 0,
+        });
+        Ok(Stream {
+            root: Folder::open(root)?,
+            mutation: Mutex::default(),
+            state,
+            queued: Condvar::new(),
+            progressed: Condvar::new(),
+        })
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Changes the state, and wakes everybody who waits for it.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.state());
+        self.queued.notify_all();
+        self.progressed.notify_all();
+        result
+    }
+
+    /// Waits for a condition, unless the stream is closed first.
+    pub(crate) fn wait_until(&self, mut condition: impl FnMut(&mut State) -> bool) -> Result<()> {
+        let state = self.progressed.wait_while(self.state(), |it| !it.is_closed && !condition(it));
+        if state.unwrap_or_else(PoisonError::into_inner).is_closed {
+            Err(detached())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn wait_for_room(&self) -> Result<()> {
+        self.wait_until(|state| !state.queues.is_congested())
+    }
+
+    /// Waits for room, and keeps the folder from changing.
+    pub(crate) fn exclusive(&self) -> Result<MutexGuard<'_, ()>> {
+        let guard = lock(&self.mutation);
+        self.wait_for_room().map(|()| guard)
+    }
+
+    /// Queues a change for all backups, or for `only` one.
+    pub(crate) fn push(&self, only: Option<u16>, change: &Change<'_>) {
+        let bytes = encode(change);
+        let (cost, mut state) = (bytes.capacity() + OVERHEAD, self.state());
+        state.queues.push(only, &Arc::new((bytes, None)), cost);
+        let is_urgent = matches!(change, Change::Sync(..) | Change::SyncAll);
+        if is_urgent {
+            state.urgent = state.queues.ticket();
+        }
+        // Senders otherwise look again after `DELAY`.
+        if is_urgent
+            || state
+                .queues
+                .backups()
+                .values()
+                .any(|it| it.entries.len() == 1 || it.bytes >= MAX_FRAME)
+        {
+            drop(state);
+            self.queued.notify_all();
+        }
+    }
+
+    /// Asks a backup what it has at a path, as of this point in its stream. [`Stream::flush`] must follow.
+    pub(crate) fn inspect(
+        &self,
+        node: u16,
+        path: &[u8],
+        offset: u64,
+        with_data: bool,
+    ) -> Receiver<Inspection> {
+        let (sender, answer) = channel();
+        let item =
+            Arc::new((encode(&Change::Inspect(path.into(), offset, with_data)), Some(sender)));
+        self.state().queues.push(Some(node), &item, OVERHEAD);
+        answer
+    }
+
+    /// Sends what is queued without delay.
+    pub(crate) fn flush(&self) {
+        self.update(|state| state.urgent = state.queues.ticket());
+    }
+
+    /// Sends a backup's queue until the backup is detached.
+    pub(crate) fn send(&self, node: u16, socket: &UnixStream) -> Result<()> {
+        let mut reader = BufReader::new(socket);
+        let mut exchange = |frame: &[u8]| {
+            write_frame(socket, 0, frame)?;
+            let reply: Reply =
+                postcard::from_bytes(&read_frame(&mut reader)?.1).map_err(io::Error::other)?;
+            reply.map_err(io::Error::other)
+        };
+        while let Some((items, ticket)) = self.next_frame(node, socket)? {
+            let answers =
+                exchange(&Vec::from_iter(items.iter().map(|item| item.0.as_slice())).concat())?;
+            self.state().queues.acknowledge(node, ticket);
+            self.progressed.notify_all();
+            // Whoever asked may have given up.
+            items
+                .iter()
+                .flat_map(|item| &item.1)
+                .zip(answers)
+                .for_each(|(asker, answer)| drop(asker.send(answer)));
+        }
+        exchange(&[]).map(drop)
+    }
+
+    /// Waits for the items of the next frame, and returns them with the last ticket.
+    fn next_frame(&self, node: u16, socket: &UnixStream) -> Result<Option<(Vec<Item>, u64)>> {
+        let wait = |timeout, is_early: fn(&crate::queue::Backup<Item>, u64) -> bool| {
+            let waits = |state: &mut State| {
+                state.queues.backups().get(&node).is_some_and(|it| is_early(it, state.urgent))
+            };
+            self.queued
+                .wait_timeout_while(self.state(), timeout, waits)
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        while wait(Duration::from_millis(500), |backup, _| backup.entries.is_empty()).1.timed_out()
+        {
+            // An idle backup sends nothing, so this is the end of its connection.
+            if dvs_sys::descriptor::wait_readable(std::os::fd::AsFd::as_fd(socket), Some(0))? {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let (state, _) = wait(DELAY, |backup, urgent| {
+            backup.bytes < MAX_FRAME && backup.entries.front().is_some_and(|it| it.ticket > urgent)
+        });
+        let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
+        for entry in
+            state.queues.backups().get(&node).into_iter().flat_map(|backup| &backup.entries)
+        {
+            if bytes >= MAX_FRAME {
+                break;
+            }
+            items.push(Arc::clone(&entry.item));
+            (bytes, last) = (bytes + entry.bytes, Some(entry));
+        }
+        Ok(last.map(|last| {
+            items.push(Arc::new((encode(&Change::Reached(last.position)), None)));
+            (items, last.ticket)
+        }))
+    }
+}
