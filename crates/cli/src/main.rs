@@ -6,6 +6,7 @@ mod arguments;
 mod cluster;
 mod containers;
 mod coordination;
+mod copies;
 mod doctor;
 mod failure;
 mod guests;
@@ -95,8 +96,9 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Down(arguments) => up::down(&arguments),
         Command::Diff(arguments) => up::diff(&arguments),
         Command::Man { folder } => arguments::man::man(folder.as_deref()),
-        Command::Fs(FsCommand::Check(arguments)) => containers::check_files(&arguments),
+        Command::Fs(FsCommand::Check(arguments)) => containers::check::check(&arguments),
         Command::Dc(command) => lists::dc(command),
+        Command::Copies(command) => copies::execute(&command),
         Command::Volume(command) => volumes::volume(&command),
         Command::Snapshot(command) => snapshots::snapshot(command),
         Command::Checkpoint(command) => containers::checkpoints::checkpoint(command),

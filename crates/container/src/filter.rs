@@ -147,6 +147,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         .map(|number| {
             let rule = match i64::from(*number) {
                 libc::SYS_execveat if cookies.exec != 0 => Rule::TrapExecveat,
+                // The answer needs no supervisor: callers fall back to older calls.
+                libc::SYS_pwritev2 => Rule::Fail(libc::ENOSYS as u16),
                 libc::SYS_prctl => Rule::TrapPrctl,
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,

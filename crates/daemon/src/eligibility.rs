@@ -78,7 +78,16 @@ impl Host {
         }
         let Eligible { mut nodes, advice } = self.eligible(&on)?;
         let available = nodes.len();
-        let wanted = options.nodes.map_or(available, usize::from);
+        let may_shrink = options
+            .name
+            .as_ref()
+            .and_then(|name| self.detached().get(name))
+            .is_some_and(|it| it.may_shrink());
+        let wanted = options
+            .nodes
+            .map(usize::from)
+            .filter(|count| !may_shrink || *count <= available)
+            .unwrap_or(available);
         if wanted == 0 || wanted > available {
             return Err(Failure::new(format!(
                 "{wanted} nodes are asked for and {available} are available; {advice}"
@@ -101,7 +110,7 @@ impl Host {
             )));
         }
         let mut linked = self.linked();
-        linked.retain(|node| allows(&self.name_of(*node)));
+        linked.retain(|node| allows(&self.name_of(*node)) && !self.is_declared_lost(*node));
         let mut unknown = linked.clone();
         unknown.retain(|node| self.standing_of(*node).is_none());
         self.greet_all(&unknown);

@@ -82,6 +82,12 @@ pub(crate) fn run(config: &DaemonConfig, control: Option<OwnedFd>, keeper: &Owne
     }
 }
 
+/// Whether a guard would restart this process.
+pub(crate) fn is_parent() -> bool {
+    dvs_sys::task::text(std::os::unix::process::parent_id(), "comm")
+        .is_ok_and(|name| name == b"dvs-guard\n")
+}
+
 /// One daemon; how it ended.
 fn live(
     config: &DaemonConfig,

@@ -82,8 +82,10 @@ pub(crate) fn answer(host: &Host, call: &Call) -> Vec<u8> {
 pub(crate) fn forward(host: &Host, request: &ImageRequest) -> Result<ImageResponse, Failure> {
     match request {
         ImageRequest::Find(name) => {
-            let asked =
-                host.ask_all(&host.info().linked, FIND_TIMEOUT, || Call::FindImage(name.clone()));
+            let nodes = Vec::from_iter(
+                host.linked().into_iter().filter(|node| !host.is_declared_lost(*node)),
+            );
+            let asked = host.ask_all(&nodes, FIND_TIMEOUT, || Call::FindImage(name.clone()));
             let found = asked.into_arrivals().filter_map(|(node, answer)| match answer {
                 Ok(Answer::Found(named)) => Some((node, named?)),
                 _ => None,

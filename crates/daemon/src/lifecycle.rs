@@ -170,6 +170,8 @@ impl Ready {
         if let Some(control) = control {
             control::start(&host, control);
         }
+        crate::moving::clean(&host);
+        host.start_replication();
         host.revive();
         loop {
             let mut waits = vec![

@@ -34,24 +34,49 @@ impl Host {
     }
 
     /// Moves all containers off a node. Returns a sentence for each thing that stays there.
-    pub(crate) fn evacuate(&self, node: u16) -> Result<Vec<String>, Failure> {
+    pub(crate) fn evacuate(self: &std::sync::Arc<Self>, node: u16) -> Result<Vec<String>, Failure> {
         if node != self.node() {
             return self.ask_to_move(node, &Call::Evacuate);
         }
         let own = &self.config().name;
         let at_home = |home: Served| {
-            let name = home.name();
-            format!(
-                "container {name} cannot leave node {own}, which is its home; stop it: dvs stop {name}"
-            )
+            let (name, why) = (home.name(), self.move_away(&home.name()).err()?);
+            Some(format!("container {name} cannot leave node {own}, which is its home: {why}"))
         };
-        let mut obstacles: Vec<String> = self.running().into_iter().map(at_home).collect();
+        let mut obstacles: Vec<String> = self.running().into_iter().filter_map(at_home).collect();
         for part in self.shims().parts() {
             let stays = |why| format!("container {} cannot leave node {own}: {why}", part.name());
             let answer = self.ask_to_move(part.home(), &Call::Vacate(part.id()));
             obstacles.extend(answer.unwrap_or_else(|failure| vec![stays(failure)]));
         }
         Ok(obstacles)
+    }
+
+    /// Moves a container's home to the first node that accepts it. Nodes with its copies come first.
+    fn move_away(self: &std::sync::Arc<Self>, name: &str) -> Result<(), Error> {
+        let stop = || {
+            ErrorKind::Conflict
+                .error(format!("it runs in the foreground; stop it: dvs stop {name}"))
+        };
+        let (entry, catalog) =
+            (self.detached().get(name).ok_or_else(stop)?, self.replication.catalog());
+        let mut eligible = self.eligible(&Settings::of(&entry.options().0)?.on)?;
+        eligible.nodes.retain(|(node, _)| *node != self.node());
+        eligible.nodes.sort_by_key(|(node, _)| {
+            (
+                !catalog.get(entry.id()).is_ok_and(|it| it.in_sync.contains(node)),
+                node.wrapping_sub(self.node()),
+            )
+        });
+        let mut refusal =
+            ErrorKind::Unavailable.error(format!("no other node takes work; {}", eligible.advice));
+        for (_, node) in eligible.nodes {
+            match self.move_home(name, &node) {
+                Err(error) if error.kind == ErrorKind::Unavailable => refusal = error,
+                moved => return moved.map(drop),
+            }
+        }
+        Err(refusal)
     }
 
     /// Moves a container whose home is here off a node; see [`Host::evacuate`].

@@ -46,6 +46,16 @@ pub trait NodeContext: Send + Sync {
     fn container_ended(&self, home: &Arc<Home>);
     /// Reports that the container's resources are released.
     fn container_released(&self, home: &Arc<Home>);
+    /// The receivers of the changes to the container's replicated folders.
+    fn mirrors(&self) -> dvs_fs::tree::host::mirror::Mirrors {
+        Default::default()
+    }
+
+    /// Whether the cluster has declared a node lost. Its link may still exist.
+    fn is_lost(&self, _node: u16) -> bool {
+        false
+    }
+
     /// The cluster, if containers of this process can change their nodes.
     fn cluster(&self) -> Option<&dyn Cluster> {
         None

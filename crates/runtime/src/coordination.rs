@@ -54,8 +54,7 @@ pub(crate) fn open(dc: &Dc, daemon: PathBuf, space: u64) -> Result<Endpoint, Nam
 
 /// The id of a container's key space. A detached container's comes from its record's folder, and so outlasts a run.
 pub(crate) fn space_id(run: u64, persistent_files: Option<&Path>) -> u64 {
-    let record = persistent_files.and_then(|files| files.parent()?.file_name()?.to_str());
-    record.and_then(|name| u64::from_str_radix(name, 16).ok()).unwrap_or(run)
+    persistent_files.and_then(|files| dvs_store::record::id_of(files.parent()?)).unwrap_or(run)
 }
 
 fn start(daemon: PathBuf, space: u64) -> SyncSender<Call> {

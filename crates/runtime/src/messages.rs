@@ -19,7 +19,7 @@ use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-const VERSION: u16 = 24;
+const VERSION: u16 = 25;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -38,6 +38,10 @@ pub struct Description {
     pub(crate) founders: Option<Vec<u16>>,
     /// This part joins a container that runs already.
     pub(crate) is_late: bool,
+    /// Every part must stop before the home's lease ends.
+    pub is_fenced: bool,
+    /// See [`crate::guest::Guest::extra_traps`].
+    pub(crate) extra_traps: Vec<u32>,
     /// How programs are placed.
     pub(crate) policy: Policy,
     /// Host name inside.
@@ -230,6 +234,8 @@ pub enum Call {
         /// New shares, and a number that rises with each order.
         order: Option<(u64, Order)>,
     },
+    /// How long is the home's shim certain to keep its lease? Answer: `Lease`.
+    Lease,
 }
 
 /// An answer.
@@ -268,6 +274,8 @@ pub enum Answer {
     Remains(Vec<String>, dvs_net::linger::Unsent),
     /// What it uses of the totals.
     Pool(Box<Report>),
+    /// The rest of a lease.
+    Lease(std::time::Duration),
 }
 
 /// What one part did.

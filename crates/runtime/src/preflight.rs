@@ -3,7 +3,7 @@
 use crate::guest::Context;
 use crate::users::{self, Identity};
 use dvs_api::manage::{MAX_LABELS, MAX_STOP_SECONDS};
-use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
+use dvs_api::protocol::{ContainerOptions, Failure, NetworkOption, ProgramOptions, ShareMode};
 use dvs_api::settings::Settings;
 use dvs_fs::config::IDS;
 use dvs_net::publish::MAX_PORTS;
@@ -19,6 +19,7 @@ pub fn preflight(
     program: &ProgramOptions,
 ) -> Result<(), Failure> {
     check_limits(options)?;
+    check_replication(state, options)?;
     let snapshot = dvs_store::snapshots::folder_of(state, &options.image);
     let identity = users::resolve(program.user.as_deref(), snapshot.as_slice(), &options.image)?;
     let settings = &Settings::of(options)?;
@@ -26,6 +27,48 @@ pub fn preflight(
     let nodes = options.nodes.map_or(usize::MAX, usize::from);
     let context = Context { options, settings, nodes, is_first: true, single_id };
     crate::program::launch_spec(program, &[], &identity, &context).map(drop)
+}
+
+/// Refuses what a container could not take to another host, or could use after it is fenced.
+pub fn check_replication(state: &Path, options: &ContainerOptions) -> Result<(), Failure> {
+    let settings = Settings::of(options)?;
+    let refuse = |why: &str| Err(Failure::new(format!("--copies {why}")));
+    if settings.needs_fence() && options.network == NetworkOption::Host {
+        return refuse(
+            "and replicated volumes do not work with --network host, which cannot be fenced; publish ports with -p",
+        );
+    }
+    if settings.copies.is_none() {
+        return Ok(());
+    }
+    let store = dvs_store::images::Layout::new(state).folder;
+    if settings.image.is_none()
+        || options.image.snapshot().is_some()
+        || options.image.layers().iter().any(|it| !it.starts_with(&store))
+    {
+        return refuse(
+            "needs an OCI image, because the host's files, folders and snapshots differ between hosts; give --image REF, or keep only the data: dvs volume create --copies N NAME",
+        );
+    }
+    for share in &options.shares {
+        let (host, is_volume) = (
+            share.host.display(),
+            share.host.parent() == Some(&dvs_store::volumes::folder(state, "")),
+        );
+        if is_volume && share.host.exists() {
+            let name = share.host.file_name().unwrap_or_default().display();
+            return refuse(&format!(
+                "cannot use volume {name}, which exists on this host only; copy it into one from: dvs volume create --copies N NAME"
+            ));
+        }
+        if share.mode == ShareMode::CopyOnWrite || share.mode == ShareMode::ReadWrite && !is_volume
+        {
+            return refuse(&format!(
+                "cannot replicate the writable host folder {host}; use a volume (-v NAME:/PATH), or share it with :ro from every host"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The user and group ids of `USER[:GROUP]` in an image.

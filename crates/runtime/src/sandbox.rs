@@ -237,6 +237,7 @@ fn container_spec(site: &Site, first_pid: u32, base: ContainerSpec) -> Container
     if description.resources.view_all_nodes {
         dvs_linux::traps::add_for_view(&mut spec.traps);
     }
+    spec.traps.extend(&description.extra_traps);
     spec
 }
 

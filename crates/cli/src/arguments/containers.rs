@@ -27,6 +27,9 @@ pub(crate) struct LifeArguments {
     /// With -d, start it again when it has ended: no, on-failure[:N], always, unless-stopped.
     #[arg(long, value_name = "POLICY", default_value = "no")]
     pub(crate) restart: String,
+    /// With -d and --image: keep it on this many hosts. If its home is lost, another one applies --restart.
+    #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "detach")]
+    pub(crate) copies: Option<u8>,
     /// A label, for lists and filters.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub(crate) label: Vec<String>,
@@ -79,6 +82,7 @@ impl Default for LifeArguments {
             detach_keys: None,
             json: false,
             rm: false,
+            copies: None,
             restart: "no".into(),
             label: Vec::new(),
             label_file: Vec::new(),

@@ -150,6 +150,12 @@ pub(crate) enum Command {
   dvs volume rm data"
     )]
     Volume(VolumeCommand),
+    /// Replicated containers and volumes.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs run -d --name db --copies 3 --restart always --image postgres\n  dvs copies ls"
+    )]
+    Copies(crate::copies::CopiesCommand),
     /// Keep what a container has written, for new ones to start from.
     #[command(
         subcommand,
@@ -230,9 +236,9 @@ Hosts:
 /// `dvs fs`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FsCommand {
-    /// Look whether what containers have written can be found again, without changing anything.
+    /// Verify what containers have written. Replicated files are also compared between hosts, and repaired.
     #[command(
-        after_help = "Examples:\n  dvs fs check web\n  dvs fs check --json web db\n\nExit code: 0 if nothing is wrong, 1 if something is."
+        after_help = "Examples:\n  dvs fs check web\n  dvs fs check --json web db\n  dvs fs check volume:orders\n\nExit code: 0 if nothing is wrong, 1 if something is."
     )]
     Check(NamesArguments),
 }
@@ -587,8 +593,13 @@ pub(crate) enum VolumeCommand {
     #[command(visible_aliases = ["list"], after_help = "Examples:\n  dvs volume ls")]
     Ls(ListArguments),
     /// Make volumes; dvs run -v NAME:/PATH does it by itself.
-    #[command(after_help = "Examples:\n  dvs volume create data")]
+    #[command(
+        after_help = "Examples:\n  dvs volume create data\n  dvs volume create --copies 3 orders"
+    )]
     Create {
+        /// Keep it on this many hosts of the cluster, for one container at a time on any host.
+        #[arg(long, value_name = "N", value_parser = crate::copies::count)]
+        copies: Option<u8>,
         /// Their names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,

@@ -75,7 +75,7 @@ pub(crate) enum Verb {
     /// Let paused containers go on.
     #[command(after_help = "Examples:\n  dvs unpause web")]
     Unpause(NamesArguments),
-    /// Move a running process to another node of its container.
+    /// Move a running process to another node of its container, or a whole container to another home.
     Migrate(crate::containers::migrate::MigrateArguments),
     /// Change limits of containers.
     Update(UpdateArguments),

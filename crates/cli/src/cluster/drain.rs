@@ -33,7 +33,7 @@ pub(crate) struct DrainArguments {
     /// Return only when no container has a part on them any more.
     #[arg(long)]
     wait: bool,
-    /// Move running processes to other nodes, and name what cannot move.
+    /// Move running processes and detached containers to other nodes, and name what cannot move.
     #[arg(long)]
     migrate: bool,
 }

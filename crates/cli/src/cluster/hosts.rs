@@ -98,7 +98,7 @@ fn moved(
 }
 
 /// The running node of this host's place in a cluster.
-pub(super) fn member() -> Result<Client, Failure> {
+pub(crate) fn member() -> Result<Client, Failure> {
     let folders = Folders::of_process();
     let running = staying(&folders)?;
     let member = running.nodes.into_iter().find(|(_, info)| info.address.is_some());

@@ -75,7 +75,7 @@ pub(crate) fn remote_node(name: &str) -> Option<&str> {
 
 /// Checks that a `NODE/NAME` exists, and leaves only `NAME`. Returns the node if it is another member.
 pub(crate) fn split(name: &mut String) -> Result<Option<String>, Failure> {
-    if !name.contains('/') {
+    if !name.contains('/') && crate::copies::home_of(name)?.is_none() {
         return Ok(None);
     }
     let (client, found) = containers::find(name)?;
@@ -90,7 +90,11 @@ fn locate_all(names: &mut [String]) -> Result<Option<u8>, Failure> {
 /// Turns a bare name into `NODE/NAME` if this host has no such container and exactly one other member has.
 pub(crate) fn locate(name: &mut String) -> Result<(), Failure> {
     let others = members::others();
-    if others.is_empty() || name.contains('/') || !containers::is_absent(name) {
+    if others.is_empty() || name.contains(['/', ':']) || !containers::is_absent(name) {
+        return Ok(());
+    }
+    if let Some(home) = crate::copies::home_of(name)? {
+        name.insert_str(0, &format!("{home}/"));
         return Ok(());
     }
     let (mut found, failures) = members::collect(&others, |client| of_node(client, true));

@@ -3,6 +3,7 @@
 use crate::arguments::containers::{ContainersArguments, LabelMatch, NamesArguments};
 use crate::arguments::{named_signals, times};
 use crate::containers;
+use crate::copies::{self, status::Overview};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use crate::run::ports;
@@ -18,8 +19,11 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
     let filters = Filters::parse(&arguments.filter)?;
     // A filter for ended ones looks at ended ones.
     let all = arguments.all || filters.asks_for_ended();
-    let mut found =
-        if arguments.cluster { containers::of_cluster(all) } else { containers::of_all(all) };
+    let mut found = if arguments.cluster {
+        containers::of_cluster(all)
+    } else {
+        copies::visible_containers(all)
+    };
     found.retain(|container| filters.fit(container));
     let labels = filters.0.iter().filter(|(kind, _)| kind == "label");
     match arguments.label_match {
@@ -40,13 +44,17 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
         }
         return Ok(0);
     }
+    let overview = Overview::of(&found);
     if arguments.list.json {
-        let rows: Vec<serde_json::Value> =
-            found.iter().map(json).map(crate::cluster::members::with_home).collect();
+        let rows: Vec<serde_json::Value> = found
+            .iter()
+            .map(|it| overview.annotate(json(it), it))
+            .map(crate::cluster::members::with_home)
+            .collect();
         output::print_json(&rows.into())?;
         return Ok(0);
     }
-    table(&found, now()).print()?;
+    table(&found, now(), &overview).print()?;
     Ok(0)
 }
 
@@ -54,7 +62,7 @@ fn now() -> u64 {
     u64::try_from(dvs_sys::clock::real() / 1_000_000_000).unwrap_or(0)
 }
 
-fn table(found: &[ContainerDetails], now: u64) -> Table {
+fn table(found: &[ContainerDetails], now: u64, overview: &Overview) -> Table {
     let mut table = Table::new(&[
         "CONTAINER",
         "ID",
@@ -71,7 +79,9 @@ fn table(found: &[ContainerDetails], now: u64) -> Table {
         table.row(vec![
             info.name.clone(),
             info.id.clone(),
-            status(container, now) + if is_oom_killed(container) { " (out of memory)" } else { "" },
+            status(container, now)
+                + if is_oom_killed(container) { " (out of memory)" } else { "" }
+                + &overview.note(container),
             info.nodes.join(","),
             vos(container).into(),
             info.image.clone(),
@@ -155,7 +165,10 @@ pub(crate) fn inspect(arguments: &NamesArguments) -> Result<u8, Failure> {
     let mut all = Vec::new();
     for name in &arguments.containers {
         let (_, container) = containers::find(name)?;
-        all.push(everything(&container));
+        all.push(
+            Overview::of(std::slice::from_ref(&container))
+                .annotate(everything(&container), &container),
+        );
     }
     output::print_json(&all.into())?;
     Ok(0)

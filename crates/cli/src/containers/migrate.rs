@@ -1,4 +1,4 @@
-//! `dvs migrate`: moves a running process to another node.
+//! `dvs migrate`: moves a running process, or a container's home, to another node.
 
 use crate::arguments::ListArguments;
 use crate::containers;
@@ -6,24 +6,25 @@ use crate::failure::Failure;
 use crate::output;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::migration::{Migration, MigrationRequest};
+use dvs_api::replication::{Moved, ReplicationRequest};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 /// `dvs migrate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  dvs ps db\n  dvs migrate db 2 --to n2\n  dvs migrate web 2 --to n3 --tree"
+    after_help = "Examples:\n  dvs ps db\n  dvs migrate db 2 --to n2\n  dvs migrate web 2 --to n3 --tree\n  dvs migrate cache --to n2"
 )]
 pub(crate) struct MigrateArguments {
     /// The container.
     #[arg(value_name = "DC")]
     container: String,
-    /// The process, as dvs ps shows it.
-    pid: u32,
-    /// The destination, one of the container's nodes.
+    /// The process, as dvs ps shows it. Without it the whole container moves, and its connections to the outside are cut.
+    pid: Option<u32>,
+    /// The destination. For a process, one of the container's nodes.
     #[arg(long, value_name = "NODE")]
     to: String,
     /// Also move its descendants and the memory that they share.
-    #[arg(long)]
+    #[arg(long, requires = "pid")]
     tree: bool,
     #[command(flatten)]
     list: ListArguments,
@@ -34,6 +35,9 @@ pub(crate) struct MigrateArguments {
 /// # Errors
 /// The process or node is unknown, the process cannot move, or the migration failed.
 pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
+    let MigrateArguments { pid: Some(pid), tree, .. } = *arguments else {
+        return migrate_home(arguments);
+    };
     let (client, found) = containers::find(&arguments.container)?;
     let ask = |request| match containers::ask(
         &client,
@@ -43,7 +47,6 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
         _ => Err(Failure::new("the node gave an unexpected answer; restart it: dvs node restart")),
     };
     let bar = if arguments.list.json { ProgressBar::hidden() } else { progress_bar() };
-    let MigrateArguments { pid, tree, .. } = *arguments;
     let mut migration = ask(MigrationRequest::Start { pid, to: arguments.to.clone(), tree })?;
     while !migration.done {
         bar.set_length(migration.total_bytes.max(migration.bytes));
@@ -67,6 +70,37 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
         output::print_line(&summary(&migration))?;
     }
     Ok(0)
+}
+
+/// Moves a container's home. The move continues if this command ends.
+pub(crate) fn move_home(container: &str, to: &str) -> Result<Moved, Failure> {
+    let (client, found) = containers::find(container)?;
+    let spinner = ProgressBar::new_spinner()
+        .with_message(format!("moving {container} to {to}"))
+        .with_finish(ProgressFinish::AndClear);
+    spinner.enable_steady_tick(std::time::Duration::from_millis(100));
+    client.be_patient()?;
+    client.replication(ReplicationRequest::Move(found.info.name, to.into()))
+}
+
+fn migrate_home(
+    MigrateArguments { container, to, list, .. }: &MigrateArguments,
+) -> Result<u8, Failure> {
+    let Moved { from, processes, bytes, freeze } = move_home(container, to)?;
+    let name = container.rsplit('/').next().unwrap_or(container);
+    let moved = format!("moved {name} from {from} to {to}: {}", output::bytes(bytes));
+    match processes {
+        _ if list.json => {}
+        _ if from == *to => output::print_line(&format!("the home of {name} is already {to}"))?,
+        0 => output::print_line(&moved)?,
+        _ => output::print_line(&format!(
+            "{moved}, {processes} process{} frozen for {} ms",
+            if processes == 1 { "" } else { "es" },
+            freeze.as_millis()
+        ))?,
+    }
+    let json = serde_json::json!({ "container": name, "from": from, "to": to, "processes": processes, "bytes": bytes, "freeze_microseconds": freeze.as_micros() });
+    output::done(list.json, &json)
 }
 
 /// A bar on standard error, drawn only on a terminal.

@@ -2,6 +2,7 @@
 
 mod archive;
 mod beneath;
+pub(crate) mod check;
 pub(crate) mod checkpoints;
 pub(crate) mod copy;
 pub(crate) mod details;
@@ -113,6 +114,11 @@ pub(crate) fn find(container: &str) -> Result<(Client, ContainerDetails), Failur
         let is_number = container.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_number && unreached.is_none() { find_run(container) } else { Err(unreached) }
     });
+    if matches!(found, Err(None))
+        && let Some(home) = crate::copies::home_of(container)?
+    {
+        return find_on(&home, container);
+    }
     found.map_err(|unreached| {
         let is_it = |kept: &Kept| kept.name == container || kept.id == container;
         unreached.unwrap_or_else(|| {
@@ -371,8 +377,7 @@ pub(crate) fn remove(arguments: &RemoveArguments) -> Result<u8, Failure> {
         }
         let anonymous = find(name)?.1.options.anonymous_volumes();
         patiently(name, ManageRequest::Remove { name: name.to_owned(), force: *force })?;
-        let mut left =
-            anonymous.iter().filter(|it| dvs_store::volumes::folder(&state, it).exists());
+        let mut left = anonymous.iter().filter(|it| volumes::exists(&state, it));
         left.try_for_each(|volume| volumes::remove(&state, volume))
     })
 }
@@ -387,6 +392,9 @@ pub(crate) fn remove_each(
     force: bool,
 ) -> Result<u8, Failure> {
     each(containers, list, "removed", |name| {
+        if force && crate::copies::remove_unavailable(name)? {
+            return Ok(());
+        }
         let name = name.to_owned();
         patiently(&name.clone(), ManageRequest::Remove { name, force }).map(|_| ())
     })
@@ -481,46 +489,6 @@ pub(crate) fn wait(arguments: &NamesArguments) -> Result<u8, Failure> {
         output::print_json(&codes.into())?;
     }
     Ok(0)
-}
-
-/// `dvs fs check`: what is kept of the files of each, and what is wrong with it.
-///
-/// # Errors
-/// When there is no such container, or it has not run.
-pub(crate) fn check_files(arguments: &NamesArguments) -> Result<u8, Failure> {
-    let mut reports = Vec::new();
-    let mut wrong = 0;
-    for name in &arguments.containers {
-        let answer = question(name, |client| {
-            client.be_patient()?;
-            ask(client, ManageRequest::CheckFiles(name.clone()))
-        })?;
-        let Some(ManageResponse::Files(report)) = answer else {
-            return Err(Failure::new(format!("no report of the files of {name}")));
-        };
-        wrong += report.wrong;
-        if arguments.list.json {
-            reports.push(serde_json::json!({
-                "container": name,
-                "objects": report.objects,
-                "removed": report.removed,
-                "wrong": report.wrong,
-                "findings": report.findings,
-            }));
-            continue;
-        }
-        for finding in &report.findings {
-            output::print_line(&format!("{name}: {finding}"))?;
-        }
-        output::print_line(&format!(
-            "{name}: {} files and folders, {} names of the image removed, {} wrong",
-            report.objects, report.removed, report.wrong
-        ))?;
-    }
-    if arguments.list.json {
-        output::print_json(&reports.into())?;
-    }
-    Ok(u8::from(wrong > 0))
 }
 
 /// `dvs update`.

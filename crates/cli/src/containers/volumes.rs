@@ -1,10 +1,12 @@
-//! `dvs volume`: named volumes of this user on this host.
+//! `dvs volume`: named volumes of this user on this host, and the replicated ones of its cluster.
 
 use crate::arguments::{ListArguments, VolumeCommand};
 use crate::containers;
+use crate::copies::{self, status::Overview};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 use dvs_api::manage::ContainerDetails;
+use dvs_api::replication::Kind;
 use dvs_store::folders::Folders;
 use dvs_store::volumes;
 use std::path::Path;
@@ -17,8 +19,8 @@ pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         VolumeCommand::Ls(arguments) => list(&state, arguments).map(|()| 0),
-        VolumeCommand::Create { names, list } => {
-            output::each(names, list.json, "created", |name| volumes::make(&state, name))
+        VolumeCommand::Create { copies, names, list } => {
+            output::each(names, list.json, "created", |name| create(&state, name, *copies))
         }
         VolumeCommand::Rm { names, list } => {
             output::each(names, list.json, "removed", |name| remove(&state, name))
@@ -26,12 +28,32 @@ pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
     }
 }
 
+/// Creates a volume, unless it exists.
+pub(crate) fn create(state: &Path, name: &str, copies: Option<u8>) -> Result<(), Failure> {
+    match copies {
+        Some(copies @ 2..) => copies::volumes::create(name, copies).map(drop),
+        _ if copies::volumes::find(name).is_some() => Ok(()),
+        _ => volumes::make(state, name),
+    }
+}
+
+/// Whether a volume exists on this host, or as a replicated one.
+pub(crate) fn exists(state: &Path, name: &str) -> bool {
+    volumes::folder(state, name).exists() || copies::volumes::find(name).is_some()
+}
+
 /// Removes a volume, unless a container shares it.
 ///
 /// # Errors
 /// When one does or may, since its daemon does not answer; or when there is no such volume.
 pub(crate) fn remove(state: &Path, name: &str) -> Result<(), Failure> {
-    let users = users(&containers::of_every_daemon()?, &volumes::folder(state, name));
+    let folder = volumes::folder(state, name);
+    let replicated = copies::volumes::find(name).filter(|_| !folder.exists());
+    let users = match replicated.map(|id| (id, copies::volumes::users())) {
+        Some((_, (_, mut failures))) if !failures.is_empty() => return Err(failures.remove(0)),
+        Some((id, (mounts, _))) => mounted_by(&mounts, id),
+        None => users(&containers::of_every_daemon()?, &folder),
+    };
     if !users.is_empty() {
         return Err(Failure::new(format!(
             "volume {name} is shared with {}; remove that first: dvs rm -f {}",
@@ -39,7 +61,14 @@ pub(crate) fn remove(state: &Path, name: &str) -> Result<(), Failure> {
             users.join(" ")
         )));
     }
-    Ok(volumes::remove(state, name)?)
+    match replicated {
+        Some(id) => copies::volumes::remove(id).and_then(|()| volumes::forget_owner(state, name)),
+        None => Ok(volumes::remove(state, name)?),
+    }
+}
+
+fn mounted_by(mounts: &[(u64, String)], volume: u64) -> Vec<String> {
+    mounts.iter().filter(|(id, _)| *id == volume).map(|(_, container)| container.clone()).collect()
 }
 
 /// The containers that share a volume's folder, ended ones too.
@@ -57,15 +86,33 @@ fn list(state: &Path, arguments: &ListArguments) -> Result<(), Failure> {
     let (all, containers) = (volumes::all(state)?, containers::of_all(true));
     let rows = all.into_iter().map(|name| {
         let folder = volumes::folder(state, &name);
-        (name, users(&containers, &folder), folder.display().to_string())
+        (name, users(&containers, &folder), folder.display().to_string(), None)
     });
+    let overview = Overview::collect(|catalog| {
+        catalog.existing().filter(|it| it.kind == Kind::Volume).collect()
+    });
+    let mounts = std::cell::LazyCell::new(|| copies::volumes::users().0);
+    let replicated = overview.catalog.existing().filter(|it| it.kind == Kind::Volume);
+    let mut rows = Vec::from_iter(rows.chain(
+        replicated.map(|it| (it.name.clone(), mounted_by(&mounts, it.id), String::new(), Some(it))),
+    ));
+    rows.sort_by(|left, right| left.0.cmp(&right.0));
     if arguments.json {
-        let row = |(name, users, folder)| serde_json::json!({ "volume": name, "containers": users, "folder": folder });
-        return output::print_json(&rows.map(row).collect::<Vec<_>>().into());
+        let row = |(name, users, folder, placement): (_, _, _, Option<_>)| {
+            let mut row =
+                serde_json::json!({ "volume": name, "containers": users, "folder": folder });
+            placement.into_iter().for_each(|it| row["copies"] = overview.json(it));
+            row
+        };
+        return output::print_json(&rows.into_iter().map(row).collect());
     }
     let mut table = Table::new(&["VOLUME", "CONTAINERS", "FOLDER"]);
-    for (name, users, folder) in rows {
-        table.row(vec![name, users.join(" "), folder]);
+    for (name, users, folder, placement) in rows {
+        table.row(vec![
+            name,
+            users.join(" "),
+            placement.map_or(folder, |it| format!("({})", overview.summary(it))),
+        ]);
     }
     table.print()
 }

@@ -26,6 +26,8 @@ pub(crate) enum Runner {
         #[arg(long, value_parser = disk)]
         disk: Vec<Disk>,
         #[arg(long)]
+        sync_disks: bool,
+        #[arg(long)]
         network: bool,
         #[arg(last = true)]
         command: Vec<OsString>,
@@ -55,10 +57,17 @@ pub(crate) fn run(runner: Runner) -> Result<u8, Failure> {
     let failed = |error: std::io::Error| Failure::new(error.to_string());
     match runner {
         Runner::Instances { count, command } => instances::run(count, &command),
-        Runner::Uml { kernel, memory, memory_folder, disk, network, command } => {
+        Runner::Uml { kernel, memory, memory_folder, disk, sync_disks, network, command } => {
             let init = vec![own, "internal".into(), "uml-init".into()];
-            let machine =
-                Machine { kernel, init, memory, memory_folder, disks: disk, has_network: network };
+            let machine = Machine {
+                kernel,
+                init,
+                memory,
+                memory_folder,
+                disks: disk,
+                sync_disks,
+                has_network: network,
+            };
             let outcome = dvs_uml::run(&machine, command);
             outcome.message.iter().for_each(|message| print_error(&without_errno(message)));
             Ok(outcome.exit)

@@ -4,12 +4,14 @@
 
 use crate::arguments::containers::MetricsArguments;
 use crate::cluster::nodes;
+use crate::copies::status::Overview;
 use crate::failure::{Failure, print_warning};
 use crate::monitor::stats;
 use crate::output;
 use dvs_api::error::reason;
 use dvs_api::manage::Usage;
 use dvs_api::protocol::NodeInfo;
+use dvs_api::replication::Placement;
 use dvs_store::folders::Folders;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -93,7 +95,42 @@ fn look() -> String {
     reached.failures.iter().for_each(|failure| print_warning(&failure.message));
     let failures = reached.failures.len();
     let (clients, infos): (Vec<_>, Vec<NodeInfo>) = reached.nodes.into_iter().unzip();
-    text(&infos, failures, &stats::look(&clients))
+    text(&infos, failures, &stats::look(&clients)) + &copies_text(&infos)
+}
+
+/// The copies of all replicated containers and volumes, and the lag of those whose home is one of `nodes`.
+fn copies_text(nodes: &[NodeInfo]) -> String {
+    let is_local = |it: &&Placement| nodes.iter().any(|node| node.id == it.home);
+    let (overview, mut text) =
+        (Overview::collect(|catalog| catalog.existing().filter(is_local).collect()), String::new());
+    let catalog = &overview.catalog;
+    let mut count = |name, help, value: &dyn Fn(&Placement) -> usize| {
+        let mut family = Family::new(&mut text, name, "gauge", help);
+        catalog.existing().for_each(|it| {
+            family.sample(&[("kind", it.kind.word()), ("name", &it.name)], value(it) as f64);
+        });
+    };
+    count("dvs_copies_wanted", "Copies that the container or volume should have.", &|it| {
+        it.copies.into()
+    });
+    count("dvs_copies_in_sync", "Its copies that are in sync on hosts with a lease.", &|it| {
+        catalog.available(it)
+    });
+    let mut family = Family::new(
+        &mut text,
+        "dvs_copy_lag_bytes",
+        "gauge",
+        "Changes that the copy has not acknowledged.",
+    );
+    for placement in catalog.existing().filter(is_local) {
+        for copy in overview.copies(placement) {
+            family.sample(
+                &[("kind", placement.kind.word()), ("name", &placement.name), ("node", &copy.node)],
+                copy.stream.lag_bytes as f64,
+            );
+        }
+    }
+    text
 }
 
 /// Collects samples of one name under one heading.

@@ -4,7 +4,7 @@ use super::compose::{DIRECTORY, PROJECT, Project, Resource, Service};
 use crate::failure::{Failure, print_warning};
 use crate::run::shares::volume_name;
 use dvs_api::manage::ContainerDetails;
-use dvs_api::protocol::ShareOption;
+use dvs_api::protocol::ContainerOptions;
 use dvs_store::folders::Folders;
 use dvs_store::volumes::{self, Owner};
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ fn state() -> PathBuf {
 }
 
 fn exists(volume: &Resource) -> bool {
-    volumes::folder(&state(), &volume.name).exists()
+    crate::containers::volumes::exists(&state(), &volume.name)
 }
 
 pub(super) fn label<'a>(container: &'a ContainerDetails, name: &str) -> Option<&'a str> {
@@ -41,7 +41,10 @@ fn default_volumes(project: &Project) -> impl Iterator<Item = &Resource> {
 }
 
 fn was_created_with_owner(volume: &Resource) -> bool {
-    volumes::owner(&state(), &volume.name).is_some_and(|owner| !owner.adopted)
+    volumes::owner(&state(), &volume.name).map_or_else(
+        || crate::copies::volumes::find(&volume.name).is_some(),
+        |owner| !owner.adopted,
+    )
 }
 
 /// Whether a project has containers or volumes with recorded ownership.
@@ -102,12 +105,17 @@ pub(super) fn check_volumes(project: &Project, service: &Service) -> Result<(), 
 pub(super) fn create_volumes(
     project: &Project,
     service: &Service,
-    shares: &mut [ShareOption],
+    options: &mut ContainerOptions,
     replaced: Option<&ContainerDetails>,
 ) -> Result<(), Failure> {
     let state = state();
-    for share in shares.iter_mut().filter(|share| !share.host.exists()) {
-        let Some(name) = volume_name(share, &state) else { continue };
+    let copies = dvs_api::settings::Settings::of(options)?.copies;
+    for share in &mut options.shares {
+        let Some(name) =
+            volume_name(share, &state).filter(|it| !crate::containers::volumes::exists(&state, it))
+        else {
+            continue;
+        };
         let is_anonymous = service.volumes.iter().all(|volume| volume.name != name);
         let mut owner = Owner::default();
         (owner.project, owner.service) =
@@ -128,7 +136,7 @@ pub(super) fn create_volumes(
                 share.path.display()
             ));
         }
-        volumes::make(&state, name)?;
+        crate::containers::volumes::create(&state, name, copies)?;
         volumes::set_owner(&state, name, &owner)?;
     }
     Ok(())
@@ -144,7 +152,12 @@ pub(super) fn remove_volumes(project: &Project, orphans: &[&str]) -> Result<(), 
     let listed: Vec<&Resource> = mounted.chain(declared).collect();
     let is_removed =
         |name: &str| project.services.iter().any(|it| it.name == name) || orphans.contains(&name);
-    for name in volumes::all(&state)? {
+    let catalog = crate::copies::catalog();
+    let replicated = catalog
+        .existing()
+        .filter(|it| it.kind == dvs_api::replication::Kind::Volume)
+        .map(|it| it.name.clone());
+    for name in volumes::all(&state)?.into_iter().chain(replicated) {
         let uses = Vec::from_iter(listed.iter().filter(|it| it.name == name));
         match volumes::owner(&state, &name).filter(|owner| owner.project == project.name) {
             _ if uses.iter().any(|it| it.external) => {}

@@ -164,7 +164,7 @@ fn warn_of_orphan(name: &str, project: &Project) {
 pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let UpArguments { ending, services: names, .. } = arguments;
     let list = &arguments.project.list;
-    let there = containers::of_all(true);
+    let there = crate::copies::visible_containers(true);
     let Loaded { project, directory } = files::load(&arguments.project, names, &there)?;
     let is_forced =
         |it: &Service| arguments.force_recreate && (names.is_empty() || names.contains(&it.name));
@@ -188,7 +188,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let words = project.services.iter().flat_map(|service| &service.words);
     run::warn_of_lowered(&client, words.filter_map(|word| word.strip_prefix("--ulimit=")));
     // A node that was started just now brings its containers.
-    let there = containers::of_all(true);
+    let there = crate::copies::visible_containers(true);
     if directory.is_some() {
         ownership::adopt_volumes(&project, &there)?;
     }
@@ -231,7 +231,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
                 );
                 let replaced =
                     there.iter().find(|it| step.step == Step::Replace && it.info.name == name);
-                ownership::create_volumes(&project, service, &mut options.shares, replaced)?;
+                ownership::create_volumes(&project, service, &mut options, replaced)?;
                 if replaced.is_some() {
                     end(&name, ending.timeout)?;
                 }
@@ -314,7 +314,7 @@ fn end(name: &str, seconds: Option<u32>) -> Result<(), Failure> {
 /// For a mistake in the file, or when a container cannot be ended.
 pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
     let DownArguments { project: ProjectArguments { list, .. }, ending, .. } = arguments;
-    let there = containers::of_all(true);
+    let there = crate::copies::visible_containers(true);
     let Loaded { project, directory } = files::load(&arguments.project, &[], &there)?;
     if directory.is_some() {
         ownership::adopt_volumes(&project, &there)?;
@@ -363,7 +363,7 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
 /// # Errors
 /// For a mistake in the file.
 pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
-    let there = containers::of_all(true);
+    let there = crate::copies::visible_containers(true);
     let Loaded { project, .. } = files::load(arguments, &[], &there)?;
     let mut todo = plan(&project, &there, &|it| has_new_image(&project, it, &there));
     let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);

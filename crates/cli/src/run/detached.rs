@@ -28,6 +28,9 @@ use std::os::fd::AsFd;
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
     dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
+    if Settings::of(&options)?.copies.is_some() {
+        crate::copies::member()?;
+    }
     let client = node(arguments)?;
     run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     let name = start(&client, options, program, detached)?;
@@ -96,11 +99,15 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
 /// When its program did not come to run.
 pub(crate) fn start(
     client: &Client,
-    options: dvs_api::protocol::ContainerOptions,
+    mut options: dvs_api::protocol::ContainerOptions,
     program: dvs_api::protocol::ProgramOptions,
     detached: DetachedOptions,
 ) -> Result<String, Failure> {
     Settings::check_support(client, &options)?;
+    crate::copies::volumes::attach(&mut options)?;
+    let stays_down = Settings::of(&options)?.copies.is_some()
+        && detached.restart == RestartPolicy::No
+        && !detached.remove_at_end;
     run::shares::create_missing(&options.shares)?;
     run::stored::populate_volumes(&options)?;
     client.be_patient()?;
@@ -108,6 +115,11 @@ pub(crate) fn start(
     match client.ask(&Request::Manage(request))? {
         Response::Started { container, warnings, .. } => {
             warnings.iter().for_each(|warning| print_warning(warning));
+            if stays_down {
+                print_warning(&format!(
+                    "{container} keeps its files but stays stopped if its home is lost; to have it start: dvs update --restart unless-stopped {container}"
+                ));
+            }
             Ok(container)
         }
         other => Err(client.unexpected(&other)),

@@ -66,7 +66,8 @@ fn start(arguments: &RunArguments) -> Result<u8, Failure> {
             "--restart and --health-cmd are for containers that their node keeps; add -d",
         ));
     }
-    let (options, program, _) = options(arguments)?;
+    let (mut options, program, _) = options(arguments)?;
+    crate::copies::volumes::attach(&mut options)?;
     stored::populate_volumes(&options)?;
     in_foreground(arguments, options, program)
 }
@@ -304,6 +305,19 @@ pub(crate) fn options(
     };
     if let Some(stored) = &stored {
         stored.complete(arguments, (&mut options, &mut settings), &mut program)?;
+    }
+    settings.copies = arguments.life.copies.filter(|copies| *copies > 1);
+    // A program on a second node would end with that node.
+    if settings.copies.is_some()
+        && arguments.nodes.is_none()
+        && arguments.place.is_none()
+        && settings.instances.is_none()
+    {
+        (options.nodes, options.placement) = (
+            (!options.publish_everywhere).then_some(1),
+            crate::arguments::PlaceArgument::Home.into(),
+        );
+        settings.no_balance = true;
     }
     Settings::update(&mut options, |it| *it = settings)?;
     dvs_runtime::guest::configure(&mut options, &program)?;

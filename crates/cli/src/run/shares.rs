@@ -122,10 +122,13 @@ pub(super) fn anonymous_among(shares: &[ShareOption]) -> Vec<String> {
 /// Removes the anonymous volumes of a container that has ended in the foreground, or has failed to start.
 pub(super) fn remove_anonymous(state: &Path) {
     let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    for name in names.iter().filter(|name| volumes::folder(state, name).exists()) {
-        if let Err(error) = volumes::remove(state, name) {
-            print_warning(&error.failure.message);
-        }
+    for name in names.iter() {
+        let removed = if volumes::folder(state, name).exists() {
+            volumes::remove(state, name).map_err(Failure::from)
+        } else {
+            crate::copies::volumes::find(name).map_or(Ok(()), crate::copies::volumes::remove)
+        };
+        removed.unwrap_or_else(|failure| print_warning(&failure.message));
     }
 }
 

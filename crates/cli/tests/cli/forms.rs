@@ -29,6 +29,7 @@ network connect | back web          | web       | "connected":["web"] | nothing 
 network disconnect | back web       | web    | "disconnected":["web"] | back nobody    | nobody
 network rm    | back                | back      | "removed":["back"]  | shop           | web
 volume ls     |                     | web       | "volume":"data"     | extra          | extra
+copies ls     |                     | IN SYNC   | []                  | extra          | extra
 stats         | --no-stream web     | web       | "memory_bytes"      | nobody         | nobody
 top           |                     | PLACED/S  | "container":"web"   | web extra      | extra
 top           | web                 | n1        | "pid"               | nobody         | nobody
@@ -88,7 +89,8 @@ node stop     | --all               | n2        | ["n1","n2"]         | nobody  
 "#;
 /// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
 /// runnable image (`images.rs`).
-const ELSEWHERE: [&str; 14] = [
+const ELSEWHERE: [&str; 15] = [
+    "copies promote",
     "kv watch",
     "cluster recover",
     "attach",

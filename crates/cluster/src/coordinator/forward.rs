@@ -65,8 +65,17 @@ impl Call {
     fn is_write(&self) -> bool {
         match self {
             Call::Keys(_, request) => request.is_write(),
-            Call::Members(_) | Call::DropSpace(_) | Call::SetLostAfter(_) => true,
-            Call::Probe | Call::Heartbeat(_) | Call::Status | Call::Export => false,
+            Call::Members(_)
+            | Call::DropSpace(_)
+            | Call::SetLostAfter(_)
+            | Call::Place(..)
+            | Call::MoveSpace(..) => true,
+            Call::Probe
+            | Call::Heartbeat(_)
+            | Call::Status
+            | Call::Export
+            | Call::Catalog(_)
+            | Call::Record(_) => false,
         }
     }
 
@@ -75,6 +84,7 @@ impl Call {
         match self {
             Call::Keys(_, Request::Watch { wait, .. }) => *wait,
             Call::Members(MemberChange::Remove(_)) => Duration::from_secs(2),
+            Call::Catalog(Some(_)) => super::placements::WATCH_TIMEOUT,
             _ => Duration::ZERO,
         }
     }

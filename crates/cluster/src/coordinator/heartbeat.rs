@@ -21,6 +21,8 @@ pub(super) struct OwnLease {
     renewed: Option<i64>,
     /// How long it lasts from then.
     ttl: Duration,
+    /// It has run out since this daemon started.
+    has_lapsed: bool,
 }
 
 impl OwnLease {
@@ -37,7 +39,14 @@ impl Coordinator {
         lease.ttl.saturating_sub(lease.age())
     }
 
-    pub(super) fn is_in_contact(&self) -> bool {
+    /// Whether this daemon has had a lease that ran out.
+    pub fn has_lapsed(&self) -> bool {
+        let lease = lock(&self.lease);
+        lease.has_lapsed || lease.renewed.is_some() && lease.age() > lease.ttl
+    }
+
+    /// Whether a leader has answered recently.
+    pub fn is_in_contact(&self) -> bool {
         lock(&self.lease).age() < CONTACT_TIMEOUT
     }
 
@@ -93,7 +102,8 @@ impl Coordinator {
                 .ok()?;
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
-        *lock(&self.lease) = OwnLease { renewed: Some(sent), ttl };
+        let has_lapsed = self.has_lapsed();
+        *lock(&self.lease) = OwnLease { renewed: Some(sent), ttl, has_lapsed };
         Some(renewal)
     }
 

@@ -105,11 +105,14 @@ impl Local {
             leadership.unreachable.get(node).is_some_and(|since| since.elapsed() < UNREACHABLE_FOR)
         };
         let state = self.state();
-        let members = state.hosts.iter().map(|(node, lease)| match leadership.health.get(node) {
-            _ if lease.lost => (*node, Health::Failed),
-            Some(health) if !is_skipped(node) => (*node, *health),
-            _ => (*node, Health::Unknown),
-        });
+        let members =
+            state.hosts.iter().filter(|(node, _)| state.is_member(**node)).map(|(node, lease)| {
+                match leadership.health.get(node) {
+                    _ if lease.lost => (*node, Health::Failed),
+                    Some(health) if !is_skipped(node) => (*node, *health),
+                    _ => (*node, Health::Unknown),
+                }
+            });
         let own = self.replica.store().replica();
         Some(members.chain([(node_of(own), Health::Running(own))]).collect())
     }
@@ -146,6 +149,20 @@ impl Coordinator {
             Call::Export => {
                 return local.replica.read_barrier().await.map(|_| encode(&*local.state()));
             }
+            Call::MoveSpace(from, to) => Command::MoveSpace(from, to),
+            Call::Place(placement, update) => {
+                let result =
+                    local.commit(Some(id), None, Command::Place(placement, from, update)).await?;
+                return Some([result, encode(&local.state().catalog())].concat());
+            }
+            Call::Catalog(after) => return Some(encode(&Box::pin(local.catalog(after)).await?)),
+            Call::Record(id) => {
+                return local
+                    .replica
+                    .read_barrier()
+                    .await
+                    .map(|_| encode(&local.state().placements.record(id)));
+            }
             Call::Probe => return None,
         };
         local.commit(Some(id), None, command).await
@@ -165,6 +182,7 @@ impl Coordinator {
         {
             local.commit(None, Some(term), Command::LeaseHost(node, ttl)).await?;
         }
+        local.state().is_member(node).then_some(())?;
         let epoch = local.state().hosts.get(&node).filter(|lease| !lease.lost)?.epoch;
         {
             let mut leadership = local.leadership(term)?;

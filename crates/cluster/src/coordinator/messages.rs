@@ -36,6 +36,13 @@ pub(super) enum Call {
     Status,
     /// Result: `State`.
     Export,
+    /// Result: the `Placement` or a refusal, and the `Catalog` after it.
+    Place(u64, dvs_api::replication::Update),
+    /// Result: `Catalog`. With a revision, it waits for a newer one.
+    Catalog(Option<u64>),
+    /// Result: a container's record, if it exists.
+    Record(u64),
+    MoveSpace(Space, Space),
 }
 
 /// The answer to an [`Envelope`].

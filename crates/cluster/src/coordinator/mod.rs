@@ -8,6 +8,7 @@ mod heartbeat;
 mod leader;
 mod members;
 mod messages;
+mod placements;
 mod recovery;
 mod server;
 mod status;
@@ -84,11 +85,17 @@ struct Local {
 struct SharedState {
     current: Mutex<State>,
     changed: Notify,
+    /// Wakes the watchers of the catalog.
+    placed: Notify,
 }
 
 impl Machine for SharedState {
     fn apply(&self, command: &[u8]) -> io::Result<Vec<u8>> {
-        let result = lock(&self.current).apply(decode(command)?);
+        let mut state = lock(&self.current);
+        let (before, result) = (state.placements.revision, state.apply(decode(command)?));
+        if state.placements.revision != before {
+            self.placed.notify_waiters();
+        }
         self.changed.notify_waiters();
         Ok(result)
     }
@@ -98,7 +105,7 @@ impl Machine for SharedState {
     }
 
     fn load(&self, saved: &[u8]) -> io::Result<()> {
-        decode(saved).map(|state| *lock(&self.current) = state)
+        State::decode(saved).map(|state| *lock(&self.current) = state)
     }
 }
 

@@ -12,7 +12,7 @@ use dvs_api::coordination::MAX_BODY;
 use dvs_api::error::reason;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
-use dvs_consensus::{decode, encode};
+use dvs_consensus::encode;
 use dvs_dvk::tls::fingerprint;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -20,7 +20,8 @@ use std::sync::Arc;
 
 /// A backup is this line, a version byte, the SHA-256 of the rest, and the encoded [`State`].
 const MAGIC: &[u8] = b"DVS cluster backup\n";
-const VERSION: u8 = 1;
+/// Version 1 has no placements.
+const VERSION: u8 = 2;
 
 /// The hosts that answer, and the current state if one of them leads.
 type Survey = (BTreeMap<u16, Probed>, Option<State>);
@@ -39,6 +40,7 @@ impl Coordinator {
     /// Replaces the keys and settings with those of a backup. The members stay as this host knows them.
     pub fn restore(self: &Arc<Self>, file: impl Read, force: bool) -> Result<(), Failure> {
         let mut state = read_backup(file)?;
+        state.placements.distrust(counter_floor());
         let (hosts, current) = self.inspect_cluster()?;
         let has_copy = hosts.values().any(|probed| probed.position.is_some());
         match (current, &self.membership, &mut state.office) {
@@ -47,7 +49,10 @@ impl Coordinator {
                     "the backup would replace all of the cluster's keys; add --force to do so",
                 ));
             }
-            (Some(current), ..) => (state.office, state.hosts) = (current.office, current.hosts),
+            (Some(current), ..) => {
+                (state.office, state.hosts, state.placements) =
+                    (current.office, current.hosts, current.placements);
+            }
             (None, ..) if has_copy && !force => {
                 return Err(Failure::new(
                     "a copy of the log survives and may be newer than the backup; use it (dvs cluster recover), or add --force to discard it",
@@ -84,7 +89,8 @@ impl Coordinator {
                 read.map_err(|error| {
                     Failure::new(format!("cannot read the consensus log: {error}"))
                 })?;
-                let state = std::mem::take(&mut *lock(&replayed.current));
+                let mut state = std::mem::take(&mut *lock(&replayed.current));
+                state.placements.distrust(counter_floor());
                 self.reseed(state, &hosts, force)
             }
             (Some((_, false, node)), _) => Err(Failure::new(format!(
@@ -125,8 +131,7 @@ impl Coordinator {
                     .map_err(|refusal| Failure::new(refusal.to_string()))?;
             }
         }
-        // No counter grows by one in each microsecond, so the time exceeds whatever the lost log has issued.
-        let generation = (dvs_sys::clock::real().unsigned_abs() / 1000).max(self.generation() + 1);
+        let generation = counter_floor().max(self.generation() + 1);
         state.restart_at(generation);
         let (stored, outcome) = tokio::sync::oneshot::channel();
         self.orders
@@ -169,12 +174,17 @@ impl Coordinator {
     }
 }
 
+/// No counter grows by one in each microsecond, so the time exceeds whatever a lost log has issued.
+fn counter_floor() -> u64 {
+    dvs_sys::clock::real().unsigned_abs() / 1000
+}
+
 fn read_backup(file: impl Read) -> Result<State, Failure> {
     let mut bytes = Vec::new();
     let read = file.take(MAX_BODY as u64).read_to_end(&mut bytes);
     read.map_err(|error| Failure::new(format!("cannot read the backup: {}", reason(&error))))?;
     let content = match bytes.strip_prefix(MAGIC) {
-        Some([VERSION, content @ ..]) => content,
+        Some([1..=VERSION, content @ ..]) => content,
         Some([_, ..]) => {
             return Err(Failure::new("the backup is from a newer dvs; upgrade this host"));
         }
@@ -186,6 +196,6 @@ fn read_backup(file: impl Read) -> Result<State, Failure> {
     };
     let intact =
         content.split_first_chunk().filter(|(digest, state)| **digest == fingerprint(state));
-    let state = intact.and_then(|(_, state)| decode(state).ok());
+    let state = intact.and_then(|(_, state)| State::decode(state).ok());
     state.ok_or_else(|| Failure::new("the backup is damaged or incomplete; use another copy"))
 }

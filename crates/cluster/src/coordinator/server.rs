@@ -42,9 +42,14 @@ impl Coordinator {
     }
 
     /// Serves the key space of a container of this node, or the operators', on a local connection.
-    pub fn serve_keys(self: &Arc<Self>, stream: UnixStream, container: Option<u64>) {
-        let space =
-            container.map_or(Space::Operator, |id| Space::Container { home: self.node, id });
+    pub fn serve_keys(
+        self: &Arc<Self>,
+        stream: UnixStream,
+        container: Option<u64>,
+        is_replicated: bool,
+    ) {
+        let home = if is_replicated { crate::state::ANY_HOME } else { self.node };
+        let space = container.map_or(Space::Operator, |id| Space::Container { home, id });
         let this = Arc::clone(self);
         self.spawn(Box::pin(async move {
             let answer = |request| Ok(this.answer_client(space, request));

@@ -15,6 +15,7 @@ use super::SignedRoster;
 use super::core::{Registrar, Roster};
 use dvs_api::error::reason;
 use dvs_api::protocol::Failure;
+use dvs_api::replication::Catalog;
 use dvs_dvk::NodeId;
 use dvs_dvk::tls::Credentials;
 use dvs_store::durable::Folder;
@@ -163,6 +164,19 @@ impl Store {
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.folder.join("log")
+    }
+
+    /// The catalog as of the last change of its names, with revision 0. It tells which names are taken while no
+    /// leader answers.
+    #[must_use]
+    pub fn catalog(&self) -> Catalog {
+        let bytes = std::fs::read(self.folder.join("catalog-1")).unwrap_or_default();
+        Catalog { revision: 0, ..postcard::from_bytes(&bytes).unwrap_or_default() }
+    }
+
+    /// Stores what [`Store::catalog`] returns.
+    pub fn set_catalog(&self, catalog: &Catalog) -> std::io::Result<()> {
+        dvs_store::durable::replace(&self.folder, "catalog-1", &dvs_consensus::encode(catalog))
     }
 
     /// The names of the members, as this host last stored them.

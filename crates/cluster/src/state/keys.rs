@@ -77,6 +77,11 @@ impl Keys {
         self.spaces.retain(|space, _| keep(*space));
     }
 
+    pub(crate) fn move_space(&mut self, from: Space, to: Space) {
+        let moved = self.spaces.remove(&from);
+        self.spaces.extend(moved.map(|keys| (to, keys)));
+    }
+
     pub(crate) fn leases(&self) -> impl Iterator<Item = (Space, u64, Duration)> {
         self.spaces.iter().flat_map(|(space, keys)| {
             keys.leases.iter().map(|(id, lease)| (*space, *id, lease.ttl))

@@ -1,4 +1,4 @@
-//! The cluster's replicated state: members, host leases and keys. A pure core.
+//! The cluster's replicated state: members, host leases, keys and placements. A pure core.
 //!
 //! [`State`] and [`Command`] are stored in logs and backups. Only append variants; a new field needs a migration.
 
@@ -10,15 +10,20 @@ pub(crate) mod timers;
 use crate::membership::core::Registrar;
 use crate::membership::store::Office;
 use dvs_api::coordination::HostLease;
-use dvs_consensus::encode;
+use dvs_api::replication::{Catalog, Update};
+use dvs_consensus::{decode, encode};
 use dvs_dvk::coordination::protocol::Request;
+use dvs_replica::placement::Placements;
 use keys::Keys;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a host may be silent, unless the operator sets another time.
-pub(crate) const DEFAULT_LOST_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const DEFAULT_LOST_AFTER: Duration = Duration::from_secs(4);
+
+/// Stands for the home in the key space of a replicated container. No node has this number.
+pub(crate) const ANY_HOME: u16 = 0;
 
 /// The owner of a key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -55,6 +60,10 @@ pub(crate) enum Command {
     Expire(Vec<Holder>),
     DropSpace(Space),
     SetLostAfter(Duration),
+    /// Changes the placement with this id, in the name of this node.
+    Place(u64, u16, Update),
+    /// Gives the keys of the first space to the second.
+    MoveSpace(Space, Space),
 }
 
 /// Everything that the log replicates.
@@ -66,11 +75,38 @@ pub(crate) struct State {
     pub(crate) keys: Keys,
     last_epoch: u64,
     lost_after: Option<Duration>,
+    pub(crate) placements: Placements,
 }
 
 impl State {
     pub(crate) fn new(office: Option<Office>) -> State {
         State { office, ..State::default() }
+    }
+
+    /// Decodes a state, which in format 1 ends before the placements.
+    pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<State> {
+        decode(&[bytes, &encode(&Placements::default())].concat())
+    }
+
+    fn live_hosts(&self) -> std::collections::BTreeSet<u16> {
+        self.hosts
+            .iter()
+            .filter(|(node, lease)| !lease.lost && self.is_member(**node))
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    pub(crate) fn catalog(&self) -> Catalog {
+        let members = self.office.iter().flat_map(|office| &office.registrar.roster.members);
+        Catalog {
+            revision: self.placements.revision,
+            placements: self.placements.all().clone(),
+            live: self.live_hosts(),
+            hosts: members
+                .filter(|it| self.hosts.contains_key(&it.node))
+                .map(|it| (it.node, it.name.clone()))
+                .collect(),
+        }
     }
 
     pub(crate) fn lost_after(&self) -> Duration {
@@ -107,12 +143,23 @@ impl State {
                 Some(lease) if !lease.lost => lease.ttl = ttl,
                 _ => {
                     self.last_epoch += 1;
+                    self.placements.revision += 1;
                     self.hosts.insert(node, HostLease { epoch: self.last_epoch, ttl, lost: false });
                 }
             },
             Command::Expire(holders) => holders.into_iter().for_each(|holder| self.expire(holder)),
             Command::DropSpace(dropped) => self.keys.retain_spaces(|space| space != dropped),
             Command::SetLostAfter(time) => self.lost_after = Some(time),
+            Command::Place(id, node, update) => {
+                let live = self.live_hosts();
+                let result = self.placements.update(id, node, update, |node| live.contains(&node));
+                if result.as_ref().is_ok_and(|it| it.is_removed) {
+                    self.keys
+                        .retain_spaces(|space| space != Space::Container { home: ANY_HOME, id });
+                }
+                return encode(&result);
+            }
+            Command::MoveSpace(from, to) => self.keys.move_space(from, to),
         }
         Vec::new()
     }
@@ -121,6 +168,7 @@ impl State {
     pub(crate) fn restart_at(&mut self, floor: u64) {
         self.forget_former_members();
         self.keys.restart_at(floor);
+        self.placements.revision = floor.max(self.placements.revision);
         self.last_epoch = floor.max(self.last_epoch + 1);
         self.hosts.values_mut().for_each(|lease| lease.epoch = self.last_epoch);
         if let Some(Office { registrar, .. }) = &mut self.office {
@@ -131,7 +179,11 @@ impl State {
     fn expire(&mut self, holder: Holder) {
         match holder {
             Holder::Host { node, epoch } => {
-                self.hosts.entry(node).and_modify(|lease| lease.lost |= lease.epoch == epoch);
+                if let Some(lease) = self.hosts.get_mut(&node).filter(|lease| lease.epoch == epoch)
+                {
+                    lease.lost = true;
+                    self.placements.host_lost(node);
+                }
             }
             // Its holder may have revoked it meanwhile.
             Holder::Client { space, lease } => {
@@ -142,9 +194,11 @@ impl State {
 
     fn forget_former_members(&mut self) {
         let office = self.office.as_ref();
-        self.hosts.retain(|node, _| is_member(office, *node));
+        // A removed home may act until its lease expires.
+        self.hosts.retain(|node, _| is_member(office, *node) || self.placements.is_home(*node));
+        self.placements.retain_hosts(|node| is_member(office, node));
         self.keys.retain_spaces(
-            |space| !matches!(space, Space::Container { home, .. } if !is_member(office, home)),
+            |space| !matches!(space, Space::Container { home, .. } if home != ANY_HOME && !is_member(office, home)),
         );
     }
 }

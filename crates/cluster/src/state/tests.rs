@@ -166,8 +166,11 @@ fn the_encoding_is_that_of_format_1() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (log, mut state) = (hex(encode(&commands)), State::default());
     commands.into_iter().for_each(|command| drop(state.apply(command)));
+    let mut stored = encode(&state);
+    stored.truncate(stored.len() - encode(&state.placements).len());
+    assert_eq!(State::decode(&stored).unwrap().keys, state.keys);
     assert_eq!(
-        [log, hex(encode(&state))],
+        [log, hex(stored)],
         [
             "000101090402000001010902016b010701000101000003016b000203020003010003010400050200",
             "0001030102000102000101010901016b016b0107020201010101020001016b0100016b010702008209820101010200"

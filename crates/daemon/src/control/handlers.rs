@@ -90,12 +90,15 @@ impl Host {
         let entry = self.detached().add(&name, options, program, detached);
         self.forget(&name);
         let entry = entry?;
+        let reserved = entry.reserve()?;
+        self.register(&entry).inspect_err(|_| self.detached().remove(&entry))?;
+        drop(reserved);
         self.events().tell("create", &name, Vec::new());
         match entry.begin(self, false) {
             Ok((pid, warnings)) => Ok(Response::Started { container: name, pid, warnings }),
             Err(failure) => {
                 // Nothing ran, so there is nothing to keep.
-                self.remove_detached(&entry);
+                self.remove_detached(&entry).unwrap_or_else(|failure| log::warn!("{failure}"));
                 Err(failure.into())
             }
         }
@@ -133,19 +136,36 @@ impl Host {
     }
 
     /// Forgets a detached container that has ended.
-    pub(crate) fn remove_detached(&self, entry: &Arc<Entry>) {
+    pub(crate) fn remove_detached(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<(), Failure> {
+        if entry.is_replicated() {
+            self.unregister(entry.id())?;
+        }
         let name = entry.name();
         let details = entry.details(false);
         self.detached().remove(entry);
         if details.detached_options.remove_at_end {
             let state = &self.config().state;
             for volume in details.options.anonymous_volumes() {
-                if let Err(error) = dvs_store::volumes::remove(state, &volume) {
+                let catalog = self.replication.catalog();
+                let removed = match catalog.named(dvs_api::replication::Kind::Volume, &volume) {
+                    Some(replicated) => self.unregister(replicated.id).map_err(Error::from),
+                    None => dvs_store::volumes::remove(state, &volume),
+                };
+                if let Err(error) = removed {
                     log::warn!("{error}");
                 }
             }
         }
         self.events().tell("destroy", &name, Vec::new());
+        Ok(())
+    }
+
+    /// Ends and forgets a container that has another home now.
+    pub(crate) fn retire(&self, entry: &Arc<Entry>) -> Result<(), Failure> {
+        entry.change(|_, detached| detached.remove_at_end = false);
+        self.end_by_force(&entry.name(), entry)?;
+        self.detached().remove(entry);
+        Ok(())
     }
 
     /// Containers, by name.
@@ -335,12 +355,12 @@ impl Host {
     }
 
     /// Removes a container. With `force` a running one is ended first.
-    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<(), Error> {
+    pub(crate) fn remove(self: &Arc<Self>, name: &str, force: bool) -> Result<(), Error> {
         match self.find(name)? {
             Found::Detached(entry) => {
                 for _ in 0..REMOVE_TRIES {
                     match entry.reserve()? {
-                        Some(_reserved) => self.remove_detached(&entry),
+                        Some(_reserved) => self.remove_detached(&entry)?,
                         // One with --rm is gone already.
                         None if entry.phase() == Phase::Removed => {}
                         None if force => {
@@ -365,8 +385,16 @@ impl Host {
     }
 
     /// Gives a container another name.
-    pub(crate) fn rename(&self, name: &str, to: &str) -> Result<(), Error> {
+    pub(crate) fn rename(self: &Arc<Self>, name: &str, to: &str) -> Result<(), Error> {
         let found = self.find(name)?;
+        self.check_not_replicated(to)?;
+        if let Found::Detached(entry) = &found
+            && entry.is_replicated()
+        {
+            dvs_api::names::check("container", to)?;
+            self.check_name_is_free(to)?;
+            self.publish(entry, Some(to))?;
+        }
         self.rename_home(name, to, || {
             if let Found::Detached(entry) = &found {
                 self.detached().rename(entry, to);

@@ -66,7 +66,7 @@ impl Answers {
     }
 
     /// Sends the response to a request, or its error in the form that the client understands.
-    fn reply(&self, result: Result<Response, Error>) -> Result<(), WireError> {
+    pub(crate) fn reply(&self, result: Result<Response, Error>) -> Result<(), WireError> {
         let response = match result {
             Ok(response) => response,
             Err(error) if self.error_kinds => Response::Error(error),
@@ -210,7 +210,10 @@ fn converse(
             Request::KeySpace(space) => match host.coordinator() {
                 Ok(coordinator) => {
                     answers.send(&Response::Done, &[])?;
-                    coordinator.serve_keys(stream.try_clone()?, space);
+                    let is_replicated = space.is_some_and(|id| {
+                        dvs_store::replicas::folder(&host.config().state, id).exists()
+                    });
+                    coordinator.serve_keys(stream.try_clone()?, space, is_replicated);
                     return Ok(());
                 }
                 Err(failure) => answers.reply(Err(failure.into()))?,
@@ -223,6 +226,9 @@ fn converse(
                 }
                 Err(failure) => answers.reply(Err(failure.into()))?,
             },
+            Request::Replication(request) => {
+                crate::replication::requests::serve(host, request, stream, answers)?;
+            }
             plain => answers.reply(answer(host, plain))?,
         }
     }
@@ -370,6 +376,9 @@ fn brief(request: &Request) -> String {
         }
         Request::Manage(dvs_api::manage::ManageRequest::Run(options, program, _)) => {
             format!("run {:?} detached: {} arguments", options.name, program.arguments.len())
+        }
+        Request::Replication(request) => {
+            format!("replication: {:?}", std::mem::discriminant(request))
         }
         other => format!("{other:?}"),
     }

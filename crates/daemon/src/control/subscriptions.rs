@@ -68,7 +68,24 @@ pub(crate) fn manage(
     request: ManageRequest,
     answers: &Answers,
 ) -> Result<Option<Arc<dyn Program>>, WireError> {
-    let answer = |result: Result<Response, Error>| answers.reply(result).map(|()| None);
+    let changed = match &request {
+        ManageRequest::Start(name)
+        | ManageRequest::Stop { name, .. }
+        | ManageRequest::Kill { name, .. }
+        | ManageRequest::Update { name, .. }
+        | ManageRequest::Resize(name, _)
+        | ManageRequest::Network(name, _) => host.detached().get(name),
+        _ => None,
+    };
+    // The next home of a replicated container must know of a change that was acknowledged.
+    let publish = |response| {
+        let entry = changed
+            .as_ref()
+            .filter(|it| it.phase() != Phase::Removed && !it.options().1.remove_at_end);
+        Ok(entry.map_or(Ok(()), |it| host.publish(it, None)).map(|()| response)?)
+    };
+    let answer =
+        |result: Result<Response, Error>| answers.reply(result.and_then(publish)).map(|()| None);
     let done = |result: Result<(), Error>| answer(result.map(|()| Response::Done));
     let told = |response| Response::Manage(response);
     match request {

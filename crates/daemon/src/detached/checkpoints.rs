@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a container may take to end after its processes were saved and killed.
-const END_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Host {
     /// Saves a running container, and stops it unless `leave_running`.
@@ -48,6 +48,9 @@ impl Host {
         name: &str,
     ) -> Result<(), Error> {
         let entry = self.detached_files(container)?;
+        if entry.is_replicated() {
+            return Err(ErrorKind::Conflict.error(format!("container {container} is replicated, and a checkpoint would replace its files; restore it into one without --copies")));
+        }
         let opened = Opened::new(&self.config().state, name)?;
         let (info, saved) = (entry.details(false).info, &opened.checkpoint);
         // A tag can have moved to another image.
@@ -76,7 +79,7 @@ impl Host {
 
 impl Entry {
     /// Takes back [`Entry::ask_to_end`] for a container that runs on.
-    fn cancel_end(&self) {
+    pub(super) fn cancel_end(&self) {
         let mut state = self.lock();
         if state.phase == Phase::Running {
             (state.asked, state.record.stopped) = (false, false);

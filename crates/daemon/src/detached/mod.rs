@@ -8,7 +8,9 @@
 mod checkpoints;
 mod health;
 mod helper;
+pub(crate) mod portable;
 mod pump;
+mod relocation;
 mod restart;
 mod snapshot;
 mod supervise;
@@ -18,7 +20,6 @@ use dvs_api::manage::{
 };
 use dvs_api::protocol::{ContainerInfo, ContainerOptions, Failure, ProgramOptions};
 use dvs_fs::tree::host::HostTree;
-use dvs_runtime::fs::server::Files;
 use dvs_runtime::handle::Program;
 use dvs_store::config::DaemonConfig;
 use dvs_store::folders::{fresh_number, private_folder, remove_tree};
@@ -59,6 +60,8 @@ pub(crate) struct Mark(u64);
 /// One detached container.
 pub(crate) struct Entry {
     folder: PathBuf,
+    /// This host's copy, if its files are replicated.
+    replicated_files: Option<PathBuf>,
     output: Arc<Output>,
     state: Mutex<State>,
     changed: Condvar,
@@ -261,6 +264,7 @@ impl Entry {
 #[derive(Default)]
 pub(crate) struct Registry {
     folder: PathBuf,
+    state: PathBuf,
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
 }
 
@@ -272,7 +276,7 @@ impl Registry {
         if config.session.is_none() {
             let found = std::fs::read_dir(&folder).into_iter().flatten().flatten();
             for path in found.map(|entry| entry.path()).take(MAX_DETACHED) {
-                match load(&path) {
+                match load(&config.state, &path) {
                     Ok(entry) => {
                         entries.insert(entry.name(), Arc::new(entry));
                     }
@@ -281,7 +285,7 @@ impl Registry {
                 }
             }
         }
-        Registry { folder, entries: Mutex::new(entries) }
+        Registry { folder, state: config.state.clone(), entries: Mutex::new(entries) }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Entry>>> {
@@ -338,7 +342,7 @@ impl Registry {
         });
         match made {
             Ok(output) => {
-                let entry = Arc::new(Entry::new(folder, record, output));
+                let entry = Arc::new(Entry::new(&self.state, folder, record, output));
                 entries.insert(name.to_owned(), Arc::clone(&entry));
                 Ok(entry)
             }
@@ -387,15 +391,20 @@ impl Registry {
     }
 }
 
-fn load(folder: &Path) -> Result<Entry, String> {
+fn load(state: &Path, folder: &Path) -> Result<Entry, String> {
     let record = Record::load(folder)?;
     let output = Output::open(folder).map_err(|error| dvs_api::error::reason(&error))?;
-    Ok(Entry::new(folder.to_owned(), record, output))
+    Ok(Entry::new(state, folder.to_owned(), record, output))
 }
 
 impl Entry {
-    fn new(folder: PathBuf, record: Record, output: Arc<Output>) -> Entry {
+    fn new(state: &Path, folder: PathBuf, record: Record, output: Arc<Output>) -> Entry {
+        let has_copies =
+            dvs_api::settings::Settings::of(&record.options).is_ok_and(|it| it.copies.is_some());
         Entry {
+            replicated_files: record::id_of(&folder)
+                .filter(|_| has_copies)
+                .map(|id| dvs_store::replicas::files(state, id)),
             folder,
             output,
             state: Mutex::new(State {
@@ -420,7 +429,7 @@ impl Entry {
 
     /// Where what its programs write stays until it is removed.
     pub(crate) fn files(&self) -> PathBuf {
-        self.folder.join("files")
+        self.replicated_files.clone().unwrap_or_else(|| self.folder.join("files"))
     }
 
     /// What is kept of its files, and what is wrong with it.
@@ -429,13 +438,7 @@ impl Entry {
     /// When nothing is kept.
     pub(crate) fn check_files(&self) -> Result<FilesReport, Failure> {
         let record = self.lock().record.clone();
-        let files = Files {
-            options: &record.options,
-            // Of an ordinary user's container; whose ids are shown does not matter here.
-            single: (0, 0),
-            hostname: &record.name,
-        };
-        let found = HostTree::check(&files.config(self.files(), true)).map_err(|error| {
+        let found = HostTree::check(&portable::tree(&record, self.files())).map_err(|error| {
             Failure::new(format!(
                 "container {} has no files that could be looked at: {error}",
                 record.name
@@ -459,7 +462,10 @@ impl Entry {
     pub(crate) fn starts_with_daemon(&self) -> bool {
         let state = self.lock();
         let policy: RestartPolicy = state.record.detached.restart;
-        restart::starts_with_daemon(policy, state.record.stopped)
+        if self.is_replicated() {
+            return relocation::restarts_after_loss(&state.record);
+        }
+        restart::starts_with_daemon(policy, state.record.stopped) && self.destination().is_none()
     }
 }
 

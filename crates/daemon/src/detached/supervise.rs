@@ -32,6 +32,7 @@ impl Entry {
     /// # Errors
     /// Why not.
     pub(crate) fn begin(self: &Arc<Self>, host: &Arc<Host>, restart: bool) -> Began {
+        host.settle_departure(self)?;
         let mut state = self.unvisited()?;
         let refused =
             |why: &str| Err(Failure::new(format!("container {} {why}", state.record.name)));
@@ -154,6 +155,9 @@ impl Entry {
         mut adopted: Option<(Started, Receiver<()>)>,
     ) {
         loop {
+            if first.is_none() && adopted.is_none() {
+                self.await_lease(host);
+            }
             let began = adopted.take().map_or_else(|| self.start(host), Ok);
             let exit = match began {
                 Ok((started, output)) => {
@@ -220,7 +224,7 @@ impl Entry {
         self.finish(host, Phase::Exited, exit);
         // When the daemon ends it may be the last that is heard of it; a removal is a user's wish.
         if goes && let Ok(Some(_reserved)) = self.reserve() {
-            host.remove_detached(self);
+            host.remove_detached(self).unwrap_or_else(|failure| log::warn!("{failure}"));
         }
     }
 

@@ -33,12 +33,19 @@ pub(crate) struct Duty {
     pub(crate) id: u64,
     members: Mutex<Vec<Member>>,
     begun: AtomicBool,
+    pub(crate) replicas: super::replicas::Replicas,
 }
 
 impl Duty {
     pub(super) fn new(shim: &Arc<Shim>, assignment: &Assignment) -> Duty {
         let members = Mutex::new(assignment.members.clone());
-        Duty { shim: Arc::clone(shim), id: assignment.id, members, begun: AtomicBool::new(false) }
+        Duty {
+            shim: Arc::clone(shim),
+            id: assignment.id,
+            members,
+            begun: AtomicBool::new(false),
+            replicas: Default::default(),
+        }
     }
 
     /// Numbers and names of the container's nodes, the home first.

@@ -5,7 +5,7 @@
 use super::assignment::Duty;
 use super::channel::{Line, Reply};
 use super::messages::{
-    Action, Assignment, First, Greeting, Layout, Question, RESIZABLE, Report, Role,
+    Action, Assignment, First, Greeting, Layout, MOVABLE, Question, RESIZABLE, Report, Role,
 };
 use super::process::{Busy, Shim};
 use super::spawn;
@@ -73,7 +73,7 @@ pub(super) fn begin(
         duty,
     )?;
     let mark = container_folder(&shim.config.folder, &format!("{id:x}"));
-    if let Err(error) = std::fs::write(&mark, RESIZABLE) {
+    if let Err(error) = std::fs::write(&mark, [RESIZABLE, MOVABLE].concat()) {
         log::warn!("cannot write {}: {}", mark.display(), reason(&error));
     }
     let job = Arc::new(Job {
@@ -111,7 +111,10 @@ impl Job {
         notify: Notify,
     ) -> Result<Started, Failure> {
         let First { options, program, kept } = first;
-        let linked = self.host.duty().map_or(Ok(()), |duty| duty.link(&self.host));
+        let linked = self.host.duty().map_or(Ok(()), |duty| {
+            duty.link(&self.host)?;
+            duty.replicas.open(&self.host, self.id, &options, kept.as_deref())
+        });
         linked
             .and_then(|()| self.host.run(options, program, descriptors, notify, kept))
             .inspect_err(|_| {
@@ -160,6 +163,7 @@ impl Job {
     pub(super) fn end(&self, shim: &Shim) {
         self.host.stop();
         self.host.end();
+        self.close_replicas();
         if self.role == Role::Part && shim.serves(self) {
             shim.ended(self.id, None);
         }
@@ -204,6 +208,13 @@ impl Job {
             Action::Exec(program) => {
                 spawn("exec", move || self.exec(&shim, &program, descriptors, (reply, busy)));
             }
+            Action::CheckCopies(id, damaged) => {
+                spawn("check", move || {
+                    self.host
+                        .duty()
+                        .inspect(|duty| reply.send(&duty.replicas.check(id, &damaged), None));
+                });
+            }
             Action::Ask(question) => {
                 if let Some(home) = self.home() {
                     spawn("asked", move || {
@@ -213,6 +224,10 @@ impl Job {
                 }
             }
         }
+    }
+
+    pub(super) fn close_replicas(&self) {
+        self.host.duty().inspect(|duty| duty.replicas.close());
     }
 
     fn home(&self) -> Option<Arc<Home>> {
@@ -295,6 +310,7 @@ fn answer(home: &Arc<Home>, question: Question, reply: Reply) {
         }
         Question::Resize(size) => reply.send(&home.resize(&size), None),
         Question::Vacate(node) => reply.send(&home.vacate(node), None),
+        Question::Suspend(folder) => reply.send(&home.suspend(&folder), None),
         Question::Usage => reply.send(&home.usage(), None),
         Question::Limit(limits) => reply.send(&home.limit(&limits), None),
         Question::Processes => reply.send(&home.processes(), None),

@@ -19,6 +19,8 @@ pub(super) const VERSION: u32 = dvs_api::protocol::PROTOCOL;
 /// What a shim writes into its container's mark if it knows [`Question::Resize`] and [`Question::Vacate`]. An older one
 /// would take them for a broken connection.
 pub(super) const RESIZABLE: &str = "resizable\n";
+/// The same for [`Question::Suspend`].
+pub(super) const MOVABLE: &str = "movable\n";
 
 /// The first message to a new shim. Descriptors: the lock of its folder, its listening socket, the keepers' binary.
 #[derive(Serialize, Deserialize)]
@@ -119,6 +121,8 @@ pub(super) enum Action {
     End,
     /// Replies as the method of the same name of [`crate::state::Served`].
     Ask(Question),
+    /// Compare the copies with this id; these files fail their checksums. Reply: `Comparison`, or the failure.
+    CheckCopies(u64, Vec<Vec<u8>>),
 }
 
 /// What only a running home answers.
@@ -136,6 +140,7 @@ pub(super) enum Question {
     Checkpoint { name: String, leave_running: bool },
     Resize(NewSize),
     Vacate(u16),
+    Suspend(PathBuf),
 }
 
 /// Shim to daemon.

@@ -25,6 +25,7 @@ mod pool;
 mod process;
 mod programs;
 mod remote;
+pub(crate) mod replicas;
 mod starting;
 mod traffic;
 
@@ -34,7 +35,7 @@ pub use process::main;
 pub(crate) use remote::Remote;
 
 /// Runs something on a thread of its own; false, and a line in the log, if there is none.
-fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> bool {
+pub(crate) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> bool {
     let spawned = std::thread::Builder::new().name(name.into()).spawn(body);
     spawned.inspect_err(|error| log::error!("no thread ({name}): {error}")).is_ok()
 }

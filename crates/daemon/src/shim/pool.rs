@@ -233,7 +233,17 @@ impl Pool {
             Folders::of_node(host.config()).clean_stale();
         }
         if let Some(remote) = self.served_by(child) {
-            let why = format!("its shim on node {} ended unexpectedly", host.config().name);
+            let node = &host.config().name;
+            let why = if host.replication.is_used_by(remote.id())
+                && host.lease() < dvs_replica::fence::MIN_LEASE
+            {
+                host.events().tell("fence", &remote.name(), Vec::new());
+                format!(
+                    "it was fenced, because node {node} lost contact with the cluster's majority"
+                )
+            } else {
+                format!("its shim on node {node} ended unexpectedly")
+            };
             log::info!("container {}: its shim is gone", remote.name());
             self.ended(host, &remote, Some(EndedHow::Lost(why)), true);
         }

@@ -244,6 +244,7 @@ impl Shim {
 
     /// A container has ended here: returns when the daemon knows, if there is one. Only the first time counts.
     pub(super) fn ended(&self, id: u64, outcome: Option<EndedHow>) {
+        self.job().filter(|job| job.id == id).inspect(|job| job.close_replicas());
         let mut state = lock(&self.state);
         let Some(job) = state.job.clone().filter(|job| job.id == id) else { return };
         match &outcome {

@@ -1,7 +1,9 @@
 //! A container in a shim, as its node's daemon has it.
 
 use super::child::Child;
-use super::messages::{Action, Assignment, Layout, Member, Order, Question, RESIZABLE, Role};
+use super::messages::{
+    Action, Assignment, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role,
+};
 use crate::resizing::RESIZE_TIMEOUT;
 use crate::state::Host;
 use dvs_api::manage::{NewLimits, NewSize, Usage};
@@ -141,7 +143,8 @@ impl Remote {
     pub(super) fn call<T: DeserializeOwned>(&self, action: Action) -> Result<T, WireError> {
         let patience = match action {
             Action::Ask(Question::Facts) => FACTS_PATIENCE,
-            Action::Ask(Question::Checkpoint { .. }) => CHECKPOINT_TIMEOUT,
+            Action::Ask(Question::Checkpoint { .. } | Question::Suspend(_))
+            | Action::CheckCopies(..) => CHECKPOINT_TIMEOUT,
             Action::Ask(Question::Resize(_) | Question::Vacate(_)) => RESIZE_TIMEOUT,
             _ => PATIENCE,
         };
@@ -196,20 +199,33 @@ impl Remote {
     }
 
     pub(crate) fn resize(&self, size: &NewSize) -> Result<(), Error> {
-        self.check_resizable().map_err(|failure| ErrorKind::Conflict.wrap(failure))?;
+        self.check_knows(RESIZABLE).map_err(|failure| ErrorKind::Conflict.wrap(failure))?;
         let answer = self.ask(Question::Resize(size.clone()));
         self.forget_facts();
         answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
     }
 
     pub(crate) fn vacate(&self, node: u16) -> Result<Vec<String>, Failure> {
-        self.check_resizable()?;
+        self.check_knows(RESIZABLE)?;
         self.ask(Question::Vacate(node))
     }
 
-    fn check_resizable(&self) -> Result<(), Failure> {
+    pub(crate) fn suspend(&self, folder: &std::path::Path) -> Result<(), Error> {
+        self.check_knows(MOVABLE)?;
+        self.ask(Question::Suspend(folder.into()))?
+    }
+
+    pub(crate) fn check_copies(
+        &self,
+        id: u64,
+        damaged: Vec<Vec<u8>>,
+    ) -> Result<dvs_api::replication::Comparison, Failure> {
+        self.call(Action::CheckCopies(id, damaged)).map_err(|error| self.failure(&error))?
+    }
+
+    fn check_knows(&self, feature: &str) -> Result<(), Failure> {
         let mark = container_folder(&self.child.folder, &format!("{:x}", self.id()));
-        if std::fs::read_to_string(mark).is_ok_and(|text| text == RESIZABLE) {
+        if std::fs::read_to_string(mark).is_ok_and(|text| text.contains(feature)) {
             return Ok(());
         }
         let name = self.name();

@@ -40,8 +40,9 @@ impl Host {
         if self.config().session.is_some() || self.duty().is_some() {
             return None;
         }
-        let has_runner = Settings::of(options).is_ok_and(|it| it.vos != Vos::Linux);
-        let needs_shim = !detached || has_runner || can_grow(options);
+        let lacks_journal =
+            Settings::of(options).is_ok_and(|it| it.vos != Vos::Linux || it.needs_fence());
+        let needs_shim = !detached || lacks_journal || can_grow(options);
         self.members(options).ok().filter(|nodes| needs_shim || nodes.len() > 1)
     }
 
@@ -98,13 +99,16 @@ impl Host {
         let (name, dc) = self.reserve(first.options.name.as_deref(), first.kept.is_some())?;
         first.options.name = Some(name.clone());
         let others: Vec<u16> = nodes.iter().skip(1).map(|(node, _)| *node).collect();
-        let assigned = self.assign_others(&others, (dc, &name), nodes).and_then(|()| {
-            let role = if first.kept.is_some() { Role::Detached } else { Role::Followed };
-            let resident = Resident::of(&name, &first.options);
-            let assignment =
-                Assignment { id: dc, name, role, members: self.ways_to(nodes), resident };
-            self.shims().assign(self, &assignment, Some(first), descriptors)
-        });
+        let assigned = self
+            .prepare_copies(&first.options)
+            .and_then(|()| self.assign_others(&others, (dc, &name), nodes))
+            .and_then(|()| {
+                let role = if first.kept.is_some() { Role::Detached } else { Role::Followed };
+                let resident = Resident::of(&name, &first.options);
+                let assignment =
+                    Assignment { id: dc, name, role, members: self.ways_to(nodes), resident };
+                self.shims().assign(self, &assignment, Some(first), descriptors)
+            });
         assigned.inspect_err(|_| {
             tell_lost(self, dc, &others);
             self.release(dc);

@@ -83,6 +83,10 @@ impl Served {
         either!(self.checkpoint(name, leave_running))
     }
 
+    pub(crate) fn suspend(&self, folder: &std::path::Path) -> Result<(), dvs_api::Error> {
+        either!(self.suspend(folder))
+    }
+
     pub(crate) fn usage(&self) -> Vec<Usage> {
         either!(self.usage())
     }

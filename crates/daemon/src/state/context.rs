@@ -84,6 +84,14 @@ impl NodeContext for Host {
         }
     }
 
+    fn mirrors(&self) -> dvs_fs::tree::host::mirror::Mirrors {
+        self.duty().map(|duty| duty.replicas.mirrors()).unwrap_or_default()
+    }
+
+    fn is_lost(&self, node: u16) -> bool {
+        self.is_declared_lost(node)
+    }
+
     fn cluster(&self) -> Option<&dyn Cluster> {
         self.duty().map(|_| self as _)
     }

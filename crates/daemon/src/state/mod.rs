@@ -99,6 +99,7 @@ pub(crate) struct Host {
     pub(crate) standings: Standings,
     membership: Option<Arc<Membership>>,
     pub(crate) coordinator: Mutex<Option<Arc<dvs_cluster::coordinator::Coordinator>>>,
+    pub(crate) replication: crate::replication::Replication,
     streams: Streams,
     /// Its life was given up by others: it is to begin a new one.
     renewing: AtomicBool,
@@ -150,8 +151,18 @@ impl Host {
     }
 
     /// Another node has given this life up, so there can be no link to it any more: the daemon
-    /// begins a new life as soon as nothing runs on it.
+    /// begins a new life as soon as nothing runs on it. On the side of a partition that lost its lease, it has its
+    /// guard restart it, which its containers survive.
     pub(crate) fn life_is_over(&self) {
+        let has_lapsed = lock(&self.coordinator).as_ref().is_some_and(|it| it.has_lapsed());
+        if has_lapsed
+            && self.may_stop(false).is_err()
+            && self.may_restart().is_ok()
+            && crate::guard::is_parent()
+        {
+            log::warn!("another node has given this one up: the daemon restarts");
+            crate::shim::replicas::kill_self();
+        }
         if self.may_stop(false).is_ok() && !self.renewing.swap(true, Ordering::SeqCst) {
             log::warn!("another node has given this one up: it begins anew");
             self.stop();
@@ -259,6 +270,7 @@ impl Host {
         self.await_joins();
         self.settle_detached(END_PATIENCE);
         self.shims.end();
+        self.replication.end();
         let coordinator = lock(&self.coordinator).take();
         coordinator.inspect(|coordinator| coordinator.stop());
         self.dvk.close();
@@ -418,6 +430,11 @@ impl Host {
         notify: Notify,
         kept: Option<PathBuf>,
     ) -> Result<Arc<Home>, Failure> {
+        if self.duty.is_none() && dvs_api::settings::Settings::of(&options)?.needs_fence() {
+            return Err(Failure::new(
+                "replicated files need the permanent nodes of a cluster; see: dvs node ls",
+            ));
+        }
         let mut path = self.container_folder(id);
         let called = program.arguments.first().map(|word| word.0.as_slice());
         let plain = kept.is_none() && !can_grow(&options) && Ahead::suits(&options, members.len());
@@ -514,6 +531,12 @@ impl Host {
             )));
         }
         let fresh = || (fresh_number(u64::from(self.config.id)) >> 8).max(FIRST_CONTAINER);
+        // The remainder selects the address in named networks, which a detached container thus keeps.
+        let (addresses, own) =
+            (u64::from(u16::MAX), wanted.and_then(|name| self.detached.get(name)));
+        let fresh = || {
+            own.map_or_else(fresh, |it| fresh().next_multiple_of(addresses) + it.id() % addresses)
+        };
         let id = self.duty().map_or_else(fresh, |duty| duty.id);
         let name = match wanted {
             Some(name) => {
@@ -528,6 +551,9 @@ impl Host {
                         "a container called {name} is kept; choose another name, start it again (dvs start {name}), or remove it: dvs rm {name}"
                     )));
                 }
+                if !kept {
+                    self.check_not_replicated(name)?;
+                }
                 name.to_owned()
             }
             None => {
@@ -541,6 +567,25 @@ impl Host {
         };
         homes.insert(name.clone(), Slot::Reserved(id));
         Ok((name, id))
+    }
+
+    /// Refuses the name of a container of this node.
+    pub(crate) fn check_name_is_free(&self, name: &str) -> Result<(), Error> {
+        if lock(&self.homes).contains_key(name) || self.detached.get(name).is_some() {
+            let node = &self.config.name;
+            return Err(ErrorKind::Conflict.error(format!(
+                "node {node} has another container called {name}; rename or remove {node}/{name}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Refuses the name of a replicated container, which may fail over to this node.
+    pub(crate) fn check_not_replicated(&self, name: &str) -> Result<(), Error> {
+        match self.replication.catalog().named(dvs_api::replication::Kind::Container, name) {
+            Some(other) => Err(ErrorKind::Conflict.error(format!("the cluster already has a replicated {other}; choose another name, or remove it: dvs rm {name}"))),
+            None => Ok(()),
+        }
     }
 
     /// A free name, taken until it is forgotten.

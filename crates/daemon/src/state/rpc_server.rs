@@ -68,6 +68,9 @@ impl Host {
     fn answer(self: &Arc<Self>, from: u16, call: Call) -> Answer {
         match call {
             Call::Clocks => Answer::Clocks(clock_offset::now()),
+            Call::Lease => {
+                Answer::Lease(self.duty().map(|duty| duty.replicas.lease()).unwrap_or_default())
+            }
             Call::Join(description) if description.home == from => self.join(*description),
             Call::Begin { dc, parts } => match self.part_of(dc, from) {
                 Some(part) => {
@@ -201,7 +204,11 @@ impl Host {
         if let Some(warm) = &self.warm {
             warm.expect_bare();
         }
-        let built = member::join(&**self, description);
+        let fenced = self
+            .duty()
+            .filter(|_| description.is_fenced)
+            .map_or(Ok(()), |duty| duty.replicas.follow(self, description.home));
+        let built = fenced.and_then(|()| member::join(&**self, description));
         let mut parts = lock(&self.parts);
         let cancelled =
             self.is_stopping() || matches!(parts.get(&id), Some(PartSlot::Cancelled) | None);

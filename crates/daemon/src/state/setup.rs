@@ -121,6 +121,7 @@ impl Host {
             standings: Standings::load(&config, dvs_runtime::messages::protocol_versions()),
             membership: None,
             coordinator: Mutex::default(),
+            replication: Default::default(),
             streams: Streams::default(),
             renewing: AtomicBool::new(false),
             config,

@@ -60,25 +60,28 @@ impl FileService {
     /// # Errors
     /// When a folder cannot be used.
     pub(crate) fn start(
-        files: &Files<'_>,
+        (files, mirrors): (&Files<'_>, dvs_fs::tree::host::mirror::Mirrors),
         folder: &Path,
         kept: Option<PathBuf>,
         clients: Arc<Clients>,
         lasting: Option<&Lasting>,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
-        let is_lasting = lasting.is_some();
+        let (is_lasting, mut layout) = (lasting.is_some(), files.layout());
+        layout.mirrors = mirrors;
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);
             let notifier = Arc::clone(&clients);
             let clock = Arc::new(SystemClock);
             let succession = lasting.map(Lasting::succession);
-            FileServer::with_options(&config, &files.layout(), clock, notifier, succession)
+            FileServer::with_options(&config, &layout, clock, notifier, succession)
         };
         // Whether the tree is a clone. That has marks, as a kept one has, also if it ends with its container.
         let prepare = |upper: &Path, durable: bool| {
             private_folder(upper)?;
-            if let Some(checkpoint) = dvs_store::checkpoints::being_restored(upper) {
+            if let Some(checkpoint) = dvs_store::checkpoints::being_restored(upper)
+                && dvs_store::checkpoints::has_files(&checkpoint)
+            {
                 let (name, tree) =
                     (dvs_store::checkpoints::FILES, files.config(upper.to_owned(), true));
                 return dvs_store::snapshots::clone(&checkpoint, name, &tree, durable)
@@ -310,7 +313,11 @@ impl Files<'_> {
     fn shares(&self, state: &std::path::Path) -> Vec<Share> {
         // A tree follows no links. Those on the way to a volume are the user's own.
         let volumes = [dvs_store::volumes::folder(state, ""), state.join("volumes")];
+        let replicated = Settings::of(self.options).unwrap_or_default().replicated_volumes;
         let real = |path: &PathBuf| {
+            if let Some(id) = replicated.get(path) {
+                return dvs_store::replicas::root(state, *id);
+            }
             let is_volume = volumes.iter().any(|all| path.parent() == Some(all));
             is_volume.then(|| path.canonicalize().ok()).flatten().unwrap_or_else(|| path.clone())
         };
@@ -345,7 +352,7 @@ impl Files<'_> {
             self.options.shares.iter().filter(|it| it.host.parent() == Some(&all_volumes));
         let mut layout = LayoutOptions::default();
         layout.read_only = settings.read_only;
-        layout.stored_owners = settings.subordinate_ids;
+        layout.stored_owners = settings.subordinate_ids || settings.needs_fence();
         layout.hosts = settings.extra_hosts;
         layout.directories = settings.directories;
         layout.directories.extend(settings.sandbox.tmpfs.into_iter().map(|tmpfs| tmpfs.path));

@@ -50,6 +50,11 @@ pub(crate) trait Guest {
         false
     }
 
+    /// Further system calls that the filter intercepts in a container that may span nodes.
+    fn extra_traps(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
     /// The host's files that its runner needs, with their names in [`RUNNER_FOLDER`]. The tree refuses a path that leads
     /// through a symbolic link, because a guest may have planted it.
     fn runner_files(&self, _: &Settings) -> Vec<(PathBuf, String)> {

@@ -107,6 +107,7 @@ impl Guest for Uml {
                 .map(|it| format!("--disk={DISK_FOLDER}/{}:{}", it.name, it.bytes)),
         );
         flags.extend((options.network == NetworkOption::Dc).then(|| "--network".into()));
+        flags.extend(settings.needs_fence().then(|| "--sync-disks".into()));
         flags.push("--".into());
         let words = internal("uml").into_iter().chain(flags.into_iter().map(|it| Text(it.into())));
         Ok(instances::replicate(command.prefix(words), context))
@@ -164,7 +165,11 @@ impl DiskLocks {
     /// Locks the volumes, which must exist.
     pub(crate) fn take(state: &Path, settings: &Settings) -> Result<DiskLocks, Failure> {
         let mut locks = DiskLocks::default();
-        for name in settings.disks.iter().map(|disk| &disk.name) {
+        // A replicated volume has one user anyway.
+        let is_local = |name: &&String| {
+            !settings.replicated_volumes.contains_key(&volumes::folder(state, name))
+        };
+        for name in settings.disks.iter().map(|disk| &disk.name).filter(is_local) {
             let folder = File::open(volumes::folder(state, name))
                 .map_err(|error| Failure::new(format!("--disk {name}: {}", reason(&error))))?;
             flock(&folder, libc::LOCK_EX | libc::LOCK_NB).map_err(|_| {

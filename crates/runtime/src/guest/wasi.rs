@@ -27,6 +27,11 @@ impl Guest for Wasi {
         options::protect_runner(options, settings)
     }
 
+    /// Wasmtime appends with `RWF_APPEND`, which FUSE does not pass on. Without `pwritev2` it uses `O_APPEND`.
+    fn extra_traps(&self) -> Vec<u32> {
+        vec![libc::SYS_pwritev2 as u32]
+    }
+
     fn runner_files(&self, _: &Settings) -> Vec<(PathBuf, String)> {
         let Some(runner) = find_program(RUNNER) else { return Vec::new() };
         let cache = module_cache::folder(&Folders::of_process().state);

@@ -18,9 +18,27 @@ impl Home {
     /// # Errors
     /// The name is in use, the container has state that cannot be saved, or a step failed. It runs on.
     pub fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
-        let info = self.info();
+        self.save_processes((&self.host.config().state, name), leave_running, true)
+    }
+
+    /// Saves all processes for another home, as the checkpoint [`checkpoints::MOVING`] below `folder`, and ends them.
+    ///
+    /// # Errors
+    /// As [`Home::checkpoint`].
+    pub fn suspend(&self, folder: &Path) -> Result<(), Error> {
+        self.save_processes((folder, checkpoints::MOVING), false, false)
+    }
+
+    fn save_processes(
+        &self,
+        (state, name): (&Path, &str),
+        leave_running: bool,
+        with_files: bool,
+    ) -> Result<(), Error> {
+        let (info, action) =
+            (self.info(), if with_files { "be checkpointed" } else { "move with its processes" });
         let refused = |kind: ErrorKind, reason: &str| {
-            kind.error(format!("container {} cannot be checkpointed: {reason}", info.name))
+            kind.error(format!("container {} cannot {action}: {reason}", info.name))
         };
         let (Some(first), Some(kept)) = (self.first.get(), self.files.kept()) else {
             return Err(refused(
@@ -34,7 +52,7 @@ impl Home {
                 &format!("it is paused; first: dvs unpause {}", info.name),
             ));
         }
-        let mut draft = Draft::create(&self.host.config().state, name)?;
+        let mut draft = Draft::create(state, name)?;
         let path = draft.processes();
         let complete = |saved: &Saved| {
             let is_left_out = |it: &dvs_api::protocol::ProcessInfo| {
@@ -48,9 +66,13 @@ impl Home {
                 )));
             }
             let mut store = || {
-                let files = draft.files()?;
-                let bytes = files.copy_from(kept)?;
-                files.commit(&info.name, &self.image, bytes)?;
+                let bytes = if with_files {
+                    let files = draft.files()?;
+                    let bytes = files.copy_from(kept)?;
+                    files.commit(&info.name, &self.image, bytes).map(|()| bytes)?
+                } else {
+                    draft.omit_files().map(|()| None)?
+                };
                 draft.commit(&Checkpoint {
                     version: checkpoints::VERSION,
                     container: info.name.clone(),
@@ -65,14 +87,15 @@ impl Home {
             };
             store().map_err(|error| DumpError::Failed(error.failure.message))
         };
-        self.part.personality.save_checkpoint(first.pid, &path, leave_running, complete).map_err(
-            |error| match error {
+        self.part
+            .personality
+            .save_checkpoint((first.pid, !with_files), &path, leave_running, complete)
+            .map_err(|error| match error {
                 DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
                 DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
                     refused(ErrorKind::Conflict, &reason)
                 }
-            },
-        )
+            })
     }
 
     /// Restores the first program from the checkpoint in `folder`.
@@ -86,7 +109,12 @@ impl Home {
             (&*folder.join(checkpoints::PROCESSES), checkpoints::describe_in(folder)?.checksum);
         self.part.personality.restore_checkpoint(image, spec, standard).map_err(|error| {
             let name = folder.file_name().unwrap_or_default().to_string_lossy();
-            Failure::new(format!("checkpoint {name} cannot be restored: {error}"))
+            let subject = if checkpoints::has_files(folder) {
+                format!("checkpoint {name}")
+            } else {
+                "its processes".into()
+            };
+            Failure::new(format!("{subject} cannot be restored: {error}"))
         })
     }
 }

@@ -191,7 +191,9 @@ impl Home {
             Some(reserved) => reserved,
             None => reserve(&options).map_err(|error| failed(&error))?,
         };
-        dvs_store::volumes::make_wanted(&host.config().state, &options.shares)?;
+        let local =
+            options.shares.iter().filter(|it| !settings.replicated_volumes.contains_key(&it.host));
+        dvs_store::volumes::make_wanted(&host.config().state, &Vec::from_iter(local.cloned()))?;
         let disk_locks = DiskLocks::take(&host.config().state, &settings)?;
         let ports = reserved.ports.clone();
         let dc = host.dvk().dc(DcId(id), NodeId(node));
@@ -209,7 +211,8 @@ impl Home {
             PlannedFolder::New(folder) => {
                 let clients = Arc::new(Clients::default());
                 let (told, lasts) = (Arc::clone(&clients), lasting.as_deref());
-                let files = FileService::start(&wanted, &folder.path, kept, told, lasts)?;
+                let files =
+                    FileService::start((&wanted, host.mirrors()), &folder.path, kept, told, lasts)?;
                 if members.len() == 1 && founders.is_none() {
                     files.one_client();
                 }
@@ -245,6 +248,12 @@ impl Home {
             members: members.clone(),
             founders,
             is_late: false,
+            extra_traps: if spans_nodes {
+                guest::select(settings.vos).extra_traps()
+            } else {
+                Vec::new()
+            },
+            is_fenced: settings.needs_fence(),
             policy: if guest::select(settings.vos).spreads() {
                 options.placement
             } else {

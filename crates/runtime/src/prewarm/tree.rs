@@ -69,8 +69,14 @@ impl Ahead {
         // Its name and name server are told when it is taken.
         let options = ContainerOptions::default();
         let files = Files { options: &options, single: (0, 0), hostname: "dvs" };
-        let files = FileService::start(&files, &folder.path, None, Arc::clone(&clients), None)
-            .map_err(|error| failed(&error))?;
+        let files = FileService::start(
+            (&files, Default::default()),
+            &folder.path,
+            None,
+            Arc::clone(&clients),
+            None,
+        )
+        .map_err(|error| failed(&error))?;
         files.one_client();
         let client = connect(&files, &clients, id).map_err(|error| failed(&error))?;
         let hooks = Arc::new(TreeHooks::default());
@@ -96,9 +102,9 @@ impl Ahead {
     /// Whether a container with these options can have such a tree.
     pub fn suits(options: &ContainerOptions, nodes: usize) -> bool {
         let plain = options.image == ImageOption::Host && options.network != NetworkOption::Host;
-        let has_default_ids =
-            dvs_api::settings::Settings::of(options).is_ok_and(|it| !it.subordinate_ids);
-        nodes == 1 && plain && has_default_ids && !crate::limits::need_cgroups(options)
+        let has_default_tree = dvs_api::settings::Settings::of(options)
+            .is_ok_and(|it| !it.subordinate_ids && !it.needs_fence());
+        nodes == 1 && plain && has_default_tree && !crate::limits::need_cgroups(options)
     }
 
     /// Whether what was looked at in the image has not been changed since.

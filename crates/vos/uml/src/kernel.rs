@@ -31,6 +31,8 @@ pub struct Machine {
     pub memory_folder: PathBuf,
     /// The block devices, from `/dev/ubda` on.
     pub disks: Vec<Disk>,
+    /// Every write to a disk is synchronous. Some kernels, such as 6.1, ignore the flushes of their guests.
+    pub sync_disks: bool,
     /// Whether the guest gets a network device.
     pub has_network: bool,
 }
@@ -148,7 +150,11 @@ fn arguments(machine: &Machine) -> Vec<OsString> {
     words.push(pair("uml_dir", machine.memory_folder.as_os_str()));
     for (index, disk) in machine.disks.iter().enumerate() {
         words.push(pair(
-            &format!("ubd{}", crate::init::disk_letter(index)),
+            &format!(
+                "ubd{}{}",
+                crate::init::disk_letter(index),
+                if machine.sync_disks { "s" } else { "" }
+            ),
             disk.folder.join(IMAGE).as_os_str(),
         ));
     }

@@ -20,7 +20,8 @@ const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_pare
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
     storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
-const SCALARS: [(&str, &str); 21] = [
+const SCALARS: [(&str, &str); 22] = [
+    ("copies", "--copies"),
     ("vos", "--vos"),
     ("instances", "--instances"),
     ("kernel", "--kernel"),

@@ -91,17 +91,10 @@ fn a_module_sees_its_working_directory_and_volumes_only() {
 fn instances_share_one_tree_and_one_compilation() {
     needs_guests!(Wasi);
     let world = World::new();
-    // Each appends its 27 bytes of variables to a file, and waits until that has those of all three. They take
-    // turns by rank, whose digit is at address 1049, because concurrent appends are a known bug (docs/status.md).
-    write(&world, "shared", "");
+    // Each appends its 27 bytes of variables to a file, and waits until that has those of all three.
     let module = command(
         "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 32) (i32.const 6) (i32.const 1)
            (i64.const 66) (i64.const 0) (i32.const 1) (i32.const 16)))
-         (call $print_environment)
-         (loop $turn
-           (drop (call $fd_filestat_get (i32.load (i32.const 16)) (i32.const 64)))
-           (br_if $turn (i32.lt_u (i32.load (i32.const 96))
-             (i32.mul (i32.const 27) (i32.and (i32.const 15) (i32.load8_u (i32.const 1049)))))))
          (call $write_environment (i32.load (i32.const 16)))
          (loop $wait
            (drop (call $fd_filestat_get (i32.load (i32.const 16)) (i32.const 64)))

@@ -51,7 +51,13 @@ impl Homes {
     /// The home of a container, and its address.
     pub(super) fn find(&self, wanted: &Wanted) -> Option<(u16, Ipv4Addr)> {
         let host = self.ways.host.upgrade()?;
-        let nodes: Vec<u16> = host.dvk().peers().iter().map(|(node, _)| node.0).collect();
+        let nodes: Vec<u16> = host
+            .dvk()
+            .peers()
+            .iter()
+            .map(|(node, _)| node.0)
+            .filter(|node| !host.is_lost(*node))
+            .collect();
         let asked = host.ask_all(&nodes, FIND_PATIENCE, || Call::Resident(wanted.clone()));
         asked.into_arrivals().find_map(|answer| match answer {
             (node, Ok(Answer::Neighbour(found))) => Some((node, found?)),

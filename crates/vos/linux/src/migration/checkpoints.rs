@@ -1,4 +1,4 @@
-//! Saves the process tree of a container's first program in a file, and starts a container from it.
+//! Saves a container's process trees, each in a file, and starts a container from them.
 
 use super::exports::network_error;
 use super::jobs::{Job, Leaving, on_own_thread};
@@ -23,7 +23,7 @@ use serde_bytes::ByteBuf;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -85,8 +85,30 @@ fn text_of(refusal: Refusal) -> Error {
     }
 }
 
+/// The file of a tree. The first program's is `path` itself.
+fn image_path(path: &Path, index: usize) -> PathBuf {
+    if index == 0 { path.into() } else { path.with_added_extension(index.to_string()) }
+}
+
+/// Refuses pipes that leave a tree and are not the container's standard streams.
+fn check_pipes(trees: &[Vec<External>]) -> Result<()> {
+    let end = |file: &External| (file.path.clone(), file.flags & libc::O_ACCMODE);
+    let pipes = trees.iter().flatten().filter(|file| file.path.starts_with(b"pipe:"));
+    if pipes.map(end).all(|it| trees[0].iter().any(|first| end(first) == it)) {
+        return Ok(());
+    }
+    Err(Error::Busy("a process outside its first program's tree has a pipe to another tree, or to a dvs exec command without -d".into()))
+}
+
+/// Opens the image of a tree.
+fn open_image(path: &Path) -> Result<BufReader<File>> {
+    File::open(path)
+        .map(BufReader::new)
+        .map_err(|error| Error::Failed(format!("cannot read the process image: {error}")))
+}
+
 impl Personality {
-    /// Gathers the tree of `pid` on this node and writes it to `path`.
+    /// Gathers the tree of `pid` on this node and writes it to `path`. With `all_trees`, so are this node's other trees.
     ///
     /// `complete` runs while the tree is frozen and its writes have reached the file server. If it
     /// succeeds, the tree is killed unless `leave_running`. After any failure it runs on.
@@ -95,39 +117,82 @@ impl Personality {
     /// The tree has state that cannot be saved, or a step failed.
     pub fn save_checkpoint(
         self: &Arc<Self>,
-        pid: u32,
+        (pid, all_trees): (u32, bool),
         path: &Path,
         leave_running: bool,
         mut complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
-        let job = Job::default();
-        self.run_job(&job, pid, self.config.node, true).map_err(text_of)?;
-        let process = self.process_of(pid)?;
-        let _leaving = Leaving::new(self, process).map_err(text_of)?;
         let deadline = Instant::now() + FREEZE_WINDOW;
         loop {
-            self.gather(&job, process).map_err(text_of)?;
-            let attempt = || {
-                let container = Container::new(self)?.with_new_inodes();
-                let mut dumper = Dumper::new(&container, process, true)?;
-                let bytes = dumper.check()?.0;
-                let mut frozen = dumper.freeze()?;
-                let mut silenced = Silenced(Vec::new());
-                let files = self.store_files(&frozen.externals()?, &mut silenced)?;
-                complete(&self.write_image(&mut frozen, &mut dumper, (files, bytes), path)?)?;
-                if !leave_running {
-                    silenced.0.clear();
-                    frozen.retire(&[])?;
-                }
-                Ok(())
+            let others = self
+                .roots()
+                .into_iter()
+                .map(|(root, _)| root)
+                .filter(|root| all_trees && *root != pid);
+            let gather = |root| {
+                let job = Job::default();
+                self.run_job(&job, root, self.config.node, true).map_err(text_of)?;
+                let process = self.process_of(root)?;
+                let leaving = Leaving::new(self, process).map_err(text_of)?;
+                self.gather(&job, process).map_err(text_of).map(|()| (process, leaving))
             };
-            match on_own_thread(attempt) {
+            // Another tree may end meanwhile. `complete` sees if one is left out.
+            let gathered =
+                Vec::from_iter([gather(pid)?].into_iter().chain(others.flat_map(gather)));
+            let roots = Vec::from_iter(gathered.iter().map(|(process, _)| *process));
+            match on_own_thread(|| self.save_trees(&roots, path, leave_running, &mut complete)) {
                 Err(Error::Busy(_)) if Instant::now() < deadline => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 result => return result,
             }
         }
+    }
+
+    fn save_trees(
+        &self,
+        roots: &[u32],
+        path: &Path,
+        leave_running: bool,
+        complete: &mut impl FnMut(&Saved) -> Result<()>,
+    ) -> Result<()> {
+        let container = Container::new(self)?.with_new_inodes();
+        let (mut trees, mut externals) = (Vec::new(), Vec::new());
+        for root in roots {
+            let dumper = Dumper::new(&container, *root, true)?;
+            let bytes = dumper.check()?.0;
+            let frozen = dumper.freeze()?;
+            externals.push(frozen.externals()?);
+            trees.push((frozen, dumper, bytes));
+        }
+        check_pipes(&externals)?;
+        let (mut silenced, counts) =
+            (Silenced(Vec::new()), Vec::from_iter(externals.iter().map(Vec::len)));
+        let mut files = self
+            .store_files(&Vec::from_iter(externals.into_iter().flatten()), &mut silenced)?
+            .into_iter();
+        let mut saved = Vec::new();
+        for (index, (frozen, dumper, bytes)) in trees.iter_mut().enumerate() {
+            let files = files.by_ref().take(counts[index]).collect();
+            saved.push(self.write_image(
+                frozen,
+                dumper,
+                (files, *bytes),
+                &image_path(path, index),
+            )?);
+        }
+        // An earlier attempt may have had more trees.
+        let _ = std::fs::remove_file(image_path(path, trees.len()));
+        complete(&Saved {
+            pids: saved.iter().flat_map(|it| it.pids.clone()).collect(),
+            ..saved[0]
+        })?;
+        if !leave_running {
+            silenced.0.clear();
+            // The container ends with its first program.
+            trees.into_iter().rev().try_for_each(|(frozen, ..)| frozen.retire(&[]).map(drop))?;
+        }
+        Ok(())
     }
 
     fn store_files(&self, files: &[External], silenced: &mut Silenced) -> Result<Vec<Stored>> {
@@ -219,13 +284,59 @@ impl Personality {
         spec: &LaunchSpec,
         standard: &[OwnedFd],
     ) -> Result<ProgramRef> {
-        let open = || {
-            File::open(path)
-                .map(BufReader::new)
-                .map_err(|error| Error::Failed(format!("cannot read the process image: {error}")))
+        let others = (1..)
+            .map(|index| (image_path(path, index), None))
+            .take_while(|(path, _)| path.exists());
+        let start = |(path, checksum): (PathBuf, _)| {
+            self.start_placeholder((&path, checksum), spec).map(|tree| (path, tree))
         };
-        let (state, found) = file::read(open()?, |_| Ok(()))?;
-        let state = postcard::from_bytes::<State>(&state).ok().filter(|_| found == checksum);
+        let trees = [(path.into(), Some(checksum))]
+            .into_iter()
+            .chain(others)
+            .map(start)
+            .collect::<Result<Vec<_>>>()?;
+        let first = trees[0].1.0.clone();
+        on_own_thread(|| {
+            let container = Container::new(self)?.with_new_inodes();
+            let mut restorers = Vec::new();
+            for (path, (program, state, _)) in &trees {
+                let mut restorer = Restorer::new(
+                    &container,
+                    Tracee::seize(program.host_pid, self.injection_cookie())?,
+                    Pages::default(),
+                );
+                restorer.check_files(&state.mapped)?;
+                file::read(open_image(path)?, |record| restorer.apply(record))?;
+                restorers.push((restorer, state.signals.clone()));
+            }
+            let mut files = self
+                .supply_files(
+                    &Vec::from_iter(trees.iter().flat_map(|(_, (_, state, _))| &state.files)),
+                    standard,
+                )?
+                .into_iter();
+            for ((restorer, _), (_, (_, state, image))) in restorers.iter_mut().zip(trees) {
+                let pids = image.pids().collect();
+                restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
+                self.reserve_pids(pids);
+            }
+            restorers
+                .into_iter()
+                .try_for_each(|(restorer, signals)| restorer.resume(&signals).map(drop))
+        })?;
+        Ok(first)
+    }
+
+    /// Verifies the image of a tree, and starts an idle process with the pid of its root.
+    fn start_placeholder(
+        self: &Arc<Self>,
+        (path, checksum): (&Path, Option<u32>),
+        spec: &LaunchSpec,
+    ) -> Result<(ProgramRef, State, Image)> {
+        let (state, found) = file::read(open_image(path)?, |_| Ok(()))?;
+        let state = postcard::from_bytes::<State>(&state)
+            .ok()
+            .filter(|_| checksum.is_none_or(|it| it == found));
         let state = state.ok_or_else(|| {
             Error::Failed("the process image belongs to another checkpoint".into())
         })?;
@@ -243,23 +354,10 @@ impl Personality {
         let program = self
             .run_program(placeholder, vec![self.ghost.try_clone().map_err(network_error)?])
             .map_err(not_started)?;
-        on_own_thread(|| {
-            let container = Container::new(self)?.with_new_inodes();
-            let mut restorer = Restorer::new(
-                &container,
-                Tracee::seize(program.host_pid, self.injection_cookie())?,
-                Pages::default(),
-            );
-            restorer.check_files(&state.mapped)?;
-            file::read(open()?, |record| restorer.apply(record))?;
-            restorer.restore(image, self.supply_files(&state.files, standard)?)?;
-            self.reserve_pids(pids);
-            restorer.resume(&state.signals)
-        })?;
-        Ok(program)
+        Ok((program, state, image))
     }
 
-    fn supply_files(&self, files: &[Stored], standard: &[OwnedFd]) -> Result<Vec<Supplied>> {
+    fn supply_files(&self, files: &[&Stored], standard: &[OwnedFd]) -> Result<Vec<Supplied>> {
         let mut made = Vec::new();
         for file in files {
             made.push(match file {

@@ -1,0 +1,156 @@
+//! The state of copies, for lists, `inspect` and metrics.
+
+use super::{catalog, placements_of};
+use crate::arguments::ListArguments;
+use crate::cluster::members::{self, Daemon};
+use crate::failure::{Failure, print_warning};
+use crate::output::{self, Table};
+use dvs_api::manage::ContainerDetails;
+use dvs_api::replication::{Activity, BackupStatus, Catalog, Placement, ReplicationRequest};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The catalog, and what the homes report of their streams.
+#[derive(Default)]
+pub(crate) struct Overview {
+    pub(crate) catalog: Catalog,
+    activities: BTreeMap<u64, Activity>,
+}
+
+/// One host's copy.
+pub(crate) struct CopyStatus {
+    pub(crate) node: String,
+    state: &'static str,
+    pub(crate) stream: BackupStatus,
+}
+
+impl Overview {
+    /// Asks the homes of the placements that `select` returns.
+    pub(crate) fn collect(select: impl Fn(&Catalog) -> Vec<&Placement>) -> Overview {
+        let catalog = catalog();
+        let homes = BTreeSet::from_iter(
+            select(&catalog).iter().filter(|it| !it.is_orphaned).map(|it| catalog.name_of(it.home)),
+        );
+        let homes = Vec::from_iter(homes.iter().map(|it| Daemon::named(it)));
+        let (rows, failures) = members::collect(&homes, |client| {
+            client.replication::<Vec<(u64, Activity)>>(ReplicationRequest::Activities)
+        });
+        failures.iter().for_each(|failure| print_warning(&failure.message));
+        let current = rows.into_iter().filter(|(node, (id, _))| {
+            catalog.get(*id).is_ok_and(|it| catalog.name_of(it.home) == *node)
+        });
+        Overview { activities: current.map(|(_, row)| row).collect(), catalog }
+    }
+
+    pub(crate) fn of(containers: &[ContainerDetails]) -> Overview {
+        Overview::collect(|catalog| {
+            containers.iter().flat_map(|it| placements_of(catalog, it)).collect()
+        })
+    }
+
+    /// The copies that exist, and those that the home fails to make.
+    pub(crate) fn copies(&self, placement: &Placement) -> Vec<CopyStatus> {
+        let mut streams = self.activities.get(&placement.id).cloned().unwrap_or_default().backups;
+        streams.retain(|node, it| {
+            placement.holders.contains(node)
+                || it.error.is_some() && self.catalog.available(placement) < placement.copies.into()
+        });
+        let status = |node: u16| {
+            let stream = streams.get(&node).cloned().unwrap_or_default();
+            let state = match () {
+                () if !self.catalog.live.contains(&node) => "lost",
+                () if placement.in_sync.contains(&node) => "in sync",
+                () if stream.is_resyncing => "resyncing",
+                () => "stale",
+            };
+            CopyStatus { node: self.catalog.name_of(node), state, stream }
+        };
+        (&placement.holders | &streams.keys().copied().collect()).into_iter().map(status).collect()
+    }
+
+    fn lag(&self, placement: &Placement) -> u64 {
+        self.copies(placement).iter().map(|it| it.stream.lag_bytes).max().unwrap_or(0)
+    }
+
+    fn home(&self, placement: &Placement) -> Option<String> {
+        (!placement.is_orphaned).then(|| self.catalog.name_of(placement.home))
+    }
+
+    /// `2/3 copies, degraded`.
+    pub(crate) fn summary(&self, placement: &Placement) -> String {
+        let count = format!("{}/{} copies", self.catalog.available(placement), placement.copies);
+        let state = Some(self.catalog.state(placement).to_owned()).filter(|it| it != "healthy");
+        let lag = Some(self.lag(placement))
+            .filter(|bytes| *bytes > 0)
+            .map(|bytes| format!("lag {}", output::bytes(bytes)));
+        Vec::from_iter([count].into_iter().chain(state).chain(lag)).join(", ")
+    }
+
+    /// What follows a container's status: the summary of its worst placement.
+    pub(crate) fn note(&self, container: &ContainerDetails) -> String {
+        let worst = placements_of(&self.catalog, container).into_iter().max_by_key(|it| {
+            (usize::from(it.copies).saturating_sub(self.catalog.available(it)), self.lag(it))
+        });
+        worst.map(|it| format!(" ({})", self.summary(it))).unwrap_or_default()
+    }
+
+    /// Adds the key `copies` to a container's JSON.
+    pub(crate) fn annotate(&self, mut row: Value, container: &ContainerDetails) -> Value {
+        row["copies"] =
+            placements_of(&self.catalog, container).into_iter().map(|it| self.json(it)).collect();
+        row
+    }
+
+    pub(crate) fn json(&self, placement: &Placement) -> Value {
+        let copy = |CopyStatus { node, state, stream }| json!({ "node": node, "state": state, "lag_bytes": stream.lag_bytes, "resync_bytes": stream.resync_bytes, "error": stream.error });
+        json!({
+            "kind": placement.kind.word(),
+            "name": placement.name,
+            "id": format!("{:016x}", placement.id),
+            "state": self.catalog.state(placement),
+            "home": self.home(placement),
+            "epoch": placement.epoch,
+            "wanted": placement.copies,
+            "in_sync": self.catalog.available(placement),
+            "lag_bytes": self.lag(placement),
+            "nodes": Vec::from_iter(self.copies(placement).into_iter().map(copy)),
+        })
+    }
+}
+
+/// `dvs copies ls`.
+pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
+    let overview = Overview::collect(|catalog| catalog.existing().collect());
+    let mut placements = Vec::from_iter(overview.catalog.existing());
+    placements.sort_by_key(|it| (it.kind, &it.name));
+    if overview.catalog.revision == 0 && !placements.is_empty() {
+        print_warning(
+            "this host is out of contact with the cluster, so this is the last known state; see: dvs cluster status",
+        );
+    }
+    if arguments.json {
+        return output::print_json(&placements.iter().map(|it| overview.json(it)).collect());
+    }
+    let mut table = Table::new(&["NAME", "STATE", "HOME", "EPOCH", "IN SYNC", "LAG", "COPIES"]);
+    for placement in placements {
+        let copies = overview.copies(placement);
+        for CopyStatus { node, stream, .. } in &copies {
+            stream.error.iter().for_each(|why| {
+                print_warning(&format!("the copy of {placement} on node {node}: {why}"));
+            });
+        }
+        let describe = |it: CopyStatus| {
+            if it.state == "in sync" { it.node } else { format!("{} ({})", it.node, it.state) }
+        };
+        table.row(vec![
+            placement.argument(),
+            overview.catalog.state(placement).into(),
+            overview.home(placement).unwrap_or("-".into()),
+            placement.epoch.to_string(),
+            format!("{}/{}", overview.catalog.available(placement), placement.copies),
+            output::bytes(overview.lag(placement)),
+            Vec::from_iter(copies.into_iter().map(describe)).join(", "),
+        ]);
+    }
+    table.print()
+}

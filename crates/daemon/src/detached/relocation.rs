@@ -1,0 +1,180 @@
+//! What a detached container needs to change its home, by a fail-over or by a planned move.
+
+use super::checkpoints::END_TIMEOUT;
+use super::restart::{Next, Restarts, Run};
+use super::{Entry, MAX_DETACHED, Registry, portable, seconds};
+use crate::state::Host;
+use dvs_api::error::{EXIT_KILLED, reason};
+use dvs_api::settings::Settings;
+use dvs_api::{Error, Failure};
+use dvs_fs::tree::host::HostTree;
+use dvs_store::checkpoints::{self, Opened};
+use dvs_store::durable;
+use dvs_store::folders::{private_folder, remove_tree};
+use dvs_store::record::{self, Exit, Record};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A file in the container's folder with the name of a node that may have started it.
+const DESTINATION: &str = "moved-to";
+
+/// Whether the restart policy starts a container whose host has stopped.
+pub(super) fn restarts_after_loss(record: &Record) -> bool {
+    let succeeded = record.exit.as_ref().is_some_and(|exit| exit.code == 0);
+    let run =
+        Run { succeeded, restarts: record.restarts, lasted: Duration::ZERO, asked: record.stopped };
+    Restarts::default().ended(record.detached.restart, run) != Next::Stay
+}
+
+impl Registry {
+    pub(crate) fn by_id(&self, id: u64) -> Option<Arc<Entry>> {
+        self.lock().values().find(|entry| entry.id() == id).cloned()
+    }
+
+    /// Adds a container from another host, stopped. `content` is a folder with its files and output.
+    pub(crate) fn install(
+        &self,
+        id: u64,
+        record: &Record,
+        content: Option<&Path>,
+    ) -> Result<Arc<Entry>, Failure> {
+        let (mut entries, folder) = (self.lock(), self.folder.join(format!("{id:016x}")));
+        let failed = |why: String| {
+            Failure::new(format!(
+                "cannot store container {} in {}: {why}",
+                record.name,
+                folder.display()
+            ))
+        };
+        if entries.len() >= MAX_DETACHED
+            || entries.contains_key(&record.name)
+            || folder.join("record").exists()
+        {
+            return Err(failed(format!(
+                "it is there already, or this node has {MAX_DETACHED} containers"
+            )));
+        }
+        private_folder(&self.folder)?;
+        let place = || {
+            remove_tree(&folder)?;
+            content
+                .map_or_else(|| std::fs::create_dir(&folder), |it| std::fs::rename(it, &folder))?;
+            std::fs::File::open(&self.folder)?.sync_all()
+        };
+        let stored =
+            place().map_err(|error| failed(reason(&error))).and_then(|()| record.save(&folder));
+        let entry = stored
+            .and_then(|()| super::load(&self.state, &folder).map_err(failed))
+            .inspect_err(|_| self.remove_folder(&folder))?;
+        Ok(Arc::clone(entries.entry(record.name.clone()).or_insert(Arc::new(entry))))
+    }
+}
+
+impl Entry {
+    /// The same in every run and on every host.
+    pub(crate) fn id(&self) -> u64 {
+        record::id_of(&self.folder).unwrap_or(0)
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        self.lock().record.clone()
+    }
+
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.replicated_files.is_some()
+    }
+
+    /// Whether its node is stopping. The next home must take that for a loss, not for the program's own end.
+    pub(crate) fn ends_with_node(&self) -> bool {
+        self.lock().node_stops
+    }
+
+    /// Whether it may start on fewer nodes than it was created with, because one is lost or drained.
+    pub(crate) fn may_shrink(&self) -> bool {
+        let is_moving = checkpoints::being_restored(&self.files())
+            .is_some_and(|it| !checkpoints::has_files(&it));
+        is_moving || self.is_replicated() && self.lock().record.exit.is_some()
+    }
+
+    /// The paths in its writable layer that fail their checksums or have damaged marks.
+    pub(crate) fn damaged_files(&self) -> Vec<Vec<u8>> {
+        let found =
+            HostTree::check(&portable::tree(&self.record(), self.files())).unwrap_or_default();
+        found.findings.into_iter().map(|finding| finding.path).collect()
+    }
+
+    /// Applies its restart policy after the loss of its former home.
+    pub(crate) fn fail_over(self: &Arc<Self>, host: &Arc<Host>, from: &str) -> Result<(), Failure> {
+        let mut state = self.lock();
+        let lost = Exit {
+            code: EXIT_KILLED,
+            error: Some(format!("its home, node {from}, was lost")),
+            at: seconds(),
+        };
+        state.record.exit = state.record.exit.take().or(state.record.ending.take()).or(Some(lost));
+        self.save(&state);
+        drop(state);
+        match self.record() {
+            record if restarts_after_loss(&record) => self.revive(host),
+            record if record.detached.remove_at_end => host.remove_detached(self),
+            _ => Ok(()),
+        }
+    }
+
+    /// Delays an automatic start that would fail for want of a lease, so that it does not count as a restart.
+    pub(super) fn await_lease(&self, host: &Host) {
+        let needs_lease = host.membership().is_some()
+            && Settings::of(&self.options().0).is_ok_and(|it| it.needs_fence());
+        while needs_lease
+            && host.lease() < dvs_replica::fence::MIN_LEASE
+            && !host.is_stopping()
+            && !self.lock().asked
+        {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Saves its processes below `folder`, if it has any, and ends its run without applying the restart policy.
+    pub(crate) fn suspend(&self, host: &Host, folder: &Path) -> Result<(), Error> {
+        let asked = self.ask_to_end(true);
+        if let Ok(home) = host.home(&self.name()) {
+            home.suspend(folder).inspect_err(|_| self.cancel_end())?;
+        }
+        let late =
+            || Failure::new(format!("container {} has not ended; see: dvs ls", self.name())).into();
+        self.wait_ended(asked, END_TIMEOUT).then_some(()).ok_or_else(late)
+    }
+
+    /// Starts it with the processes that [`Entry::suspend`] has saved, or anew if there were none.
+    pub(crate) fn resume(self: &Arc<Self>, host: &Arc<Host>, folder: &Path) -> Result<(), Failure> {
+        self.lock().checkpoint = match Opened::new(folder, checkpoints::MOVING) {
+            Err(error) if error.kind == dvs_api::ErrorKind::NotFound => None,
+            opened => Some(opened?),
+        };
+        let began = self.begin(host, true);
+        self.lock().checkpoint = None;
+        began.map(drop)
+    }
+
+    /// Links the files of its output into a folder.
+    pub(crate) fn link_output(&self, folder: &Path) -> std::io::Result<()> {
+        let mut files =
+            ["output", "output.1"].into_iter().filter(|name| self.folder.join(name).exists());
+        files.try_for_each(|name| std::fs::hard_link(self.folder.join(name), folder.join(name)))
+    }
+
+    /// The node that an unfinished move may have given it to.
+    pub(crate) fn destination(&self) -> Option<String> {
+        std::fs::read_to_string(self.folder.join(DESTINATION)).ok()
+    }
+
+    pub(crate) fn set_destination(&self, node: Option<&str>) -> Result<(), Failure> {
+        let stored = node.map_or_else(
+            || durable::remove(&self.folder, DESTINATION),
+            |node| durable::replace(&self.folder, DESTINATION, node.as_bytes()),
+        );
+        stored
+            .map_err(|error| Failure::new(format!("{}: {}", self.folder.display(), reason(&error))))
+    }
+}

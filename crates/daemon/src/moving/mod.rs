@@ -1,0 +1,73 @@
+//! Moves the home of a detached container, with its files, output and processes.
+//!
+//! Files are copied while it runs. Its processes are then saved, the rest is copied, and the destination resumes them.
+//! If that fails, they resume at the source.
+
+pub(crate) mod arrival;
+mod departure;
+
+use crate::state::Host;
+use dvs_api::protocol::{Failure, Text};
+use dvs_store::folders::{private_folder, remove_tree};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// A folder that moves.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Part {
+    /// The writable layer, unless it is replicated.
+    Layer,
+    /// An anonymous volume that is not replicated.
+    Volume(String),
+    /// The output and the process images.
+    Bundle,
+}
+
+/// What the source sends after its request. Only append variants.
+#[derive(Serialize, Deserialize)]
+enum Step {
+    /// The folder's stream follows.
+    Folder(Part),
+    /// The destination is the home now. Reply: `()`, or the failure after which the source is the home again.
+    Commit { from: u16, record: Text, start: bool },
+}
+
+/// The temporary folder of one move.
+struct Workspace(PathBuf);
+
+impl Workspace {
+    fn create(host: &Host, id: u64) -> Result<Workspace, Failure> {
+        let workspace = Workspace(folder(host).join(format!("{id:016x}")));
+        private_folder(&workspace.path(&Part::Bundle)).map(|()| workspace)
+    }
+
+    fn path(&self, part: &Part) -> PathBuf {
+        match part {
+            Part::Layer => self.0.join("files/root"),
+            Part::Volume(name) => self.0.join("volumes").join(name),
+            Part::Bundle => self.0.join("bundle"),
+        }
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        remove_tree(&self.0)
+            .unwrap_or_else(|error| log::warn!("cannot remove {}: {error}", self.0.display()));
+        // This fails while there are other moves.
+        let _ = self.0.parent().map(std::fs::remove_dir);
+    }
+}
+
+fn folder(host: &Host) -> PathBuf {
+    host.config().state.join(format!("moves-{}", host.config().name))
+}
+
+/// Removes what the moves of a crashed daemon have left.
+pub(crate) fn clean(host: &Host) {
+    if host.config().session.is_none()
+        && let Err(error) = remove_tree(&folder(host))
+    {
+        log::warn!("cannot remove {}: {error}", folder(host).display());
+    }
+}

@@ -1,0 +1,75 @@
+//! Holds this host's backups of other homes' files.
+
+use super::disk_error;
+use crate::state::Host;
+use dvs_api::Failure;
+use dvs_api::replication::{Kind, Placement, Update};
+use dvs_api::settings::Settings;
+use dvs_api::sync::lock;
+use dvs_store::replicas::LocalCopy;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+impl Host {
+    /// Accepts the stream of an epoch on `socket`, unless the cluster or the copy knows a newer one.
+    pub(super) fn accept_stream(
+        self: &Arc<Self>,
+        (id, epoch): (u64, u64),
+        is_root: bool,
+        socket: &Arc<UnixStream>,
+    ) -> Result<LocalCopy, Failure> {
+        self.check_same_privileges(is_root)?;
+        let is_new = !self.fresh_catalog()?.get(id)?.holders.contains(&self.node());
+        if is_new && self.standings.own().drained {
+            return Err(Failure::new(format!(
+                "it is drained: dvs node resume {}",
+                self.config().name
+            )));
+        }
+        let slot = self.replication.slot(id);
+        slot.postpone();
+        let placement = self.place(id, Update::Hold(epoch))?;
+        let mut copy = self.open_copy(&placement)?;
+        if copy.description().epoch > epoch || placement.home == self.node() {
+            return Err(Failure::new(format!("{placement} is in a newer epoch")));
+        }
+        *lock(&slot.incoming) = Arc::downgrade(socket);
+        let image = match placement.kind {
+            Kind::Container => {
+                Settings::of(&self.fetch_record(&placement)?.options)?.image.map(|it| it.id)
+            }
+            Kind::Volume => None,
+        };
+        copy.update(|it| (it.epoch, it.image) = (epoch, image)).map_err(disk_error(&placement))?;
+        Ok(copy)
+    }
+
+    /// A rootless daemon stores owners in another way.
+    pub(crate) fn check_same_privileges(&self, is_root: bool) -> Result<(), Failure> {
+        if is_root == (dvs_store::folders::own_uid() == 0) {
+            return Ok(());
+        }
+        Err(Failure::new(
+            "files cannot pass between a root daemon and a rootless one; run both in the same way",
+        ))
+    }
+
+    /// Deletes this host's copy, if `is_wanted` rejects the placement as it is once the copy is locked.
+    pub(super) fn discard_copy(
+        self: &Arc<Self>,
+        placement: &Placement,
+        is_wanted: impl Fn(&Placement, &LocalCopy) -> bool,
+    ) -> Result<(), Failure> {
+        let copy = self.open_copy(placement)?;
+        if self
+            .fresh_catalog()?
+            .placements
+            .get(&placement.id)
+            .is_some_and(|it| !is_wanted(it, &copy))
+        {
+            copy.remove().map_err(disk_error(placement))?;
+            self.place(placement.id, Update::Release)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! Creates replicated folders, and changes their homes. Callers hold the slot's operation.
+
+use super::disk_error;
+use crate::shim::Remote;
+use crate::state::Host;
+use dvs_api::protocol::{Failure, Text};
+use dvs_api::replication::{Kind, MAX_COPIES, Placement, ReplicationRequest, Update};
+use dvs_api::sync::lock;
+use dvs_replica::session::Session;
+use dvs_store::replicas::LocalCopy;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Fewest hosts of which a majority survives the loss of one.
+const MIN_HOSTS: usize = 3;
+/// How long the previous user of a copy may take to close it.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request waits for another host to take an orphan over.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Host {
+    /// Registers an empty folder with this host as its home, and returns when all its copies exist.
+    pub(super) fn create_copies(
+        self: &Arc<Self>,
+        new: Placement,
+        record: Text,
+    ) -> Result<(), Failure> {
+        self.check_new(&new)?;
+        let mut copy = self.open_copy(&new)?;
+        let created = copy.update(|it| it.is_complete = true).map_err(disk_error(&new));
+        let created = created
+            .and_then(|()| self.place(new.id, Update::Create(Box::new(new.clone()), record)));
+        let placement = created.inspect_err(|_| drop(copy.remove()))?;
+        let complete = || {
+            let session = Session::open(&self.config().folder, copy, &placement, None, || {})?;
+            session.await_backups(|_| true, None)
+        };
+        complete().inspect_err(|_| drop(self.place(new.id, Update::Remove)))
+    }
+
+    fn check_new(self: &Arc<Self>, new: &Placement) -> Result<(), Failure> {
+        let (copies, needed) = (new.copies, MIN_HOSTS.max(new.copies.into()));
+        dvs_api::names::check(new.kind.word(), &new.name)?;
+        if !(2..=MAX_COPIES).contains(&copies) {
+            return Err(Failure::new(format!(
+                "--copies {copies}: give a number from 2 to {MAX_COPIES}"
+            )));
+        }
+        let catalog =
+            if self.membership().is_some() { self.fresh_catalog()? } else { Arc::default() };
+        let usable = catalog
+            .live
+            .iter()
+            .filter(|it| new.allowed.is_empty() || new.allowed.contains(it))
+            .count();
+        if catalog.hosts.len() < needed {
+            return Err(Failure::new(format!(
+                "--copies {copies} needs a cluster of {needed} hosts, so that a majority outlives any one, and this one has {}; add hosts: dvs node add HOST",
+                catalog.hosts.len().max(1)
+            )));
+        }
+        if usable < copies.into() {
+            return Err(Failure::new(format!(
+                "--copies {copies}: only {usable} hosts are up and allowed; ask for fewer copies, or see: dvs cluster status"
+            )));
+        }
+        let has_it = |node: &&String| {
+            self.connect_to(node).and_then(|it| {
+                it.replication(ReplicationRequest::HasLocal(new.kind, new.name.clone()))
+            }) == Ok(true)
+        };
+        // A new container holds its name here already.
+        let asked = catalog.hosts.iter().filter(|(node, _)| {
+            catalog.live.contains(node) && (new.kind == Kind::Volume || **node != self.node())
+        });
+        match dvs_pool::each(&Vec::from_iter(asked.map(|it| it.1)), |node| {
+            Some(*node).filter(has_it)
+        })
+        .into_iter()
+        .flatten()
+        .next()
+        {
+            Some(node) => Err(Failure::new(format!(
+                "node {node} has a {new} that is not replicated; choose another name, or remove that one"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The container that uses a replicated folder on this host.
+    pub(super) fn user_of(&self, id: u64) -> Option<Arc<Remote>> {
+        self.shims().get(self.replication.slot(id).user()?)
+    }
+
+    /// Locks this host's copy, unless a container uses it.
+    pub(super) fn open_copy(&self, placement: &Placement) -> Result<LocalCopy, Failure> {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        loop {
+            if let Some(user) = self.user_of(placement.id) {
+                let (user, node) = (user.name(), &self.config().name);
+                return Err(Failure::new(format!(
+                    "{placement} is in use by container {user} on node {node}; first: dvs stop {node}/{user}"
+                )));
+            }
+            self.replication.slot(placement.id).reserve();
+            match LocalCopy::open(&self.config().state, placement.id) {
+                Err(error)
+                    if error.kind() == std::io::ErrorKind::WouldBlock
+                        && Instant::now() < deadline =>
+                {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                opened => return opened.map_err(disk_error(placement)),
+            }
+        }
+    }
+
+    /// Opens a session in the daemon, for files that no container uses.
+    pub(super) fn open_session(self: &Arc<Self>, id: u64) -> Result<Session, Failure> {
+        let copy = self.open_copy(&self.own_placement(id)?)?;
+        Session::open(&self.config().folder, copy, &self.own_placement(id)?, None, || {})
+    }
+
+    /// The current placement, if this host is its home.
+    pub(crate) fn own_placement(self: &Arc<Self>, id: u64) -> Result<Placement, Failure> {
+        let catalog = self.fresh_catalog()?;
+        match catalog.get(id)? {
+            placement if placement.home == self.node() => Ok(placement.clone()),
+            other => Err(Failure::new(format!(
+                "the home of {other} is now node {}; try again",
+                catalog.name_of(other.home)
+            ))),
+        }
+    }
+
+    /// Makes this host the home of an orphan. With `force`, its copy may be stale or half updated.
+    pub(super) fn claim(self: &Arc<Self>, orphan: &Placement, force: bool) -> Result<(), Failure> {
+        let mut copy = self.open_copy(orphan)?;
+        if !(copy.description().is_complete || force && copy.description().epoch > 0) {
+            return Err(Failure::new(format!(
+                "node {} has no copy of {orphan}; see: dvs copies ls",
+                self.config().name
+            )));
+        }
+        let Placement { epoch, .. } =
+            self.place(orphan.id, Update::Claim { epoch: orphan.epoch, force })?;
+        let position = copy.position();
+        copy.set_position(position)
+            .and_then(|()| copy.update(|it| (it.epoch, it.is_complete) = (epoch, true)))
+            .map_err(disk_error(orphan))?;
+        if orphan.home != self.node() {
+            let from = self.replication.catalog().name_of(orphan.home);
+            self.events().tell(
+                "failover",
+                &orphan.argument(),
+                vec![("from".into(), from), ("epoch".into(), epoch.to_string())],
+            );
+        }
+        Ok(())
+    }
+
+    /// Has the running container that uses a folder give a host a copy of it, and waits for that.
+    pub(crate) fn invite(self: &Arc<Self>, id: u64, node: u16) -> Result<(), Failure> {
+        let (slot, mut failing_since) = (self.replication.slot(id), Instant::now());
+        *lock(&slot.invited) = Some(node);
+        while self.user_of(id).is_some() && !self.is_stopping() {
+            match slot.activity().and_then(|mut it| it.backups.remove(&node)) {
+                Some(status) if status.is_current => break,
+                Some(status) if status.error.is_none() || status.is_resyncing => {
+                    failing_since = Instant::now();
+                }
+                status if failing_since.elapsed() > TAKEOVER_TIMEOUT => {
+                    let why = status
+                        .and_then(|it| it.error)
+                        .unwrap_or("it is lost or not allowed".into());
+                    return Err(Failure::new(format!(
+                        "node {} cannot hold a copy: {why}",
+                        self.name_of(node)
+                    )));
+                }
+                _ => {}
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Brings another host's copy of an unused folder up to date, and makes that host the home.
+    pub(crate) fn hand_over(self: &Arc<Self>, id: u64, to: u16) -> Result<(), Failure> {
+        // The container that uses it must not act on the invitation.
+        drop(self.open_copy(&self.own_placement(id)?)?);
+        *lock(&self.replication.slot(id).invited) = Some(to);
+        let session = self.open_session(id)?;
+        session.await_invited(to)?;
+        let _locked = session.close();
+        self.place(id, Update::Transfer { epoch: session.placement().epoch, to }).map(drop)
+    }
+
+    /// Makes this host the home of a volume.
+    pub(super) fn acquire(self: &Arc<Self>, id: u64) -> Result<Placement, Failure> {
+        let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        loop {
+            let catalog = self.fresh_catalog()?;
+            let placement = catalog.get(id)?;
+            let attempt = match placement {
+                Placement { is_orphaned: false, home, .. } if *home == self.node() => {
+                    return Ok(placement.clone());
+                }
+                Placement { is_orphaned: false, home, .. } => {
+                    match self.connect_to(&catalog.name_of(*home)) {
+                        Ok(client) => Ok(client
+                            .replication::<()>(ReplicationRequest::HandOver(id, self.node()))?),
+                        // It may be about to be declared lost.
+                        Err(failure) => Err(failure),
+                    }
+                }
+                _ if placement.in_sync.contains(&self.node()) => self.claim(placement, false),
+                _ if catalog.available(placement) == 0 => {
+                    return Err(catalog.unavailable(placement));
+                }
+                _ => Err(Failure::new(format!(
+                    "no host has taken {placement} over; see: dvs copies ls"
+                ))),
+            };
+            match attempt {
+                Err(failure) if Instant::now() > deadline => return Err(failure),
+                Err(_) => std::thread::sleep(Duration::from_millis(100)),
+                Ok(()) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Answers [`ReplicationRequest`]s.
+
+use crate::control::Answers;
+use crate::moving;
+use crate::state::Host;
+use dvs_api::protocol::{Response, Text};
+use dvs_api::replication::{Catalog, Comparison, Kind, Placement, ReplicationRequest};
+use dvs_api::sync::lock;
+use dvs_api::wire::WireError;
+use dvs_api::{Error, ErrorKind};
+use dvs_store::{folders, volumes};
+use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(crate) fn serve(
+    host: &Arc<Host>,
+    request: ReplicationRequest,
+    stream: &UnixStream,
+    answers: &Answers,
+) -> Result<(), WireError> {
+    match request {
+        ReplicationRequest::Receive { id, epoch, is_root } => {
+            let socket = Arc::new(stream.try_clone()?);
+            let mut copy = match host.accept_stream((id, epoch), is_root, &socket) {
+                Ok(copy) => copy,
+                Err(failure) => return answers.reply(Err(failure.into())),
+            };
+            answers.reply(Ok(Response::replication(&copy.position())))?;
+            let ended = dvs_replica::backup::receive(&socket, &mut copy);
+            host.replication.slot(id).postpone();
+            Ok(ended?)
+        }
+        ReplicationRequest::Arrive(id, record) => {
+            moving::arrival::serve(host, (id, &record), stream, answers)
+        }
+        other => answers.reply(answer(host, other)),
+    }
+}
+
+fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Error> {
+    use ReplicationRequest as Request;
+    let (known, begin) = (host.replication.catalog(), |id| host.replication.slot(id).begin());
+    Ok(match request {
+        Request::Catalog => {
+            // Commands of a cluster without copies do not wait for its leader.
+            let refresh = !known.placements.is_empty() && !host.lease().is_zero();
+            let fresh = refresh.then(|| host.fresh_catalog().ok()).flatten();
+            Response::replication(
+                &*fresh.unwrap_or_else(|| Arc::new(Catalog { revision: 0, ..(*known).clone() })),
+            )
+        }
+        Request::Update(id, update) => Response::replication(&host.place(id, update)?),
+        Request::Lease => Response::replication(&host.lease()),
+        Request::Report(id, activity) => {
+            let slot = host.replication.slot(id);
+            *lock(&slot.report) = Some((Instant::now(), activity));
+            let placements = known
+                .placements
+                .get(&id)
+                .filter(|_| known.revision > 0)
+                .map(|it| (id, it.clone()))
+                .into_iter()
+                .collect();
+            let part = Catalog {
+                revision: known.revision,
+                placements,
+                live: known.live.clone(),
+                hosts: known.hosts.clone(),
+            };
+            Response::replication(&(part, *lock(&slot.invited)))
+        }
+        Request::Activities => Response::replication(&BTreeMap::from_iter(
+            lock(&host.replication.slots)
+                .iter()
+                .filter_map(|(id, slot)| Some((*id, slot.activity()?))),
+        )),
+        Request::CreateVolume(name, copies) => {
+            let id = folders::fresh_number(host.node().into());
+            let _operation = begin(id)?;
+            host.create_copies(
+                Placement { id, kind: Kind::Volume, name, copies, ..Placement::default() },
+                Text::default(),
+            )?;
+            Response::replication(&id)
+        }
+        Request::HasLocal(Kind::Volume, name) => {
+            Response::replication(&volumes::all(&host.config().state)?.contains(&name))
+        }
+        Request::HasLocal(kind, name) => Response::replication(
+            &(known.named(kind, &name).is_none() && host.check_name_is_free(&name).is_err()),
+        ),
+        Request::Remove(id) => Response::replication(&host.unregister(id)?),
+        Request::HandOver(id, to) => {
+            Response::replication(&begin(id).map(|_operation| host.hand_over(id, to))??)
+        }
+        Request::Promote(id, force) => {
+            Response::replication(&begin(id).map(|_operation| promote(host, id, force))??)
+        }
+        Request::Check(id) => Response::replication(&check(host, id)?),
+        Request::Move(container, to) => Response::replication(&host.move_home(&container, &to)?),
+        Request::Settle(id) => {
+            Response::replication(&begin(id).map(|_operation| host.detached().by_id(id).is_some())?)
+        }
+        Request::Receive { .. } | Request::Arrive(..) => {
+            return Err(ErrorKind::InvalidInput.error("this request needs its connection"));
+        }
+    })
+}
+
+fn promote(host: &Arc<Host>, id: u64, force: bool) -> Result<(), Error> {
+    let catalog = host.fresh_catalog()?;
+    let placement = catalog.get(id)?;
+    Ok(match (catalog.available(placement), placement.kind) {
+        (0, _) if !force => Err(catalog.unavailable(placement)),
+        (0, _) => host.take_over(placement, true),
+        (_, Kind::Volume) => host.acquire(id).map(drop),
+        (_, Kind::Container) => host.take_over(placement, false),
+    }?)
+}
+
+fn check(host: &Arc<Host>, id: u64) -> Result<Comparison, Error> {
+    let damaged = host.detached().by_id(id).map(|entry| entry.damaged_files()).unwrap_or_default();
+    Ok(match host.user_of(id) {
+        Some(user) => user.check_copies(id, damaged),
+        None => host
+            .replication
+            .slot(id)
+            .begin()
+            .map(|_operation| host.open_session(id)?.check(&damaged))?,
+    }?)
+}
