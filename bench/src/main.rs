@@ -7,6 +7,7 @@ mod cable;
 mod commands;
 mod consensus;
 mod endpoints;
+mod failover;
 mod farms;
 mod figures;
 mod file_peers;
@@ -103,6 +104,12 @@ enum What {
         #[arg(value_parser = consensus::PARTS)]
         parts: Vec<String>,
     },
+    /// Replicated files beside one copy and GlusterFS, and the time that a fail-over or a move takes (root).
+    Failover {
+        /// Which parts; all if none is named.
+        #[arg(value_parser = failover::PARTS)]
+        parts: Vec<String>,
+    },
     /// Pulling, starting and building OCI images; podman and buildah beside them.
     Images {
         /// Only these parts [default: all].
@@ -194,6 +201,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
         What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
+        What::Failover { parts } => failover::measure(&bench, parts, rounds(5), &mut report)?,
         What::Consensus { parts } => consensus::measure(&bench, parts, rounds(7), &mut report)?,
         What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
@@ -234,6 +242,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             ipc::measure(&bench, rounds(5), &mut report)?;
             endpoints::measure(rounds(7), &mut report)?;
             guests::measure(&bench, rounds(5), &mut report)?;
+            failover::measure(&bench, &[], rounds(3), &mut report)?;
             consensus::measure(&bench, &[], rounds(3), &mut report)?;
             images::measure(&bench, &[], rounds(1).min(3), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;

@@ -4,7 +4,7 @@ use crate::world::World;
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
-fn scenario(words: &[&str]) {
+pub(crate) fn scenario(words: &[&str]) {
     needs_python!();
     let world = World::new();
     // A pipe would stay open as long as any process that a failed scenario has left.

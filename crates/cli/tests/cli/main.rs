@@ -11,6 +11,7 @@ mod detached;
 mod elasticity;
 mod endpoints;
 mod error_kinds;
+mod failover;
 mod faults;
 mod files;
 mod forms;

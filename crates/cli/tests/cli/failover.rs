@@ -1,0 +1,48 @@
+//! Replication, fail-over and moves of a home. The scenarios are the scripts in `tests/failover`.
+
+use crate::images::scenario;
+
+#[test]
+fn a_container_outlives_its_home() {
+    scenario(&["../failover/containers"]);
+}
+
+#[test]
+fn a_rootless_container_outlives_its_home() {
+    scenario(&["../failover/containers", "rootless"]);
+}
+
+#[test]
+fn two_homes_never_both_act() {
+    scenario(&["../failover/fencing"]);
+}
+
+#[test]
+fn volumes_are_rebuilt_and_repaired() {
+    scenario(&["../failover/volumes"]);
+}
+
+#[test]
+fn redis_outlives_the_drain_of_each_host() {
+    scenario(&["../failover/moving"]);
+}
+
+#[test]
+fn a_rootless_redis_outlives_the_drain_of_each_host() {
+    scenario(&["../failover/moving", "rootless"]);
+}
+
+#[test]
+fn postgres_loses_no_commit() {
+    scenario(&["../failover/postgres"]);
+}
+
+#[test]
+fn ext4_survives_on_a_replicated_disk() {
+    scenario(&["../failover/disk"]);
+}
+
+#[test]
+fn the_tour_runs() {
+    scenario(&["../../examples/failover/tour"]);
+}

@@ -1,0 +1,86 @@
+# shellcheck shell=bash disable=SC2154 # The caller sets top.
+# A cluster whose hosts are network namespaces, and its faults. The tests, the benchmark and the tour use it, inside
+# the namespaces of tests/images/run. Host N has the address 10.77.0.N, and the caller has 10.77.0.100.
+
+at() { DVS_RUN_DIR=$top/run$1 DVS_STATE_DIR=$top/state$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
+on() { at "$1" dvs "${@:2}"; }
+make_cluster() {
+    host_count=$1
+    export DVS_LOG=info
+    ip link add hub up type bridge
+    ip address add 10.77.0.100/24 dev hub
+    for host in $(seq "$1"); do
+        ip netns add "$host"
+        ip link add "port$host" up master hub type veth peer name eth0 netns "$host"
+        at "$host" sh -c "ip link set lo up && ip link set eth0 up && ip address add 10.77.0.$host/24 dev eth0"
+        if ((host == 1)); then on 1 node start --listen 10.77.0.1; else join "$host" 1; fi >/dev/null
+    done
+    await_cluster
+}
+join() { on "$2" node token | on "$1" node join --name "n$1" --token-file -; }
+await_cluster() {
+    local host
+    eventually holds '.warnings == [] and (.voters | length) >= 3 and all(.hosts[]; .state == "live")' on 1 cluster status --json
+    for host in $(seq "$host_count"); do eventually holds 'all(.reached)' on "$host" node ls --json; done
+}
+next() { echo $(($1 % host_count + 1)); }
+
+# Faults. A host's processes are those in its namespace, which only the functions above enter.
+pids() { ip netns pids "$1" | xargs -r ps -o pid=,comm= -p | awk -v name="${2:-.}" '$2 ~ name { print $1 }'; }
+signal() { pids "$1" "${3:-}" | xargs -r kill "-$2" 2>/dev/null || true; } # HOST SIGNAL [PATTERN]
+cable() { ip link set "port$1" "$2"; }
+is_dead() { signal "$1" KILL; [ -z "$(pids "$1")" ]; }
+crash() { signal "$1" STOP; eventually is_dead "$1"; }
+pull_plug() { cable "$1" down; crash "$1"; }
+wipe() { rm -rf "$top/state$1"/{replicas,kept,images}; }
+boot() { cable "$1" up; on "$1" node start >/dev/null; }
+# Cuts a host off from the others, but not from the caller.
+isolate() { # HOST add|delete
+    local other
+    for other in $(seq "$host_count"); do ((other == $1)) || at "$1" ip route "$2" blackhole "10.77.0.$other"; done
+}
+
+# These take the host that is asked, and the name of a replicated container or volume.
+placement() { on "$1" copies ls --json 2>/dev/null | jq -ecr ".[] | select(.name == \"$2\") | $3"; }
+home() { placement "$1" "$2" '.home[1:]'; }
+await_healthy() { eventually placement "$1" "$2" '.state == "healthy" and .home != null'; }
+await_running() { eventually holds '.[0].state == "running"' on "$1" inspect "$2"; }
+await_failover() { eventually placement "$1" "$2" ".home != null and .home != \"n$3\""; await_running "$1" "$2"; } # ... FORMER_HOME
+folder() { echo "$top/state$1/replicas/$(placement "$1" "$2" .id)/files/root"; }
+
+# Images, which only host 1 gets.
+provide() { DVS_RUN_DIR=$top/run1 DVS_STATE_DIR=$top/state1 load "$1" && rm -r "$1"; }
+provide_redis() {
+    take redis /usr/bin/redis-{server,cli}
+    add_layer base redis redis
+    umoci config --image oci:redis --config.volume /data --config.workingdir /data
+    provide redis
+}
+provide_postgres() {
+    pg=$(printf '%s\n' /usr/lib/postgresql/*/bin/initdb | tail -n 1) pg=${pg%/bin/initdb}
+    take postgres "$pg"/bin/{postgres,initdb} "$pg"/lib/{plpgsql,dict_snowball,amcheck}.so "${pg/lib/share}" /usr/share/zoneinfo/UTC
+    install -d -o 999 -m 700 postgres/data
+    install /dev/stdin postgres/start <<'END'
+#!/bin/sh -e
+if [ ! -e /data/PG_VERSION ]; then
+    initdb --no-sync --data-checksums -U postgres -A trust /data
+    echo 'host all all all trust' >>/data/pg_hba.conf
+    sync -f /data
+fi
+exec postgres -D /data -h 0.0.0.0 -k '' -c recovery_init_sync_method=syncfs
+END
+    add_layer base postgres postgres
+    umoci config --image oci:postgres --config.cmd /start --config.user app --config.stopsignal SIGINT --config.env "PATH=$pg/bin:/bin"
+    provide postgres
+    export PATH=$pg/bin:$PATH PGUSER=postgres PGCONNECT_TIMEOUT=2
+}
+
+# After a failure: prints the end of each log, and undoes what would hinder the clean-up.
+show_hosts() {
+    local host
+    for host in $(seq "${host_count:-0}"); do
+        signal "$host" CONT
+        tail -vn 30 "$top/run$host/nodes/n$host/log" || true
+        umount -l "$top/state$host/replicas" 2>/dev/null || true
+    done >&2
+}
