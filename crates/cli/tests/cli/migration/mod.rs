@@ -102,10 +102,11 @@ impl<'a> Guest<'a> {
     }
 }
 
-/// Moves a script's process ten times. The script must print `ok`.
-fn survives_ten_moves(options: &[&str], script: &str, migrate: &[&str]) -> Vec<Value> {
+/// Moves a script's process three times, or ten with `DVS_TEST_FULL`. The script must print `ok`.
+fn survives_moves(options: &[&str], script: &str, migrate: &[&str]) -> Vec<Value> {
     let cluster = Cluster::new("3");
-    let (ran, reports) = Guest::start(&cluster, options, script).travel(&ROUTE, migrate);
+    let moves = if std::env::var_os("DVS_TEST_FULL").is_some() { ROUTE.len() } else { 3 };
+    let (ran, reports) = Guest::start(&cluster, options, script).travel(&ROUTE[..moves], migrate);
     assert_eq!(ran.good(), "ok\n");
     cluster.end();
     reports
@@ -114,7 +115,7 @@ fn survives_ten_moves(options: &[&str], script: &str, migrate: &[&str]) -> Vec<V
 #[test]
 fn threads_signals_timers_and_descriptors_move() {
     needs_containers!();
-    let reports = survives_ten_moves(&[], "python3 state.py; exit", &[]);
+    let reports = survives_moves(&[], "python3 state.py; exit", &[]);
     let precopies = dvs_sys::features::Features::get().pagemap_scan;
     for report in reports {
         assert_eq!(report["processes"], 1);
@@ -126,26 +127,26 @@ fn threads_signals_timers_and_descriptors_move() {
 #[test]
 fn memory_that_changes_during_the_copy_arrives_intact() {
     needs_containers!();
-    survives_ten_moves(&[], "cc -O1 -pthread -o /tmp/memory memory.c && exec /tmp/memory", &[]);
+    survives_moves(&[], "cc -O1 -pthread -o /tmp/memory memory.c && exec /tmp/memory", &[]);
 }
 
 #[test]
 fn a_tree_moves_with_its_groups_zombies_and_shared_memory() {
     needs_containers!();
-    let reports = survives_ten_moves(&[], "python3 family.py tree; exit", &["--tree"]);
+    let reports = survives_moves(&[], "python3 family.py tree; exit", &["--tree"]);
     assert!(reports.iter().all(|report| report["processes"] == 4), "{reports:?}");
 }
 
 #[test]
 fn a_forked_worker_keeps_its_parent_pipes_shared_offset_and_locks() {
     needs_containers!();
-    survives_ten_moves(&[], "python3 family.py worker; exit", &[]);
+    survives_moves(&[], "python3 family.py worker; exit", &[]);
 }
 
 #[test]
 fn a_process_keeps_its_terminal() {
     needs_containers!();
-    survives_ten_moves(&[], "python3 family.py terminal; exit", &[]);
+    survives_moves(&[], "python3 family.py terminal; exit", &[]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Real programs, each moved ten times while it works.
 
-use super::survives_ten_moves;
+use super::survives_moves;
 use std::process::Command;
 
 fn moves(program: &str, options: &[&str], script: &str, migrate: &[&str]) {
@@ -11,7 +11,7 @@ fn moves(program: &str, options: &[&str], script: &str, migrate: &[&str]) {
         println!("SKIPPED: {program} is not installed");
         return;
     }
-    survives_ten_moves(options, script, migrate);
+    survives_moves(options, script, migrate);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn node_keeps_its_connections_and_takes_new_ones() {
 }
 
 #[test]
-fn a_threaded_jvm_program_moves_ten_times() {
+fn a_threaded_jvm_program_moves() {
     moves("javac", &[], "java -XX:TieredStopAtLevel=1 -Xmx64m Threads.java; exit", &[]);
 }
 
