@@ -40,6 +40,25 @@ for fault in isolated paused without-daemon; do
     await_healthy "$other" actor
     sort -nc seen
 done
+
+if [ "$DVS_TEST_FULL" ]; then
+    echo '== a partition outlasts the links, while every host is busy'
+    for host in 1 2 3; do on $host run -d --name busy --nodes 1 --image base -- sleep 1000; done
+    old=$(home 1 actor)
+    cable "$old" down && sleep 30 && cable "$old" up
+    await_cluster
+    await_healthy 1 actor
+    prints '["running",0]' query '.[0] | [.state, .restarts]' on "$old" inspect busy
+
+    echo '== all hosts stop at once'
+    run=$(tail -n 1 seen)
+    for step in STOP KILL; do for host in 1 2 3; do signal $host $step; done; done
+    for host in 1 2 3; do crash $host && boot $host; done
+    eventually grep -qx $((run + 1)) seen
+    await_cluster
+    await_healthy 1 actor
+    sort -nc seen
+fi
 on 1 rm -f actor
 
 echo '== a stale copy waits for the operator'

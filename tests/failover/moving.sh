@@ -56,3 +56,10 @@ for host in 1 2 3; do
 done
 on 1 rm -fv cache1 cache3
 eventually sh -c '[ -z "$(find "$0"/state?/kept "$0"/state?/volumes "$0"/state?/replicas "$0"/state?/moves-* -mindepth 1 2>/dev/null)" ]' "$top"
+
+echo '== between the nodes of one host, on the host image'
+dvs node start --count 2 >/dev/null
+env -C / dvs run -d --name local --nodes 1 -w /tmp -v notes:/notes -- sh -c 'echo $$ >/notes/pid; sleep 1000'
+eventually dvs exec local -- test -s /notes/pid
+says 0 '2 processes frozen' dvs migrate local --to n2
+prints sh dvs exec local -- sh -c 'cat /proc/$(cat /notes/pid)/comm'

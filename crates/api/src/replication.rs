@@ -12,6 +12,27 @@ use std::time::Duration;
 
 /// Most copies of one container or volume.
 pub const MAX_COPIES: u8 = 5;
+/// Fewest hosts of which a majority survives the loss of one.
+const MIN_HOSTS: usize = 3;
+
+/// Checks that a cluster of `hosts`, of which `usable` are up and allowed, has room for so many copies.
+pub fn check_room(copies: u8, hosts: usize, usable: usize) -> Result<(), Failure> {
+    let needed = MIN_HOSTS.max(copies.into());
+    let why = if !(2..=MAX_COPIES).contains(&copies) {
+        format!("must be from 2 to {MAX_COPIES}")
+    } else if hosts < needed {
+        format!(
+            "needs a cluster of {needed} hosts, for the copies and for a majority after a loss, and has {hosts}; add hosts: dvs node add HOST"
+        )
+    } else if usable < copies.into() {
+        format!(
+            "needs as many hosts that are up and allowed, and has {usable}; ask for fewer copies, or see: dvs cluster status"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!("--copies {copies} {why}")))
+}
 
 /// What is replicated. Each kind has its own names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

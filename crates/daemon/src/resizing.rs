@@ -17,6 +17,9 @@ impl Host {
         let invalid = |failure| ErrorKind::InvalidInput.wrap(failure);
         let entry = self.detached().get(name);
         if let Some(entry) = &entry {
+            if entry.is_replicated() && size.on.is_some() {
+                return Err(ErrorKind::Conflict.error(format!("--on: the hosts that may hold copies of {name} are fixed; create it again, or drain a host")));
+            }
             let (mut options, _) = entry.options();
             size.apply(&mut options).map_err(invalid)?;
             self.eligible(&Settings::of(&options)?.on).map_err(invalid)?;

@@ -164,7 +164,8 @@ fn change(
         _ if it.home != node && !it.is_orphaned => return Err("has another home"),
         Update::Remove => it.is_removed = true,
         Update::Claim { .. } if it.in_sync.contains(&node) => begin_epoch(it, node),
-        Update::Claim { force: true, .. } if it.holders.contains(&node) => {
+        Update::Claim { force: true, .. } => {
+            it.holders.insert(node);
             it.in_sync = [node].into();
             begin_epoch(it, node);
         }

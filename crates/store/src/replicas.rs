@@ -123,6 +123,12 @@ impl LocalCopy {
         self.folder.join("files/root")
     }
 
+    /// Whether the replicated folder has no entries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.root().read_dir().is_ok_and(|mut entries| entries.next().is_none())
+    }
+
     /// The staging folder.
     #[must_use]
     pub fn staging(&self) -> PathBuf {

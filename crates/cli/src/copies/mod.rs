@@ -67,11 +67,11 @@ pub(crate) fn count(word: &str) -> Result<u8, String> {
         .ok_or(format!("give a number from 1 to {MAX_COPIES}"))
 }
 
-/// This host's daemon, for something new with `--copies`.
-pub(crate) fn member() -> Result<dvs_api::client::Client, Failure> {
-    hosts::member().map_err(|failure| {
-        Failure::new(format!("--copies needs a cluster of 3 hosts or more: {failure}"))
-    })
+/// Refuses `--copies` on too few hosts, before anything is started or replaced.
+pub(crate) fn check_room(copies: Option<u8>) -> Result<(), Failure> {
+    let Some(copies) = copies else { return Ok(()) };
+    let hosts = members::others().len() + 1;
+    dvs_api::replication::check_room(copies, hosts, hosts)
 }
 
 /// The catalog. It is empty outside a cluster, and the last known one while the daemon or the majority is missing.

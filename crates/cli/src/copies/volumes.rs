@@ -20,7 +20,8 @@ pub(crate) fn create(name: &str, copies: u8) -> Result<u64, Failure> {
     if let Some(existing) = catalog().named(Kind::Volume, name).filter(|it| it.copies == copies) {
         return Ok(existing.id);
     }
-    let client = super::member()?;
+    super::check_room(Some(copies))?;
+    let client = hosts::member()?;
     client.be_patient()?;
     client.replication(ReplicationRequest::CreateVolume(name.into(), copies))
 }

@@ -28,9 +28,6 @@ use std::os::fd::AsFd;
 pub(crate) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
     let (options, program, detached) = request(arguments)?;
     dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
-    if Settings::of(&options)?.copies.is_some() {
-        crate::copies::member()?;
-    }
     let client = node(arguments)?;
     run::warn_of_lowered(&client, arguments.life.ulimit.iter().map(String::as_str));
     let name = start(&client, options, program, detached)?;

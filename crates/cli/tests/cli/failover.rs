@@ -46,3 +46,8 @@ fn ext4_survives_on_a_replicated_disk() {
 fn the_tour_runs() {
     scenario(&["../../examples/failover/tour"]);
 }
+
+#[test]
+fn an_interrupted_move_leaves_one_home() {
+    scenario(&["../failover/interrupted"]);
+}

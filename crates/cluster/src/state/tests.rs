@@ -1,6 +1,6 @@
 use super::timers::{TICK, Timers};
 use super::*;
-use dvs_consensus::decode;
+use dvs_api::replication::Placement;
 use dvs_dvk::coordination::protocol::{MAX_VALUE, Reply};
 use dvs_dvk::coordination::{Error, EventKind, PutOptions};
 use dvs_sim::seeds;
@@ -8,6 +8,10 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 const TTL: Duration = Duration::from_secs(2);
+
+fn hex(bytes: Vec<u8>) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
 
 fn container(id: u64) -> Space {
     Space::Container { home: 1, id }
@@ -163,7 +167,6 @@ fn the_encoding_is_that_of_format_1() {
         Command::DropSpace(Space::Operator),
         Command::SetLostAfter(TTL),
     ];
-    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (log, mut state) = (hex(encode(&commands)), State::default());
     commands.into_iter().for_each(|command| drop(state.apply(command)));
     let mut stored = encode(&state);
@@ -175,5 +178,61 @@ fn the_encoding_is_that_of_format_1() {
             "000101090402000001010902016b010701000101000003016b000203020003010003010400050200",
             "0001030102000102000101010901016b016b0107020201010101020001016b0100016b010702008209820101010200"
         ]
+    );
+}
+
+fn place(state: &mut State, node: u16, update: Update) -> Result<Placement, String> {
+    decode(&state.apply(Command::Place(9, node, update))).unwrap()
+}
+
+/// Node 1 is the home, node 2 is in sync, and node 3 is stale.
+fn replicated_container() -> [Command; 7] {
+    let new = Placement { name: "db".into(), copies: 3, ..Placement::default() };
+    [
+        Command::LeaseHost(1, TTL),
+        Command::LeaseHost(2, TTL),
+        Command::LeaseHost(3, TTL),
+        Command::Place(9, 1, Update::Create(Box::new(new), "record".into())),
+        Command::Place(9, 2, Update::Hold(0)),
+        Command::Place(9, 3, Update::Hold(0)),
+        Command::Place(9, 1, Update::SetInSync { epoch: 0, serial: 1, backups: [2].into() }),
+    ]
+}
+
+#[test]
+fn only_a_copy_in_sync_succeeds_a_lost_home() {
+    let (mut state, claim) = (State::default(), |epoch, force| Update::Claim { epoch, force });
+    replicated_container().into_iter().for_each(|command| drop(state.apply(command)));
+    assert!(place(&mut state, 2, claim(0, true)).unwrap_err().contains("another home"));
+    state.apply(Command::Expire(vec![Holder::Host { node: 1, epoch: 1 }]));
+    assert!(place(&mut state, 3, claim(0, false)).unwrap_err().contains("no copy in sync"));
+    assert_eq!(place(&mut state, 2, claim(0, false)).map(|it| (it.home, it.epoch)), Ok((2, 1)));
+    assert!(place(&mut state, 3, Update::Hold(0)).unwrap_err().contains("newer epoch"));
+    state.placements.distrust(100);
+    assert!(place(&mut state, 2, claim(100, false)).is_err());
+    assert_eq!(place(&mut state, 3, claim(100, true)).unwrap().in_sync, [3].into());
+}
+
+#[test]
+fn keys_follow_a_moved_container_and_end_with_a_replicated_one() {
+    let mut state = State::default();
+    replicated_container().into_iter().for_each(|command| drop(state.apply(command)));
+    state.apply(Command::Keys(container(5), large("moved")));
+    let moved = state.keys.bytes();
+    state.apply(Command::Keys(Space::Container { home: ANY_HOME, id: 9 }, large("replicated")));
+    state.apply(Command::MoveSpace(container(5), Space::Container { home: 2, id: 5 }));
+    place(&mut state, 1, Update::Remove).unwrap();
+    assert_eq!((state.keys.containers_of(2), state.keys.bytes()), (vec![5], moved));
+}
+
+/// Logs and backups hold these bytes too.
+#[test]
+fn the_encoding_of_placements_is_that_of_format_2() {
+    let (log, mut state) = (encode(&replicated_container()), State::default());
+    replicated_container().into_iter().for_each(|command| drop(state.apply(command)));
+    assert_eq!(
+        hex([log, encode(&state.placements)].concat()),
+        "020102000202020002030200060901000000026462030000000000000000067265636f72640609020400060903\
+         04000609010300010102070109090002646203000100000201020103010203000109067265636f7264"
     );
 }

@@ -137,11 +137,11 @@ impl Host {
 
     /// Forgets a detached container that has ended.
     pub(crate) fn remove_detached(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<(), Failure> {
+        let name = entry.name();
+        let details = entry.details(false);
         if entry.is_replicated() {
             self.unregister(entry.id())?;
         }
-        let name = entry.name();
-        let details = entry.details(false);
         self.detached().remove(entry);
         if details.detached_options.remove_at_end {
             let state = &self.config().state;

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Most connections served at a time; more are closed at once.
-pub(crate) const MAX_CONNECTIONS: usize = 512;
+/// Most connections served at a time; more are closed at once. Each replicated container or volume holds up to two.
+pub(crate) const MAX_CONNECTIONS: usize = 2560;
 /// How long the other side may take to say hello.
 const HELLO_PATIENCE: Duration = Duration::from_secs(5);
 

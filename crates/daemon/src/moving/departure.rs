@@ -234,8 +234,15 @@ impl Departure<'_> {
                     .map_err(std::io::Error::other)?;
                 dvs_replica::send_folder(&self.socket, path)
             };
-            self.moved.bytes += send()
-                .map_err(|error| Failure::new(format!("copying its files: {}", reason(&error))))?;
+            self.moved.bytes += send().map_err(|error| {
+                let why = match error.kind() {
+                    std::io::ErrorKind::UnexpectedEof => {
+                        "the other host closed the connection".into()
+                    }
+                    _ => reason(&error),
+                };
+                Failure::new(format!("copying its files: {why}"))
+            })?;
         }
         Ok(())
     }

@@ -54,22 +54,18 @@ impl Host {
         ))
     }
 
-    /// Deletes this host's copy, if `is_wanted` rejects the placement as it is once the copy is locked.
-    pub(super) fn discard_copy(
-        self: &Arc<Self>,
-        placement: &Placement,
-        is_wanted: impl Fn(&Placement, &LocalCopy) -> bool,
-    ) -> Result<(), Failure> {
-        let copy = self.open_copy(placement)?;
-        if self
-            .fresh_catalog()?
-            .placements
-            .get(&placement.id)
-            .is_some_and(|it| !is_wanted(it, &copy))
-        {
-            copy.remove().map_err(disk_error(placement))?;
-            self.place(placement.id, Update::Release)?;
+    /// Deletes this host's copy if it is removed or replaced, and withdraws one that is unusable.
+    pub(super) fn discard_copy(self: &Arc<Self>, placement: &Placement) -> Result<(), Failure> {
+        let (copy, catalog) = (self.open_copy(placement)?, self.fresh_catalog()?);
+        let is_counted =
+            catalog.get(placement.id).is_ok_and(|it| it.in_sync.contains(&self.node()));
+        if is_counted && copy.description().is_complete {
+            return Ok(());
         }
-        Ok(())
+        // Files that have only lost their description may be the last ones.
+        if !is_counted || copy.is_empty() {
+            copy.remove().map_err(disk_error(placement))?;
+        }
+        self.place(placement.id, Update::Release).map(drop)
     }
 }

@@ -21,12 +21,14 @@ impl Host {
         result.map_err(Failure::new)
     }
 
-    /// Whether the cluster has declared a node lost, as far as this host can know.
+    /// Whether the cluster has declared a node lost, as far as this host can know. A fail-over must not wait for such
+    /// a node; a cluster without copies goes by its links alone.
     pub(crate) fn is_declared_lost(&self, node: u16) -> bool {
         let catalog = self.replication.catalog();
         let is_in_contact =
             || lock(&self.coordinator).as_ref().is_some_and(|it| it.is_in_contact());
         catalog.revision > 0
+            && !catalog.placements.is_empty()
             && catalog.hosts.contains_key(&node)
             && !catalog.live.contains(&node)
             && is_in_contact()

@@ -20,8 +20,7 @@ impl Host {
         dvs_runtime::preflight::check_replication(&self.config().state, &record.options)?;
         self.eligible(&on)?;
         let allowed = self
-            .replication
-            .catalog()
+            .await_first_leases()?
             .hosts
             .iter()
             .filter(|(_, name)| on.contains(name))
@@ -148,11 +147,9 @@ impl Host {
             let _operation = self.replication.slot(*id).begin()?;
             let placement = self.acquire(*id)?;
             let copy = self.open_copy(&placement)?;
-            let is_empty =
-                || copy.root().read_dir().is_ok_and(|mut entries| entries.next().is_none());
             if share.mode == ShareMode::ReadWrite
                 && settings.image.as_ref().is_some_and(|it| !it.no_copy.contains(&share.path))
-                && is_empty()
+                && copy.is_empty()
             {
                 let populate = |position: Option<_>| {
                     copy.set_position(None)?;
@@ -162,7 +159,7 @@ impl Host {
                         options.image.layers(),
                         &share.path,
                     )?;
-                    copy.set_position(position.filter(|_| is_empty()))
+                    copy.set_position(position.filter(|_| copy.is_empty()))
                 };
                 populate(copy.position()).map_err(disk_error(&placement))?;
             }

@@ -4,15 +4,13 @@ use super::disk_error;
 use crate::shim::Remote;
 use crate::state::Host;
 use dvs_api::protocol::{Failure, Text};
-use dvs_api::replication::{Kind, MAX_COPIES, Placement, ReplicationRequest, Update};
+use dvs_api::replication::{Kind, Placement, ReplicationRequest, Update};
 use dvs_api::sync::lock;
 use dvs_replica::session::Session;
 use dvs_store::replicas::LocalCopy;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Fewest hosts of which a majority survives the loss of one.
-const MIN_HOSTS: usize = 3;
 /// How long the previous user of a copy may take to close it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a request waits for another host to take an orphan over.
@@ -38,32 +36,29 @@ impl Host {
         complete().inspect_err(|_| drop(self.place(new.id, Update::Remove)))
     }
 
-    fn check_new(self: &Arc<Self>, new: &Placement) -> Result<(), Failure> {
-        let (copies, needed) = (new.copies, MIN_HOSTS.max(new.copies.into()));
-        dvs_api::names::check(new.kind.word(), &new.name)?;
-        if !(2..=MAX_COPIES).contains(&copies) {
-            return Err(Failure::new(format!(
-                "--copies {copies}: give a number from 2 to {MAX_COPIES}"
-            )));
+    /// The catalog, after hosts that have just joined have had a moment to get their leases.
+    pub(super) fn await_first_leases(
+        self: &Arc<Self>,
+    ) -> Result<Arc<dvs_api::replication::Catalog>, Failure> {
+        let (members, deadline) = (
+            crate::peers::membership(self)?.members().len(),
+            Instant::now() + Duration::from_secs(2),
+        );
+        while self.fresh_catalog()?.hosts.len() < members && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(50));
         }
-        let catalog =
-            if self.membership().is_some() { self.fresh_catalog()? } else { Arc::default() };
+        Ok(self.replication.catalog())
+    }
+
+    fn check_new(self: &Arc<Self>, new: &Placement) -> Result<(), Failure> {
+        dvs_api::names::check(new.kind.word(), &new.name)?;
+        let catalog = self.await_first_leases()?;
         let usable = catalog
             .live
             .iter()
             .filter(|it| new.allowed.is_empty() || new.allowed.contains(it))
             .count();
-        if catalog.hosts.len() < needed {
-            return Err(Failure::new(format!(
-                "--copies {copies} needs a cluster of {needed} hosts, so that a majority outlives any one, and this one has {}; add hosts: dvs node add HOST",
-                catalog.hosts.len().max(1)
-            )));
-        }
-        if usable < copies.into() {
-            return Err(Failure::new(format!(
-                "--copies {copies}: only {usable} hosts are up and allowed; ask for fewer copies, or see: dvs cluster status"
-            )));
-        }
+        dvs_api::replication::check_room(new.copies, catalog.hosts.len(), usable)?;
         let has_it = |node: &&String| {
             self.connect_to(node).and_then(|it| {
                 it.replication(ReplicationRequest::HasLocal(new.kind, new.name.clone()))
@@ -135,13 +130,17 @@ impl Host {
 
     /// Makes this host the home of an orphan. With `force`, its copy may be stale or half updated.
     pub(super) fn claim(self: &Arc<Self>, orphan: &Placement, force: bool) -> Result<(), Failure> {
-        let mut copy = self.open_copy(orphan)?;
-        if !(copy.description().is_complete || force && copy.description().epoch > 0) {
-            return Err(Failure::new(format!(
+        let exists = dvs_store::replicas::root(&self.config().state, orphan.id).exists();
+        let usable = exists
+            .then(|| self.open_copy(orphan))
+            .transpose()?
+            .filter(|it| it.description().is_complete || force && !it.is_empty());
+        let mut copy = usable.ok_or_else(|| {
+            Failure::new(format!(
                 "node {} has no copy of {orphan}; see: dvs copies ls",
                 self.config().name
-            )));
-        }
+            ))
+        })?;
         let Placement { epoch, .. } =
             self.place(orphan.id, Update::Claim { epoch: orphan.epoch, force })?;
         let position = copy.position();

@@ -83,9 +83,15 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
     let (slot, entry) = (host.replication.slot(placement.id), host.detached().by_id(placement.id));
     let (is_home, is_in_sync) =
         (placement.home == host.node(), placement.in_sync.contains(&host.node()));
+    let state = &host.config().state;
+    // A stream makes its copy incomplete just after an eviction that this catalog may lack.
     let is_missing = || {
-        replicas::describe(&replicas::folder(&host.config().state, placement.id))
-            .is_ok_and(|it| !it.is_complete)
+        if slot.is_receiving() {
+            replicas::root(state, placement.id).try_exists().is_ok_and(|exists| !exists)
+        } else {
+            replicas::describe(&replicas::folder(state, placement.id))
+                .is_ok_and(|it| !it.is_complete)
+        }
     };
     let needs_work = || {
         catalog.available(placement) > placement.copies.into()
@@ -104,7 +110,7 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
         _ if !placement.holders.contains(&host.node()) => return None,
         _ if placement.is_removed
             || is_replaced && slot.is_unused()
-            || is_in_sync && !slot.is_receiving() && is_missing() =>
+            || is_in_sync && is_missing() =>
         {
             Task::Discard
         }
@@ -128,9 +134,7 @@ fn execute(host: &Arc<Host>, id: u64, task: Task) -> Result<(), Failure> {
     };
     match task {
         Task::Retire => entry.map_or(Ok(()), |entry| host.retire(&entry)),
-        Task::Discard => host.discard_copy(placement, |now, copy| {
-            !now.is_removed && now.in_sync.contains(&host.node()) && copy.description().is_complete
-        }),
+        Task::Discard => host.discard_copy(placement),
         Task::TakeOver => host.take_over(placement, false),
         Task::Publish => entry.map_or(Ok(()), |entry| host.publish(&entry, None)),
         Task::Rebuild | Task::EndRebuild => {
