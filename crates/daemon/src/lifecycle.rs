@@ -207,6 +207,7 @@ impl Ready {
         }
         let listener = host.is_renewing().then_some(listener);
         host.end();
+        control::pending::await_replies();
         log::info!("node {} ends", host.config().name);
         if listener.is_none() {
             logging::remove(&folder.path);

@@ -1,6 +1,7 @@
 //! The daemon's end of a control connection: who may speak, what is asked, what is answered.
 
 pub(crate) mod handlers;
+pub(crate) mod pending;
 pub(crate) mod subscriptions;
 
 use crate::state::{Host, Served};
@@ -140,6 +141,7 @@ fn converse(
                 container.strip_prefix(&format!("{}/", host.config().name)).unwrap_or(container);
             *container = host.name_by_id(own).unwrap_or_else(|| own.to_owned());
         }
+        let _pending = pending::PendingReply::of(&request);
         match request {
             Request::Signal { .. } | Request::EndNow | Request::Detach => {
                 steer(&request, running.as_deref(), answers)?;
