@@ -122,7 +122,8 @@ impl Personality {
         leave_running: bool,
         mut complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
-        let deadline = Instant::now() + FREEZE_WINDOW;
+        // Starts at the first refusal, because gathering the processes can take longer than the whole wait.
+        let mut busy_since = None;
         loop {
             let others = self
                 .roots()
@@ -141,7 +142,9 @@ impl Personality {
                 Vec::from_iter([gather(pid)?].into_iter().chain(others.flat_map(gather)));
             let roots = Vec::from_iter(gathered.iter().map(|(process, _)| *process));
             match on_own_thread(|| self.save_trees(&roots, path, leave_running, &mut complete)) {
-                Err(Error::Busy(_)) if Instant::now() < deadline => {
+                Err(Error::Busy(_))
+                    if busy_since.get_or_insert_with(Instant::now).elapsed() < FREEZE_WINDOW =>
+                {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 result => return result,
