@@ -16,6 +16,9 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
+/// How long a removal waits for the other replicas to report and catch up, as after a change of leader.
+const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(1500);
+
 impl Coordinator {
     /// Makes a token valid for `uses` hosts and `life` seconds.
     pub fn add_token(self: &Arc<Self>, token: &Token, life: u64, uses: u32) -> Result<(), Failure> {
@@ -162,6 +165,7 @@ impl Coordinator {
     async fn withdraw_vote(&self, local: &Local, term: u64, node: u16) -> Option<bool> {
         let includes =
             |voters: &std::collections::BTreeSet<u64>| voters.iter().any(|id| node_of(*id) == node);
+        let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
         while includes(&local.replica.view().voters) {
             local.replica.refresh_view().await;
             local.replica.read_barrier().await?;
@@ -173,7 +177,8 @@ impl Coordinator {
                 &members,
             ) {
                 Some(step) => local.replica.reconfigure(step).await?,
-                None => return Some(false),
+                None if tokio::time::Instant::now() >= deadline => return Some(false),
+                None => tokio::time::sleep(CATCH_UP_TIMEOUT / 30).await,
             }
         }
         // A leader that removes itself leaves the rest to its successor.
