@@ -33,6 +33,7 @@ pub(crate) fn follow(
     keys: Option<DetachKeys>,
 ) -> Result<u8, Failure> {
     let signals = Signals::take()?;
+    let is_terminal = std::io::stdout().is_terminal();
     let mut line = Line::to(container)?;
     let request = ManageRequest::Attach { name: container.to_owned(), since };
     line.ask(Request::Manage(request), &[])?;
@@ -85,8 +86,13 @@ pub(crate) fn follow(
             match response {
                 Response::Manage(ManageResponse::Output(pieces)) => {
                     for piece in &pieces {
-                        if !form.write(piece)? {
-                            return Ok(0);
+                        match form.write(piece) {
+                            Ok(true) => {}
+                            // A terminal that hung up after the poll fails with EIO, and is no terminal any more.
+                            Err(_) if is_terminal && !std::io::stdout().is_terminal() => {
+                                return Ok(0);
+                            }
+                            other => return other.map(|_| 0),
                         }
                     }
                 }
