@@ -1,6 +1,6 @@
 //! The replicated log beside etcd, and the cost of a daemon in small and large clusters. `consensus.sh` does the work.
 
-use crate::figures::{Compare, Report, series_of};
+use crate::figures::{Compare, Report};
 use crate::{Bench, peers};
 use anyhow::{Result, bail, ensure};
 use dvs_api::coordination::{connect, read_frame, write_frame};
@@ -66,15 +66,13 @@ pub(crate) fn measure(
         "measuring failed: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    for (figure, title, unit, goal) in FIGURES {
-        let ways = series_of(&String::from_utf8_lossy(&output.stdout), figure, |way| {
-            goal.filter(|_| way == "dvs")
-        })?;
-        if !ways.is_empty() {
-            report.group(title, unit, Compare::Ratio, ways);
-        }
-    }
-    Ok(())
+    crate::scenario::tabulate(
+        &String::from_utf8_lossy(&output.stdout),
+        &FIGURES,
+        "dvs",
+        Compare::Ratio,
+        report,
+    )
 }
 
 /// Prints the microseconds for each put. With victims, kills them and prints the milliseconds until the next commit.

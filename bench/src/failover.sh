@@ -5,8 +5,7 @@ rounds=$4 parts=$5
 make_base
 make_cluster 3
 provide base
-as() { sed "s/^/$1\t$2\t/"; }
-milliseconds() { local start=${EPOCHREALTIME/./}; "$@" >/dev/null; echo "$((${EPOCHREALTIME/./} - start))e-3"; }
+. "$here/../../bench/src/scenario.sh"
 
 # PostgreSQL on port 5434, on a GlusterFS volume with three bricks and the options for databases.
 start_gluster() {

@@ -27,6 +27,8 @@ mod peers;
 mod programs;
 mod quota;
 mod scaling;
+mod scenario;
+mod services;
 mod ssh;
 mod start;
 mod store;
@@ -108,6 +110,12 @@ enum What {
     Failover {
         /// Which parts; all if none is named.
         #[arg(value_parser = failover::PARTS)]
+        parts: Vec<String>,
+    },
+    /// The proxy of services beside HAProxy, their scaling, and the time to replace or start a replica (root).
+    Services {
+        /// Which parts; all if none is named.
+        #[arg(value_parser = services::PARTS)]
         parts: Vec<String>,
     },
     /// Pulling, starting and building OCI images; podman and buildah beside them.
@@ -202,6 +210,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
         What::Failover { parts } => failover::measure(&bench, parts, rounds(5), &mut report)?,
+        What::Services { parts } => services::measure(&bench, parts, rounds(5), &mut report)?,
         What::Consensus { parts } => consensus::measure(&bench, parts, rounds(7), &mut report)?,
         What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,
@@ -243,6 +252,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
             endpoints::measure(rounds(7), &mut report)?;
             guests::measure(&bench, rounds(5), &mut report)?;
             failover::measure(&bench, &[], rounds(3), &mut report)?;
+            services::measure(&bench, &[], rounds(3), &mut report)?;
             consensus::measure(&bench, &[], rounds(3), &mut report)?;
             images::measure(&bench, &[], rounds(1).min(3), &mut report)?;
             jobs::measure(&bench, rounds(1).min(3), &mut report)?;

@@ -17,6 +17,7 @@ pub mod path_bytes;
 pub mod protocol;
 pub mod replication;
 pub mod rpc;
+pub mod service;
 pub mod settings;
 pub mod sync;
 pub mod tunnel;

@@ -145,6 +145,8 @@ pub enum Request {
     ServeCommand,
     /// About replicated containers and volumes, or the move of a home. Answer: `Replication`.
     Replication(crate::replication::ReplicationRequest),
+    /// About services. Answer: `Services`, or `Template`.
+    Service(crate::service::ServiceRequest),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -207,6 +209,10 @@ pub enum Response {
     Consensus(crate::coordination::Status),
     /// The encoded result that the request names.
     Replication(Text),
+    /// All services.
+    Services(crate::service::Overview),
+    /// What a service's replicas are made from.
+    Template(crate::service::Template),
 }
 
 /// Another daemon of the cluster.

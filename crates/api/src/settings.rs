@@ -68,6 +68,8 @@ pub struct Settings {
     pub copies: Option<u8>,
     /// The ids of its replicated volumes, by their folders in [`ContainerOptions::shares`].
     pub replicated_volumes: std::collections::BTreeMap<PathBuf, u64>,
+    /// Its id, if it is a replica of a service.
+    pub service_replica: Option<u64>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.
@@ -189,6 +191,12 @@ impl Settings {
 }
 
 impl ContainerOptions {
+    /// The container's id as a replica of a service.
+    #[must_use]
+    pub fn service_replica(&self) -> Option<u64> {
+        Settings::of(self).ok()?.service_replica
+    }
+
     /// The volumes that `--rm` and `rm -v` remove with a container of an OCI image.
     #[must_use]
     pub fn anonymous_volumes(&self) -> Vec<String> {

@@ -15,6 +15,7 @@ mod monitor;
 mod output;
 mod project;
 mod run;
+mod services;
 mod streams;
 mod text_file;
 
@@ -98,6 +99,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Man { folder } => arguments::man::man(folder.as_deref()),
         Command::Fs(FsCommand::Check(arguments)) => containers::check::check(&arguments),
         Command::Dc(command) => lists::dc(command),
+        Command::Service(command) => services::execute(command),
         Command::Copies(command) => copies::execute(&command),
         Command::Volume(command) => volumes::volume(&command),
         Command::Snapshot(command) => snapshots::snapshot(command),

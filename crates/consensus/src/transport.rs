@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// The DVK route number of these connections. It is below all container numbers.
+/// The DVK route number of the consensus connections. It is below all container numbers.
 pub const ROUTE: u64 = 1;
 const VERSION: u8 = 1;
 /// Shorter than TCP's second retransmission of a SYN, so that a healed network is noticed within a second.
@@ -74,6 +74,7 @@ struct Peer {
 
 /// One daemon's connections to the others.
 pub struct Transport {
+    route: u64,
     dvk: Node,
     address_of: Box<dyn Fn(u16) -> Option<SocketAddr> + Send + Sync>,
     peers: Mutex<BTreeMap<u16, Peer>>,
@@ -82,10 +83,16 @@ pub struct Transport {
 impl Transport {
     /// Uses the DVK node's current certificate and revocation list.
     pub fn new(
+        route: u64,
         dvk: Node,
         address_of: impl Fn(u16) -> Option<SocketAddr> + Send + Sync + 'static,
     ) -> Arc<Transport> {
-        Arc::new(Transport { dvk, address_of: Box::new(address_of), peers: Mutex::default() })
+        Arc::new(Transport {
+            route,
+            dvk,
+            address_of: Box::new(address_of),
+            peers: Mutex::default(),
+        })
     }
 
     /// Sends a request and waits for its reply. The caller sets the timeout.
@@ -135,6 +142,11 @@ impl Transport {
         change(lock(&self.peers).entry(node).or_default());
     }
 
+    /// Whether a node is a member of the cluster with a known address.
+    pub fn knows(&self, node: u16) -> bool {
+        (self.address_of)(node).is_some()
+    }
+
     /// Makes a new connection.
     pub async fn connect(&self, node: u16, channel: Channel) -> io::Result<Connection> {
         let address =
@@ -149,7 +161,7 @@ impl Transport {
             CALL_SILENCE
         }))?;
         let handshake = async {
-            socket.write_all(&dvs_dvk::route_preface(ROUTE)).await?;
+            socket.write_all(&dvs_dvk::route_preface(self.route)).await?;
             let mut stream = TlsConnector::from(config).connect(name, socket).await?;
             let certificate = self.authenticate(stream.get_ref().1, node)?;
             let [low, high] = self.dvk.id().0.to_le_bytes();
@@ -176,7 +188,7 @@ impl Transport {
         result
     }
 
-    /// Authenticates a connection that arrived for [`ROUTE`].
+    /// Authenticates a connection that arrived for this transport's route.
     pub async fn accept(&self, socket: std::net::TcpStream) -> io::Result<Connection> {
         socket.set_nonblocking(true)?;
         let socket = TcpStream::from_std(socket)?;

@@ -146,6 +146,7 @@ impl Host {
             return crate::peers::ask(self, node, || Call::Drain { drained }).map(drop);
         }
         self.standings.set_drained(self.config(), drained)?;
+        self.services.report_now();
         self.greet_all(&self.linked()).values().for_each(|failure| log::warn!("{failure}"));
         Ok(())
     }

@@ -18,7 +18,10 @@ mod peers;
 mod reconnect;
 mod replication;
 mod resizing;
+mod services;
 pub mod shim;
 pub mod spawn;
 mod state;
 pub mod tunnel;
+
+pub use detached::portable;

@@ -172,6 +172,7 @@ impl Ready {
         }
         crate::moving::clean(&host);
         host.start_replication();
+        host.resume_services();
         host.revive();
         loop {
             let mut waits = vec![

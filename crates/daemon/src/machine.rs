@@ -14,6 +14,18 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// The load average or the used memory as a percentage of the capacity, whichever is more.
+    pub(crate) fn utilisation(&self) -> u64 {
+        let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
+        let load: f64 =
+            read("/proc/loadavg").split(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0.0);
+        let used =
+            self.memory.saturating_sub(memory_field(&read("/proc/meminfo"), "MemAvailable:"));
+        ((load * 100_000.0) as u64 / u64::from(self.millicpus))
+            .max(used * 100 / self.memory.max(1))
+            .min(100)
+    }
+
     /// Looks.
     pub(crate) fn look() -> Self {
         let read = |path: &str| dvs_sys::text::read(path).unwrap_or_default();
@@ -31,7 +43,11 @@ impl Machine {
 }
 
 fn total_memory(meminfo: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    memory_field(meminfo, "MemTotal:")
+}
+
+fn memory_field(meminfo: &str, name: &str) -> u64 {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(name));
     let kibibytes: Option<u64> = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     kibibytes.unwrap_or(0) * 1024
 }

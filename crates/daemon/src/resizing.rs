@@ -46,7 +46,11 @@ impl Host {
             let (name, why) = (home.name(), self.move_away(&home.name()).err()?);
             Some(format!("container {name} cannot leave node {own}, which is its home: {why}"))
         };
-        let mut obstacles: Vec<String> = self.running().into_iter().filter_map(at_home).collect();
+        let is_plain =
+            |home: &Served| home.facts().is_none_or(|it| it.options.service_replica().is_none());
+        let mut obstacles: Vec<String> =
+            self.running().into_iter().filter(is_plain).filter_map(at_home).collect();
+        obstacles.extend(self.await_eviction());
         for part in self.shims().parts() {
             let stays = |why| format!("container {} cannot leave node {own}: {why}", part.name());
             let answer = self.ask_to_move(part.home(), &Call::Vacate(part.id()));

@@ -4,6 +4,8 @@ use crate::error::{Context, Result};
 use crate::layer::pack::Entries;
 use crate::layer::set_owner;
 use crate::layer::stack::Node;
+use dvs_api::protocol::ContainerOptions;
+use dvs_api::settings::Settings;
 use dvs_store::folders::remove_tree;
 use dvs_store::volumes;
 use dvs_sys::hostfile;
@@ -12,6 +14,22 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+
+/// Gives the empty volumes of a new container the files of its image. The daemon fills replicated ones later.
+pub fn populate_all(state: &Path, options: &ContainerOptions) -> Result<()> {
+    let Settings { image: Some(image), replicated_volumes, .. } = Settings::of(options)? else {
+        return Ok(());
+    };
+    for share in options.shares.iter().filter(|it| {
+        !image.no_copy.contains(&it.path) && !replicated_volumes.contains_key(&it.host)
+    }) {
+        let name = share.host.file_name().unwrap_or_default().to_string_lossy();
+        if share.host == volumes::folder(state, &name) {
+            populate(state, &name, options.image.layers(), &share.path)?;
+        }
+    }
+    Ok(())
+}
 
 /// Creates a volume and fills it from `layers`, unless it has content.
 ///

@@ -150,6 +150,9 @@ pub(crate) enum Command {
   dvs volume rm data"
     )]
     Volume(VolumeCommand),
+    /// Run replicas of a container behind one address, and scale and update them.
+    #[command(subcommand)]
+    Service(crate::services::ServiceCommand),
     /// Replicated containers and volumes.
     #[command(
         subcommand,
@@ -650,6 +653,8 @@ A host that belongs to a cluster (dvs node join) has one node; start it with: dv
     Add(AddArguments),
     /// Give nodes no new containers and programs; what runs there goes on or migrates.
     Drain(DrainArguments),
+    /// Show or change the labels of a node, by which services choose their hosts.
+    Update(crate::services::node_labels::Arguments),
     /// Give drained nodes work again.
     #[command(after_help = "Examples:\n  dvs node resume b")]
     Resume(NodesArguments),

@@ -106,6 +106,7 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
         NodeCommand::Restart(arguments) => restart(&arguments),
         NodeCommand::Add(arguments) => add::add(&arguments),
         NodeCommand::Drain(arguments) => drain::drain(&arguments),
+        NodeCommand::Update(arguments) => crate::services::node_labels::update(arguments),
         NodeCommand::Resume(nodes) => drain::resume(&nodes),
         NodeCommand::Token(arguments) => hosts::token(&arguments),
         NodeCommand::Join(arguments) => hosts::join(&arguments),

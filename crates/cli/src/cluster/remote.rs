@@ -292,6 +292,11 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
         }
         _ => None,
     };
+    let of_service = if let arguments::Command::Service(it) = command {
+        it.env_files()
+    } else {
+        Default::default()
+    };
     let (files, behind, terminal): (&[PathBuf], _, _) = match verb {
         Some(Verb::Cp(arguments)) => return copy::cp(arguments, Some(&target)),
         Some(Verb::Run(run)) => {
@@ -302,6 +307,7 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
         }
         Some(Verb::Exec(exec)) => (&exec.program.env_file, exec.command.len(), exec.program.tty),
         Some(Verb::Attach(_)) => (&[], 0, true),
+        _ if !of_service.0.is_empty() => (&of_service.0, of_service.1, false),
         _ => return target.reached(target.shell(START, &words, Streams::Ours)?),
     };
     let opening = if files.is_empty() { String::new() } else { target.bring(files)? };

@@ -15,6 +15,18 @@ use dvs_sys::clock;
 /// # Errors
 /// When there is no such detached container.
 pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
+    let (mut form, range) =
+        (Form::new(arguments.timestamps, arguments.list.json), range(arguments)?);
+    read(containers::find(&arguments.container)?, range, arguments.follow, &mut |piece| {
+        form.write(piece)
+    })?;
+    form.finish().map(|()| 0)
+}
+
+/// The earliest time and the number of lines.
+pub(crate) type Range = (Option<i64>, Option<u64>);
+
+pub(crate) fn range(arguments: &LogsArguments) -> Result<Range, Failure> {
     let tail =
         match arguments.tail.as_str() {
             "all" | "-1" => None,
@@ -24,16 +36,24 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
         };
     let since = arguments.since.as_deref();
     let since = since.map(|word| times::moment("--since", word, clock::real())).transpose()?;
-    let (mut client, mut found) = containers::find(&arguments.container)?;
+    Ok((since, tail))
+}
+
+/// Passes a container's output to `take`, until that returns false.
+pub(crate) fn read(
+    (mut client, mut found): (Client, dvs_api::manage::ContainerDetails),
+    (since, tail): Range,
+    follow: bool,
+    take: &mut dyn FnMut(&OutputPiece) -> Result<bool, Failure>,
+) -> Result<(), Failure> {
     let ask = |client: &Client, name: &str, since, tail| {
         client.be_patient()?;
-        let (name, follow) = (name.to_owned(), arguments.follow);
+        let name = name.to_owned();
         let request = ManageRequest::Output { name, follow, since, tail };
         client.send(&Request::Manage(request), &[])
     };
     // A daemon that has ended is noticed by the first answer.
     drop(ask(&client, &found.info.name, since, tail));
-    let mut form = Form::new(arguments.timestamps, arguments.list.json);
     // Time of the last piece: the next daemon goes on behind it.
     let mut told = None;
     loop {
@@ -53,17 +73,14 @@ pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
         match response {
             Response::Manage(ManageResponse::Output(pieces)) => {
                 for piece in &pieces {
-                    if !form.write(piece)? {
+                    if !take(piece)? {
                         // Nobody reads any more.
-                        return Ok(0);
+                        return Ok(());
                     }
                     told = Some(piece.time);
                 }
             }
-            Response::Done => {
-                form.finish()?;
-                return Ok(0);
-            }
+            Response::Done => return Ok(()),
             other => return Err(client.unexpected(&other)),
         }
     }

@@ -10,7 +10,7 @@ use dvs_store::folders::Folders;
 use std::path::PathBuf;
 
 /// The folder of this host's first permanent node.
-fn daemon_folder() -> Result<PathBuf, Failure> {
+pub(crate) fn daemon_folder() -> Result<PathBuf, Failure> {
     let folders = Folders::of_process();
     match nodes::staying(&folders)?.nodes.first() {
         Some((_, info)) => Ok(folders.nodes().join(&info.name)),

@@ -95,7 +95,30 @@ fn look() -> String {
     reached.failures.iter().for_each(|failure| print_warning(&failure.message));
     let failures = reached.failures.len();
     let (clients, infos): (Vec<_>, Vec<NodeInfo>) = reached.nodes.into_iter().unzip();
-    text(&infos, failures, &stats::look(&clients)) + &copies_text(&infos)
+    text(&infos, failures, &stats::look(&clients)) + &copies_text(&infos) + &services_text()
+}
+
+/// The replicas of all services of the cluster.
+fn services_text() -> String {
+    let (services, mut text) =
+        (crate::services::overview().unwrap_or_default().services, String::new());
+    let mut family = Family::new(
+        &mut text,
+        "dvs_service_replicas_desired",
+        "gauge",
+        "Replicas that the service should have now.",
+    );
+    services.values().for_each(|it| family.sample(&[("service", &it.name)], it.desired.into()));
+    let mut family = Family::new(
+        &mut text,
+        "dvs_service_replicas_ready",
+        "gauge",
+        "Its replicas that get connections.",
+    );
+    services
+        .values()
+        .for_each(|it| family.sample(&[("service", &it.name)], it.ready().count() as f64));
+    text
 }
 
 /// The copies of all replicated containers and volumes, and the lag of those whose home is one of `nodes`.

@@ -5,6 +5,7 @@
 //! without it, and refused where they do not.
 
 mod dependencies;
+mod deploy;
 mod images;
 mod resources;
 mod secrets;
@@ -77,6 +78,9 @@ pub(super) struct Service {
     pub(super) mark: String,
     pub(super) dependencies: Vec<Dependency>,
     pub(super) image: Option<ServiceImage>,
+    /// Its `deploy` as flags of `dvs service create`, or the mistake in it. It is not part of the mark.
+    pub(super) deployment: Vec<String>,
+    pub(super) deployment_error: Option<Failure>,
     /// Its secrets and configs. The first release ignored them, so they are not part of the mark.
     pub(super) secrets: Vec<Secret>,
     /// Why one of those cannot be provided. This must not prevent `dvs down`.

@@ -4,6 +4,7 @@
 //! into arguments of `dvs run`. [`request`] checks those against the host, and [`up`] carries them out.
 
 mod compose;
+mod deployed;
 mod dotenv;
 mod field;
 mod files;

@@ -31,7 +31,10 @@ pub(super) fn containers_of<'a>(
     project: &'a Project,
     all: &'a [ContainerDetails],
 ) -> impl Iterator<Item = &'a ContainerDetails> {
-    all.iter().filter(|container| label(container, PROJECT) == Some(&project.name))
+    all.iter().filter(|container| {
+        label(container, PROJECT) == Some(&project.name)
+            && container.options.service_replica().is_none()
+    })
 }
 
 /// The volumes that the selected services mount under the default name, `PROJECT_KEY`.
@@ -50,6 +53,7 @@ fn was_created_with_owner(volume: &Resource) -> bool {
 /// Whether a project has containers or volumes with recorded ownership.
 pub(super) fn has_own_state(project: &Project, all: &[ContainerDetails]) -> bool {
     containers_of(project, all).any(|it| label(it, DIRECTORY).is_some())
+        || !super::deployed::of(project).is_empty()
         || default_volumes(project).any(was_created_with_owner)
 }
 
@@ -117,6 +121,10 @@ pub(super) fn create_volumes(
             continue;
         };
         let is_anonymous = service.volumes.iter().all(|volume| volume.name != name);
+        // Each replica gets its own.
+        if is_anonymous && !service.deployment.is_empty() {
+            continue;
+        }
         let mut owner = Owner::default();
         (owner.project, owner.service) =
             (project.name.clone(), is_anonymous.then(|| service.name.clone()));

@@ -11,11 +11,7 @@ use clap::Parser;
 use dvs_api::protocol::Publish;
 use dvs_api::settings::Settings;
 use dvs_store::folders::Folders;
-use std::collections::HashSet;
 use std::path::Path;
-
-/// Variables of the caller that a service gets although it does not name them.
-const BASE: [&str; 5] = ["PATH", "HOME", "PWD", "LANG", "TERM"];
 
 pub(super) fn failed(service: &Service, what: impl std::fmt::Display) -> Failure {
     Failure::new(format!("services.{}: {what}", service.name))
@@ -62,18 +58,12 @@ fn parts(service: &Service, assume_image: bool) -> Result<Parts, Failure> {
     }
     options.shares = crate::run::shares::ordered(options.shares)?;
     options.labels.extend(service.secrets_mark().map(|mark| (SECRETS.to_owned(), mark)));
-    let has_image = Settings::of(&options)?.image.is_some();
     Settings::update(&mut options, |settings| {
         settings.health_arguments.extend_from_slice(&service.health_arguments);
         settings.image.iter_mut().for_each(|it| it.no_copy.extend_from_slice(&service.no_copy));
         settings.directories.extend(arguments.program.workdir.and(program.directory.clone()));
     })?;
-    // A service does not depend on who starts it.
-    let names: HashSet<&[u8]> =
-        service.variables.iter().map(String::as_str).chain(BASE).map(str::as_bytes).collect();
-    program.environment.retain(|text| {
-        has_image || text.0.split(|byte| *byte == b'=').next().is_some_and(|it| names.contains(it))
-    });
+    detached::forget_caller(&options, &mut program, service.variables.iter().map(String::as_str))?;
     dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
     Ok((options, program, detached))
 }
@@ -167,7 +157,10 @@ mod tests {
             .map(|text| String::from_utf8_lossy(&text.0).split('=').next().unwrap().to_owned())
             .collect();
         assert!(names.contains(&"A".to_owned()) && names.contains(&"PATH".to_owned()));
-        assert!(names.iter().all(|name| name == "A" || BASE.contains(&name.as_str())), "{names:?}");
+        assert!(
+            names.iter().all(|name| name == "A" || detached::BASE.contains(&name.as_str())),
+            "{names:?}"
+        );
         for wrong in ["--cpus=x", "--frob", "--restart=x"] {
             let failure = build(&service(&["--detach", wrong, "--", "true"])).unwrap_err();
             assert!(failure.message.starts_with("services.web: "), "{failure}");

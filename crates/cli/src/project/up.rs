@@ -1,6 +1,7 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
 use super::compose::{Condition, DIRECTORY, MARK, Project, SECRETS, SERVICE, Service};
+use super::deployed::{self, Deployed};
 use super::files::{self, Loaded};
 use super::ownership::{self, label};
 use super::{images, request, secrets};
@@ -24,6 +25,8 @@ enum Step {
     Create,
     /// It is of another description.
     Replace,
+    /// It is a cluster service, and changes by a rolling update.
+    Update,
     /// It has ended.
     Start,
     /// A dependency with `restart: true` is replaced.
@@ -39,6 +42,7 @@ impl Step {
         match self {
             Step::Create => "create",
             Step::Replace => "replace",
+            Step::Update => "update",
             Step::Start => "start",
             Step::Restart => "restart",
             Step::Keep => "keep",
@@ -58,15 +62,25 @@ struct Todo {
 /// What leads from what is there to what the file wants: one step for each service, then the orphans. Pure.
 fn plan(
     project: &Project,
-    there: &[ContainerDetails],
+    (there, deployed): (&[ContainerDetails], &Deployed),
     is_forced: &dyn Fn(&Service) -> bool,
 ) -> Vec<Todo> {
     let ours = || ownership::containers_of(project, there);
     let (mut todo, mut replaced) = (Vec::new(), Vec::new());
     for (index, service) in project.services.iter().enumerate() {
         let found = ours().find(|container| label(container, SERVICE) == Some(&service.name));
+        let (running, wants_replicas) =
+            (deployed.get(&service.name), !service.deployment.is_empty());
         let step = match found {
-            None => Step::Create,
+            None => match running {
+                None => Step::Create,
+                Some(it) if !wants_replicas || it.name != service.container => Step::Replace,
+                Some(it) if is_forced(service) || deployed::has_changed(service, it) => {
+                    Step::Update
+                }
+                Some(_) => Step::Keep,
+            },
+            Some(_) if wants_replicas => Step::Replace,
             Some(found) if is_forced(service) || has_changed(service, found) => Step::Replace,
             Some(found) if found.state == ContainerState::Exited => Step::Start,
             Some(_)
@@ -80,14 +94,21 @@ fn plan(
             Some(_) => Step::Keep,
         };
         replaced.extend(matches!(step, Step::Replace | Step::Restart).then_some(&service.name));
-        let container = found.map_or(&service.container, |found| &found.info.name).clone();
+        let container = found
+            .map(|it| &it.info.name)
+            .or(running.map(|it| &it.name))
+            .unwrap_or(&service.container)
+            .clone();
         todo.push(Todo { step, container, service: Some(index) });
     }
-    for container in ours() {
+    let containers = ours().map(|it| (label(it, SERVICE), &it.info.name));
+    for (entry, container) in
+        containers.chain(deployed.iter().map(|(entry, it)| (Some(entry.as_str()), &it.name)))
+    {
         let mut names =
             project.services.iter().map(|service| &service.name).chain(&project.unselected);
-        if !names.any(|name| label(container, SERVICE) == Some(name)) {
-            let container = container.info.name.clone();
+        if !names.any(|name| entry == Some(name)) {
+            let container = container.clone();
             todo.push(Todo { step: Step::Remove, container, service: None });
         }
     }
@@ -119,7 +140,7 @@ fn requests(
 ) -> Result<Vec<Option<detached::Parts>>, Failure> {
     let mut requests = Vec::new();
     for (service, step) in project.services.iter().zip(todo) {
-        let is_new = matches!(step.step, Step::Create | Step::Replace);
+        let is_new = matches!(step.step, Step::Create | Step::Replace | Step::Update);
         let name = &service.container;
         let is_freed = todo
             .iter()
@@ -165,11 +186,14 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     let UpArguments { ending, services: names, .. } = arguments;
     let list = &arguments.project.list;
     let there = crate::copies::visible_containers(true);
-    let Loaded { project, directory } = files::load(&arguments.project, names, &there)?;
+    let Loaded { mut project, directory } = files::load(&arguments.project, names, &there)?;
     let is_forced =
         |it: &Service| arguments.force_recreate && (names.is_empty() || names.contains(&it.name));
+    deployed::select(&mut project, &there, &is_forced)?;
     let steps = |there: &[_]| {
-        plan(&project, there, &|it| is_forced(it) || has_new_image(&project, it, there))
+        plan(&project, (there, &deployed::of(&project)), &|it| {
+            is_forced(it) || has_new_image(&project, it, there)
+        })
     };
     for (service, step) in project.services.iter().zip(steps(&there)) {
         if service.image.is_some() && matches!(step.step, Step::Create | Step::Replace) {
@@ -192,7 +216,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
     if directory.is_some() {
         ownership::adopt_volumes(&project, &there)?;
     }
-    let mut todo = steps(&there);
+    let (mut todo, deployed) = (steps(&there), deployed::of(&project));
     // Orphans go first: a renamed service needs their ports and names.
     todo.sort_by_key(|step| step.step != Step::Remove);
     let mut done = Vec::new();
@@ -221,7 +245,7 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
                 warn_of_orphan(&name, &project);
                 continue;
             }
-            (_, None) => end(&name, ending.timeout)?,
+            (_, None) => end(&name, &deployed, ending.timeout)?,
             (_, Some(index)) => {
                 let service = &project.services[index];
                 let (mut options, program, detached) =
@@ -232,11 +256,22 @@ pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
                 let replaced =
                     there.iter().find(|it| step.step == Step::Replace && it.info.name == name);
                 ownership::create_volumes(&project, service, &mut options, replaced)?;
-                if replaced.is_some() {
-                    end(&name, ending.timeout)?;
+                if step.step == Step::Replace {
+                    end(&name, &deployed, ending.timeout)?;
                 }
                 secrets::create(service)?;
-                detached::start(&client, options, program, detached)?;
+                if service.deployment.is_empty() {
+                    detached::start(&client, options, program, detached)?;
+                } else {
+                    let existing =
+                        deployed.get(&service.name).filter(|_| step.step == Step::Update);
+                    deployed::apply(
+                        service,
+                        (options, program, detached),
+                        existing,
+                        is_forced(service),
+                    )?;
+                }
             }
         }
         if !list.json {
@@ -259,7 +294,12 @@ fn await_others(project: &Project, todo: &[Todo], step: &Todo) -> Result<(), Fai
         let kept = todo.iter().find(|it| it.service == Some(index) && it.step != Step::Replace);
         let container = kept.map_or(&services[index].container, |it| &it.container);
         loop {
-            match is_so(&containers::find(container)?.1, dependency.condition) {
+            let state = if services[index].deployment.is_empty() {
+                is_so(&containers::find(container)?.1, dependency.condition)
+            } else {
+                deployed::wait(crate::services::overview()?.get(container)?).map(|()| true)
+            };
+            match state {
                 Ok(false) => std::thread::sleep(PAUSE),
                 Ok(true) => break,
                 Err(failure) if dependency.required => return Err(failure),
@@ -296,7 +336,10 @@ fn is_so(container: &ContainerDetails, condition: Condition) -> Result<bool, Fai
 }
 
 /// Stops and removes one.
-fn end(name: &str, seconds: Option<u32>) -> Result<(), Failure> {
+fn end(name: &str, deployed: &Deployed, seconds: Option<u32>) -> Result<(), Failure> {
+    if deployed.values().any(|it| it.name == name) {
+        return crate::services::remove(name).and_then(|()| secrets::remove(name));
+    }
     let home = containers::home_of(name)?;
     home.be_patient()?;
     let stop = ManageRequest::Stop { name: name.to_owned(), signal: None, seconds, restart: false };
@@ -324,9 +367,9 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
             project.name
         )));
     }
-    let mut todo = Vec::new();
+    let (mut todo, deployed) = (Vec::new(), deployed::of(&project));
     // Those that others depend on go last.
-    for step in plan(&project, &there, &|_| false).into_iter().rev() {
+    for step in plan(&project, (&there, &deployed), &|_| false).into_iter().rev() {
         match step.step {
             Step::Create => {}
             Step::Remove if !ending.remove_orphans => warn_of_orphan(&step.container, &project),
@@ -334,7 +377,7 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
         }
     }
     for step in &todo {
-        end(&step.container, ending.timeout)?;
+        end(&step.container, &deployed, ending.timeout)?;
         if !list.json {
             output::print_line(&format!("remove {}", step.container))?;
         }
@@ -364,8 +407,11 @@ pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
 /// For a mistake in the file.
 pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
     let there = crate::copies::visible_containers(true);
-    let Loaded { project, .. } = files::load(arguments, &[], &there)?;
-    let mut todo = plan(&project, &there, &|it| has_new_image(&project, it, &there));
+    let Loaded { mut project, .. } = files::load(arguments, &[], &there)?;
+    deployed::select(&mut project, &there, &|_| false)?;
+    let mut todo = plan(&project, (&there, &deployed::of(&project)), &|it| {
+        has_new_image(&project, it, &there)
+    });
     let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);
     if needed > 1 && !dvs_store::folders::Folders::of_process().live_nodes().is_empty() {
         detached::staying_node(needed, &[])?;
@@ -477,7 +523,7 @@ mod tests {
             container("shop-orphan", "orphan", "m", ContainerState::Running),
             foreign,
         ];
-        let todo: Vec<(&str, String)> = plan(&project, &there, &|_| false)
+        let todo: Vec<(&str, String)> = plan(&project, (&there, &Deployed::new()), &|_| false)
             .into_iter()
             .map(|step| (step.step.word(), step.container))
             .collect();

@@ -90,6 +90,25 @@ pub(crate) fn request(arguments: &RunArguments) -> Result<Parts, Failure> {
     Ok((options, program, detached))
 }
 
+/// Variables of the caller that a service gets although it does not name them.
+pub(crate) const BASE: [&str; 5] = ["PATH", "HOME", "PWD", "LANG", "TERM"];
+
+/// Drops the variables that were inherited without being named, so that a service does not depend on who starts it.
+pub(crate) fn forget_caller<'a>(
+    options: &dvs_api::protocol::ContainerOptions,
+    program: &mut dvs_api::protocol::ProgramOptions,
+    named: impl Iterator<Item = &'a str>,
+) -> Result<(), Failure> {
+    if Settings::of(options)?.image.is_none() {
+        let names: std::collections::HashSet<&[u8]> =
+            named.chain(BASE).map(str::as_bytes).collect();
+        program.environment.retain(|text| {
+            text.0.split(|byte| *byte == b'=').next().is_some_and(|it| names.contains(it))
+        });
+    }
+    Ok(())
+}
+
 /// Has a node make the container; its name.
 ///
 /// # Errors

@@ -171,19 +171,7 @@ fn absolute(path: &str) -> PathBuf {
 
 /// Gives the empty volumes of a new container the files of its image.
 pub(super) fn populate_volumes(options: &ContainerOptions) -> Result<(), Failure> {
-    let Settings { image: Some(image), replicated_volumes, .. } = Settings::of(options)? else {
-        return Ok(());
-    };
-    let state = Folders::of_process().state;
-    for share in options.shares.iter().filter(|share| !image.no_copy.contains(&share.path)) {
-        // The daemon fills a replicated one.
-        if let Some(name) = shares::volume_name(share, &state)
-            && !replicated_volumes.contains_key(&share.host)
-        {
-            dvs_image::volume::populate(&state, name, options.image.layers(), &share.path)?;
-        }
-    }
-    Ok(())
+    dvs_image::volume::populate_all(&Folders::of_process().state, options)
 }
 
 /// Shows the right form to someone who wrote `dvs run IMAGE COMMAND`, as with Docker.

@@ -34,6 +34,7 @@ mod resources;
 mod restart;
 mod rights;
 mod running;
+mod services;
 mod shims;
 mod shortages;
 mod slow_nodes;

@@ -2,6 +2,7 @@
 
 use super::Coordinator;
 use super::messages::{Call, Envelope, MemberChange, Probed, Response};
+use super::services::ServiceCall;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_consensus::multiplex::Reply;
@@ -65,6 +66,7 @@ impl Call {
     fn is_write(&self) -> bool {
         match self {
             Call::Keys(_, request) => request.is_write(),
+            Call::Services(call) => matches!(call, ServiceCall::Edit(..)),
             Call::Members(_)
             | Call::DropSpace(_)
             | Call::SetLostAfter(_)
@@ -84,7 +86,9 @@ impl Call {
         match self {
             Call::Keys(_, Request::Watch { wait, .. }) => *wait,
             Call::Members(MemberChange::Remove(_)) => Duration::from_secs(2),
-            Call::Catalog(Some(_)) => super::placements::WATCH_TIMEOUT,
+            Call::Catalog(Some(_)) | Call::Services(ServiceCall::Watch(_)) => {
+                super::placements::WATCH_TIMEOUT
+            }
             _ => Duration::ZERO,
         }
     }

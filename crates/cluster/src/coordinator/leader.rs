@@ -29,11 +29,12 @@ pub(super) struct Leadership {
     /// From the hosts' heartbeats.
     health: BTreeMap<u16, Health>,
     unreachable: BTreeMap<u16, Instant>,
+    pub(super) reconciler: dvs_service::reconciler::Reconciler,
 }
 
 impl Local {
     /// The data of a term that a read barrier has confirmed; `None` if a later term has begun.
-    fn leadership(&self, term: u64) -> Option<MutexGuard<'_, Leadership>> {
+    pub(super) fn leadership(&self, term: u64) -> Option<MutexGuard<'_, Leadership>> {
         let mut leadership = lock(&self.leadership);
         if leadership.term < term {
             *leadership = Leadership { term, ..Leadership::default() };
@@ -42,7 +43,7 @@ impl Local {
     }
 
     /// The term in which this host leads, once it has applied all earlier entries.
-    async fn established_term(&self) -> Option<u64> {
+    pub(super) async fn established_term(&self) -> Option<u64> {
         let term = self.replica.leading_term()?;
         if lock(&self.leadership).term == term {
             Some(term)
@@ -163,6 +164,7 @@ impl Coordinator {
                     .await
                     .map(|_| encode(&local.state().placements.record(id)));
             }
+            Call::Services(call) => return Box::pin(local.answer_services(from, id, call)).await,
             Call::Probe => return None,
         };
         local.commit(Some(id), None, command).await

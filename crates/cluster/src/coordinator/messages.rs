@@ -43,6 +43,7 @@ pub(super) enum Call {
     /// Result: a container's record, if it exists.
     Record(u64),
     MoveSpace(Space, Space),
+    Services(super::services::ServiceCall),
 }
 
 /// The answer to an [`Envelope`].

@@ -11,6 +11,7 @@ mod messages;
 mod placements;
 mod recovery;
 mod server;
+mod services;
 mod status;
 mod supervisor;
 
@@ -87,14 +88,24 @@ struct SharedState {
     changed: Notify,
     /// Wakes the watchers of the catalog.
     placed: Notify,
+    /// Wakes the watchers of the services.
+    services_changed: Notify,
+    /// Wakes the reconciler of the services.
+    reconcile: Notify,
 }
 
 impl Machine for SharedState {
     fn apply(&self, command: &[u8]) -> io::Result<Vec<u8>> {
         let mut state = lock(&self.current);
+        let services = state.services.revision;
         let (before, result) = (state.placements.revision, state.apply(decode(command)?));
         if state.placements.revision != before {
             self.placed.notify_waiters();
+            self.reconcile.notify_one();
+        }
+        if state.services.revision != services {
+            self.services_changed.notify_waiters();
+            self.reconcile.notify_one();
         }
         self.changed.notify_waiters();
         Ok(result)
@@ -138,7 +149,9 @@ impl Coordinator {
             path,
             runtime: runtime.handle().clone(),
             thread: Mutex::default(),
-            transport: Transport::new(dvk.clone(), move |node| members.as_ref()?.address_of(node)),
+            transport: Transport::new(ROUTE, dvk.clone(), move |node| {
+                members.as_ref()?.address_of(node)
+            }),
             orders,
             local: watch::Sender::default(),
             last_failure: Mutex::default(),

@@ -31,8 +31,12 @@ impl Coordinator {
 
     /// Waits for a catalog with another revision, for some seconds. `None` if no leader answers.
     pub fn watch_catalog(self: &Arc<Self>, revision: u64) -> Option<Catalog> {
+        self.watch(Call::Catalog(Some(revision)))
+    }
+
+    pub(super) fn watch<T: serde::de::DeserializeOwned>(self: &Arc<Self>, call: Call) -> Option<T> {
         let watch = |this: Arc<Self>| async move {
-            Ok(timeout(WATCH_TIMEOUT + TIMEOUT, this.retry(Call::Catalog(Some(revision)))).await)
+            Ok(timeout(WATCH_TIMEOUT + TIMEOUT, this.retry(call)).await)
         };
         decoded(&self.block_on(watch).ok()?.ok()?).ok()
     }
@@ -59,7 +63,10 @@ impl Coordinator {
         ))
     }
 
-    fn call<T: serde::de::DeserializeOwned>(self: &Arc<Self>, call: Call) -> Result<T, Failure> {
+    pub(super) fn call<T: serde::de::DeserializeOwned>(
+        self: &Arc<Self>,
+        call: Call,
+    ) -> Result<T, Failure> {
         decoded(&self.block_on(|this| async move { this.forward(call).await })?)
     }
 }

@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 /// A backup is this line, a version byte, the SHA-256 of the rest, and the encoded [`State`].
 const MAGIC: &[u8] = b"DVS cluster backup\n";
-/// Version 1 has no placements.
-const VERSION: u8 = 2;
+/// Version 1 has no placements, and version 2 no services.
+const VERSION: u8 = 3;
 
 /// The hosts that answer, and the current state if one of them leads.
 type Survey = (BTreeMap<u16, Probed>, Option<State>);

@@ -90,6 +90,7 @@ impl Coordinator {
                 _ = generation.wait_for(|known| *known > store.generation()) => Ok(None),
                 error = local.replica.run(&on_leader) => Err(error),
                 () = self.expire_leases(&local) => Ok(None),
+                () = self.reconcile_services(&local) => Ok(None),
                 () = self.maintain_voters(&local) => Ok(None),
             };
             self.local.send_replace(None);

@@ -211,7 +211,8 @@ impl Membership {
         self.lock().identity.authority == certificate
     }
 
-    pub(crate) fn address_of(&self, node: u16) -> Option<SocketAddr> {
+    /// The address at which a member takes links.
+    pub fn address_of(&self, node: u16) -> Option<SocketAddr> {
         self.lock().roster.member(node)?.address
     }
 

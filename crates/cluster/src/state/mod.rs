@@ -1,4 +1,4 @@
-//! The cluster's replicated state: members, host leases, keys and placements. A pure core.
+//! The cluster's replicated state: members, host leases, keys, placements and services. A pure core.
 //!
 //! [`State`] and [`Command`] are stored in logs and backups. Only append variants; a new field needs a migration.
 
@@ -14,6 +14,7 @@ use dvs_api::replication::{Catalog, Update};
 use dvs_consensus::{decode, encode};
 use dvs_dvk::coordination::protocol::Request;
 use dvs_replica::placement::Placements;
+use dvs_service::registry::{Plan, Registry};
 use keys::Keys;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -64,6 +65,8 @@ pub(crate) enum Command {
     Place(u64, u16, Update),
     /// Gives the keys of the first space to the second.
     MoveSpace(Space, Space),
+    EditService(String, dvs_api::service::Edit),
+    Reconcile(Plan),
 }
 
 /// Everything that the log replicates.
@@ -76,6 +79,7 @@ pub(crate) struct State {
     last_epoch: u64,
     lost_after: Option<Duration>,
     pub(crate) placements: Placements,
+    pub(crate) services: Registry,
 }
 
 impl State {
@@ -83,12 +87,14 @@ impl State {
         State { office, ..State::default() }
     }
 
-    /// Decodes a state, which in format 1 ends before the placements.
+    /// Decodes a state, which in format 1 ends before the placements, and in format 2 before the services.
     pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<State> {
-        decode(&[bytes, &encode(&Placements::default())].concat())
+        let (placements, services) = (encode(&Placements::default()), encode(&Registry::default()));
+        decode(&[bytes, &services].concat())
+            .or_else(|_| decode(&[bytes, &placements, &services].concat()))
     }
 
-    fn live_hosts(&self) -> std::collections::BTreeSet<u16> {
+    pub(crate) fn live_hosts(&self) -> std::collections::BTreeSet<u16> {
         self.hosts
             .iter()
             .filter(|(node, lease)| !lease.lost && self.is_member(**node))
@@ -160,6 +166,8 @@ impl State {
                 return encode(&result);
             }
             Command::MoveSpace(from, to) => self.keys.move_space(from, to),
+            Command::EditService(name, edit) => return encode(&self.services.edit(&name, edit)),
+            Command::Reconcile(plan) => self.services.apply(plan),
         }
         Vec::new()
     }
@@ -169,6 +177,7 @@ impl State {
         self.forget_former_members();
         self.keys.restart_at(floor);
         self.placements.revision = floor.max(self.placements.revision);
+        self.services.revision = floor.max(self.services.revision);
         self.last_epoch = floor.max(self.last_epoch + 1);
         self.hosts.values_mut().for_each(|lease| lease.epoch = self.last_epoch);
         if let Some(Office { registrar, .. }) = &mut self.office {

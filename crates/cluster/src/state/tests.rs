@@ -170,6 +170,8 @@ fn the_encoding_is_that_of_format_1() {
     let (log, mut state) = (hex(encode(&commands)), State::default());
     commands.into_iter().for_each(|command| drop(state.apply(command)));
     let mut stored = encode(&state);
+    stored.truncate(stored.len() - encode(&state.services).len());
+    assert_eq!(encode(&State::decode(&stored).unwrap()), encode(&state));
     stored.truncate(stored.len() - encode(&state.placements).len());
     assert_eq!(State::decode(&stored).unwrap().keys, state.keys);
     assert_eq!(
@@ -234,5 +236,30 @@ fn the_encoding_of_placements_is_that_of_format_2() {
         hex([log, encode(&state.placements)].concat()),
         "020102000202020002030200060901000000026462030000000000000000067265636f72640609020400060903\
          04000609010300010102070109090002646203000100000201020103010203000109067265636f7264"
+    );
+}
+
+#[test]
+fn the_encoding_of_services_is_that_of_format_3() {
+    use dvs_api::service::{Edit, Spec, Template};
+    let spec = Spec { constraints: vec!["node.labels.a==b".parse().unwrap()], ..Spec::default() };
+    let (create, mut state) = (
+        Command::EditService("web".into(), Edit::Create(Box::new(spec), Template::default())),
+        State::default(),
+    );
+    let log = encode(&create);
+    state.apply(create);
+    let plan = dvs_service::reconciler::Reconciler::default().plan(
+        &state.services,
+        &[1].into(),
+        TTL,
+        &mut || 7,
+    );
+    state.apply(Command::Reconcile(plan.unwrap()));
+    assert_eq!(
+        hex([log, encode(&state.services)].concat()),
+        "080377656200000000000000000101001e463c00000001010161010162000001050000000000ac02001e0000\
+         000002010377656203776562010101000000000000000101001e463c00000001010161010162000001050000\
+         000000ac02001e0000010000010107010100000000000000000000010377656201000000"
     );
 }

@@ -247,6 +247,7 @@ impl Host {
 
     /// Gives all detached containers their stop signal and their time, before the node ends.
     pub(crate) fn wind_down(self: &Arc<Self>) {
+        self.services.wind_down();
         let ((running, ended), mut longest) = (std::sync::mpsc::channel::<()>(), 0);
         for entry in self.detached().all() {
             let Ok(home) = self.home(&entry.name()) else { continue };

@@ -348,6 +348,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
             dvs_api::settings::Settings::of(&options).map(|_| Response::Done)
         }
         Request::Image(request) => crate::images::forward(host, &request).map(Response::Image),
+        Request::Service(request) => return crate::services::answer(host, request),
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
         Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),
@@ -382,6 +383,7 @@ fn brief(request: &Request) -> String {
         Request::Replication(request) => {
             format!("replication: {:?}", std::mem::discriminant(request))
         }
+        Request::Service(request) => format!("service: {:?}", std::mem::discriminant(request)),
         other => format!("{other:?}"),
     }
 }

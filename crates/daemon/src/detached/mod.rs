@@ -8,7 +8,7 @@
 mod checkpoints;
 mod health;
 mod helper;
-pub(crate) mod portable;
+pub mod portable;
 mod pump;
 mod relocation;
 mod restart;
@@ -116,6 +116,11 @@ impl Entry {
     /// Where it is in its life.
     pub(crate) fn phase(&self) -> Phase {
         self.lock().phase
+    }
+
+    /// The verdict of its health check.
+    pub(crate) fn health(&self) -> Health {
+        self.lock().health
     }
 
     /// The running first program.

@@ -17,15 +17,24 @@ enum Portable {
     Version1 { volumes: PathBuf, is_root: bool, record: Text },
 }
 
-pub(crate) fn export(host: &Host, record: &Record) -> Result<Text, Failure> {
+/// Encodes a record of the host with this state folder, for [`dvs_api::service::Template`] and for other hosts.
+pub fn export(state: &std::path::Path, record: &Record) -> Result<Text, Failure> {
     let portable = Portable::Version1 {
-        volumes: volumes::folder(&host.config().state, ""),
+        volumes: volumes::folder(state, ""),
         is_root: dvs_store::folders::own_uid() == 0,
         record: Text(record.encode()?),
     };
     postcard::to_stdvec(&portable)
         .map(Text)
         .map_err(|error| Failure::new(format!("the record of container {}: {error}", record.name)))
+}
+
+/// The record as it was exported, with the paths of that host.
+pub fn peek(bytes: &Text) -> Result<Record, Failure> {
+    let decoded = postcard::from_bytes(&bytes.0).map_err(|error| error.to_string());
+    decoded.and_then(|Portable::Version1 { record, .. }| Record::decode(record.0)).map_err(|why| {
+        Failure::new(format!("the container's record cannot be read ({why}); upgrade dvs"))
+    })
 }
 
 /// The record with this host's paths. Fetches the image from another host if this one lacks it.

@@ -26,6 +26,9 @@ impl Host {
         if to == moved.from {
             return Ok(moved);
         }
+        if entry.options().0.service_replica().is_some() {
+            return Err(ErrorKind::Conflict.error(format!("container {name} is placed by its service; drain its node, or use: dvs service update --constraint-add")));
+        }
         let unknown = || {
             ErrorKind::InvalidInput.error(format!("no node called {to} is up; see: dvs node ls"))
         };
@@ -47,7 +50,7 @@ impl Host {
             client
                 .replication::<()>(ReplicationRequest::Arrive(
                     entry.id(),
-                    portable::export(self, &entry.record())?,
+                    portable::export(&self.config().state, &entry.record())?,
                 ))
                 .map(|()| client.into_stream())
         };
@@ -262,7 +265,7 @@ impl Departure<'_> {
         let record = self.entry.record();
         let step = Step::Commit {
             from: self.host.node(),
-            record: portable::export(self.host, &record)?,
+            record: portable::export(&self.host.config().state, &record)?,
             start: start && !record.stopped,
         };
         if self.entry.is_replicated() {

@@ -35,7 +35,7 @@ impl Host {
             ..Placement::default()
         };
         let _operation = self.replication.slot(new.id).begin()?;
-        self.create_copies(new, portable::export(self, &record)?)
+        self.create_copies(new, portable::export(&self.config().state, &record)?)
     }
 
     /// Removes a replicated container or volume from the cluster. Each holder then deletes its copy.
@@ -80,7 +80,10 @@ impl Host {
         if published.take().as_ref() != Some(&record) {
             let stored = self.place(
                 entry.id(),
-                Update::Describe(record.name.clone(), portable::export(self, &record)?),
+                Update::Describe(
+                    record.name.clone(),
+                    portable::export(&self.config().state, &record)?,
+                ),
             );
             stored.map_err(|failure| {
                 Failure::new(format!(

@@ -64,7 +64,11 @@ impl Host {
         }
     }
 
-    fn in_background(self: &Arc<Self>, name: &str, work: impl FnOnce(&Arc<Host>) + Send + 'static) {
+    pub(crate) fn in_background(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Arc<Host>) + Send + 'static,
+    ) {
         let host = Arc::clone(self);
         crate::shim::spawn(name, move || work(&host));
     }

@@ -5,8 +5,11 @@ use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{EndedHow, Failure, ProcessInfo};
+use dvs_net::outside::neighbours::Dial;
 use dvs_runtime::home::{Facts, Home};
+use dvs_runtime::net::neighbours::Reach;
 use dvs_runtime::takeover::{KeptStreams, Lasting};
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::Arc;
 
 /// See the module. Its methods are those of [`Home`].
@@ -85,6 +88,10 @@ impl Served {
 
     pub(crate) fn suspend(&self, folder: &std::path::Path) -> Result<(), dvs_api::Error> {
         either!(self.suspend(folder))
+    }
+
+    pub(crate) fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> std::io::Result<TcpStream> {
+        either!(self.connect_for(dial, client))
     }
 
     pub(crate) fn usage(&self) -> Vec<Usage> {

@@ -78,7 +78,7 @@ impl Slot {
 pub(crate) struct Host {
     config: DaemonConfig,
     stop: EventFd,
-    machine: Machine,
+    pub(crate) machine: Machine,
     started: u64,
     dvk: Node,
     /// Asks other daemons.
@@ -100,6 +100,7 @@ pub(crate) struct Host {
     membership: Option<Arc<Membership>>,
     pub(crate) coordinator: Mutex<Option<Arc<dvs_cluster::coordinator::Coordinator>>>,
     pub(crate) replication: crate::replication::Replication,
+    pub(crate) services: crate::services::Services,
     streams: Streams,
     /// Its life was given up by others: it is to begin a new one.
     renewing: AtomicBool,
@@ -226,6 +227,7 @@ impl Host {
     /// Ends everything that runs on it, and its links.
     pub(crate) fn end(&self) {
         self.ending.store(true, Ordering::SeqCst);
+        self.services.end();
         if let Some(membership) = &self.membership {
             membership.end();
         }

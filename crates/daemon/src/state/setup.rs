@@ -69,6 +69,9 @@ impl Host {
                         .inspect_err(|failure| log::debug!("consensus connection: {failure}"))
                         .is_ok()
                 }
+                Accepted::Tcp(socket) if id == dvs_service::proxy::ROUTE => {
+                    host.services.proxy.get().is_some_and(|it| it.accept(socket))
+                }
                 other => host.shims.route(id, &other),
             })
         });
@@ -122,6 +125,7 @@ impl Host {
             membership: None,
             coordinator: Mutex::default(),
             replication: Default::default(),
+            services: Default::default(),
             streams: Streams::default(),
             renewing: AtomicBool::new(false),
             config,

@@ -75,6 +75,7 @@ impl Home {
         dvs_store::volumes::make_wanted(&host.config().state, &Vec::from_iter(local.cloned()))?;
         let disk_locks = DiskLocks::take(&host.config().state, &settings)?;
         let ports = reserved.ports.clone();
+        let is_replica = options.service_replica().is_some();
         let dc = host.dvk().dc(DcId(id), NodeId(node));
         let nodes: Vec<NodeId> = members.iter().map(|(node, _)| NodeId(*node)).collect();
         dc.restrict(&nodes);
@@ -270,8 +271,11 @@ impl Home {
             lasting.keep_ports(&reserved);
         }
         let begun = begun.and_then(|()| {
-            let published =
-                if reserved.ports.is_empty() { Ok(()) } else { home.part.publish(reserved) };
+            let published = if reserved.ports.is_empty() && !is_replica {
+                Ok(())
+            } else {
+                home.part.publish(reserved)
+            };
             published
                 .and_then(|()| {
                     if home.description.has_neighbours { home.meet_neighbours() } else { Ok(()) }

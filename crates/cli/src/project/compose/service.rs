@@ -400,19 +400,16 @@ impl Translator<'_> {
     }
 
     fn deploy(&mut self, field: &Field<'_>) -> Result<(), Failure> {
-        for (key, option) in field.options()? {
-            match (key, option.get("limits")) {
-                ("resources", Some(limits)) => {
-                    limits.check_keys("cpus, memory, pids")?;
-                    for (name, limit) in limits.options()? {
-                        self.set(&format!("--{name}"), limit.text()?);
-                    }
-                    option.get("reservations").inspect(|it| self.ignore(it));
-                }
-                ("restart_policy", _) => {}
-                _ => self.ignore(&option),
+        field.options()?;
+        if let Some(limits) = field.get("resources").and_then(|it| it.get("limits")) {
+            limits.check_keys("cpus, memory, pids")?;
+            for (name, limit) in limits.options()? {
+                self.set(&format!("--{name}"), limit.text()?);
             }
         }
+        // A mistake here must not prevent `dvs down`.
+        self.service.deployment_error =
+            super::deploy::translate(field, "", &mut self.service.deployment, self.warnings).err();
         Ok(())
     }
 

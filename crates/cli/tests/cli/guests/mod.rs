@@ -84,7 +84,11 @@ fn nodes_of(cluster: &Cluster, container: &str, text: &str) -> Vec<String> {
 /// Sends a request to a container's only published port, and reads until the end.
 fn exchange(cluster: &Cluster, container: &str, request: &[u8]) -> std::io::Result<Vec<u8>> {
     let published = cluster.good(&["port", container]);
-    let mut stream = TcpStream::connect(published.split_whitespace().last().unwrap())?;
+    exchange_at(published.split_whitespace().last().unwrap(), request)
+}
+
+fn exchange_at(address: &str, request: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(crate::world::LIMIT))?;
     stream.write_all(request)?;
     stream.shutdown(std::net::Shutdown::Write)?;
@@ -242,4 +246,38 @@ fn an_ordinary_user_runs_every_guest_and_keeps_data_on_ext4() {
         "{ran:?}"
     );
     nothing_left_but_the_cache(&world);
+}
+
+#[test]
+fn services_run_other_guests_on_a_node_outside_a_cluster() {
+    needs_python!();
+    needs_guests!(Wasi, Uml);
+    let cluster = Cluster::new("1");
+    let dvs = |line: &str| cluster.good(&Vec::from_iter(line.split(' ')));
+    write(&cluster.0, "echo.py", include_str!("echo.py"));
+    write(&cluster.0, "env.wat", wasi::command("(call $print_environment)"));
+    dvs("service create -d --name module --vos wasi -- env.wat");
+    eventually("it has run twice", || {
+        dvs("service logs module").matches("DVS_SERVICE=module").count() > 1
+    });
+    dvs("service rm module");
+
+    let address = std::net::TcpListener::bind("127.0.0.43:0").unwrap().local_addr().unwrap();
+    dvs(&format!("service create --name kernel --vos uml -p {address}:7 -- python3 -u echo.py"));
+    assert!(exchange_at(&address.to_string(), &pattern(1 << 20)).unwrap() == pattern(1 << 20));
+    let replicas = dvs("ls -q");
+    dvs("node restart --all");
+    eventually("it serves again", || {
+        exchange_at(&address.to_string(), b"ping").is_ok_and(|it| it == b"ping")
+    });
+    assert_eq!(dvs("ls -q"), replicas);
+    dvs("node stop --all --force");
+    dvs("node start");
+    eventually("it is replaced", || {
+        exchange_at(&address.to_string(), b"ping").is_ok_and(|it| it == b"ping")
+    });
+    dvs("service rm kernel");
+    dvs("node stop --all");
+    fs::remove_file(cluster.0.state_folder().join("keys-n1")).unwrap();
+    nothing_left_but_the_cache(&cluster.0);
 }

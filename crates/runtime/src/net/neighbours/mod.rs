@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The lowest number of a container; 0 is nobody's.
 const FIRST: u16 = 1;
+/// The numbers from here on belong to services.
+const SERVICES: u16 = 0xff00;
 /// How many numbers are tried for one.
 const MAX_ATTEMPTS: usize = 64;
 /// How long a container's home may take to answer.
@@ -112,7 +114,7 @@ impl Neighbourhood {
             lock(&self.listed).iter().find(|(_, listed)| listed.id == id).map(|(own, _)| *own);
         // The same one again, as a rule, after another daemon has taken over.
         let wanted = u16::try_from(id % u64::from(u16::MAX)).unwrap_or(0).max(FIRST);
-        let numbers = (wanted..u16::MAX).chain(FIRST..wanted).take(MAX_ATTEMPTS);
+        let numbers = (wanted..SERVICES).chain(FIRST..wanted).take(MAX_ATTEMPTS);
         for own in known
             .into_iter()
             .chain(numbers.filter(|own| self.find_elsewhere(&Wanted::Holder(*own)).is_none()))
@@ -124,6 +126,17 @@ impl Neighbourhood {
             }
         }
         Err("no address is left in the named networks".into())
+    }
+
+    /// Lists a service for as long as `reach` exists. Every host lists it, at the same address.
+    pub fn list_service(&self, service: &dvs_api::service::Service, reach: Weak<dyn Reach>) {
+        let spec = &service.current.spec;
+        let resident = Resident {
+            networks: spec.networks.clone(),
+            names: spec.aliases.iter().chain([&service.name]).cloned().collect(),
+        };
+        lock(&self.listed)
+            .insert(SERVICES + u16::from(service.address), Listed { id: 0, resident, reach });
     }
 
     /// The address of a container of this home.

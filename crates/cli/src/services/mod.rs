@@ -1,0 +1,298 @@
+//! `dvs service`: replicas of a container behind one address.
+
+pub(crate) mod deployment;
+mod flags;
+pub(crate) mod lists;
+mod logs;
+pub(crate) mod node_labels;
+pub(crate) mod progress;
+pub(crate) mod template;
+
+use crate::arguments::ListArguments;
+use crate::arguments::containers::LogsArguments;
+use crate::failure::Failure;
+use crate::output;
+use crate::run::detached;
+use deployment::Deployment;
+use dvs_api::client::Client;
+use dvs_api::service::{Constraint, Edit, Overview, Spec};
+use dvs_store::folders::Folders;
+use flags::ContainerFlags;
+
+/// `dvs service ...`.
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "Examples:
+  dvs service create --name web --replicas 3 -p 8080:80 --image nginx
+  dvs service scale web=2:10
+  dvs service update --image nginx:alpine web")]
+pub(crate) enum ServiceCommand {
+    /// Create a service, and wait until its replicas are ready.
+    #[command(after_help = "Examples:
+  dvs service create --name web --replicas 3 -p 8080:80 --image nginx
+  dvs service create --name api --replicas 0:8 --scale-connections 5:20 --network shop --image api
+  dvs service create --name job --reserve-cpu 2 --constraint node.labels.disk==ssd -- ./worker
+
+Exit code: 1 if a replica fits no node or keeps failing. The service stays and goes on trying.")]
+    Create(Box<CreateArguments>),
+    /// List the services.
+    #[command(visible_alias = "list", after_help = "Examples:\n  dvs service ls")]
+    Ls(lists::Form),
+    /// List the replicas of services, with the reason for each that waits or has ended.
+    #[command(after_help = "Examples:\n  dvs service ps web")]
+    Ps {
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        form: lists::Form,
+    },
+    /// Print the settings and state of services as JSON.
+    #[command(after_help = "Examples:\n  dvs service inspect web")]
+    Inspect {
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// Show the output of a service's replicas.
+    #[command(after_help = "Examples:\n  dvs service logs -f --tail 10 web", mut_arg("container", |it| it.value_name("SERVICE").help("The service")))]
+    Logs(LogsArguments),
+    /// Set the number of replicas, or the range in which it follows the load.
+    #[command(after_help = "Examples:\n  dvs service scale web=5 api=0:8")]
+    Scale {
+        /// The services and their replicas.
+        #[arg(required = true, value_name = "SERVICE=N|MIN:MAX", value_parser = deployment::assignment)]
+        services: Vec<(String, (u32, u32))>,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+    /// Change a service, and replace its replicas step by step.
+    #[command(after_help = "Examples:
+  dvs service update --image nginx:alpine web
+  dvs service update --env-add LEVEL=debug --publish-rm 443 web
+  dvs service update web -- ./server --new-flag
+
+Exit code: 1 if the update was rolled back or paused, or a replica fits no node.")]
+    Update(Box<UpdateArguments>),
+    /// Return a service to what it was before its last update.
+    #[command(after_help = "Examples:\n  dvs service rollback web")]
+    Rollback {
+        /// The service.
+        service: String,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+    /// Remove services with their replicas. Named volumes stay.
+    #[command(visible_alias = "remove", after_help = "Examples:\n  dvs service rm web")]
+    Rm {
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Names {
+    /// The services.
+    #[arg(required = true, value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+/// How a command follows its change.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Waiting {
+    /// Return at once, without waiting for the replicas.
+    #[arg(short, long)]
+    detach: bool,
+    /// Show no progress.
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    list: ListArguments,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArguments {
+    /// The service's name, also in its networks [default: made up].
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+    /// The program and its arguments [default: the image's].
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<String>,
+    #[command(flatten)]
+    deployment: Deployment,
+    #[command(flatten)]
+    container: ContainerFlags<false>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct UpdateArguments {
+    /// The service.
+    service: String,
+    /// Replace the replicas even if nothing has changed. This also spreads them anew.
+    #[arg(long)]
+    force: bool,
+    /// Remove a constraint.
+    #[arg(long, value_name = "CONDITION")]
+    constraint_rm: Vec<Constraint>,
+    /// Remove a placement preference.
+    #[arg(long, value_name = "spread=node.labels.NAME", value_parser = deployment::spread)]
+    placement_pref_rm: Vec<String>,
+    /// The new command as one string; '' returns to the image's.
+    #[arg(long, value_name = "WORDS", conflicts_with = "command", allow_hyphen_values = true)]
+    args: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+    /// The new program and its arguments.
+    #[arg(last = true, value_name = "CMD")]
+    command: Vec<String>,
+    #[command(flatten)]
+    deployment: Deployment,
+    #[command(flatten)]
+    container: ContainerFlags<true>,
+}
+
+impl ServiceCommand {
+    /// The files of `--env-file`, and the number of words after `--`.
+    pub(crate) fn env_files(&self) -> (Vec<std::path::PathBuf>, usize) {
+        match self {
+            ServiceCommand::Create(it) => (it.container.env_files(), it.command.len()),
+            ServiceCommand::Update(it) => (it.container.env_files(), it.command.len()),
+            _ => (Vec::new(), 0),
+        }
+    }
+}
+
+pub(crate) fn execute(command: ServiceCommand) -> Result<u8, Failure> {
+    match command {
+        ServiceCommand::Create(arguments) => create(*arguments),
+        ServiceCommand::Ls(form) => lists::services(&form),
+        ServiceCommand::Ps { names, form } => lists::replicas(&names.services, &form),
+        ServiceCommand::Inspect { names, .. } => lists::inspect(&names.services),
+        ServiceCommand::Logs(arguments) => logs::logs(arguments),
+        ServiceCommand::Scale { services, waiting } => change(
+            services.into_iter().map(|(name, (min, max))| (name, Edit::Scale(min, max))).collect(),
+            &waiting,
+        ),
+        ServiceCommand::Update(arguments) => update(*arguments),
+        ServiceCommand::Rollback { service, waiting } => {
+            change(vec![(service, Edit::Rollback)], &waiting)
+        }
+        ServiceCommand::Rm { names, list } => {
+            output::each(&names.services, list.json, "removed", remove)
+        }
+    }
+}
+
+/// The daemon that holds this host's services.
+pub(crate) fn daemon() -> Result<Client, Failure> {
+    let client = Client::connect(&crate::coordination::daemon_folder()?)?;
+    client.be_patient().map(|()| client)
+}
+
+/// All services; none if no node runs.
+pub(crate) fn overview() -> Result<Overview, Failure> {
+    if Folders::of_process().live_nodes().is_empty() {
+        return Ok(Overview { revision: 1, ..Overview::default() });
+    }
+    Ok(Client::question(&crate::coordination::daemon_folder()?, |client| Ok(client.services()?))?.1)
+}
+
+/// Removes a service and waits until its replicas are gone.
+pub(crate) fn remove(name: &str) -> Result<(), Failure> {
+    daemon()?.edit_service(name, Edit::Remove)?;
+    progress::await_removal(name)
+}
+
+fn create(arguments: CreateArguments) -> Result<u8, Failure> {
+    let CreateArguments { name, waiting, command, deployment, container } = arguments;
+    let name = name.unwrap_or_else(|| dvs_api::names::made_up(dvs_store::folders::fresh_number(0)));
+    let mut spec = Spec::default();
+    deployment.apply(&mut spec);
+    let words = container.apply(&[], Some(command))?;
+    let parts = template::parse(&words, None, waiting.quiet)?;
+    let template = template::build(&name, parts, words, &mut spec)?;
+    detached::staying_node(1, &[])?;
+    change(vec![(name, Edit::Create(Box::new(spec), template))], &waiting)
+}
+
+fn update(arguments: UpdateArguments) -> Result<u8, Failure> {
+    let (name, waiting, container) = (&arguments.service, &arguments.waiting, &arguments.container);
+    let service = overview()?.get(name)?.clone();
+    let mut spec = service.current.spec.clone();
+    remove_from(&mut spec.constraints, &arguments.constraint_rm)?;
+    remove_from(&mut spec.spread, &arguments.placement_pref_rm)?;
+    arguments.deployment.apply(&mut spec);
+    let split = |text: &String| {
+        shlex::split(text).ok_or_else(|| Failure::new("--args: a quotation mark is not closed"))
+    };
+    let command = arguments
+        .args
+        .as_ref()
+        .map(split)
+        .transpose()?
+        .or(Some(arguments.command).filter(|it| !it.is_empty()));
+    let before = daemon()?.template(&service)?;
+    let words = container.apply(&before.arguments, command)?;
+    let rebuilt = template::rebuild(
+        name,
+        &before,
+        words,
+        (container.names_image(), waiting.quiet),
+        &mut spec,
+    )?;
+    let template = rebuilt
+        .or((arguments.force || spec.reservation != service.current.spec.reservation)
+            .then_some(before));
+    // A repeated command must not overwrite the version that a rollback returns to.
+    let edit = if template.is_none()
+        && spec == service.current.spec
+        && service.rollout != dvs_api::service::Rollout::Paused
+    {
+        Edit::Scale(spec.scaling.min, spec.scaling.max)
+    } else {
+        Edit::Update { edits: service.edits, spec: Box::new(spec), template }
+    };
+    change(vec![(name.clone(), edit)], waiting)
+}
+
+fn remove_from<T: PartialEq + std::fmt::Display>(
+    list: &mut Vec<T>,
+    removed: &[T],
+) -> Result<(), Failure> {
+    if let Some(missing) = removed.iter().find(|it| !list.contains(it)) {
+        return Err(Failure::new(format!(
+            "the service's placement has no {missing}; see: dvs service inspect"
+        )));
+    }
+    list.retain(|it| !removed.contains(it));
+    Ok(())
+}
+
+/// Makes all changes, then waits for each.
+fn change(edits: Vec<(String, Edit)>, waiting: &Waiting) -> Result<u8, Failure> {
+    let (client, known, mut changed) = (daemon()?, overview()?, Vec::new());
+    edits
+        .iter()
+        .filter(|it| !matches!(it.1, Edit::Create(..)))
+        .try_for_each(|it| known.get(&it.0).map(drop))?;
+    for (name, edit) in edits {
+        changed.push(client.edit_service(&name, edit)?.get(&name)?.clone());
+    }
+    let mut code = 0;
+    for service in changed.iter().filter(|_| !waiting.detach) {
+        if let Some(problem) = progress::follow(service, waiting.quiet)? {
+            crate::failure::print_error(&problem);
+            code = 1;
+        }
+    }
+    output::each(
+        &Vec::from_iter(changed.into_iter().map(|it| it.name)),
+        waiting.list.json,
+        "services",
+        |_| Ok(()),
+    )
+    .map(|_| code)
+}
