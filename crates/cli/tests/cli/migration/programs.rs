@@ -1,4 +1,4 @@
-//! Real programs, each moved ten times while it works.
+//! Real programs, each moved repeatedly while it works.
 
 use super::survives_moves;
 use std::process::Command;
