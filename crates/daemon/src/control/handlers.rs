@@ -446,20 +446,7 @@ impl Host {
             ErrorKind::Conflict
                 .error(format!("container {name} does not run; start it: dvs start {name}"))
         })?;
-        let migration = home.migrate(request)?;
-        if migration.done {
-            let attributes = [
-                ("pid", migration.pid.to_string()),
-                ("from", migration.from.clone()),
-                ("to", migration.to.clone()),
-            ];
-            self.events().tell(
-                "migrate",
-                name,
-                attributes.map(|(key, value)| (key.to_owned(), value)).into(),
-            );
-        }
-        Ok(migration)
+        home.migrate(request)
     }
 
     /// Stops all programs of a container, or lets them go on.
