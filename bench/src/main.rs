@@ -32,6 +32,7 @@ mod services;
 mod ssh;
 mod start;
 mod store;
+mod web;
 
 use clap::{Parser, Subcommand};
 use dvs_tests::command::Dvs;
@@ -118,6 +119,8 @@ enum What {
         #[arg(value_parser = services::PARTS)]
         parts: Vec<String>,
     },
+    /// How soon the page of dvs web shows a change, and its cost with 3 and 50 nodes (root, chromium, ./test page).
+    Web,
     /// Pulling, starting and building OCI images; podman and buildah beside them.
     Images {
         /// Only these parts [default: all].
@@ -211,6 +214,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
         What::Failover { parts } => failover::measure(&bench, parts, rounds(5), &mut report)?,
         What::Services { parts } => services::measure(&bench, parts, rounds(5), &mut report)?,
+        What::Web => web::measure(&bench, rounds(5), &mut report)?,
         What::Consensus { parts } => consensus::measure(&bench, parts, rounds(7), &mut report)?,
         What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
         What::Jobs => jobs::measure(&bench, rounds(3), &mut report)?,

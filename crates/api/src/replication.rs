@@ -307,12 +307,20 @@ impl Client {
         &self,
         request: ReplicationRequest,
     ) -> Result<T, Failure> {
-        let response = self.ask(&Request::Replication(request))?;
+        Ok(self.call_replication(request)?)
+    }
+
+    /// Like [`Client::replication`], but the error has a kind.
+    pub fn call_replication<T: DeserializeOwned>(
+        &self,
+        request: ReplicationRequest,
+    ) -> Result<T, crate::Error> {
+        let response = self.call(&Request::Replication(request))?;
         let result = if let Response::Replication(bytes) = &response {
             postcard::from_bytes(&bytes.0).ok()
         } else {
             None
         };
-        result.ok_or_else(|| self.unexpected(&response))
+        result.ok_or_else(|| self.unexpected(&response).into())
     }
 }

@@ -18,6 +18,7 @@ mod run;
 mod services;
 mod streams;
 mod text_file;
+mod web;
 
 use arguments::verbs::{ContainerCommand, Verb};
 use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments, PsArguments};
@@ -92,6 +93,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Login(arguments) => images::login::login(arguments),
         Command::Logout(arguments) => images::login::logout(&arguments),
         Command::Metrics(arguments) => metrics::metrics(&arguments),
+        Command::Web(arguments) => web::web(&arguments),
         Command::Events(arguments) => events::events(&arguments),
         Command::Up(arguments) => up::up(&arguments),
         Command::Down(arguments) => up::down(&arguments),
@@ -122,6 +124,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
             copy::look(&container, &path)
         }
         Command::Internal(InternalCommand::Runner(runner)) => guests::runners::run(runner),
+        Command::Internal(InternalCommand::FromInput) => execute(web::command::read()?),
         Command::Internal(InternalCommand::BuildStep) => images::step::child(),
         Command::Internal(InternalCommand::ServeCommand) => cluster::forward::server::main(),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),

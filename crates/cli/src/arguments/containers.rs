@@ -297,7 +297,7 @@ pub(crate) struct MetricsArguments {
     pub(crate) listen: Option<SocketAddr>,
 }
 
-fn listening(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn listening(text: &str) -> Result<SocketAddr, String> {
     let port = text.parse::<u16>().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     port.or_else(|_| text.parse()).map_err(|_| "give a port, or IP:PORT".to_owned())
 }

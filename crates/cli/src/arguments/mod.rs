@@ -115,6 +115,8 @@ pub(crate) enum Command {
     /// Remove the credentials for a registry.
     #[command(after_help = "Examples:\n  dvs logout registry.example.com")]
     Logout(images::login::RegistryArguments),
+    /// Serve a live page of the cluster, and an HTTP API.
+    Web(crate::web::WebArguments),
     /// Print figures for Prometheus, or serve them.
     Metrics(MetricsArguments),
     /// Show what happens to containers.
@@ -793,6 +795,8 @@ pub(crate) enum InternalCommand {
     Host,
     /// Runs the step of an image build that is described on standard input.
     BuildStep,
+    /// Runs the command whose arguments are on standard input, as a JSON array.
+    FromInput,
     /// The far side of `dvs node add`.
     Member,
     /// Tells a `dvs --host ... cp` by its exit code what is at its target.

@@ -158,7 +158,10 @@ fn is_replicated(container: &ContainerDetails) -> bool {
 }
 
 /// The placements of a container's own files and of its volumes.
-fn placements_of<'a>(catalog: &'a Catalog, container: &ContainerDetails) -> Vec<&'a Placement> {
+pub(crate) fn placements_of<'a>(
+    catalog: &'a Catalog,
+    container: &ContainerDetails,
+) -> Vec<&'a Placement> {
     let name = container.info.name.rsplit('/').next().unwrap_or_default();
     let volumes = Settings::of(&container.options)
         .unwrap_or_default()

@@ -39,7 +39,7 @@ pub(crate) struct ImagesArguments {
 }
 
 /// The names of an image: those with a tag, and those with a digest.
-fn names(index: &Index, id: &Digest) -> (Vec<Name>, Vec<Name>) {
+pub(crate) fn names(index: &Index, id: &Digest) -> (Vec<Name>, Vec<Name>) {
     index.names_of(id).flat_map(|it| Name::parse(it)).partition(|it| it.digest.is_none())
 }
 

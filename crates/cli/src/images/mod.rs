@@ -14,7 +14,7 @@ use crate::output;
 use dvs_image::store::{Prune, Removed, Store};
 use dvs_image::{Name, Progress};
 use dvs_store::folders::Folders;
-pub(crate) use list::{ImagesArguments, list};
+pub(crate) use list::{ImagesArguments, list, names};
 use serde_json::json;
 use std::path::PathBuf;
 

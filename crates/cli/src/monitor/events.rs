@@ -33,28 +33,38 @@ pub(crate) fn events(arguments: &EventsArguments) -> Result<u8, Failure> {
     let since = moment("--since", &arguments.since)?;
     let until = moment("--until", &arguments.until)?;
     let filters = Filters::parse(&arguments.filter)?;
+    watch((since, until), arguments.cluster, &mut |events| {
+        events
+            .iter()
+            .filter(|event| filters.fit(event))
+            .try_fold(true, |is_open, event| Ok(is_open && print(event, arguments.list.json)?))
+    })
+    .map(|()| 0)
+}
+
+/// Passes the events between two times to `take`, until that returns false. Without events it gets empty batches.
+pub(crate) fn watch(
+    (since, until): (Option<i64>, Option<i64>),
+    cluster: bool,
+    take: &mut dyn FnMut(Vec<Event>) -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    let now = clock::real();
     // The past needs no waiting; the future is waited for until it is over.
     let follow = until.is_none_or(|until| until > now);
-    let mut daemons = Daemons {
-        since: since.unwrap_or(now),
-        follow,
-        cluster: arguments.cluster,
-        ..Daemons::default()
-    };
+    let mut daemons =
+        Daemons { since: since.unwrap_or(now), follow, cluster, ..Daemons::default() };
     let mut events = Vec::new();
     daemons.join(&mut events)?;
     let mut reached = Instant::now();
-    let fits = |event: &Event| filters.fit(event) && until.is_none_or(|until| event.time <= until);
     loop {
         events.sort_by_key(|event| event.time);
-        for event in events.drain(..).filter(fits) {
-            if !print(&event, arguments.list.json)? {
-                return Ok(0);
-            }
+        events.retain(|event| until.is_none_or(|until| event.time <= until));
+        if !take(std::mem::take(&mut events))? {
+            return Ok(());
         }
         let rest = until.map_or(i64::MAX, |until| until.saturating_sub(clock::real()));
         if !follow || rest <= 0 {
-            return Ok(0);
+            return Ok(());
         }
         let limit = u32::try_from(rest / 1_000_000 + 1).unwrap_or(PAUSE).min(PAUSE);
         daemons.hear(limit, &mut events)?;

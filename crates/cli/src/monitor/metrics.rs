@@ -89,28 +89,35 @@ fn response(status: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Asks all daemons of this user.
 fn look() -> String {
+    text(&collect())
+}
+
+/// Asks all daemons of this user.
+pub(crate) fn collect() -> Vec<Family> {
     let reached = nodes::all(&Folders::of_process());
     reached.failures.iter().for_each(|failure| print_warning(&failure.message));
     let failures = reached.failures.len();
     let (clients, infos): (Vec<_>, Vec<NodeInfo>) = reached.nodes.into_iter().unzip();
-    text(&infos, failures, &stats::look(&clients)) + &copies_text(&infos) + &services_text()
+    [of_nodes(&infos, failures, &stats::look(&clients)), of_copies(&infos), of_services()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The replicas of all services of the cluster.
-fn services_text() -> String {
-    let (services, mut text) =
-        (crate::services::overview().unwrap_or_default().services, String::new());
-    let mut family = Family::new(
-        &mut text,
+fn of_services() -> Vec<Family> {
+    let (services, mut all) =
+        (crate::services::overview().unwrap_or_default().services, Vec::new());
+    let family = Family::add(
+        &mut all,
         "dvs_service_replicas_desired",
         "gauge",
         "Replicas that the service should have now.",
     );
     services.values().for_each(|it| family.sample(&[("service", &it.name)], it.desired.into()));
-    let mut family = Family::new(
-        &mut text,
+    let family = Family::add(
+        &mut all,
         "dvs_service_replicas_ready",
         "gauge",
         "Its replicas that get connections.",
@@ -118,17 +125,17 @@ fn services_text() -> String {
     services
         .values()
         .for_each(|it| family.sample(&[("service", &it.name)], it.ready().count() as f64));
-    text
+    all
 }
 
 /// The copies of all replicated containers and volumes, and the lag of those whose home is one of `nodes`.
-fn copies_text(nodes: &[NodeInfo]) -> String {
+fn of_copies(nodes: &[NodeInfo]) -> Vec<Family> {
     let is_local = |it: &&Placement| nodes.iter().any(|node| node.id == it.home);
-    let (overview, mut text) =
-        (Overview::collect(|catalog| catalog.existing().filter(is_local).collect()), String::new());
+    let (overview, mut all) =
+        (Overview::collect(|catalog| catalog.existing().filter(is_local).collect()), Vec::new());
     let catalog = &overview.catalog;
     let mut count = |name, help, value: &dyn Fn(&Placement) -> usize| {
-        let mut family = Family::new(&mut text, name, "gauge", help);
+        let family = Family::add(&mut all, name, "gauge", help);
         catalog.existing().for_each(|it| {
             family.sample(&[("kind", it.kind.word()), ("name", &it.name)], value(it) as f64);
         });
@@ -139,8 +146,8 @@ fn copies_text(nodes: &[NodeInfo]) -> String {
     count("dvs_copies_in_sync", "Its copies that are in sync on hosts with a lease.", &|it| {
         catalog.available(it)
     });
-    let mut family = Family::new(
-        &mut text,
+    let family = Family::add(
+        &mut all,
         "dvs_copy_lag_bytes",
         "gauge",
         "Changes that the copy has not acknowledged.",
@@ -153,28 +160,51 @@ fn copies_text(nodes: &[NodeInfo]) -> String {
             );
         }
     }
+    all
+}
+
+/// The samples of one metric.
+#[derive(Debug)]
+pub(crate) struct Family {
+    pub(crate) name: &'static str,
+    pub(crate) kind: &'static str,
+    pub(crate) help: &'static str,
+    pub(crate) samples: Vec<(Vec<(&'static str, String)>, f64)>,
+}
+
+impl Family {
+    fn add<'a>(
+        all: &'a mut Vec<Family>,
+        name: &'static str,
+        kind: &'static str,
+        help: &'static str,
+    ) -> &'a mut Family {
+        all.push_mut(Family { name, kind, help, samples: Vec::new() })
+    }
+
+    fn sample(&mut self, labels: &[(&'static str, &str)], value: f64) {
+        self.samples.push((
+            labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect(),
+            value,
+        ));
+    }
+}
+
+/// Format 0.0.4, which scripts rely on. `dvs web` serves OpenMetrics, where numbers and headings look different.
+fn text(families: &[Family]) -> String {
+    let mut text = String::new();
+    for Family { name, kind, help, samples } in families {
+        text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        for (labels, value) in samples {
+            let labels = Vec::from_iter(
+                labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))),
+            );
+            let labels =
+                if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+            text += &format!("{name}{labels} {value}\n");
+        }
+    }
     text
-}
-
-/// Collects samples of one name under one heading.
-struct Family<'a> {
-    text: &'a mut String,
-    name: &'static str,
-}
-
-impl<'a> Family<'a> {
-    fn new(text: &'a mut String, name: &'static str, kind: &str, help: &str) -> Self {
-        text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
-        Family { text, name }
-    }
-
-    fn sample(&mut self, labels: &[(&str, &str)], value: f64) {
-        let labels: Vec<String> =
-            labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
-        let labels =
-            if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        self.text.push_str(&format!("{}{labels} {value}\n", self.name));
-    }
 }
 
 fn escaped(value: &str) -> String {
@@ -248,18 +278,18 @@ const CONTAINERS: [OfContainer; 6] = [
     ),
 ];
 
-/// All of it in the text format.
-fn text(nodes: &[NodeInfo], unreachable: usize, containers: &[Usage]) -> String {
-    let mut text = String::new();
-    Family::new(
-        &mut text,
+/// The metrics of nodes, links and containers.
+fn of_nodes(nodes: &[NodeInfo], unreachable: usize, containers: &[Usage]) -> Vec<Family> {
+    let mut all = Vec::new();
+    Family::add(
+        &mut all,
         "dvs_nodes_unreachable",
         "gauge",
         "Daemons here that live and do not answer.",
     )
     .sample(&[], unreachable as f64);
     for (name, kind, help, value) in NODES {
-        let mut family = Family::new(&mut text, name, kind, help);
+        let family = Family::add(&mut all, name, kind, help);
         for node in nodes {
             let versions =
                 [("node", &*node.name), ("version", &*node.version), ("kernel", &*node.kernel)];
@@ -268,7 +298,7 @@ fn text(nodes: &[NodeInfo], unreachable: usize, containers: &[Usage]) -> String 
         }
     }
     for (name, kind, help, value) in LINKS {
-        let mut family = Family::new(&mut text, name, kind, help);
+        let family = Family::add(&mut all, name, kind, help);
         for (node, link) in
             nodes.iter().flat_map(|node| node.links.iter().map(move |link| (node, link)))
         {
@@ -276,12 +306,12 @@ fn text(nodes: &[NodeInfo], unreachable: usize, containers: &[Usage]) -> String 
         }
     }
     for (name, kind, help, value) in CONTAINERS {
-        let mut family = Family::new(&mut text, name, kind, help);
+        let family = Family::add(&mut all, name, kind, help);
         for usage in containers {
             family.sample(&[("container", &usage.container), ("node", &usage.node)], value(usage));
         }
     }
-    text
+    all
 }
 
 #[cfg(test)]
@@ -296,7 +326,7 @@ mod tests {
             cpu_microseconds: 1_500_000,
             ..Usage::default()
         };
-        let text = text(&[], 2, &[usage]);
+        let text = text(&of_nodes(&[], 2, &[usage]));
         assert!(text.contains("\ndvs_nodes_unreachable 2\n"), "{text}");
         let cpu = "# TYPE dvs_container_cpu_seconds_total counter\ndvs_container_cpu_seconds_total{container=\"we\\\"b\",node=\"n1\"} 1.5\n";
         assert!(text.contains(cpu), "{text}");

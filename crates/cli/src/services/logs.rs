@@ -14,8 +14,6 @@ use std::time::Duration;
 
 /// The interval at which `--follow` looks for new replicas.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A longer line is split.
-const MAX_LINE: usize = 64 << 10;
 
 /// How reading one replica has ended.
 enum Outcome {
@@ -74,26 +72,14 @@ impl Source {
         let Some(found) = all.into_iter().find(|it| it.info.name == self.container) else {
             return Ok(Outcome::NoContainer);
         };
-        let (mut lines, mut is_open) =
-            ([1, 2].map(|stream| OutputPiece { stream, time: 0, bytes: Vec::new() }), true);
+        let (mut lines, mut is_open) = (logs::Lines::default(), true);
         logs::read((client, found), range, follow, &mut |piece| {
-            let line = &mut lines[usize::from(piece.stream == 2)];
-            for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
-                line.bytes.extend_from_slice(part);
-                line.time = piece.time;
-                if line.bytes.pop_if(|byte| *byte == b'\n').is_some()
-                    || line.bytes.len() >= MAX_LINE
-                {
-                    is_open &= self.print(line)?;
-                    line.bytes.clear();
-                }
+            for line in lines.push(piece) {
+                is_open &= self.print(&line)?;
             }
             Ok(is_open)
         })?;
-        lines
-            .iter()
-            .filter(|it| !it.bytes.is_empty())
-            .try_for_each(|line| self.print(line).map(drop))?;
+        lines.rest().try_for_each(|line| self.print(&line).map(drop))?;
         Ok(if is_open { Outcome::Complete } else { Outcome::OutputClosed })
     }
 

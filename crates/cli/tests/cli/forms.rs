@@ -99,8 +99,9 @@ node update   | --label-rm a n1     |           | "labels":{}         | --label-
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
 /// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
-/// runnable image (`images.rs`).
-const ELSEWHERE: [&str; 15] = [
+/// runnable image (`images.rs`), or a client (`web.rs`).
+const ELSEWHERE: [&str; 16] = [
+    "web",
     "copies promote",
     "kv watch",
     "cluster recover",

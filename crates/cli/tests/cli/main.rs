@@ -43,3 +43,4 @@ mod ssh;
 mod stalls;
 mod terminals;
 mod view;
+mod web;

@@ -1,0 +1,150 @@
+//! `/v1/volumes` and `/v1/images`: those of this host, and the cluster's replicated volumes.
+
+use super::{Answer, Created, blocking, check_name, created, done, ok};
+use crate::containers::volumes;
+use crate::images;
+use crate::web::error::{Kind, Problem};
+use crate::web::model::Copies;
+use axum::extract::{Json, Path};
+use dvs_api::replication;
+use dvs_image::Name;
+use dvs_store::folders::Folders;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// A named volume.
+#[derive(Serialize, ToSchema)]
+struct Volume {
+    name: String,
+    /// If it is replicated.
+    copies: Option<Copies>,
+}
+
+/// List the volumes
+#[utoipa::path(get, path = "/v1/volumes", responses((status = 200, body = [Volume])))]
+pub(super) async fn list_volumes() -> Answer {
+    blocking(|| {
+        let (local, catalog) =
+            (dvs_store::volumes::all(&Folders::of_process().state)?, crate::copies::catalog());
+        let replicated = catalog.existing().filter(|it| it.kind == replication::Kind::Volume);
+        let replicated = replicated
+            .map(|it| Volume { name: it.name.clone(), copies: Some(Copies::new(&catalog, it)) });
+        ok(&Vec::from_iter(
+            local.into_iter().map(|name| Volume { name, copies: None }).chain(replicated),
+        ))
+    })
+    .await
+}
+
+/// A new volume.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewVolume {
+    name: String,
+    /// Replicate it on this many hosts.
+    #[schema(minimum = 1, maximum = 5)]
+    copies: Option<u8>,
+}
+
+/// Create a volume
+#[utoipa::path(post, path = "/v1/volumes", responses((status = 201, body = Created)))]
+pub(super) async fn create_volume(Json(body): Json<NewVolume>) -> Answer {
+    blocking(move || {
+        let (NewVolume { name, copies }, state) = (body, Folders::of_process().state);
+        check_name("volume", &name)?;
+        crate::copies::count(&copies.unwrap_or(1).to_string())
+            .map_err(|why| Kind::InvalidInput.problem(format!("copies: {why}")))?;
+        if volumes::exists(&state, &name) {
+            return Err(Kind::Conflict
+                .problem(format!("volume {name} exists already; choose another name")));
+        }
+        volumes::create(&state, &name, copies)?;
+        created(name)
+    })
+    .await
+}
+
+/// Remove an unused volume with its files
+#[utoipa::path(delete, path = "/v1/volumes/{name}", params(("name" = String, Path)), responses((status = 204)))]
+pub(super) async fn remove_volume(Path(name): Path<String>) -> Answer {
+    blocking(move || {
+        let state = Folders::of_process().state;
+        check_name("volume", &name)?;
+        let kind = if volumes::exists(&state, &name) { Kind::Conflict } else { Kind::NotFound };
+        volumes::remove(&state, &name)
+            .map_err(|failure| kind.problem(failure))
+            .and_then(|()| done())
+    })
+    .await
+}
+
+/// An OCI image.
+#[derive(Serialize, ToSchema)]
+struct Image {
+    id: String,
+    names: Vec<String>,
+    created: Option<String>,
+    bytes: u64,
+}
+
+/// List the images
+#[utoipa::path(get, path = "/v1/images", responses((status = 200, body = [Image])))]
+pub(super) async fn list_images() -> Answer {
+    blocking(|| {
+        let (store, mut rows) = (images::store(), Vec::new());
+        let index = store.layout.index()?;
+        for (id, manifest) in
+            BTreeMap::from_iter(index.manifests.iter().map(|(manifest, id)| (id, manifest)))
+        {
+            let (image, names) = (
+                store.image(manifest)?,
+                images::names(&index, id).0.iter().map(Name::short).collect(),
+            );
+            rows.push(Image {
+                id: id.to_string(),
+                names,
+                bytes: image.size(),
+                created: image.configuration.created,
+            });
+        }
+        ok(&rows)
+    })
+    .await
+}
+
+/// An image in a registry.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewImage {
+    name: String,
+}
+
+/// Pull an image
+#[utoipa::path(post, path = "/v1/images", responses((status = 201, body = Created)))]
+pub(super) async fn pull_image(Json(body): Json<NewImage>) -> Answer {
+    blocking(move || {
+        check_image(&body.name)?;
+        crate::web::command::run(&["pull", "--json", "--", &body.name].map(String::from))
+            .and_then(|_| created(body.name))
+    })
+    .await
+}
+
+/// Remove a name of an unused image, and the image with its last name
+#[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id")), responses((status = 204)))]
+pub(super) async fn remove_image(Path(name): Path<String>) -> Answer {
+    blocking(move || {
+        let store = images::store();
+        store.get(&name).map_err(|failure| Kind::NotFound.problem(failure))?;
+        store
+            .remove(&name, false)
+            .map_err(|failure| Kind::Conflict.problem(failure))
+            .and_then(|_| done())
+    })
+    .await
+}
+
+pub(super) fn check_image(name: &str) -> Result<(), Problem> {
+    Name::parse(name).map(drop).map_err(|failure| Kind::InvalidInput.problem(failure))
+}

@@ -1,0 +1,133 @@
+//! Asks all daemons at once, and goes on without those that are slow.
+//!
+//! Each kind of question has its own connection. A question about processes waits for every node of a container, so a
+//! lost node delays it for many seconds; the list of containers must not wait behind it.
+
+use crate::cluster::members::{self, Daemon};
+use crate::containers::{self, lists};
+use crate::failure::Failure;
+use crate::monitor::stats::{self, Meter, Row};
+use dvs_api::client::Client;
+use dvs_api::manage::ContainerDetails;
+use dvs_api::protocol::{NodeInfo, ProcessInfo};
+use dvs_api::replication::{Catalog, ReplicationRequest};
+use dvs_api::service::Overview;
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+/// A daemon that has not answered for this long counts as unreachable.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A connection, and the counters of the last answer on it.
+type Session = (Client, Meter);
+type Answer<T> = Result<(Session, T), Failure>;
+
+/// One question to one daemon.
+#[derive(Default)]
+pub(super) struct Source<T> {
+    /// The last answer.
+    pub(super) value: T,
+    /// Why that is not current.
+    pub(super) error: Option<Failure>,
+    session: Option<Session>,
+    pending: Option<(Instant, Receiver<Answer<T>>)>,
+}
+
+/// What one daemon has said.
+#[derive(Default)]
+pub(super) struct Host {
+    pub(super) state: Source<(NodeInfo, Vec<ContainerDetails>)>,
+    pub(super) load: Source<(Vec<Row>, Vec<ProcessInfo>)>,
+}
+
+/// The last answers of the whole cluster.
+#[derive(Default)]
+pub(super) struct Collector {
+    pub(super) hosts: BTreeMap<Daemon, Host>,
+    pub(super) shared: Source<(Catalog, Overview)>,
+    pub(super) has_load: bool,
+}
+
+impl<T: Send + 'static> Source<T> {
+    /// Asks in the background, unless the last question is still open.
+    fn begin(&mut self, daemon: &Daemon, ask: fn(&mut Session) -> Result<T, Failure>) {
+        self.finish(Duration::ZERO);
+        self.pending.get_or_insert_with(|| {
+            let (daemon, session, (sender, answer)) =
+                (daemon.clone(), self.session.take(), channel());
+            std::thread::spawn(move || {
+                let session = session.map_or_else(|| daemon.question(|_| Ok(Meter::default())), Ok);
+                drop(sender.send(
+                    session.and_then(|mut session| ask(&mut session).map(|value| (session, value))),
+                ));
+            });
+            (Instant::now(), answer)
+        });
+    }
+
+    /// Takes the answer if it comes within `limit` of its question.
+    fn finish(&mut self, limit: Duration) {
+        let Some((began, answer)) = &self.pending else { return };
+        match answer.recv_timeout(limit.saturating_sub(began.elapsed())) {
+            Ok(Ok((session, value))) => {
+                *self = Source { value, error: None, session: Some(session), pending: None }
+            }
+            Ok(Err(failure)) => (self.error, self.pending) = (Some(failure), None),
+            Err(_) if began.elapsed() >= TIMEOUT => {
+                self.error =
+                    Some(Failure::new(format!("no answer for {} s", began.elapsed().as_secs())));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+impl Collector {
+    /// A first look, with or without usage and processes.
+    pub(super) fn new(has_load: bool) -> Collector {
+        let mut collector = Collector { has_load, ..Collector::default() };
+        collector.refresh(TIMEOUT);
+        collector
+    }
+
+    /// Asks again, and waits at most `limit`. Later answers count at the next call.
+    pub(super) fn refresh(&mut self, limit: Duration) {
+        let daemons = members::in_scope(true);
+        self.hosts.retain(|daemon, _| daemons.contains(daemon));
+        for daemon in &daemons {
+            let host = self.hosts.entry(daemon.clone()).or_default();
+            host.state.begin(daemon, |(client, _)| {
+                Ok((client.node()?, containers::of_node(client, true)?))
+            });
+            if self.has_load && host.state.error.is_none() {
+                host.load.begin(daemon, |(client, meter)| {
+                    Ok((
+                        meter.rows(stats::usage(client)?, dvs_sys::clock::monotonic()),
+                        lists::processes(client, None)?,
+                    ))
+                });
+            }
+        }
+        match daemons.first() {
+            Some(daemon) => self.shared.begin(daemon, |(client, _)| {
+                Ok((client.replication(ReplicationRequest::Catalog)?, client.services()?))
+            }),
+            None => self.shared = Source::default(),
+        }
+        self.shared.finish(limit);
+        for host in self.hosts.values_mut() {
+            host.state.finish(limit);
+            host.load.finish(limit);
+        }
+    }
+
+    /// The names of the daemons whose answers are missing.
+    pub(super) fn missing(&self) -> Vec<String> {
+        self.hosts
+            .iter()
+            .filter(|(_, it)| it.state.error.is_some() || it.load.error.is_some())
+            .map(|(daemon, _)| daemon.name())
+            .collect()
+    }
+}
