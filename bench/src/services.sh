@@ -13,12 +13,12 @@ start_haproxy() {
     printf '%s\n' global 'maxconn 400' defaults 'mode tcp' 'balance leastconn' 'timeout '{connect,client,server}' 1m' >haproxy.cfg
     for port in 81 82; do
         printf '%s\n' "listen to$port" "bind :80$port"
-        for host in 1 2 3; do echo "server n$host 10.77.0.$host:$port"; done
+        for host in 1 2 3; do echo "server n$host 10.77.0.$host:81$port"; done
     done >>haproxy.cfg
     for host in 1 2 3; do
-        on $host run -dq --name direct --nodes 1 --network host -e PORT=81 --image web
-        on $host run -dq --name published --nodes 1 -p 82:80 --image web
-        eventually get $host:81 && eventually get $host:82
+        on $host run -dq --name direct --nodes 1 --network host -e PORT=8181 --image web
+        on $host run -dq --name published --nodes 1 -p 8182:80 --image web
+        eventually get $host:8181 && eventually get $host:8182
     done
     at 1 haproxy -D -f haproxy.cfg -p haproxy.pid
 }

@@ -419,6 +419,8 @@ pub enum SocketRequest {
     Enqueued(SocketOwner),
     /// Of UDP in this family, without a port.
     Udp(i32),
+    /// So many TCP sockets of IPv4. The launcher of a container from an earlier release does not know this.
+    TcpBatch(u8),
 }
 
 /// Whom `SO_PEERCRED` shows, in the container's numbers.

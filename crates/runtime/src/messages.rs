@@ -19,7 +19,7 @@ use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
 /// Version of these messages.
-const VERSION: u16 = 25;
+const VERSION: u16 = 26;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
 
@@ -40,6 +40,8 @@ pub struct Description {
     pub(crate) is_late: bool,
     /// Every part must stop before the home's lease ends.
     pub is_fenced: bool,
+    /// It is a replica of a service.
+    pub(crate) is_replica: bool,
     /// See [`crate::guest::Guest::extra_traps`].
     pub(crate) extra_traps: Vec<u32>,
     /// How programs are placed.

@@ -249,7 +249,7 @@ impl Part {
                     handles,
                     bind("net")?,
                     (server, site.net_service.clone()),
-                    sockets_of(container.launcher.clone()),
+                    sockets_of(container.launcher.clone(), description.is_replica),
                     description.hostname.clone(),
                 );
                 Some(part.map_err(|error| failed("its network", &error))?)

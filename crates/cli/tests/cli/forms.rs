@@ -67,6 +67,17 @@ up            |                     | shop-a    | "container":"shop-a" | -f noth
 diff          |                     |           | [                   | -f nothing     | nothing
 dc rm         | shop-a              | shop-a    | ["shop-a"]          | nobody         | nobody
 down          |                     | shop-b    | "container":"shop-b" | -f nothing    | nothing
+node update   | --label-add a=b n1  | a=b       | "a":"b"             | nobody         | nobody
+service create | --name job --update-monitor 0s -- sh main | job | ["job"] | --replicas x -- true | --replicas
+service ls    |                     | 1/1       | "running":1         | extra          | extra
+service ps    | job                 | job-1-    | "node":"n1"         | nobody         | nobody
+service update | -d job -- sh -e talk | job     | ["job"]             | --env-rm A job | --env-rm
+service scale | job=1               | job       | ["job"]             | job            | SERVICE=N
+service logs  | job                 | said      | "text":"said"       | nobody         | nobody
+service rollback | -d job           | job       | ["job"]             | nobody         | nobody
+service inspect | job               | previous  | "version":2         | nobody         | nobody
+service rm    | job                 | job       | "removed":["job"]   | nobody         | nobody
+node update   | --label-rm a n1     |           | "labels":{}         | --label-rm b n1 | no label
 build         | -q -t app .         | sha256:   | "names":["app"]     | nothing        | nothing
 tag           | app two             |           | "image":"two:latest" | nothing two   | nothing
 images        |                     | two       | "repository":"two"  | Upper          | Upper
@@ -85,17 +96,6 @@ kv rm         | colour              |           | ["colour"]          | .dvs/a  
 cluster restore | saved             | Term      | "term"              | main           | main
 cluster status |                    | 60s       | "key_bytes":138     | extra          | extra
 lock          | door echo inside    | inside    | -                   | --ttl 0 door true | time to live
-node update   | --label-add a=b n1  | a=b       | "a":"b"             | nobody         | nobody
-service create | --name job --update-monitor 0s -- sh main | job | ["job"] | --replicas x -- true | --replicas
-service ls    |                     | 1/1       | "running":1         | extra          | extra
-service ps    | job                 | job-1-    | "node":"n1"         | nobody         | nobody
-service update | -d job -- sh -e talk | job     | ["job"]             | --env-rm A job | --env-rm
-service scale | job=1               | job       | ["job"]             | job            | SERVICE=N
-service logs  | job                 | said      | "text":"said"       | nobody         | nobody
-service rollback | -d job           | job       | ["job"]             | nobody         | nobody
-service inspect | job               | previous  | "version":2         | nobody         | nobody
-service rm    | job                 | job       | "removed":["job"]   | nobody         | nobody
-node update   | --label-rm a n1     |           | "labels":{}         | --label-rm b n1 | no label
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
 /// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a

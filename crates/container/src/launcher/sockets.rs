@@ -53,6 +53,9 @@ impl Sockets {
                 let socket = inet::new_socket(*family, libc::SOCK_STREAM).map_err(errno)?;
                 Ok(vec![socket])
             }
+            SocketRequest::TcpBatch(count) => (0..*count)
+                .map(|_| inet::new_socket(libc::AF_INET, libc::SOCK_STREAM).map_err(errno))
+                .collect(),
             SocketRequest::Udp(family) => {
                 Ok(vec![inet::new_socket(*family, libc::SOCK_DGRAM).map_err(errno)?])
             }

@@ -179,8 +179,9 @@ pub(crate) fn answer(host: &Arc<Host>, request: ServiceRequest) -> Result<Respon
         ServiceRequest::List => {
             let (coordinator, known) = (host.coordinator()?, host.services.overview());
             // Commands of a cluster without services do not wait for its leader.
-            let asks =
-                coordinator.is_in_contact() || known.revision == 0 && !known.services.is_empty();
+            let asks = !host.config().member
+                || coordinator.is_in_contact()
+                || known.revision == 0 && !known.services.is_empty();
             asks.then(|| coordinator.services().ok())
                 .flatten()
                 .unwrap_or_else(|| Overview { revision: 0, ..(*known).clone() })

@@ -134,6 +134,7 @@ impl Home {
                 Vec::new()
             },
             is_fenced: settings.needs_fence(),
+            is_replica,
             policy: if guest::select(settings.vos).spreads() {
                 options.placement
             } else {

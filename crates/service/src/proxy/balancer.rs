@@ -110,6 +110,17 @@ impl Backend {
     }
 }
 
+impl Frontend {
+    /// Returns when a replica gets no connections any more, as when its host is declared lost.
+    async fn withdrawn(&self, replica: u64) {
+        let mut changed = self.changed.notified();
+        while lock(&self.balancer).backends.contains_key(&replica) {
+            changed.await;
+            changed = self.changed.notified();
+        }
+    }
+}
+
 /// Counts a client in [`Balancer::waiting`].
 struct Waiting<'a>(&'a Frontend);
 
@@ -155,7 +166,10 @@ impl Proxy {
                         .await
                         .unwrap_or(Err(Refusal::Unavailable))
                 } else {
-                    self.link(node).open(dial, limit).await
+                    tokio::select! {
+                        opened = self.link(node).open(dial, limit) => opened,
+                        () = frontend.withdrawn(dial.replica) => Err(Refusal::Unavailable),
+                    }
                 };
                 match attempt {
                     Ok(end) => {

@@ -75,6 +75,7 @@ impl Proxy {
     ) -> io::Result<()> {
         // Accepted sockets inherit these options.
         relay::set_options(socket.as_fd());
+        dvs_sys::socket::keep_alive(&socket);
         let socket = TcpListener::from_std(socket)?;
         loop {
             let permit =

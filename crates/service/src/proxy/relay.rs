@@ -1,7 +1,7 @@
 //! Copies between the two ends of a connection. Half-closes pass through, and a failure becomes a reset.
 
 use bytes::{Bytes, BytesMut};
-use dvs_sys::socket::{finish_at_close, keep_alive, reset_at_close};
+use dvs_sys::socket::{finish_at_close, reset_at_close};
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,12 +11,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::timeout;
 
 /// Reads grow from the first size to the second while they fill their buffer.
 const MIN_CHUNK: usize = 4 << 10;
 pub(super) const MAX_CHUNK: usize = 64 << 10;
 /// After a write to an end has failed, what that end had sent may take this long to be passed on.
 const LINGER: Duration = Duration::from_secs(5);
+/// After the replica has closed, a client that sends nothing for this long is dropped. It would count as load for ever.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A socket or a stream of a link, with a guard that lives as long as the connection.
 pub(super) struct End(Input, Output, Box<dyn Send>);
@@ -44,7 +47,6 @@ impl Drop for WriteHalf {
 pub(super) fn set_options(socket: BorrowedFd<'_>) {
     let _ = socket2::SockRef::from(&socket).set_tcp_nodelay(true);
     reset_at_close(socket);
-    keep_alive(&socket);
 }
 
 impl End {
@@ -123,33 +125,55 @@ impl Output {
     }
 }
 
+/// What both directions know of one end.
+#[derive(Default)]
+struct Status {
+    was_reset: AtomicBool,
+    has_sent: AtomicBool,
+}
+
 /// Runs until both directions have ended, or one end fails.
-pub(super) async fn join(one: End, other: End) -> io::Result<()> {
-    let (End(mut from_one, mut to_one, _one), End(mut from_other, mut to_other, _other)) =
-        (one, other);
-    let failed = [const { AtomicBool::new(false) }; 2];
-    let mut forward = pin!(copy(&mut from_one, &mut to_other, [&failed[0], &failed[1]]));
-    let mut back = pin!(copy(&mut from_other, &mut to_one, [&failed[1], &failed[0]]));
-    let (is_complete, rest) = tokio::select! { ended = &mut forward => (ended?, back), ended = &mut back => (ended?, forward) };
-    if is_complete { rest.await } else { dvs_consensus::transport::within(LINGER, rest).await }
-        .map(drop)
+pub(super) async fn join(client: End, replica: End) -> io::Result<()> {
+    let (
+        End(mut from_client, mut to_client, _client),
+        End(mut from_replica, mut to_replica, _replica),
+    ) = (client, replica);
+    let [client, replica] = &<[Status; 2]>::default();
+    let mut forward = pin!(copy(&mut from_client, &mut to_replica, client, replica));
+    let mut back = pin!(copy(&mut from_replica, &mut to_client, replica, client));
+    let ended = tokio::select! {
+        ended = &mut forward => if ended? { back.await } else { timeout(LINGER, back).await? },
+        ended = &mut back => {
+            let limit = if ended? { HALF_CLOSED_TIMEOUT } else { LINGER };
+            loop {
+                client.has_sent.store(false, Relaxed);
+                match timeout(limit, &mut forward).await {
+                    Err(_) if client.has_sent.load(Relaxed) => {}
+                    ended => break ended?,
+                }
+            }
+        }
+    };
+    ended.map(drop)
 }
 
 /// Copies one direction. Returns false if the receiver has failed, and an error if the sender has.
 async fn copy(
     input: &mut Input,
     output: &mut Output,
-    [sender_failed, receiver_failed]: [&AtomicBool; 2],
+    sender: &Status,
+    receiver: &Status,
 ) -> io::Result<bool> {
     loop {
         let data = input.read().await?;
         let is_last = data.is_none();
+        sender.has_sent.store(true, Relaxed);
         // A socket reports its reset only once. If a write has taken it, the read sees a plain end.
-        if is_last && sender_failed.load(Relaxed) {
+        if is_last && sender.was_reset.load(Relaxed) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         if let Err(error) = output.write(data).await {
-            receiver_failed.store(error.kind() == io::ErrorKind::ConnectionReset, Relaxed);
+            receiver.was_reset.store(error.kind() == io::ErrorKind::ConnectionReset, Relaxed);
             return Ok(false);
         }
         if is_last {

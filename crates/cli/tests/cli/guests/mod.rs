@@ -277,6 +277,9 @@ fn services_run_other_guests_on_a_node_outside_a_cluster() {
         exchange_at(&address.to_string(), b"ping").is_ok_and(|it| it == b"ping")
     });
     dvs("service rm kernel");
+    eventually("the stored list is gone", || {
+        !cluster.0.state_folder().join("services-1-n1").exists()
+    });
     dvs("node stop --all");
     fs::remove_file(cluster.0.state_folder().join("keys-n1")).unwrap();
     nothing_left_but_the_cache(&cluster.0);

@@ -330,8 +330,20 @@ impl NetPart {
 }
 
 /// Has a container's launcher make the sockets of its member.
-pub(crate) fn sockets_of(launcher: Launcher) -> MakeSocket {
-    Box::new(move |family| launcher.socket(SocketRequest::Tcp(family), None))
+/// A replica fetches them in batches, which spares most of its clients a round trip to the launcher.
+pub(crate) fn sockets_of(launcher: Launcher, is_replica: bool) -> MakeSocket {
+    const BATCH: u8 = 16;
+    let spare = Mutex::new(Vec::new());
+    Box::new(move |family| {
+        if !is_replica || family != libc::AF_INET {
+            return launcher.socket(SocketRequest::Tcp(family), None);
+        }
+        let mut spare = dvs_api::sync::lock(&spare);
+        if spare.is_empty() {
+            *spare = launcher.sockets(SocketRequest::TcpBatch(BATCH), None)?;
+        }
+        spare.pop().ok_or(libc::EMFILE)
+    })
 }
 
 /// The network of one node's container.
