@@ -72,6 +72,8 @@ done
 prints '["wall",403] ["ops",204]' jq -c 'select(.path | endswith("/stop")) | [.token, .status]' audit
 says 1 '' grep -e hush -e "$ADMIN" audit
 
+says 0 'moved from' "$here/../../examples/web/run" "$url/#token=$ADMIN"
+
 echo '== services'
 answers 201 POST /v1/services --json '{"name": "pool", "command": ["sleep", "inf"]}'
 answers '400 invalid_input' POST /v1/services/pool/scale --json '{"replicas": 3, "max_replicas": 2}'

@@ -4,6 +4,8 @@ import assert from 'node:assert/strict';
 import { URL, browser, page, screenshot, serve, sh } from './browser.js';
 
 const MARKUP = '<img src=x onerror=alert(1)>';
+// Real load makes better screenshots, but slows the other tests.
+const WORKER = process.env.DVS_TEST_FULL ? '/bin/md5sum /dev/zero' : '/bin/sleep inf';
 const [details, dialog] = [page.getByRole('complementary'), page.getByRole('dialog')];
 const button = (/** @type {string} */ name) => page.getByRole('button', { name, exact: true });
 const row = (/** @type {string} */ name) => page.getByRole('row', { name, exact: true });
@@ -41,7 +43,7 @@ assert.equal(await button('Drain n1').count(), 0);
 await page.goto(`${URL}#token=${process.env.ADMIN}`);
 
 console.log('== a migration, by keyboard');
-sh(`on 1 run -d --name build --place spread --image base -- sh -c 'for i in 1 2 3 4; do echo started worker $i; /bin/sleep inf & done; wait'
+sh(`on 1 run -d --name build --place spread --image base -- sh -c 'for i in 1 2 3 4; do echo started worker $i; ${WORKER} & done; wait'
   on 3 run -dq --name db --copies 3 --restart always --image base -- httpd -f
   on 1 service create -d --name shop --replicas 2 -p 8080:80 --image base -- httpd -f`);
 await button('build').waitFor();

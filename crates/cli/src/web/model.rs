@@ -60,7 +60,9 @@ pub(super) struct Container {
     pub(super) nodes: Vec<String>,
     /// Of its own files and its volumes.
     pub(super) copies: Vec<Copies>,
-    /// Only in statistics, and only while they are current.
+    /// Its home is slow or unreachable, so these are its last known figures.
+    pub(super) stale: bool,
+    /// Only in statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) parts: Option<Vec<Part>>,
 }

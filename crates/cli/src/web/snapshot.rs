@@ -28,9 +28,7 @@ impl Collector {
             let (home, mut parts) = (daemon.name(), parts(host));
             for details in &host.state.value.1 {
                 let mut container = self.container(&home, host, details);
-                let is_current =
-                    self.has_load && host.state.error.is_none() && host.load.error.is_none();
-                container.parts = is_current.then(|| {
+                container.parts = self.has_load.then(|| {
                     parts
                         .remove(&container.name)
                         .filter(|_| !container.nodes.is_empty())
@@ -126,6 +124,7 @@ impl Collector {
                 Vec::new()
             },
             copies: placements.into_iter().map(|it| Copies::new(catalog, it)).collect(),
+            stale: host.state.error.is_some() || host.load.error.is_some(),
             parts: None,
         }
     }

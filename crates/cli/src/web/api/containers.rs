@@ -43,8 +43,7 @@ pub(super) fn find(name: &str, home: Option<String>) -> Result<(Client, String),
                 .extend(all.iter().any(|it| it.info.name == name).then(|| (client, daemon.name()))),
             Err(error) => {
                 failure = Some(
-                    Kind::Unavailable
-                        .problem(format!("container {name} was not found, and {error}")),
+                    Kind::Unavailable.problem(format!("cannot look for container {name}: {error}")),
                 );
             }
         }

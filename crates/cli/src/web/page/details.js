@@ -85,8 +85,8 @@ export function details() {
 
 /** @param {Container} container */
 function facts({ image, command, home, ports, copies, error }) {
-  const Copies = copies.map((it) => `${it.name}: ${it.state}; ${Object.entries(it.nodes).map((copy) => copy.join(' ')).join(', ')}`).join('\n');
-  const rows = Object.entries({ Image: image, Command: command, Home: home, Ports: ports.join(', '), Copies, Error: error });
+  const holders = copies.map((it) => `${it.name}: ${it.state}; ${Object.entries(it.nodes).map((copy) => copy.join(' ')).join(', ')}`).join('\n');
+  const rows = Object.entries({ Image: image, Command: command, Home: home, Ports: ports.join(', '), Copies: holders, Error: error });
   return h('dl', {}, rows.flatMap(([name, text]) => (text ? [h('dt', {}, name), h('dd', {}, text)] : [])));
 }
 
@@ -123,7 +123,7 @@ function processes(container) {
     h('div', { class: 'line' },
       h('h3', {}, count(found.length, 'process'), found.length > rows.length && `, ${rows.length} shown`),
       h('input', { type: 'search', placeholder: 'Find', 'aria-label': 'Find a process', oninput })),
-    panel.processError && h('p', { class: 'notice warn' }, panel.processError),
+    !state.error && panel.processError && h('p', { class: 'notice warn' }, panel.processError),
     h('div', { class: 'processes' }, h('table', {},
       h('thead', {}, h('tr', {}, ['PID', 'Node', 'Command, and why it is there'].map((it) => h('th', {}, it)), h('td', {}))),
       h('tbody', {}, rows))));
@@ -135,7 +135,7 @@ function log({ detached }) {
   const absence = detached ? 'No output yet.' : 'Its output goes to the command that started it.';
   return h('section', {},
     h('h3', {}, 'Log'),
-    panel.logError && h('p', { class: 'notice warn' }, panel.logError),
+    !state.error && panel.logError && h('p', { class: 'notice warn' }, panel.logError),
     h('div', { class: 'log', role: 'log', 'aria-label': 'Log', 'aria-live': 'off', tabindex: 0 },
       h('div', {}, lines.length ? lines : h('small', {}, absence))));
 }

@@ -47,6 +47,17 @@ function attributes(event) {
   return Object.entries(event.attributes).map((it) => it.join(' ')).join(', ');
 }
 
+/** @param {ClusterEvent} event */
+function sentence(event) {
+  const { pid, from, to, reason, replicas, version, update } = event.attributes;
+  const [text, note] = {
+    migrate: [`pid ${pid} moved from ${from} to ${to}`, reason],
+    failover: [`failed over from ${from} to ${event.node}`],
+    service: [`wants ${count(Number(replicas), 'replica')} of version ${version}`, update !== 'completed' && update],
+  }[event.action] ?? [`${event.action.replace('_', ' ')} on ${event.node}`, attributes(event)];
+  return [text, h('small', {}, note)];
+}
+
 function header() {
   const { snapshot, identity, token, error } = state;
   const running = snapshot?.containers.filter((it) => it.state === 'running') ?? [];
@@ -76,8 +87,7 @@ function activity() {
   const items = state.events.map((event) => h('li', { key: event.time + event.node },
     h('small', {}, new Date(event.time).toLocaleTimeString()),
     h('strong', {}, event.container),
-    event.action === 'service' ? 'service' : `${event.action.replace('_', ' ')} on ${event.node}`,
-    h('small', {}, attributes(event))));
+    sentence(event)));
   return h('section', { class: 'activity card', 'aria-label': 'Activity', tabindex: 0 },
     h('h3', {}, 'Activity'),
     items.length ? h('ul', {}, items) : h('small', {}, 'Nothing in the last ten minutes.'));

@@ -92,9 +92,9 @@ function containerRow(container, nodes) {
     return [
       h('div', { class: 'line' },
         node === home && h('span', { class: 'home', 'data-moves': key }, 'home'),
-        part ? load(part.cpu_percent, part.memory_bytes) : !container.parts && h('small', {}, 'no figures'),
+        container.stale ? h('small', {}, 'waiting for figures') : part && load(part.cpu_percent, part.memory_bytes),
         copy && node !== home && status(copy, `copy ${copy}`)),
-      part && h('div', { class: 'chips' },
+      part && h('div', { class: container.stale ? 'chips outdated' : 'chips' },
         part.sample.map(({ pid, name }) => h('span', { key: pid, class: 'chip process', title: `${name} ${pid}`, 'data-moves': `${key} ${pid}` },
           h('span', { class: 'wide' }, name, h('small', {}, ` ${pid}`)))),
         part.processes > part.sample.length && h('small', {}, `+${part.processes - part.sample.length}`)),
@@ -125,7 +125,7 @@ function serviceRow(service, nodes, containers) {
       return container ? opener(container, 'chip', text) : h('span', { key: name, class: 'chip' }, text);
     });
     const more = replicas.length > MAX_REPLICAS && h('small', {}, `+${replicas.length - MAX_REPLICAS}`);
-    return replicas.length > 0 && [h('div', { class: 'line' }, load(cpu, memory)), h('div', { class: 'chips' }, chips, more)];
+    return replicas.length > 0 && [h('div', { class: 'line' }, memory > 0 && load(cpu, memory)), h('div', { class: 'chips' }, chips, more)];
   };
   const vos = service.replicas.map((it) => containers.get(it.name)?.vos).find(Boolean) ?? '';
   return h('tr', { key: `service ${service.name}`, class: 'service', 'aria-label': service.name },

@@ -53,7 +53,7 @@ export function totals({ parts }) {
 export function record(snapshot) {
   const history = new Map(snapshot.containers.map((container) => {
     const samples = state.history.get(keyOf(container))?.filter((it) => it.time > snapshot.time - HISTORY) ?? [];
-    if (container.parts) samples.push({ time: snapshot.time, ...totals(container) });
+    if (container.parts?.length && !container.stale) samples.push({ time: snapshot.time, ...totals(container) });
     return [keyOf(container), samples];
   }));
   change({ snapshot, history, error: '' });
