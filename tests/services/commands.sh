@@ -56,7 +56,7 @@ prints 0 containers -a
 prints '' find "$top"/state? -name 'anonymous-*'
 
 echo '== half-closes pass, and a refusal is tried at another replica'
-service create --name echo --replicas 3 -p 7 --image base -- sh -c 'nc -ll -p 7 -e md5sum; sleep inf'
+service create --name echo --replicas 3 -p 7 base -- sh -c 'nc -ll -p 7 -e md5sum; sleep inf'
 digest() { busybox nc 10.77.0.1 30000 </bin/busybox; }
 on 1 exec "$(running echo 'select(.node == "n2") | .name')" -- killall nc
 for _ in 1 2 3 4; do prints "$(md5sum </bin/busybox)" digest; done

@@ -37,10 +37,10 @@ pub(crate) struct Deployment {
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     reserve_memory: Option<u64>,
     /// Use only nodes with node.labels.NAME==VALUE or node.hostname==NODE; != works too.
-    #[arg(long, alias = "constraint-add", value_name = "CONDITION")]
+    #[arg(long, visible_alias = "constraint-add", value_name = "CONDITION")]
     constraint: Vec<Constraint>,
     /// Spread replicas evenly over the values of a node label.
-    #[arg(long, alias = "placement-pref-add", value_name = "spread=node.labels.NAME", value_parser = spread)]
+    #[arg(long, visible_alias = "placement-pref-add", value_name = "spread=node.labels.NAME", value_parser = spread)]
     placement_pref: Vec<String>,
     /// Most replicas on one node [default: 0, no limit].
     #[arg(long, value_name = "N")]

@@ -118,6 +118,9 @@ pub(crate) struct CreateArguments {
     name: Option<String>,
     #[command(flatten)]
     waiting: Waiting,
+    /// The image, as with --image.
+    #[arg(value_name = "IMAGE", conflicts_with = "image")]
+    reference: Option<String>,
     /// The program and its arguments [default: the image's].
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
@@ -207,11 +210,12 @@ pub(crate) fn remove(name: &str) -> Result<(), Failure> {
 }
 
 fn create(arguments: CreateArguments) -> Result<u8, Failure> {
-    let CreateArguments { name, waiting, command, deployment, container } = arguments;
+    let CreateArguments { name, waiting, reference, command, deployment, container } = arguments;
     let name = name.unwrap_or_else(|| dvs_api::names::made_up(dvs_store::folders::fresh_number(0)));
     let mut spec = Spec::default();
     deployment.apply(&mut spec);
-    let words = container.apply(&[], Some(command))?;
+    let words =
+        container.apply(reference.map(|it| format!("--image={it}")).as_slice(), Some(command))?;
     let parts = template::parse(&words, None, waiting.quiet)?;
     let template = template::build(&name, parts, words, &mut spec)?;
     detached::staying_node(1, &[])?;

@@ -18,6 +18,9 @@ use std::time::{Duration, Instant};
 
 /// A daemon that has not answered for this long counts as unreachable.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+/// Reading processes is costly, so one machine is asked about 1,000 a second at most.
+const PROCESS_COST: Duration = Duration::from_millis(1);
+const BURST: u32 = 500;
 
 /// A connection, and the counters of the last answer on it.
 type Session = (Client, Meter);
@@ -39,6 +42,8 @@ pub(super) struct Source<T> {
 pub(super) struct Host {
     pub(super) state: Source<(NodeInfo, Vec<ContainerDetails>)>,
     pub(super) load: Source<(Vec<Row>, Vec<ProcessInfo>)>,
+    /// When it was last asked for its load.
+    asked: Option<Instant>,
 }
 
 /// The last answers of the whole cluster.
@@ -47,6 +52,8 @@ pub(super) struct Collector {
     pub(super) hosts: BTreeMap<Daemon, Host>,
     pub(super) shared: Source<(Catalog, Overview)>,
     pub(super) has_load: bool,
+    /// Until when the budget of each member, or of this machine, is spent.
+    debts: BTreeMap<Option<String>, Instant>,
 }
 
 impl<T: Send + 'static> Source<T> {
@@ -100,14 +107,9 @@ impl Collector {
             host.state.begin(daemon, |(client, _)| {
                 Ok((client.node()?, containers::of_node(client, true)?))
             });
-            if self.has_load && host.state.error.is_none() {
-                host.load.begin(daemon, |(client, meter)| {
-                    Ok((
-                        meter.rows(stats::usage(client)?, dvs_sys::clock::monotonic()),
-                        lists::processes(client, None)?,
-                    ))
-                });
-            }
+        }
+        if self.has_load {
+            self.ask_for_loads();
         }
         match daemons.first() {
             Some(daemon) => self.shared.begin(daemon, |(client, _)| {
@@ -119,6 +121,29 @@ impl Collector {
         for host in self.hosts.values_mut() {
             host.state.finish(limit);
             host.load.finish(limit);
+        }
+    }
+
+    /// Asks each machine about as many processes as its budget allows. The daemons of this machine take turns.
+    fn ask_for_loads(&mut self) {
+        let (now, mut hosts) = (Instant::now(), Vec::from_iter(&mut self.hosts));
+        hosts.sort_by_key(|(_, host)| host.asked);
+        self.debts.retain(|_, until| *until > now);
+        for (daemon, host) in hosts.into_iter().filter(|(_, it)| it.state.error.is_none()) {
+            let debt = self
+                .debts
+                .entry(matches!(daemon, Daemon::Member(_)).then(|| daemon.name()))
+                .or_insert(now);
+            if *debt <= now + BURST * PROCESS_COST {
+                *debt += host.load.value.1.len() as u32 * PROCESS_COST;
+                host.asked = Some(now);
+                host.load.begin(daemon, |(client, meter)| {
+                    Ok((
+                        meter.rows(stats::usage(client)?, dvs_sys::clock::monotonic()),
+                        lists::processes(client, None)?,
+                    ))
+                });
+            }
         }
     }
 

@@ -9,6 +9,7 @@ import { keyOf, state, totals } from './state.js';
 /** @import {Container, Node, Part, Service, Snapshot} from 'api' */
 /** @import {Child, View} from './dom.js' */
 
+const NATURAL = new Intl.Collator('en', { numeric: true });
 const MAX_BANDS = 200;
 const MAX_REPLICAS = 8;
 /** With more nodes, columns are narrow and processes are dots. */
@@ -19,6 +20,7 @@ export function map({ nodes, containers, services }) {
   const wanted = state.filter.trim().toLowerCase();
   const matches = (/** @type {string[]} */ ...words) => words.some((word) => word.toLowerCase().includes(wanted));
   const plain = containers.filter((it) => !it.service && matches(it.name, it.image, it.vos, it.state, it.home, ...it.nodes));
+  plain.sort((one, other) => NATURAL.compare(one.name, other.name));
   const rows = [
     ...services.filter((it) => matches(it.name, it.image, ...it.replicas.map((replica) => replica.node ?? ''))),
     ...plain.filter((it) => it.state !== 'exited'),
@@ -92,7 +94,7 @@ function containerRow(container, nodes) {
     return [
       h('div', { class: 'line' },
         node === home && h('span', { class: 'home', 'data-moves': key }, 'home'),
-        container.stale ? h('small', {}, 'waiting for figures') : part && load(part.cpu_percent, part.memory_bytes),
+        container.stale ? h('small', {}, 'stale') : part && load(part.cpu_percent, part.memory_bytes),
         copy && node !== home && status(copy, `copy ${copy}`)),
       part && h('div', { class: container.stale ? 'chips outdated' : 'chips' },
         part.sample.map(({ pid, name }) => h('span', { key: pid, class: 'chip process', title: `${name} ${pid}`, 'data-moves': `${key} ${pid}` },
@@ -104,7 +106,11 @@ function containerRow(container, nodes) {
   return h('tr', { key, class: container.nodes.length ? container.vos : 'ended', 'aria-label': name },
     h('th', { scope: 'row' },
       h('div', { class: 'line' }, opener(container, 'name', name), h('span', { class: 'kind' }, container.vos)),
-      h('div', { class: 'line' }, containerStatus(container), worst && status(worst.state, `${worst.in_sync}/${worst.wanted} copies`))),
+      h('div', { class: 'line' },
+        containerStatus(container),
+        // Its band may be out of sight.
+        nodes.length > MAX_WIDE_COLUMNS && h('small', {}, `home ${home}`),
+        worst && status(worst.state, `${worst.in_sync}/${worst.wanted} copies`))),
     cells(nodes, isOn, content));
 }
 
