@@ -31,6 +31,22 @@ pub fn of_container(init: u32, launcher: u32) -> io::Result<Vec<(u32, u32)>> {
     Ok(select(&all()?, init, launcher))
 }
 
+/// The same for lists and statistics. It reads only the container's own processes, if their tree holds still.
+#[must_use]
+pub fn for_listing(init: u32, launcher: u32) -> Vec<(u32, u32)> {
+    let walk = || BTreeSet::from_iter(dvs_sys::task::descendants(vec![init, launcher]));
+    let entry =
+        |pid: &u32| Some((*pid, parse(&dvs_sys::text::read(format!("/proc/{pid}/status")).ok()?)?));
+    let tree = walk();
+    let table = tree.iter().filter_map(entry).collect();
+    // A walk can skip a process while another exits, and finds no children on a kernel without CONFIG_PROC_CHILDREN.
+    if tree.len() > 2 && tree == walk() {
+        select(&table, init, launcher)
+    } else {
+        of_container(init, launcher).unwrap_or_default()
+    }
+}
+
 /// `kill(2)` in that container's pids, but from outside: the sender shows as 0.
 pub(crate) fn signal(init: u32, launcher: u32, target: i32, signal: i32) -> Result<(), i32> {
     // The kernel shields it from signals of its own namespace alone.

@@ -70,7 +70,7 @@ fn processes(container: &Container) -> Vec<u32> {
             return pids.filter(|pid| !ours.contains(pid)).collect();
         }
     }
-    let all = container.processes().unwrap_or_default();
+    let all = dvs_container::pids::for_listing(container.init, container.launcher_pid);
     all.into_iter().map(|(outside, _)| outside).filter(|pid| *pid != container.init).collect()
 }
 

@@ -99,6 +99,10 @@ impl Launch for ContainerLauncher {
         self.launcher_pid
     }
 
+    fn processes_for_listing(&self) -> Vec<(u32, u32)> {
+        dvs_container::pids::for_listing(self.init, self.launcher_pid)
+    }
+
     fn processes(&self) -> Vec<(u32, u32)> {
         dvs_container::pids::of_container(self.init, self.launcher_pid).unwrap_or_default()
     }

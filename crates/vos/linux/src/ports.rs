@@ -113,6 +113,11 @@ pub trait Launch: Send + Sync {
     /// The processes of the container: pid outside, pid inside.
     fn processes(&self) -> Vec<(u32, u32)>;
 
+    /// The same for `dvs ps`, at a cost that need not grow with the other processes of the host.
+    fn processes_for_listing(&self) -> Vec<(u32, u32)> {
+        self.processes()
+    }
+
     /// Opens a file in the container, as its root.
     ///
     /// # Errors

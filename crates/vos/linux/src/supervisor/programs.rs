@@ -239,7 +239,7 @@ impl Personality {
     /// The processes of this node, without ghosts and pid 1.
     #[must_use]
     pub fn processes(&self) -> Vec<ProcessInfo> {
-        let list = self.launcher.processes();
+        let list = self.launcher.processes_for_listing();
         list.into_iter().filter_map(|(process, pid)| self.process_info(process, pid)).collect()
     }
 
