@@ -12,7 +12,7 @@ done
 await_service web '.running == 3'
 for socket in "${sockets[@]}"; do
     printf 'GET / HTTP/1.0\r\n\r\n' >&"$socket"
-    says 0 web-1- cat <&"$socket"
+    says 0 web- cat <&"$socket"
     exec {socket}>&-
 done
 await_service web '.desired == 0 and .converged'
@@ -59,6 +59,17 @@ prints '' service ls -q
 on 1 down
 
 [ "$DVS_TEST_FULL" ] || return 0
+echo '== a replica that was declared lost ends before its replacement uses the same volume'
+says 0 'separate volume on each host' service create --name unpinned --replicas 0 -v own:/data --image base
+service create --name pinned --constraint node.hostname==n3 -v own:/data --image base -- \
+    sh -c 'trap "sleep 3; echo end >>/data/log; exit" TERM; echo start >>/data/log; sleep inf & wait'
+isolate 3 add
+eventually holds 'any(.state == "lost")' service ps pinned --json
+isolate 3 delete
+await_service pinned .converged
+eventually equals 'start end start' on 3 exec "$(running pinned .name)" -- cat /data/log
+await_cluster
+
 echo '== a replicated volume follows its service'
 on 1 volume create --copies 3 data
 says 125 'give it one replica' service create --replicas 2 -v data:/data --image base

@@ -76,13 +76,14 @@ impl Node<'_> {
     }
 }
 
-/// The best node for a replica in `slot`, or why none fits. With `is_vacated`, the slot's replicas take no room.
+/// The best node for the replica at `index`, or why none fits. With `is_vacated`, its slot's replicas take no room.
 pub(crate) fn choose(
     nodes: &Nodes<'_>,
     service: &Service,
-    slot: u32,
+    index: usize,
     is_vacated: bool,
 ) -> Result<u16, String> {
+    let Replica { slot, previous_node, .. } = service.replicas[index];
     let mut tallies = BTreeMap::<u16, Tally>::new();
     for replica in &service.replicas {
         let Some((node, _)) = replica.node else { continue };
@@ -126,8 +127,11 @@ pub(crate) fn choose(
                 let (tally, crowding) =
                     (tally(number), Vec::from_iter(zones(node).iter().map(|zone| in_zone[zone])));
                 let pressure = fill.max(node.report.utilisation) / UTILISATION_STEP;
+                let leaves_volume =
+                    service.current.spec.is_exclusive && previous_node != Some(*number);
                 ranks.push((
                     (
+                        leaves_volume,
                         tally.failed,
                         crowding,
                         tally.staying,

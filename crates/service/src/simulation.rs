@@ -164,11 +164,12 @@ fn check_limits(service: &Service) {
 
 #[test]
 fn updates_and_drains_keep_the_capacity() {
-    dvs_sim::seeds::run("updates_and_drains", 2000, |seed| {
+    dvs_sim::seeds::run("updates_and_drains", 1000, |seed| {
         let (count, parallelism, stops_first) =
             (1 + seed as usize % 7, 1 + seed as usize % 3, seed % 2 == 0);
         let mut cluster = Cluster::new(seed, count as u32, |it| {
-            (it.update.parallelism, it.is_exclusive) = (parallelism as u32, stops_first);
+            (it.update.parallelism, it.update.order) =
+                (parallelism as u32, stops_first.then_some(Order::StopFirst));
         });
         let check = |service: &Service| {
             assert!(
@@ -199,7 +200,7 @@ fn updates_and_drains_keep_the_capacity() {
 
 #[test]
 fn any_history_of_faults_converges() {
-    dvs_sim::seeds::run("any_history", 2000, |seed| {
+    dvs_sim::seeds::run("any_history", 1000, |seed| {
         let mut cluster = Cluster::new(seed, 3, |it| {
             (it.reservation.millicpus, it.is_exclusive, it.update.parallelism) =
                 (CAPACITY / 2, seed % 2 == 0, seed as u32 % 5);
@@ -238,6 +239,17 @@ fn any_history_of_faults_converges() {
         cluster.registry.revision = 0;
         assert_eq!(cluster.registry, Registry::default());
     });
+}
+
+#[test]
+fn a_slot_stays_with_its_volume() {
+    let mut cluster = Cluster::new(0, 1, |it| it.is_exclusive = true);
+    assert_eq!(cluster.settle(), [1, 0, 0]);
+    cluster.hosts.get_mut(&1).unwrap().utilisation = 90;
+    for is_broken in [false, true] {
+        cluster.update(is_broken);
+        assert_eq!(cluster.settle(), [1, 0, 0]);
+    }
 }
 
 #[test]

@@ -37,6 +37,15 @@ impl Slots<'_, '_> {
     pub(crate) fn reconcile(mut self) {
         (0..self.service.replicas.len()).for_each(|index| self.observe(index));
         self.resize();
+        // A new leader does not know yet which nodes are drained, and would cancel their replacements.
+        if self.may_place {
+            self.replace_and_place();
+            self.complete_rollout();
+        }
+        self.prune();
+    }
+
+    fn replace_and_place(&mut self) {
         let slots =
             Vec::from_iter(self.by_slot().into_values().map(|members| self.settle(&members)));
         let is_busy = |(old, new): &&(Option<usize>, Option<usize>)| {
@@ -58,7 +67,6 @@ impl Slots<'_, '_> {
                 _ => {}
             }
         }
-        self.finish();
     }
 
     /// Applies what a replica's host has reported, or the loss of that host.
@@ -167,12 +175,12 @@ impl Slots<'_, '_> {
 
     /// Gives a replica a node. The one that it replaces stops first if the policy or a lack of room demands it.
     fn place(&mut self, index: usize, old: Option<usize>) {
-        let Replica { slot, state, failures, .. } = self.service.replicas[index];
-        if !self.may_place || state == Waiting && self.age(index) < backoff(failures) {
+        let Replica { state, failures, .. } = self.service.replicas[index];
+        if state == Waiting && self.age(index) < backoff(failures) {
             return;
         }
         let has_predecessor = self.has_predecessor(index);
-        match choose(self.nodes, self.service, slot, false) {
+        match choose(self.nodes, self.service, index, false) {
             Ok(number) if !(has_predecessor && self.service.current.spec.stops_first()) => {
                 let (replica, Some(node)) =
                     (&mut self.service.replicas[index], self.nodes.get_mut(&number))
@@ -187,7 +195,7 @@ impl Slots<'_, '_> {
                 self.set(index, Starting, "");
             }
             Err(why)
-                if !has_predecessor || choose(self.nodes, self.service, slot, true).is_err() =>
+                if !has_predecessor || choose(self.nodes, self.service, index, true).is_err() =>
             {
                 self.set(index, Pending, &why);
             }
@@ -198,8 +206,7 @@ impl Slots<'_, '_> {
         }
     }
 
-    /// Completes an update, and forgets replicas that have stopped.
-    fn finish(self) {
+    fn complete_rollout(&mut self) {
         let is_done = |index: &usize| {
             let replica = &self.service.replicas[*index];
             !replica.is_replacing
@@ -213,6 +220,10 @@ impl Slots<'_, '_> {
                 other => other,
             };
         }
+    }
+
+    /// Forgets the replicas that have stopped, and the oldest of those that have ended.
+    fn prune(self) {
         let replicas = &mut self.service.replicas;
         replicas.retain(|it| it.state != Stopping || it.node.is_some());
         // A replica that has just ended joins the end of the history, however old it is.
@@ -272,7 +283,11 @@ impl Slots<'_, '_> {
     }
 
     fn add(&mut self, slot: u32, is_replacing: bool) -> usize {
+        let mut earlier = self.service.replicas.iter().rev().filter(|it| it.slot == slot);
+        let previous_node =
+            earlier.find_map(|it| it.node.as_ref().map(|node| node.0).or(it.previous_node));
         self.service.replicas.push(Replica {
+            previous_node,
             id: (self.new_id)(),
             slot,
             version: self.service.current.number,

@@ -81,6 +81,8 @@ pub struct Replica {
     pub failures: u32,
     /// Its slot counts against the parallelism of an update.
     pub is_replacing: bool,
+    /// The node on which its slot last ran.
+    pub previous_node: Option<u16>,
 }
 
 /// The state of a replica.

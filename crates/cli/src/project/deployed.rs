@@ -138,7 +138,10 @@ pub(super) fn apply(
             spec,
             template: (is_forced || needs_new_replicas(entry, it)).then_some(template),
         },
-        None => Edit::Create(spec, template),
+        None => {
+            template::warn_of_local_volumes(&entry.container, &spec, &template);
+            Edit::Create(spec, template)
+        }
     };
     wait(services::daemon()?.edit_service(&entry.container, edit)?.get(&entry.container)?)
 }

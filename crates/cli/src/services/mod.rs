@@ -218,6 +218,7 @@ fn create(arguments: CreateArguments) -> Result<u8, Failure> {
         container.apply(reference.map(|it| format!("--image={it}")).as_slice(), Some(command))?;
     let parts = template::parse(&words, None, waiting.quiet)?;
     let template = template::build(&name, parts, words, &mut spec)?;
+    template::warn_of_local_volumes(&name, &spec, &template);
     detached::staying_node(1, &[])?;
     change(vec![(name, Edit::Create(Box::new(spec), template))], &waiting)
 }

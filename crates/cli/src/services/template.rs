@@ -116,3 +116,19 @@ pub(super) fn rebuild(
         && Settings::of(&parts.0)?.image.map(|it| it.id) == image.map(|it| it.id);
     (!is_same).then(|| build(name, parts, words, spec)).transpose()
 }
+
+/// Warns if a new service may run on a host that lacks the data of its volumes.
+pub(crate) fn warn_of_local_volumes(name: &str, spec: &Spec, template: &Template) {
+    let has_own_network = dvs_daemon::portable::peek(&template.record)
+        .is_ok_and(|it| it.options.network != NetworkOption::Host);
+    if spec.is_exclusive
+        && has_own_network
+        && !spec.is_singleton
+        && spec.constraints.is_empty()
+        && !crate::cluster::members::others().is_empty()
+    {
+        crate::failure::print_warning(&format!(
+            "service {name} gets a separate volume on each host; to keep it with its data, add a constraint or use a volume with --copies"
+        ));
+    }
+}

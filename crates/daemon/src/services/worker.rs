@@ -105,7 +105,7 @@ impl Worker {
                 self.watch(host, entry, service, replica)
             }
             (None, Some((service, replica))) if replica.state == ReplicaState::Starting => {
-                match container::create(host, service, replica) {
+                match self.create(host, service, replica) {
                     Ok(created) => self.watch(host, entry.insert(created), service, replica),
                     Err(outcome) => Some(outcome),
                 }
@@ -136,6 +136,29 @@ impl Worker {
             self.wait_while(host, || self.read(host, |_, _| ()).is_some());
             lock(&host.services.workers).remove(&self.id);
         }
+    }
+
+    /// A predecessor that was declared lost may still run here, on the same volumes.
+    fn create(
+        &self,
+        host: &Arc<Host>,
+        service: &Service,
+        replica: &Replica,
+    ) -> Result<Arc<Entry>, Observed> {
+        let slot = format!("{}-{}", service.name, replica.slot);
+        let is_predecessor = |it: &Arc<Entry>| {
+            it.phase() != Phase::Exited
+                && it.name().rsplit_once('-').is_some_and(|name| name.0 == slot)
+                && it.options().0.service_replica().is_some()
+        };
+        while service.current.spec.stops_first() && host.detached().all().iter().any(is_predecessor)
+        {
+            self.wakeup.wait(INTERVAL);
+            if !self.is_wanted(host) || host.is_stopping() {
+                return Err(Observed::Gone);
+            }
+        }
+        container::create(host, service, replica)
     }
 
     /// Runs until the replica fails, or (`None`) is not wanted any more.
