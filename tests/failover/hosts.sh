@@ -30,7 +30,18 @@ pids() { ip netns pids "$1" | xargs -r ps -o pid=,comm= -p | awk -v name="${2:-.
 signal() { pids "$1" "${3:-}" | xargs -r kill "-$2" 2>/dev/null || true; } # HOST SIGNAL [PATTERN]
 cable() { ip link set "port$1" "$2"; }
 is_dead() { signal "$1" KILL; [ -z "$(pids "$1")" ]; }
-crash() { signal "$1" STOP; eventually is_dead "$1"; }
+crash() {
+    local victims
+    signal "$1" STOP
+    victims=$(pids "$1" | paste -sd '|')
+    eventually is_dead "$1"
+    # A real host takes its cgroups with it. Here other tests would report them as a leak. Each is named after its
+    # keeper's pid, and can be removed once its processes have exited.
+    for _ in {1..20}; do
+        find /sys/fs/cgroup -ignore_readdir_race -regextype posix-extended -type d -regex ".*/dvs-[^/]*\.($victims)" -delete 2>/dev/null && break
+        sleep 0.1
+    done
+}
 pull_plug() { cable "$1" down; crash "$1"; }
 wipe() { rm -rf "$top/state$1"/{replicas,kept,images}; }
 boot() { cable "$1" up; on "$1" node start >/dev/null; }
