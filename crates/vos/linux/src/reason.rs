@@ -138,7 +138,7 @@ impl fmt::Display for Reason {
                 "has a scheduling policy, capabilities or pending signals that are not carried"
             }
             Reason::Pinned => {
-                "it or an ancestor is a subreaper, or has Landlock, another root or the like"
+                "it or an ancestor is a subreaper, or has Landlock, another root, a NUMA memory policy or the like"
             }
             Reason::Sharing => "shares memory or sockets with programs here",
             Reason::Terminal => "a shell with a terminal, or a program that asks at one",

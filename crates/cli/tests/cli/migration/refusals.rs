@@ -17,6 +17,7 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
         ("seccomp", "seccomp filter"),
         ("locked_directory", "locked with flock"),
         ("half_closed", "half closed"),
+        ("numa_node", "memory policy"),
     ];
     for (case, reason) in cases {
         let mut guest = Guest::start(&cluster, &[], &format!("python3 refused.py {case}; exit"));
@@ -27,6 +28,12 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
         assert_eq!(guest.finish().good(), "ok\n");
     }
     cluster.end();
+}
+
+#[test]
+fn a_memory_policy_that_names_no_numa_node_is_not_refused() {
+    needs_python!();
+    super::survives_moves(&[], "python3 refused.py numa_local; exit", &[]);
 }
 
 #[test]

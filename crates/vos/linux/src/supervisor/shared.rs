@@ -25,6 +25,8 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest socket address that is read.
 const MAX_ADDRESS: u64 = 128;
+/// Longest NUMA node mask that the kernel accepts, in bytes.
+const MAX_NODE_MASK: u64 = 4096;
 /// Most pinned processes that are told apart; with more, everything stays.
 const MAX_PINNED: usize = 65_536;
 /// Most generations looked through.
@@ -104,7 +106,9 @@ impl Personality {
                 self.pinned.lock().unwrap().chroot = true;
                 self.pin(call.pid);
             }
-            libc::SYS_set_mempolicy | libc::SYS_mbind => self.pin(call.pid),
+            libc::SYS_set_mempolicy | libc::SYS_mbind if names_numa_nodes(call) => {
+                self.pin(call.pid);
+            }
             // This value asks and changes nothing.
             libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
             libc::SYS_inotify_add_watch => self.begin_watch(call),
@@ -294,6 +298,22 @@ impl Personality {
         }
         true
     }
+}
+
+/// Whether a `set_mempolicy` or `mbind` call names NUMA nodes of this host. With an empty mask it selects default or
+/// local allocation, which is what a process gets on any node, or it fails.
+fn names_numa_nodes(call: &Notification) -> bool {
+    let [mask, max_node] = match (i64::from(call.number), call.arguments) {
+        (libc::SYS_mbind, [_, _, _, mask, max_node, _]) | (_, [_, mask, max_node, ..]) => {
+            [mask, max_node]
+        }
+    };
+    let length = max_node.saturating_sub(1).div_ceil(8).min(MAX_NODE_MASK) as usize;
+    if mask == 0 || length == 0 {
+        return false;
+    }
+    let bytes = TaskMemory::new(call.pid).bytes(mask, length);
+    !bytes.is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
 }
 
 /// The thing that a socket begins to serve with `listen`.

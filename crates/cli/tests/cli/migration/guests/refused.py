@@ -43,6 +43,13 @@ elif case == 'half_closed':
     listener = socket.create_server(('', 8000))
     held = socket.create_connection(('127.0.0.1', 8000))
     listener.accept()[0].close()
+elif case in ('numa_node', 'numa_local'):
+    # OpenBLAS prefers the local node with an empty mask. The calls are trapped also where the kernel lacks NUMA.
+    mask, page = ctypes.c_ulong(case == 'numa_node'), mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
+    policy = (1, ctypes.addressof(mask), 64)
+    mbind = (237, ctypes.addressof(ctypes.c_char.from_buffer(page)), 4096, *policy, 0)
+    for call in mbind, (238, *policy), (238, 0, 0, 0):
+        ctypes.CDLL(None).syscall(*map(ctypes.c_long, call))
 elif case == 'large':
     held = b'x' * (100 << 20)
 ready()
