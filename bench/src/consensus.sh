@@ -12,8 +12,8 @@ on() { DVS_RUN_DIR=/run/$1 DVS_STATE_DIR=$top/state$1 "$dvs" "${@:2}"; }
 await() { for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; "$@"; }
 field() { awk -v name="$2:" -v unit="${3:-1}" '$1 == name { print $2 / unit }' "/proc/$1/status"; }
 daemon() { cut -d' ' -f2 "/run/$1/nodes/n$1/number"; }
-dvs_leader() { on 1 cluster status --json | jq -er 'select(.warnings == []) | .leader[1:]'; }
-all_linked() { on 1 node ls --json | jq -e "all(.links | length == $hosts - 1)"; }
+dvs_leader() { on 1 cluster status --json | jq -ner 'input | select(.warnings == []) | .leader[1:]'; }
+all_linked() { on 1 node ls --json | jq -ne "input | any and all(.links | length == $hosts - 1)"; }
 grow() {
     ((hosts)) || { on 1 node start --listen 127.0.0.1:7001 >/dev/null; hosts=1; }
     while ((hosts < $1)); do

@@ -3,16 +3,19 @@
 # the namespaces of tests/images/run. Host N has the address 10.77.0.N, and the caller has 10.77.0.100.
 
 at() { DVS_RUN_DIR=$top/run$1 DVS_STATE_DIR=$top/state$1 nsenter "--net=/run/netns/$1" "${@:2}"; }
-on() { at "$1" dvs "${@:2}"; }
+on() { PATH=/run/host$1:$PATH at "$1" dvs "${@:2}"; } # A host may have a dvs of its own.
+add_host() {
+    ip netns add "$1"
+    ip link add "port$1" up master hub type veth peer name eth0 netns "$1"
+    at "$1" sh -c "ip link set lo up && ip link set eth0 up && ip address add 10.77.0.$1/24 dev eth0"
+}
 make_cluster() {
     host_count=$1
     export DVS_LOG=info
     ip link add hub up type bridge
     ip address add 10.77.0.100/24 dev hub
     for host in $(seq "$1"); do
-        ip netns add "$host"
-        ip link add "port$host" up master hub type veth peer name eth0 netns "$host"
-        at "$host" sh -c "ip link set lo up && ip link set eth0 up && ip address add 10.77.0.$host/24 dev eth0"
+        add_host "$host"
         if ((host == 1)); then on 1 node start --listen 10.77.0.1; else join "$host" 1; fi >/dev/null
     done
     await_cluster
@@ -21,7 +24,7 @@ join() { on "$2" node token | on "$1" node join --name "n$1" --token-file -; }
 await_cluster() {
     local host
     eventually holds '.warnings == [] and (.voters | length) >= 3 and all(.hosts[]; .state == "live")' on 1 cluster status --json
-    for host in $(seq "$host_count"); do eventually holds 'all(.reached)' on "$host" node ls --json; done
+    for host in $(seq "$host_count"); do eventually holds 'any and all(.reached)' on "$host" node ls --json; done
 }
 next() { echo $(($1 % host_count + 1)); }
 
@@ -52,7 +55,7 @@ isolate() { # HOST add|delete
 }
 
 # These take the host that is asked, and the name of a replicated container or volume.
-placement() { on "$1" copies ls --json 2>/dev/null | jq -ecr ".[] | select(.name == \"$2\") | $3"; }
+placement() { on "$1" copies ls --json 2>/dev/null | jq -necr "input[] | select(.name == \"$2\") | $3"; }
 home() { placement "$1" "$2" '.home[1:]'; }
 await_healthy() { eventually placement "$1" "$2" '.state == "healthy" and .home != null'; }
 await_running() { eventually holds '.[0].state == "running"' on "$1" inspect "$2"; }

@@ -52,7 +52,7 @@ for host in 1 2 3; do
     await_cluster
     on $host node resume n$host >/dev/null
     verify "$(next $host)"
-    eventually holds 'all(.state == "healthy")' on $host copies ls --json
+    eventually holds 'any and all(.state == "healthy")' on $host copies ls --json
 done
 on 1 rm -fv cache1 cache3
 eventually sh -c '[ -z "$(find "$0"/state?/kept "$0"/state?/volumes "$0"/state?/replicas "$0"/state?/moves-* -mindepth 1 2>/dev/null)" ]' "$top"

@@ -38,7 +38,7 @@ leader() { query '.leader[1:]' on "$asked" cluster status --json; }
 get() { curl -fsS --max-time 60 "10.77.0.$1"; }
 answers() { for _ in $(seq "$2"); do get "$1"; done; } # HOST:PORT COUNT
 distinct() { answers "$1" 12 | cut -d ' ' -f "$2" | sort -u; } # HOST:PORT FIELD
-equals() { [ "$("${@:2}" | paste -sd ' ')" = "$1" ]; }
+equals() { local out; out=$("${@:2}" | paste -sd ' ') && [ "$out" = "$1" ]; }
 
 # wrk makes a new connection for each request, to port 8080 of these hosts.
 start_load() {
