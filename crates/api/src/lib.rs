@@ -9,6 +9,7 @@ pub mod coordination;
 pub mod error;
 pub mod guest;
 pub mod image;
+pub mod level;
 pub mod manage;
 pub mod migration;
 pub mod names;

@@ -147,6 +147,8 @@ pub enum Request {
     Replication(crate::replication::ReplicationRequest),
     /// About services. Answer: `Services`, or `Template`.
     Service(crate::service::ServiceRequest),
+    /// The compatibility levels of the cluster and its hosts. Answer: `Levels`.
+    Levels,
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -213,6 +215,8 @@ pub enum Response {
     Services(crate::service::Overview),
     /// What a service's replicas are made from.
     Template(crate::service::Template),
+    /// To `Levels`.
+    Levels(crate::level::Levels),
 }
 
 /// Another daemon of the cluster.

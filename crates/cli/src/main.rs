@@ -25,6 +25,7 @@ use arguments::{Command, CommandLine, FsCommand, InternalCommand, ListArguments,
 use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, snapshots, volumes};
+use dvs_api::level::Level;
 use failure::{EXIT_DVS, Failure};
 use images::ImageCommand;
 use monitor::{events, metrics, stats, top};
@@ -188,14 +189,20 @@ fn completion(shell: clap_complete::Shell) -> Result<u8, Failure> {
 }
 
 fn version(list: &ListArguments) -> Result<u8, Failure> {
-    let version = env!("CARGO_PKG_VERSION");
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("DVS_COMMIT"));
+    let (lowest, highest) = (Level::BASE, Level::supported());
     if list.json {
         output::print_json(&serde_json::json!({
             "version": version,
             "control_protocol": dvs_api::protocol::PROTOCOL,
+            "commit": commit,
+            "levels": { "min": lowest, "max": highest },
         }))?;
     } else {
-        output::print_line(&format!("dvs {version}"))?;
+        let commit = commit.unwrap_or("unknown");
+        output::print_line(&format!(
+            "dvs {version} (commit {commit}, levels {lowest} to {highest})"
+        ))?;
     }
     Ok(0)
 }

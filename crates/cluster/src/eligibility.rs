@@ -2,6 +2,7 @@
 //! protocols inside containers (a cluster in the middle of an upgrade). Nodes say both when they greet each other.
 
 use dvs_api::error::reason;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_store::config::DaemonConfig;
@@ -22,6 +23,8 @@ pub struct Standing {
     pub drained: bool,
     /// How often `drained` was set in this life: greetings can overtake each other.
     changes: u64,
+    /// The highest level that the node supports.
+    pub level: Level,
 }
 
 /// This node's standing, and what others have said, with the life that said it.
@@ -50,7 +53,7 @@ impl Standings {
         let marker = config.session.is_none().then(|| config.state.join(marker(&config.name)));
         let drained = marker.as_ref().is_some_and(|file| file.exists());
         Standings {
-            own: Mutex::new(Standing { protocols, drained, changes: 0 }),
+            own: Mutex::new(Standing { protocols, drained, changes: 0, level: Level::supported() }),
             marker,
             others: Mutex::default(),
         }

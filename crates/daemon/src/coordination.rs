@@ -4,6 +4,7 @@ use crate::peers;
 use crate::state::Host;
 use dvs_api::coordination::{ConsensusRequest, Status};
 use dvs_api::error::reason;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_cluster::coordinator::{Coordinator, Daemon};
@@ -63,6 +64,10 @@ impl Daemon for Host {
         record.try_exists().unwrap_or(true)
             || config.session.is_some()
             || self.shims().missing(self, vec![id]).is_empty()
+    }
+
+    fn level_of(&self, node: u16) -> Option<Level> {
+        self.reported_level(node)
     }
 
     fn control_socket(&self) -> std::path::PathBuf {

@@ -1,6 +1,7 @@
 //! Exchanges standings with linked nodes, chooses the nodes of a new container, and drains nodes.
 
 use crate::state::Host;
+use dvs_api::level::Level;
 use dvs_api::protocol::{ContainerOptions, Failure};
 use dvs_api::settings::Settings;
 use dvs_cluster::eligibility::Standing;
@@ -28,6 +29,17 @@ impl Host {
     fn standing_of(&self, node: u16) -> Option<Standing> {
         let (life, standing) = self.standings.reported(node)?;
         (self.life_of(node) == Some(life)).then_some(standing)
+    }
+
+    /// The highest level that a node has reported, in any incarnation.
+    pub(crate) fn reported_level(&self, node: u16) -> Option<Level> {
+        self.standings.reported(node).map(|(_, standing)| standing.level)
+    }
+
+    /// The level for a new container: the highest that all linked nodes support, so that it can grow to any of them.
+    pub(crate) fn common_level(&self) -> Level {
+        let others = self.linked().into_iter().filter_map(|node| self.reported_level(node));
+        others.fold(Level::supported(), Level::min)
     }
 
     /// A node has said how it stands.
@@ -99,6 +111,11 @@ impl Host {
 
     /// This node and the others that take work, among those named in `on` unless that is empty.
     pub(crate) fn eligible(&self, on: &[String]) -> Result<Eligible, Failure> {
+        self.eligible_at(on, Level::BASE)
+    }
+
+    /// The same for a container that needs a level.
+    pub(crate) fn eligible_at(&self, on: &[String], level: Level) -> Result<Eligible, Failure> {
         let allows = |name: &String| on.is_empty() || on.contains(name);
         if let Some(name) = on.iter().find(|name| !self.knows_name(name)) {
             return Err(Failure::new(format!("--on: no node is called {name}; see: dvs node ls")));
@@ -118,16 +135,21 @@ impl Host {
         let mut members = vec![(self.node(), self.name_of(self.node()))];
         let more = if on.is_empty() { "start more: dvs node start" } else { "name more with --on" };
         let mut fix = more.to_owned();
+        let mut outdated = Vec::new();
         for node in linked {
             let name = self.name_of(node);
             match self.standing_of(node) {
                 None => fix = format!("{name} does not answer; see: dvs node ls"),
                 Some(it) if !it.is_compatible(&own) => fix = incompatible(&name),
+                Some(it) if it.level < level => outdated.push(name),
                 Some(it) if it.drained => {
                     fix = format!("{name} is drained: dvs node resume {name}");
                 }
                 Some(_) => members.push((node, name)),
             }
+        }
+        if !outdated.is_empty() {
+            fix = level.refusal("the container", &outdated);
         }
         Ok(Eligible { nodes: members, advice: fix })
     }

@@ -4,6 +4,7 @@ use crate::home::Home;
 use crate::messages::{Answer, Call};
 use crate::net::neighbours::Neighbourhood;
 use crate::prewarm::Warm;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::rpc::{self, Asked};
 use dvs_dvk::Node;
@@ -49,6 +50,11 @@ pub trait NodeContext: Send + Sync {
     /// The receivers of the changes to the container's replicated folders.
     fn mirrors(&self) -> dvs_fs::tree::host::mirror::Mirrors {
         Default::default()
+    }
+
+    /// The level of a container that is created now.
+    fn container_level(&self) -> Level {
+        Level::BASE
     }
 
     /// Whether the cluster has declared a node lost. Its link may still exist.

@@ -7,6 +7,7 @@ use crate::clock_offset::Clocks;
 use crate::limits::share::{Order, Report};
 use crate::net::neighbours::Wanted;
 use crate::net::publish::Everywhere;
+use dvs_api::level::Level;
 use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::protocol::{NetworkOption, ProcessInfo};
 use dvs_api::rpc;
@@ -18,7 +19,7 @@ use dvs_pm::elasticity::Admission;
 use dvs_pm::placement::Policy;
 use serde::{Deserialize, Serialize};
 
-/// Version of these messages.
+/// Version of these messages. It is frozen: append variants under a new [`Level`] instead.
 const VERSION: u16 = 26;
 /// Most processes of one node told in one answer.
 pub(crate) const MAX_PROCESSES: usize = 8192;
@@ -82,9 +83,45 @@ pub struct Description {
     pub(crate) manager: Address,
     /// Endpoint of the net server, if the container has a network over its nodes.
     pub(crate) net_server: Option<Address>,
+    /// Sent beside the frozen fields above; see [`Call::JoinExtended`].
+    #[serde(skip)]
+    pub(crate) extensions: Extensions,
+}
+
+/// The fields of a [`Description`] that came with later levels. They travel as JSON, without those at their default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Extensions {
+    /// The container's parts send nothing of a higher level. It is fixed until the container ends.
+    pub(crate) level: Level,
 }
 
 impl Description {
+    /// The call that has another node build a part, in the form of the container's level.
+    pub(crate) fn join_call(&self) -> Call {
+        let description = Box::new(self.clone());
+        if self.extensions.level < Level::NEGOTIATED {
+            return Call::Join(description);
+        }
+        Call::JoinExtended(description, serde_json::to_string(&self.extensions).unwrap_or_default())
+    }
+
+    /// Completes the description of a [`Call::JoinExtended`].
+    ///
+    /// # Errors
+    /// This binary does not support the container's level.
+    pub fn extend(self, extensions: &str) -> Result<Description, String> {
+        let name = &self.name;
+        match serde_json::from_str::<Extensions>(extensions) {
+            Ok(extensions) if extensions.level <= Level::supported() => {
+                Ok(Description { extensions, ..self })
+            }
+            _ => Err(format!(
+                "container {name} needs a newer dvs ({extensions}); see: dvs cluster status"
+            )),
+        }
+    }
+
     /// Whether it has several nodes or may get them. If not, it uses the faster one-node mode.
     pub(crate) fn spans_nodes(&self) -> bool {
         self.members.len() > 1 || self.founders.is_some()
@@ -238,6 +275,8 @@ pub enum Call {
     },
     /// How long is the home's shim certain to keep its lease? Answer: `Lease`.
     Lease,
+    /// `Join` from [`Level::NEGOTIATED`] on, with the JSON for [`Description::extend`].
+    JoinExtended(Box<Description>, String),
 }
 
 /// An answer.

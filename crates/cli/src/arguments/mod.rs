@@ -230,7 +230,7 @@ Hosts:
         /// Which shell.
         shell: clap_complete::Shell,
     },
-    /// Print the version.
+    /// Print the version, the commit and the supported compatibility levels.
     #[command(after_help = "Examples:\n  dvs version\n  dvs version --json")]
     Version(ListArguments),
     /// Parts of DVS that it starts itself.

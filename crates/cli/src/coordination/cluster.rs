@@ -5,6 +5,7 @@ use crate::failure::{Failure, of_file, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::Client;
 use dvs_api::coordination::{ConsensusRequest, HostStatus, Role, Status};
+use dvs_api::level::Levels;
 use dvs_cluster::coordinator::wanted_voters;
 use serde_json::{Value, json};
 use std::fs::File;
@@ -16,7 +17,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the leader, the voters and each host's lease.
+    /// Show the leader, the voters, the compatibility level and each host's lease.
     #[command(
         after_help = "Examples:\n  dvs cluster status\n  dvs cluster status --json\n\nExit code 1: no leader answers."
     )]
@@ -105,7 +106,13 @@ pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
         }
     };
     status.warnings.iter().for_each(|warning| print_warning(warning));
-    if list.json { output::print_json(&as_json(&status)) } else { print(&status) }?;
+    // A daemon that was not restarted after an upgrade knows no levels.
+    let levels = client.levels().unwrap_or_default();
+    if list.json {
+        output::print_json(&as_json(&status, &levels))
+    } else {
+        print(&status, &levels)
+    }?;
     Ok(u8::from(status.log.is_none()))
 }
 
@@ -153,11 +160,18 @@ pub(crate) fn state(host: &HostStatus) -> &'static str {
     host.lease.map_or("unknown", |lease| if lease.lost { "lost" } else { "live" })
 }
 
-fn print(status: &Status) -> Result<(), Failure> {
-    let mut table = Table::new(&["NODE", "ROLE", "STATE", "EPOCH"]);
+fn print(status: &Status, levels: &Levels) -> Result<(), Failure> {
+    let mut table = Table::new(&["NODE", "ROLE", "STATE", "EPOCH", "LEVEL"]);
     for host in &status.hosts {
         let epoch = host.lease.map_or_else(|| "-".into(), |lease| lease.epoch.to_string());
-        table.row(vec![host.name.clone(), host.role.word().into(), state(host).into(), epoch]);
+        let level = levels.hosts.get(&host.node).map_or_else(|| "-".into(), ToString::to_string);
+        table.row(vec![
+            host.name.clone(),
+            host.role.word().into(),
+            state(host).into(),
+            epoch,
+            level,
+        ]);
     }
     if status.hosts.is_empty() {
         output::print_line("This node belongs to no cluster; its keys are its own.")
@@ -171,19 +185,24 @@ fn print(status: &Status) -> Result<(), Failure> {
         log.revision,
         output::bytes(log.bytes),
         log.lost_after
-    ))
+    ))?;
+    let Some(level) = levels.cluster else { return Ok(()) };
+    let is_upgrading = levels.hosts.values().any(|supported| *supported > level);
+    let hint = if is_upgrading { " It rises when all hosts are upgraded and live." } else { "" };
+    output::print_line(&format!("The cluster is at level {level}.{hint}"))
 }
 
-fn as_json(status: &Status) -> Value {
+fn as_json(status: &Status, levels: &Levels) -> Value {
     let host = |host: &HostStatus| {
         let epoch = host.lease.map(|lease| lease.epoch);
-        json!({ "node": host.name, "id": host.node, "role": host.role.word(), "state": state(host), "epoch": epoch })
+        json!({ "node": host.name, "id": host.node, "role": host.role.word(), "state": state(host), "epoch": epoch, "level": levels.hosts.get(&host.node) })
     };
     let log = status.log.as_ref();
     json!({
         "leader": status.hosts.iter().find(|host| host.role == Role::Leader).map(|host| &host.name),
         "voters": status.hosts.iter().filter(|host| host.role.votes()).map(|host| &host.name).collect::<Vec<_>>(),
         "hosts": status.hosts.iter().map(host).collect::<Value>(),
+        "level": levels.cluster,
         "term": log.map(|log| log.term),
         "revision": log.map(|log| log.revision),
         "key_bytes": log.map(|log| log.bytes),

@@ -10,6 +10,10 @@ fn help_and_version_and_completion() {
     assert!(world.output(&["--help"]).good().contains("dvs run -- make -j4"));
     assert!(world.output(&["run", "--help"]).good().contains("Examples:"));
     assert!(world.output(&["version"]).good().starts_with("dvs 0."));
+    let version = world.output(&["version", "--json"]).json();
+    let (commit, levels) = (version["commit"].as_str().unwrap_or("unknown"), &version["levels"]);
+    let details = format!("(commit {commit}, levels {} to {})\n", levels["min"], levels["max"]);
+    assert!(world.output(&["version"]).good().ends_with(&details), "{details}");
     assert!(world.output(&["version", "--json"]).json()["version"].is_string());
     for shell in ["bash", "zsh", "fish"] {
         assert!(world.output(&["completion", shell]).good().contains("doctor"));

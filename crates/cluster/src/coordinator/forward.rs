@@ -7,7 +7,7 @@ use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_consensus::multiplex::Reply;
 use dvs_consensus::transport::Channel;
-use dvs_consensus::{RequestId, decode, encode};
+use dvs_consensus::{RequestId, decode};
 use dvs_dvk::coordination::protocol::Request;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,7 +161,7 @@ impl Coordinator {
         if node == self.node {
             return self.answer(node, envelope).await;
         }
-        let reply = self.transport.call(node, call.channel(), encode(&envelope)).await.ok()?;
+        let reply = self.transport.call(node, call.channel(), envelope.encode()).await.ok()?;
         let Response { generation, result } = decode(&reply).ok()?;
         self.note_generation(generation);
         result.filter(|_| generation == self.generation())

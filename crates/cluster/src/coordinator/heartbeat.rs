@@ -1,11 +1,11 @@
 //! This host's lease. Heartbeats renew it, and their replies bring the roster and the voters.
 
 use super::Coordinator;
-use super::messages::{Call, Heartbeat, Renewal};
+use super::messages::{Call, Heartbeat, Renewal, decode_with_level};
 use crate::membership::Contact;
 use crate::state::Space;
+use dvs_api::level::Level;
 use dvs_api::sync::lock;
-use dvs_consensus::decode;
 use dvs_sys::clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,11 +95,12 @@ impl Coordinator {
                 .membership
                 .as_ref()
                 .map_or(0, |membership| membership.signed_version()),
+            level: Level::supported(),
         };
         let sent = clock::boot();
-        let renewal: Renewal =
-            decode(&timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?)
-                .ok()?;
+        let reply = timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?;
+        let (renewal, level) = decode_with_level::<Renewal>(&reply)?;
+        self.level.send_replace(Some(level));
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
         let has_lapsed = self.has_lapsed();

@@ -8,6 +8,7 @@ use super::{Coordinator, Local};
 use crate::state::Space;
 use crate::state::timers::{TICK, Timers};
 use crate::state::{Command, Holder};
+use dvs_api::level::Level;
 use dvs_api::sync::lock;
 use dvs_consensus::voters::{self, Health, Step};
 use dvs_consensus::{Proposal, RequestId, encode, node_of};
@@ -28,6 +29,8 @@ pub(super) struct Leadership {
     timers: Timers,
     /// From the hosts' heartbeats.
     health: BTreeMap<u16, Health>,
+    /// The highest level of each host, from its heartbeats.
+    pub(super) levels: BTreeMap<u16, Level>,
     unreachable: BTreeMap<u16, Instant>,
     pub(super) reconciler: dvs_service::reconciler::Reconciler,
 }
@@ -140,7 +143,8 @@ impl Coordinator {
                 ));
             }
             Call::Heartbeat(heartbeat) => {
-                return Some(encode(&Box::pin(self.renew_host(local, from, heartbeat)).await?));
+                let renewal = Box::pin(self.renew_host(local, from, heartbeat)).await?;
+                return Some(encode(&(renewal, local.state().level)));
             }
             Call::Status => {
                 return Some(encode(
@@ -148,7 +152,7 @@ impl Coordinator {
                 ));
             }
             Call::Export => {
-                return local.replica.read_barrier().await.map(|_| encode(&*local.state()));
+                return local.replica.read_barrier().await.map(|_| local.state().encode());
             }
             Call::MoveSpace(from, to) => Command::MoveSpace(from, to),
             Call::Place(placement, update) => {
@@ -177,6 +181,9 @@ impl Coordinator {
         heartbeat: Heartbeat,
     ) -> Option<Renewal> {
         let term = local.replica.read_barrier().await?;
+        local.leadership(term)?.levels.insert(node, heartbeat.level);
+        // A downgraded host gets no lease, and so no vote, copy or replica of a service.
+        (heartbeat.level >= local.state().level).then_some(())?;
         let ttl = heartbeat.ttl.unwrap_or_else(|| local.state().lost_after());
         let before = local.state().hosts.get(&node).copied();
         if local.state().is_member(node)
@@ -247,6 +254,7 @@ impl Coordinator {
         loop {
             self.tick_as_leader().await;
             self.adjust_voters(local).await;
+            self.raise_level(local).await;
         }
     }
 

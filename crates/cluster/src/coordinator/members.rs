@@ -141,6 +141,15 @@ impl Coordinator {
         if let Some(result) = id.and_then(|id| local.replica.result_of(id)) {
             return Some(Ok(result));
         }
+        let level = local.state().level;
+        if let MemberChange::Admit(question) = &change
+            && question.level < level
+        {
+            return Some(Err(Refusal::from(Failure::new(format!(
+                "the cluster is at level {level}, and the new host's dvs supports only level {}; upgrade it first",
+                question.level
+            )))));
+        }
         let before = local.state().office.as_ref()?.registrar.clone();
         if let MemberChange::Remove(name) = &change
             && let Some(member) = before.roster.named(name)

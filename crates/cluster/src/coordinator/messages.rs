@@ -1,11 +1,15 @@
 //! Requests between coordinators. Hosts upgrade one at a time, so only append variants.
+//!
+//! A host cannot know its leader's release, so levels follow the encoded message, where older releases ignore them.
 
 use crate::membership::Question;
 use crate::membership::core::{Refusal, Roster};
 use crate::state::Space;
-use dvs_consensus::{ReplicaId, RequestId};
+use dvs_api::level::Level;
+use dvs_consensus::{ReplicaId, RequestId, encode};
 use dvs_dvk::coordination::protocol::Request;
 use dvs_dvk::tls::Fingerprint;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,12 +23,39 @@ pub(super) struct Envelope {
     pub(super) call: Call,
 }
 
+impl Envelope {
+    /// Encodes the envelope, followed by the level of the host that reports or joins.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match &self.call {
+            Call::Heartbeat(Heartbeat { level, .. })
+            | Call::Members(MemberChange::Admit(Question { level, .. })) => encode(&(self, level)),
+            _ => encode(self),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Envelope> {
+        let (mut envelope, sent) = decode_with_level::<Envelope>(bytes)?;
+        if let Call::Heartbeat(Heartbeat { level, .. })
+        | Call::Members(MemberChange::Admit(Question { level, .. })) = &mut envelope.call
+        {
+            *level = sent;
+        }
+        Some(envelope)
+    }
+}
+
+/// Decodes a message and the level after it. A sender at the base level may omit that.
+pub(super) fn decode_with_level<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Level)> {
+    let (message, rest) = postcard::take_from_bytes(bytes).ok()?;
+    Some((message, rest.first().copied().map_or(Level::BASE, Level)))
+}
+
 /// Every call except `Probe` is for the leader.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Call {
     /// Result: [`Probed`].
     Probe,
-    /// Result: [`Renewal`].
+    /// Result: [`Renewal`], followed by the cluster's level.
     Heartbeat(Heartbeat),
     /// Result: that of the key store.
     Keys(Space, Request),
@@ -76,6 +107,9 @@ pub(super) struct Heartbeat {
     /// The time to live that it counts on; `None` until it has learned the cluster's setting.
     pub(super) ttl: Option<Duration>,
     pub(super) roster_version: u64,
+    /// The sender's highest level; see [`Envelope::encode`].
+    #[serde(skip)]
+    pub(super) level: Level,
 }
 
 /// A roster and the authority's signature.

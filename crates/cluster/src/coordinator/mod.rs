@@ -6,6 +6,7 @@
 mod forward;
 mod heartbeat;
 mod leader;
+mod levels;
 mod members;
 mod messages;
 mod placements;
@@ -16,11 +17,12 @@ mod status;
 mod supervisor;
 
 use crate::membership::Membership;
-use crate::state::State;
+use crate::state::{State, check_supported};
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_consensus::transport::Transport;
-use dvs_consensus::{Machine, Replica, decode, encode};
+use dvs_consensus::{Machine, Replica, decode};
 use dvs_dvk::Node;
 use std::collections::BTreeSet;
 use std::io;
@@ -42,6 +44,10 @@ pub trait Daemon: Send + Sync {
     fn has_container(&self, id: u64) -> bool;
     /// The socket that control connections from other members are led to.
     fn control_socket(&self) -> PathBuf;
+    /// The highest level of another node, if it has reported one.
+    fn level_of(&self, _node: u16) -> Option<Level> {
+        None
+    }
 }
 
 /// One daemon's consensus. Its public methods block, for at most seconds.
@@ -70,6 +76,8 @@ pub struct Coordinator {
     voters: Mutex<BTreeSet<u16>>,
     session: Mutex<forward::Session>,
     lease: Mutex<heartbeat::OwnLease>,
+    /// The cluster's level, from the last heartbeat's reply.
+    level: watch::Sender<Option<Level>>,
 }
 
 /// This host's replica.
@@ -99,6 +107,7 @@ impl Machine for SharedState {
         let mut state = lock(&self.current);
         let services = state.services.revision;
         let (before, result) = (state.placements.revision, state.apply(decode(command)?));
+        check_supported(state.level)?;
         if state.placements.revision != before {
             self.placed.notify_waiters();
             self.reconcile.notify_one();
@@ -112,7 +121,7 @@ impl Machine for SharedState {
     }
 
     fn save(&self) -> Vec<u8> {
-        encode(&*lock(&self.current))
+        lock(&self.current).encode()
     }
 
     fn load(&self, saved: &[u8]) -> io::Result<()> {
@@ -161,6 +170,7 @@ impl Coordinator {
             voters: Mutex::default(),
             session: Mutex::new(forward::Session::new()),
             lease: Mutex::default(),
+            level: watch::Sender::default(),
         });
         if let Some(membership) = &coordinator.membership {
             let weak = Arc::downgrade(&coordinator);

@@ -2,7 +2,7 @@
 //!
 //! The new log has a higher generation. Every host that hears of it discards its old copy.
 
-use super::forward::{TIMEOUT, decoded};
+use super::forward::TIMEOUT;
 use super::messages::{Call, Probed};
 use super::supervisor::{Order, Seed};
 use super::{Coordinator, SharedState};
@@ -10,9 +10,9 @@ use crate::membership::now;
 use crate::state::State;
 use dvs_api::coordination::MAX_BODY;
 use dvs_api::error::reason;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
-use dvs_consensus::encode;
 use dvs_dvk::tls::fingerprint;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -20,8 +20,11 @@ use std::sync::Arc;
 
 /// A backup is this line, a version byte, the SHA-256 of the rest, and the encoded [`State`].
 const MAGIC: &[u8] = b"DVS cluster backup\n";
-/// Version 1 has no placements, and version 2 no services.
-const VERSION: u8 = 3;
+
+/// The version of a backup of a cluster at this level. Version 1 has no placements, and version 2 no services.
+fn version(level: Level) -> u8 {
+    level.0.saturating_add(2)
+}
 
 /// The hosts that answer, and the current state if one of them leads.
 type Survey = (BTreeMap<u16, Probed>, Option<State>);
@@ -30,7 +33,8 @@ impl Coordinator {
     /// Writes the members, the certificate authority and all keys, as of one instant.
     pub fn backup(self: &Arc<Self>, mut file: impl Write) -> Result<(), Failure> {
         let state = self.block_on(|this| async move { this.forward(Call::Export).await })?;
-        let written = [MAGIC, &[VERSION], &fingerprint(&state), &state]
+        let level = leaders_state(&state)?.level;
+        let written = [MAGIC, &[version(level)], &fingerprint(&state), &state]
             .iter()
             .try_for_each(|part| file.write_all(part));
         written
@@ -50,6 +54,8 @@ impl Coordinator {
                 ));
             }
             (Some(current), ..) => {
+                self.require_level(state.level, "the backup")?;
+                state.level = state.level.max(current.level);
                 (state.office, state.hosts, state.placements) =
                     (current.office, current.hosts, current.placements);
             }
@@ -105,8 +111,12 @@ impl Coordinator {
 
     fn inspect_cluster(self: &Arc<Self>) -> Result<Survey, Failure> {
         self.block_on(|this| async move {
-            let current =
-                this.forward(Call::Export).await.ok().map(|state| decoded(&state)).transpose()?;
+            let current = this
+                .forward(Call::Export)
+                .await
+                .ok()
+                .map(|state| leaders_state(&state))
+                .transpose()?;
             Ok((this.survey(TIMEOUT).await, current))
         })
     }
@@ -135,7 +145,7 @@ impl Coordinator {
         state.restart_at(generation);
         let (stored, outcome) = tokio::sync::oneshot::channel();
         self.orders
-            .send(Order::Reseed(Seed { generation, state: encode(&state), stored }))
+            .send(Order::Reseed(Seed { generation, state: state.encode(), stored }))
             .map_err(|_| super::stopping())?;
         let outcome = outcome
             .blocking_recv()
@@ -179,12 +189,16 @@ fn counter_floor() -> u64 {
     dvs_sys::clock::real().unsigned_abs() / 1000
 }
 
+fn leaders_state(exported: &[u8]) -> Result<State, Failure> {
+    State::decode(exported).map_err(|error| Failure::new(format!("the leader's state: {error}")))
+}
+
 fn read_backup(file: impl Read) -> Result<State, Failure> {
     let mut bytes = Vec::new();
     let read = file.take(MAX_BODY as u64).read_to_end(&mut bytes);
     read.map_err(|error| Failure::new(format!("cannot read the backup: {}", reason(&error))))?;
     let content = match bytes.strip_prefix(MAGIC) {
-        Some([1..=VERSION, content @ ..]) => content,
+        Some([found, content @ ..]) if (1..=version(Level::supported())).contains(found) => content,
         Some([_, ..]) => {
             return Err(Failure::new("the backup is from a newer dvs; upgrade this host"));
         }

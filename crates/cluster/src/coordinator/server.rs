@@ -136,7 +136,7 @@ impl Coordinator {
             });
         }
         Box::pin(async move {
-            let Ok(envelope) = decode::<Envelope>(&request) else { return Vec::new() };
+            let Some(envelope) = Envelope::decode(&request) else { return Vec::new() };
             this.note_generation(envelope.generation);
             let generation = this.generation();
             encode(&Response { generation, result: this.answer(from, envelope).await })

@@ -52,13 +52,17 @@ impl Coordinator {
             _ if has(&view.learners, node) => Role::Learner,
             _ => Role::Member,
         };
+        let levels = local.leadership(term).map(|it| it.levels.clone()).unwrap_or_default();
         let state = local.state();
         let (mut hosts, mut warnings) = (Vec::new(), Vec::new());
         for member in state.office.iter().flat_map(|office| &office.registrar.roster.members) {
             let (node, name, lease) =
                 (member.node, member.name.clone(), state.hosts.get(&member.node).copied());
             let is_behind = view.voters.difference(&view.responsive).any(|id| node_of(*id) == node);
-            if lease.is_some_and(|lease| !lease.lost) && health.get(&node) == Some(&Health::Failed)
+            if levels.get(&node).is_some_and(|level| *level < state.level) {
+                warnings.push(state.level.refusal("this cluster", std::slice::from_ref(&name)));
+            } else if lease.is_some_and(|lease| !lease.lost)
+                && health.get(&node) == Some(&Health::Failed)
             {
                 warnings.push(format!("node {name} cannot use its consensus log; run this command there for the reason"));
             } else if is_behind {

@@ -4,7 +4,7 @@ use super::{Coordinator, Local, SharedState};
 use crate::membership::store::Store as MembershipStore;
 use crate::state::State;
 use dvs_api::sync::lock;
-use dvs_consensus::{Replica, Store, encode, node_of};
+use dvs_consensus::{Replica, Store, node_of};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -150,7 +150,7 @@ impl Coordinator {
             };
             if let Some(office) = first {
                 store
-                    .reset(self.node, FIRST_GENERATION, Some(&encode(&State::new(office))))
+                    .reset(self.node, FIRST_GENERATION, Some(&State::new(office).encode()))
                     .await?;
             }
         }

@@ -3,9 +3,10 @@
 use super::core::{Member, Refusal, Registrar, Roster};
 use super::store::{Identity, Office, Store};
 use super::token::Token;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_dvk::NodeId;
-use dvs_dvk::tls::{Authority, AuthorityError, CERTIFICATE_LIFE, NodeKey, ask, secret};
+use dvs_dvk::tls::{AskError, Authority, AuthorityError, CERTIFICATE_LIFE, NodeKey, ask, secret};
 use serde::{Deserialize, Serialize};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
@@ -23,12 +24,22 @@ pub(crate) struct Question {
     pub(crate) public: Vec<u8>,
     /// The name that is wanted.
     pub(crate) name: Option<String>,
+    /// The new host's highest level. Above the base level, it follows the encoded question.
+    #[serde(skip)]
+    pub(crate) level: Level,
 }
 
 impl Question {
+    fn encode(&self) -> Vec<u8> {
+        if self.level == Level::BASE { encode(self) } else { encode(&(self, self.level)) }
+    }
+
     /// `None`: not a question of our version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Question> {
-        decode(bytes)
+        decode(bytes).or_else(|| {
+            let (question, level) = decode(bytes)?;
+            (level > Level::BASE).then_some(Question { level, ..question })
+        })
     }
 }
 
@@ -128,9 +139,20 @@ pub fn join(
     };
     let advertise = reachable(listen, advertise)?;
     let key = NodeKey::generate().map_err(no_key)?;
-    let question =
-        Question { secret: token.secret, public: key.public(), name: name.map(str::to_owned) };
-    let (answer, authority) = ask(address, &token.invitation(), &encode(&question)).map_err(
+    let question = Question {
+        secret: token.secret,
+        public: key.public(),
+        name: name.map(str::to_owned),
+        level: Level::BASE,
+    };
+    let ask_at =
+        |level| ask(address, &token.invitation(), &Question { level, ..question.clone() }.encode());
+    // A member that predates levels hangs up on a question that has one. Its cluster is at the base level.
+    let answered = ask_at(Level::supported()).or_else(|error| match error {
+        AskError::NoAnswer { .. } => ask_at(Level::BASE),
+        error => Err(error),
+    });
+    let (answer, authority) = answered.map_err(
         |error| {
             Failure::new(format!(
                 "the host that made the token does not let this one in: {error}; is it up (dvs node ls there), can it be reached from here, and is the token new?"
@@ -244,8 +266,11 @@ mod tests {
 
     #[test]
     fn questions_are_whole_and_of_our_version() {
-        let question = Question { secret: [1; 16], public: vec![2; 32], name: None };
-        let bytes = encode(&question);
+        let question =
+            Question { secret: [1; 16], public: vec![2; 32], name: None, level: Level::BASE };
+        let upgraded = Question { level: Level(3), ..question.clone() };
+        assert!(Question::decode(&upgraded.encode()) == Some(upgraded));
+        let bytes = question.encode();
         assert!(Question::decode(&bytes) == Some(question));
         for end in 0..bytes.len() {
             assert!(Question::decode(&bytes[..end]).is_none());

@@ -1,6 +1,7 @@
 //! The cluster's replicated state: members, host leases, keys, placements and services. A pure core.
 //!
-//! [`State`] and [`Command`] are stored in logs and backups. Only append variants; a new field needs a migration.
+//! [`State`] and [`Command`] are stored in logs and backups. Only append variants, under a new [`Level`]. A new field
+//! of the state is stored only from its level on.
 
 mod keys;
 #[cfg(test)]
@@ -10,6 +11,7 @@ pub(crate) mod timers;
 use crate::membership::core::Registrar;
 use crate::membership::store::Office;
 use dvs_api::coordination::HostLease;
+use dvs_api::level::Level;
 use dvs_api::replication::{Catalog, Update};
 use dvs_consensus::{decode, encode};
 use dvs_dvk::coordination::protocol::Request;
@@ -67,6 +69,8 @@ pub(crate) enum Command {
     MoveSpace(Space, Space),
     EditService(String, dvs_api::service::Edit),
     Reconcile(Plan),
+    /// All members support this level.
+    RaiseLevel(Level),
 }
 
 /// Everything that the log replicates.
@@ -80,6 +84,9 @@ pub(crate) struct State {
     lost_after: Option<Duration>,
     pub(crate) placements: Placements,
     pub(crate) services: Registry,
+    /// Stored by [`State::encode`].
+    #[serde(skip)]
+    pub(crate) level: Level,
 }
 
 impl State {
@@ -87,8 +94,17 @@ impl State {
         State { office, ..State::default() }
     }
 
+    /// Encodes the state. Above the base level, the level comes first. Older releases expect the tag of an `Option`
+    /// there, so they refuse the state instead of dropping the parts that they do not know.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.level == Level::BASE { encode(self) } else { encode(&(self.level, self)) }
+    }
+
     /// Decodes a state, which in format 1 ends before the placements, and in format 2 before the services.
     pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<State> {
+        if let [level @ 2..=u8::MAX, rest @ ..] = bytes {
+            return Ok(State { level: check_supported(Level(*level))?, ..decode(rest)? });
+        }
         let (placements, services) = (encode(&Placements::default()), encode(&Registry::default()));
         decode(&[bytes, &services].concat())
             .or_else(|_| decode(&[bytes, &placements, &services].concat()))
@@ -168,6 +184,7 @@ impl State {
             Command::MoveSpace(from, to) => self.keys.move_space(from, to),
             Command::EditService(name, edit) => return encode(&self.services.edit(&name, edit)),
             Command::Reconcile(plan) => self.services.apply(plan),
+            Command::RaiseLevel(level) => self.level = self.level.max(level),
         }
         Vec::new()
     }
@@ -210,6 +227,17 @@ impl State {
             |space| !matches!(space, Space::Container { home, .. } if home != ANY_HOME && !is_member(office, home)),
         );
     }
+}
+
+/// Fails for a level whose commands and state this binary cannot interpret.
+pub(crate) fn check_supported(level: Level) -> std::io::Result<Level> {
+    let supported = Level::supported();
+    if level > supported {
+        return Err(std::io::Error::other(format!(
+            "the cluster is at level {level}, and this dvs supports only level {supported}; upgrade this host"
+        )));
+    }
+    Ok(level)
 }
 
 fn is_member(office: Option<&Office>, node: u16) -> bool {

@@ -154,6 +154,22 @@ fn a_host_is_declared_lost_only_after_its_own_deadline() {
     });
 }
 
+#[test]
+fn a_raised_level_is_stored_where_older_releases_refuse_it() {
+    let mut state = State::default();
+    state.apply(Command::LeaseHost(3, TTL));
+    assert_eq!(state.encode(), encode(&state), "the base level has the released format");
+
+    state.apply(Command::RaiseLevel(Level::NEGOTIATED));
+    state.apply(Command::RaiseLevel(Level::BASE));
+    let mut stored = state.encode();
+    let read = State::decode(&stored).unwrap();
+    assert_eq!((read.level, read.hosts), (Level::NEGOTIATED, state.hosts));
+    assert!(decode::<State>(&stored).is_err(), "the released decoder accepts it");
+    stored[0] = 99;
+    assert!(State::decode(&stored).err().unwrap().to_string().contains("level 99"));
+}
+
 /// Logs and backups hold these bytes. If they change, stored clusters need a migration.
 #[test]
 fn the_encoding_is_that_of_format_1() {

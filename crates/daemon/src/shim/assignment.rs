@@ -5,6 +5,7 @@ use super::channel::Pending;
 use super::messages::{Assignment, Member, Report};
 use super::process::Shim;
 use crate::state::Host;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_dvk::LinkAddress;
@@ -31,17 +32,20 @@ pub(crate) struct Duty {
     pub(super) shim: Arc<Shim>,
     /// The container's number.
     pub(crate) id: u64,
+    /// At the home: the container's level.
+    pub(crate) level: Level,
     members: Mutex<Vec<Member>>,
     begun: AtomicBool,
     pub(crate) replicas: super::replicas::Replicas,
 }
 
 impl Duty {
-    pub(super) fn new(shim: &Arc<Shim>, assignment: &Assignment) -> Duty {
+    pub(super) fn new(shim: &Arc<Shim>, assignment: &Assignment, level: Level) -> Duty {
         let members = Mutex::new(assignment.members.clone());
         Duty {
             shim: Arc::clone(shim),
             id: assignment.id,
+            level,
             members,
             begun: AtomicBool::new(false),
             replicas: Default::default(),

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// In the daemon: answers the shim of a container.
 pub(super) fn answer(host: &Host, remote: &Remote, request: Growth, reply: Reply) {
     match request {
-        Growth::Eligible(on) => reply.send(&host.eligible(&on), None),
+        Growth::Eligible(on) => reply.send(&host.eligible_at(&on, remote.level()), None),
         Growth::Recruit(nodes) => {
             let new: Vec<u16> = nodes.last().map(|(node, _)| *node).into_iter().collect();
             reply.send(&host.assign_others(&new, (remote.id(), &remote.name()), &nodes), None);

@@ -5,7 +5,7 @@
 use super::assignment::Duty;
 use super::channel::{Line, Reply};
 use super::messages::{
-    Action, Assignment, First, Greeting, Layout, MOVABLE, Question, RESIZABLE, Report, Role,
+    Action, Assignment, First, Greeting, LEVEL, Layout, MOVABLE, Question, RESIZABLE, Report, Role,
 };
 use super::process::{Busy, Shim};
 use super::spawn;
@@ -64,7 +64,8 @@ pub(super) fn begin(
         proof: id.to_le_bytes().to_vec(),
         ..crate::state::link_config(&shim.config, incarnation)
     };
-    let duty = Duty::new(shim, &assignment);
+    let level = first.as_ref().map(|first| first.level).unwrap_or_default();
+    let duty = Duty::new(shim, &assignment, level);
     let host = Host::for_shim(
         shim.config.clone(),
         Node::new(links),
@@ -73,7 +74,7 @@ pub(super) fn begin(
         duty,
     )?;
     let mark = container_folder(&shim.config.folder, &format!("{id:x}"));
-    if let Err(error) = std::fs::write(&mark, [RESIZABLE, MOVABLE].concat()) {
+    if let Err(error) = std::fs::write(&mark, format!("{RESIZABLE}{MOVABLE}{LEVEL}{level}\n")) {
         log::warn!("cannot write {}: {}", mark.display(), reason(&error));
     }
     let job = Arc::new(Job {
@@ -110,7 +111,7 @@ impl Job {
         descriptors: Vec<OwnedFd>,
         notify: Notify,
     ) -> Result<Started, Failure> {
-        let First { options, program, kept } = first;
+        let First { options, program, kept, .. } = first;
         let linked = self.host.duty().map_or(Ok(()), |duty| {
             duty.link(&self.host)?;
             duty.replicas.open(&self.host, self.id, &options, kept.as_deref())

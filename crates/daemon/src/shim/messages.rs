@@ -1,5 +1,6 @@
 //! What a daemon and its shims say to each other.
 
+use dvs_api::level::Level;
 use dvs_api::manage::{NewLimits, NewSize};
 use dvs_api::network::NetworkChange;
 use dvs_api::protocol::{ContainerOptions, EndedHow, LinkInfo, ProgramOptions};
@@ -21,6 +22,8 @@ pub(super) const VERSION: u32 = dvs_api::protocol::PROTOCOL;
 pub(super) const RESIZABLE: &str = "resizable\n";
 /// The same for [`Question::Suspend`].
 pub(super) const MOVABLE: &str = "movable\n";
+/// Starts the line of the mark that holds the container's level, at its home.
+pub(super) const LEVEL: &str = "level ";
 
 /// The first message to a new shim. Descriptors: the lock of its folder, its listening socket, the keepers' binary.
 #[derive(Serialize, Deserialize)]
@@ -77,13 +80,14 @@ pub(super) struct Member {
     pub(super) address: Option<SocketAddr>,
 }
 
-/// What a home begins with.
+/// What a home begins with. A daemon sends this only to shims of its own binary, so its layout may change.
 #[derive(Serialize, Deserialize)]
 pub(super) struct First {
     pub(super) options: ContainerOptions,
     pub(super) program: ProgramOptions,
     /// Where a detached container keeps its files.
     pub(super) kept: Option<PathBuf>,
+    pub(super) level: Level,
 }
 
 /// Daemon to shim.

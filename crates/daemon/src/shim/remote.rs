@@ -2,10 +2,11 @@
 
 use super::child::Child;
 use super::messages::{
-    Action, Assignment, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role,
+    Action, Assignment, LEVEL, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role,
 };
 use crate::resizing::RESIZE_TIMEOUT;
 use crate::state::Host;
+use dvs_api::level::Level;
 use dvs_api::manage::{NewLimits, NewSize, Usage};
 use dvs_api::migration::{Migration, MigrationRequest};
 use dvs_api::network::NetworkChange;
@@ -223,9 +224,19 @@ impl Remote {
         self.call(Action::CheckCopies(id, damaged)).map_err(|error| self.failure(&error))?
     }
 
+    /// The level of a container whose home this shim is.
+    pub(super) fn level(&self) -> Level {
+        let level = self.mark().lines().find_map(|line| line.strip_prefix(LEVEL)?.parse().ok());
+        level.map_or(Level::BASE, Level)
+    }
+
+    fn mark(&self) -> String {
+        let path = container_folder(&self.child.folder, &format!("{:x}", self.id()));
+        std::fs::read_to_string(path).unwrap_or_default()
+    }
+
     fn check_knows(&self, feature: &str) -> Result<(), Failure> {
-        let mark = container_folder(&self.child.folder, &format!("{:x}", self.id()));
-        if std::fs::read_to_string(mark).is_ok_and(|text| text.contains(feature)) {
+        if self.mark().contains(feature) {
             return Ok(());
         }
         let name = self.name();

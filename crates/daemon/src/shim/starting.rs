@@ -58,7 +58,12 @@ impl Host {
         command: BorrowedFd<'_>,
     ) -> Result<(), Failure> {
         let all: Vec<_> = descriptors.iter().map(AsFd::as_fd).chain([command]).collect();
-        self.assign_all(nodes, First { options, program, kept: None }, &all).map(drop)
+        self.assign_all(
+            nodes,
+            First { options, program, kept: None, level: self.common_level() },
+            &all,
+        )
+        .map(drop)
     }
 
     /// As [`Host::run`] for a detached container.
@@ -73,8 +78,11 @@ impl Host {
             Failure::new(format!("the journal of its output: {}", reason(&error)))
         })?;
         let all: Vec<_> = descriptors.iter().map(AsFd::as_fd).collect();
-        let (remote, pending) =
-            self.assign_all(nodes, First { options, program, kept: Some(kept) }, &all)?;
+        let (remote, pending) = self.assign_all(
+            nodes,
+            First { options, program, kept: Some(kept), level: self.common_level() },
+            &all,
+        )?;
         remote.set_lasting(lasting);
         let failure = match pending.wait(START_PATIENCE) {
             Ok((Ok((pid, warnings)), terminal)) => {

@@ -2,6 +2,7 @@
 
 use super::{Host, Slot};
 use crate::shim::Duty;
+use dvs_api::level::Level;
 use dvs_api::protocol::Failure;
 use dvs_api::sync::lock;
 use dvs_dvk::Node;
@@ -86,6 +87,10 @@ impl NodeContext for Host {
 
     fn mirrors(&self) -> dvs_fs::tree::host::mirror::Mirrors {
         self.duty().map(|duty| duty.replicas.mirrors()).unwrap_or_default()
+    }
+
+    fn container_level(&self) -> Level {
+        self.duty().map_or_else(|| self.common_level(), |duty| duty.level)
     }
 
     fn is_lost(&self, node: u16) -> bool {

@@ -72,6 +72,9 @@ impl Host {
                 Answer::Lease(self.duty().map(|duty| duty.replicas.lease()).unwrap_or_default())
             }
             Call::Join(description) if description.home == from => self.join(*description),
+            Call::JoinExtended(description, extensions) if description.home == from => {
+                description.extend(&extensions).map_or_else(Answer::Failed, |it| self.join(it))
+            }
             Call::Begin { dc, parts } => match self.part_of(dc, from) {
                 Some(part) => {
                     part.begin(&parts);
@@ -154,7 +157,9 @@ impl Host {
                 Answer::Done
             }
             Call::Missing(containers) => Answer::Missing(self.shims.missing(self, containers)),
-            Call::Join(_) => Answer::Failed("only a container's home may ask to join it".into()),
+            Call::Join(_) | Call::JoinExtended(..) => {
+                Answer::Failed("only a container's home may ask to join it".into())
+            }
         }
     }
 

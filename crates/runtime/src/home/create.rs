@@ -5,7 +5,7 @@ use crate::context::NodeContext;
 use crate::dvk_socket::Programs;
 use crate::fs::server::{FileService, Files, connect};
 use crate::guest::{self, DiskLocks};
-use crate::messages::{Answer, Call, Description, PartAddresses};
+use crate::messages::{Answer, Call, Description, Extensions, PartAddresses};
 use crate::net::endpoints::NetService;
 use crate::net::publish::Everywhere;
 use crate::part::{LastingSite, Part, Ready, Site};
@@ -158,6 +158,7 @@ impl Home {
             files: fs.address(),
             manager: pm.address(),
             net_server: net_server.as_ref().map(|server| server.address()),
+            extensions: Extensions { level: host.container_level() },
         });
         // The others build while this node does.
         let others: Vec<u16> =
@@ -172,8 +173,7 @@ impl Home {
                 dvs_sys::features::pid_limit(),
             );
         }
-        let joining =
-            host.ask_all(&others, JOIN_PATIENCE, || Call::Join(Box::new((*description).clone())));
+        let joining = host.ask_all(&others, JOIN_PATIENCE, || description.join_call());
         let client_id = ClientId { node, incarnation: host.dvk().incarnation() };
         let site = lasting.as_ref().map(|lasting| {
             let lock = folder.lock().map_err(|error| failed(&reason(&error)))?;

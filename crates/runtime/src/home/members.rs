@@ -121,7 +121,7 @@ impl Home {
             pids: limits.pids,
             ..(*self.description).clone()
         };
-        let addresses = match self.ask(node, Call::Join(Box::new(description)))? {
+        let addresses = match self.ask(node, description.join_call())? {
             Answer::Joined { addresses, warnings } => {
                 let news = warnings.into_iter().filter(|it| !self.warnings.contains(it));
                 news.for_each(&self.notify);

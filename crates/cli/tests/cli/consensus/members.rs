@@ -251,9 +251,10 @@ fn a_backup_restores_a_live_cluster_a_survivor_and_a_new_cluster() {
 #[test]
 fn a_released_cluster_upgrades_node_by_node() {
     needs_hosts!();
-    let Ok(released) = std::env::var("DVS_RELEASED_BIN") else {
-        return println!("SKIPPED: a rolling upgrade needs DVS_RELEASED_BIN, a build of b7b5f71e");
+    let Ok(releases) = std::env::var("DVS_RELEASES") else {
+        return println!("SKIPPED: ./test full upgrade builds release b7b5f71e");
     };
+    let released = format!("{releases}/b7b5f71e/dvs");
     for order in [[1, 2, 3], [3, 2, 1]] {
         let world = World::new();
         let net = Net::new(&world, 4);
@@ -276,14 +277,17 @@ fn a_released_cluster_upgrades_node_by_node() {
         old(2, "run -d --name job -w /tmp --nodes 1 -- sleep 600");
         old(2, "exec job touch /kept");
         for (done, host) in order.into_iter().enumerate() {
+            // Old hosts can join until the last member is upgraded.
+            if done == 2 {
+                old(4, &join);
+            }
             assert_eq!(net.run(host, "node restart --all").code, 0);
-            await_links(host, 3);
+            await_links(host, if done == 2 { 4 } else { 3 });
             net.ok(host, "node rotate");
             order[done + 1..].iter().for_each(|host| drop(old(*host, "node rotate")));
         }
         net.await_voters(&[1, 2, 3]);
         assert_eq!(net.ok(3, "exec job ls /kept"), "/kept");
-        old(4, &join);
         (1..=3).for_each(|host| await_links(host, 4));
         net.run(2, "logs n4/job").complains(125, &["older dvs"]);
         net.ok(2, "node rm n1");

@@ -2,6 +2,7 @@
 
 mod commands;
 mod histories;
+mod levels;
 mod members;
 mod services;
 mod storage;
