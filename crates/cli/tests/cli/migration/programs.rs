@@ -1,6 +1,10 @@
 //! Real programs, each moved repeatedly while it works.
 
-use super::survives_moves;
+use super::{Guest, survives_moves};
+use crate::world::cluster::Cluster;
+use crate::world::{eventually, wait};
+use dvs_sys::process::kill;
+use dvs_sys::task;
 use std::process::Command;
 
 fn moves(program: &str, options: &[&str], script: &str, migrate: &[&str]) {
@@ -84,4 +88,53 @@ fn nginx_moves_with_its_workers() {
 #[test]
 fn a_script_moves_with_its_jobs_from_all_nodes() {
     moves("bash", &["--place", "spread"], "bash jobs.sh; exit", &["--tree"]);
+}
+
+/// Stops a launcher, as an overloaded host would, while it holds a new program with this argument. Returns its pid.
+fn stall_launcher(argument: &str) -> i32 {
+    let has = |pid: u32, file, text: &str| {
+        task::text(pid, file).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text))
+    };
+    let status = |pid| task::TaskStatus::read(pid).ok();
+    let mut launcher = 0;
+    eventually("a program is placed", || {
+        let all = std::fs::read_dir("/proc").unwrap().flatten();
+        let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let parents = pids.filter(|pid| has(*pid, "cmdline", argument)).filter_map(status);
+        launcher = parents.map(|it| it.parent).find(|it| has(*it, "comm", "launcher")).unwrap_or(0);
+        launcher != 0
+    });
+    eventually("the launcher stops while it holds a program", || {
+        kill(launcher.cast_signed(), libc::SIGSTOP).unwrap();
+        eventually("it stops", || status(launcher).unwrap().state == b'T');
+        let is_held = |pid| {
+            has(pid, "cmdline", argument) && status(pid).is_some_and(|it| it.tracer == launcher)
+        };
+        task::descendants(vec![launcher]).any(is_held) || {
+            kill(launcher.cast_signed(), libc::SIGCONT).unwrap();
+            false
+        }
+    });
+    launcher.cast_signed()
+}
+
+#[test]
+fn a_tree_moves_while_one_of_its_programs_is_being_launched() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let word = format!("word-{}", std::process::id());
+    // The word is split here, so that only the command lines of echo contain it.
+    let script = format!(
+        "(echo $BASHPID >pid; until [ -e stop ]; do /bin/echo {} >/dev/null; done); echo ok",
+        word.replace('-', "''-")
+    );
+    let guest = Guest::start(&cluster, &["--place", "spread"], &script);
+    let launcher = stall_launcher(&word);
+    let migration = cluster.begin(&["migrate", "it", &guest.pid, "--to", "n2", "--tree"]);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    kill(launcher, libc::SIGCONT).unwrap();
+    wait(migration).good();
+    assert_eq!(guest.row()["node"], "n2");
+    assert_eq!(guest.finish().good(), "ok\n");
+    cluster.end();
 }

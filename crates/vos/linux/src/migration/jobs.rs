@@ -12,7 +12,7 @@ use dvs_checkpoint::Error;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Most migrations that one node runs or passes on at a time.
 const MAX_JOBS: usize = 64;
@@ -186,6 +186,7 @@ impl Personality {
         tree: bool,
     ) -> Result<(), Refusal> {
         let _leaving = Leaving::new(self, process)?;
+        self.await_launch(process)?;
         let mut attempt = 1;
         loop {
             if tree {
@@ -212,6 +213,18 @@ impl Personality {
             };
             return Err(refusal);
         }
+    }
+
+    /// Waits until the launcher has released a newly placed program. It traces the program until the placement commits.
+    fn await_launch(&self, process: u32) -> Result<(), Refusal> {
+        let deadline = Instant::now() + DEADLINE;
+        while TaskStatus::read(process).is_ok_and(|it| it.tracer == self.launcher.process()) {
+            if Instant::now() >= deadline {
+                return Err(Refusal::Unsupported("it has not finished starting".into()));
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// Has a node, which may be this one, run a request to its end.
