@@ -145,3 +145,39 @@ fn a_container_that_cannot_be_saved_runs_on() {
     assert_eq!(cluster.0.output(&["checkpoint", "ls", "--json"]).json(), serde_json::json!([]));
     finish(cluster, &[]);
 }
+
+#[test]
+fn a_home_moves_with_programs_that_other_nodes_have_placed_on_it() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let script =
+        "for i in 1 2 3; do bash -c 'for i in 1 2 3; do sleep 1000 & done; wait' & done; wait";
+    let mut run = cluster.0.dvs(&[
+        "run",
+        "-d",
+        "--name=it",
+        "-w=/tmp",
+        "--place=spread",
+        "--",
+        "bash",
+        "-c",
+        script,
+    ]);
+    // A shared working directory would keep the home in place.
+    run.current_dir("/");
+    crate::world::finish(run).good();
+    let sleepers = || {
+        let rows = cluster.0.output(&["ps", "it", "--json"]).json();
+        let rows = rows.as_array().unwrap().iter().filter(|row| row["command"] == "sleep 1000");
+        rows.map(|row| row["pid"].to_string()).collect::<std::collections::BTreeSet<_>>()
+    };
+    eventually("all programs run", || sleepers().len() == 9);
+    let before = sleepers();
+    assert_eq!(
+        cluster.0.output(&["migrate", "it", "--to", "n2", "--json"]).json()["processes"],
+        13
+    );
+    assert_eq!(sleepers(), before);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}

@@ -122,25 +122,32 @@ impl Personality {
         leave_running: bool,
         mut complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
+        let gather = |root| {
+            let job = Job::default();
+            self.run_job(&job, root, self.config.node, true).map_err(text_of)?;
+            let process = self.process_of(root)?;
+            let leaving = Leaving::new(self, process).map_err(text_of)?;
+            self.gather(&job, process).map_err(text_of).map(|()| (process, leaving))
+        };
+        let other_roots = || {
+            let roots = self.roots().into_iter().map(|(root, _)| root);
+            Vec::from_iter(roots.filter(|root| all_trees && *root != pid))
+        };
+        // Held over all attempts, so that the tree does not spread again between them.
+        let (first, _leaving) = gather(pid)?;
         // Starts at the first refusal, because gathering the processes can take longer than the whole wait.
         let mut busy_since = None;
         loop {
-            let others = self
-                .roots()
-                .into_iter()
-                .map(|(root, _)| root)
-                .filter(|root| all_trees && *root != pid);
-            let gather = |root| {
-                let job = Job::default();
-                self.run_job(&job, root, self.config.node, true).map_err(text_of)?;
-                let process = self.process_of(root)?;
-                let leaving = Leaving::new(self, process).map_err(text_of)?;
-                self.gather(&job, process).map_err(text_of).map(|()| (process, leaving))
-            };
+            self.gather(&Job::default(), first).map_err(text_of)?;
             // Another tree may end meanwhile. `complete` sees if one is left out.
-            let gathered =
-                Vec::from_iter([gather(pid)?].into_iter().chain(others.flat_map(gather)));
-            let roots = Vec::from_iter(gathered.iter().map(|(process, _)| *process));
+            let mut others = Vec::from_iter(
+                other_roots().into_iter().filter_map(|root| Some((root, gather(root).ok()?))),
+            );
+            // A program that was placed on this node stops being a root when its parent is gathered.
+            let remaining = other_roots();
+            others.retain(|(root, _)| remaining.contains(root));
+            let others_processes = others.iter().map(|(_, (process, _))| *process);
+            let roots = Vec::from_iter([first].into_iter().chain(others_processes));
             match on_own_thread(|| self.save_trees(&roots, path, leave_running, &mut complete)) {
                 Err(Error::Busy(_))
                     if busy_since.get_or_insert_with(Instant::now).elapsed() < FREEZE_WINDOW =>
