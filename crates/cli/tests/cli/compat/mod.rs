@@ -1,7 +1,8 @@
-//! The two compatibility promises, checked against recordings of release b7b5f71e: what it stored
-//! opens whole ([`stored`]), and programs written against it keep working ([`interface`]).
+//! The two compatibility promises, checked against recordings of releases: what b7b5f71e and e8034d70
+//! stored opens whole ([`stored`], [`cluster`]), programs written against them keep working
+//! ([`interface`]), and messages keep their layouts ([`layouts`]).
 //!
-//! The script `record` made `fixtures/`. A failure here means that the product broke a promise; do
+//! The scripts `record` and `record-cluster` made `fixtures/`. A failure here means that the product broke a promise; do
 //! not record the fixtures again. The keys in `state.tar.gz` are throwaway test keys.
 
 /// A [`Machine`] in a world, or the test is skipped.
@@ -15,7 +16,9 @@ macro_rules! machine {
     };
 }
 
+mod cluster;
 mod interface;
+mod layouts;
 mod stored;
 
 use crate::world::net::{self, Net};

@@ -10,11 +10,11 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 impl Machine<'_> {
-    fn unpack(&self) {
+    pub(super) fn unpack(&self, archive: &str) {
         let mut tar = Command::new("tar");
         tar.args(["--xattrs", "--xattrs-include=user.*", "--numeric-owner"]);
         // The clock may be earlier than the recording.
-        tar.args(["--warning=no-timestamp", "-xpzf"]).arg(fixture("state.tar.gz"));
+        tar.args(["--warning=no-timestamp", "-xpzf"]).arg(fixture(archive));
         tar.arg("-C").arg(&self.root);
         finish(tar).good();
     }
@@ -23,13 +23,13 @@ impl Machine<'_> {
         serde_json::from_str(&self.ok(host, line)).unwrap()
     }
 
-    /// The first host prints all that the release printed. New keys are allowed.
-    fn reads_back(&self, line: &str, name: &str) {
+    /// The host prints all that the release printed. New keys are allowed.
+    pub(super) fn reads_back(&self, host: &str, line: &str, name: &str) {
         let values = |text: &str| -> Value {
             let values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
             values.map(Result::unwrap).collect()
         };
-        assert_includes(&values(&self.ok("first", line)), &values(&recorded(name)), name);
+        assert_includes(&values(&self.ok(host, line)), &values(&recorded(name)), name);
     }
 
     /// Name, number and address of each node that a host knows.
@@ -60,12 +60,12 @@ fn assert_includes(now: &Value, then: &Value, path: &str) {
 #[test]
 fn containers_keep_their_settings_logs_files_and_volumes() {
     machine!(world, machine);
-    machine.unpack();
+    machine.unpack("state.tar.gz");
     machine.ok("first", "node start");
-    machine.reads_back("inspect db", "inspect.json");
-    machine.reads_back("logs --json db", "logs.jsonl");
-    machine.reads_back("volume ls --json", "volumes.json");
-    machine.reads_back("network ls --json", "networks.json");
+    machine.reads_back("first", "inspect db", "inspect.json");
+    machine.reads_back("first", "logs --json db", "logs.jsonl");
+    machine.reads_back("first", "volume ls --json", "volumes.json");
+    machine.reads_back("first", "network ls --json", "networks.json");
     machine.ok("first", "fs check db");
 
     machine.ok("first", "start db");
@@ -87,12 +87,12 @@ const STARTS: usize = 1;
 #[test]
 fn a_snapshot_is_cloned_whole_and_its_checksums_find_damage() {
     machine!(world, machine);
-    machine.unpack();
+    machine.unpack("state.tar.gz");
     let snapshot = machine.root.join("first/snapshots/monday");
     let large = snapshot.join("root/app/large");
     adopt_checksums(&snapshot.join("checksums-1"), &large);
     machine.ok("first", "node start");
-    machine.reads_back("snapshot ls --json", "snapshots.json");
+    machine.reads_back("first", "snapshot ls --json", "snapshots.json");
     let tree = machine.ok("first", "run --nodes 1 --image snapshot:monday -- sh /describe");
     assert_eq!(tree, recorded("snapshot-tree.txt"));
 
@@ -150,7 +150,7 @@ fn crc32(bytes: &[u8]) -> u32 {
 #[test]
 fn hosts_know_their_cluster_and_its_authority_admits_a_new_host() {
     machine!(world, machine);
-    machine.unpack();
+    machine.unpack("state.tar.gz");
     let both = [r#""first" 1 "127.0.0.1:7117""#, r#""second" 2 "127.0.0.1:7118""#];
     machine.ok("second", "node start");
     assert_eq!(machine.members("second"), both);
