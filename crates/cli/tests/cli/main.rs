@@ -42,5 +42,6 @@ mod snapshots;
 mod ssh;
 mod stalls;
 mod terminals;
+mod upgrade;
 mod view;
 mod web;
