@@ -3,8 +3,8 @@
 #![forbid(unsafe_code)]
 
 mod cases;
+mod package;
 mod power;
-mod service;
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -60,11 +60,11 @@ type Part = (&'static str, fn(&mut Machines) -> anyhow::Result<String>);
 
 /// In this order; those with "cluster" in their name are needed by the others.
 const PARTS: &[Part] = &[
-    ("the package on each machine of the cluster", service::install),
+    ("the package on each machine of the cluster", package::install),
     ("each kernel is good enough", doctor),
     ("a cluster over all kernels", cluster),
-    ("the system's unit", service::system),
-    ("a user's unit, and a host added by that user", service::user),
+    ("the system's unit", package::system),
+    ("a user's unit, and a host added by that user", package::user),
     ("limits by cgroup v2", limits),
     ("one time on all nodes", one_time),
     ("time of a sleep by another node's clock", sleep),
