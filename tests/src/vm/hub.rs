@@ -1,5 +1,5 @@
-//! The network between virtual machines: every frame of one is given to all others, unless its cable
-//! is out. Frames are datagrams on unix sockets, as QEMU's `dgram` network sends them.
+//! The network between virtual machines: a frame goes to the machine that it addresses, or else to
+//! all others, unless a cable is out. Frames are datagrams on unix sockets, as QEMU's `dgram` network sends them.
 
 use anyhow::Context;
 use std::os::unix::net::UnixDatagram;
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Longest frame that is passed on.
 const MAX_FRAME: usize = 65_536;
+/// A machine's MAC address is this prefix and its number.
+const MAC_PREFIX: [u8; 5] = [0x52, 0x54, 0x00, 0x78, 0x00];
 /// How often a port's thread looks whether the hub is gone.
 const LOOK: Duration = Duration::from_millis(200);
 
@@ -65,7 +67,8 @@ impl Hub {
             socket("nic"),
             socket("hub")
         );
-        let device = format!("virtio-net-pci,netdev=net,mac=52:54:00:78:00:{number:02x}");
+        let prefix = MAC_PREFIX.map(|byte| format!("{byte:02x}")).join(":");
+        let device = format!("virtio-net-pci,netdev=net,mac={prefix}:{number:02x}");
         ["-netdev".into(), network, "-device".into(), device]
     }
 
@@ -94,10 +97,12 @@ fn forward(ports: &[Port], own: usize, over: &AtomicBool) {
         if !port.connected.load(Ordering::Relaxed) {
             continue;
         }
-        for other in ports.iter().enumerate().filter(|(index, _)| *index != own).map(|(_, p)| p) {
-            if other.connected.load(Ordering::Relaxed) {
-                let _ =
-                    other.socket.send_to(frame.get(..length).unwrap_or_default(), &other.machine);
+        let frame = &frame[..length];
+        let addressed = frame.strip_prefix(&MAC_PREFIX).and_then(<[u8]>::first);
+        for (index, other) in ports.iter().enumerate() {
+            let is_wanted = addressed.is_none_or(|number| usize::from(*number) == index + 1);
+            if index != own && is_wanted && other.connected.load(Ordering::Relaxed) {
+                let _ = other.socket.send_to(frame, &other.machine);
             }
         }
     }
