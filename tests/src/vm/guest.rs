@@ -26,6 +26,19 @@ pub struct Images {
     pub programs: PathBuf,
 }
 
+/// How one machine differs from the others.
+#[derive(Debug, Clone)]
+pub struct Spec {
+    /// Its number, counted from 1, which determines its host name and address.
+    pub number: usize,
+    /// A kernel of `tests/vm/prepare`.
+    pub kernel: String,
+    /// A CPU model of QEMU.
+    pub cpu: String,
+    /// How far its clock is behind this computer's.
+    pub behind: Duration,
+}
+
 /// What a command in a machine came to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
@@ -57,20 +70,18 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Starts a machine; [`Guest::ready`] waits until it has booted. `behind` is how far its clock is
-    /// behind this computer's.
+    /// Starts a machine; [`Guest::ready`] waits until it has booted.
     ///
     /// # Errors
-    /// When QEMU cannot be started.
-    pub fn start(
-        images: &Images,
-        kernel: &str,
-        number: usize,
-        hub: &Hub,
-        folder: &Path,
-        behind: Duration,
-    ) -> anyhow::Result<Guest> {
+    /// When its kernel is missing, or QEMU cannot be started.
+    pub fn start(images: &Images, spec: &Spec, hub: &Hub, folder: &Path) -> anyhow::Result<Guest> {
+        let Spec { number, ref kernel, ref cpu, behind } = *spec;
         let files = images.folder.join("kernels").join(kernel);
+        ensure!(
+            files.join("initrd").exists(),
+            "kernel {kernel} is missing; run: tests/vm/prepare {} {kernel}",
+            images.folder.display()
+        );
         let line = folder.join(format!("line{number}"));
         let console = folder.join(format!("console{number}"));
         let disk = |file: &Path, more: &str| {
@@ -88,19 +99,11 @@ impl Guest {
             .args(["-u", "+%Y-%m-%dT%H:%M:%S", "-d"])
             .arg(format!("@{}", now.saturating_sub(behind).as_secs()))
             .output()?;
-        let machine = Command::new("setpriv")
+        let mut machine = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
             // Kernels that use cmpxchg16b crash in QEMU 7.2, which emulates it wrongly.
-            .args([
-                "-accel",
-                "tcg",
-                "-cpu",
-                "max,-cx16,-la57",
-                "-smp",
-                "1",
-                "-m",
-                &MEMORY.to_string(),
-            ])
+            .args(["-cpu", &format!("{cpu},-cx16,-la57,check=off")])
+            .args(["-accel", "tcg", "-smp", "1", "-m", &MEMORY.to_string()])
             .args(["-nodefaults", "-no-reboot", "-display", "none"])
             .args(["-rtc", &format!("base={}", String::from_utf8_lossy(&clock.stdout).trim())])
             .arg("-serial")
@@ -127,6 +130,9 @@ impl Guest {
             .context("cannot start qemu-system-x86_64")?;
         let end = Instant::now() + BOOT;
         let stream = loop {
+            if let Some(status) = machine.try_wait()? {
+                bail!("QEMU did not start machine {number}: {status}");
+            }
             match UnixStream::connect(&line) {
                 Ok(stream) => break stream,
                 Err(error) if Instant::now() > end => bail!("no line to machine {number}: {error}"),
@@ -143,10 +149,7 @@ impl Guest {
     pub fn ready(&mut self) -> anyhow::Result<()> {
         let ready = self.run("true", BOOT).and_then(Answer::good);
         ready.map(drop).with_context(|| {
-            let console = std::fs::read_to_string(&self.console).unwrap_or_default();
-            let last: Vec<&str> = console.lines().rev().take(CONSOLE_LINES).collect();
-            let last: Vec<&str> = last.into_iter().rev().collect();
-            format!("it did not boot; its console ends with:\n{}", last.join("\n"))
+            format!("it did not boot; its console ends with:\n{}", self.console_tail())
         })
     }
 
@@ -203,6 +206,33 @@ impl Guest {
             }
             std::thread::sleep(Duration::from_secs(1));
         }
+    }
+
+    /// Asks systemd to reboot, and waits until QEMU exits in place of the reset.
+    ///
+    /// # Errors
+    /// When the machine does not shut down in time, or its kernel panics.
+    pub fn shut_down(&mut self) -> anyhow::Result<()> {
+        // The agent may be killed before it answers.
+        writeln!(self.line.get_mut(), "0 systemctl reboot")?;
+        let end = Instant::now() + BOOT;
+        while self.machine.try_wait()?.is_none() && Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        let console = self.console_tail();
+        ensure!(
+            console.contains("reboot: Restarting system"),
+            "machine {} did not shut down; its console ends with:\n{console}",
+            self.number
+        );
+        Ok(())
+    }
+
+    fn console_tail(&self) -> String {
+        let console = std::fs::read(&self.console).unwrap_or_default();
+        let console = String::from_utf8_lossy(&console);
+        let lines: Vec<&str> = console.lines().collect();
+        lines[lines.len().saturating_sub(CONSOLE_LINES)..].join("\n")
     }
 
     /// Cuts its power.

@@ -6,6 +6,6 @@ pub mod guest;
 pub mod hub;
 mod restarts;
 
-pub use guest::{Answer, Guest, Images};
+pub use guest::{Answer, Guest, Images, Spec};
 pub use hub::Hub;
 pub use restarts::restarts;

@@ -3,18 +3,27 @@
 #![forbid(unsafe_code)]
 
 mod cases;
+mod failover;
+mod image;
+mod limits;
+mod make;
 mod package;
 mod power;
+mod service;
 
+use Tier::{Full, Setup, Smoke};
 use anyhow::{Context, ensure};
 use clap::Parser;
-use dvs_tests::vm::{Guest, Hub, Images};
+use dvs_tests::vm::{Guest, Hub, Images, Spec, restarts};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// Time for one command in a machine.
 const COMMAND: Duration = Duration::from_secs(120);
+/// A machine on a busy computer can stall for longer than the default lease of 4 s.
+const LEASE: &str = "60s";
 /// How far the clock of each machine is behind this computer's.
 const BEHIND: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_secs(7)];
 
@@ -27,13 +36,24 @@ struct Options {
     programs: PathBuf,
     /// The folder from which that was made.
     files: PathBuf,
+    /// Only the short parts, and without the newest kernel.
+    #[arg(long)]
+    smoke: bool,
     /// Kernels of the machines, home first.
-    #[arg(long, value_delimiter = ',', default_value = "6.1,6.12,newest")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "6.1,6.12,newest",
+        default_value_if("smoke", "true", "6.1,6.12,6.12")
+    )]
     kernels: Vec<String>,
+    /// QEMU's CPU models, given to the machines in turn.
+    #[arg(long, value_delimiter = ',', default_value = "max,Haswell-noTSX")]
+    cpus: Vec<String>,
     /// Only every Nth case.
     #[arg(long, default_value_t = 1)]
     every: u32,
-    /// Only parts whose name has one of these words, and the cluster.
+    /// Only parts whose name has one of these words, and the setup.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// A line of shell that every machine runs at the end, its output shown: to look into a failure.
@@ -56,23 +76,55 @@ struct Machines {
     folder: tempfile::TempDir,
 }
 
-type Part = (&'static str, fn(&mut Machines) -> anyhow::Result<String>);
+impl Options {
+    fn spec(&self, index: usize) -> Spec {
+        Spec {
+            number: index + 1,
+            kernel: self.kernels[index].clone(),
+            cpu: self.cpus[index % self.cpus.len()].clone(),
+            behind: BEHIND[index % BEHIND.len()],
+        }
+    }
 
-/// In this order; those with "cluster" in their name are needed by the others.
+    fn selects(&self, tier: Tier, name: &str) -> bool {
+        let is_named = self.only.is_empty() || self.only.iter().any(|word| name.contains(word));
+        tier == Setup || (is_named && (tier == Smoke || !self.smoke))
+    }
+}
+
+/// Which runs include a part.
+#[derive(Clone, Copy, PartialEq)]
+enum Tier {
+    /// All. Later parts depend on it, so its failure ends the run.
+    Setup,
+    /// Those with and without `--smoke`.
+    Smoke,
+    /// Those without `--smoke`.
+    Full,
+}
+
+type Part = (Tier, &'static str, fn(&mut Machines) -> anyhow::Result<String>);
+
+/// In this order.
 const PARTS: &[Part] = &[
-    ("the package on each machine of the cluster", package::install),
-    ("each kernel is good enough", doctor),
-    ("a cluster over all kernels", cluster),
-    ("the system's unit", package::system),
-    ("a user's unit, and a host added by that user", package::user),
-    ("limits by cgroup v2", limits),
-    ("one time on all nodes", one_time),
-    ("time of a sleep by another node's clock", sleep),
-    ("one tree on all nodes", one_tree),
-    ("cases as natively", cases::from_machine),
-    ("cases with the kernel of this computer, too", cases::from_host),
-    ("crashes and restarts of daemons under builds", |it| dvs_tests::vm::restarts(&mut it.guests)),
-    ("power cut and reboot of each machine during a build", power::cuts),
+    (Setup, "the package on each machine of the cluster", package::install),
+    (Smoke, "each kernel is good enough", doctor),
+    (Setup, "a cluster over all kernels", cluster),
+    (Setup, "an image built on one machine runs on all", image::build_and_run),
+    (Full, "the system's unit", package::system),
+    (Full, "a user's unit, and a host added by that user", package::user),
+    (Smoke, "limits by cgroup v2", limits::enforced),
+    (Full, "limits of a running container", limits::updated),
+    (Smoke, "a spread build", make::spread_build),
+    (Smoke, "a service", service::balanced),
+    (Full, "one time on all nodes", one_time),
+    (Full, "time of a sleep by another node's clock", sleep),
+    (Full, "one tree on all nodes", one_tree),
+    (Full, "cases as natively", cases::from_machine),
+    (Full, "cases with the kernel of this computer, too", cases::from_host),
+    (Full, "crashes and restarts of daemons under builds", |it| restarts(&mut it.guests)),
+    (Full, "power cut and reboot of each machine during a build", power::cuts),
+    (Smoke, "a replicated container through a reboot and a power cut", failover::home_failures),
 ];
 
 fn main() -> ExitCode {
@@ -92,13 +144,8 @@ fn run(options: Options) -> anyhow::Result<bool> {
     // The last port is for this computer.
     let hub = Hub::new(folder.path(), options.kernels.len() + 1)?;
     let started = Instant::now();
-    let behind = BEHIND.iter().cycle();
-    let mut guests = (1..)
-        .zip(&options.kernels)
-        .zip(behind)
-        .map(|((number, kernel), behind)| {
-            Guest::start(&images, kernel, number, &hub, folder.path(), *behind)
-        })
+    let mut guests = (0..options.kernels.len())
+        .map(|index| Guest::start(&images, &options.spec(index), &hub, folder.path()))
         .collect::<anyhow::Result<Vec<_>>>()?;
     ensure!(guests.len() > 1, "a cluster has more than one machine");
     for guest in &mut guests {
@@ -111,12 +158,8 @@ fn run(options: Options) -> anyhow::Result<bool> {
     );
     let mut machines = Machines { hub, images, guests, options, folder };
     let (mut passed, mut failed) = (0, 0);
-    for (name, part) in PARTS {
-        let only = &machines.options.only;
-        if !only.is_empty()
-            && !only.iter().any(|word| name.contains(word))
-            && !name.contains("cluster")
-        {
+    for &(tier, name, part) in PARTS {
+        if !machines.options.selects(tier, name) {
             continue;
         }
         let started = Instant::now();
@@ -130,6 +173,9 @@ fn run(options: Options) -> anyhow::Result<bool> {
             Err(error) => {
                 failed += 1;
                 println!("FAILED {name} ({took:.0} s): {error:#}");
+                if tier == Setup {
+                    break;
+                }
             }
         }
     }
@@ -158,26 +204,68 @@ impl Machines {
         self.guests.iter_mut().try_for_each(|guest| guest.until(&linked, COMMAND).map(drop))
     }
 
+    /// Cuts a machine's power.
+    fn cut(&mut self, index: usize) {
+        self.hub.cable(index + 1, false);
+        self.guests[index].cut();
+    }
+
+    /// Boots a machine again, from the disk that it had.
+    fn boot(&mut self, index: usize) -> anyhow::Result<()> {
+        // QEMU reads no frames until the network is up, which would block the hub.
+        self.hub.cable(index + 1, false);
+        let spec = self.options.spec(index);
+        self.guests[index] = Guest::start(&self.images, &spec, &self.hub, self.folder.path())?;
+        self.guests[index].ready()?;
+        self.hub.cable(index + 1, true);
+        Ok(())
+    }
+
+    /// Runs a command that must succeed on a machine, and returns its output.
+    fn on(&mut self, index: usize, command: &str) -> anyhow::Result<String> {
+        let answer = self.guests[index].run(command, COMMAND)?;
+        answer.good().with_context(|| format!("machine {}, `{command}`", index + 1))
+    }
+
+    /// Like [`Machines::on`], for a command that prints JSON. Its warnings show only on failure.
+    fn json(&mut self, index: usize, command: &str) -> anyhow::Result<serde_json::Value> {
+        let quiet = format!("{command} 2>/tmp/errors || {{ cat /tmp/errors; false; }}");
+        let text = self.on(index, &quiet)?;
+        serde_json::from_str(&text).with_context(|| format!("`{command}` printed: {text}"))
+    }
+
     /// Runs a command on the home.
     fn home(&mut self, command: &str) -> anyhow::Result<String> {
-        self.guests.first_mut().context("no home")?.run(command, COMMAND)?.good()
+        self.on(0, command)
     }
 }
 
+/// The machines are as they were specified, and `dvs doctor` accepts each.
 fn doctor(machines: &mut Machines) -> anyhow::Result<String> {
-    let mut kernels = Vec::new();
-    for guest in &mut machines.guests {
-        let kernel = guest.run("uname -r", COMMAND)?.good()?;
-        let said = guest.run("dvs doctor", COMMAND)?;
-        ensure!(said.status == 0, "{kernel}: {}", said.text);
-        kernels.push(kernel.trim().to_owned());
+    let mut found = Vec::new();
+    let (mut wanted_cpus, mut cpus) = (BTreeSet::new(), BTreeSet::new());
+    for index in 0..machines.guests.len() {
+        let spec = machines.options.spec(index);
+        let kernel = machines.on(index, "uname -r")?;
+        ensure!(
+            spec.kernel == "newest" || kernel.starts_with(&format!("{}.", spec.kernel)),
+            "{kernel} was booted as {}",
+            spec.kernel
+        );
+        let cpu = machines.on(index, r"grep -oP '^model name\s*: \K.+' /proc/cpuinfo")?;
+        machines.on(index, "dvs doctor")?;
+        found.push(format!("{} on {}", kernel.trim(), cpu.trim()));
+        wanted_cpus.insert(spec.cpu);
+        cpus.insert(cpu);
     }
-    Ok(kernels.join(", "))
+    ensure!(cpus.len() == wanted_cpus.len(), "{cpus:?} were booted as {wanted_cpus:?}");
+    Ok(found.join(", "))
 }
 
 fn cluster(machines: &mut Machines) -> anyhow::Result<String> {
     let home = machines.guests.first().context("no home")?.address();
     machines.home(&format!("dvs node start --listen {home}"))?;
+    machines.home(&format!("dvs cluster update --lost-after {LEASE}"))?;
     let others = machines.guests.len() - 1;
     let token = machines.home(&format!("dvs node token --uses {others}"))?;
     for guest in machines.guests.iter_mut().skip(1) {
@@ -206,32 +294,6 @@ fn spread(nodes: usize, script: &str) -> String {
     format!("cd /root && dvs run --nodes {nodes} --place spread --stats -- bash -c '{script}'")
 }
 
-/// The machines have the unified hierarchy alone.
-fn limits(machines: &mut Machines) -> anyhow::Result<String> {
-    let greedy = r#"dvs run --nodes 1 --memory 64m -- python3 -c "b'x' * (300 << 20)""#;
-    let home = machines.guests.first_mut().context("no home")?;
-    let said = home.run(greedy, COMMAND)?;
-    ensure!(said.status == 137, "300 MB within 64 MB end with {}: {}", said.status, said.text);
-    let forks =
-        r#"dvs run --nodes 1 --pids 12 -- bash -c 'for i in $(seq 40); do sleep 5 & done; wait'"#;
-    let said = home.run(forks, COMMAND)?;
-    ensure!(said.text.contains("Resource temporarily"), "40 processes within 12: {}", said.text);
-    let within = home.run("dvs run --nodes 1 --memory 64m --pids 12 -- echo fits", COMMAND)?;
-    ensure!(within.status == 0 && within.text == "fits\n", "{within:?}");
-    let greedy = "dvs exec later dd if=/dev/zero of=/dev/null bs=100M count=1";
-    for line in [
-        "dvs run -d --nodes 1 --name later -- sleep 100000",
-        &format!("dvs update -m 32m later && {{ {greedy}; [ $? = 137 ]; }}"),
-        "dvs pause later && grep -rx 'frozen 1' /sys/fs/cgroup --include cgroup.events",
-        "dvs node restart --all && dvs unpause later",
-        &format!("dvs update -m -1 later && {greedy} && dvs rm -f later"),
-    ] {
-        machines.home(line).context(line.to_owned())?;
-    }
-    machines.all_linked()?;
-    Ok("memory and processes are limited, also later; a pause outlives its daemon".to_owned())
-}
-
 fn one_time(machines: &mut Machines) -> anyhow::Result<String> {
     // Each program is on another node and asks its own kernel.
     let script = r#"for i in 1 2 3 4 5 6 7 8 9; do
@@ -243,7 +305,7 @@ fn one_time(machines: &mut Machines) -> anyhow::Result<String> {
     let text = machines.home(&spread(nodes, &script))?;
     let text = without_statistics(&text);
     let mut last = [0.0f64; 2];
-    let mut kernels = std::collections::BTreeSet::new();
+    let mut kernels = BTreeSet::new();
     for line in text.lines() {
         let mut words = line.split(' ');
         for last in &mut last {

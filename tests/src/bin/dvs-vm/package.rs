@@ -25,7 +25,7 @@ pub(crate) fn system(machines: &mut Machines) -> anyhow::Result<String> {
         "systemctl stop dvs && ! pgrep -a '^dvs' && ! systemctl is-failed dvs",
         "systemctl start dvs && dvs rm kept && sync",
     ] {
-        machines.home(line).context(line)?;
+        machines.home(line)?;
     }
     machines.all_linked()?;
     Ok("a container outlives an upgrade by reload; stopping leaves no process".to_owned())

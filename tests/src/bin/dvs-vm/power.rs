@@ -1,8 +1,7 @@
 //! Each machine in turn, the home last, loses its power during a build and boots again.
 
-use crate::{BEHIND, COMMAND, Machines, spread};
+use crate::{COMMAND, Machines, spread};
 use anyhow::{Context, ensure};
-use dvs_tests::vm::Guest;
 
 /// Twenty small programs, each compiled, linked and run. From the tenth on they wait for the power cut.
 const MAKEFILE: [&str; 2] = [
@@ -38,8 +37,7 @@ fn cut(machines: &mut Machines, victim: usize) -> anyhow::Result<String> {
     let last = "dvs run -d --nodes 1 --name kept --restart always -- sleep 100000 \
         && dvs exec kept sh -c 'echo safe >/tmp/file && sync /tmp/file /tmp' && dvs rename kept service";
     machines.guests[victim].run(last, COMMAND)?.good()?;
-    machines.hub.cable(victim + 1, false);
-    machines.guests[victim].cut();
+    machines.cut(victim);
 
     let mut said = "the home; the others ended their parts".to_owned();
     if victim > 0 {
@@ -66,13 +64,8 @@ fn cut(machines: &mut Machines, victim: usize) -> anyhow::Result<String> {
 
 /// Nobody types anything: systemd starts the node, which finds its cluster and its container.
 fn reboot(machines: &mut Machines, victim: usize) -> anyhow::Result<()> {
-    let Machines { images, options, hub, folder, guests } = machines;
-    let behind = BEHIND[victim % BEHIND.len()];
-    let guest = &mut guests[victim];
-    *guest =
-        Guest::start(images, &options.kernels[victim], victim + 1, hub, folder.path(), behind)?;
-    guest.ready()?;
-    hub.cable(victim + 1, true);
+    machines.boot(victim)?;
+    let guest = &mut machines.guests[victim];
     guest.until("dvs exec service grep safe /tmp/file", COMMAND)?;
     guest.run("dvs fs check service && dvs rm -f service", COMMAND)?.good()?;
     machines.all_linked()

@@ -1,0 +1,5 @@
+#include <stdio.h>
+
+int sum;
+
+int main(void) { return printf("%d\n", sum) < 0; }
