@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Memory of a machine in MiB.
 const MEMORY: u32 = 768;
 /// Time to boot, on a busy computer.
-const BOOT: Duration = Duration::from_secs(400);
+const BOOT: Duration = Duration::from_secs(900);
 /// Most lines of one answer.
 const MAX_LINES: usize = 100_000;
 /// Lines of the console that are shown of a machine that does not boot.
@@ -112,11 +112,12 @@ impl Guest {
             .arg(files.join("vmlinuz"))
             .arg("-initrd")
             .arg(files.join("initrd"))
-            // With random addresses QEMU translates every program anew each time it runs.
+            // With random addresses QEMU translates every program anew each time it runs. The
+            // kernel's check of its timer fails when QEMU gets little CPU time.
             .args([
                 "-append",
                 &format!(
-                    "console=ttyS0 quiet norandmaps mitigations=off panic=-1 dvs.number={number}"
+                    "console=ttyS0 quiet norandmaps no_timer_check mitigations=off panic=-1 dvs.number={number}"
                 ),
             ])
             .args(["-drive", &disk(&root, "cache=unsafe")])
