@@ -14,7 +14,7 @@ use dvs_linux::Personality;
 use dvs_linux::ports::{Connecting, Connections};
 use dvs_net::datagrams::Datagrams;
 use dvs_net::publish::{Carried, Flow, Heading, Publisher};
-use dvs_net::streams::messages::{MAX_GROUPS, Other, Owner, Target};
+use dvs_net::streams::messages::{MAX_GROUPS, Opened, Other, Owner, Target};
 use dvs_net::streams::{Connected, Doors, StreamTransport, Streams};
 use dvs_net::{Inbound, Member, Unreachable};
 use dvs_store::folders::fresh_number;
@@ -257,10 +257,16 @@ impl StreamPart {
             .map_err(|error| error.to_string())?;
         let publisher: Arc<OnceLock<Weak<Publisher>>> = Arc::default();
         let (weak, at_home) = (Arc::downgrade(&streams), Arc::clone(&publisher));
+        let known = Arc::clone(&directory);
         endpoint.set_handler(move |mut message| {
             let Some(streams) = weak.upgrade() else { return };
             let from = message.source.node.0;
             if let Some(reply) = message.take_reply() {
+                // A joining node accepts clients before it is introduced here, where their data would be dropped. Its
+                // publisher repeats the request.
+                if known.of(from).is_none_or(|it| it.incarnation != message.source.incarnation) {
+                    return reply.reply(dvs_net::messages::encode(&Opened::No(libc::EHOSTUNREACH)));
+                }
                 streams.asked(from, &message.body, move |answer| reply.reply(answer));
             } else if message.kind != MessageKind::Post {
                 log::error!("node {from}: a message that nobody sends");
