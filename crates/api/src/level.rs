@@ -35,7 +35,7 @@ impl Level {
     #[must_use]
     pub fn refusal(self, feature: &str, hosts: &[String]) -> String {
         format!(
-            "{feature} needs level {self}; upgrade dvs on {}, with: dvs node add HOST",
+            "{feature} needs level {self}; upgrade dvs on {} (dvs node add HOST, or there with the new binary: dvs node restart --all)",
             hosts.join(", ")
         )
     }

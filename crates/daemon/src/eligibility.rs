@@ -4,6 +4,7 @@ use crate::state::Host;
 use dvs_api::level::Level;
 use dvs_api::protocol::{ContainerOptions, Failure};
 use dvs_api::settings::Settings;
+use dvs_api::sync::lock;
 use dvs_cluster::eligibility::Standing;
 use dvs_cluster::messages::{Answer, Call};
 use dvs_runtime::context::Eligible;
@@ -134,7 +135,7 @@ impl Host {
         let own = self.standings.own();
         let mut members = vec![(self.node(), self.name_of(self.node()))];
         let more = if on.is_empty() { "start more: dvs node start" } else { "name more with --on" };
-        let mut fix = more.to_owned();
+        let mut fix = self.downgrade_warning().unwrap_or_else(|| more.to_owned());
         let mut outdated = Vec::new();
         for node in linked {
             let name = self.name_of(node);
@@ -154,12 +155,19 @@ impl Host {
         Ok(Eligible { nodes: members, advice: fix })
     }
 
-    /// A sentence about a linked node with which no container can be shared.
+    /// A sentence about a linked node with which no container can be shared, or that is below the cluster's level.
     pub(crate) fn version_warning(&self) -> Option<String> {
         let own = self.standings.own();
         let differs =
             |node: &u16| self.standing_of(*node).is_some_and(|it| !it.is_compatible(&own));
-        self.linked().into_iter().find(differs).map(|node| incompatible(&self.name_of(node)))
+        let incompatible =
+            self.linked().into_iter().find(differs).map(|node| incompatible(&self.name_of(node)));
+        incompatible.or_else(|| self.downgrade_warning())
+    }
+
+    fn downgrade_warning(&self) -> Option<String> {
+        let coordinator = lock(&self.coordinator).clone();
+        coordinator?.downgrade_warning()
     }
 
     /// Drains this node or a linked one, or ends that; when it returns, all that answer know it.

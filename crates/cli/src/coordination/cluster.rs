@@ -106,8 +106,10 @@ pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
         }
     };
     status.warnings.iter().for_each(|warning| print_warning(warning));
-    // A daemon that was not restarted after an upgrade knows no levels.
-    let levels = client.levels().unwrap_or_default();
+    let levels = client.levels().unwrap_or_else(|_| {
+        print_warning("this host's daemon is older than the command and reports no levels; upgrade it: dvs node restart --all");
+        Levels::default()
+    });
     if list.json {
         output::print_json(&as_json(&status, &levels))
     } else {
@@ -187,8 +189,16 @@ fn print(status: &Status, levels: &Levels) -> Result<(), Failure> {
         log.lost_after
     ))?;
     let Some(level) = levels.cluster else { return Ok(()) };
-    let is_upgrading = levels.hosts.values().any(|supported| *supported > level);
-    let hint = if is_upgrading { " It rises when all hosts are upgraded and live." } else { "" };
+    let highest = levels.hosts.values().max().filter(|highest| **highest > level);
+    let is_ready =
+        |host: &HostStatus| state(host) == "live" && levels.hosts.get(&host.node) >= highest;
+    let awaited: Vec<&str> =
+        status.hosts.iter().filter(|host| !is_ready(host)).map(|host| &*host.name).collect();
+    let hint = if highest.is_some() && !awaited.is_empty() {
+        format!(" It rises when these hosts are upgraded and live: {}.", awaited.join(", "))
+    } else {
+        String::new()
+    };
     output::print_line(&format!("The cluster is at level {level}.{hint}"))
 }
 

@@ -20,6 +20,15 @@ impl Coordinator {
         Levels { cluster: *self.level.borrow(), hosts }
     }
 
+    /// A warning that names the members whose dvs is below the cluster's level, if there are any.
+    pub fn downgrade_warning(&self) -> Option<String> {
+        let Levels { cluster, hosts } = self.levels();
+        let level = cluster?;
+        let below = hosts.into_iter().filter(|(_, supported)| *supported < level);
+        let names: Vec<String> = below.map(|(node, _)| self.names([node])).collect();
+        (!names.is_empty()).then(|| level.refusal("this cluster", &names))
+    }
+
     /// Checks that the cluster has reached the level that a feature needs. Call this before sending the leader anything
     /// that the level added.
     ///

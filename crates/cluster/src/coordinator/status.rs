@@ -91,6 +91,10 @@ impl Coordinator {
         {
             return problem;
         }
+        // The logs of downgraded voters are intact, so a recovery would be the wrong remedy.
+        if let Some(problem) = self.downgrade_warning() {
+            return format!("no leader answers: {problem}");
+        }
         let voters = lock(&self.voters).clone();
         let is_missing =
             |node: &u16| answers.get(node).is_none_or(|probed| probed.position.is_none());

@@ -50,6 +50,7 @@ fn the_level_rises_with_the_last_host_and_refusals_name_the_hosts_to_upgrade() {
     net.ok(3, "node stop --all");
     let status = net.status_when(1, |status| status["hosts"][2]["state"] == "lost");
     assert_eq!(status["level"], 1, "a lost host may return with the old release");
+    assert!(net.run(1, "cluster status").out.ends_with("upgraded and live: n3.\n"));
     net.ok(3, "node start");
     (1..=3).for_each(|host| net.await_levels(host, latest, &[latest; 3]));
     net.await_voters(&[1, 2, 3]);
@@ -66,10 +67,25 @@ fn the_level_rises_with_the_last_host_and_refusals_name_the_hosts_to_upgrade() {
         status["hosts"][2]["state"] == "lost"
             && status["warnings"].to_string().contains("upgrade dvs on n3")
     });
+    let is_named = |line: &[&str]| net.output(1, line).err.contains("upgrade dvs on n3");
+    eventually("the list of nodes warns", || is_named(&["node", "ls"]));
     net.ok(3, "node restart --all");
     net.status_when(1, |status| {
         status["hosts"][2]["state"] == "live" && status["warnings"][0].is_null()
     });
+
+    // So does a majority, whose logs stay intact.
+    net.ok(4, "node stop --all");
+    net.ok(1, "node rm n4");
+    net.await_voters(&[1, 2, 3]);
+    net.ok(1, "kv put colour red");
+    [2, 3].into_iter().for_each(|host| drop(net.run_outdated(host, "node restart --all")));
+    eventually("the remedy is an upgrade", || {
+        net.output(1, &["kv", "get", "colour"]).err.contains("upgrade dvs on n2, n3")
+    });
+    [2, 3].into_iter().for_each(|host| assert_eq!(net.run(host, "node restart --all").code, 0));
+    net.await_voters(&[1, 2, 3]);
+    assert_eq!(net.ok(2, "kv get colour"), "red");
     net.end();
 }
 
