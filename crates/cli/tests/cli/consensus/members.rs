@@ -287,7 +287,9 @@ fn a_released_cluster_upgrades_node_by_node() {
             order[done + 1..].iter().for_each(|host| drop(old(*host, "node rotate")));
         }
         net.await_voters(&[1, 2, 3]);
-        assert_eq!(net.ok(3, "exec job ls /kept"), "/kept");
+        let found = net.run(3, "exec job ls /kept");
+        assert_eq!((found.code, found.out.as_str()), (0, "/kept\n"), "{found:?}");
+        assert!(found.err.starts_with("dvs: not searched: node n4 "), "{found:?}");
         (1..=3).for_each(|host| await_links(host, 4));
         net.run(2, "logs n4/job").complains(125, &["older dvs"]);
         net.ok(2, "node rm n1");
