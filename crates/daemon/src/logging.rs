@@ -4,7 +4,7 @@
 //! Level and format are noted beside the file: the next daemon is started by another command, and goes on with them.
 
 use dvs_store::folders::{LOG_FILE, is_at};
-use log::{LevelFilter, Log, Metadata, Record};
+use log::{Level, LevelFilter, Log, Metadata, Record};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -114,7 +114,11 @@ fn begin(name: &str, file: Option<LogFile>, level: LevelFilter, format: &str) {
 
 impl Log for Journal {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // openraft reports every vote and every attempt to reach a lost host, which buries the daemon's own lines.
+        let is_raft_detail =
+            metadata.target().starts_with("openraft") && metadata.level() != Level::Error;
         metadata.level() <= log::max_level()
+            && (!is_raft_detail || log::max_level() >= LevelFilter::Debug)
     }
 
     fn log(&self, record: &Record<'_>) {
