@@ -88,7 +88,9 @@ pub struct Description {
     pub(crate) extensions: Extensions,
 }
 
-/// The fields of a [`Description`] that came with later levels. They travel as JSON, without those at their default.
+/// The fields of a [`Description`] that came with later levels. They travel as JSON.
+///
+/// Older parts refuse unknown fields, so a new field needs `skip_serializing_if` for its default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Extensions {
