@@ -62,9 +62,16 @@ says 0 'dvs_copy_lag_bytes{kind="volume",name="pages"' on "$(home 2 web)" metric
 for event in failover state=degraded; do says 0 $event on "$(home 2 web)" events --since 1h --until 0s; done
 
 echo '== the former home returns as a backup'
+# The port opens while the host is still joining the container. Even its first client must get an answer.
+first_answer() {
+    local limit=$((SECONDS + 90))
+    until { exec 3<>/dev/tcp/10.77.0.1/8080; } 2>/dev/null; do ((SECONDS < limit)) || return; sleep 0.005; done
+    printf 'GET / HTTP/1.0\r\n\r\n' >&3
+    timeout 60 tail -n 1 <&3
+}
 boot 1
+prints hello first_answer
 await_healthy 2 web && await_healthy 2 pages
-eventually curl -sf 10.77.0.1:8080
 says 0 '3 copies compared, 0 repaired, 0 still different' on 1 fs check web
 says 125 'shared with' on 1 volume rm pages
 on 3 rm -f web once stopped client

@@ -9,6 +9,7 @@ use crate::part::{Part, Site};
 use crate::process_manager::{ManagerClient, Way};
 use crate::transport::connect_files;
 use dvs_api::protocol::Failure;
+use dvs_api::sync::lock;
 use dvs_dvk::{DcId, NodeId};
 use dvs_fs::messages::ClientId;
 use std::sync::Arc;
@@ -72,10 +73,7 @@ fn build(
         behind_home,
         lasting: None,
     })?;
-    if let Some(Err(error)) = reserved.map(|reserved| part.publish(reserved)) {
-        part.end();
-        return Err(failed(&error));
-    }
+    *lock(&part.reserved) = reserved;
     Ok(part)
 }
 

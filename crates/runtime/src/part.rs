@@ -185,6 +185,8 @@ pub struct Part {
     streams: Option<StreamPart>,
     /// Who has the clients whose datagrams programs answer.
     answered: Arc<OnceLock<Weak<Publisher>>>,
+    /// Ports whose clients wait in the kernel until [`Part::enter`]. The net server does not know the node earlier.
+    pub(crate) reserved: Mutex<Option<Reserved>>,
     /// Ports that are published here.
     published: Mutex<Option<Arc<Publisher>>>,
     /// The same once it is stopped, as long as it has clients.
@@ -398,6 +400,7 @@ impl Part {
             network,
             streams,
             answered,
+            reserved: Mutex::default(),
             published: Mutex::default(),
             last_publisher: OnceLock::new(),
             linux_directory,
@@ -584,6 +587,7 @@ impl Part {
         if let Some(statistics) = ended.as_ref() {
             return statistics.clone();
         }
+        self.reserved.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(published) =
             self.published.lock().unwrap_or_else(PoisonError::into_inner).take()
         {

@@ -46,11 +46,19 @@ impl Part {
         network.chain(sockets).chain(own).for_each(|directory| directory.keep(&nodes));
     }
 
-    /// After [`Part::begin`]: enters the network of a container that runs already.
+    /// After [`Part::begin`]: enters the container's network, and accepts clients at the reserved ports.
     ///
     /// # Errors
     /// The node gets no routes or no ports.
     pub fn enter(&self, parts: &[(u16, PartAddresses)]) -> Result<(), Failure> {
+        self.enter_running_network(parts)?;
+        // The lock stays held, so that a part that ends meanwhile finds the publisher and stops it.
+        let mut reserved = lock(&self.reserved);
+        let Some(ports) = reserved.take() else { return Ok(()) };
+        self.publish(ports).map_err(|error| self.failure("its published ports", &error))
+    }
+
+    fn enter_running_network(&self, parts: &[(u16, PartAddresses)]) -> Result<(), Failure> {
         let Some(network) = self.network.as_ref().filter(|_| self.description.is_late) else {
             return Ok(());
         };

@@ -105,6 +105,10 @@ impl NetService {
 
     fn hear(self: &Arc<Self>, mut message: Message) {
         let from = message.source.node.0;
+        // The server ignores other nodes. Dropping the message fails the call, which would otherwise time out.
+        if !self.core.lock().unwrap_or_else(PoisonError::into_inner).members.contains(&from) {
+            return;
+        }
         let ask = match decode::<Ask>(&message.body) {
             Ok(ask) => ask,
             Err(error) => {

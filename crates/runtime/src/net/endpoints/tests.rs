@@ -211,3 +211,12 @@ fn a_connection_moves_over_links_also_while_the_server_is_restarted() {
         passes(&client, &server, round);
     }
 }
+
+#[test]
+fn a_request_of_an_unknown_node_fails_without_a_timeout() {
+    let Some(net) = Linked::new() else { return };
+    net.service.node_lost(3);
+    let ask = Ask::Spread { protocol: Protocol::Tcp, target: local(80) };
+    let answer = net.parts[2].0.endpoint.call(&net.service.address(), encode(&ask), LIMIT);
+    assert!(matches!(answer, Err(CallError::Dropped { .. })), "{answer:?}");
+}
