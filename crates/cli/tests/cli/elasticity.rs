@@ -214,7 +214,9 @@ fn a_drained_node_can_be_killed_and_is_taken_in_again() {
     cluster.good(&["node", "resume", "n1"]);
     cluster.good(&["node", "drain", "--migrate", "--wait", "n2"]);
     assert_eq!(nodes(&cluster), "n1");
-    assert!(nodes_of(&cluster, "until").iter().all(|node| node == "n1"));
+    let mut places = nodes_of(&cluster, "until");
+    places.dedup();
+    assert_eq!(places, ["n1"]);
     cluster.0.kill_daemon_of("n2");
     cluster.good(&["node", "resume", "n2"]);
     await_nodes(&cluster, "n1,n2");

@@ -64,7 +64,9 @@ fn a_guest_on_another_node_serves_and_calls_its_neighbours() {
     start("peer", &[], &[]);
     start("guest", &["--vos", "uml", "--place", "spread", "--disk", "data:8m"], &["peer"]);
     assert_eq!(cluster.good(&["logs", "guest"]), "peer: tcp udp refused\n");
-    assert!(nodes_of(&cluster, "guest", "/.dvs/kernel").iter().all(|node| node == "n2"));
+    let mut places = nodes_of(&cluster, "guest", "/.dvs/kernel");
+    places.dedup();
+    assert_eq!(places, ["n2"]);
     assert!(exchange(&cluster, "guest", &pattern(4 << 20)).unwrap() == pattern(4 << 20));
     assert_eq!(
         cluster.good(&["exec", "peer", "--", "python3", "echo.py", "guest", "only"]),
