@@ -20,7 +20,9 @@ impl Level {
     pub const BASE: Level = Level(1);
     /// Adds the level to the consensus log, and named fields to a container's description.
     pub const NEGOTIATED: Level = Level(2);
-    const LATEST: Level = Level::NEGOTIATED;
+    /// Adds verified copies, incremental resynchronisation, volume backups and the state of links.
+    pub const VERIFIED: Level = Level(3);
+    const LATEST: Level = Level::VERIFIED;
 
     /// The highest level of this binary. Tests lower it with `DVS_TEST_LEVEL`.
     pub fn supported() -> Level {
