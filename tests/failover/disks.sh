@@ -92,6 +92,7 @@ fill_disk() {
     # Both commands end with ENOSPC. The first takes nearly all blocks without writing them.
     fallocate -l "$disk_size" "$top/state$1/ballast" 2>/dev/null || true
     cat /dev/zero >>"$top/state$1/ballast" 2>/dev/null || true
+    sync -f "$top/state$1"
     (($(stat -fc %a "$top/state$1") < 16)) || die "the disk of host $1 did not fill up"
 }
 free_disk() { require_attached "$1"; rm "$top/state$1/ballast"; sync -f "$top/state$1"; }

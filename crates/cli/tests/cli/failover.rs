@@ -38,6 +38,11 @@ fn postgres_loses_no_commit() {
 }
 
 #[test]
+fn mixed_faults_lose_no_acknowledged_write() {
+    scenario(&["../failover/mixed"]);
+}
+
+#[test]
 fn ext4_survives_on_a_replicated_disk() {
     scenario(&["../failover/disk"]);
 }
