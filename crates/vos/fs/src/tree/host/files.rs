@@ -105,6 +105,10 @@ impl HostTree {
         }
         self.may_open_more()?;
         let truncates = flags & libc::O_TRUNC != 0 && access != libc::O_RDONLY;
+        // Opening for writing changes nothing else, unless it copies the file up.
+        if truncates || access != libc::O_RDONLY && record.upper.is_none() {
+            self.reporter(inode).intend(inode, super::Intent::Everything)?;
+        }
         if access != libc::O_RDONLY {
             record = self.copy_up(inode, truncates.then_some(0))?;
         }
@@ -571,7 +575,7 @@ impl HostTree {
         name: &[u8],
         mode: u32,
     ) -> Result<InodeId> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         let found = self.make_object(caller, parent, name, Make::Directory(mode))?;
         Ok(found.attributes.inode)
     }

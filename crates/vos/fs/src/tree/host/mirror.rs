@@ -46,10 +46,25 @@ pub enum Mutation<'a> {
     Unknown(i32),
 }
 
+/// What is about to change at a path.
+#[derive(Debug, Clone, Copy)]
+pub enum Intent {
+    /// Attributes other than the size.
+    Attributes,
+    /// The content with this offset and length. Without an offset, it is appended.
+    Content(Option<u64>, u64),
+    /// Anything at or below the path, including which object is there.
+    Everything,
+}
+
 /// The receiver of one folder's changes.
 pub trait Mirror: Send + Sync + std::fmt::Debug {
     /// Waits for room, and excludes other changes. Fails if the folder must not change any more.
     fn lock(&self) -> Result<MutexGuard<'_, ()>>;
+    /// Announces a change before it is made, under the lock. After an error it must not be made.
+    fn intend(&self, _path: Option<&[u8]>, _intent: Intent) -> Result<()> {
+        Ok(())
+    }
     /// Records a change, under the lock.
     fn record(&self, mutation: Mutation<'_>);
     /// A number that stands for everything recorded so far.
@@ -103,13 +118,26 @@ impl HostTree {
         Ok(Reporter { _lock: reporter.mirror.map(Mirror::lock).transpose()?, ..reporter })
     }
 
+    /// Locks an object's region, and announces a change of the object.
+    pub(super) fn mutate_object(&self, inode: InodeId, intent: Intent) -> Result<Reporter<'_>> {
+        let reporter = self.mutate(inode)?;
+        reporter.intend(inode, intent).map(|()| reporter)
+    }
+
+    /// Locks a directory's region, and announces a change of a name in it.
+    pub(super) fn mutate_name(&self, parent: InodeId, name: &[u8]) -> Result<Reporter<'_>> {
+        let reporter = self.mutate(parent)?;
+        reporter.intend_name(parent, name).map(|()| reporter)
+    }
+
     /// Makes a change of attributes. A failed one is reported too, because it may be half done.
     pub(super) fn mutate_attributes<T>(
         &self,
         inode: InodeId,
+        intent: Intent,
         change: impl FnOnce(&Reporter<'_>) -> Result<T>,
     ) -> Result<T> {
-        let reporter = self.mutate(inode)?;
+        let reporter = self.mutate_object(inode, intent)?;
         let result = change(&reporter);
         reporter.edited(inode, Edit::Attributes);
         result
@@ -167,6 +195,18 @@ impl Reporter<'_> {
     fn path(&self, parent: InodeId, name: &[u8]) -> Option<(&dyn Mirror, Vec<u8>)> {
         let mirror = self.mirror.filter(|_| crate::tree::check_name(name).is_ok())?;
         Some((mirror, self.tree.path_in_region(parent, Some(name))?))
+    }
+
+    pub(super) fn intend(&self, inode: InodeId, intent: Intent) -> Result<()> {
+        match self.mirror.filter(|_| self.tree.record(inode).is_ok_and(|it| !it.gone)) {
+            Some(mirror) => mirror.intend(self.tree.path_in_region(inode, None).as_deref(), intent),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn intend_name(&self, parent: InodeId, name: &[u8]) -> Result<()> {
+        self.path(parent, name)
+            .map_or(Ok(()), |(mirror, path)| mirror.intend(Some(&path), Intent::Everything))
     }
 
     pub(super) fn name(&self, parent: InodeId, name: &[u8], mutation: fn(&[u8]) -> Mutation<'_>) {

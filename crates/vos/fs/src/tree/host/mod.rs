@@ -74,7 +74,7 @@ use checksums::Checksums;
 use files::OpenFile;
 pub use hidden::{is_hidden_on_host, is_private_place};
 use layers::Layers;
-use mirror::{Edit, Mirror, Mirrors};
+use mirror::{Edit, Intent, Mirror, Mirrors};
 use nodes::{Key, Lower, Table};
 use regions::Regions;
 use resolve::Stripes;
@@ -246,7 +246,8 @@ impl Tree for HostTree {
         file: Option<FileToken>,
         changes: &AttributeChanges,
     ) -> Result<Found> {
-        self.mutate_attributes(inode, |_| self.change_attributes(inode, file, changes))
+        let intent = changes.size.map_or(Intent::Attributes, |_| Intent::Everything);
+        self.mutate_attributes(inode, intent, |_| self.change_attributes(inode, file, changes))
     }
 
     fn read_link(&self, inode: InodeId) -> Result<Vec<u8>> {
@@ -259,7 +260,7 @@ impl Tree for HostTree {
     }
 
     fn make(&self, caller: &Caller, parent: InodeId, name: &[u8], what: Make<'_>) -> Result<Found> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         self.make_object(caller, parent, name, what)
             .inspect(|made| self.has_made(parent, name, made.attributes.inode))
     }
@@ -271,12 +272,12 @@ impl Tree for HostTree {
         parent: InodeId,
         name: &[u8],
     ) -> Result<Found> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         self.link_object(inode, parent, name).inspect(|_| self.has_made(parent, name, inode))
     }
 
     fn unlink(&self, _caller: &Caller, parent: InodeId, name: &[u8]) -> Result<Option<InodeId>> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         self.remove(parent, name, false)
     }
 
@@ -286,7 +287,7 @@ impl Tree for HostTree {
         parent: InodeId,
         name: &[u8],
     ) -> Result<Option<InodeId>> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         self.remove(parent, name, true)
     }
 
@@ -299,7 +300,8 @@ impl Tree for HostTree {
         new_name: &[u8],
         flags: u32,
     ) -> Result<Renamed> {
-        let _lock = self.mutate(parent)?;
+        let reporter = self.mutate_name(parent, name)?;
+        reporter.intend_name(new_parent, new_name)?;
         let renamed = self.move_name(parent, name, new_parent, new_name, flags)?;
         renamed.moved.into_iter().for_each(|inode| self.has_made(new_parent, new_name, inode));
         Ok(renamed)
@@ -319,7 +321,7 @@ impl Tree for HostTree {
         mode: u32,
         flags: u32,
     ) -> Result<Opened> {
-        let _lock = self.mutate(parent)?;
+        let _lock = self.mutate_name(parent, name)?;
         self.create_file(caller, parent, name, mode, flags)
     }
 
@@ -347,7 +349,7 @@ impl Tree for HostTree {
         data: &[u8],
     ) -> Result<Wrote> {
         let inode = self.file(file)?.inode;
-        let reporter = self.mutate(inode)?;
+        let reporter = self.mutate_object(inode, Intent::Content(offset, data.len() as u64))?;
         let wrote = self.write_file(file, offset, kill_privileges, data)?;
         let offset = offset.unwrap_or(wrote.size.saturating_sub(wrote.length.into()));
         reporter.edited(inode, Edit::Wrote(offset, &data[..wrote.length as usize]));
@@ -375,7 +377,11 @@ impl Tree for HostTree {
         mode: u32,
     ) -> Result<()> {
         let inode = self.file(file)?.inode;
-        self.mutate_attributes(inode, |reporter| {
+        let shifts =
+            mode.cast_signed() & (libc::FALLOC_FL_COLLAPSE_RANGE | libc::FALLOC_FL_INSERT_RANGE);
+        let intent =
+            if shifts == 0 { Intent::Content(Some(offset), length) } else { Intent::Everything };
+        self.mutate_attributes(inode, intent, |reporter| {
             self.allocate_range(file, offset, length, mode)
                 .map(|()| reporter.edited(inode, Edit::Allocated(mode, offset, length)))
         })
@@ -393,7 +399,7 @@ impl Tree for HostTree {
         length: u64,
     ) -> Result<Wrote> {
         let inode = self.file(to.0)?.inode;
-        let reporter = self.mutate(inode)?;
+        let reporter = self.mutate_object(inode, Intent::Content(Some(to.1), length))?;
         self.copy_between(from, to, length)
             .inspect(|wrote| reporter.edited(inode, Edit::Copied(to.1, wrote.length.into())))
     }
@@ -424,11 +430,13 @@ impl Tree for HostTree {
     }
 
     fn set_xattr(&self, inode: InodeId, name: &[u8], value: &[u8], flags: u32) -> Result<()> {
-        self.mutate_attributes(inode, |_| self.change_xattr(inode, name, Some((value, flags))))
+        self.mutate_attributes(inode, Intent::Attributes, |_| {
+            self.change_xattr(inode, name, Some((value, flags)))
+        })
     }
 
     fn remove_xattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
-        self.mutate_attributes(inode, |_| self.change_xattr(inode, name, None))
+        self.mutate_attributes(inode, Intent::Attributes, |_| self.change_xattr(inode, name, None))
     }
 
     fn forget(&self, inode: InodeId, references: u64) {
