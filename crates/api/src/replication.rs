@@ -98,6 +98,52 @@ impl fmt::Display for Placement {
     }
 }
 
+/// Identifies a state of a replicated folder: two copies at one position have the same content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    /// The epoch of the last change.
+    pub epoch: u64,
+    /// Its number in that epoch.
+    pub sequence: u64,
+}
+
+/// What the cluster stores beside a [`Placement`], from [`crate::level::Level::VERIFIED`] on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// `fsync` waits while fewer copies are in sync. 0 means 1.
+    pub min_copies: u8,
+    /// Every copy in sync has stored this generation. One that shows an older generation has been restored.
+    pub generation: Position,
+    /// The hosts that were in sync, but absent when rebooted hosts chose the copy to go on with.
+    pub absent: BTreeMap<u16, Choice>,
+}
+
+/// The copy that rebooted hosts have chosen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Choice {
+    /// Its generation.
+    pub generation: Position,
+    /// It was compared with at least one other copy.
+    pub was_compared: bool,
+}
+
+impl Safeguards {
+    /// Whether a host's copy, which has this generation, may hold synced data that the other copies lack.
+    #[must_use]
+    pub fn is_disputed(&self, node: u16, generation: Position) -> bool {
+        self.absent.get(&node).is_some_and(|it| !it.was_compared || generation > it.generation)
+    }
+}
+
+/// New numbers of copies. `None` keeps the current one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewCopies {
+    /// See [`Placement::copies`].
+    pub copies: Option<u8>,
+    /// See [`Safeguards::min_copies`].
+    pub min_copies: Option<u8>,
+}
+
 /// A host's request to change a [`Placement`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
@@ -134,6 +180,12 @@ pub enum Update {
     Release,
     /// Removes it. Only the home may, unless it is orphaned.
     Remove,
+    /// The home changes the numbers of copies. This and the later variants need level 3.
+    SetCopies(NewCopies),
+    /// The home of this epoch raises [`Safeguards::generation`].
+    SetGeneration(u64, Position),
+    /// The home of this epoch has chosen a copy without these hosts; see [`Safeguards::absent`].
+    SetAbsent(u64, BTreeSet<u16>, Choice),
 }
 
 /// All placements and the hosts' leases, as of one revision.
@@ -292,6 +344,31 @@ pub enum ReplicationRequest {
     Arrive(u64, Text),
     /// Cancels the arrival of a container, unless it is complete. Result: whether it is.
     Settle(u64),
+    /// Result: the current [`Safeguards`], or `None` below level 3. This and the later variants need that level.
+    Safeguards(u64),
+    /// The same as of the daemon's catalog. It also says that the run with this number honours them.
+    FollowSafeguards(u64, Option<u64>),
+    /// Like `Receive`. Result: the copy's proof, with the regions that it has changed since a common checkpoint.
+    ReceiveVerified {
+        /// The placement.
+        id: u64,
+        /// The sender's epoch.
+        epoch: u64,
+        /// The sender's daemon runs as root.
+        is_root: bool,
+        /// The sender's checkpoints, encoded.
+        checkpoints: Text,
+    },
+    /// Has the home compare the copies of unused files, because the sender has rebooted.
+    Verify(u64),
+    /// Has the home replace this node's copy, if another host can take it.
+    Vacate(u64, u16),
+    /// Has the home change the numbers of copies.
+    SetCopies(u64, NewCopies),
+    /// Result: the folders with data that this host has set aside, each with its placement's id.
+    SetAside,
+    /// Result: the [`Safeguards`] by id, as of the daemon's catalog.
+    AllSafeguards,
 }
 
 impl Response {

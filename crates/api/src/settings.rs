@@ -66,6 +66,8 @@ pub struct Settings {
     pub output_layer: Option<PathBuf>,
     /// How many hosts hold its files, if they are replicated.
     pub copies: Option<u8>,
+    /// `fsync` in its own files waits while fewer copies are in sync.
+    pub min_copies: Option<u8>,
     /// The ids of its replicated volumes, by their folders in [`ContainerOptions::shares`].
     pub replicated_volumes: std::collections::BTreeMap<PathBuf, u64>,
     /// Its id, if it is a replica of a service.

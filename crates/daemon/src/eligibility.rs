@@ -32,6 +32,14 @@ impl Host {
         (self.life_of(node) == Some(life)).then_some(standing)
     }
 
+    /// Whether a node last reported that it takes no new work.
+    pub(crate) fn is_drained(&self, node: u16) -> bool {
+        if node == self.node() {
+            return self.standings.own().drained;
+        }
+        self.standings.reported(node).is_some_and(|(_, standing)| standing.drained)
+    }
+
     /// The highest level that a node has reported, in any incarnation.
     pub(crate) fn reported_level(&self, node: u16) -> Option<Level> {
         self.standings.reported(node).map(|(_, standing)| standing.level)

@@ -56,11 +56,14 @@ impl Host {
             let answer = self.ask_to_move(part.home(), &Call::Vacate(part.id()));
             obstacles.extend(answer.unwrap_or_else(|failure| vec![stays(failure)]));
         }
+        if obstacles.is_empty() {
+            obstacles = self.move_copies_away()?;
+        }
         Ok(obstacles)
     }
 
     /// Moves a container's home to the first node that accepts it. Nodes with its copies come first.
-    fn move_away(self: &std::sync::Arc<Self>, name: &str) -> Result<(), Error> {
+    pub(crate) fn move_away(self: &std::sync::Arc<Self>, name: &str) -> Result<(), Error> {
         let stop = || {
             ErrorKind::Conflict
                 .error(format!("it runs in the foreground; stop it: dvs stop {name}"))

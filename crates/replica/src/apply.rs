@@ -22,7 +22,7 @@ const OLD: &CStr = c"old";
 const MAX_UNSYNCED: usize = 64;
 
 pub(crate) struct Applier {
-    root: Folder,
+    pub(crate) root: Folder,
     staging: File,
     staging_path: PathBuf,
     /// By the backup's inode number.
@@ -119,12 +119,28 @@ impl Applier {
             }
             Change::BeginResync => {
                 self.is_resyncing = true;
-                self.aliases.drain().try_for_each(|(_, alias)| {
-                    Ok(hostfile::unlink_at(self.staging.as_fd(), &alias, false)?)
-                })
+                self.drop_aliases()
             }
-            Change::Reached(_) => self.sync(),
+            Change::Reached(_) | Change::Checkpoint(..) => self.sync(),
+            Change::Read(path, offset) => {
+                let file = folder::open(self.root.resolve(path)?.as_fd(), libc::O_RDONLY)?;
+                let data = folder::read_chunk(&file, offset)?.into();
+                answers.push(Inspection { data, ..Inspection::default() });
+                Ok(())
+            }
+            Change::Mark(..)
+            | Change::Synced(_)
+            | Change::SetAside(_)
+            | Change::Trust(_)
+            | Change::Spool(_)
+            | Change::Commit => Ok(()),
         }
+    }
+
+    pub(crate) fn drop_aliases(&mut self) -> Result<()> {
+        self.aliases.drain().try_for_each(|(_, alias)| {
+            Ok(hostfile::unlink_at(self.staging.as_fd(), &alias, false)?)
+        })
     }
 
     fn sync(&mut self) -> Result<()> {

@@ -4,7 +4,7 @@ use crate::change::{CHUNK, Change, FileId, Target};
 use crate::folder::{self, absent, describe, next_data, read_chunk};
 use crate::stream::Stream;
 use crate::worklist::Worklist;
-use dvs_fs::tree::host::mirror::{Edit, Mirror, Mutation};
+use dvs_fs::tree::host::mirror::{Edit, Intent, Mirror, Mutation};
 use dvs_sys::hostfile;
 use serde_bytes::Bytes;
 use std::io::{self, Result};
@@ -13,12 +13,22 @@ use std::sync::MutexGuard;
 
 impl Mirror for Stream {
     fn lock(&self) -> dvs_fs::tree::Result<MutexGuard<'_, ()>> {
-        self.exclusive().map_err(|_| libc::EIO)
+        let guard = self.exclusive().map_err(|_| libc::EIO)?;
+        self.checkpoint_if_due(&guard);
+        Ok(guard)
+    }
+
+    fn intend(&self, path: Option<&[u8]>, intent: Intent) -> dvs_fs::tree::Result<()> {
+        self.mark_intent(path, intent).map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
     }
 
     fn record(&self, mutation: Mutation<'_>) {
-        if let Err(error) = self.capture(mutation) {
+        if let Err(error) = self.mark_mutation(mutation).and_then(|()| self.capture(mutation)) {
             log::warn!("a change cannot be replicated, so all backups are compared again: {error}");
+            if let Err(error) = self.mark_everything() {
+                log::error!("the dirty log cannot be written, so the copy is closed: {error}");
+                self.update(|state| state.is_closed = true);
+            }
             self.update(|state| state.queues.diverge());
         }
     }
@@ -28,7 +38,9 @@ impl Mirror for Stream {
     }
 
     fn wait(&self, ticket: u64) -> dvs_fs::tree::Result<()> {
-        self.wait_until(|state| state.queues.is_safe(ticket)).map_err(|_| libc::EIO)
+        self.wait_until(|state| state.queues.is_acknowledged(ticket)).map_err(|_| libc::EIO)?;
+        self.await_synchronous_checkpoint();
+        Ok(())
     }
 
     fn is_congested(&self) -> bool {
@@ -69,10 +81,7 @@ impl Stream {
                 self.touch_parent(from).and_then(|()| self.touch_parent(to))
             }
             Mutation::Edited(fd, path, edit) => self.edit(fd, path, edit),
-            Mutation::SyncAll => {
-                self.push(None, &Change::SyncAll);
-                Ok(())
-            }
+            Mutation::SyncAll => self.sync_all(),
             Mutation::Unknown(errno) => Err(io::Error::from_raw_os_error(errno)),
         }
     }
@@ -113,7 +122,7 @@ impl Stream {
                 self.each_worklist(|list| list.linked(path, new));
                 self.touch_parent(new)?;
             }
-            Edit::Sync(data_only) => self.push(None, &Change::Sync(target, data_only)),
+            Edit::Sync(data_only) => self.push_sync(Change::Sync(target, data_only))?,
         }
         Ok(())
     }
@@ -148,7 +157,7 @@ impl Stream {
         self.edit(self.root.resolve(parent)?.as_fd(), Some(parent), Edit::Attributes)
     }
 
-    fn each_worklist(&self, change: impl FnMut(&mut Worklist)) {
+    pub(crate) fn each_worklist(&self, change: impl FnMut(&mut Worklist)) {
         self.state().worklists.values_mut().for_each(change);
     }
 }

@@ -3,7 +3,8 @@
 //! The home sends a frame of concatenated [`Change`]s and waits for a frame with the [`Reply`]. An empty frame ends
 //! the stream. Paths are relative to the replicated folder, whose own path is empty.
 
-use dvs_store::replicas::Position;
+use crate::dirty::regions::Region;
+use dvs_store::replicas::{Position, Trust};
 use dvs_sys::hostfile::Status;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
@@ -92,18 +93,47 @@ pub(crate) enum Change<'a> {
     EndResync,
     /// Ends a frame.
     Reached(Position),
+    /// Changes in this region follow. This and the later variants need level 3.
+    Mark(#[serde(borrow)] &'a Bytes, Region),
+    /// The copy's generation, once the frame's syncs are done.
+    Synced(Position),
+    /// Raises the generation durably, and passes a checkpoint. With `true`, no absent copy needs old marks.
+    Checkpoint(Position, bool),
+    /// Whether what the next changes destroy is set aside.
+    SetAside(bool),
+    /// Raises the copy's trust.
+    Trust(Trust),
+    /// Answers with the chunk at an offset.
+    Read(#[serde(borrow)] &'a Bytes, u64),
+    /// Stores a frame of a patch, without applying it.
+    Spool(#[serde(borrow)] &'a Bytes),
+    /// Applies the stored patch atomically.
+    Commit,
 }
 
 /// What a copy has at a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Inspection {
     pub(crate) object: Option<Object>,
+    /// Of a directory, at the offset 0.
     pub(crate) names: BTreeSet<ByteBuf>,
     /// Of the chunks in one [`WINDOW`]. That of an unreadable chunk is empty.
     pub(crate) hashes: Vec<Hash>,
     /// The first chunk after the window that is not a hole.
     pub(crate) next: u64,
     pub(crate) data: ByteBuf,
+}
+
+impl Inspection {
+    /// What cannot change without replacing the object.
+    pub(crate) fn shape(&self) -> Option<(u32, &ByteBuf)> {
+        self.object.as_ref().map(|it| (it.kind(), &it.target))
+    }
+
+    /// The hash of a chunk in the window. Beyond the end of the file, it is that of zeros.
+    pub(crate) fn hash(&self, index: usize) -> &Hash {
+        self.hashes.get(index).unwrap_or(&None)
+    }
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

@@ -2,8 +2,9 @@
 //!
 //! The home's version counts, unless a majority disagrees with it or it is known to be damaged.
 
-use crate::change::{Inspection, Object};
+use crate::change::Inspection;
 use crate::folder::{self, absent, join, window};
+use crate::recovery::election::{has_gap, metadata};
 use crate::resync::BATCH;
 use crate::stream::{Stream, detached};
 use dvs_sys::hostfile::{self, SetTime};
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
+use std::time::Instant;
 
 /// Most paths that are named for each copy.
 const MAX_PATHS: usize = 100;
@@ -40,22 +42,28 @@ fn outvoter<T: PartialEq>(own: &T, is_damaged: bool, theirs: &[(u16, T)]) -> Opt
     theirs.iter().filter(|it| votes(&it.1) > needed).max_by_key(|it| votes(&it.1)).map(|it| it.0)
 }
 
-/// What must be equal besides names and content. Hosts differ in the precision of times.
-fn metadata(found: &Inspection) -> Option<Object> {
-    let Object { mode, owner, size, target, xattrs, .. } = found.object.clone()?;
-    Some(Object { mode, owner, size, target, xattrs, ..Object::default() })
+/// When the home loses a tie with a backup.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Suspicion<'a> {
+    /// At these paths, whose files fail their checksums.
+    Paths(&'a [Vec<u8>]),
+    /// Where it lacks data, because it has rebooted like its backups.
+    Gaps,
+    /// Everywhere, because only the home has rebooted.
+    Everywhere,
 }
 
 impl Stream {
-    /// `damaged` are the home's files that fail their checksums.
+    /// With `is_throttled`, the comparison takes at most half of the streams' time.
     pub(crate) fn compare(
         &self,
         backups: &BTreeSet<u16>,
-        damaged: &[Vec<u8>],
+        suspicion: Suspicion<'_>,
+        is_throttled: bool,
     ) -> Result<Differences> {
         let (mut pending, mut found) = (vec![(Vec::new(), 0)], Differences::default());
         while !pending.is_empty() {
-            let mut asked = Vec::new();
+            let (began, mut asked) = (Instant::now(), Vec::new());
             for (path, offset) in pending.split_off(pending.len().saturating_sub(BATCH)) {
                 let _guard = self.exclusive()?;
                 let answers = Vec::from_iter(
@@ -69,7 +77,12 @@ impl Stream {
                     .iter()
                     .map(|(node, answer)| Ok((*node, answer.recv().map_err(|_| detached())?)));
                 let theirs = theirs.collect::<Result<Vec<_>>>()?;
-                self.judge((&path, offset), (&own, damaged.contains(&path)), &theirs, &mut found)?;
+                let is_suspect = match suspicion {
+                    Suspicion::Paths(damaged) => damaged.contains(&path),
+                    Suspicion::Gaps => theirs.iter().all(|it| has_gap(&own, &it.1)),
+                    Suspicion::Everywhere => true,
+                };
+                self.judge((&path, offset), (&own, is_suspect), &theirs, &mut found)?;
                 let all = || theirs.iter().map(|it| &it.1).chain([&own]);
                 pending.extend(
                     BTreeSet::from_iter(all().flat_map(|it| &it.names))
@@ -83,6 +96,9 @@ impl Stream {
                         .filter(|next| *next != u64::MAX)
                         .map(|next| (path, next)),
                 );
+            }
+            if is_throttled {
+                std::thread::sleep(began.elapsed());
             }
         }
         Ok(found)

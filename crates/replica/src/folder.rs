@@ -54,7 +54,7 @@ impl Folder {
     pub(crate) fn inspect(&self, path: &[u8], offset: u64, with_data: bool) -> Result<Inspection> {
         let mut found = Inspection { next: u64::MAX, ..Inspection::default() };
         let Some((fd, object)) = self.find(path)? else { return Ok(found) };
-        if object.kind() == libc::S_IFDIR {
+        if object.kind() == libc::S_IFDIR && offset == 0 {
             found.names = names(fd.as_fd())?;
         } else if object.kind() == libc::S_IFREG {
             let file = open(fd.as_fd(), libc::O_RDONLY)?;
@@ -83,6 +83,11 @@ pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     path.iter()
         .rposition(|byte| *byte == b'/')
         .map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+}
+
+/// The directories above a path, from the root down.
+pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/').map(|end| &path[..end])
 }
 
 pub(crate) fn join(parent: &[u8], name: &[u8]) -> Vec<u8> {

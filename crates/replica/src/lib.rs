@@ -2,28 +2,36 @@
 //!
 //! | Part | Modules |
 //! |---|---|
-//! | Pure cores | [`placement`], `queue`, `worklist`, and the deadline in [`fence`] |
-//! | The home | [`session`] supervises; `capture`, `stream`, `resync` and `check` fill and drain the queues |
-//! | A backup | [`backup`], `apply` |
-//! | Both | `change`, `folder` |
+//! | Pure cores | [`placement`], `queue`, `worklist`, `dirty::history`, `recovery::election`, and the deadline in [`fence`] |
+//! | The home | `recovery` precedes a [`session`]; `capture`, `tracking`, `stream`, `resync` and `check` fill and drain the queues |
+//! | A backup | [`backup`], `apply`, `aside` |
+//! | Both | `change`, `folder`, and a copy's own records: `tracker`, `dirty`, `generation` |
 
 #![forbid(unsafe_code)]
 
 mod apply;
+mod aside;
 pub mod backup;
 mod capture;
 mod change;
 mod check;
 pub mod connection;
+mod dirty;
 pub mod fence;
 mod folder;
+mod generation;
 pub mod placement;
 mod queue;
+mod recovery;
 mod resync;
 pub mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod tracker;
+mod tracking;
 mod worklist;
 
+pub use generation::generation_of;
 pub use resync::send_folder;
+pub use tracker::Proof;

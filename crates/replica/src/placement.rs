@@ -1,7 +1,7 @@
 //! Who is the home, and which copies are in sync. A pure core, which the consensus log replicates.
 
 use dvs_api::protocol::Text;
-use dvs_api::replication::{Placement, Update};
+use dvs_api::replication::{Choice, MAX_COPIES, NewCopies, Placement, Safeguards, Update};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,9 @@ pub struct Placements {
     pub revision: u64,
     all: BTreeMap<u64, Placement>,
     records: BTreeMap<u64, Text>,
+    /// By id. Empty below level 3, from which on the cluster's state stores it separately.
+    #[serde(skip)]
+    pub safeguards: BTreeMap<u64, Safeguards>,
 }
 
 impl Placements {
@@ -40,6 +43,8 @@ impl Placements {
         update: Update,
         is_live: impl Fn(u16) -> bool,
     ) -> Result<Placement, String> {
+        let mut safeguards = self.safeguards.get(&id).cloned().unwrap_or_default();
+        let changes_catalog = !matches!(update, Update::SetGeneration(..));
         let (placement, record) = match (self.all.get(&id), update) {
             _ if !is_live(node) => {
                 return Err("this host has lost its lease; see: dvs cluster status".into());
@@ -66,7 +71,7 @@ impl Placements {
             }
             (Some(current), update) => {
                 let mut next = current.clone();
-                let record = change(&mut next, node, update, &is_live)
+                let record = change((&mut next, &mut safeguards), node, update, &is_live)
                     .map_err(|why| format!("{current} {why}; see: dvs copies ls"))?;
                 (next, record)
             }
@@ -76,7 +81,12 @@ impl Placements {
             self.records.insert(id, record);
         }
         self.all.insert(id, placement.clone());
-        self.changed();
+        if safeguards != Safeguards::default() || self.safeguards.contains_key(&id) {
+            self.safeguards.insert(id, safeguards);
+        }
+        if changes_catalog {
+            self.changed();
+        }
         Ok(placement)
     }
 
@@ -92,12 +102,26 @@ impl Placements {
         self.all.values().any(|it| it.home == node && !it.is_orphaned)
     }
 
+    /// The placements that would have no usable copy in sync without this host.
+    pub fn depending_on<'a>(
+        &'a self,
+        node: u16,
+        live: &'a BTreeSet<u16>,
+    ) -> impl Iterator<Item = &'a Placement> {
+        let can_replace =
+            move |other: &u16| *other != node && (live.contains(other) || !live.contains(&node));
+        self.all.values().filter(move |it| {
+            !it.is_removed && it.in_sync.contains(&node) && !it.in_sync.iter().any(can_replace)
+        })
+    }
+
     /// Forgets the copies of hosts that have left the cluster.
     pub fn retain_hosts(&mut self, is_member: impl Fn(u16) -> bool) {
         for placement in self.all.values_mut() {
             placement.holders.retain(|node| is_member(*node));
             placement.in_sync.retain(|node| is_member(*node));
         }
+        self.safeguards.values_mut().for_each(|it| it.absent.retain(|node, _| is_member(*node)));
         self.changed();
     }
 
@@ -134,12 +158,13 @@ impl Placements {
         self.revision += 1;
         self.all.retain(|_, it| !it.is_removed || !it.holders.is_empty());
         self.records.retain(|id, _| self.all.get(id).is_some_and(|it| !it.is_removed));
+        self.safeguards.retain(|id, _| self.records.contains_key(id));
     }
 }
 
 /// Changes an existing placement, and returns its new record if there is one.
 fn change(
-    it: &mut Placement,
+    (it, safeguards): (&mut Placement, &mut Safeguards),
     node: u16,
     update: Update,
     is_live: &impl Fn(u16) -> bool,
@@ -149,6 +174,7 @@ fn change(
             it.holders.remove(&node);
             it.in_sync.remove(&node);
             it.is_orphaned |= it.home == node;
+            safeguards.absent.remove(&node);
         }
         _ if it.is_removed => return Err("has been removed"),
         Update::Create(..) => return Err("exists already"),
@@ -156,6 +182,8 @@ fn change(
         | Update::Transfer { epoch, .. }
         | Update::SetInSync { epoch, .. }
         | Update::Hold(epoch)
+        | Update::SetGeneration(epoch, _)
+        | Update::SetAbsent(epoch, ..)
             if epoch != it.epoch =>
         {
             return Err("is in a newer epoch");
@@ -165,6 +193,13 @@ fn change(
         Update::Remove => it.is_removed = true,
         Update::Claim { .. } if it.in_sync.contains(&node) => begin_epoch(it, node),
         Update::Claim { force: true, .. } => {
+            // Below level 3 there is no generation, and nothing may be added.
+            if std::mem::take(&mut safeguards.generation) != Default::default() {
+                safeguards.absent = (&it.holders - &[node].into())
+                    .iter()
+                    .map(|it| (*it, Choice::default()))
+                    .collect();
+            }
             it.holders.insert(node);
             it.in_sync = [node].into();
             begin_epoch(it, node);
@@ -179,12 +214,31 @@ fn change(
             return Err("has a newer list of copies");
         }
         Update::SetInSync { serial, backups, .. } => {
+            safeguards
+                .absent
+                .retain(|node, _| it.in_sync.contains(node) || !backups.contains(node));
             it.in_sync = backups.intersection(&it.holders).copied().chain([node]).collect();
             it.serial = serial;
         }
         Update::Describe(name, record) => {
             it.name = name;
             return Ok(Some(record));
+        }
+        Update::SetCopies(NewCopies { copies, min_copies }) => {
+            it.copies = copies.unwrap_or(it.copies);
+            safeguards.min_copies = min_copies.unwrap_or(safeguards.min_copies);
+            if it.copies > MAX_COPIES || it.copies < safeguards.min_copies.max(2) {
+                return Err("needs 2 to 5 copies, and no fewer than its --min-copies");
+            }
+        }
+        Update::SetGeneration(_, generation) => {
+            safeguards.generation = generation.max(safeguards.generation);
+        }
+        Update::SetAbsent(_, hosts, choice) => {
+            safeguards.absent.retain(|node, _| hosts.contains(node) || !it.in_sync.contains(node));
+            for node in hosts {
+                safeguards.absent.entry(node).or_insert(choice);
+            }
         }
     }
     Ok(None)

@@ -67,6 +67,8 @@ pub(crate) struct Queues<T> {
     counted: BTreeSet<u16>,
     serial: u64,
     proposed: Option<BTreeSet<u16>>,
+    /// A sync is acknowledged only while the cluster counts so many backups.
+    pub(crate) min_backups: usize,
 }
 
 impl<T: Clone> Queues<T> {
@@ -75,7 +77,16 @@ impl<T: Clone> Queues<T> {
         let head = base.unwrap_or(Position { epoch, sequence: 0 });
         let backups =
             in_sync.iter().map(|node| (*node, Backup::new(Phase::InSync, head))).collect();
-        Queues { epoch, head, ticket: 0, backups, counted: in_sync, serial: 0, proposed: None }
+        Queues {
+            epoch,
+            head,
+            ticket: 0,
+            backups,
+            counted: in_sync,
+            serial: 0,
+            proposed: None,
+            min_backups: 0,
+        }
     }
 
     pub(crate) fn head(&self) -> Position {
@@ -88,6 +99,11 @@ impl<T: Clone> Queues<T> {
 
     pub(crate) fn backups(&self) -> &BTreeMap<u16, Backup<T>> {
         &self.backups
+    }
+
+    /// The position after the next change for all backups.
+    pub(crate) fn next_head(&self) -> Position {
+        Position { epoch: self.epoch, sequence: self.ticket + 1 }
     }
 
     /// Queues a change of the home's copy for all backups, or something for `only` one.
@@ -175,6 +191,12 @@ impl<T: Clone> Queues<T> {
                 .backups
                 .values()
                 .all(|it| matches!(it.phase, Phase::Resyncing(_)) || it.has_applied(ticket))
+    }
+
+    /// Whether a sync with this ticket may be acknowledged.
+    pub(crate) fn is_acknowledged(&self, ticket: u64) -> bool {
+        let has_enough = self.proposed.is_none() && self.counted.len() >= self.min_backups;
+        self.is_safe(ticket) && (self.min_backups == 0 || has_enough)
     }
 
     pub(crate) fn is_congested(&self) -> bool {

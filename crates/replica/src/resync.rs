@@ -4,11 +4,13 @@
 //! chunks that differ are sent.
 
 use crate::change::{Change, Inspection, Object, Target, WINDOW, encode};
-use crate::folder::{self, has_hash, is_absent, join, next_data, read_chunk, window};
+use crate::dirty::regions::{Region, Regions};
+use crate::folder::{self, has_hash, is_absent, next_data, read_chunk, window};
 use crate::queue::{Phase, Queues};
 use crate::stream::{Stream, detached};
 use crate::worklist::{Job, Worklist};
 use serde_bytes::Bytes;
+use std::collections::BTreeSet;
 use std::io::Result;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -33,10 +35,27 @@ pub fn send_folder(socket: &UnixStream, root: &Path) -> Result<u64> {
 impl Stream {
     /// Must follow the backup's attachment under one [`Stream::exclusive`].
     pub(crate) fn begin_resync(&self, node: u16) {
-        let mut list = Worklist::default();
-        list.add(b"");
-        self.state().worklists.insert(node, list);
+        self.begin_resync_of(node, &Regions::everything());
+    }
+
+    /// Like [`Stream::begin_resync`], for a backup that is right outside some regions.
+    pub(crate) fn begin_resync_of(&self, node: u16, regions: &Regions) {
+        self.state().worklists.insert(node, Worklist::of(regions));
         self.push(Some(node), &Change::BeginResync);
+        for (path, region) in regions.iter() {
+            // The entries that differ get marks of their own.
+            self.send_mark(
+                node,
+                path,
+                if region == Region::Entries { Region::Attributes } else { region },
+            );
+        }
+    }
+
+    fn send_mark(&self, node: u16, path: &[u8], region: Region) {
+        if self.tracking.is_some() {
+            self.push(Some(node), &Change::Mark(path.into(), region));
+        }
     }
 
     /// Like [`Stream::send`], and compares meanwhile. Calls `done` when the backup is in sync.
@@ -86,7 +105,7 @@ impl Stream {
                 let theirs = answer.recv().map_err(|_| detached())?;
                 let _guard = self.exclusive()?;
                 if self.with_worklist(node, |list| list.is_current(path, *job))? {
-                    match self.correct(node, (path, *job), theirs) {
+                    match self.correct(node, (path, *job), &theirs) {
                         // Only an unmirrored folder changes under the lock. The job is repeated.
                         Err(error) if is_absent(&error) => {}
                         bytes => drop(sent.fetch_add(bytes?, Relaxed)),
@@ -116,11 +135,18 @@ impl Stream {
     }
 
     /// Acts on the backup's answer for one job, and returns the bytes of content that it queues.
-    fn correct(&self, node: u16, (path, job): (&[u8], Job), mut theirs: Inspection) -> Result<u64> {
-        let (mut left, mut sent) = (0..0, 0);
+    fn correct(&self, node: u16, (path, job): (&[u8], Job), theirs: &Inspection) -> Result<u64> {
+        // The other names of a hard link may be outside the dirty regions.
+        if theirs.object.as_ref().is_some_and(|it| it.is_linked)
+            && self.with_worklist(node, Worklist::widen)?
+        {
+            self.send_mark(node, b"", Region::Tree);
+            return Ok(0);
+        }
+        let (mut left, mut sent, mut names) = (0..0, 0, BTreeSet::new());
         match self.root.find(path)? {
-            Some((fd, object)) if object.kind() == libc::S_IFDIR => {
-                theirs.names.extend(folder::names(fd.as_fd())?);
+            Some((fd, object)) if object.kind() == libc::S_IFDIR && job.offset == 0 => {
+                names = folder::names(fd.as_fd())?;
             }
             Some((fd, object)) if object.kind() == libc::S_IFREG => {
                 let (file, target) = (
@@ -129,7 +155,7 @@ impl Stream {
                 );
                 for (index, offset) in window(job.offset, object.size).enumerate() {
                     let data = read_chunk(&file, offset)?;
-                    if !has_hash(&data, theirs.hashes.get(index).unwrap_or(&None)) {
+                    if !has_hash(&data, theirs.hash(index)) {
                         self.push(
                             Some(node),
                             &Change::Write(target, offset, Bytes::new(&data), object.modified),
@@ -146,10 +172,9 @@ impl Stream {
             }
             _ => {}
         }
-        self.with_worklist(node, |list| {
-            list.advance(path, job, left);
-            theirs.names.iter().for_each(|name| list.add(&join(path, name)));
-            sent
-        })
+        let added = self
+            .with_worklist(node, |list| list.advance(path, job, left, &[&names, &theirs.names]))?;
+        added.iter().for_each(|path| self.send_mark(node, path, Region::Tree));
+        Ok(sent)
     }
 }

@@ -3,9 +3,11 @@
 use crate::change::{Change, FileId, Inspection, Reply, encode};
 use crate::folder::Folder;
 use crate::queue::Queues;
+use crate::tracking::{Progress, Tracking};
 use crate::worklist::Worklist;
 use dvs_api::coordination::{read_frame, write_frame};
 use dvs_api::sync::lock;
+use dvs_store::replicas::Position;
 use std::collections::{BTreeMap, HashSet};
 use std::io::{self, BufReader, Result};
 use std::os::unix::net::UnixStream;
@@ -30,6 +32,8 @@ pub(crate) struct Stream {
     /// Held while the folder changes or is compared. Taken before `state`.
     pub(crate) mutation: Mutex<()>,
     state: Mutex<State>,
+    /// The home's own records; `None` below level 3 and for folders that are not replicated.
+    pub(crate) tracking: Option<Tracking>,
     /// Wakes the senders.
     queued: Condvar,
     /// Wakes those who wait for backups.
@@ -46,6 +50,7 @@ pub(crate) struct State {
     pub(crate) is_closed: bool,
     /// The last ticket that somebody waits for.
     pub(crate) urgent: u64,
+    pub(crate) progress: Progress,
 }
 
 pub(crate) fn detached() -> io::Error {
@@ -60,11 +65,13 @@ impl Stream {
             unlinked: HashSet::new(),
             is_closed: false,
             urgent: 0,
+            progress: Progress::default(),
         });
         Ok(Stream {
             root: Folder::open(root)?,
             mutation: Mutex::default(),
             state,
+            tracking: None,
             queued: Condvar::new(),
             progressed: Condvar::new(),
         })
@@ -105,9 +112,33 @@ impl Stream {
     /// Queues a change for all backups, or for `only` one.
     pub(crate) fn push(&self, only: Option<u16>, change: &Change<'_>) {
         let bytes = encode(change);
-        let (cost, mut state) = (bytes.capacity() + OVERHEAD, self.state());
+        let mut state = self.state();
+        if only.is_none() {
+            state.progress.count(change, bytes.len());
+        }
+        self.enqueue(state, only, bytes, matches!(change, Change::Sync(..) | Change::SyncAll));
+    }
+
+    /// Queues changes for all backups as one entry. They may contain the position after it, which is returned.
+    pub(crate) fn push_at<'a, const N: usize>(
+        &self,
+        changes: impl FnOnce(Position) -> [Change<'a>; N],
+    ) -> Position {
+        let state = self.state();
+        let position = state.queues.next_head();
+        self.enqueue(state, None, changes(position).iter().flat_map(encode).collect(), true);
+        position
+    }
+
+    fn enqueue(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        only: Option<u16>,
+        bytes: Vec<u8>,
+        is_urgent: bool,
+    ) {
+        let cost = bytes.capacity() + OVERHEAD;
         state.queues.push(only, &Arc::new((bytes, None)), cost);
-        let is_urgent = matches!(change, Change::Sync(..) | Change::SyncAll);
         if is_urgent {
             state.urgent = state.queues.ticket();
         }

@@ -3,7 +3,11 @@
 //! ```text
 //! STATE/replicas/ID/
 //!   copy.json     format version, epoch, and whether the copy is complete
-//!   position      the last change that was applied; valid only until the host reboots
+//!   position      the last change that was applied, and the copy's [`Trust`]; valid only until the host reboots
+//!   generation    the last sync that the copy holds
+//!   dirty         the regions that have changed since recent checkpoints
+//!   redo-1        corrections that are committed, but perhaps not applied
+//!   set-aside/    data that was overwritten although it may have been the right version
 //!   files/root/   the replicated folder
 //!   staging/      unfinished objects and extra hard links, while the copy is a backup
 //! ```
@@ -12,22 +16,32 @@ use crate::durable;
 use crate::folders::remove_tree;
 use crate::snapshots::{Lock, lock};
 use dvs_api::image::Digest;
+pub use dvs_api::replication::Position;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const VERSION: u32 = 1;
 const DESCRIPTION: &str = "copy.json";
 
-/// Identifies a state of a replicated folder: two copies at one position have the same content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
-    /// The epoch of the last change.
-    pub epoch: u64,
-    /// Its number in that epoch.
-    pub sequence: u64,
+/// The name of the dirty log in a copy's folder.
+pub const DIRTY_LOG: &str = "dirty";
+/// The name of the folder with data that was set aside.
+pub const SET_ASIDE: &str = "set-aside";
+/// Where the file `position` has its [`Trust`] and its own identity.
+const TRUST_OFFSET: u64 = 128;
+
+/// What is known of a copy's files. A reboot or a restore may have changed them without a trace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Trust {
+    /// Nothing has been compared since the reboot or the restore.
+    Rebooted,
+    /// Its dirty regions have been compared with the other copies.
+    CaughtUp,
+    /// All its files have been compared.
+    Verified,
 }
 
 /// The content of `copy.json`.
@@ -40,6 +54,9 @@ pub struct Description {
     pub is_complete: bool,
     /// The image of a container, which must stay in the store.
     pub image: Option<Digest>,
+    /// It may hold synced data that the other copies lack, so what a resynchronisation overwrites is set aside.
+    #[serde(default)]
+    pub is_disputed: bool,
 }
 
 /// The folder of a copy, without symbolic links.
@@ -75,6 +92,48 @@ pub fn describe(folder: &Path) -> io::Result<Description> {
     })
 }
 
+/// The trust of the copy in a folder.
+#[must_use]
+pub fn trust(folder: &Path) -> Trust {
+    let read = || {
+        let path = folder.join("position");
+        let bytes =
+            fs::read(&path).ok().filter(|it| boot_id().is_ok_and(|id| it.starts_with(&id)))?;
+        // An older release has compared everything after each reboot.
+        let Some(rest) = bytes.get(TRUST_OFFSET as usize..) else { return Some(Trust::Verified) };
+        let (trust, stored): (Trust, _) = postcard::from_bytes(rest).ok()?;
+        (identity(&path.metadata().ok()?) == stored).then_some(trust)
+    };
+    read().unwrap_or(Trust::Rebooted)
+}
+
+fn boot_id() -> io::Result<Vec<u8>> {
+    fs::read("/proc/sys/kernel/random/boot_id")
+}
+
+/// Differs for a file that was copied back from a backup.
+fn identity(file: &fs::Metadata) -> (u64, Option<std::time::SystemTime>) {
+    (file.ino(), file.created().ok())
+}
+
+/// The folders with data that this host has set aside, each with the id of its copy.
+#[must_use]
+pub fn set_aside(state: &Path) -> Vec<(u64, PathBuf)> {
+    let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
+    let ids = entries(state.join("replicas"))
+        .filter_map(|it| u64::from_str_radix(it.file_name().to_str()?, 16).ok());
+    ids.flat_map(|id| entries(folder(state, id).join(SET_ASIDE)).map(move |it| (id, it.path())))
+        .collect()
+}
+
+/// Creates a new folder, named after the time, in the folder `set-aside` of a copy.
+pub fn new_set_aside(copy: &Path) -> io::Result<PathBuf> {
+    let all = copy.join(SET_ASIDE);
+    let folder = all.join((dvs_sys::clock::real() / 1_000_000).to_string());
+    fs::create_dir_all(&folder)?;
+    [&all, copy].iter().try_for_each(|it| File::open(it)?.sync_all()).map(|()| folder)
+}
+
 /// The images that this host's copies need.
 pub(crate) fn images(state: &Path) -> impl Iterator<Item = Digest> {
     let all = fs::read_dir(state.join("replicas")).into_iter().flatten().flatten();
@@ -105,11 +164,17 @@ impl LocalCopy {
                 .create(true)
                 .truncate(false)
                 .open(folder.join("position"))?,
-            boot: fs::read("/proc/sys/kernel/random/boot_id")?,
+            boot: boot_id()?,
             folder,
         };
+        if copy.trust() == Trust::Rebooted {
+            copy.set_trust(Trust::Rebooted).and_then(|()| copy.set_position(None))?;
+        }
         if !copy.root().try_exists()? {
             durable::remove(&copy.folder, DESCRIPTION)?;
+            copy.forget_history()?;
+            ["generation", "redo-1"].iter().try_for_each(|it| durable::remove(&copy.folder, it))?;
+            copy.set_trust(Trust::Verified)?;
             fs::create_dir(copy.root())?;
             fs::set_permissions(copy.root(), fs::Permissions::from_mode(0o755))?;
             copy.root().ancestors().take(5).try_for_each(|it| File::open(it)?.sync_all())?;
@@ -169,6 +234,39 @@ impl LocalCopy {
             &postcard::to_extend(&position, self.boot.clone()).map_err(io::Error::other)?,
             0,
         )
+    }
+
+    /// What is known of its files.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        trust(&self.folder)
+    }
+
+    /// Sets the trust, until the next reboot.
+    pub fn set_trust(&self, trust: Trust) -> io::Result<()> {
+        let stored = (trust, identity(&self.position.metadata()?));
+        self.position
+            .write_all_at(&postcard::to_stdvec(&stored).map_err(io::Error::other)?, TRUST_OFFSET)
+    }
+
+    /// Deletes the dirty log, so that all files will be compared. Must precede changes that bypass the log.
+    pub fn forget_history(&self) -> io::Result<()> {
+        durable::remove(&self.folder, DIRTY_LOG)
+    }
+
+    /// Deletes a copy that is no longer needed, except what was set aside. A disputed copy is set aside whole.
+    pub fn discard(&self) -> io::Result<()> {
+        if self.description.is_disputed && !self.is_empty() {
+            let folder = new_set_aside(&self.folder)?;
+            fs::rename(self.root(), folder.join("root"))?;
+            File::open(folder)?.sync_all()?;
+        }
+        if !self.folder.join(SET_ASIDE).read_dir().is_ok_and(|mut it| it.next().is_some()) {
+            return self.remove();
+        }
+        durable::remove(&self.folder, DESCRIPTION)?;
+        self.forget_history()?;
+        remove_tree(&self.staging()).and_then(|()| remove_tree(&self.folder.join("files")))
     }
 
     /// Deletes the copy.

@@ -77,6 +77,7 @@ impl Call {
             | Call::Status
             | Call::Export
             | Call::Catalog(_)
+            | Call::Safeguards(_)
             | Call::Record(_) => false,
         }
     }

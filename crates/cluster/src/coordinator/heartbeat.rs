@@ -23,6 +23,8 @@ pub(super) struct OwnLease {
     ttl: Duration,
     /// It has run out since this daemon started.
     has_lapsed: bool,
+    /// No heartbeat is sent after this instant.
+    withheld_from: Option<std::time::Instant>,
 }
 
 impl OwnLease {
@@ -45,6 +47,11 @@ impl Coordinator {
         lease.has_lapsed || lease.renewed.is_some() && lease.age() > lease.ttl
     }
 
+    /// Stops the heartbeats from an instant on, so that this host is fenced and declared lost. `None` undoes that.
+    pub fn withhold_heartbeats(&self, from: Option<std::time::Instant>) {
+        lock(&self.lease).withheld_from = from;
+    }
+
     /// Whether a leader has answered recently.
     pub fn is_in_contact(&self) -> bool {
         lock(&self.lease).age() < CONTACT_TIMEOUT
@@ -56,6 +63,9 @@ impl Coordinator {
         loop {
             // While the replica starts or stops, a heartbeat would report it as failed.
             let _ = local.wait_for(Option::is_some).await;
+            while lock(&self.lease).withheld_from.is_some_and(|it| !it.elapsed().is_zero()) {
+                tokio::time::sleep(MAX_INTERVAL / 10).await;
+            }
             let renewal = self.renew(ttl).await;
             let contact = match (&renewal, *leader.borrow_and_update()) {
                 (None, _) => Contact::None,
@@ -104,7 +114,8 @@ impl Coordinator {
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);
         let has_lapsed = self.has_lapsed();
-        *lock(&self.lease) = OwnLease { renewed: Some(sent), ttl, has_lapsed };
+        let mut lease = lock(&self.lease);
+        *lease = OwnLease { renewed: Some(sent), ttl, has_lapsed, ..*lease };
         Some(renewal)
     }
 

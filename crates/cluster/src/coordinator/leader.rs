@@ -161,6 +161,7 @@ impl Coordinator {
                 return Some([result, encode(&local.state().catalog())].concat());
             }
             Call::Catalog(after) => return Some(encode(&Box::pin(local.catalog(after)).await?)),
+            Call::Safeguards(id) => return Some(encode(&Box::pin(local.safeguards(id)).await?)),
             Call::Record(id) => {
                 return local
                     .replica

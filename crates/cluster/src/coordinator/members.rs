@@ -157,6 +157,9 @@ impl Coordinator {
             if member.node == from {
                 return Some(Err(Refusal::Registrar(name.clone())));
             }
+            if let Err(failure) = local.check_has_no_last_copy(member.node, name) {
+                return Some(Err(failure.into()));
+            }
             if !self.withdraw_vote(local, term, member.node).await? {
                 return Some(Err(Refusal::Needed(name.clone())));
             }

@@ -75,6 +75,8 @@ pub(super) enum Call {
     Record(u64),
     MoveSpace(Space, Space),
     Services(super::services::ServiceCall),
+    /// Result: the `Safeguards` by id, of one placement or of all. Needs level 3.
+    Safeguards(Option<u64>),
 }
 
 /// The answer to an [`Envelope`].

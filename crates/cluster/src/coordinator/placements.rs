@@ -4,8 +4,10 @@ use super::forward::{TIMEOUT, decoded};
 use super::messages::Call;
 use super::{Coordinator, Local};
 use crate::state::Space;
+use dvs_api::level::Level;
 use dvs_api::protocol::{Failure, Text};
-use dvs_api::replication::{Catalog, Placement, Update};
+use dvs_api::replication::{Catalog, Placement, Safeguards, Update};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,12 +23,54 @@ impl Local {
         }
         self.replica.read_barrier().await.map(|_| self.state().catalog())
     }
+
+    pub(super) async fn safeguards(&self, id: Option<u64>) -> Option<BTreeMap<u64, Safeguards>> {
+        self.replica.read_barrier().await?;
+        let state = self.state();
+        let all = state.placements.safeguards.range(id.unwrap_or(0)..=id.unwrap_or(u64::MAX));
+        Some(all.map(|(id, it)| (*id, it.clone())).collect())
+    }
+
+    /// Refuses the removal of a member that has the last usable copy of something.
+    pub(super) fn check_has_no_last_copy(&self, node: u16, name: &str) -> Result<(), Failure> {
+        let state = self.state();
+        let live = state.live_hosts();
+        let Some(placement) = state.placements.depending_on(node, &live).next() else {
+            return Ok(());
+        };
+        let remedy = if live.contains(&node) {
+            format!("move its copies first: dvs node drain --migrate {name}")
+        } else {
+            format!(
+                "bring it back, or give that copy up: dvs copies promote {} --to NODE --force, or remove the {}",
+                placement.argument(),
+                placement.kind.word()
+            )
+        };
+        Err(Failure::new(format!("node {name} has the last current copy of {placement}; {remedy}")))
+    }
 }
 
 impl Coordinator {
     /// The current catalog.
     pub fn catalog(self: &Arc<Self>) -> Result<Catalog, Failure> {
         self.call(Call::Catalog(None))
+    }
+
+    /// The current safeguards of one placement or of all; `None` if the cluster's level has none.
+    pub fn safeguards(
+        self: &Arc<Self>,
+        id: Option<u64>,
+    ) -> Result<Option<BTreeMap<u64, Safeguards>>, Failure> {
+        let level = self.block_on(|this| async move {
+            let mut level = this.level.subscribe();
+            let known = timeout(TIMEOUT, level.wait_for(Option::is_some)).await;
+            match known.ok().and_then(|it| *it.ok()?) {
+                Some(level) => Ok(level),
+                None => Err(Failure::new(this.diagnose().await)),
+            }
+        })?;
+        (level >= Level::VERIFIED).then(|| self.call(Call::Safeguards(id))).transpose()
     }
 
     /// Waits for a catalog with another revision, for some seconds. `None` if no leader answers.

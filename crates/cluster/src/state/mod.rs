@@ -97,13 +97,23 @@ impl State {
     /// Encodes the state. Above the base level, the level comes first. Older releases expect the tag of an `Option`
     /// there, so they refuse the state instead of dropping the parts that they do not know.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        if self.level == Level::BASE { encode(self) } else { encode(&(self.level, self)) }
+        match self.level {
+            Level::BASE => encode(self),
+            Level::NEGOTIATED => encode(&(self.level, self)),
+            _ => encode(&(self.level, self, &self.placements.safeguards)),
+        }
     }
 
     /// Decodes a state, which in format 1 ends before the placements, and in format 2 before the services.
     pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<State> {
         if let [level @ 2..=u8::MAX, rest @ ..] = bytes {
-            return Ok(State { level: check_supported(Level(*level))?, ..decode(rest)? });
+            let level = check_supported(Level(*level))?;
+            if level == Level::NEGOTIATED {
+                return Ok(State { level, ..decode(rest)? });
+            }
+            let (mut state, safeguards): (State, _) = decode(rest)?;
+            (state.level, state.placements.safeguards) = (level, safeguards);
+            return Ok(state);
         }
         let (placements, services) = (encode(&Placements::default()), encode(&Registry::default()));
         decode(&[bytes, &services].concat())

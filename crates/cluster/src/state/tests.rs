@@ -170,6 +170,20 @@ fn a_raised_level_is_stored_where_older_releases_refuse_it() {
     assert!(State::decode(&stored).err().unwrap().to_string().contains("level 99"));
 }
 
+#[test]
+fn safeguards_are_stored_from_level_3_on() {
+    let mut state = State::default();
+    state.apply(Command::LeaseHost(3, TTL));
+    state.apply(Command::RaiseLevel(Level::VERIFIED));
+    let new = dvs_api::replication::Placement { copies: 3, ..Default::default() };
+    let counts = dvs_api::replication::NewCopies { copies: None, min_copies: Some(2) };
+    for update in [Update::Create(Box::new(new), Default::default()), Update::SetCopies(counts)] {
+        state.apply(Command::Place(7, 3, update));
+    }
+    let read = State::decode(&state.encode()).unwrap();
+    assert_eq!((read.level, read.placements.safeguards[&7].min_copies), (Level::VERIFIED, 2));
+}
+
 /// Logs and backups hold these bytes. If they change, stored clusters need a migration.
 #[test]
 fn the_encoding_is_that_of_format_1() {

@@ -6,7 +6,7 @@ use super::restart::{Next, Run};
 use super::{Entry, Exit, Phase, State, seconds};
 use crate::state::Host;
 use dvs_api::manage::{Health, UNSEEN_TERMINAL};
-use dvs_api::protocol::{EXIT_KILLED, EndedHow, Failure};
+use dvs_api::protocol::{EXIT_DVS, EXIT_KILLED, EndedHow, Failure};
 use dvs_runtime::handle::Started;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 const OUTPUT_PATIENCE: Duration = Duration::from_secs(5);
 /// Longest wait for a start: a container's parts have shorter ones of their own.
 const START_PATIENCE: Duration = Duration::from_secs(120);
+/// A replicated container is passed on to another host after so many failed starts in a row.
+const STARTS_PER_HOST: u32 = 3;
 
 /// Number of the standard input or terminal among the streams that are kept.
 const INPUT: u64 = 0;
@@ -154,6 +156,7 @@ impl Entry {
         mut first: Option<Sender<Began>>,
         mut adopted: Option<(Started, Receiver<()>)>,
     ) {
+        let mut failed_starts = 0;
         loop {
             if first.is_none() && adopted.is_none() {
                 self.await_lease(host);
@@ -161,6 +164,7 @@ impl Entry {
             let began = adopted.take().map_or_else(|| self.start(host), Ok);
             let exit = match began {
                 Ok((started, output)) => {
+                    failed_starts = 0;
                     if let Some(first) = first.take() {
                         // The asking one may have given up.
                         let _ = first.send(Ok((started.pid, started.warnings.clone())));
@@ -172,6 +176,14 @@ impl Entry {
                         self.finish(host, Phase::Exited, &failed(&failure));
                         let _ = first.send(Err(failure));
                         return;
+                    }
+                    // Another host may have the port, the memory or the disk space that this one lacks.
+                    failed_starts += 1;
+                    if failed_starts >= STARTS_PER_HOST
+                        && failure.exit == EXIT_DVS
+                        && self.is_replicated()
+                    {
+                        host.pass_on(self.id(), &failure);
                     }
                     failed(&failure)
                 }

@@ -11,13 +11,13 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 impl Host {
-    /// Accepts the stream of an epoch on `socket`, unless the cluster or the copy knows a newer one.
+    /// Accepts the stream of an epoch on `socket`, unless the cluster knows a newer one. `None` if the copy does.
     pub(super) fn accept_stream(
         self: &Arc<Self>,
         (id, epoch): (u64, u64),
         is_root: bool,
         socket: &Arc<UnixStream>,
-    ) -> Result<LocalCopy, Failure> {
+    ) -> Result<Option<LocalCopy>, Failure> {
         self.check_same_privileges(is_root)?;
         let is_new = !self.fresh_catalog()?.get(id)?.holders.contains(&self.node());
         if is_new && self.standings.own().drained {
@@ -30,8 +30,14 @@ impl Host {
         slot.postpone();
         let placement = self.place(id, Update::Hold(epoch))?;
         let mut copy = self.open_copy(&placement)?;
-        if copy.description().epoch > epoch || placement.home == self.node() {
+        if placement.home == self.node() {
             return Err(Failure::new(format!("{placement} is in a newer epoch")));
+        }
+        if copy.description().epoch > epoch {
+            return Ok(None);
+        }
+        if !placement.in_sync.contains(&self.node()) {
+            self.note_dispute(&placement, &mut copy)?;
         }
         *lock(&slot.incoming) = Arc::downgrade(socket);
         let image = match placement.kind {
@@ -41,7 +47,7 @@ impl Host {
             Kind::Volume => None,
         };
         copy.update(|it| (it.epoch, it.image) = (epoch, image)).map_err(disk_error(&placement))?;
-        Ok(copy)
+        Ok(Some(copy))
     }
 
     /// A rootless daemon stores owners in another way.
@@ -56,16 +62,24 @@ impl Host {
 
     /// Deletes this host's copy if it is removed or replaced, and withdraws one that is unusable.
     pub(super) fn discard_copy(self: &Arc<Self>, placement: &Placement) -> Result<(), Failure> {
-        let (copy, catalog) = (self.open_copy(placement)?, self.fresh_catalog()?);
+        let (mut copy, catalog) = (self.open_copy(placement)?, self.fresh_catalog()?);
         let is_counted =
             catalog.get(placement.id).is_ok_and(|it| it.in_sync.contains(&self.node()));
         if is_counted && copy.description().is_complete {
             return Ok(());
         }
         // Files that have only lost their description may be the last ones.
-        if !is_counted || copy.is_empty() {
+        let stays = is_counted && !copy.is_empty();
+        if catalog.get(placement.id).is_err() {
             copy.remove().map_err(disk_error(placement))?;
+        } else if !stays {
+            self.note_dispute(placement, &mut copy)?;
+            copy.discard().map_err(disk_error(placement))?;
         }
-        self.place(placement.id, Update::Release).map(drop)
+        let Placement { epoch, .. } = self.place(placement.id, Update::Release)?;
+        if stays {
+            self.place(placement.id, Update::Hold(epoch))?;
+        }
+        Ok(())
     }
 }

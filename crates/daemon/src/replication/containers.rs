@@ -4,7 +4,7 @@ use super::disk_error;
 use crate::detached::{Entry, portable};
 use crate::state::Host;
 use dvs_api::protocol::{ContainerOptions, Failure, ShareMode};
-use dvs_api::replication::{Kind, Placement, ReplicationRequest, Update};
+use dvs_api::replication::{Kind, NewCopies, Placement, ReplicationRequest, Update};
 use dvs_api::settings::Settings;
 use dvs_api::sync::lock;
 use dvs_store::record::Record;
@@ -14,7 +14,8 @@ impl Host {
     /// Gives a new container its copies.
     pub(crate) fn register(self: &Arc<Self>, entry: &Entry) -> Result<(), Failure> {
         let record = entry.record();
-        let Settings { copies: Some(copies), on, .. } = Settings::of(&record.options)? else {
+        let Settings { copies: Some(copies), min_copies, on, .. } = Settings::of(&record.options)?
+        else {
             return Ok(());
         };
         dvs_runtime::preflight::check_replication(&self.config().state, &record.options)?;
@@ -35,7 +36,12 @@ impl Host {
             ..Placement::default()
         };
         let _operation = self.replication.slot(new.id).begin()?;
-        self.create_copies(new, portable::export(&self.config().state, &record)?)
+        self.create_copies(new, portable::export(&self.config().state, &record)?)?;
+        if min_copies.is_none() {
+            return Ok(());
+        }
+        let set = self.set_copies(entry.id(), NewCopies { copies: None, min_copies });
+        set.inspect_err(|_| drop(self.place(entry.id(), Update::Remove)))
     }
 
     /// Removes a replicated container or volume from the cluster. Each holder then deletes its copy.
@@ -142,6 +148,7 @@ impl Host {
             if !placement.in_sync.contains(&self.node()) {
                 return Err(self.replication.catalog().unavailable(&placement));
             }
+            self.recover(&placement)?;
             let _locked = self.open_copy(&placement)?;
             portable::adopt_files(&entry.record(), entry.files())?;
         }
@@ -155,7 +162,7 @@ impl Host {
                 && copy.is_empty()
             {
                 let populate = |position: Option<_>| {
-                    copy.set_position(None)?;
+                    copy.set_position(None).and_then(|()| copy.forget_history())?;
                     dvs_image::volume::populate_folder(
                         &copy.root(),
                         &copy.staging(),

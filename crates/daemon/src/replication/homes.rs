@@ -7,7 +7,7 @@ use dvs_api::protocol::{Failure, Text};
 use dvs_api::replication::{Kind, Placement, ReplicationRequest, Update};
 use dvs_api::sync::lock;
 use dvs_replica::session::Session;
-use dvs_store::replicas::LocalCopy;
+use dvs_store::replicas::{LocalCopy, Trust};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,10 @@ use std::time::{Duration, Instant};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a request waits for another host to take an orphan over.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start after a reboot waits for all files to be compared. The rest is compared in the background.
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits how fast a container that starts nowhere goes round its hosts.
+const PASS_ON_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Host {
     /// Registers an empty folder with this host as its home, and returns when all its copies exist.
@@ -116,6 +120,33 @@ impl Host {
         Session::open(&self.config().folder, copy, &self.own_placement(id)?, None, || {})
     }
 
+    /// After a crash or a reboot, compares the home's copy with its backups. A shim would do the same, but its start
+    /// has a time limit. A stale or damaged copy is withdrawn.
+    pub(super) fn recover(self: &Arc<Self>, placement: &Placement) -> Result<(), Failure> {
+        let copy = self.open_copy(placement)?;
+        if copy.position().is_some() && copy.trust() == Trust::Verified
+            || self.fresh_safeguards(placement.id)?.is_none()
+        {
+            return Ok(());
+        }
+        let opened = Session::open(
+            &self.config().folder,
+            copy,
+            &self.own_placement(placement.id)?,
+            None,
+            || {},
+        );
+        let verified = opened.map(|session| session.await_verified(SCRUB_TIMEOUT));
+        if self.open_copy(placement)?.description().is_complete {
+            return verified;
+        }
+        self.discard_copy(placement)?;
+        Err(Failure::new(format!(
+            "the copy of {placement} on node {} is stale or damaged, and another host takes over; see: dvs copies ls",
+            self.config().name
+        )))
+    }
+
     /// The current placement, if this host is its home.
     pub(crate) fn own_placement(self: &Arc<Self>, id: u64) -> Result<Placement, Failure> {
         let catalog = self.fresh_catalog()?;
@@ -141,11 +172,19 @@ impl Host {
                 self.config().name
             ))
         })?;
+        if !force && self.reject_if_stale(orphan, &mut copy)? {
+            return Err(Failure::new(format!(
+                "the copy of {orphan} on node {} is out of date; see: dvs copies ls",
+                self.config().name
+            )));
+        }
         let Placement { epoch, .. } =
             self.place(orphan.id, Update::Claim { epoch: orphan.epoch, force })?;
         let position = copy.position();
         copy.set_position(position)
-            .and_then(|()| copy.update(|it| (it.epoch, it.is_complete) = (epoch, true)))
+            .and_then(|()| {
+                copy.update(|it| (it.epoch, it.is_complete, it.is_disputed) = (epoch, true, false))
+            })
             .map_err(disk_error(orphan))?;
         if orphan.home != self.node() {
             let from = self.replication.catalog().name_of(orphan.home);
@@ -189,10 +228,38 @@ impl Host {
         // The container that uses it must not act on the invitation.
         drop(self.open_copy(&self.own_placement(id)?)?);
         *lock(&self.replication.slot(id).invited) = Some(to);
-        let session = self.open_session(id)?;
+        let session = match self.open_session(id) {
+            Ok(session) => session,
+            // A full disk must not keep the files from a host that has them all.
+            Err(failure) => return self.transfer(id, to).map_err(|_| failure),
+        };
         session.await_invited(to)?;
         let _locked = session.close();
         self.place(id, Update::Transfer { epoch: session.placement().epoch, to }).map(drop)
+    }
+
+    /// Makes a host in sync the home of an unused folder. Changes that were never synced may be lost.
+    fn transfer(self: &Arc<Self>, id: u64, to: u16) -> Result<(), Failure> {
+        let _locked = self.open_copy(&self.own_placement(id)?)?;
+        self.place(id, Update::Transfer { epoch: self.own_placement(id)?.epoch, to }).map(drop)
+    }
+
+    /// Gives files that this host cannot use to the next host in sync, unless it has done so recently.
+    pub(crate) fn pass_on(self: &Arc<Self>, id: u64, why: &Failure) {
+        let slot = self.replication.slot(id);
+        if lock(&slot.passed_on).is_some_and(|it| it.elapsed() < PASS_ON_INTERVAL)
+            || self.is_stopping()
+        {
+            return;
+        }
+        let Ok(placement) = self.own_placement(id) else { return };
+        let catalog = self.replication.catalog();
+        let others = placement.in_sync.intersection(&catalog.live).filter(|it| **it != self.node());
+        let next = others.min_by_key(|it| (self.is_drained(**it), it.wrapping_sub(self.node())));
+        if let Some(to) = next.filter(|to| self.transfer(id, **to).is_ok()) {
+            log::warn!("{placement} is passed on to node {}: {why}", catalog.name_of(*to));
+            *lock(&slot.passed_on) = Some(Instant::now());
+        }
     }
 
     /// Makes this host the home of a volume.
@@ -203,7 +270,12 @@ impl Host {
             let placement = catalog.get(id)?;
             let attempt = match placement {
                 Placement { is_orphaned: false, home, .. } if *home == self.node() => {
-                    return Ok(placement.clone());
+                    match self.recover(placement) {
+                        Ok(()) => return self.own_placement(id),
+                        // Its copy was stale or damaged, and is fetched from the next home.
+                        Err(failure) if self.fresh_catalog()?.get(id)?.is_orphaned => Err(failure),
+                        Err(failure) => return Err(failure),
+                    }
                 }
                 Placement { is_orphaned: false, home, .. } => {
                     match self.connect_to(&catalog.name_of(*home)) {

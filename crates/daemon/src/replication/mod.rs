@@ -5,9 +5,12 @@
 mod backups;
 mod catalog;
 mod containers;
+mod disk;
 mod homes;
 mod reconcile;
 pub(crate) mod requests;
+mod retiring;
+mod safeguards;
 mod slot;
 
 pub(crate) use slot::{Operation, Slot};
@@ -15,7 +18,7 @@ pub(crate) use slot::{Operation, Slot};
 use crate::state::Host;
 use dvs_api::Failure;
 use dvs_api::client::Client;
-use dvs_api::replication::Catalog;
+use dvs_api::replication::{Catalog, Safeguards};
 use dvs_api::sync::lock;
 use dvs_store::folders::Folders;
 use std::collections::BTreeMap;
@@ -28,6 +31,8 @@ pub(crate) struct Replication {
     /// Wakes the reconciler.
     changed: Condvar,
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    /// By id, with the catalog's revision when they were read.
+    safeguards: Mutex<(u64, BTreeMap<u64, Safeguards>)>,
 }
 
 impl Replication {
@@ -61,6 +66,7 @@ impl Host {
             self.load_catalog();
             self.in_background("catalog", Host::watch_catalog);
             self.in_background("reconcile", reconcile::run);
+            self.in_background("disk-probe", disk::watch);
         }
     }
 

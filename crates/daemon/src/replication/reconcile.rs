@@ -3,13 +3,14 @@
 use super::disk_error;
 use crate::state::Host;
 use dvs_api::Failure;
-use dvs_api::replication::{Catalog, Kind, Placement};
+use dvs_api::replication::{Catalog, Kind, Placement, ReplicationRequest};
 use dvs_api::sync::lock;
 use dvs_replica::placement::choose_backups;
 use dvs_replica::session::Session;
-use dvs_store::replicas::{self, LocalCopy};
+use dvs_store::replicas::{self, LocalCopy, Trust};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -24,6 +25,10 @@ enum Task {
     Retire,
     /// Delete a copy that is removed or replaced, or admit that it is missing.
     Discard,
+    /// Compare a rebooted copy's generation with the cluster's.
+    Prove,
+    /// Have the home compare a rebooted copy with the others.
+    AskForScrub,
     TakeOver,
     Publish,
     Rebuild,
@@ -97,6 +102,12 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
         catalog.available(placement) > placement.copies.into()
             || !choose_backups(placement, &catalog.live, None, |_| 0).is_subset(&placement.in_sync)
     };
+    let trust = || replicas::trust(&replicas::folder(state, placement.id));
+    let needs_scrub = || {
+        catalog.available(placement) > 1
+            && host.has_safeguards()
+            && (slot.needs_scrub.load(SeqCst) || trust() != Trust::Verified)
+    };
     let is_replaced = !is_in_sync && catalog.available(placement) >= placement.copies.into();
     Some(match entry {
         Some(_) if placement.is_removed || !is_home => Task::Retire,
@@ -115,10 +126,15 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
             Task::Discard
         }
         _ if !is_in_sync => return None,
+        _ if !slot.is_proven.load(SeqCst) && slot.is_unused() && trust() == Trust::Rebooted => {
+            Task::Prove
+        }
         _ if placement.is_orphaned => Task::TakeOver,
         None if is_home && placement.kind == Kind::Container => Task::TakeOver,
         Some(entry) if host.is_unpublished(&entry) => Task::Publish,
-        _ if is_home && slot.is_unused() && needs_work() => Task::Rebuild,
+        _ if !slot.is_unused() => return None,
+        _ if is_home && (needs_work() || needs_scrub()) => Task::Rebuild,
+        _ if needs_scrub() => Task::AskForScrub,
         _ => return None,
     })
 }
@@ -132,20 +148,44 @@ fn execute(host: &Arc<Host>, id: u64, task: Task) -> Result<(), Failure> {
     else {
         return Ok(());
     };
+    // Background work never ends somebody else's use of the copy.
+    let open = || LocalCopy::open(&host.config().state, id).map_err(disk_error(placement));
     match task {
         Task::Retire => entry.map_or(Ok(()), |entry| host.retire(&entry)),
         Task::Discard => host.discard_copy(placement),
-        Task::TakeOver => host.take_over(placement, false),
-        Task::Publish => entry.map_or(Ok(()), |entry| host.publish(&entry, None)),
-        Task::Rebuild | Task::EndRebuild => {
-            let mut rebuild = lock(&slot.rebuild);
-            if rebuild.take().is_none() && slot.is_unused() && !host.is_stopping() {
-                let copy =
-                    LocalCopy::open(&host.config().state, id).map_err(disk_error(placement))?;
-                *rebuild =
-                    Some(Session::open(&host.config().folder, copy, placement, None, || {})?);
-            }
+        Task::Prove => {
+            host.reject_if_stale(placement, &mut open()?)?;
+            slot.is_proven.store(true, SeqCst);
             Ok(())
+        }
+        Task::AskForScrub => {
+            slot.postpone();
+            slot.needs_scrub.store(false, SeqCst);
+            host.connect_to(&catalog.name_of(placement.home))?
+                .replication(ReplicationRequest::Verify(id))
+        }
+        Task::TakeOver => host.take_over(placement, false).inspect_err(|why| host.pass_on(id, why)),
+        Task::Publish => entry.map_or(Ok(()), |entry| host.publish(&entry, None)),
+        Task::EndRebuild => {
+            let finished = lock(&slot.rebuild).take();
+            slot.needs_scrub.store(false, SeqCst);
+            finished.iter().for_each(Session::flush);
+            Ok(())
+        }
+        Task::Rebuild => {
+            let mut rebuild = lock(&slot.rebuild);
+            if rebuild.take().is_some() || !slot.is_unused() || host.is_stopping() {
+                return Ok(());
+            }
+            let opened = Session::open(&host.config().folder, open()?, placement, None, || {});
+            let opened = opened.map(|session| *rebuild = Some(session));
+            drop(rebuild);
+            opened.inspect_err(|why| {
+                // A container's home moves only when the container cannot start.
+                if placement.kind == Kind::Volume {
+                    host.pass_on(id, why);
+                }
+            })
         }
     }
 }

@@ -3,15 +3,19 @@
 use crate::control::Answers;
 use crate::moving;
 use crate::state::Host;
+use dvs_api::error::reason;
 use dvs_api::protocol::{Response, Text};
 use dvs_api::replication::{Catalog, Comparison, Kind, Placement, ReplicationRequest};
 use dvs_api::sync::lock;
 use dvs_api::wire::WireError;
-use dvs_api::{Error, ErrorKind};
+use dvs_api::{Error, ErrorKind, Failure};
+use dvs_replica::Proof;
+use dvs_replica::backup::Receiver;
 use dvs_store::{folders, volumes};
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 pub(crate) fn serve(
@@ -22,21 +26,49 @@ pub(crate) fn serve(
 ) -> Result<(), WireError> {
     match request {
         ReplicationRequest::Receive { id, epoch, is_root } => {
-            let socket = Arc::new(stream.try_clone()?);
-            let mut copy = match host.accept_stream((id, epoch), is_root, &socket) {
-                Ok(copy) => copy,
-                Err(failure) => return answers.reply(Err(failure.into())),
-            };
-            answers.reply(Ok(Response::replication(&copy.position())))?;
-            let ended = dvs_replica::backup::receive(&socket, &mut copy);
-            host.replication.slot(id).postpone();
-            Ok(ended?)
+            receive(host, ((id, epoch), is_root), None, stream, answers)
+        }
+        ReplicationRequest::ReceiveVerified { id, epoch, is_root, checkpoints } => {
+            receive(host, ((id, epoch), is_root), Some(&checkpoints.0), stream, answers)
         }
         ReplicationRequest::Arrive(id, record) => {
             moving::arrival::serve(host, (id, &record), stream, answers)
         }
         other => answers.reply(answer(host, other)),
     }
+}
+
+/// Receives a stream. A home below level 3 sends no `checkpoints`.
+fn receive(
+    host: &Arc<Host>,
+    ((id, epoch), is_root): ((u64, u64), bool),
+    checkpoints: Option<&[u8]>,
+    stream: &UnixStream,
+    answers: &Answers,
+) -> Result<(), WireError> {
+    let socket = Arc::new(stream.try_clone()?);
+    let mut copy = match (host.accept_stream((id, epoch), is_root, &socket), checkpoints) {
+        (Ok(Some(copy)), _) => copy,
+        (Ok(None), Some(_)) => return answers.reply(Ok(Response::replication(&None::<Proof>))),
+        (Ok(None), None) => {
+            return answers.reply(Err(Failure::new("it knows a newer epoch").into()));
+        }
+        (Err(failure), _) => return answers.reply(Err(failure.into())),
+    };
+    let ended = if let Some(checkpoints) = checkpoints {
+        let opened = Receiver::open(&mut copy).and_then(|it| Ok((it.prove(checkpoints)?, it)));
+        let (proof, receiver) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return answers.reply(Err(Failure::new(reason(&error)).into())),
+        };
+        answers.reply(Ok(Response::replication(&Some(proof))))?;
+        receiver.serve(&socket)
+    } else {
+        answers.reply(Ok(Response::replication(&copy.position())))?;
+        dvs_replica::backup::receive(&socket, &mut copy)
+    };
+    host.replication.slot(id).postpone();
+    Ok(ended?)
 }
 
 fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Error> {
@@ -60,7 +92,7 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
                 .placements
                 .get(&id)
                 .filter(|_| known.revision > 0)
-                .map(|it| (id, it.clone()))
+                .map(|it| (id, host.without_vacated(&known, it)))
                 .into_iter()
                 .collect();
             let part = Catalog {
@@ -103,7 +135,25 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
         Request::Settle(id) => {
             Response::replication(&begin(id).map(|_operation| host.detached().by_id(id).is_some())?)
         }
-        Request::Receive { .. } | Request::Arrive(..) => {
+        Request::Safeguards(id) => Response::replication(&host.fresh_safeguards(id)?),
+        Request::FollowSafeguards(id, run) => {
+            *lock(&host.replication.slot(id).safeguarded) = run;
+            Response::replication(
+                &host.safeguards(|all| all.get(&id).cloned().unwrap_or_default())?,
+            )
+        }
+        Request::AllSafeguards => host.safeguards(Response::replication)?,
+        Request::Verify(id) => {
+            Response::replication(&host.replication.slot(id).needs_scrub.store(true, SeqCst))
+        }
+        Request::Vacate(id, node) => {
+            Response::replication(&begin(id).map(|_operation| host.replace_copy(id, node))??)
+        }
+        Request::SetCopies(id, counts) => Response::replication(&host.set_copies(id, counts)?),
+        Request::SetAside => {
+            Response::replication(&dvs_store::replicas::set_aside(&host.config().state))
+        }
+        Request::Receive { .. } | Request::ReceiveVerified { .. } | Request::Arrive(..) => {
             return Err(ErrorKind::InvalidInput.error("this request needs its connection"));
         }
     })

@@ -5,6 +5,7 @@ use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
 use dvs_replica::session::Session;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,16 @@ pub(crate) struct Slot {
     pub(super) report: Mutex<Option<(Instant, Activity)>>,
     /// A host that is to get a copy, because it will be the home.
     pub(super) invited: Mutex<Option<u16>>,
+    /// A host whose copy is to be replaced.
+    pub(super) vacated: Mutex<Option<u16>>,
+    /// The last run whose session has read the safeguards.
+    pub(super) safeguarded: Mutex<Option<u64>>,
+    /// This daemon has compared its copy's generation with the cluster's.
+    pub(super) is_proven: AtomicBool,
+    /// A backup has rebooted, and asks for a comparison.
+    pub(super) needs_scrub: AtomicBool,
+    /// When this host last gave the home away because it could not use the files.
+    pub(super) passed_on: Mutex<Option<Instant>>,
     /// The container's record as the cluster has it.
     pub(super) published: Mutex<Option<dvs_store::record::Record>>,
 }
@@ -35,6 +46,7 @@ pub(crate) struct Operation(Arc<Slot>);
 impl Drop for Operation {
     fn drop(&mut self) {
         lock(&self.0.invited).take();
+        lock(&self.0.vacated).take();
         *lock(&self.0.is_busy) = false;
         self.0.freed.notify_all();
     }

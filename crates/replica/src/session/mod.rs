@@ -3,19 +3,26 @@
 //! The shim of the container that uses the files runs the session. While nothing uses them, the daemon runs one
 //! whenever copies need work.
 
-mod link;
+mod checkpoints;
+pub(crate) mod link;
+mod scrub;
 mod supervisor;
 
+use crate::check::Suspicion;
 use crate::connection::Connection;
 use crate::queue::Queues;
+use crate::recovery::Recovery;
 use crate::stream::Stream;
+use crate::tracking::Tracking;
 use dvs_api::Failure;
 use dvs_api::error::reason;
-use dvs_api::replication::{Activity, Catalog, Comparison, Placement, ReplicationRequest, Update};
+use dvs_api::replication::{
+    Activity, Catalog, Comparison, Placement, ReplicationRequest, Safeguards, Update,
+};
 use dvs_api::sync::lock;
 use dvs_fs::tree::host::mirror::Mirror;
-use dvs_store::replicas::LocalCopy;
-use std::collections::BTreeSet;
+use dvs_store::replicas::{LocalCopy, Trust};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -33,21 +40,43 @@ struct View {
     admitted: BTreeSet<u16>,
     /// The backups whose streams have failed several times in a row.
     failing: BTreeSet<u16>,
+    /// Of the home's copy.
+    trust: Option<Trust>,
+    /// Current copies have yet to be compared after a reboot.
+    is_verifying: bool,
+}
+
+/// How long the end of a session without changes waits for its backups.
+const IDLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Marks a copy as incomplete if its generation is older than the cluster's. Returns whether it has.
+pub fn reject_if_stale(copy: &mut LocalCopy, safeguards: &Safeguards) -> std::io::Result<bool> {
+    let is_stale = crate::generation_of(&copy.folder) < safeguards.generation;
+    if is_stale && copy.description().is_complete {
+        log::warn!(
+            "the copy in {} is older than the cluster's record, as after a restore",
+            copy.folder.display()
+        );
+        copy.update(|it| it.is_complete = false)?;
+    }
+    Ok(is_stale)
 }
 
 /// The right to change a copy. Dropping it closes the session.
 pub struct Session {
     placement: Placement,
     root: PathBuf,
-    copy: Mutex<Option<LocalCopy>>,
+    copy: Arc<Mutex<Option<LocalCopy>>>,
     stream: Arc<Stream>,
     view: Arc<Mutex<View>>,
     events: Sender<Event>,
 }
 
 impl Session {
-    /// Starts the epoch after that of `current`. `daemon` is the folder of this host's daemon, and `user` the run of
-    /// the container that will use the files. `deposed` is called if the session loses its right.
+    /// Starts an epoch after that of `current`, once the copies in sync are equal.
+    ///
+    /// `daemon` is the folder of this host's daemon, and `user` the run of the container that will use the files.
+    /// `deposed` is called if the session loses its right.
     pub fn open(
         daemon: &Path,
         mut copy: LocalCopy,
@@ -57,33 +86,51 @@ impl Session {
     ) -> Result<Session, Failure> {
         let failed =
             |error| Failure::new(format!("this host's copy of {current}: {}", reason(&error)));
+        let mut connection = Connection::new(daemon.into());
+        let safeguards: Option<Safeguards> =
+            connection.ask(ReplicationRequest::Safeguards(current.id))?;
+        match &safeguards {
+            Some(safeguards) => reject_if_stale(&mut copy, safeguards).map(drop),
+            None => copy.forget_history(),
+        }
+        .map_err(failed)?;
         if !copy.description().is_complete {
             return Err(failed(std::io::Error::other(
-                "it is missing or incomplete; see: dvs copies ls",
+                "it is missing, incomplete or out of date; see: dvs copies ls",
             )));
         }
-        let mut connection = Connection::new(daemon.into());
-        let claim = Update::Claim { epoch: current.epoch, force: false };
-        let placement: Placement = connection.ask(ReplicationRequest::Update(current.id, claim))?;
-        let queues = Queues::new(
+        let (mut placement, mut excluded) = (current.clone(), BTreeMap::new());
+        let tracker = loop {
+            let claim = Update::Claim { epoch: placement.epoch, force: false };
+            placement = connection.ask(ReplicationRequest::Update(current.id, claim))?;
+            copy.update(|it| it.epoch = placement.epoch).map_err(failed)?;
+            let Some(safeguards) = &safeguards else { break None };
+            let mut recovery =
+                Recovery { daemon, connection: &mut connection, safeguards, failed: &mut excluded };
+            if let Some(tracker) = recovery.attempt(&mut copy, &placement).map_err(failed)? {
+                break Some(tracker);
+            }
+        };
+        let mut queues = Queues::new(
             placement.epoch,
             copy.position(),
             &placement.in_sync - &[placement.home].into(),
         );
-        let stream = Arc::new(Stream::new(&copy.root(), queues).map_err(failed)?);
-        copy.update(|it| it.epoch = placement.epoch)
-            .and_then(|()| copy.set_position(None))
-            .map_err(failed)?;
+        queues.min_backups = safeguards.map_or(0, |it| it.min_copies.saturating_sub(1).into());
+        let mut stream = Stream::new(&copy.root(), queues).map_err(failed)?;
+        stream.tracking = tracker.map(Tracking::new);
+        copy.set_position(None).and_then(|()| stream.checkpoint()).map_err(failed)?;
+        let (stream, trust) = (Arc::new(stream), copy.trust());
         let (events, inbox) = channel();
         let session = Session {
             placement,
             root: copy.root(),
-            copy: Mutex::new(Some(copy)),
+            copy: Arc::new(Mutex::new(Some(copy))),
             stream,
             view: Arc::default(),
             events,
         };
-        let supervisor = Supervisor::new(&session, (daemon, connection), user);
+        let supervisor = Supervisor::new(&session, (daemon, connection), (user, trust));
         std::thread::Builder::new()
             .name("replication".into())
             .spawn(move || supervisor.run(&inbox, deposed))
@@ -110,7 +157,7 @@ impl Session {
         deadline: Option<Instant>,
     ) -> Result<(), Failure> {
         while !self.stream.state().is_closed && deadline.is_none_or(|it| Instant::now() < it) {
-            if let View { wanted: Some(wanted), admitted, failing, activity, catalog } =
+            if let View { wanted: Some(wanted), admitted, failing, activity, catalog, .. } =
                 &*lock(&self.view)
             {
                 let missing = BTreeSet::from_iter(
@@ -152,24 +199,65 @@ impl Session {
         admitted.contains(&node).then_some(()).ok_or_else(refusal)
     }
 
-    /// Whether exactly the chosen backups are in sync, or the session is over.
+    /// Waits until the home's copy has been compared whole with its backups, if it has any that are in sync.
+    pub fn await_verified(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        let is_waiting = |view: &View| view.trust.is_none_or(|it| it != Trust::Verified);
+        while is_waiting(&lock(&self.view)) && Instant::now() < deadline {
+            let state = self.stream.state();
+            if state.is_closed
+                || self.stream.tracking.is_none()
+                || state.queues.in_sync().is_empty()
+            {
+                return;
+            }
+            drop(state);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Makes everything durable on all copies in sync, with a checkpoint.
+    pub fn flush(&self) {
+        let Ok(guard) = self.stream.exclusive() else { return };
+        let queued = self.stream.checkpoint().and_then(|()| self.stream.sync_all());
+        drop(guard);
+        let ticket = self.stream.ticket();
+        if queued
+            .and_then(|()| self.stream.wait_until(|state| state.queues.is_safe(ticket)))
+            .is_ok()
+        {
+            self.stream.await_synchronous_checkpoint();
+        }
+    }
+
+    /// Whether exactly the chosen backups are in sync and verified, or the session is over.
     #[must_use]
     pub fn has_finished(&self) -> bool {
         let is_closed = self.stream.state().is_closed;
         let view = lock(&self.view);
-        is_closed || view.wanted.as_ref() == Some(&view.admitted)
+        is_closed || view.wanted.as_ref() == Some(&view.admitted) && !view.is_verifying
     }
 
     /// Compares the copies that are in sync, and repairs them. `damaged` are the home's files that fail their checksums.
     pub fn check(&self, damaged: &[Vec<u8>]) -> Result<Comparison, Failure> {
         // A backup that stays out of sync is left out.
         let _ = self.await_backups(|_| true, None);
+        // A scrub after a reboot repairs by itself, and would disturb this comparison.
+        while lock(&self.view).is_verifying && !self.stream.state().is_closed {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let _ = self.await_backups(|_| true, None);
         let (backups, catalog) =
             (self.stream.state().queues.in_sync(), lock(&self.view).catalog.clone());
         let Placement { home, .. } = self.placement;
-        let found = self.stream.compare(&backups, damaged).map_err(|error| {
-            Failure::new(format!("comparing the copies of {}: {}", self.placement, reason(&error)))
-        })?;
+        let found =
+            self.stream.compare(&backups, Suspicion::Paths(damaged), false).map_err(|error| {
+                Failure::new(format!(
+                    "comparing the copies of {}: {}",
+                    self.placement,
+                    reason(&error)
+                ))
+            })?;
         let at = |node, path: &Vec<u8>| {
             format!(
                 "/{} of {} on node {}",
@@ -222,7 +310,12 @@ impl Session {
     pub fn close(&self) -> Option<LocalCopy> {
         let mut slot = lock(&self.copy);
         let copy = slot.take()?;
-        let (ticket, deadline) = (self.stream.ticket(), Instant::now() + 2 * STALL_TIMEOUT);
+        let timeout = if self.stream.state().progress.has_changed {
+            2 * STALL_TIMEOUT
+        } else {
+            IDLE_CLOSE_TIMEOUT
+        };
+        let (ticket, deadline) = (self.stream.ticket(), Instant::now() + timeout);
         self.stream.flush();
         let is_over = |state: &crate::stream::State| {
             state.is_closed
@@ -235,6 +328,7 @@ impl Session {
         self.stream.update(|state| state.is_closed = true);
         let _ = self.events.send(Event::Changed);
         let _last_change = lock(&self.stream.mutation);
+        self.stream.tracking.iter().for_each(|it| it.tracker.close());
         if let Err(error) = copy.set_position(Some(self.stream.state().queues.head())) {
             log::warn!(
                 "the copies of {} will be compared at its next use: {error}",

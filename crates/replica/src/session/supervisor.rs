@@ -1,16 +1,20 @@
 //! The thread that connects a session's backups, gives failed ones up, and commits the list of those in sync.
 
+use super::checkpoints::Checkpoints;
 use super::link::Link;
+use super::scrub::Scrub;
 use super::{Session, View};
+use crate::change::{Change, encode};
 use crate::connection::Connection;
 use crate::placement::choose_backups;
 use crate::queue::Phase;
 use crate::stream::Stream;
 use dvs_api::error::reason;
 use dvs_api::replication::{
-    Activity, BackupStatus, Catalog, Placement, ReplicationRequest, Update,
+    Activity, BackupStatus, Catalog, Placement, ReplicationRequest, Safeguards, Update,
 };
 use dvs_api::sync::lock;
+use dvs_store::replicas::{LocalCopy, Trust};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,14 +28,18 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A backup is given up after so many failed connections, which take about a second. Its daemon restarts faster.
 const MAX_FAILURES: u32 = 6;
+/// A restarted daemon learns within this time that the session honours the safeguards.
+const SAFEGUARDS_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-pub(super) enum Event {
+pub(crate) enum Event {
     Changed,
     /// The connection to a backup has ended.
     Ended(u16, io::Result<()>),
     /// A backup is damaged, whatever its position says. The sender is dropped once the view shows that.
     Distrust(u16, Sender<()>),
+    /// A backup has syncs that this session does not know, so the home's memory was restored from a snapshot.
+    Outdated,
 }
 
 #[derive(Default)]
@@ -57,13 +65,20 @@ pub(super) struct Supervisor {
     placement: Placement,
     user: Option<u64>,
     peers: BTreeMap<u16, Peer>,
+    copy: Arc<Mutex<Option<LocalCopy>>>,
+    trust: Trust,
+    is_outdated: bool,
+    /// The catalog's revision when the safeguards were last read, and the time.
+    followed: Option<(u64, Instant)>,
+    checkpoints: Checkpoints,
+    scrub: Scrub,
 }
 
 impl Supervisor {
     pub(super) fn new(
         session: &Session,
         (daemon, connection): (&Path, Connection),
-        user: Option<u64>,
+        (user, trust): (Option<u64>, Trust),
     ) -> Supervisor {
         Supervisor {
             daemon: daemon.into(),
@@ -82,6 +97,12 @@ impl Supervisor {
                 .into_iter()
                 .map(|node| (node, Peer::default()))
                 .collect(),
+            copy: Arc::clone(&session.copy),
+            trust,
+            is_outdated: false,
+            followed: None,
+            checkpoints: Checkpoints::new(),
+            scrub: Scrub::default(),
         }
     }
 
@@ -105,6 +126,7 @@ impl Supervisor {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Changed => {}
+            Event::Outdated => self.is_outdated = true,
             Event::Ended(node, result) => {
                 let peer = self.peers.entry(node).or_default();
                 peer.resync_bytes += peer.link.take().map_or(0, |it| it.resync_bytes.load(SeqCst));
@@ -142,6 +164,10 @@ impl Supervisor {
         if self.root.try_exists().is_ok_and(|exists| !exists) {
             return Err("its files were deleted");
         }
+        if self.is_outdated {
+            return Err("a backup has newer data");
+        }
+        self.finish_scrub()?;
         let Placement { id, epoch, .. } = self.placement;
         // Without a daemon, nothing can be connected or committed.
         let Ok((catalog, invited)) = self
@@ -175,6 +201,8 @@ impl Supervisor {
             catalog.live.contains(node) || peer.link.is_some() || peer.is_distrusted
         });
         let current = self.current();
+        // A backup is admitted with a checkpoint, from which its next comparison starts.
+        let has_new_backup = !current.is_subset(&self.placement.in_sync);
         for (_, peer) in self.peers.iter_mut().filter(|(node, _)| current.contains(node)) {
             (peer.failures, peer.error, peer.is_distrusted) = (0, None, false);
         }
@@ -186,8 +214,105 @@ impl Supervisor {
             .filter(|(_, it)| it.failures >= MAX_FAILURES)
             .map(|(node, _)| *node)
             .collect();
-        let activity = self.activity();
-        *lock(&self.view) = View { activity, catalog, wanted: Some(wanted), admitted, failing };
+        let is_verifying = self.stream.tracking.is_some()
+            && self.track(catalog.revision, &current, has_new_backup);
+        let (activity, trust) = (self.activity(), Some(self.trust));
+        *lock(&self.view) = View {
+            activity,
+            catalog,
+            wanted: Some(wanted),
+            admitted,
+            failing,
+            trust,
+            is_verifying,
+        };
+        Ok(())
+    }
+
+    /// Follows the safeguards, makes checkpoints and starts scrubs. Returns whether a current copy is unverified.
+    fn track(&mut self, revision: u64, current: &BTreeSet<u16>, has_new_backup: bool) -> bool {
+        let Placement { id, epoch, .. } = self.placement;
+        if self
+            .followed
+            .is_none_or(|(last, time)| last != revision || time.elapsed() > SAFEGUARDS_INTERVAL)
+            && let Ok(Safeguards { min_copies, .. }) =
+                self.connection.ask(ReplicationRequest::FollowSafeguards(id, self.user))
+        {
+            self.stream
+                .update(|state| state.queues.min_backups = min_copies.saturating_sub(1).into());
+            self.followed = Some((revision, Instant::now()));
+        }
+        self.checkpoints.schedule(
+            &self.stream,
+            has_new_backup,
+            self.placement.holders == self.placement.in_sync,
+        );
+        if let Some(generation) = self.checkpoints.unrecorded(&self.stream)
+            && self
+                .connection
+                .ask::<Placement>(ReplicationRequest::Update(
+                    id,
+                    Update::SetGeneration(epoch, generation),
+                ))
+                .is_ok()
+        {
+            self.checkpoints.recorded(generation);
+        }
+        let trust = |node: &u16| {
+            let is_verified = self.peers.get(node)?.link.as_ref()?.is_verified.load(SeqCst);
+            Some((*node, if is_verified { Trust::Verified } else { Trust::CaughtUp }))
+        };
+        let backups = BTreeMap::from_iter(current.iter().filter_map(trust));
+        // A backup that is about to connect may have the deciding vote.
+        if self.stream.state().queues.backups().keys().all(|node| current.contains(node)) {
+            let events = self.events.clone();
+            let notify = move || drop(events.send(Event::Changed));
+            self.scrub.start(&self.stream, (self.trust, &backups), self.user.is_some(), notify);
+        }
+        backups.values().any(|it| *it.min(&self.trust) != Trust::Verified)
+    }
+
+    /// Acts on a scrub that has ended. The error says why the session must end.
+    fn finish_scrub(&mut self) -> Result<(), &'static str> {
+        let Some((nodes, found)) = self.scrub.finish() else { return Ok(()) };
+        // The session is being closed, and the next one compares again.
+        let Ok(mut copy) = self.copy.try_lock() else { return Ok(()) };
+        let Some((copy, tracking)) = copy.as_mut().zip(self.stream.tracking.as_ref()) else {
+            return Ok(());
+        };
+        let report = |node: u16, path: &Vec<u8>| {
+            log::warn!("/{} of {} is damaged on node {node}", path.escape_ascii(), self.placement);
+        };
+        found.home.iter().chain(&found.repaired).for_each(|path| report(self.placement.home, path));
+        if !found.home.is_empty() {
+            // The daemon withdraws an incomplete copy. A backup then takes over, and repairs this one.
+            let log = &tracking.tracker.log;
+            let withdrawn = log
+                .mark(b"", crate::dirty::regions::Region::Tree)
+                .and_then(|()| log.sync())
+                .and_then(|()| copy.update(|it| (it.is_complete, it.is_disputed) = (false, true)));
+            return Err(withdrawn.map_or(
+                "its copy is damaged, and cannot be withdrawn",
+                |()| "its copy is damaged",
+            ));
+        }
+        if copy.set_trust(Trust::Verified).is_ok() {
+            self.trust = Trust::Verified;
+        }
+        for node in nodes {
+            let peer = self.peers.entry(node).or_default();
+            if let Some(paths) = found.backups.get(&node) {
+                paths.iter().for_each(|path| report(node, path));
+                peer.is_distrusted = true;
+                self.detach(node);
+            } else if let Some(link) = &peer.link {
+                link.is_verified.store(true, SeqCst);
+                self.stream.push(Some(node), &Change::Trust(Trust::Verified));
+            }
+        }
+        if self.user.is_some() && !found.repaired.is_empty() {
+            return Err("its container may have read damaged data, which has been repaired");
+        }
         Ok(())
     }
 
@@ -230,8 +355,8 @@ impl Supervisor {
         if peer.link.is_some() || peer.retry_at.is_some_and(|time| Instant::now() < time) {
             return;
         }
-        let (link, is_trusted) =
-            (Arc::clone(peer.link.insert(Arc::default())), !peer.is_distrusted);
+        let (link, trust) =
+            (Arc::clone(peer.link.insert(Arc::default())), (self.trust, peer.is_distrusted));
         let (stream, events, daemon, Placement { id, epoch, .. }) = (
             Arc::clone(&self.stream),
             self.events.clone(),
@@ -239,10 +364,13 @@ impl Supervisor {
             self.placement.clone(),
         );
         let body = move || {
-            let connected = link.connect(&daemon, &name, (id, epoch));
-            let result = connected.and_then(|(socket, position)| {
-                link.run(&stream, node, (socket, position.filter(|_| is_trusted)), &events)
-            });
+            let checkpoints = stream.tracking.as_ref().map(|it| encode(&it.tracker.runs()));
+            let result =
+                link.connect(&daemon, &name, (id, epoch), checkpoints).and_then(|backup| {
+                    let backup =
+                        backup.ok_or_else(|| io::Error::other("it knows a newer epoch"))?;
+                    link.run(&stream, node, backup, trust, &events)
+                });
             // The session may be closed.
             let _ = events.send(Event::Ended(node, result));
         };

@@ -1,12 +1,13 @@
 //! Real folders: a file server's tree takes random operations while its backup is attached, lost and compared.
 
-use crate::apply::Applier;
-use crate::backup::{self, receive_folder};
+use crate::backup::{Receiver, receive_folder};
 use crate::change::{CHUNK, Change, Object, Target, encode};
-use crate::check::Differences;
+use crate::check::{Differences, Suspicion};
 use crate::folder::{Folder, join};
 use crate::queue::{MAX_LAG, Queues};
 use crate::stream::Stream;
+use crate::tracker::Tracker;
+use crate::tracking::Tracking;
 use dvs_fs::messages::{AttributeChanges, ClientId, Credentials, InodeId, Notice, ROOT, Time};
 use dvs_fs::tree::host::mirror::Mirror;
 use dvs_fs::tree::{Caller, FileToken, Make, Tree};
@@ -37,9 +38,11 @@ impl dvs_fs::server::Notifier for Nobody {
 }
 
 /// A tree whose writable layer or volume is mirrored.
-struct Home {
+pub(super) struct Home {
     server: FileServer,
-    stream: Arc<Stream>,
+    pub(super) stream: Arc<Stream>,
+    /// Whether it may have files with several names.
+    pub(super) has_links: bool,
     root: PathBuf,
     top: InodeId,
     open: Vec<(FileToken, InodeId)>,
@@ -47,20 +50,33 @@ struct Home {
 
 impl Home {
     fn new(folder: &Path, is_volume: bool) -> Home {
-        ["image/a/a", "image/b", "files/root", "volume"]
+        Home::tracked(folder, is_volume, true, None)
+    }
+
+    /// The mirrored folder is `files/root`.
+    pub(super) fn tracked(
+        folder: &Path,
+        is_volume: bool,
+        has_links: bool,
+        tracker: Option<Tracker>,
+    ) -> Home {
+        let (upper, volume) = if is_volume { ("upper", "files/root") } else { ("files", "volume") };
+        ["image/a/a", "image/b", &format!("{upper}/root"), volume]
             .iter()
             .for_each(|it| fs::create_dir_all(folder.join(it)).unwrap());
         fs::write(folder.join("image/c"), vec![7; 2 * CHUNK as usize]).unwrap();
         fs::write(folder.join("image/a/a/b"), "deep").unwrap();
-        fs::hard_link(folder.join("image/c"), folder.join("image/a/c")).unwrap();
+        if has_links {
+            fs::hard_link(folder.join("image/c"), folder.join("image/a/c")).unwrap();
+        }
         let (uid, gid) = dvs_sys::process::effective_ids();
         let config = TreeConfig {
             image: Image::Directory(folder.join("image")),
             layers: Vec::new(),
-            upper: folder.join("files"),
+            upper: folder.join(upper),
             kept: true,
             shares: vec![Share {
-                host: folder.join("volume"),
+                host: folder.join(volume),
                 path: "/volume".into(),
                 mode: ShareMode::ReadWrite,
             }],
@@ -70,11 +86,10 @@ impl Home {
             name_server: None,
         };
         dvs_fs::tree::host::snapshot::adopt(&config).unwrap();
-        let (root, mut layout) = (
-            folder.join(if is_volume { "volume" } else { "files/root" }),
-            LayoutOptions::default(),
-        );
-        let stream = Arc::new(Stream::new(&root, Queues::new(1, None, [].into())).unwrap());
+        let (root, mut layout) = (folder.join("files/root"), LayoutOptions::default());
+        let mut stream = Stream::new(&root, Queues::new(1, None, [].into())).unwrap();
+        stream.tracking = tracker.map(Tracking::new);
+        let stream = Arc::new(stream);
         layout.mirrors.0.push((root.clone(), stream.clone()));
         layout.stored_owners = true;
         let server = FileServer::with_options(
@@ -94,7 +109,14 @@ impl Home {
             .unwrap()
             .attributes
             .inode;
-        Home { server, stream, root, top: if is_volume { volume } else { ROOT }, open: Vec::new() }
+        Home {
+            server,
+            stream,
+            has_links,
+            root,
+            top: if is_volume { volume } else { ROOT },
+            open: Vec::new(),
+        }
     }
 
     /// A directory, a name in it, and what that means.
@@ -120,13 +142,13 @@ impl Home {
     }
 
     /// Tries one operation. Many fail, as they would for a program.
-    fn operate(&mut self, random: &mut SmallRng) -> Result<(), i32> {
+    pub(super) fn operate(&mut self, random: &mut SmallRng) -> Result<(), i32> {
         let (tree, (parent, name, inode), other) =
             (self.server.host_tree().unwrap(), self.place(random), self.place(random));
         let [file, source] = [(); 2].map(|()| self.open.choose(random).copied().ok_or(libc::EBADF));
         let (inode, offset) = (
             inode.ok_or(libc::ENOENT),
-            random.random_range(0..3 * CHUNK) << (4 * u32::from(random.random_bool(0.05))),
+            random.random_range(0..3 * CHUNK) << [4, 6, 0][random.random_range(0..40_usize).min(2)],
         );
         let (unchanged, data) =
             (AttributeChanges::default(), vec![random.random(); random.random_range(1..9000)]);
@@ -151,7 +173,7 @@ impl Home {
                     *[Make::Link(b"../a"), Make::Node(libc::S_IFIFO, 0)].choose(random).unwrap(),
                 )
                 .map(drop),
-            7..9 => tree
+            7..9 if self.has_links => tree
                 .link(&CALLER, if random.random() { inode? } else { file?.1 }, other.0, other.1)
                 .map(drop),
             9..12 => tree
@@ -207,11 +229,11 @@ impl Home {
 }
 
 /// Every path with its attributes, its content, and the first path of its inode.
-fn listing(root: &Path) -> Vec<(String, Object, String, Vec<u8>)> {
+pub(super) fn listing(root: &Path) -> Vec<(String, Object, String, Vec<u8>)> {
     let (folder, mut pending, mut inodes, mut all) =
         (Folder::open(root).unwrap(), vec![Vec::new()], HashMap::new(), Vec::new());
     while let Some(path) = pending.pop() {
-        let found = folder.inspect(&path, u64::MAX >> 1, false).unwrap();
+        let found = folder.inspect(&path, 0, false).unwrap();
         pending.extend(found.names.iter().map(|name| join(&path, name)));
         let (path, object) = (String::from_utf8(path).unwrap(), found.object.unwrap());
         let content =
@@ -228,7 +250,7 @@ fn listing(root: &Path) -> Vec<(String, Object, String, Vec<u8>)> {
 }
 
 /// In memory, because a resynchronisation ends with a sync of the whole file system.
-fn scratch() -> tempfile::TempDir {
+pub(super) fn scratch() -> tempfile::TempDir {
     let has_marks = |it: &tempfile::TempDir| {
         dvs_fs::tree::host::stored::set_owner(
             std::os::fd::AsFd::as_fd(&fs::File::open(it).unwrap()),
@@ -280,7 +302,7 @@ fn a_backup_converges_while_its_home_changes() {
                         .wait_until(|it| it.queues.in_sync().len() == it.queues.backups().len())
                         .unwrap();
                     operate(round % 2 * 80);
-                    let found = stream.compare(&[1].into(), &[]);
+                    let found = stream.compare(&[1].into(), Suspicion::Paths(&[]), false);
                     stream.update(|state| state.queues.detach(1));
                     found
                 });
@@ -335,7 +357,7 @@ fn damaged_frames_change_nothing_outside_the_copy() {
     let before = listing(&outside);
     seeds::run("damaged_frames", 1000, |seed| {
         let mut random = SmallRng::seed_from_u64(seed);
-        let mut applier = Applier::open(&root, &staging).unwrap();
+        let mut receiver = Receiver::of_folder(&root, &staging).unwrap();
         for _ in 0..30 {
             let [path, other] = [(); 2].map(|()| {
                 ["a", "a/f", "..", "../x/f", "", "a/../../x"]
@@ -367,7 +389,7 @@ fn damaged_frames_change_nothing_outside_the_copy() {
                 .get_mut(random.random_range(0..60))
                 .into_iter()
                 .for_each(|byte| *byte = random.random());
-            let _ = backup::apply(&frame, &mut applier, None);
+            let _ = receiver.apply(&frame);
         }
         assert_eq!(listing(&outside), before);
     });

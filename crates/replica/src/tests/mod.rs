@@ -1,2 +1,3 @@
+mod crashes;
 mod folders;
 mod simulation;

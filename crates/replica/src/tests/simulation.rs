@@ -78,6 +78,7 @@ struct World {
     now: i64,
     /// Fences never fire, as on a virtual machine whose clock stands still. Only epochs protect the data.
     has_broken_clocks: bool,
+    min_backups: usize,
     placements: Placements,
     live: BTreeSet<u16>,
     requests: Vec<(u16, Update)>,
@@ -92,6 +93,7 @@ impl World {
             random: SmallRng::seed_from_u64(seed),
             now: 0,
             has_broken_clocks: seed % 4 == 3,
+            min_backups: usize::from(seed % 5 == 4),
             placements: Placements::default(),
             live: [0].into(),
             requests: Vec::new(),
@@ -176,8 +178,11 @@ impl World {
             self.requests.push((node, claim));
         } else if let Some(Placement { epoch, in_sync, .. }) = self.update(node, claim) {
             self.failovers += u32::from(home != node);
+            let min_backups = self.min_backups;
             let host = self.host(node);
-            let queues = Queues::new(epoch, host.disk.position.take(), &in_sync - &[node].into());
+            let mut queues =
+                Queues::new(epoch, host.disk.position.take(), &in_sync - &[node].into());
+            queues.min_backups = min_backups;
             (host.incoming, host.home) =
                 (None, Some(Home { epoch, queues, syncs: Vec::new(), links: BTreeMap::new() }));
         }
@@ -230,7 +235,16 @@ impl World {
                 }
             }
         }
-        for (_, length) in home.syncs.extract_if(.., |(ticket, _)| home.queues.is_safe(*ticket)) {
+        for (_, length) in
+            home.syncs.extract_if(.., |(ticket, _)| home.queues.is_acknowledged(*ticket))
+        {
+            let has_it = |it: &&Host| it.disk.synced >= length;
+            let is_wiped = |node: &u16| self.hosts[usize::from(*node)].incoming != Some(home.epoch);
+            assert!(
+                self.hosts.iter().filter(has_it).count() > self.min_backups
+                    || home.queues.in_sync().iter().any(is_wiped),
+                "too few copies"
+            );
             let data = &self.hosts[usize::from(node)].disk.data[..length];
             assert!(
                 data.iter().zip(&self.acknowledged).all(|(new, old)| new == old),

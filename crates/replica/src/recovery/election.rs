@@ -1,0 +1,141 @@
+//! Chooses the copy that the others are made equal to. A pure core.
+//!
+//! Every copy in sync holds all acknowledged data, unless it was restored or damaged. One copy wins as a whole, because
+//! a mix of several could lose a file that an unsynced rename has moved.
+
+use crate::change::{Inspection, Object};
+use crate::generation::Stamp;
+use dvs_store::replicas::Trust;
+use std::cmp::Reverse;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate {
+    pub(crate) trust: Trust,
+    pub(crate) stamp: Stamp,
+    /// The places where all other copies agree on something else.
+    pub(crate) outvoted: u64,
+    /// Those of them where it lacks data, as after `fsck`.
+    pub(crate) gaps: u64,
+}
+
+/// The index of the winner. The home is first, and wins ties.
+pub(crate) fn elect(all: &[Candidate]) -> usize {
+    let settled = all.iter().map(|it| it.stamp.settled).max();
+    let newest = all.iter().map(|it| it.stamp.synced).max();
+    let is_intact = |it: &Candidate| it.trust > Trust::Rebooted;
+    let rank = |(index, it): &(usize, &Candidate)| {
+        let is_recent = Some(it.stamp.synced) >= settled;
+        (
+            is_recent,
+            Reverse(it.gaps),
+            is_intact(it),
+            it.stamp.synced,
+            Reverse((it.outvoted, *index)),
+        )
+    };
+    let certain = all.iter().position(|it| is_intact(it) && Some(it.stamp.synced) == newest);
+    certain.or(all.iter().enumerate().max_by_key(rank).map(|it| it.0)).unwrap_or(0)
+}
+
+/// What must be equal besides names and content. Hosts differ in the precision of times.
+pub(crate) fn metadata(found: &Inspection) -> Option<Object> {
+    let Object { mode, owner, size, target, xattrs, .. } = found.object.clone()?;
+    Some(Object { mode, owner, size, target, xattrs, ..Object::default() })
+}
+
+pub(crate) fn agree(left: &Inspection, right: &Inspection) -> bool {
+    left.hashes == right.hashes && metadata(left) == metadata(right)
+}
+
+/// Whether `own` is missing, shorter, or has zeros or unreadable chunks where `other` has data.
+pub(crate) fn has_gap(own: &Inspection, other: &Inspection) -> bool {
+    let size = |it: &Inspection| it.object.as_ref().map(|object| object.size);
+    let has_data = |hash: &crate::change::Hash| hash.as_ref().is_some_and(|it| !it.is_empty());
+    size(own) < size(other)
+        || own
+            .hashes
+            .iter()
+            .zip(&other.hashes)
+            .any(|(own, other)| !has_data(own) && has_data(other))
+}
+
+/// Counts what the copies have at one place.
+pub(crate) fn count(all: &mut [Candidate], found: &[Inspection]) {
+    for (index, (candidate, own)) in all.iter_mut().zip(found).enumerate() {
+        let others =
+            Vec::from_iter(found.iter().enumerate().filter(|it| it.0 != index).map(|it| it.1));
+        let votes = |version: &Inspection| others.iter().filter(|it| agree(it, version)).count();
+        if let Some(majority) =
+            others.iter().find(|it| 2 * votes(it) > others.len() && !agree(it, own))
+        {
+            candidate.outvoted += 1;
+            candidate.gaps += u64::from(has_gap(own, majority));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dvs_store::replicas::Position;
+
+    /// Each copy is its generation, its settled generation, and the size of one file.
+    fn winner(trust: [Trust; 3], copies: &[(u64, u64, Option<u64>)]) -> usize {
+        let at = |sequence| Position { epoch: 1, sequence };
+        let candidate = |(&(synced, settled, _), trust): (&(u64, u64, _), Trust)| Candidate {
+            trust,
+            stamp: Stamp { synced: at(synced), settled: at(settled) },
+            outvoted: 0,
+            gaps: 0,
+        };
+        let mut all = Vec::from_iter(copies.iter().zip(trust).map(candidate));
+        let found = copies.iter().map(|it| Inspection {
+            object: it.2.map(|size| Object { size, ..Object::default() }),
+            ..Inspection::default()
+        });
+        count(&mut all, &Vec::from_iter(found));
+        elect(&all)
+    }
+
+    #[test]
+    fn no_stale_or_damaged_copy_wins() {
+        let rebooted = [Trust::Rebooted; 3];
+        assert_eq!(winner(rebooted, &[(9, 9, Some(5)); 3]), 0, "equal copies");
+        assert_eq!(
+            winner(rebooted, &[(9, 9, None), (9, 9, Some(5)), (9, 9, Some(5))]),
+            1,
+            "a lost file"
+        );
+        assert_eq!(
+            winner(rebooted, &[(9, 9, None), (9, 9, Some(5))]),
+            1,
+            "the same with two copies"
+        );
+        assert_eq!(
+            winner(rebooted, &[(9, 9, Some(7)), (9, 9, Some(5)), (9, 9, Some(5))]),
+            1,
+            "outvoted"
+        );
+        assert_eq!(
+            winner(rebooted, &[(8, 7, Some(5)), (8, 7, Some(5)), (9, 7, Some(0))]),
+            0,
+            "ahead, but cut"
+        );
+        assert_eq!(
+            winner(rebooted, &[(3, 3, Some(5)), (3, 3, Some(5)), (9, 8, None)]),
+            2,
+            "two restored copies"
+        );
+        let intact = [Trust::Verified; 3];
+        assert_eq!(
+            winner(intact, &[(9, 7, None), (9, 7, Some(5)), (8, 7, Some(5))]),
+            0,
+            "an unsent removal"
+        );
+        assert_eq!(
+            winner(intact, &[(8, 7, Some(5)), (9, 7, Some(6))]),
+            1,
+            "a backup that is ahead"
+        );
+    }
+}
