@@ -30,6 +30,9 @@ pub(crate) struct LifeArguments {
     /// With -d and --image: keep it on this many hosts. If its home is lost, another one applies --restart.
     #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "detach")]
     pub(crate) copies: Option<u8>,
+    /// With --copies: fsync waits while fewer copies are in sync, also on its volumes [default: 1].
+    #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "copies")]
+    pub(crate) min_copies: Option<u8>,
     /// A label, for lists and filters.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub(crate) label: Vec<String>,
@@ -83,6 +86,7 @@ impl Default for LifeArguments {
             json: false,
             rm: false,
             copies: None,
+            min_copies: None,
             restart: "no".into(),
             label: Vec::new(),
             label_file: Vec::new(),
@@ -335,6 +339,7 @@ pub(crate) struct EventsArguments {
   dvs update --restart unless-stopped web
   dvs update --pids -1 web            no limit any more
   dvs update --nodes 4 build          add or remove nodes; processes migrate
+  dvs update --copies 3 db            for a replicated container and its volumes
 
 Limits take effect at once. A container that was run without -d and without any limit can get none.")]
 pub(crate) struct UpdateArguments {
@@ -356,6 +361,8 @@ pub(crate) struct UpdateArguments {
     /// Use only these nodes of the cluster; '': any.
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     pub(crate) on: Option<Vec<String>>,
+    #[command(flatten)]
+    pub(crate) copies: crate::copies::counts::CountArguments,
     #[command(flatten)]
     pub(crate) names: NamesArguments,
 }

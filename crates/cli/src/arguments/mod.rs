@@ -605,7 +605,23 @@ pub(crate) enum VolumeCommand {
         /// Keep it on this many hosts of the cluster, for one container at a time on any host.
         #[arg(long, value_name = "N", value_parser = crate::copies::count)]
         copies: Option<u8>,
+        /// With --copies: fsync waits while fewer copies are in sync [default: 1].
+        #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "copies")]
+        min_copies: Option<u8>,
         /// Their names.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// Change the number of copies of replicated volumes, also while they are in use.
+    #[command(
+        after_help = "Examples:\n  dvs volume update --copies 3 orders\n  dvs volume update --min-copies 2 orders"
+    )]
+    Update {
+        #[command(flatten)]
+        copies: crate::copies::counts::CountArguments,
+        /// Which.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]

@@ -506,12 +506,15 @@ pub(crate) fn update(arguments: &UpdateArguments) -> Result<u8, Failure> {
     let named = |on: &Vec<String>| on.iter().filter(|name| !name.is_empty()).cloned().collect();
     let size = NewSize { nodes: arguments.nodes, on: arguments.on.as_ref().map(named) };
     let (has_limits, has_size) = (limits != NewLimits::default(), size != NewSize::default());
-    if !has_limits && !has_size {
+    if !has_limits && !has_size && !arguments.copies.is_given() {
         return Err(Failure::new(
-            "nothing to change; give --cpus, --memory, --pids, --nodes, --on or --restart; see: dvs update --help",
+            "nothing to change; give --cpus, --memory, --pids, --nodes, --on, --copies, --min-copies or --restart; see: dvs update --help",
         ));
     }
     each(&arguments.names.containers, &arguments.names.list, "updated", |name| {
+        if arguments.copies.is_given() {
+            arguments.copies.update_container(name)?;
+        }
         let request = ManageRequest::Update { name: name.to_owned(), limits: limits.clone() };
         if has_limits && let Some(ManageResponse::Warnings(warnings)) = patiently(name, request)? {
             warnings.iter().for_each(|warning| print_warning(&format!("{name}: {warning}")));

@@ -19,8 +19,15 @@ pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         VolumeCommand::Ls(arguments) => list(&state, arguments).map(|()| 0),
-        VolumeCommand::Create { copies, names, list } => {
-            output::each(names, list.json, "created", |name| create(&state, name, *copies))
+        VolumeCommand::Create { copies, min_copies, names, list } => {
+            copies::counts::check(*copies, *min_copies)?;
+            output::each(names, list.json, "created", |name| {
+                create(&state, name, *copies)?;
+                copies::counts::raise_minimum(name, *min_copies)
+            })
+        }
+        VolumeCommand::Update { copies, names, list } => {
+            output::each(names, list.json, "updated", |name| copies.update_volume(name))
         }
         VolumeCommand::Rm { names, list } => {
             output::each(names, list.json, "removed", |name| remove(&state, name))

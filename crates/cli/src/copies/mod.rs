@@ -1,5 +1,6 @@
 //! `dvs copies`, and what other commands need to know of replicated containers and volumes.
 
+pub(crate) mod counts;
 pub(crate) mod status;
 pub(crate) mod volumes;
 

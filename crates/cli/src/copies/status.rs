@@ -6,15 +6,19 @@ use crate::cluster::members::{self, Daemon};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::manage::ContainerDetails;
-use dvs_api::replication::{Activity, BackupStatus, Catalog, Placement, ReplicationRequest};
+use dvs_api::replication::{
+    Activity, BackupStatus, Catalog, Placement, ReplicationRequest, Safeguards,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 /// The catalog, and what the homes report of their streams.
 #[derive(Default)]
 pub(crate) struct Overview {
     pub(crate) catalog: Catalog,
     activities: BTreeMap<u64, Activity>,
+    safeguards: BTreeMap<u64, Safeguards>,
 }
 
 /// One host's copy.
@@ -39,7 +43,15 @@ impl Overview {
         let current = rows.into_iter().filter(|(node, (id, _))| {
             catalog.get(*id).is_ok_and(|it| catalog.name_of(it.home) == *node)
         });
-        Overview { activities: current.map(|(_, row)| row).collect(), catalog }
+        // A daemon of an older release, or one that is out of contact, has none.
+        let ask = || {
+            crate::cluster::hosts::member()
+                .ok()?
+                .replication(ReplicationRequest::AllSafeguards)
+                .ok()
+        };
+        let safeguards = (!select(&catalog).is_empty()).then(ask).flatten().unwrap_or_default();
+        Overview { activities: current.map(|(_, row)| row).collect(), safeguards, catalog }
     }
 
     pub(crate) fn of(containers: &[ContainerDetails]) -> Overview {
@@ -66,6 +78,10 @@ impl Overview {
             CopyStatus { node: self.catalog.name_of(node), state, stream }
         };
         (&placement.holders | &streams.keys().copied().collect()).into_iter().map(status).collect()
+    }
+
+    fn min_copies(&self, placement: &Placement) -> u8 {
+        self.safeguards.get(&placement.id).map_or(0, |it| it.min_copies).max(1)
     }
 
     fn lag(&self, placement: &Placement) -> u64 {
@@ -111,11 +127,21 @@ impl Overview {
             "home": self.home(placement),
             "epoch": placement.epoch,
             "wanted": placement.copies,
+            "min_copies": self.min_copies(placement),
             "in_sync": self.catalog.available(placement),
             "lag_bytes": self.lag(placement),
             "nodes": Vec::from_iter(self.copies(placement).into_iter().map(copy)),
         })
     }
+}
+
+/// The folders with data that the live hosts have set aside, each with its node and its placement's id.
+fn set_aside(catalog: &Catalog) -> Vec<(String, (u64, PathBuf))> {
+    let live =
+        catalog.live.iter().filter(|_| catalog.revision > 0 && !catalog.placements.is_empty());
+    let daemons = Vec::from_iter(live.map(|node| Daemon::named(&catalog.name_of(*node))));
+    // Older releases set nothing aside, and a host that does not answer is about to show as lost.
+    members::collect(&daemons, |client| client.replication(ReplicationRequest::SetAside)).0
 }
 
 /// `dvs copies ls`.
@@ -128,8 +154,27 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
             "this host is out of contact with the cluster, so this is the last known state; see: dvs cluster status",
         );
     }
+    let set_aside = set_aside(&overview.catalog);
     if arguments.json {
-        return output::print_json(&placements.iter().map(|it| overview.json(it)).collect());
+        let row = |placement: &&Placement| {
+            let (mut row, own) =
+                (overview.json(placement), set_aside.iter().filter(|it| it.1.0 == placement.id));
+            row["set_aside"] = own
+                .map(|(node, (_, path))| json!({ "node": node, "path": path.to_string_lossy() }))
+                .collect();
+            row
+        };
+        return output::print_json(&placements.iter().map(row).collect());
+    }
+    for (node, (id, path)) in &set_aside {
+        let owner = overview
+            .catalog
+            .get(*id)
+            .map_or("a removed container or volume".into(), ToString::to_string);
+        print_warning(&format!(
+            "the copies of {owner} differed, and node {node} has set aside its version in {}; look at it there, then delete that folder",
+            path.display()
+        ));
     }
     let mut table = Table::new(&["NAME", "STATE", "HOME", "EPOCH", "IN SYNC", "LAG", "COPIES"]);
     for placement in placements {
@@ -138,6 +183,14 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
             stream.error.iter().for_each(|why| {
                 print_warning(&format!("the copy of {placement} on node {node}: {why}"));
             });
+        }
+        if (1..overview.min_copies(placement).into())
+            .contains(&overview.catalog.available(placement))
+        {
+            print_warning(&format!(
+                "fsync on {placement} waits, because it has fewer than {} copies in sync; bring a host back, or lower --min-copies",
+                overview.min_copies(placement)
+            ));
         }
         let describe = |it: CopyStatus| {
             if it.state == "in sync" { it.node } else { format!("{} ({})", it.node, it.state) }

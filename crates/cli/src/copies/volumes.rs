@@ -50,6 +50,7 @@ pub(crate) fn attach(options: &mut ContainerOptions) -> Result<(), Failure> {
             (None, Some(copies)) => create(name, copies)?,
             (None, None) => continue,
         };
+        super::counts::raise_minimum(name, settings.min_copies)?;
         settings.replicated_volumes.insert(share.host.clone(), id);
     }
     if settings.replicated_volumes.is_empty() {

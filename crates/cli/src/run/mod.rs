@@ -307,7 +307,9 @@ pub(crate) fn options(
         stored.complete(arguments, (&mut options, &mut settings), &mut program)?;
     }
     settings.copies = arguments.life.copies.filter(|copies| *copies > 1);
+    settings.min_copies = arguments.life.min_copies.filter(|copies| *copies > 1);
     crate::copies::check_room(settings.copies)?;
+    crate::copies::counts::check(settings.copies, settings.min_copies)?;
     // A program on a second node would end with that node.
     if settings.copies.is_some()
         && arguments.nodes.is_none()

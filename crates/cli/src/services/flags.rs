@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use std::sync::LazyLock;
 
 /// Flags that a service replaces with its own, or that tie a container to one host or command.
-const EXCLUDED: &str = "name detach detach-keys json quiet rm restart copies on hosts ssh-only layer label-file \
+const EXCLUDED: &str = "name detach detach-keys json quiet rm restart copies min-copies on hosts ssh-only layer label-file \
     publish-everywhere stats clock-offset home";
 /// The spellings of `docker service`.
 const ALIASES: [(&str, &str); 3] =
