@@ -33,6 +33,21 @@ fn a_rootless_redis_outlives_the_drain_of_each_host() {
 }
 
 #[test]
+fn no_restored_or_damaged_copy_wins() {
+    scenario(&["../failover/damage"]);
+}
+
+#[test]
+fn no_command_or_port_costs_the_last_copy() {
+    scenario(&["../failover/retiring"]);
+}
+
+#[test]
+fn a_failed_or_hung_disk_causes_a_failover() {
+    scenario(&["../failover/hung-disk"]);
+}
+
+#[test]
 fn postgres_loses_no_commit() {
     scenario(&["../failover/postgres"]);
 }
