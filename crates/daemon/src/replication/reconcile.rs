@@ -100,7 +100,13 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
     };
     let needs_work = || {
         catalog.available(placement) > placement.copies.into()
-            || !choose_backups(placement, &catalog.live, None, |_| 0).is_subset(&placement.in_sync)
+            || !choose_backups(
+                &host.without_vacated(catalog, placement),
+                &catalog.live,
+                None,
+                |_| 0,
+            )
+            .is_subset(&placement.in_sync)
     };
     let trust = || replicas::trust(&replicas::folder(state, placement.id));
     let needs_scrub = || {

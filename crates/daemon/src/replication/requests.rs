@@ -146,9 +146,7 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
         Request::Verify(id) => {
             Response::replication(&host.replication.slot(id).needs_scrub.store(true, SeqCst))
         }
-        Request::Vacate(id, node) => {
-            Response::replication(&begin(id).map(|_operation| host.replace_copy(id, node))??)
-        }
+        Request::Vacate(id, node) => Response::replication(&host.replace_copy(id, node)?),
         Request::SetCopies(id, counts) => Response::replication(&host.set_copies(id, counts)?),
         Request::SetAside => {
             Response::replication(&dvs_store::replicas::set_aside(&host.config().state))

@@ -6,10 +6,10 @@ use dvs_api::replication::{Catalog, Kind, Placement, ReplicationRequest};
 use dvs_api::sync::lock;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// How long no other host may accept a copy before the move fails.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// A move fails when no other host has been receiving the copy for this long in all.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const INTERVAL: Duration = Duration::from_millis(50);
 
 impl Host {
@@ -32,12 +32,18 @@ impl Host {
     }
 
     fn move_copy_away(self: &Arc<Self>, id: u64) -> Result<(), Failure> {
+        // A container that starts elsewhere may take the home at any step.
         if let Ok(placement) = self.own_placement(id) {
-            self.move_idle_home(&placement)?;
+            self.move_idle_home(&placement)
+                .or_else(|why| self.own_placement(id).map_or(Ok(()), |_| Err(why)))?;
         }
-        let catalog = self.fresh_catalog()?;
-        let Ok(placement) = catalog.get(id) else { return Ok(()) };
-        if self.has_safeguards() && !placement.is_orphaned {
+        let mut asked = None;
+        while let catalog = self.fresh_catalog()?
+            && let Ok(placement) = catalog.get(id)
+            && asked.replace(placement.home) != Some(placement.home)
+            && self.has_safeguards()
+            && !placement.is_orphaned
+        {
             let home = self.connect_to(&catalog.name_of(placement.home))?;
             home.replication::<()>(ReplicationRequest::Vacate(id, self.node()))?;
         }
@@ -97,31 +103,36 @@ impl Host {
         }
     }
 
-    /// On the home: replaces a host's copy, if there is room for that, and waits until it is no longer in sync.
+    /// On the home: has the session replace a host's copy, if there is room for that. Returns when the copy is no
+    /// longer in sync, or the home has moved.
     pub(super) fn replace_copy(self: &Arc<Self>, id: u64, node: u16) -> Result<(), Failure> {
-        let (slot, mut session, mut progressed) = (self.replication.slot(id), None, Instant::now());
+        let slot = self.replication.slot(id);
+        let _one_at_a_time = lock(&slot.vacating);
         *lock(&slot.vacated) = Some(node);
+        let replaced = self.await_replacement(id, node);
+        lock(&slot.vacated).take();
+        replaced
+    }
+
+    fn await_replacement(self: &Arc<Self>, id: u64, node: u16) -> Result<(), Failure> {
+        let mut idle = Duration::ZERO;
+        self.fresh_catalog()?;
         while !self.is_stopping() {
             let catalog = self.replication.catalog();
             let placement = catalog.get(id)?;
-            if !placement.in_sync.contains(&node)
-                || self.hosts_without(&catalog, placement, node).is_none()
-            {
-                session.iter().for_each(dvs_replica::session::Session::flush);
+            let is_pending = placement.home == self.node() && placement.in_sync.contains(&node);
+            if !is_pending || self.hosts_without(&catalog, placement, node).is_none() {
                 return Ok(());
             }
-            if session.is_none() && self.user_of(id).is_none() {
-                session = Some(self.open_session(id)?);
+            let mut new = self.replication.slot(id).activity().unwrap_or_default().backups;
+            new.retain(|other, _| !placement.in_sync.contains(other));
+            // The sum also ends a series of attempts that each fail, as on a full disk.
+            if !new.values().any(|it| it.is_resyncing || it.error.is_none()) {
+                idle += INTERVAL;
             }
-            let backups = slot.activity().unwrap_or_default().backups;
-            let mut new = backups.iter().filter(|(other, _)| !placement.in_sync.contains(other));
-            if new.any(|(_, it)| {
-                it.error.is_none() || it.is_resyncing && it.resync_bytes > 0 && it.lag_bytes > 0
-            }) {
-                progressed = Instant::now();
-            } else if progressed.elapsed() > PROGRESS_TIMEOUT {
+            if idle > IDLE_TIMEOUT {
                 let why =
-                    backups.into_values().find_map(|it| it.error).unwrap_or("none answers".into());
+                    new.into_values().find_map(|it| it.error).unwrap_or("none answers".into());
                 return Err(Failure::new(format!("no other host accepts its copy: {why}")));
             }
             std::thread::sleep(INTERVAL);

@@ -28,6 +28,8 @@ pub(crate) struct Slot {
     pub(super) invited: Mutex<Option<u16>>,
     /// A host whose copy is to be replaced.
     pub(super) vacated: Mutex<Option<u16>>,
+    /// Held while `vacated` is set. It is no operation, because a container may start meanwhile.
+    pub(super) vacating: Mutex<()>,
     /// The last run whose session has read the safeguards.
     pub(super) safeguarded: Mutex<Option<u64>>,
     /// This daemon has compared its copy's generation with the cluster's.
@@ -46,7 +48,6 @@ pub(crate) struct Operation(Arc<Slot>);
 impl Drop for Operation {
     fn drop(&mut self) {
         lock(&self.0.invited).take();
-        lock(&self.0.vacated).take();
         *lock(&self.0.is_busy) = false;
         self.0.freed.notify_all();
     }

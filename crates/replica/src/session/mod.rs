@@ -91,7 +91,10 @@ impl Session {
             connection.ask(ReplicationRequest::Safeguards(current.id))?;
         match &safeguards {
             Some(safeguards) => reject_if_stale(&mut copy, safeguards).map(drop),
-            None => copy.forget_history(),
+            // Below level 3, the backups are compared whole unless their positions are equal.
+            None => copy
+                .forget_history()
+                .and_then(|()| copy.set_trust(copy.trust().max(Trust::CaughtUp))),
         }
         .map_err(failed)?;
         if !copy.description().is_complete {
