@@ -4,16 +4,19 @@ use crate::Bench;
 use crate::figures::{Compare, Report};
 use crate::scenario::{self, Figure};
 
-pub(crate) const PARTS: [&str; 4] = ["database", "files", "loss", "move"];
-const FIGURES: [Figure; 10] = [
+pub(crate) const PARTS: [&str; 5] = ["database", "files", "loss", "move", RECOVERY];
+/// This part needs hosts with their own disks, so `recovery.sh` runs it.
+const RECOVERY: &str = "recovery";
+const FIGURES: [Figure; 11] = [
     ("1", "pgbench, time for each transaction, 1 client", "µs", Some("2 x")),
     ("8", "pgbench, time for each transaction, 8 clients", "µs", Some("2 x")),
     ("select", "pgbench --select-only, 8 clients", "µs", Some("1 x")),
-    ("write", "write and sync 512 MiB", "ms", None),
+    ("write", "write and sync 512 MiB", "ms", Some("2.5 x")),
     ("read", "read it in a new container", "ms", Some("1 x")),
     ("memory", "peak memory of the shim behind a backup at 100 Mbit/s", "MB", None),
     ("loss", "from the silent loss of a home to the next HTTP answer", "ms", Some("5 s")),
     ("leader loss", "the same when the home also leads the cluster", "ms", Some("5 s")),
+    (RECOVERY, "from booting all hosts after a power cut to a sync on three copies", "ms", None),
     ("small move", "freeze of an empty redis whose home moves", "ms", None),
     ("large move", "the same with 256 MB of keys", "ms", None),
 ];
@@ -24,7 +27,16 @@ pub(crate) fn measure(
     rounds: u32,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let parts = if parts.is_empty() { PARTS.join(" ") } else { parts.join(" ") };
-    let rows = scenario::run(bench, "failover", &[rounds.to_string(), parts], report)?;
+    let wanted =
+        PARTS.into_iter().filter(|it| parts.is_empty() || parts.iter().any(|part| part == it));
+    let (recovery, others): (Vec<&str>, Vec<&str>) = wanted.partition(|it| *it == RECOVERY);
+    let mut rows = String::new();
+    if !others.is_empty() {
+        rows += &scenario::run(bench, "failover", &[rounds.to_string(), others.join(" ")], report)?;
+    }
+    if !recovery.is_empty() {
+        rows +=
+            &scenario::run(bench, RECOVERY, &[rounds.to_string(), "10000 100000".into()], report)?;
+    }
     scenario::tabulate(&rows, &FIGURES, "dvs, copies: 3", Compare::Ratio, report)
 }
