@@ -16,7 +16,7 @@ use dvs_cluster::membership::{self, DEFAULT_PORT};
 use dvs_daemon::spawn;
 use dvs_store::folders::Folders;
 use std::io::Read;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 /// Most bytes of a file with a token.
@@ -169,7 +169,19 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
     folders.prepare()?;
     let name = arguments.name.as_deref();
     let identity = membership::join(&store, &token, at.transpose()?, name, listen, advertise)?;
-    let info = spawn::start_member(&folders, &identity, arguments.clock_offset.unwrap_or(0))?;
+    let start = |identity: &Identity| {
+        spawn::start_member(&folders, identity, arguments.clock_offset.unwrap_or(0))
+    };
+    let info = match start(&identity) {
+        // Another node of this machine has taken the default port since the join found it free.
+        Err(_) if listen.is_none() && TcpListener::bind(identity.listen).is_err() => {
+            let mut identity = identity;
+            identity.listen.set_port(0);
+            identity.save(&store)?;
+            start(&identity)?
+        }
+        started => started?,
+    };
     await_voters();
     print_nodes(&[info], &arguments.list)?;
     Ok(0)

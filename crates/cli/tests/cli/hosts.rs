@@ -66,6 +66,31 @@ fn programs_run_on_other_hosts_and_files_are_at_home() {
 }
 
 #[test]
+fn a_joining_node_takes_the_default_port_if_it_is_free() {
+    needs_hosts!();
+    let world = World::new();
+    let net = Net::new(&world, 2);
+    net.output(1, &["node", "start", "--listen", &Net::address(1)]).good();
+    let token = net.output(1, &["node", "token", "--uses", "3"]).good().trim().to_owned();
+    // Three nodes share the second host, and two of them compete for the port.
+    let on_second = |number: u16, words: &[&str]| {
+        let mut command = net.dvs(2, words);
+        command.env("DVS_RUN_DIR", net.run_folder(number));
+        command.env("DVS_STATE_DIR", net.state_folder(number));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let join = |number| on_second(number, &["node", "join", "--json", "--token", &token]);
+    let has_default = |joining| wait(joining).json()[0]["address"] == "10.77.0.2:7117";
+    assert_eq!([2, 3].map(join).map(has_default).iter().filter(|it| **it).count(), 1);
+    assert!(!has_default(join(4)));
+    all_linked(&net, &[1], &["n1", "n2", "n3", "n4"]);
+    for number in [3, 4] {
+        wait(on_second(number, &["node", "stop", "--all"])).good();
+    }
+    net.end();
+}
+
+#[test]
 fn cut_cables_lose_nothing() {
     needs_hosts!();
     let world = World::new();

@@ -1,5 +1,6 @@
 //! Making a cluster, and joining one: both are done by the command, before the daemon starts.
 
+use super::DEFAULT_PORT;
 use super::core::{Member, Refusal, Registrar, Roster};
 use super::store::{Identity, Office, Store};
 use super::token::Token;
@@ -8,7 +9,7 @@ use dvs_api::protocol::Failure;
 use dvs_dvk::NodeId;
 use dvs_dvk::tls::{AskError, Authority, AuthorityError, CERTIFICATE_LIFE, NodeKey, ask, secret};
 use serde::{Deserialize, Serialize};
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
 /// Version of the question and its answer.
 const VERSION: u16 = 1;
@@ -135,7 +136,7 @@ pub fn join(
     let address = at.unwrap_or(token.address);
     let listen = match listen {
         Some(listen) => listen,
-        None => SocketAddr::new(own_address(address)?, 0),
+        None => default_listen(own_address(address)?),
     };
     let advertise = reachable(listen, advertise)?;
     let key = NodeKey::generate().map_err(no_key)?;
@@ -200,8 +201,14 @@ pub(super) fn reachable(
     Ok(advertise)
 }
 
+/// The default port if it is free, and otherwise one that the system chooses.
+fn default_listen(ip: IpAddr) -> SocketAddr {
+    let is_free = TcpListener::bind((ip, DEFAULT_PORT)).is_ok();
+    SocketAddr::new(ip, if is_free { DEFAULT_PORT } else { 0 })
+}
+
 /// The own address that packets to another one come from. Nothing is sent.
-fn own_address(to: SocketAddr) -> Result<std::net::IpAddr, Failure> {
+fn own_address(to: SocketAddr) -> Result<IpAddr, Failure> {
     let any: SocketAddr = if to.is_ipv4() { ([0; 4], 0).into() } else { ([0_u16; 8], 0).into() };
     let found = UdpSocket::bind(any).and_then(|socket| {
         socket.connect(to)?;
