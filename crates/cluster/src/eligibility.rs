@@ -80,6 +80,13 @@ impl Standings {
         }
     }
 
+    /// The link to a node has ended. Its standing may change before the same incarnation is linked again.
+    pub fn expire(&self, node: u16) {
+        if let Some((incarnation, _)) = lock(&self.others).get_mut(&node) {
+            *incarnation = 0;
+        }
+    }
+
     /// Drains or resumes this node, persistently.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Mutually authenticated TLS connections between daemons, through the port of their DVK links.
 //!
-//! A DVK link that was given up stays down until one side restarts. Consensus must resume after a partition of any
-//! length, so these connections carry no session and are simply made again.
+//! A DVK link takes seconds to return after a partition, and with an older release it needs a restart. Consensus must
+//! resume at once, so these connections carry no session and are simply made again.
 
 use crate::multiplex::{self, Call, MAX_PENDING, Reply, Stream};
 use dvs_api::sync::lock;

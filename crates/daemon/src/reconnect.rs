@@ -38,7 +38,8 @@ pub(crate) fn with_all(host: &Arc<Host>) {
     });
 }
 
-/// The link to a daemon has ended. If that lives on, one of the two has to begin a new life, as soon as it is idle.
+/// The link to a daemon has ended. If that still runs, the link is renewed. With an older release, one of the two
+/// has to restart as soon as it is idle.
 pub(crate) fn with(host: &Arc<Host>, node: u16) {
     let name = host.name_of(node);
     aside(host, move |host| {

@@ -1,8 +1,7 @@
 //! Making the connections to a peer, and making them again when they are cut.
 
-use crate::core::frame::{Frame, Kind};
 use crate::core::hello::HelloError;
-use crate::core::link::{Goodbye, LinkError};
+use crate::core::link::LinkError;
 use crate::error::ConnectError;
 use crate::ids::{Lane, NodeId};
 use crate::listen::{HANDSHAKE, Reader, foreign_user, prepare, read};
@@ -282,13 +281,14 @@ impl Dialer {
         match greeted {
             Ok(()) => _ = self.note_session(),
             Err(error) => {
-                if let LinkError::Hello(HelloError::Ended { .. }) = error {
-                    let frame = Frame::control(Kind::Goodbye, Goodbye::Ended as u8, 0, Vec::new());
+                if let Some(frame) = error.goodbye() {
                     stream.last_word(&frame.encode());
                 }
                 stream.shutdown();
                 self.peer.closed(shared, lane, connection);
                 return match error {
+                    // The peer raises its epoch now.
+                    LinkError::Hello(HelloError::SessionEnded { .. }) => Ok(()),
                     LinkError::Hello(error) => {
                         Err(ConnectError::Handshake { node: self.peer.id(), error })
                     }

@@ -3,7 +3,7 @@
 use crate::attach::daemon::relief::Relief;
 use crate::batch;
 use crate::core::frame::{Decoder, Frame, Kind};
-use crate::core::hello::{Hello, HelloError};
+use crate::core::hello::Hello;
 use crate::core::link::{Goodbye, LinkError};
 use crate::core::strangers::MAX_UNKNOWN;
 use crate::deliver;
@@ -288,8 +288,7 @@ fn greet(shared: &Arc<Shared>, stream: Stream) -> Result<Greeted, String> {
     stream.set_read_timeout(None).map_err(failed)?;
     let connection = shared.connection_number();
     if let Err(error) = peer.accepted(shared, connection, &hello, &stream) {
-        if let LinkError::Hello(HelloError::Ended { .. }) = error {
-            let frame = Frame::control(Kind::Goodbye, Goodbye::Ended as u8, 0, Vec::new());
+        if let Some(frame) = error.goodbye() {
             stream.last_word(&frame.encode());
         }
         return Err(format!("connection of node {}: {error}", hello.node));

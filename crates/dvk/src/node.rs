@@ -6,7 +6,7 @@ use crate::core::Map;
 use crate::core::exchange::{Command, Exchange, ExchangeStatistics, Key, Met, is_passed_answer};
 use crate::core::frame::Frame;
 use crate::core::life::is_process;
-use crate::core::link::{DownReason, LaneStatistics, LinkConfig};
+use crate::core::link::{DownReason, LaneStatistics, Link, LinkConfig};
 use crate::core::strangers::Strangers;
 use crate::dc::{Dc, DcShared};
 use crate::deliver::{self, Handler, Task, Waiter, Work};
@@ -125,7 +125,7 @@ pub enum NodeEvent {
         /// Its life.
         incarnation: u64,
     },
-    /// It ended for good.
+    /// It ended: for good, unless both nodes [renew sessions](Node::renew_sessions).
     NodeDown {
         /// The node.
         node: NodeId,
@@ -170,6 +170,7 @@ pub(crate) struct Shared {
     tasks: Mutex<Option<Sender<Task>>>,
     observers: Mutex<Vec<Observer>>,
     pub(crate) closed: AtomicBool,
+    renews_sessions: AtomicBool,
     next_connection: AtomicU64,
     threads: Mutex<Vec<JoinHandle<()>>>,
     pub(crate) listeners: Mutex<Vec<listen::Listener>>,
@@ -219,6 +220,7 @@ impl Node {
             tasks: Mutex::new(Some(tasks)),
             observers: Mutex::default(),
             closed: AtomicBool::new(false),
+            renews_sessions: AtomicBool::new(false),
             next_connection: AtomicU64::new(1),
             threads: Mutex::default(),
             listeners: Mutex::default(),
@@ -252,6 +254,17 @@ impl Node {
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.shared().config.incarnation
+    }
+
+    /// Lets a peer that has timed out [connect](Node::connect) again in the same incarnation, if it allows that too.
+    /// Call this before the first link is made.
+    ///
+    /// The old session still ends: its calls fail, its messages are dropped, and the peer's names and grants here are
+    /// void. The new one begins after the [observers](Node::on_peer) on both nodes have seen that. An observer can
+    /// prevent it with [`Node::give_up`]. The peer's addresses become valid again, so this does not suit nodes that
+    /// share a container's servers or move endpoints.
+    pub fn renew_sessions(&self) {
+        self.shared().renews_sessions.store(true, Ordering::Release);
     }
 
     /// Takes connections of other nodes at a unix socket. A socket that nobody listens at any more
@@ -497,7 +510,9 @@ impl Shared {
         if peers.len() >= MAX_PEERS {
             return Err(ConnectError::TooManyPeers);
         }
-        let peer = Peer::new(self.link_config(range), id);
+        let link = Link::new(self.link_config(range), id);
+        let renews = self.renews_sessions.load(Ordering::Acquire);
+        let peer = Peer::new(if renews { link.renewable() } else { link }, id);
         peers.insert(id, Arc::clone(&peer));
         Ok(peer)
     }

@@ -14,11 +14,9 @@ use crate::core::frame::{Frame, Kind};
 use crate::core::hello::Hello;
 use crate::core::hello::PACKS;
 use crate::core::lane::Packet;
-use crate::core::link::{
-    DownReason, LaneStatistics, Link, LinkConfig, LinkError, Output, Received,
-};
+use crate::core::link::{DownReason, LaneStatistics, Link, LinkError, Output, Received};
 use crate::core::packed::{self, Pace};
-use crate::deliver::{self, Waiter};
+use crate::deliver::{self, Task, Waiter};
 use crate::ids::{Lane, NodeId, Place};
 use crate::lead::Turn;
 use crate::node::{NodeEvent, Shared};
@@ -148,9 +146,9 @@ struct After {
 }
 
 impl Peer {
-    pub(crate) fn new(config: LinkConfig, id: NodeId) -> Arc<Self> {
+    pub(crate) fn new(link: Link, id: NodeId) -> Arc<Self> {
         let state = State {
-            link: Link::new(config, id),
+            link,
             streams: Default::default(),
             writing: Default::default(),
             dialing: false,
@@ -515,6 +513,7 @@ impl Peer {
                     drop(exchange);
                     after.gone.push(incarnation);
                     shared.emit(NodeEvent::NodeDown { node: self.id, incarnation, reason });
+                    self.renew_after_observers(shared, incarnation);
                 }
                 Output::Write(lane) => {
                     if !std::mem::replace(&mut state.writing[lane.index()], true) {
@@ -530,6 +529,16 @@ impl Peer {
                 }
             }
         }
+    }
+
+    /// The observers run on the task thread, so no frame of a new session overtakes their cleanup.
+    fn renew_after_observers(&self, shared: &Arc<Shared>, incarnation: u64) {
+        let (own, node) = (Weak::clone(&self.own), Arc::downgrade(shared));
+        shared.later(Task::Run(Box::new(move || {
+            if let Some((own, shared)) = own.upgrade().zip(node.upgrade()) {
+                own.lock().link.renew(incarnation, shared.now());
+            }
+        })));
     }
 
     fn finish(&self, shared: &Arc<Shared>, after: After) {

@@ -4,10 +4,10 @@
 use crate::mover::{Movers, OWN, Step};
 use crate::world::{Actor, ActorId, Context, Event, MILLISECOND, StreamId, Time};
 use dvs_dvk::core::exchange::{Command, Exchange, Key, Rejected, Submission};
-use dvs_dvk::core::frame::{Decoder, Frame, Kind};
+use dvs_dvk::core::frame::{Decoder, Frame};
 use dvs_dvk::core::hello::{Hello, HelloError};
 use dvs_dvk::core::inbox::Taken;
-use dvs_dvk::core::link::{DownReason, Goodbye, Link, LinkConfig, LinkError, Output};
+use dvs_dvk::core::link::{DownReason, Link, LinkConfig, LinkError, Output};
 use dvs_dvk::{Address, CallError, DcId, Lane, NodeId};
 use std::collections::BTreeMap;
 
@@ -17,6 +17,8 @@ pub const TICK: Time = 20 * MILLISECOND;
 const AGAIN: Time = 5 * MILLISECOND;
 /// One that has brought nothing for so long is made anew.
 pub const STALE: Time = 400 * MILLISECOND;
+/// A dialer closes a connection whose handshake is not answered in this time, as the runtime does.
+const HANDSHAKE: Time = 2 * STALE;
 /// The container of the endpoints.
 pub const DC: DcId = DcId(1);
 /// Another one on the same nodes.
@@ -121,6 +123,8 @@ struct Connection {
     /// Set once it belongs to a link.
     attached: Option<(NodeId, Lane)>,
     decoder: Decoder,
+    /// When it was dialed, until the first frame arrives.
+    unanswered_since: Option<Time>,
 }
 
 /// The cores of one life of a node.
@@ -139,6 +143,7 @@ pub struct Core {
     events: Vec<(NodeId, u64, Option<DownReason>)>,
     peers: u16,
     reconnect: Time,
+    is_renewable: bool,
 }
 
 /// A node as an actor. Its number is that of its actor, plus one.
@@ -168,8 +173,16 @@ impl<A> DvkNode<A> {
             events: Vec::new(),
             peers,
             reconnect,
+            is_renewable: false,
         };
         DvkNode { core, application }
+    }
+
+    /// Makes its links [renewable](Link::renewable), as those of a daemon are.
+    #[must_use]
+    pub fn renewable(mut self) -> Self {
+        self.core.is_renewable = true;
+        self
     }
 }
 
@@ -201,7 +214,10 @@ impl Core {
 
     fn link_or_new(&mut self, peer: NodeId) -> &mut Link {
         let config = self.config();
-        self.links.entry(peer).or_insert_with(|| Link::new(config, peer))
+        self.links.entry(peer).or_insert_with(|| {
+            let link = Link::new(config, peer);
+            if self.is_renewable { link.renewable() } else { link }
+        })
     }
 
     fn dial(&mut self, peer: NodeId, lane: Lane, context: &mut Context<'_, ()>) {
@@ -210,7 +226,13 @@ impl Core {
         let actor = usize::from(peer.0) - 1;
         let stream = context.open(actor);
         let ours = Some((peer, lane));
-        let connection = Connection { actor, ours, attached: None, decoder: Decoder::default() };
+        let connection = Connection {
+            actor,
+            ours,
+            attached: None,
+            decoder: Decoder::default(),
+            unanswered_since: Some(context.now),
+        };
         self.connections.insert(stream, connection);
     }
 
@@ -223,8 +245,13 @@ impl Core {
             let outputs = self.link_or_new(peer).connected(lane, stream, context.now);
             self.apply(peer, outputs, context);
         } else {
-            let connection =
-                Connection { actor, ours: None, attached: None, decoder: Decoder::default() };
+            let connection = Connection {
+                actor,
+                ours: None,
+                attached: None,
+                decoder: Decoder::default(),
+                unanswered_since: None,
+            };
             self.connections.insert(stream, connection);
         }
     }
@@ -235,15 +262,14 @@ impl Core {
             let Some(connection) = self.connections.get_mut(&stream) else { return };
             let frame = connection.decoder.next(&mut input).expect("frames of our own making");
             let Some(frame) = frame else { return };
+            connection.unanswered_since = None;
             let attached = connection.attached;
             let result = match attached {
                 Some((peer, lane)) => self.frame(peer, lane, stream, frame, context),
                 None => self.greeting(stream, &frame, context),
             };
             if let Err(error) = result {
-                if matches!(error, LinkError::Hello(HelloError::Ended { .. })) {
-                    let farewell =
-                        Frame::control(Kind::Goodbye, Goodbye::Ended as u8, 0, Vec::new());
+                if let Some(farewell) = error.goodbye() {
                     context.write(stream, farewell.encode());
                 }
                 assert!(
@@ -251,7 +277,11 @@ impl Core {
                     "node {}: {error}",
                     self.id
                 );
-                context.close(stream);
+                // A close here discards what is in flight, unlike TCP's. The dialer needs this goodbye, and closes.
+                let is_reset = matches!(error, LinkError::Hello(HelloError::SessionEnded { .. }));
+                if !is_reset || attached.is_some() {
+                    context.close(stream);
+                }
                 return;
             }
         }
@@ -338,6 +368,15 @@ impl Core {
 
     fn tick(&mut self, context: &mut Context<'_, ()>) {
         self.exchange.tick(context.now, &mut self.commands);
+        for (stream, connection) in &mut self.connections {
+            if connection
+                .unanswered_since
+                .take_if(|since| context.now - *since >= HANDSHAKE)
+                .is_some()
+            {
+                context.close(*stream);
+            }
+        }
         let peers: Vec<NodeId> = self.links.keys().copied().collect();
         for peer in peers {
             let outputs = self.link_or_new(peer).tick(context.now);
@@ -359,6 +398,9 @@ impl<A: Application> DvkNode<A> {
             for (peer, life, down) in events {
                 let mut port = Port { node: &mut self.core, context };
                 self.application.peer(peer, life, down, &mut port);
+                if down.is_some() {
+                    self.core.link_or_new(peer).renew(life, context.now);
+                }
             }
             for command in commands {
                 self.carry_out(command, context);

@@ -153,7 +153,7 @@ impl Host {
 
     /// Another node has given this life up, so there can be no link to it any more: the daemon
     /// begins a new life as soon as nothing runs on it. On the side of a partition that lost its lease, it has its
-    /// guard restart it, which its containers survive.
+    /// guard restart it, which its containers survive. After a mere timeout, only an older release does this.
     pub(crate) fn life_is_over(&self) {
         let has_lapsed = lock(&self.coordinator).as_ref().is_some_and(|it| it.has_lapsed());
         if has_lapsed

@@ -261,9 +261,21 @@ impl Host {
         Answer::Left(statistics)
     }
 
+    /// Whether this process serves a container that may span a node, which then must not return in the same
+    /// incarnation. A permanent daemon does that only if the node was linked while the container started.
+    fn shares_container_with(&self, node: u16) -> bool {
+        let mut homes = self.running().into_iter().filter_map(Served::here);
+        homes.any(|home| home.has_member(node)) || !lock(&self.parts).is_empty()
+    }
+
     /// A node is gone: containers at home here go on without it, parts of its containers end.
     pub(super) fn node_lost(self: &Arc<Self>, node: u16, incarnation: u64) {
         self.neighbourhood.node_lost(node);
+        self.standings.expire(node);
+        if self.duty.is_none() && self.config.session.is_none() && self.shares_container_with(node)
+        {
+            self.dvk.give_up(node);
+        }
         // The links of a shim end with every container.
         let level = if self.duty.is_some() { log::Level::Debug } else { log::Level::Warn };
         log::log!(level, "node {node} is gone");

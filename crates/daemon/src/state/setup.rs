@@ -47,6 +47,10 @@ impl Host {
     /// Makes that of a daemon, and listens for other daemons.
     pub(crate) fn make(config: DaemonConfig) -> Result<Arc<Host>, Failure> {
         let dvk = Node::new(link_config(&config, new_incarnation()));
+        // Containers that span permanent nodes have the links of their shims, which are never renewed.
+        if config.session.is_none() {
+            dvk.renew_sessions();
+        }
         let mut host = Host::plain(config, dvk, Machine::look())?;
         let (config, dvk) = (&host.config, &host.dvk);
         dvk.listen(link_socket(&config.folder))

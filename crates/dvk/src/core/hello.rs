@@ -12,6 +12,10 @@ pub const PROTOCOL: u16 = 2;
 pub const FEATURES: u64 = PACKS;
 /// Blocks may be packed: [`super::packed`].
 pub const PACKS: u64 = 1;
+/// The sender starts a new session with an incarnation that it has lost: [`super::link::Link::renewable`].
+pub const RENEWS: u64 = 2;
+/// The upper half of a handshake's features holds the sender's epoch. Older releases ignore those bits.
+pub(crate) const EPOCH_SHIFT: u32 = 32;
 /// Most bytes of a proof of identity.
 pub const MAX_PROOF: usize = 128;
 
@@ -22,7 +26,7 @@ pub struct Hello {
     pub magic: [u8; 4],
     /// [`PROTOCOL`].
     pub protocol: u16,
-    /// [`FEATURES`].
+    /// [`FEATURES`], optionally [`RENEWS`], and [`Hello::epoch`].
     pub features: u64,
     /// The cluster that the node belongs to.
     pub cluster: [u8; 16],
@@ -87,9 +91,21 @@ pub enum HelloError {
     /// Two ends claim the same node number.
     #[error("the other side has our own node number {0}")]
     Ourselves(NodeId),
+    /// The other side continues a session that has ended. It may start a new one.
+    #[error("the session with node {node} has ended; it must start a new one")]
+    SessionEnded {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 impl Hello {
+    /// Grows whenever the sender discards a session with the receiver without restarting.
+    #[must_use]
+    pub fn epoch(&self) -> u32 {
+        (self.features >> EPOCH_SHIFT) as u32
+    }
+
     /// As a frame.
     #[must_use]
     pub fn frame(&self) -> Frame {

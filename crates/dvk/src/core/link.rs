@@ -3,9 +3,13 @@
 //! A session joins one life of the one node with one life of the other. It survives cuts of its
 //! connections. It ends for good when the peer restarts, leaves, is silent or away too long, or
 //! breaks the rules; a life that was given up can never come back, so that no node can act for two.
+//!
+//! Two [renewable](Link::renewable) ends are the exception: after a timeout, the same incarnations may start a new,
+//! empty session. Each end then raises its *epoch*, so that a handshake of the old session is never taken for the new
+//! one. Nothing of the old session is delivered, and both ends report its end first.
 
 use super::frame::{Frame, Kind};
-use super::hello::{FEATURES, Hello, HelloError, MAGIC, PROTOCOL};
+use super::hello::{EPOCH_SHIFT, FEATURES, Hello, HelloError, MAGIC, PROTOCOL, RENEWS};
 use super::lane::{Accepted, Lane as LaneState, LaneError, Packet};
 use crate::ids::{Lane, NodeId};
 use std::sync::Arc;
@@ -22,6 +26,8 @@ pub enum Goodbye {
     Protocol = 3,
     /// The other side's certificate is revoked.
     Revoked = 4,
+    /// It has discarded the session, and accepts a new one. Sent only between renewable ends.
+    Reset = 5,
 }
 
 /// Constant properties of the own end.
@@ -69,6 +75,8 @@ pub enum DownReason {
     Closed,
     /// The user of the own node gave it up.
     Asked,
+    /// It has discarded the session, and accepts a new one.
+    Reset,
 }
 
 /// What the runtime has to do.
@@ -120,6 +128,19 @@ pub enum LinkError {
     Superseded,
 }
 
+impl LinkError {
+    /// The frame that tells the peer why its handshake is refused, if it has to act on that.
+    #[must_use]
+    pub fn goodbye(&self) -> Option<Frame> {
+        let reason = match self {
+            LinkError::Hello(HelloError::Ended { .. }) => Goodbye::Ended,
+            LinkError::Hello(HelloError::SessionEnded { .. }) => Goodbye::Reset,
+            _ => return None,
+        };
+        Some(Frame::control(Kind::Goodbye, reason as u8, 0, Vec::new()))
+    }
+}
+
 /// Figures of a lane.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LaneStatistics {
@@ -149,8 +170,10 @@ pub struct LaneStatistics {
 enum State {
     /// No session; lives up to this one are over (0: none was there).
     Away { ended: u64 },
-    /// A session with this life.
-    Up { incarnation: u64 },
+    /// A session with this life. `is_discarded`: the peer has shown a later epoch, so the next tick ends it.
+    Up { incarnation: u64, epoch: u32, is_discarded: bool },
+    /// The session with this epoch has ended. A later epoch is accepted once [`Link::renew`] has made it `is_ready`.
+    Lost { incarnation: u64, epoch: u32, is_ready: bool },
 }
 
 /// State machine of the link to one node.
@@ -160,6 +183,10 @@ pub struct Link {
     peer: NodeId,
     state: State,
     features: u64,
+    /// The features of this end.
+    offered: u64,
+    /// See [`Hello::epoch`].
+    epoch: u32,
     lanes: [LaneState; Lane::ALL.len()],
 }
 
@@ -172,7 +199,25 @@ impl Link {
             peer,
             state: State::Away { ended: 0 },
             features: 0,
+            offered: FEATURES,
+            epoch: 0,
             lanes: Default::default(),
+        }
+    }
+
+    /// Allows a new session with an incarnation that has timed out, if the peer allows that too.
+    #[must_use]
+    pub fn renewable(self) -> Self {
+        Link { offered: self.offered | RENEWS, ..self }
+    }
+
+    /// The user has handled the end of the session with an incarnation. Only then can the next one begin.
+    pub fn renew(&mut self, ended: u64, now: u64) {
+        if let State::Lost { incarnation, is_ready, .. } = &mut self.state
+            && *incarnation == ended
+        {
+            *is_ready = true;
+            self.forget_connections(now);
         }
     }
 
@@ -180,8 +225,8 @@ impl Link {
     #[must_use]
     pub fn incarnation(&self) -> Option<u64> {
         match self.state {
-            State::Up { incarnation } => Some(incarnation),
-            State::Away { .. } => None,
+            State::Up { incarnation, .. } => Some(incarnation),
+            State::Away { .. } | State::Lost { .. } => None,
         }
     }
 
@@ -271,7 +316,14 @@ impl Link {
         now: u64,
     ) -> Result<Received, LinkError> {
         if frame.header.kind == Kind::Goodbye {
+            if frame.header.status == Goodbye::Reset as u8 && self.incarnation().is_none() {
+                // The peer had a session with this epoch, whose handshake never arrived here.
+                self.epoch = self.epoch.saturating_add(1);
+                self.forget_connections(now);
+                return Err(LinkError::Superseded);
+            }
             let (reason, error) = match frame.header.status {
+                status if status == Goodbye::Reset as u8 => (DownReason::Reset, None),
                 status if status == Goodbye::Ended as u8 => {
                     (DownReason::GivenUp, Some(HelloError::Ended { node: self.config.node }))
                 }
@@ -349,8 +401,9 @@ impl Link {
 
     /// Time goes on.
     pub fn tick(&mut self, now: u64) -> Vec<Output> {
-        if self.incarnation().is_none() {
-            return Vec::new();
+        let State::Up { is_discarded, .. } = self.state else { return Vec::new() };
+        if is_discarded {
+            return self.down(DownReason::Reset, now);
         }
         let LinkConfig { heartbeat, stale, silence, reconnect, .. } = self.config;
         let mut outputs = Vec::new();
@@ -397,6 +450,11 @@ impl Link {
 
     /// Ends the session, for example because a failure detector elsewhere says so.
     pub fn give_up(&mut self, reason: DownReason, now: u64) -> Vec<Output> {
+        if let State::Lost { incarnation, .. } = self.state
+            && !self.may_renew(reason)
+        {
+            self.state = State::Away { ended: incarnation };
+        }
         self.down(reason, now)
     }
 
@@ -433,7 +491,7 @@ impl Link {
         let hello = Hello {
             magic: MAGIC,
             protocol: PROTOCOL,
-            features: FEATURES,
+            features: self.offered | u64::from(self.epoch) << EPOCH_SHIFT,
             cluster: self.config.cluster,
             node: self.config.node,
             incarnation: self.config.incarnation,
@@ -447,23 +505,51 @@ impl Link {
         before.map(|connection| Output::Close { lane, connection }).into_iter().collect()
     }
 
-    fn check_life(&self, hello: &Hello) -> Result<(), HelloError> {
-        let over = match self.state {
-            State::Away { ended } => hello.incarnation <= ended,
-            State::Up { incarnation } => hello.incarnation < incarnation,
-        };
-        if over { Err(HelloError::Ended { node: self.peer }) } else { Ok(()) }
+    fn check_life(&mut self, hello: &Hello) -> Result<(), LinkError> {
+        let node = self.peer;
+        let (State::Away { ended: known }
+        | State::Up { incarnation: known, .. }
+        | State::Lost { incarnation: known, .. }) = self.state;
+        match &mut self.state {
+            _ if hello.incarnation > known => Ok(()),
+            _ if hello.incarnation < known => Err(HelloError::Ended { node }.into()),
+            State::Away { .. } => Err(HelloError::Ended { node }.into()),
+            State::Up { epoch, .. } if hello.epoch() == *epoch => Ok(()),
+            State::Up { epoch, is_discarded, .. } => {
+                *is_discarded |= hello.epoch() > *epoch;
+                Err(LinkError::Superseded)
+            }
+            State::Lost { epoch, .. } if hello.epoch() <= *epoch => {
+                Err(HelloError::SessionEnded { node }.into())
+            }
+            State::Lost { is_ready: true, .. } => Ok(()),
+            State::Lost { .. } => Err(LinkError::Superseded),
+        }
+    }
+
+    fn may_renew(&self, reason: DownReason) -> bool {
+        use DownReason::{Cut, Overrun, Reset, Silent};
+        self.features & RENEWS != 0 && matches!(reason, Cut | Silent | Overrun | Reset)
+    }
+
+    /// Without a session: voids the connections, whose handshakes may name an earlier epoch of this end.
+    fn forget_connections(&mut self, now: u64) {
+        self.lanes = Lane::ALL.map(|_| LaneState::new(now));
     }
 
     /// The peer's handshake, already checked.
     fn greeted(&mut self, lane: Lane, hello: &Hello, now: u64) -> Result<Vec<Output>, LinkError> {
         let mut outputs = Vec::new();
-        self.features = hello.features & FEATURES;
+        self.features = hello.features & self.offered;
         if self.incarnation().is_some_and(|incarnation| incarnation != hello.incarnation) {
             outputs.extend(self.session_ends(DownReason::Restarted, lane, now));
         }
         if self.incarnation().is_none() {
-            self.state = State::Up { incarnation: hello.incarnation };
+            self.state = State::Up {
+                incarnation: hello.incarnation,
+                epoch: hello.epoch(),
+                is_discarded: false,
+            };
             outputs.push(Output::Up { incarnation: hello.incarnation });
             // The time between two sessions does not count against the lanes of this one.
             self.lanes.iter_mut().for_each(|lane| lane.lost_since = Some(now));
@@ -477,15 +563,21 @@ impl Link {
     }
 
     fn down(&mut self, reason: DownReason, now: u64) -> Vec<Output> {
-        let State::Up { incarnation } = self.state else { return Vec::new() };
+        let State::Up { incarnation, epoch, .. } = self.state else { return Vec::new() };
         let mut outputs = vec![Output::Down { incarnation, reason }];
         let tell = match reason {
-            DownReason::Left | DownReason::GivenUp | DownReason::Closed => None,
+            DownReason::Left | DownReason::GivenUp | DownReason::Closed | DownReason::Reset => None,
+            _ if self.may_renew(reason) => Some(Goodbye::Reset),
             DownReason::Protocol => Some(Goodbye::Protocol),
             DownReason::Revoked => Some(Goodbye::Revoked),
             _ => Some(Goodbye::Ended),
         };
-        self.state = State::Away { ended: incarnation };
+        self.state = if self.may_renew(reason) {
+            self.epoch = self.epoch.saturating_add(1);
+            State::Lost { incarnation, epoch, is_ready: false }
+        } else {
+            State::Away { ended: incarnation }
+        };
         for lane in Lane::ALL {
             let old = std::mem::replace(self.lane_mut(lane), LaneState::new(now));
             let Some(connection) = old.connection else { continue };
@@ -503,7 +595,7 @@ impl Link {
 
     /// Like `down`, but the connection of `keep` lives on in the next session.
     fn session_ends(&mut self, reason: DownReason, keep: Lane, now: u64) -> Vec<Output> {
-        let State::Up { incarnation } = self.state else { return Vec::new() };
+        let State::Up { incarnation, .. } = self.state else { return Vec::new() };
         let mut outputs = vec![Output::Down { incarnation, reason }];
         self.state = State::Away { ended: incarnation };
         for lane in Lane::ALL {

@@ -155,6 +155,49 @@ fn an_ended_life_is_refused_and_told_and_the_next_one_is_welcome() {
     assert_eq!(one.incarnation(), Some(2));
 }
 
+/// The handshake of a new connection that a link makes.
+fn dial(link: &mut Link, connection: u64) -> super::hello::Hello {
+    link.connected(Lane::Small, connection, 200);
+    super::hello::Hello::parse(&written(link, Lane::Small, 200).remove(0)).unwrap()
+}
+
+#[test]
+fn a_new_session_waits_until_both_ends_have_handled_the_end_of_the_old_one() {
+    let (mut one, mut two) = (link(1, 1, 2).renewable(), link(2, 1, 1).renewable());
+    join(&mut one, &mut two, Lane::Small, 1, 0);
+    two.send(Lane::Small, post(1)).unwrap();
+    assert!(one.tick(100).contains(&Output::Down { incarnation: 1, reason: DownReason::Silent }));
+    one.renew(1, 100);
+    assert_eq!(two.accepted(2, &dial(&mut one, 2), 200), Err(LinkError::Superseded));
+    assert!(two.tick(1).contains(&Output::Down { incarnation: 1, reason: DownReason::Reset }));
+    assert_eq!(two.accepted(3, &dial(&mut one, 3), 200), Err(LinkError::Superseded));
+    two.renew(1, 200);
+    join(&mut one, &mut two, Lane::Small, 4, 200);
+    two.send(Lane::Small, post(2)).unwrap();
+    assert_eq!(carry(&mut two, &mut one, Lane::Small, 4, 201), [2]);
+}
+
+#[test]
+fn a_session_is_not_renewed_unless_both_ends_allow_it() {
+    for (renews, is_final) in [([true, false], false), ([false, true], false), ([true, true], true)]
+    {
+        let [mut one, mut two] = [(1, 2), (2, 1)].map(|(node, peer)| {
+            let link = link(node, 1, peer);
+            if renews[usize::from(node) - 1] { link.renewable() } else { link }
+        });
+        join(&mut one, &mut two, Lane::Small, 1, 0);
+        for link in [&mut one, &mut two] {
+            link.tick(100);
+            link.renew(1, 100);
+        }
+        if is_final {
+            one.give_up(DownReason::Asked, 100);
+        }
+        let ended = LinkError::Hello(HelloError::Ended { node: NodeId(2) });
+        assert_eq!(one.accepted(2, &dial(&mut two, 2), 200), Err(ended));
+    }
+}
+
 #[test]
 fn a_farewell_goes_to_the_connection_that_it_is_meant_for() {
     let (mut one, _) = session();

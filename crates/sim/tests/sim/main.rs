@@ -6,3 +6,4 @@ mod links;
 mod moving;
 mod names;
 mod pm;
+mod renewal;

@@ -1,6 +1,6 @@
 //! Membership, the choice of voters, verdicts on silent hosts, recovery and upgrades.
 
-use crate::hosts::{all_linked, needs_hosts};
+use crate::hosts::{all_linked, daemon, needs_hosts};
 use crate::world::net::{self, Net};
 use crate::world::{World, eventually, finish, read_until, wait};
 use serde_json::Value;
@@ -112,14 +112,15 @@ fn consensus_resumes_after_a_partition_that_ends_the_links() {
     let net = Net::new(&world, 3);
     net.cluster();
     net.await_voters(&[1, 2, 3]);
-    // A container keeps this daemon from restarting. The idle ones do restart.
     net.ok(3, "run -d --name job -w /tmp --nodes 1 -- sleep 600");
+    let daemons = [1, 2, 3].map(|host| daemon(&net, host));
     net.cable(3, "down");
     net.ok(1, "kv put colour blue");
     std::thread::sleep(Duration::from_secs(30));
     net.cable(3, "up");
     all_linked(&net, &[1, 2], &["n1", "n2", "n3"]);
     net.await_voters(&[1, 2, 3]);
+    assert_eq!([1, 2, 3].map(|host| daemon(&net, host)), daemons, "no daemon restarts");
     net.crash(1);
     assert_eq!([net.ok(3, "kv get colour"), net.ok(2, "exec n3/job hostname")], ["blue", "job"]);
     net.end();

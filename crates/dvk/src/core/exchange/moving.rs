@@ -122,6 +122,13 @@ impl Moves {
         self.over.get(&place.node).is_some_and(|over| ends_with(place.incarnation, *over))
     }
 
+    /// A renewable link may have a new session with an incarnation that was over. Earlier ones stay over.
+    pub(super) fn has_returned(&mut self, place: Place) {
+        if let Some(over) = self.over.get_mut(&place.node).filter(|it| **it == place.incarnation) {
+            *over = over.saturating_sub(1);
+        }
+    }
+
     /// Where the endpoint with a number was made, if that was not here.
     pub(super) fn birthplace(&self, key: Key) -> Option<Place> {
         if self.born.is_empty() && self.left.is_empty() {

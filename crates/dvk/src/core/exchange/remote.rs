@@ -173,6 +173,7 @@ impl<W> Exchange<W> {
     /// A session with a life of a node began.
     pub fn peer_up(&mut self, node: NodeId, incarnation: u64) {
         self.peers.insert(node, incarnation);
+        self.moves.has_returned(Place { node, incarnation });
     }
 
     /// The session with a life of a node ended, or an attached process did: calls to it fail, nothing
