@@ -136,6 +136,17 @@ impl Client {
             other => Err(self.unexpected(&other)),
         }
     }
+
+    /// Asks for the pairs of live hosts that cannot talk to each other, by node number.
+    ///
+    /// # Errors
+    /// The daemon does not answer, or predates this request. It then closes the connection.
+    pub fn broken_links(&self) -> Result<Vec<(u16, u16)>, Failure> {
+        match self.ask(&Request::BrokenLinks)? {
+            Response::BrokenLinks(pairs) => Ok(pairs),
+            other => Err(self.unexpected(&other)),
+        }
+    }
 }
 
 /// Appends a frame to a buffer.

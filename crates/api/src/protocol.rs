@@ -149,6 +149,8 @@ pub enum Request {
     Service(crate::service::ServiceRequest),
     /// The compatibility levels of the cluster and its hosts. Answer: `Levels`.
     Levels,
+    /// The pairs of live hosts that cannot talk to each other. Answer: `BrokenLinks`.
+    BrokenLinks,
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -217,6 +219,8 @@ pub enum Response {
     Template(crate::service::Template),
     /// To `Levels`.
     Levels(crate::level::Levels),
+    /// Pairs of node numbers, the lower one first.
+    BrokenLinks(Vec<(u16, u16)>),
 }
 
 /// Another daemon of the cluster.

@@ -17,7 +17,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the leader, the voters, the compatibility level and each host's lease.
+    /// Show the leader, the voters, the compatibility level, each host's lease and broken links.
     #[command(
         after_help = "Examples:\n  dvs cluster status\n  dvs cluster status --json\n\nExit code 1: no leader answers."
     )]
@@ -77,7 +77,7 @@ pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
         client.be_patient()?;
         client.consensus(request, file).and_then(|_| settled(&client))
     };
-    let (status, list) = match command {
+    let (mut status, list) = match command {
         ClusterCommand::Status(list) => (client.consensus(ConsensusRequest::Status, None)?, list),
         ClusterCommand::Update { lost_after, list } => {
             let request =
@@ -105,17 +105,39 @@ pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
             (reseed(ConsensusRequest::Recover { force }, None)?, list)
         }
     };
-    status.warnings.iter().for_each(|warning| print_warning(warning));
     let levels = client.levels().unwrap_or_else(|_| {
         print_warning("this host's daemon is older than the command and reports no levels; upgrade it: dvs node restart --all");
         Levels::default()
     });
+    // An older daemon does not know them, which the JSON shows as null.
+    let broken = client.broken_links().ok().map(|pairs| named(&status, &pairs));
+    status.warnings.extend(broken.iter().flatten().map(|[one, other]| {
+        format!(
+            "nodes {one} and {other} cannot talk to each other; check the network and the firewall between their addresses (dvs node ls)"
+        )
+    }));
+    status.warnings.iter().for_each(|warning| print_warning(warning));
     if list.json {
-        output::print_json(&as_json(&status, &levels))
+        output::print_json(&as_json(&status, &levels, broken.as_deref()))
     } else {
         print(&status, &levels)
     }?;
     Ok(u8::from(status.log.is_none()))
+}
+
+/// The names of pairs of hosts. Hosts that the status does not know, or calls lost, are left out.
+fn named(status: &Status, pairs: &[(u16, u16)]) -> Vec<[String; 2]> {
+    let name = |node| {
+        Some(
+            status
+                .hosts
+                .iter()
+                .find(|host| host.node == node && state(host) != "lost")?
+                .name
+                .clone(),
+        )
+    };
+    pairs.iter().filter_map(|&(one, other)| Some([name(one)?, name(other)?])).collect()
 }
 
 /// Waits briefly until this host has a lease and the cluster has the right number of voters.
@@ -202,7 +224,7 @@ fn print(status: &Status, levels: &Levels) -> Result<(), Failure> {
     output::print_line(&format!("The cluster is at level {level}.{hint}"))
 }
 
-fn as_json(status: &Status, levels: &Levels) -> Value {
+fn as_json(status: &Status, levels: &Levels, broken_links: Option<&[[String; 2]]>) -> Value {
     let host = |host: &HostStatus| {
         let epoch = host.lease.map(|lease| lease.epoch);
         json!({ "node": host.name, "id": host.node, "role": host.role.word(), "state": state(host), "epoch": epoch, "level": levels.hosts.get(&host.node) })
@@ -218,6 +240,7 @@ fn as_json(status: &Status, levels: &Levels) -> Value {
         "key_bytes": log.map(|log| log.bytes),
         "lost_after_seconds": log.map(|log| log.lost_after.as_secs_f64()),
         "lease_seconds": status.lease.as_secs_f64(),
+        "broken_links": broken_links,
         "warnings": status.warnings,
     })
 }

@@ -106,6 +106,7 @@ impl Coordinator {
                 .as_ref()
                 .map_or(0, |membership| membership.signed_version()),
             level: Level::supported(),
+            unlinked: Some(self.unlinked_members()),
         };
         let sent = clock::boot();
         let reply = timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?;

@@ -14,7 +14,7 @@ use dvs_consensus::voters::{self, Health, Step};
 use dvs_consensus::{Proposal, RequestId, encode, node_of};
 use dvs_dvk::coordination::protocol::{Reply, Request};
 use dvs_dvk::coordination::{Error, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout_at};
@@ -31,6 +31,8 @@ pub(super) struct Leadership {
     health: BTreeMap<u16, Health>,
     /// The highest level of each host, from its heartbeats.
     pub(super) levels: BTreeMap<u16, Level>,
+    /// When each host last listed the members that it has no DVK link to, and that list.
+    pub(super) unlinked: BTreeMap<u16, (Instant, BTreeSet<u16>)>,
     unreachable: BTreeMap<u16, Instant>,
     pub(super) reconciler: dvs_service::reconciler::Reconciler,
 }
@@ -147,9 +149,8 @@ impl Coordinator {
                 return Some(encode(&(renewal, local.state().level)));
             }
             Call::Status => {
-                return Some(encode(
-                    &self.leader_status(local, local.replica.read_barrier().await?),
-                ));
+                let term = local.replica.read_barrier().await?;
+                return Some(encode(&(self.leader_status(local, term), local.broken_links(term)?)));
             }
             Call::Export => {
                 return local.replica.read_barrier().await.map(|_| local.state().encode());
@@ -197,6 +198,7 @@ impl Coordinator {
         {
             let mut leadership = local.leadership(term)?;
             leadership.timers.renew(Holder::Host { node, epoch }).then_some(())?;
+            leadership.unlinked.extend(heartbeat.unlinked.map(|it| (node, (Instant::now(), it))));
             if heartbeat.generation == local.replica.store().generation() {
                 leadership
                     .health

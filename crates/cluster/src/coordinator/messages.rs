@@ -24,21 +24,26 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Encodes the envelope, followed by the level of the host that reports or joins.
+    /// Encodes the envelope, followed by the level of the host that reports or joins, and by a heartbeat's
+    /// unlinked members.
     pub(super) fn encode(&self) -> Vec<u8> {
         match &self.call {
-            Call::Heartbeat(Heartbeat { level, .. })
-            | Call::Members(MemberChange::Admit(Question { level, .. })) => encode(&(self, level)),
+            Call::Heartbeat(Heartbeat { level, unlinked, .. }) => encode(&(self, level, unlinked)),
+            Call::Members(MemberChange::Admit(Question { level, .. })) => encode(&(self, level)),
             _ => encode(self),
         }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Envelope> {
-        let (mut envelope, sent) = decode_with_level::<Envelope>(bytes)?;
-        if let Call::Heartbeat(Heartbeat { level, .. })
-        | Call::Members(MemberChange::Admit(Question { level, .. })) = &mut envelope.call
-        {
-            *level = sent;
+        let (mut envelope, rest) = postcard::take_from_bytes::<Envelope>(bytes).ok()?;
+        let (level, rest) = postcard::take_from_bytes(rest).unwrap_or((Level::BASE, &[]));
+        match &mut envelope.call {
+            Call::Heartbeat(heartbeat) => {
+                heartbeat.level = level;
+                heartbeat.unlinked = postcard::from_bytes(rest).unwrap_or_default();
+            }
+            Call::Members(MemberChange::Admit(question)) => question.level = level,
+            _ => {}
         }
         Some(envelope)
     }
@@ -63,7 +68,7 @@ pub(super) enum Call {
     Members(MemberChange),
     DropSpace(Space),
     SetLostAfter(Duration),
-    /// Result: `Status`.
+    /// Result: `Status`, followed by the pairs of hosts whose link is down.
     Status,
     /// Result: `State`.
     Export,
@@ -112,6 +117,9 @@ pub(super) struct Heartbeat {
     /// The sender's highest level; see [`Envelope::encode`].
     #[serde(skip)]
     pub(super) level: Level,
+    /// The members that the sender has no DVK link to; `None` from an older release.
+    #[serde(skip)]
+    pub(super) unlinked: Option<BTreeSet<u16>>,
 }
 
 /// A roster and the authority's signature.

@@ -7,6 +7,7 @@ mod forward;
 mod heartbeat;
 mod leader;
 mod levels;
+mod links;
 mod members;
 mod messages;
 mod placements;
@@ -24,7 +25,7 @@ use dvs_api::sync::lock;
 use dvs_consensus::transport::Transport;
 use dvs_consensus::{Machine, Replica, decode};
 use dvs_dvk::Node;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
@@ -78,6 +79,8 @@ pub struct Coordinator {
     lease: Mutex<heartbeat::OwnLease>,
     /// The cluster's level, from the last heartbeat's reply.
     level: watch::Sender<Option<Level>>,
+    /// When the DVK link to a member was first seen without a connection.
+    unlinked_since: Mutex<BTreeMap<u16, std::time::Instant>>,
 }
 
 /// This host's replica.
@@ -171,6 +174,7 @@ impl Coordinator {
             session: Mutex::new(forward::Session::new()),
             lease: Mutex::default(),
             level: watch::Sender::default(),
+            unlinked_since: Mutex::default(),
         });
         if let Some(membership) = &coordinator.membership {
             let weak = Arc::downgrade(&coordinator);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const LOST_AFTER: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(3600);
 /// How long a status waits for a leader: longer than one election.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// The leader's status, or this host's last knowledge if no leader answers.

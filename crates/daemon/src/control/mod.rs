@@ -350,6 +350,9 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
         Request::Image(request) => crate::images::forward(host, &request).map(Response::Image),
         Request::Service(request) => return crate::services::answer(host, request),
         Request::Levels => host.coordinator().map(|it| Response::Levels(it.levels())),
+        Request::BrokenLinks => {
+            host.coordinator().and_then(|it| it.broken_links()).map(Response::BrokenLinks)
+        }
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
         Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),

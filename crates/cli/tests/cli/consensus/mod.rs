@@ -4,6 +4,7 @@ mod commands;
 mod histories;
 mod levels;
 mod members;
+mod partitions;
 mod services;
 mod storage;
 

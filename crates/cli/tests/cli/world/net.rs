@@ -104,6 +104,12 @@ impl<'a> Net<'a> {
         self.in_hub(&["ip", "link", "set", &format!("h{number}"), state]);
     }
 
+    /// Drops what a host sends to another one (`replace`), or delivers it again (`del`). The sender gets no error.
+    pub fn black_hole(&self, from: u16, to: u16, change: &str) {
+        let entry = [&Net::address(to), "lladdr", "02:00:00:00:00:01", "dev", "eth0"];
+        run(self.on(from, "ip").args(["neighbour", change]).args(entry));
+    }
+
     /// Kills all processes of a host; its kernel still answers.
     pub fn kill_all(&self, number: u16) {
         let holder = self.hosts[usize::from(number) - 1].pid();
