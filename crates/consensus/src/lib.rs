@@ -6,12 +6,14 @@
 #![forbid(unsafe_code)]
 
 mod machine;
+mod marks;
 pub mod multiplex;
 mod network;
 mod replica;
 mod store;
 pub mod transport;
 pub mod voters;
+mod witness;
 
 pub use machine::{Machine, Proposal, RequestId};
 pub use replica::{Replica, View};
@@ -27,7 +29,7 @@ openraft::declare_raft_types!(
 
 /// Identifies one copy of the log: a random number, with the node's number in the low 16 bits.
 ///
-/// A host that loses its log returns under a new id, so it cannot vote with amnesia.
+/// A host whose log is lost or went back returns under a new id, so it cannot vote with amnesia.
 pub type ReplicaId = u64;
 
 /// The node that holds a replica.

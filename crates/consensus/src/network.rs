@@ -1,9 +1,12 @@
-//! Raft's messages over the [`Transport`].
+//! Raft's messages over the [`Transport`](crate::transport::Transport). A [`Report`] follows each request and reply.
 
 use crate::machine::{StateMachine, described};
-use crate::transport::{Channel, Transport, within};
+use crate::marks::Report;
+use crate::transport::{Channel, within};
+use crate::witness::Witness;
 use crate::{ReplicaId, Types, decode, encode, node_of};
 use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -27,6 +30,19 @@ enum Message {
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, #[serde(with = "serde_bytes")] Vec<u8>),
+    /// Only exchanges reports, with whichever replica the host runs. Sent to hosts that have reported before.
+    Compare,
+}
+
+/// The request that exchanges reports.
+pub(crate) fn comparison(report: &Report) -> Vec<u8> {
+    encode(&(ReplicaId::default(), Message::Compare, report))
+}
+
+/// Decodes a message and the report after it.
+fn with_report<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, Option<Report>)> {
+    let (message, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
+    Ok((message, (!rest.is_empty()).then(|| decode(rest)).transpose()?))
 }
 
 /// [`AppendError`], encodable.
@@ -58,13 +74,26 @@ impl From<Rejection> for AppendError<Types> {
     }
 }
 
-/// Answers a message; `None` if it is for an earlier replica of this host, or the replica has stopped.
-pub(crate) async fn answer(raft: &Raft<Types, StateMachine>, request: &[u8]) -> Option<Vec<u8>> {
-    let (target, message): (ReplicaId, Message) = decode(request).ok()?;
-    if target != *raft.node_id() {
-        return None;
+/// Answers a message; `None` if it is for an earlier replica of this host, the replica has stopped, or either
+/// replica is outdated.
+pub(crate) async fn answer(
+    raft: &Raft<Types, StateMachine>,
+    witness: &Witness,
+    request: &[u8],
+) -> Option<Vec<u8>> {
+    let ((target, message), report) = with_report::<(ReplicaId, Message)>(request).ok()?;
+    let sender = report.as_ref().map(Report::node);
+    let is_accepted = witness.accepts(report);
+    if !matches!(message, Message::Compare) {
+        (is_accepted && target == *raft.node_id()).then_some(())?;
+        witness.activation().await?;
     }
-    Some(match message {
+    let mut reply = match message {
+        Message::Compare => Vec::new(),
+        Message::Append(entries) if overwrites_applied(raft, &entries) => {
+            witness.set_outdated();
+            return None;
+        }
         Message::Append(entries) => {
             encode(&raft.append_entries(entries).await.ok()?.map_err(Rejection::from))
         }
@@ -73,22 +102,35 @@ pub(crate) async fn answer(raft: &Raft<Types, StateMachine>, request: &[u8]) -> 
         Message::Snapshot(vote, bytes) => {
             encode(&raft.install_full_snapshot(vote, described(bytes).ok()?).await.ok()?)
         }
-    })
+    };
+    reply.extend(sender.iter().flat_map(|node| encode(&witness.report(*node))));
+    (!witness.is_outdated()).then_some(reply)
 }
 
-pub(crate) struct Network(pub(crate) Arc<Transport>);
+/// Whether a leader has a later term at an index that this replica has applied. Only a vote with amnesia can elect such
+/// a leader. openraft would take the entries for equal, and the two states would differ for good.
+fn overwrites_applied(
+    raft: &Raft<Types, StateMachine>,
+    request: &AppendEntriesRequest<Types>,
+) -> bool {
+    let Some(applied) = raft.metrics().borrow_watched().last_applied else { return false };
+    let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|it| &it.log_id));
+    ids.any(|id| id.index <= applied.index && id.leader_id.term > applied.leader_id.term)
+}
+
+pub(crate) struct Network(pub(crate) Arc<Witness>);
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Remote;
 
     async fn new_client(&mut self, target: ReplicaId, _: &EmptyNode) -> Remote {
-        Remote { transport: Arc::clone(&self.0), target }
+        Remote { witness: Arc::clone(&self.0), target }
     }
 }
 
 /// Another replica.
 pub(crate) struct Remote {
-    transport: Arc<Transport>,
+    witness: Arc<Witness>,
     target: ReplicaId,
 }
 
@@ -98,10 +140,16 @@ impl Remote {
             Message::Snapshot(..) => (Channel::Snapshot, SNAPSHOT_TIMEOUT),
             _ => (Channel::Raft, TIMEOUT),
         };
-        let request = encode(&(self.target, message));
-        let reply =
-            within(limit, self.transport.call(node_of(self.target), channel, request)).await;
-        reply.and_then(|reply| decode(&reply)).map_err(|error: io::Error| Unreachable::new(&error))
+        let (witness, node) = (&self.witness, node_of(self.target));
+        let outdated = || io::Error::other("one of the two logs is outdated");
+        let call = async {
+            witness.activation().await.ok_or_else(outdated)?;
+            let request = encode(&(self.target, message, witness.report(node)));
+            let (reply, report) =
+                with_report(&witness.transport.call(node, channel, request).await?)?;
+            witness.accepts(report).then_some(reply).ok_or_else(outdated)
+        };
+        within(limit, call).await.map_err(|error| Unreachable::new(&error))
     }
 }
 

@@ -6,6 +6,7 @@ use crate::machine::StateMachine;
 use crate::network::{self, Network, SNAPSHOT_TIMEOUT};
 use crate::transport::Transport;
 use crate::voters::Step;
+use crate::witness::Witness;
 use crate::{Machine, Proposal, ReplicaId, RequestId, Store, Types};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
@@ -45,6 +46,7 @@ pub struct Replica {
     raft: Raft<Types, StateMachine>,
     machine: StateMachine,
     store: Store,
+    witness: Arc<Witness>,
 }
 
 impl Replica {
@@ -65,7 +67,8 @@ impl Replica {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 128,
             install_snapshot_timeout: SNAPSHOT_TIMEOUT.as_secs() * 1000,
-            // redb rolls back a last commit that is damaged. The leader then sends those entries again.
+            // The witness keeps an outdated replica away. One that it misses, as of an older release, must not stop
+            // the leader.
             allow_log_reversion: Some(true),
             backoff: Some("50ms ...200ms".into()),
             ..Config::default()
@@ -73,19 +76,24 @@ impl Replica {
         Box::pin(async move {
             let config = Arc::new(config.validate().map_err(io::Error::other)?);
             let machine = StateMachine::open(store.clone(), machine).await?;
+            let witness = Witness::new(store.clone(), transport);
             let raft = Raft::new(
                 store.replica(),
                 config,
-                Network(transport),
+                Network(Arc::clone(&witness)),
                 store.clone(),
                 machine.clone(),
             )
             .await;
-            Ok(Replica { raft: raft.map_err(io::Error::other)?, machine, store })
+            let raft = raft.map_err(io::Error::other)?;
+            let membership =
+                raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+            witness.set_members(&*membership.await.map_err(io::Error::other)?);
+            Ok(Replica { raft, machine, store, witness })
         })
     }
 
-    /// Reports each new leader, until the replica fails.
+    /// Reports each new leader, until the replica fails or [is outdated](Replica::is_outdated).
     pub fn run<'a>(
         &'a self,
         on_leader: &'a (dyn Fn(ReplicaId) + Sync),
@@ -93,6 +101,7 @@ impl Replica {
         Box::pin(async move {
             tokio::select! {
                 biased;
+                error = self.witness.run() => return error,
                 () = self.compact() => {}
                 () = self.follow_elections(on_leader) => {}
             }
@@ -101,6 +110,12 @@ impl Replica {
                 fatal.map_or_else(|| "the replica stopped".into(), |fatal| fatal.to_string()),
             )
         })
+    }
+
+    /// Whether another host has shown that this log went back or has diverged. Its store must then be replaced by an empty one.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.witness.is_outdated()
     }
 
     async fn compact(&self) {
@@ -121,6 +136,10 @@ impl Replica {
         loop {
             let (term, leader) = {
                 let metrics = metrics.borrow_watched();
+                // The first metrics are empty.
+                if metrics.membership_config.log_id().is_some() {
+                    self.witness.set_members(&metrics.membership_config);
+                }
                 (metrics.vote.leader_id.term, metrics.current_leader)
             };
             leader.into_iter().for_each(on_leader);
@@ -156,7 +175,9 @@ impl Replica {
 
     /// Answers a message of another replica. The answer is empty if the message is refused.
     pub fn answer(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>> {
-        Box::pin(async move { network::answer(&self.raft, &request).await.unwrap_or_default() })
+        Box::pin(async move {
+            network::answer(&self.raft, &self.witness, &request).await.unwrap_or_default()
+        })
     }
 
     /// The term, if this replica leads and has recently heard from a majority. This is a hint, not a guarantee.
@@ -166,7 +187,8 @@ impl Replica {
             let is_alone = metrics.membership_config.voter_ids().eq([metrics.id]);
             let has_quorum = is_alone
                 || metrics.last_quorum_acked.is_some_and(|time| time.elapsed() < UNRESPONSIVE);
-            (metrics.state.is_leader() && has_quorum).then_some(metrics.current_term)
+            let leads = metrics.state.is_leader() && has_quorum && self.witness.is_active();
+            leads.then_some(metrics.current_term)
         })
     }
 

@@ -103,7 +103,15 @@ impl Coordinator {
         let damage = damaged.map(|path| {
             format!("this host's consensus log was damaged and is now {}", path.display())
         });
-        let cause = self.log_failure().or(damage).map_or_else(String::new, |cause| cause + "; ");
+        let outdated = self.outdated_path().filter(|path| is_missing(&self.node) && path.exists());
+        let reversion = outdated.map(|path| {
+            format!("this host's consensus log was outdated and is now {}", path.display())
+        });
+        let cause = self
+            .log_failure()
+            .or(damage)
+            .or(reversion)
+            .map_or_else(String::new, |cause| cause + "; ");
         let state = if !self.has_log() && cause.is_empty() {
             "no host with the cluster's log answers; start the cluster's first node, and upgrade it if it runs an older dvs".into()
         } else if voters.is_empty() {

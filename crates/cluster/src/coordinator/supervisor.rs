@@ -64,13 +64,14 @@ impl Coordinator {
         }
     }
 
-    /// Runs a replica until it fails, its generation is superseded or an order arrives.
+    /// Runs a replica until it fails or is outdated, its generation is superseded or an order arrives.
     async fn run_once(
         self: &Arc<Self>,
         seed: Option<Seed>,
         orders: &mut mpsc::UnboundedReceiver<Order>,
     ) -> io::Result<Option<Order>> {
         let store = self.open().await?;
+        let mut is_outdated = false;
         let run = async {
             self.prepare(&store, seed).await?;
             let state = Arc::new(SharedState::default());
@@ -95,10 +96,20 @@ impl Coordinator {
             };
             self.local.send_replace(None);
             local.replica.stop().await;
+            is_outdated = local.replica.is_outdated();
             ended
         };
         let ended = run.await;
         tokio::task::spawn_blocking(move || store.close()).await?;
+        if is_outdated && let Some((path, aside)) = self.path.as_deref().zip(self.outdated_path()) {
+            log::error!(
+                "{} contradicts what another host knows, as after a restore from a snapshot; it is moved to {}, and this host rejoins as a learner",
+                path.display(),
+                aside.display()
+            );
+            // An order is not lost with the replica.
+            return std::fs::rename(path, aside).map(|()| ended.unwrap_or(None));
+        }
         ended
     }
 
@@ -130,6 +141,10 @@ impl Coordinator {
 
     pub(super) fn damaged_path(&self) -> Option<PathBuf> {
         Some(self.path.as_ref()?.with_added_extension("damaged"))
+    }
+
+    pub(super) fn outdated_path(&self) -> Option<PathBuf> {
+        Some(self.path.as_ref()?.with_added_extension("outdated"))
     }
 
     /// Brings the store to the newest known generation.

@@ -1,8 +1,11 @@
 //! The log's redb tables, and the thread that writes them with group commit.
 
+use super::{MARKS, WRITES};
+use crate::encode;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
@@ -22,19 +25,28 @@ pub(super) struct Write {
 }
 
 /// Commits all waiting writes in one transaction. After a failure every write fails, so the log gets no hole.
-pub(super) fn write_all(database: &Database, queue: &Receiver<Write>) {
+///
+/// `writes` counts the durable transactions. Those of marks alone do not count, or two hosts would record each other's
+/// records for ever.
+pub(super) fn write_all(database: &Database, queue: &Receiver<Write>, writes: &AtomicU64) {
     let mut outcome = Ok(());
     while let Ok(first) = queue.recv() {
         let group: Vec<Write> = std::iter::once(first).chain(queue.try_iter()).collect();
-        outcome =
-            outcome.and_then(|()| commit(database, &group).map_err(|error| error.to_string()));
+        let mut changes = group.iter().flat_map(|write| &write.changes);
+        let counts = changes.any(|change| !matches!(change, Change::Set(MARKS, _)));
+        let count = writes.load(Ordering::Acquire) + u64::from(counts);
+        outcome = outcome
+            .and_then(|()| commit(database, &group, count).map_err(|error| error.to_string()));
+        if outcome.is_ok() {
+            writes.store(count, Ordering::Release);
+        }
         for write in group {
             (write.done)(outcome.clone().map_err(io::Error::other));
         }
     }
 }
 
-fn commit(database: &Database, group: &[Write]) -> Result<(), redb::Error> {
+fn commit(database: &Database, group: &[Write], count: u64) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     let mut entries = transaction.open_table(ENTRIES)?;
     for change in group.iter().flat_map(|write| &write.changes) {
@@ -48,6 +60,7 @@ fn commit(database: &Database, group: &[Write]) -> Result<(), redb::Error> {
         }
     }
     drop(entries);
+    transaction.open_table(RECORDS)?.insert(WRITES, &encode(&count)[..])?;
     Ok(transaction.commit()?)
 }
 

@@ -7,6 +7,7 @@ mod disk;
 mod tests;
 
 use crate::machine::Applied;
+use crate::marks::Mark;
 use crate::{Machine, ReplicaId, Types, decode, encode};
 use disk::{Change, Write};
 use dvs_api::sync::lock;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Range, RangeBounds};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
@@ -35,6 +37,9 @@ const HEADER: &str = "header";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const SNAPSHOT: &str = "snapshot";
+/// The records of [`crate::marks`], with their format in their names. Older releases leave them alone.
+const WRITES: &str = "writes-1";
+const MARKS: &str = "marks-1";
 
 #[derive(Default)]
 struct Memory {
@@ -43,6 +48,7 @@ struct Memory {
     vote: Option<VoteOf<Types>>,
     purged: Option<LogIdOf<Types>>,
     entries: BTreeMap<u64, EntryOf<Types>>,
+    marks: BTreeMap<ReplicaId, Mark>,
     bytes_since_snapshot: usize,
     snapshot_bytes: usize,
 }
@@ -56,7 +62,11 @@ impl Memory {
         let (_, replica, generation): (u32, _, _) = decode(&header)?;
         let vote = disk::record(database, VOTE)?.map(|vote| decode(&vote)).transpose()?;
         let purged = disk::record(database, PURGED)?.map(|id| decode(&id)).transpose()?;
-        let mut memory = Memory { replica, generation, vote, purged, ..Memory::default() };
+        let marks = disk::record(database, MARKS)?
+            .map(|marks| decode(&marks))
+            .transpose()?
+            .unwrap_or_default();
+        let mut memory = Memory { replica, generation, vote, purged, marks, ..Memory::default() };
         for entry in disk::entries(database)? {
             memory.push(decode(&entry)?);
         }
@@ -86,6 +96,7 @@ struct Writer {
 pub struct Store {
     memory: Arc<Mutex<Memory>>,
     writer: Arc<Mutex<Option<Writer>>>,
+    writes: Arc<AtomicU64>,
     /// The writer thread owns the database.
     database: Weak<Database>,
 }
@@ -109,12 +120,14 @@ impl Store {
             create(Builder::new().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true));
         let owned = Arc::new(database.map_err(|error| disk::io_error(error.into()))?);
         let (memory, database) = (Memory::read(&owned)?, Arc::downgrade(&owned));
-        let (queue, writes) = channel();
+        let count = disk::record(&owned, WRITES)?.map(|count| decode(&count)).transpose()?;
+        let writes = Arc::new(AtomicU64::new(count.unwrap_or(0)));
+        let ((queue, waiting), counter) = (channel(), Arc::clone(&writes));
         let thread = std::thread::Builder::new()
             .name("consensus-log".into())
-            .spawn(move || disk::write_all(&owned, &writes))?;
+            .spawn(move || disk::write_all(&owned, &waiting, &counter))?;
         let writer = Arc::new(Mutex::new(Some(Writer { queue, thread })));
-        Ok(Store { memory: Arc::new(Mutex::new(memory)), writer, database })
+        Ok(Store { memory: Arc::new(Mutex::new(memory)), writer, writes, database })
     }
 
     /// Finishes the queued writes and releases the file. Blocks.
@@ -149,7 +162,7 @@ impl Store {
     pub async fn reset(&self, node: u16, generation: u64, state: Option<&[u8]>) -> io::Result<()> {
         let replica = u64::from_le_bytes(dvs_dvk::tls::secret()) << 16 | u64::from(node);
         let mut memory = Memory { replica, generation, ..Memory::default() };
-        let mut changes = Vec::from([VOTE, PURGED, SNAPSHOT].map(Change::Unset));
+        let mut changes = Vec::from([VOTE, PURGED, SNAPSHOT, MARKS].map(Change::Unset));
         changes.push(Change::Remove(0..u64::MAX));
         changes.push(Change::Set(HEADER, encode(&(VERSION, replica, generation))));
         if let Some(state) = state {
@@ -179,6 +192,21 @@ impl Store {
             applied.apply(entry, machine)?;
         }
         Ok(applied.membership.voter_ids().collect())
+    }
+
+    /// The number of durable writes since the file was made.
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn marks(&self) -> BTreeMap<ReplicaId, Mark> {
+        lock(&self.memory).marks.clone()
+    }
+
+    pub(crate) async fn save_marks(&self, marks: BTreeMap<ReplicaId, Mark>) -> io::Result<()> {
+        let change = Change::Set(MARKS, encode(&marks));
+        lock(&self.memory).marks = marks;
+        self.write(vec![change]).await
     }
 
     pub(crate) fn needs_compaction(&self) -> bool {

@@ -155,8 +155,10 @@ async fn torn_writes_lose_no_acknowledged_entry() {
                 }
             };
             store.close();
+            let reported = store.writes();
             disk.cut_power(&mut random);
             store = open();
+            assert!(reported > 0 && store.writes() >= reported, "seed {seed}");
             let tape = Tape::default();
             assert_eq!(store.replay(&tape).unwrap(), [store.replica()]);
             let found = tape.save();

@@ -5,6 +5,7 @@ mod histories;
 mod levels;
 mod members;
 mod partitions;
+mod restores;
 mod services;
 mod storage;
 
