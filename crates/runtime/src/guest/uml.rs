@@ -107,8 +107,7 @@ impl Guest for Uml {
                 .map(|it| format!("--disk={DISK_FOLDER}/{}:{}", it.name, it.bytes)),
         );
         flags.extend((options.network == NetworkOption::Dc).then(|| "--network".into()));
-        flags.extend(settings.needs_fence().then(|| "--sync-disks".into()));
-        flags.push("--".into());
+        flags.extend(["--sync-disks".into(), "--".into()]);
         let words = internal("uml").into_iter().chain(flags.into_iter().map(|it| Text(it.into())));
         Ok(instances::replicate(command.prefix(words), context))
     }

@@ -20,6 +20,8 @@ pub(crate) enum ToGuest {
     Resize(u16, u16),
     /// Nobody reads this output any more.
     Closed(Stream),
+    /// The answer to [`FromGuest::Sync`]: 0 or an errno.
+    Synced(i32),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub(crate) enum FromGuest {
     Listening(Ports),
     /// The command has ended, its output is sent, and the disks are written.
     Ended(Outcome),
+    /// The guest has written its files back, and the container's tree is to be made durable.
+    Sync,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

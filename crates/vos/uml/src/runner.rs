@@ -132,6 +132,12 @@ fn serve(
                 translator.into_iter().for_each(Translator::finish);
                 return Ok(outcome);
             }
+            Ok(FromGuest::Sync) => {
+                let synced =
+                    std::fs::File::open("/").and_then(|root| Ok(rustix::fs::syncfs(root)?));
+                let errno = synced.err().map_or(0, |it| it.raw_os_error().unwrap_or(libc::EIO));
+                guest.send(&ToGuest::Synced(errno))?;
+            }
             Ok(FromGuest::Ready) => return Err(End::Rebooted),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(End::Closed),
             Err(error) => return Err(error.into()),

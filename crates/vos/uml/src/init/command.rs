@@ -52,7 +52,8 @@ impl Running {
             connect(&mut command, start.terminal).map_err(|error| {
                 Outcome::failed(format!("the command's streams in the guest: {error}"))
             })?;
-        let spawned = command.spawn().map_err(|error| {
+        let (synced, results) = mpsc::channel();
+        let spawned = super::syncs::spawn(command, runner, results).map_err(|error| {
             let is_missing = error.kind() == ErrorKind::NotFound;
             let reason = if is_missing { "command not found".into() } else { error.to_string() };
             Outcome {
@@ -64,7 +65,7 @@ impl Running {
         let (chunks, received) = mpsc::channel();
         let sender = runner.clone();
         std::thread::spawn(move || relay_input(input, &received, &sender));
-        std::thread::spawn(move || obey(line, pid, &chunks, terminal.as_ref()));
+        std::thread::spawn(move || obey(line, pid, &chunks, &synced, terminal.as_ref()));
         let relay = |(stream, file)| {
             let runner = runner.clone();
             std::thread::spawn(move || relay_output(stream, file, &runner))
@@ -101,6 +102,7 @@ fn obey(
     mut line: GuestReceiver,
     pid: u32,
     chunks: &mpsc::Sender<ByteBuf>,
+    synced: &mpsc::Sender<i32>,
     terminal: Option<&OwnedFd>,
 ) {
     while let Ok(message) = line.receive() {
@@ -114,6 +116,7 @@ fn obey(
                 let _ = terminal.map(|master| terminal::set_window_size(master, size));
             }
             ToGuest::Closed(stream) => IS_CLOSED[stream as usize].store(true, Ordering::Relaxed),
+            ToGuest::Synced(errno) => _ = synced.send(errno),
             ToGuest::Start(_) => {}
         }
     }

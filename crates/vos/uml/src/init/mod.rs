@@ -2,6 +2,7 @@
 
 mod command;
 mod ports;
+mod syncs;
 mod system;
 
 use crate::Outcome;
