@@ -129,6 +129,8 @@ enum Rule {
     TrapOwnCpus,
     TrapSocketLists,
     TrapNonBlocking,
+    TrapAppendFlags,
+    TrapRangeWaits,
     /// Of `tkill` (0) and `tgkill` (1), the stop signals of terminals.
     TrapStops(usize),
     Ioctl,
@@ -147,8 +149,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         .map(|number| {
             let rule = match i64::from(*number) {
                 libc::SYS_execveat if cookies.exec != 0 => Rule::TrapExecveat,
-                // The answer needs no supervisor: callers fall back to older calls.
-                libc::SYS_pwritev2 => Rule::Fail(libc::ENOSYS as u16),
+                libc::SYS_pwritev2 => Rule::TrapAppendFlags,
+                libc::SYS_sync_file_range => Rule::TrapRangeWaits,
                 libc::SYS_prctl => Rule::TrapPrctl,
                 libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
@@ -190,6 +192,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         socket: program.label(),
         ioctl: program.label(),
         fcntl: program.label(),
+        append: program.label(),
+        range: program.label(),
         userfaultfd: program.label(),
         output: program.label(),
         native: program.label(),
@@ -262,6 +266,15 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         program.if_equal(trapped, labels.trap);
         program.answer(Action::Allow);
     }
+    for (label, argument, flags) in [
+        (labels.append, 5, (libc::RWF_APPEND | libc::RWF_NOAPPEND) as u32),
+        (labels.range, 3, libc::SYNC_FILE_RANGE_WAIT_AFTER),
+    ] {
+        program.place(label);
+        program.load(seccomp::argument_low(argument));
+        program.if_any(flags, labels.trap);
+        program.answer(Action::Allow);
+    }
     program.place(labels.execveat);
     program.load(seccomp::argument_high(4));
     program.if_equal(cookies.exec, labels.allow);
@@ -299,6 +312,8 @@ struct Labels {
     socket: Label,
     ioctl: Label,
     fcntl: Label,
+    append: Label,
+    range: Label,
     userfaultfd: Label,
     output: Label,
     native: Label,
@@ -318,6 +333,8 @@ impl Labels {
             Rule::TrapOwnCpus => self.cpus,
             Rule::TrapSocketLists => self.socket,
             Rule::TrapNonBlocking => self.fcntl,
+            Rule::TrapAppendFlags => self.append,
+            Rule::TrapRangeWaits => self.range,
             Rule::TrapStops(index) => self.stops.get(index).copied().unwrap_or(self.trap),
             Rule::Ioctl => self.ioctl,
             Rule::Userfaultfd => self.userfaultfd,
@@ -506,6 +523,17 @@ mod tests {
         assert_eq!(run(libc::RUSAGE_CHILDREN, COOKIES.ours), Some(ALLOW));
         assert_eq!(run(libc::RUSAGE_SELF, 0), Some(ALLOW));
         assert_eq!(run(libc::RUSAGE_THREAD, 0), Some(ALLOW));
+    }
+
+    #[test]
+    fn writes_and_range_syncs_are_trapped_only_with_certain_flags() {
+        let [write, range] = [libc::SYS_pwritev2, libc::SYS_sync_file_range].map(|it| it as u32);
+        let filter = build(&[write, range], COOKIES).unwrap();
+        let run =
+            |number, flags: u64| filter.simulate(seccomp::X86_64, number, [flags; 6]).unwrap();
+        let flags = [0, libc::RWF_DSYNC, libc::RWF_APPEND, libc::RWF_NOAPPEND];
+        assert_eq!(flags.map(|it| run(write, it as u64)), [ALLOW, ALLOW, NOTIFY, NOTIFY]);
+        assert_eq!([2, 3, 7].map(|it| run(range, it)), [ALLOW, ALLOW, NOTIFY]);
     }
 
     #[test]

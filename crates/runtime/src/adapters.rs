@@ -275,6 +275,10 @@ impl Hooks for TreeHooks {
         dvs_linux::names_offset(pid, writes)
     }
 
+    fn write_call(&self, pid: u32) -> Option<dvs_fs_client::WriteCall> {
+        dvs_linux::write_call(pid)
+    }
+
     fn is_going_on(&self, opening: &Opening) -> bool {
         OpenCall::is_going_on(opening.thread, &opening.call)
     }

@@ -735,6 +735,27 @@ pub fn behind_link(task: u32, name: &str) -> Option<(u64, u64)> {
     value("mnt_id:").zip(value("ino:"))
 }
 
+/// One mapping of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MappedFile {
+    /// The file's inode number, on any file system.
+    pub inode: u64,
+    /// Stores go to the file.
+    pub is_shared: bool,
+}
+
+/// The file mappings of a task; none if it is gone.
+pub fn mapped_files(task: u32) -> impl Iterator<Item = MappedFile> {
+    let parse = |line: &str| {
+        let mut fields = line.split_ascii_whitespace();
+        let is_shared = fields.nth(1)?.ends_with('s');
+        let inode = fields.nth(2)?.parse().ok().filter(|inode| *inode != 0)?;
+        Some(MappedFile { inode, is_shared })
+    };
+    let maps = text(task, "maps").unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().filter_map(parse).collect::<Vec<_>>().into_iter()
+}
+
 /// The threads of a process; none if it is gone.
 pub fn threads(process: u32) -> impl Iterator<Item = u32> {
     let listed = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();

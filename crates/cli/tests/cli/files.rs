@@ -123,3 +123,8 @@ print({ends.get() for _ in range(1024)})'; exit"#;
     assert_eq!(ran.good(), "ENOLCK\n{None}\n");
     world.nothing_left();
 }
+
+#[test]
+fn every_way_to_sync_or_append_is_honoured() {
+    crate::images::scenario(&["../storage/flags"]);
+}

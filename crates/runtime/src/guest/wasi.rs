@@ -27,7 +27,7 @@ impl Guest for Wasi {
         options::protect_runner(options, settings)
     }
 
-    /// Wasmtime appends with `RWF_APPEND`, which FUSE does not pass on. Without `pwritev2` it uses `O_APPEND`.
+    /// For nodes of older releases, which lose `RWF_APPEND`. They refuse this call, and Wasmtime then uses `O_APPEND`.
     fn extra_traps(&self) -> Vec<u32> {
         vec![libc::SYS_pwritev2 as u32]
     }

@@ -137,6 +137,31 @@ impl Device {
         self.send(&header(0, -notify::INVAL_INODE, body.len()), &body, &[])
     }
 
+    /// Has the kernel write back and drop all pages of a node. A child process does the waiting, so this process can be
+    /// killed meanwhile even if only its successor will answer the writes.
+    ///
+    /// # Errors
+    /// As `clone(2)`.
+    pub fn drop_pages_in_child(&self, node: u64) -> Result<()> {
+        let head = header(0, -notify::INVAL_INODE, 24);
+        let message = [&head[..], &node.to_ne_bytes(), &[0; 16]].concat();
+        // SAFETY: the child has a copy of the memory and makes only raw system calls before it exits. It keeps no
+        // descriptor but the device, and its exit sends no signal.
+        unsafe {
+            let pid = check("clone", libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0))? as i32;
+            if pid == 0 {
+                libc::dup2(self.0.as_raw_fd(), 0);
+                libc::syscall(libc::SYS_close_range, 1, u32::MAX, 0);
+                libc::write(0, message.as_ptr().cast(), message.len());
+                libc::_exit(0);
+            }
+            while check("waitpid", libc::waitpid(pid, std::ptr::null_mut(), libc::__WCLONE).into())
+                .is_err_and(|error| error.errno == libc::EINTR)
+            {}
+        }
+        Ok(())
+    }
+
     /// Gives the kernel a part of a file's content for its page cache. Waits for reads of these pages that
     /// are under way: another thread must answer them.
     ///

@@ -350,7 +350,7 @@ pub(crate) fn perform(
 }
 
 fn write_aside(file: &File, offset: Option<u64>, data: &[u8]) -> std::io::Result<usize> {
-    let Some(offset) = offset else { return Ok(dvs_sys::hostfile::append(file.as_fd(), data)?) };
+    let Some(offset) = offset else { return Ok(dvs_sys::appending::append(file.as_fd(), data)?) };
     let flags = status_flags(file.as_fd())?;
     // Linux lets even `pwrite` append (pwrite(2), BUGS). What is open for reading alone must stay so.
     if flags & libc::O_APPEND != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY {

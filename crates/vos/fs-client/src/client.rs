@@ -23,6 +23,7 @@ use crate::parked::Parked;
 use crate::sockets::SocketNames;
 use crate::transport::{FsTransport, TransportError};
 use crate::watching::{Told, Watching};
+use crate::write_call::Announced;
 use dvs_fs::messages::{
     Attributes, ClientId, Credentials, Entry, Handle, InodeId, Lease, Notice, Operation, Outcome,
     PROTOCOL, Stale,
@@ -167,6 +168,7 @@ pub struct Client {
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
     pub(crate) folder_locks: FolderLocks,
+    pub(crate) announced: Announced,
     /// How many changes its kernel waits for.
     pub(crate) changing: AtomicUsize,
     invalidators: RwLock<Vec<(u64, Arc<dyn Invalidator>)>>,
@@ -217,6 +219,7 @@ impl Client {
             watching: Arc::default(),
             mapped: Mapped::default(),
             folder_locks: FolderLocks::default(),
+            announced: Announced::default(),
             changing: AtomicUsize::new(0),
             invalidators: RwLock::default(),
             part: OnceLock::new(),

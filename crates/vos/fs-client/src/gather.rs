@@ -84,6 +84,8 @@ struct File {
     handle: Handle,
     /// `O_ACCMODE` bits of that.
     access: u32,
+    /// It was created with `O_APPEND`, which the server delegates only where the host cannot append too.
+    appends: bool,
     /// The directory and name under which it was made; of one that was asked for they are not known.
     place: Option<(InodeId, Vec<u8>)>,
     state: Mutex<State>,
@@ -197,7 +199,8 @@ impl Client {
             over: false,
         });
         let (inode, access) = (attributes.inode, flags & libc::O_ACCMODE.cast_unsigned());
-        let file = Arc::new(File { inode, handle, access, place, state, behind: Mutex::default() });
+        let (appends, behind) = (flags & libc::O_APPEND.cast_unsigned() != 0, Mutex::default());
+        let file = Arc::new(File { inode, handle, access, appends, place, state, behind });
         let mut files = self.gathering.all();
         // A recall that comes after this look finds it.
         let cache = self.cache();
@@ -356,8 +359,7 @@ impl Client {
             Operation::Write { handle, offset, append, data, .. }
                 if data.len() <= MAX_PIECE
                     && *offset <= MAX_OFFSET
-                    // Programs of the host may append to an old file, too.
-                    && (!append || file.place.is_some())
+                    && (!append || file.appends)
                     && is_plain(state.attributes.mode) =>
             {
                 if !state.writers.include(*handle) {

@@ -3,6 +3,7 @@
 
 use crate::attach::RemoteDescription;
 use crate::sockets::SocketFile;
+use crate::write_call::WriteCall;
 use dvs_fs::messages::{Attributes, InodeId};
 use std::sync::Arc;
 
@@ -56,6 +57,12 @@ pub trait Hooks: Send + Sync {
     fn names_offset(&self, pid: u32, writes: bool) -> bool {
         let _ = (pid, writes);
         false
+    }
+
+    /// The system call in which the caller waits for a write. `None`: it cannot be read. Called on a thread that may wait.
+    fn write_call(&self, pid: u32) -> Option<WriteCall> {
+        let _ = pid;
+        None
     }
 
     /// Whether its thread is still in this call.

@@ -43,6 +43,7 @@ mod settle;
 pub mod sockets;
 pub mod transport;
 pub mod watching;
+mod write_call;
 
 pub use attach::{AttachToken, Attached, CallId, Moved, Position, RemoteDescription, Wake};
 pub use client::{Client, ClientError, ClientOptions};
@@ -54,6 +55,7 @@ pub use notices::Invalidator;
 pub use sockets::SocketFile;
 pub use transport::{FsTransport, TransportError};
 pub use watching::{Folder, Step, Watchers};
+pub use write_call::{Transfer, WriteCall};
 
 /// Threads for what may wait without bound: locks, attached descriptions, and names and pages that the
 /// kernel gives up only when it is done with them. They are apart from those that read the device and obey

@@ -38,6 +38,14 @@ pub trait Invalidator: Send + Sync {
     fn attributes(&self, inode: InodeId);
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
+    /// Write back the stores to a mapping, and wait for that.
+    ///
+    /// # Errors
+    /// errno, positive.
+    fn write_back(&self, inode: InodeId) -> Result<(), i32> {
+        self.content(inode);
+        Ok(())
+    }
     /// Whether it takes a file for shorter, and can be told the truth.
     fn takes_for_shorter(&self, _inode: InodeId, _size: u64) -> bool {
         false

@@ -111,6 +111,12 @@ pub trait Files: Send + Sync {
         Ok(())
     }
 
+    /// See [`dvs_fs_client::Client::write_back_mapped`].
+    fn write_back_mapped(&self, _inode: u64) {}
+
+    /// See [`dvs_fs_client::Client::expect_append_flags`].
+    fn expect_append_flags(&self, _thread: Option<u32>) {}
+
     /// See [`dvs_fs_client::Client::keep_error`].
     fn keep_error(&self, _errno: i32) {}
 

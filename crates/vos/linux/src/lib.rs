@@ -55,5 +55,6 @@ pub use supervisor::openings::{OpenCall, names_offset};
 pub use supervisor::peers::Reply;
 pub use supervisor::programs::{Ended, Place, ProcessInfo, ProgramRef};
 pub use supervisor::ranks::RANK_VARIABLE;
+pub use supervisor::write_calls::write_call;
 pub use supervisor::{Config, Parts, Personality};
 pub use view::machine::{Machine, Memory};

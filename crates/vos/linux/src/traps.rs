@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 41] = [
+pub const TRAPS: [(i64, &str); 44] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -47,6 +47,10 @@ pub const TRAPS: [(i64, &str); 41] = [
     (libc::SYS_mq_open, "shared message queues"),
     (libc::SYS_sync, "the tree on stable storage"),
     (libc::SYS_syncfs, "the tree on stable storage"),
+    // The container's filter traps these two only with `SYNC_FILE_RANGE_WAIT_AFTER`, `RWF_APPEND` or `RWF_NOAPPEND`.
+    (libc::SYS_sync_file_range, "the tree on stable storage"),
+    (libc::SYS_pwritev2, "append flags, which FUSE does not pass on"),
+    (libc::SYS_io_setup, "append flags of asynchronous writes"),
     (libc::SYS_flock, "locks of directories"),
     (libc::SYS_inotify_add_watch, "changes of files by other nodes and by the host"),
     // The container's filter traps those of sock_diag(7) only.
@@ -57,8 +61,16 @@ pub const TRAPS: [(i64, &str); 41] = [
 ];
 
 /// What is trapped also where a container has one node and gets no other: of what the host's programs change in
-/// shared folders the mount's kernel does not tell, nor does it pass a sync on. Everything else is the kernel's own there.
-const ALONE: [i64; 3] = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_inotify_add_watch];
+/// shared folders the mount's kernel does not tell, nor does it pass a sync or append flags on. Everything else is
+/// the kernel's own there.
+const ALONE: [i64; 6] = [
+    libc::SYS_sync,
+    libc::SYS_syncfs,
+    libc::SYS_sync_file_range,
+    libc::SYS_pwritev2,
+    libc::SYS_io_setup,
+    libc::SYS_inotify_add_watch,
+];
 
 /// The numbers alone, for `ContainerSpec::traps`; `alone`: of a container that has one node and gets no other.
 #[must_use]
@@ -84,7 +96,7 @@ mod tests {
         assert_eq!(all.len(), TRAPS.len());
         assert!(all.contains(&(libc::SYS_connect as u32)));
         assert!(all.contains(&(libc::SYS_execve as u32)));
-        let alone = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_inotify_add_watch];
-        assert_eq!(numbers(true), alone.map(|number| number as u32));
+        assert!(!numbers(true).contains(&(libc::SYS_execve as u32)));
+        assert_eq!(numbers(true), ALONE.map(|number| number as u32));
     }
 }

@@ -238,6 +238,14 @@ impl Files for TreeFiles {
         self.client.flush_tree()
     }
 
+    fn write_back_mapped(&self, inode: u64) {
+        self.client.write_back_mapped(InodeId { number: inode, generation: 0 });
+    }
+
+    fn expect_append_flags(&self, thread: Option<u32>) {
+        self.client.expect_append_flags(thread);
+    }
+
     fn keep_error(&self, errno: i32) {
         self.client.keep_error(errno);
     }

@@ -54,6 +54,14 @@ impl Client {
         self.losses().add_to_tree(errno);
     }
 
+    /// Has the kernel write back the stores to a mapped file, and waits for that. The next
+    /// [`Client::flush_tree`] reports a failure.
+    pub fn write_back_mapped(&self, inode: InodeId) {
+        for kernel in self.invalidators() {
+            kernel.write_back(inode).unwrap_or_else(|errno| self.keep_error(errno));
+        }
+    }
+
     /// Gives the server all that was answered here.
     ///
     /// # Errors

@@ -1,8 +1,11 @@
 //! Attached descriptions in the mount: from the name to the open file, reading and writing.
 
+use super::appends::Target;
 use super::borrowing::Borrowing;
 use super::convert;
+use super::files::has;
 use super::serve::{Answer, Served, Session};
+use super::synchronous::missing_sync;
 use crate::attach::{CallId, LocalOffset, NAME_LIFE, Position, RemoteDescription, Waiting};
 use dvs_fs::messages::{
     Attributes, Credentials, Handle, InodeId, LockKind, Operation as Ask, Outcome, Stale,
@@ -378,44 +381,76 @@ impl Session {
         })
     }
 
+    /// `flags`: those of the write; `None`: pages are written back.
     pub(super) fn write_attached(
         self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
         file: Arc<AttachedFile>,
-        (offset, from_pages, appends): (u64, bool, bool),
+        (offset, flags): (u64, Option<u32>),
         (data, kill_privileges): (&[u8], bool),
     ) -> Served {
         let data = data.to_vec();
-        let session = Arc::clone(self);
-        let (header, node, pid) = (*h, h.node, h.pid);
+        let (session, header) = (Arc::clone(self), *h);
         self.on_description(device, h, file, false, move |file, _, _| {
+            let h = &header;
+            let target = flags.map(|flags| session.target(h, flags, (offset, data.len())));
+            let target = target.transpose()?.unwrap_or(Target::Offset);
             let shared = matches!(*file.offset.lock().unwrap(), Offset::Shared(_));
-            let (position, result) = if from_pages || !shared {
-                let place = (!appends).then_some(offset);
-                (Position::Apart(offset), file.description.write_aside(place, &data))
-            } else if appends {
-                file.follow_append(true)?;
-                (Position::Sequential, file.write_at_home(Position::Sequential, &data))
-            } else {
-                file.follow_append(false)?;
-                let position = file.position(offset, || session.hooks.names_offset(pid, true));
-                let borrowed =
-                    session.write_borrowed(&header, file, position, (&data, kill_privileges));
-                (position, borrowed.unwrap_or_else(|| file.write_at_home(position, &data)))
+            let (position, result) = match (flags.filter(|_| shared), target) {
+                (None, _) | (_, Target::EndOnce { .. }) => {
+                    file.end_borrowing();
+                    let place = (target == Target::Offset).then_some(offset);
+                    (Position::Apart(offset), file.description.write_aside(place, &data))
+                }
+                (_, Target::End) => {
+                    file.follow_append(true)?;
+                    (Position::Sequential, file.write_at_home(Position::Sequential, &data))
+                }
+                // `RWF_NOAPPEND`: clearing the flag at home would affect all who share the description.
+                (Some(flags), _) if has(flags, libc::O_APPEND) => return Err(libc::EOPNOTSUPP),
+                _ => {
+                    file.follow_append(false)?;
+                    let position =
+                        file.position(offset, || session.hooks.names_offset(h.pid, true));
+                    let borrowed =
+                        session.write_borrowed(h, file, position, (&data, kill_privileges));
+                    (position, borrowed.unwrap_or_else(|| file.write_at_home(position, &data)))
+                }
             };
-            if let Ok(Some(inode)) = session.node(node, |node| node.inode) {
+            if let Ok(inode) = session.inode(h.node) {
                 session.client.note_stale(Stale::Attributes(inode));
             }
             let written = result?;
             if written as usize > data.len() {
                 return Err(libc::EIO);
             }
-            file.advance(position, offset, u64::from(written));
+            let open_flags = if shared { file.flags } else { 0 };
+            if let Some(data_only) = missing_sync(flags.unwrap_or(0), open_flags) {
+                session.sync_attached(h, file, data_only)?;
+            }
+            if shared && target == (Target::EndOnce { has_offset: false }) {
+                file.write_at_home(Position::At(session.attached_attributes(h)?.size), &[])?;
+                file.advance(Position::Sequential, offset, u64::from(written));
+            } else {
+                file.advance(position, offset, u64::from(written));
+            }
             let mut body = Body::new();
             body.size(written);
             Ok(body.bytes().to_vec())
         })
+    }
+
+    /// `fsync` of an attached description, with what was written under a borrowed offset.
+    pub(super) fn sync_attached(
+        &self,
+        h: &Header,
+        file: &AttachedFile,
+        data_only: bool,
+    ) -> Result<(), i32> {
+        self.inode(h.node).map_or(Ok(()), |inode| self.client.sync_gathered(inode, file.side()))?;
+        file.end_borrowing();
+        file.description.synchronize(data_only)
     }
 
     /// `flock` of an attached description.
@@ -511,7 +546,7 @@ impl Session {
         if let Some(handle) = *side {
             return Ok(handle);
         }
-        let flags = file.flags & (libc::O_ACCMODE | libc::O_APPEND).cast_unsigned();
+        let flags = file.flags & (libc::O_ACCMODE | libc::O_APPEND | libc::O_SYNC).cast_unsigned();
         let credentials = Credentials { umask: 0, ..convert::credentials(h) };
         match self.client.perform(credentials, Ask::Open { inode, flags })?.outcome {
             Outcome::Opened { handle, .. } => {

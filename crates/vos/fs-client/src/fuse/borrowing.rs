@@ -11,6 +11,7 @@ use crate::attach::Position;
 use crate::cache::Mark;
 use crate::gather::MAX_PIECE;
 use crate::lending::Seek;
+use crate::write_call::WriteCall;
 use dvs_fs::messages::{Handle, InodeId, Operation as Ask, Outcome};
 use dvs_sys::fuse::reply::Body;
 use dvs_sys::fuse::{Device, Header};
@@ -279,6 +280,14 @@ impl Session {
             Err(libc::EINVAL)
         } else {
             Ok(())
+        }
+    }
+
+    /// The same for `sendfile` and `splice`, which arrive as ordinary writes.
+    pub(super) fn refuse_lent_splice(&self, h: &Header, place: (u64, u64)) -> Result<(), i32> {
+        match self.refuse_lent(h.node, place) {
+            Err(libc::EINVAL) if self.hooks.write_call(h.pid) != Some(WriteCall::Splice) => Ok(()),
+            result => result,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Operations on files: attributes, opening, reading, writing.
 
+use super::appends::Target;
 use super::attached;
 use super::bypass::{Paged, UnderWay, part};
 use super::convert;
@@ -150,7 +151,10 @@ impl Session {
             self.client.perform(credentials, operation)?;
         }
         if has(flags, libc::O_TRUNC) {
-            self.node(h.node, |node| node.paged = Paged::default())?;
+            self.node(h.node, |node| {
+                node.paged = Paged::default();
+                node.tail.resized(0);
+            })?;
         }
         self.note_shared_memory(h, (inode, place), false);
         let lasts = content.milliseconds == Lease::FOREVER.milliseconds;
@@ -183,6 +187,7 @@ impl Session {
         body: &mut Body,
     ) -> Served {
         let number = check(handle)?;
+        self.synchronous.opened(handle, flags);
         match self.pass_through(device, (node, inode), (handle, flags)) {
             Some((backing, way)) => {
                 // Nothing is held back that a closing would have to write.
@@ -442,24 +447,33 @@ impl Session {
         }
         // Pages written back belong where they are, whatever file the kernel found to write them.
         let from_pages = write_flags & flag::WRITE_CACHE != 0;
-        let append = has(flags, libc::O_APPEND) && !from_pages;
         let kill_privileges = write_flags & flag::WRITE_KILL_SUIDGID != 0;
         if let Some(file) = self.description_for(h, handle, from_pages) {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
             }
-            return self.write_attached(
-                device,
-                h,
-                file,
-                (offset, from_pages, append),
-                (data, kill_privileges),
-            );
+            let flags = (!from_pages).then_some(flags);
+            return self.write_attached(device, h, file, (offset, flags), (data, kill_privileges));
         }
-        let held = whole.filter(|_| data.len() >= MIN_HELD);
-        let held = held.and_then(|whole| SharedBytes::of(whole, data));
-        let mut shared = held.unwrap_or_else(|| data.to_vec().into());
         let inode = self.inode(h.node)?;
+        let mut append = false;
+        if !from_pages {
+            if let Some(length) = self.take_remainder(h, offset, data) {
+                body.size(length);
+                return Ok(Answer::Body);
+            }
+            self.refuse_lent_splice(h, (handle, offset))?;
+            append = self.target(h, flags, (offset, data.len()))? != Target::Offset;
+        }
+        if has(flags, libc::O_DSYNC) {
+            // The file may be delegated through another descriptor.
+            self.client.end_gathering_of(inode);
+        }
+        let joined = if append { self.whole_append(h, inode, (offset, data))? } else { None };
+        let sent = joined.as_deref().unwrap_or(data);
+        let held = whole.filter(|_| joined.is_none() && data.len() >= MIN_HELD);
+        let held = held.and_then(|whole| SharedBytes::of(whole, data));
+        let mut shared = held.unwrap_or_else(|| sent.to_vec().into());
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
         let bypasses = !from_pages && self.unopened.is_none() && !self.writes_through_pages(flags);
@@ -484,8 +498,13 @@ impl Session {
         let write = || write(&self.client, convert::credentials(h), operation);
         let fills_pages = !from_pages && self.writes_through_pages(flags) && self.has_tokens();
         let answer = if fills_pages { self.client.fill_pages(inode, None, write) } else { write() };
+        if let (true, Err(errno)) = (from_pages, &answer) {
+            // The kernel tells `msync`, but does not know that `syncfs` waits for this.
+            self.client.keep_error(*errno);
+        }
         match answer?.outcome {
-            Outcome::Written { length, size } if length as usize <= data.len() => {
+            Outcome::Written { length, size } if length as usize <= sent.len() => {
+                let synced = self.sync_write(h, (inode, used.handle), flags);
                 self.changed(inode);
                 if kill_privileges {
                     self.may_have_lost_set_id(h.node, inode);
@@ -501,11 +520,16 @@ impl Session {
                         self.drop_pages(inode, || ());
                     }
                 }
+                if let Some(rest) =
+                    joined.as_ref().and_then(|it| it.get(data.len()..length as usize))
+                {
+                    self.expect_remainder(h, part(offset, data.len()).end, rest);
+                }
+                let length = length.min(data.len() as u32);
                 self.node(h.node, |node| node.tail.wrote(offset.saturating_add(length.into())))?;
                 let offset = if append { size.saturating_sub(length.into()) } else { offset };
                 let written = part(offset, length as usize);
-                let may_wait =
-                    bypasses && !has(flags, libc::O_APPEND | libc::O_SYNC | libc::O_DIRECT);
+                let may_wait = bypasses && !append && !has(flags, libc::O_SYNC | libc::O_DIRECT);
                 if may_wait
                     && self.node(h.node, |node| node.pieces.add(self.client.now(), &written))?
                 {
@@ -517,11 +541,11 @@ impl Session {
                     );
                 }
                 if bypasses && self.node(h.node, |node| node.paged.meets(&written))? {
-                    return self.drop_bypassed(device, h, (offset, length), under_way);
+                    return self.drop_bypassed(device, h, (offset, length), under_way, synced);
                 }
                 self.node(h.node, |node| node.tail.forget())?;
                 body.size(length);
-                Ok(Answer::Body)
+                synced.map(|()| Answer::Body)
             }
             _ => Err(libc::EIO),
         }
@@ -541,6 +565,7 @@ impl Session {
         h: &Header,
         (offset, length): (u64, u32),
         under_way: Option<UnderWay>,
+        synced: Result<(), i32>,
     ) -> Served {
         let (session, device) = (Arc::clone(self), Arc::clone(device));
         let (node, unique) = (h.node, h.unique);
@@ -551,7 +576,10 @@ impl Session {
             drop(under_way);
             let mut body = Body::default();
             body.size(length);
-            let _ = device.reply(unique, 0, body.bytes());
+            let _ = match synced {
+                Ok(()) => device.reply(unique, 0, body.bytes()),
+                Err(errno) => device.reply(unique, errno, &[]),
+            };
         };
         self.waiters.run(job).map(|()| Answer::Later).map_err(|_| libc::EIO)
     }
@@ -590,6 +618,7 @@ impl Session {
         let inode = self.inode(h.node)?;
         self.node(h.node, |node| node.tail.forget())?;
         self.client.unmapped(inode, Handle(handle));
+        self.synchronous.released(Handle(handle));
         let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
         let locked = owner.is_some() || self.node(h.node, |node| node.locked)?;
         if self.client.park(Handle(handle), locked) {
@@ -620,10 +649,7 @@ impl Session {
     pub(super) fn fsync(&self, h: &Header, handle: u64, flags: u32) -> Served {
         let data_only = flags & flag::FSYNC_FDATASYNC != 0;
         if let Some(file) = self.attached.get(handle) {
-            self.inode(h.node)
-                .map_or(Ok(()), |inode| self.client.sync_gathered(inode, file.side()))?;
-            file.end_borrowing();
-            return file.description.synchronize(data_only).map(|()| Answer::Body);
+            return self.sync_attached(h, &file, data_only).map(|()| Answer::Body);
         }
         let inode = self.inode(h.node)?;
         let used = self.used(h, (h.node, inode), handle, false)?;
@@ -642,7 +668,13 @@ impl Session {
         let used = self.used(h, (h.node, inode), handle.0, true)?;
         let done = self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode });
         self.may_have_lost_set_id(h.node, inode);
-        self.node(h.node, |node| node.tail.forget())?;
+        let extends = done.is_ok() && !has(mode, libc::FALLOC_FL_KEEP_SIZE);
+        self.node(h.node, |node| {
+            node.tail.forget();
+            if extends {
+                node.tail.extended(offset.saturating_add(length));
+            }
+        })?;
         done
     }
 
@@ -680,7 +712,8 @@ impl Session {
         length: u64,
         body: &mut Body,
     ) -> Served {
-        if attached::is_attached(from) || attached::is_attached(to) {
+        // Without `OPEN` requests it is not known whether the target has `O_SYNC`.
+        if attached::is_attached(from) || attached::is_attached(to) || self.unopened.is_some() {
             // The kernel copies by itself then.
             return Err(libc::EXDEV);
         }
@@ -712,7 +745,7 @@ fn check(handle: Handle) -> Result<u64, i32> {
     if attached::is_attached(handle.0) { Err(libc::EOVERFLOW) } else { Ok(handle.0) }
 }
 
-fn has(flags: u32, flag: i32) -> bool {
+pub(super) fn has(flags: u32, flag: i32) -> bool {
     flags & flag.cast_unsigned() != 0
 }
 

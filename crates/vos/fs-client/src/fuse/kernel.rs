@@ -116,6 +116,15 @@ impl Invalidator for Kernel {
         }
     }
 
+    fn write_back(&self, inode: InodeId) -> Result<(), i32> {
+        if self.session.upgrade().is_some_and(|session| session.lasting.is_some()) {
+            let drop_pages = |id| self.device.drop_pages_in_child(id).map_err(|error| error.errno);
+            return self.ids(inode).into_iter().try_for_each(drop_pages);
+        }
+        self.content(inode);
+        Ok(())
+    }
+
     fn takes_for_shorter(&self, inode: InodeId, size: u64) -> bool {
         let Some(session) = self.session.upgrade().filter(|it| !it.alone) else { return false };
         let (now, mut nodes) = (session.client.now(), session.nodes.lock().unwrap());

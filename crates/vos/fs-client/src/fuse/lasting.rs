@@ -66,6 +66,8 @@ pub struct Estate {
     files: Vec<(u64, OpenFile)>,
     passed: Vec<(u64, u64)>,
     agreed: u64,
+    /// A program has used append flags, and may be in such a call now.
+    is_announced: bool,
     held: Left,
     desks: Vec<Desk>,
 }
@@ -110,7 +112,8 @@ impl Estate {
         let nodes = journal.take::<u64>(NODE).into_iter().map(numbered).collect();
         let held = Left::take(journal, &begun);
         let passed = journal.take(PASSED).into_iter().map(numbered).collect();
-        Ok(Estate { nodes, files, passed, agreed, held, desks })
+        let is_announced = !journal.take::<()>(crate::write_call::ANNOUNCED).is_empty();
+        Ok(Estate { nodes, files, passed, agreed, is_announced, held, desks })
     }
 
     /// The objects that the kernel knows, by their numbers in the tree.
@@ -145,6 +148,9 @@ impl Estate {
         let journal = Arc::clone(&lasting.journal);
         let held = client.write_back_left(&journal, self.held);
         client.outlive(&journal);
+        if self.is_announced {
+            client.expect_append_flags(None);
+        }
         let known: std::collections::HashSet<u64> = known.iter().copied().collect();
         let (nodes, lost): (Vec<_>, Vec<_>) =
             self.nodes.into_iter().partition(|(number, _)| known.contains(number));

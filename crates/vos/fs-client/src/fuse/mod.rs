@@ -6,6 +6,7 @@
 
 mod acls;
 mod ahead;
+mod appends;
 mod attached;
 mod borrowing;
 mod burst;
@@ -35,6 +36,7 @@ mod serve;
 mod shown;
 mod sockets;
 mod streams;
+mod synchronous;
 mod tail;
 mod turns;
 mod unopened;

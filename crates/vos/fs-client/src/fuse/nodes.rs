@@ -3,6 +3,7 @@
 //! An id is never used for another object, so the generation that the kernel wants beside it is always 0.
 //! In a mount that outlives this process the id of an object is its number in the tree.
 
+use super::appends::Remainder;
 use super::borrowing::Lent;
 use super::bypass::Paged;
 use super::dentries::Dentries;
@@ -86,6 +87,8 @@ pub(super) struct Node {
     pub(super) pieces: Pieces,
     /// The offset that was lent last.
     pub(super) lent: Option<Lent>,
+    /// What is still to come of the append under way.
+    pub(super) remainder: Option<Box<Remainder>>,
 }
 
 /// The table.
@@ -129,7 +132,9 @@ impl Nodes {
         let mut nodes = Nodes { last: SECOND_ROOT_ID, journal: Some(journal), ..Nodes::new() };
         for (id, lookups) in known.filter(|(id, _)| *id != ROOT_ID) {
             let inode = InodeId { number: id, generation: 0 };
-            let node = Node::new(Some(inode), Place::Elsewhere);
+            let mut node = Node::new(Some(inode), Place::Elsewhere);
+            // The kernel's size is not known.
+            node.tail.resized(0);
             let node =
                 Node { lookups, references: 1, shown: Shown::unknown(), had_set_id: true, ..node };
             nodes.by_id.insert(id, node);
@@ -324,6 +329,7 @@ impl Node {
             tail: Tail::default(),
             pieces: Pieces::default(),
             lent: None,
+            remainder: None,
             locked: false,
             had_set_id: false,
             keeps_names: Until::Never,

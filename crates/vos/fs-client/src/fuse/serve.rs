@@ -13,6 +13,7 @@ use super::priming::Priming;
 use super::quota::Quota;
 use super::releases::Releases;
 use super::second_root;
+use super::synchronous::Synchronous;
 use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
@@ -79,6 +80,7 @@ pub(super) struct Session {
     pub(super) priming: Priming,
     pub(super) passthrough: Passthrough,
     pub(super) owners: Owners,
+    pub(super) synchronous: Synchronous,
     pub(super) writes: Arc<Writes>,
     /// The open directories whose whole listing is here.
     pub(super) listed: Mutex<HashMap<u64, Listing>>,
@@ -117,6 +119,7 @@ impl Session {
             priming: Priming::default(),
             passthrough: Passthrough::default(),
             owners: Owners::default(),
+            synchronous: Synchronous::default(),
             writes: Arc::default(),
             listed: Mutex::default(),
             alone,
@@ -245,6 +248,7 @@ impl Session {
         let _ = self.node(node, |node| {
             node.tail.forget();
             node.tail.show(attributes.size, || false);
+            node.tail.resized(attributes.size);
             node.had_set_id |= attributes.mode & (libc::S_ISUID | libc::S_ISGID) != 0;
             node.shown.answer_change(attributes, keeps);
         });

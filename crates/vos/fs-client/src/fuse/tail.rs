@@ -34,6 +34,8 @@ pub(super) struct Tail {
     /// The latest read of an incomplete page for `read`, while the kernel has that; and until when a reader may have one.
     zeros: Option<Began>,
     zeros_until: u64,
+    /// A lower bound of the size that the kernel has. It may have ignored a larger size that it was shown.
+    least: Option<u64>,
 }
 
 impl Tail {
@@ -45,6 +47,7 @@ impl Tail {
     /// Pages were read up to the file's end. Whether the kernel may have them.
     pub(super) fn read_short(&mut self, began: Began, end: u64) -> bool {
         self.short = self.short.max(Some((began, end)));
+        self.least = self.least.min(Some(end));
         self.shown.0 < began || self.shown.1 <= end
     }
 
@@ -71,6 +74,22 @@ impl Tail {
     /// The kernel has written up to there.
     pub(super) fn wrote(&mut self, end: u64) {
         self.written = self.written.max(end);
+        self.extended(end);
+    }
+
+    /// The kernel has raised its size to at least this.
+    pub(super) fn extended(&mut self, end: u64) {
+        self.least = self.least.max(Some(end));
+    }
+
+    /// The kernel takes exactly this size.
+    pub(super) fn resized(&mut self, size: u64) {
+        self.least = Some(size);
+    }
+
+    /// Whether the kernel may believe that the file ends at this offset or before it.
+    pub(super) fn may_be_end(&self, offset: u64) -> bool {
+        self.least <= Some(offset)
     }
 
     /// Whether the kernel has a smaller size, and no reader can get zeros if it is told this one.
@@ -93,6 +112,7 @@ impl Tail {
             if is_awaited() { size = end } else { self.forget() }
         }
         self.written = 0;
+        self.least = Some(self.least.map_or(size, |least| least.min(size)));
         if size != self.shown.1 {
             self.shown = (self.begin(), size);
         }
@@ -136,6 +156,18 @@ mod tests {
         assert!(!tail.may_rise_to(101, 2 * IN_HAND), "it was read after that began");
         tail.dropped_all(dropping, 5);
         assert!(!tail.may_rise_to(101, 4 + IN_HAND) && tail.may_rise_to(101, 5 + IN_HAND));
+    }
+
+    #[test]
+    fn every_size_that_the_kernel_may_have_can_be_the_end() {
+        let mut tail = Tail::default();
+        tail.show(100, || false);
+        tail.show(200, || false);
+        assert_eq!([99, 100, 200].map(|offset| tail.may_be_end(offset)), [false, true, true]);
+        tail.wrote(300);
+        assert!(!tail.may_be_end(299));
+        tail.show(50, || false);
+        assert!(tail.may_be_end(50));
     }
 
     #[test]

@@ -10,8 +10,7 @@
 //!
 //! What is given up: the kernel tells of no closing, so it keeps locks by itself, and they exclude programs of the
 //! same node only; and what is written goes through its pages, as everywhere before Linux 6.6. Where two nodes append to
-//! one file at the same moment, a line that crosses the end of a page can so be torn, and stands at the wrong place on
-//! one of them for some milliseconds.
+//! one file at the same moment, a line stands at the wrong place on one of them for some milliseconds.
 
 use super::convert;
 use super::serve::{Answer, Served, Session};

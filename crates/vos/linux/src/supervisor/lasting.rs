@@ -4,7 +4,7 @@
 //! outlives this process: in a seat, where the kernel writes it, or, while another thread carries it
 //! through, in the journal. The successor lets all of them go on. That is right wherever they were: such a
 //! container has one node, so what a call asks for is done by the host's kernel. The exception is a sync; since
-//! any of them may be one, the tree is synced first.
+//! any of them may be one, the tree is synced first. Likewise any of them may announce append flags.
 
 use crate::files::Files;
 use dvs_journal::Journal;
@@ -40,6 +40,9 @@ impl LastingCalls {
             calls.extend(request.first_chunk().map(|id| u64::from_ne_bytes(*id)));
         }
         let synced = if calls.is_empty() { Ok(()) } else { files.flush().and(files.sync()) };
+        if !calls.is_empty() {
+            files.expect_append_flags(None);
+        }
         for call in calls {
             // An error: it was told so already, or its program is gone.
             let _ = match synced {

@@ -43,6 +43,7 @@ mod terminals;
 pub(crate) mod unix;
 pub(crate) mod usage;
 pub(crate) mod watchers;
+pub(crate) mod write_calls;
 
 use crate::core::Placement;
 use crate::core::away::{Away, Key};

@@ -119,7 +119,7 @@ impl Personality {
             Request::IsAttached(key) => {
                 Answer::Done(if self.is_attached(key) == Some(false) { 0 } else { libc::EBUSY })
             }
-            Request::Flush => Answer::Done(self.files.flush().err().unwrap_or(0)),
+            Request::Flush => Answer::Done(self.flush_files().err().unwrap_or(0)),
             Request::Processes => Answer::Seen(self.own_processes().map(Seen::Numbers)),
             Request::Sockets(table) => Answer::Seen(self.sockets_for_others(table)),
             Request::HasName { kind, name } => Answer::Done(self.has_name(kind, name.0)),

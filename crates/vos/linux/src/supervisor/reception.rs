@@ -173,9 +173,9 @@ impl Personality {
             }
             libc::SYS_getrusage | libc::SYS_times => return self.usage_at_once(call),
             libc::SYS_sched_getaffinity => return self.cpus_at_once(call),
-            libc::SYS_socket | libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sysinfo => {
-                return false;
-            }
+            libc::SYS_socket | libc::SYS_sysinfo => return false,
+            libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sync_file_range => return false,
+            libc::SYS_pwritev2 | libc::SYS_io_setup => self.announce_writer(call),
             libc::SYS_tkill | libc::SYS_tgkill => return self.terminal_at_once(call),
             libc::SYS_flock => self.flock(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
@@ -217,7 +217,7 @@ impl Personality {
             libc::SYS_sched_getaffinity => self.cpus(call),
             libc::SYS_sysinfo => self.sysinfo(call),
             libc::SYS_socket => self.socket_for_lists(call),
-            libc::SYS_sync | libc::SYS_syncfs => self.sync(call),
+            libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sync_file_range => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),
             libc::SYS_fcntl => self.stops_waiting(call),
             _ => self.shared(call),

@@ -354,10 +354,7 @@ impl Tree for HostTree {
         let offset = offset.unwrap_or(wrote.size.saturating_sub(wrote.length.into()));
         reporter.edited(inode, Edit::Wrote(offset, &data[..wrote.length as usize]));
         drop(reporter);
-        if let Some(data_only) = self.synchronous_writes(file) {
-            self.sync_mirrored(inode, data_only, || Ok(()))?;
-        }
-        Ok(wrote)
+        self.finish_write(file, inode).map(|()| wrote)
     }
 
     fn sync_all(&self) -> Result<()> {
@@ -384,7 +381,8 @@ impl Tree for HostTree {
         self.mutate_attributes(inode, intent, |reporter| {
             self.allocate_range(file, offset, length, mode)
                 .map(|()| reporter.edited(inode, Edit::Allocated(mode, offset, length)))
-        })
+        })?;
+        self.finish_write(file, inode)
     }
 
     fn seek(&self, file: FileToken, offset: u64, whence: u32) -> Result<u64> {
@@ -400,8 +398,10 @@ impl Tree for HostTree {
     ) -> Result<Wrote> {
         let inode = self.file(to.0)?.inode;
         let reporter = self.mutate_object(inode, Intent::Content(Some(to.1), length))?;
-        self.copy_between(from, to, length)
-            .inspect(|wrote| reporter.edited(inode, Edit::Copied(to.1, wrote.length.into())))
+        let wrote = self.copy_between(from, to, length)?;
+        reporter.edited(inode, Edit::Copied(to.1, wrote.length.into()));
+        drop(reporter);
+        self.finish_write(to.0, inode).map(|()| wrote)
     }
 
     fn read_directory(

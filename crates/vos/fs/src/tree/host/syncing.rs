@@ -1,13 +1,20 @@
-//! Syncing a whole tree: each file system of the host on which it keeps something, once.
+//! Syncing the copies after a synchronous write, and a whole tree: each file system on which it keeps something, once.
 
 use super::resolve::errno;
 use super::{HostTree, Upper};
-use crate::tree::Result;
+use crate::messages::InodeId;
+use crate::tree::{FileToken, Result};
 use dvs_sys::hostfile;
 use std::collections::HashSet;
 use std::os::fd::{AsFd, OwnedFd};
 
 impl HostTree {
+    /// After a change of content through a file with `O_DSYNC` or `O_SYNC`: waits until the copies have synced it.
+    pub(super) fn finish_write(&self, file: FileToken, inode: InodeId) -> Result<()> {
+        self.synchronous_writes(file)
+            .map_or(Ok(()), |data_only| self.sync_mirrored(inode, data_only, || Ok(())))
+    }
+
     /// An error of one file system does not keep the others from being synced.
     pub(super) fn sync_regions(&self) -> Result<()> {
         let mut devices = HashSet::new();
