@@ -216,6 +216,11 @@ impl FileService {
         }
     }
 
+    /// See [`FileServer::serve_old_clients`].
+    pub(crate) fn serve_old_clients(&self) {
+        self.server().inspect(|server| server.serve_old_clients());
+    }
+
     /// See [`FileServer::begin_shutdown`].
     pub(crate) fn begin_shutdown(&self) {
         if let Some(server) = self.server() {

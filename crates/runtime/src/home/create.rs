@@ -106,6 +106,10 @@ impl Home {
             }
         };
         let fs = dc.bind("fs").map_err(|error| failed(&error))?;
+        let level = host.container_level();
+        if level < dvs_api::level::Level::VERIFIED {
+            files.serve_old_clients();
+        }
         files.serve(&fs);
         clients.post_from(fs.clone());
         let manager = ManagerService::new();
@@ -158,7 +162,7 @@ impl Home {
             files: fs.address(),
             manager: pm.address(),
             net_server: net_server.as_ref().map(|server| server.address()),
-            extensions: Extensions { level: host.container_level() },
+            extensions: Extensions { level },
         });
         // The others build while this node does.
         let others: Vec<u16> =

@@ -3,7 +3,7 @@
 //! Of the nodes that have a file mapped for writing, only the one with its *token* has pages of it. A page fault
 //! elsewhere waits for the token; the holder *sweeps* (its kernel unmaps the pages, writes the dirty ones back and
 //! drops them all) and returns it. So there is one copy of each byte, and loads, stores and atomic instructions
-//! mean what they mean on one machine.
+//! mean what they mean on one machine. A `write` on another node takes the token too, or a dirty page would undo it.
 //!
 //! A page that is being faulted in is locked, and a sweep waits for locked pages. Two rules keep that from deadlocking:
 //! - A holder serves faults also during its sweep, after a pause that lets the sweep finish if it can, and sweeps again.
@@ -13,7 +13,7 @@
 
 use crate::client::{Client, OWN};
 use crate::growth::Growth;
-use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
+use dvs_fs::messages::{Handle, InodeId, Operation, Stale, TOKEN_CONFLICT};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -28,6 +28,8 @@ const PAGES_PER_STAY: u32 = 8;
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
 /// Most sweeps that faults may spoil; then these fail, and their programs get `SIGBUS`.
 const MAX_SWEEPS: u32 = 200;
+/// Most attempts of a read or write that conflicts with a token. Then it fails with `EIO`.
+const MAX_CONFLICTS: u32 = 20_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Token {
@@ -110,7 +112,42 @@ impl Mapped {
     }
 }
 
+/// Reads, and does so again while the server is still doing a write that it took before this node had the token.
+pub(crate) fn read_after_writes<T>(read: impl Fn() -> Result<T, i32>) -> Result<T, i32> {
+    for _ in 0..MAX_CONFLICTS {
+        match read() {
+            Err(TOKEN_CONFLICT) => std::thread::sleep(SWEEP_PAUSE),
+            result => return result,
+        }
+    }
+    Err(libc::EIO)
+}
+
 impl Client {
+    /// Writes, and does so again with the token if another node has that.
+    pub(crate) fn write_with_token<T>(
+        &self,
+        inode: InodeId,
+        write: impl Fn() -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        for _ in 0..MAX_CONFLICTS {
+            match write() {
+                Err(TOKEN_CONFLICT) => {}
+                result => return result,
+            }
+            let in_transit =
+                |state: &mut State| matches!(state.token(inode), Token::Asked | Token::Returning);
+            let state = self.mapped.changed.wait_while(self.mapped.lock(), in_transit).unwrap();
+            if state.token(inode) == Token::Away {
+                let written = self.take_token(state, inode, write);
+                // The sweep also drops the pages whose recall was confirmed during the wait.
+                self.give_token_up(inode);
+                return written;
+            }
+        }
+        Err(libc::EIO)
+    }
+
     /// Pages of this file need the token until the open file is released.
     pub(crate) fn count_as_mapped(&self, inode: InodeId, handle: Handle) {
         self.mapped.lock().files.entry(inode).or_default().handles.insert(handle);

@@ -26,6 +26,10 @@ pub const MAX_DIRECTORY_ENTRIES: usize = 4096;
 /// Most objects that a client names in [`Watched::These`].
 pub const MAX_WATCHED: usize = 65_536;
 
+/// The errno for a write while another client has the file's page token, and for the holder's read while an earlier
+/// write is under way. Nothing was done. The writer takes the token, and the reader asks again.
+pub const TOKEN_CONFLICT: i32 = libc::EREMOTE;
+
 /// The tree's root.
 pub const ROOT: InodeId = InodeId { number: 1, generation: 0 };
 

@@ -29,8 +29,16 @@ impl Client {
         if let Some(answer) = self.open_and_read(credentials, &operation) {
             return Ok(answer);
         }
-        let sequence = self.open_number();
-        self.perform_as(sequence, credentials, operation).inspect(|it| self.found(&it.outcome))
+        let send = |operation| self.perform_as(self.open_number(), credentials, operation);
+        match operation {
+            Operation::Write { inode, .. }
+            | Operation::Allocate { inode, .. }
+            | Operation::CopyRange { to: (inode, ..), .. } => {
+                self.write_with_token(inode, || send(operation.clone()))
+            }
+            Operation::Read { .. } => crate::mapped::read_after_writes(|| send(operation.clone())),
+            _ => send(operation).inspect(|it| self.found(&it.outcome)),
+        }
     }
 
     /// As [`Client::perform`], for an operation that may wait long: [`Client::cancel`] takes the

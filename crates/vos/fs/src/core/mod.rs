@@ -230,6 +230,9 @@ pub struct Core {
     interests: Interests,
     locks: Locks,
     tokens: Tokens,
+    /// Some clients may not know [`crate::messages::TOKEN_CONFLICT`].
+    #[serde(skip)]
+    pub(crate) has_old_clients: bool,
     next_ticket: Ticket,
     running: BTreeMap<Ticket, Running>,
     waiting: BTreeMap<Ticket, Waiting>,
@@ -310,6 +313,7 @@ impl Core {
             changed: HashMap::new(),
             readers: Readers::default(),
             resized_meanwhile: BTreeMap::new(),
+            has_old_clients: false,
             writers: HashMap::new(),
             tree_references: HashMap::new(),
             swept: 0,

@@ -8,7 +8,7 @@ use crate::core::interest::{Instant, NEVER};
 use crate::core::locks::Answer;
 use crate::messages::{
     Change, ClientId, Credentials, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily,
-    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
+    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, TOKEN_CONFLICT, Touch,
 };
 use crate::tree::{Found, Life, Looked, Opened};
 use std::collections::BTreeSet;
@@ -195,6 +195,9 @@ impl Core {
                     }
                 }
                 let subject = Subject::of(&operation);
+                if self.conflicts_with_token(client, &subject) {
+                    return self.reply(client, sequence, Err(TOKEN_CONFLICT), true, out);
+                }
                 // From now on, since others' changes of the new name must not be missed.
                 self.note_move(now, client, &subject);
                 let running = Running { client, sequence, subject, stamp: self.changes };

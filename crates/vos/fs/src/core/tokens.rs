@@ -6,7 +6,7 @@
 //! A holder that is asked for it and then does nothing at all for [`FENCE_AFTER`] is fenced.
 
 use super::interest::Instant;
-use super::{Command, Core, FENCE_AFTER};
+use super::{Command, Core, FENCE_AFTER, Running, Subject};
 use crate::messages::{ClientId, InodeId, Notice, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -85,12 +85,33 @@ impl Tokens {
         }
     }
 
+    fn holder(&self, inode: InodeId) -> Option<ClientId> {
+        Some(self.queues.get(&inode)?.front()?.0)
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.wanted.values().map(|(_, due)| *due).min()
     }
 }
 
 impl Core {
+    /// Whether an operation would leave the token's holder with a page that lacks a write. Writing that page back would
+    /// undo the write.
+    pub(super) fn conflicts_with_token(&self, client: ClientId, subject: &Subject) -> bool {
+        match *subject {
+            _ if self.has_old_clients => false,
+            Subject::Write(inode) => self.tokens.holder(inode).is_some_and(|it| it != client),
+            Subject::Read(inode) if self.tokens.holder(inode) == Some(client) => {
+                let is_foreign_write = |it: &Running| {
+                    it.client != client && matches!(it.subject, Subject::Write(of) if of == inode)
+                };
+                let held = self.held.values().map(|it| &it.running);
+                self.running.values().chain(held).any(is_foreign_write)
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn pass_tokens(
         &mut self,
         now: Instant,
@@ -140,7 +161,7 @@ impl Tokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::{Event, Running, Session, Subject};
+    use crate::core::{Event, Session};
     use crate::messages::Reply;
     use crate::test_random::Random;
     use std::collections::BTreeSet;
@@ -204,6 +225,26 @@ mod tests {
         let granted = Command::Reply(other, Reply::new(1, Ok(Outcome::Done)));
         assert_eq!(core.step(2 * FENCE_AFTER + 7, Event::Tick), [Command::Fenced(holder), granted]);
         assert_eq!(core.next_deadline(), None);
+    }
+
+    #[test]
+    fn the_holder_gets_no_page_that_lacks_a_write() {
+        let mut core = Core::new(1, None);
+        let [holder, other] = [1, 2].map(|node| ClientId { node, incarnation: 1 });
+        let (read, write) = (Subject::Read(file(1)), Subject::Write(file(1)));
+        let conflicts = |core: &Core| {
+            [(holder, &read), (holder, &write), (other, &read), (other, &write)]
+                .map(|(client, subject)| core.conflicts_with_token(client, subject))
+        };
+        let subject = Subject::Write(file(1));
+        core.running.insert(1, Running { client: other, sequence: 1, subject, stamp: 0 });
+        assert_eq!(conflicts(&core), [false; 4]);
+        core.tokens.take(file(1), (holder, 1));
+        assert_eq!(conflicts(&core), [true, false, false, true]);
+        core.running.clear();
+        assert_eq!(conflicts(&core), [false, false, false, true]);
+        core.has_old_clients = true;
+        assert_eq!(conflicts(&core), [false; 4]);
     }
 
     #[test]

@@ -144,6 +144,11 @@ impl FileServer {
         server
     }
 
+    /// Never answers with [`crate::messages::TOKEN_CONFLICT`], which clients of release 0.2 and before do not know.
+    pub fn serve_old_clients(&self) {
+        lock(&self.shared.core).has_old_clients = true;
+    }
+
     /// Bounds the wait of acknowledged writes for free descriptors, so that a killed container can end.
     pub fn begin_shutdown(&self) {
         self.shared.promises.begin_shutdown(std::time::Instant::now());
