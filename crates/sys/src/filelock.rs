@@ -46,6 +46,20 @@ pub fn is_held(file: impl AsFd) -> Result<bool> {
     Ok(call(file, libc::F_OFD_GETLK, libc::F_WRLCK)? != libc::F_UNLCK)
 }
 
+/// Takes a shared lock on one byte, and keeps it only if nobody else has one. This excludes others on a file that is open
+/// only for reading. False: somebody else has that lock, or is trying too.
+///
+/// # Errors
+/// What `fcntl` says.
+pub fn try_own_byte(file: impl AsFd, byte: i64) -> Result<bool> {
+    call_on(&file, libc::F_OFD_SETLK, libc::F_RDLCK, (byte, 1))?;
+    let is_own = call_on(&file, libc::F_OFD_GETLK, libc::F_WRLCK, (byte, 1))? == libc::F_UNLCK;
+    if !is_own {
+        call_on(&file, libc::F_OFD_SETLK, libc::F_UNLCK, (byte, 1))?;
+    }
+    Ok(is_own)
+}
+
 fn try_lock(file: impl AsFd, kind: libc::c_int) -> Result<bool> {
     match call(file, libc::F_OFD_SETLK, kind) {
         Ok(_) => Ok(true),
@@ -56,11 +70,20 @@ fn try_lock(file: impl AsFd, kind: libc::c_int) -> Result<bool> {
 
 /// One call on the whole file; returns the kind that the kernel left in the structure.
 fn call(file: impl AsFd, command: libc::c_int, kind: libc::c_int) -> Result<libc::c_int> {
+    call_on(file, command, kind, (0, 0))
+}
+
+fn call_on(
+    file: impl AsFd,
+    command: libc::c_int,
+    kind: libc::c_int,
+    (l_start, l_len): (i64, i64),
+) -> Result<libc::c_int> {
     let mut lock = libc::flock {
         l_type: kind as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
-        l_start: 0,
-        l_len: 0,
+        l_start,
+        l_len,
         // Must be 0 for this family of locks.
         l_pid: 0,
     };

@@ -20,8 +20,8 @@ pub(crate) enum ToGuest {
     Resize(u16, u16),
     /// Nobody reads this output any more.
     Closed(Stream),
-    /// The answer to [`FromGuest::Sync`]: 0 or an errno.
-    Synced(i32),
+    /// The answer to [`FromGuest::Sync`] or [`FromGuest::Claim`]: 0 or an errno.
+    Answer(i32),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,6 +35,8 @@ pub(crate) enum FromGuest {
     Ended(Outcome),
     /// The guest has written its files back, and the container's tree is to be made durable.
     Sync,
+    /// The guest is about to append to the file at this path.
+    Claim(OsString),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

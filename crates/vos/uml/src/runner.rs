@@ -1,6 +1,7 @@
 //! The runner: stands for the guest's command in the container.
 
 use crate::Outcome;
+use crate::claims::Claims;
 use crate::kernel::{Devices, Kernel, Machine};
 use crate::line::{RunnerSender, receive_from_guest};
 use crate::net::Translator;
@@ -113,6 +114,7 @@ fn serve(
     std::thread::spawn(move || relay_input(&senders.0, &credits));
     let has_terminal = terminal.is_some();
     std::thread::spawn(move || relay_signals(&senders.1, &signals, has_terminal));
+    let mut claims = Claims::default();
     loop {
         match receive_from_guest(&mut line) {
             Ok(FromGuest::Output(stream, data)) => {
@@ -132,17 +134,23 @@ fn serve(
                 translator.into_iter().for_each(Translator::finish);
                 return Ok(outcome);
             }
-            Ok(FromGuest::Sync) => {
-                let synced =
-                    std::fs::File::open("/").and_then(|root| Ok(rustix::fs::syncfs(root)?));
-                let errno = synced.err().map_or(0, |it| it.raw_os_error().unwrap_or(libc::EIO));
-                guest.send(&ToGuest::Synced(errno))?;
+            Ok(FromGuest::Sync) => guest.send(&answer(sync_tree()))?,
+            Ok(FromGuest::Claim(path)) => {
+                guest.send(&answer(claims.take(&machine.kernel, &path)))?;
             }
             Ok(FromGuest::Ready) => return Err(End::Rebooted),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(End::Closed),
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+fn sync_tree() -> io::Result<()> {
+    Ok(rustix::fs::syncfs(std::fs::File::open("/")?)?)
+}
+
+fn answer(result: io::Result<()>) -> ToGuest {
+    ToGuest::Answer(result.err().map_or(0, |error| error.raw_os_error().unwrap_or(libc::EIO)))
 }
 
 /// Waits until the line is readable. A signal that would end the command ends the boot.

@@ -16,6 +16,7 @@ pub(super) fn command(body: &str) -> String {
         import("environ_get", "(param i32 i32) (result i32)"),
         import("environ_sizes_get", "(param i32 i32) (result i32)"),
         import("fd_write", "(param i32 i32 i32 i32) (result i32)"),
+        import("fd_datasync", "(param i32) (result i32)"),
         import("fd_filestat_get", "(param i32 i32) (result i32)"),
         import("path_open", "(param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)"),
     ];
@@ -112,6 +113,33 @@ fn instances_share_one_tree_and_one_compilation() {
     assert_eq!(compiled.len(), 1);
     run(&world, &[], &module).good();
     assert_eq!(entries(), compiled, "the module was compiled again");
+    nothing_left_but_the_cache(&world);
+}
+
+#[test]
+fn concurrent_appends_of_instances_all_arrive_and_sync_flags_are_refused() {
+    needs_guests!(Wasi);
+    let world = World::new();
+    // `fdflags` 1 is `append` and 2 is `dsync`; errno 58 is `notsup`.
+    let module = command(
+        "(local $count i32)
+         (if (i32.ne (i32.const 58) (call $path_open (i32.const 3) (i32.const 0) (i32.const 32) (i32.const 6)
+           (i32.const 1) (i64.const 66) (i64.const 0) (i32.const 2) (i32.const 16))) (then unreachable))
+         (drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 32) (i32.const 6) (i32.const 1)
+           (i64.const 66) (i64.const 0) (i32.const 1) (i32.const 16)))
+         (call $write_environment (i32.load (i32.const 16)))
+         (loop $wait
+           (drop (call $fd_filestat_get (i32.load (i32.const 16)) (i32.const 64)))
+           (br_if $wait (i32.lt_u (i32.load (i32.const 96)) (i32.const 81))))
+         (loop $append
+           (call $write_environment (i32.load (i32.const 16)))
+           (br_if $append (i32.lt_u (local.tee $count (i32.add (local.get $count) (i32.const 1))) (i32.const 199))))
+         (call $proc_exit (call $fd_datasync (i32.load (i32.const 16))))",
+    );
+    run(&world, &["--nodes", "3", "--instances", "3"], &module).good();
+    let shared = fs::read_to_string(world.work().join("shared")).unwrap();
+    let count = |rank| shared.matches(&format!("DVS_RANK={rank}\0DVS_INSTANCES=3\0")).count();
+    assert_eq!([0, 1, 2].map(count), [200; 3]);
     nothing_left_but_the_cache(&world);
 }
 

@@ -52,8 +52,9 @@ impl Running {
             connect(&mut command, start.terminal).map_err(|error| {
                 Outcome::failed(format!("the command's streams in the guest: {error}"))
             })?;
-        let (synced, results) = mpsc::channel();
-        let spawned = super::syncs::spawn(command, runner, results).map_err(|error| {
+        let (answered, answers) = mpsc::channel();
+        let has_peers = start.environment.iter().any(|it| it.0 == "DVS_INSTANCES" && it.1 != "1");
+        let spawned = super::traps::spawn(command, has_peers, runner, answers).map_err(|error| {
             let is_missing = error.kind() == ErrorKind::NotFound;
             let reason = if is_missing { "command not found".into() } else { error.to_string() };
             Outcome {
@@ -65,7 +66,7 @@ impl Running {
         let (chunks, received) = mpsc::channel();
         let sender = runner.clone();
         std::thread::spawn(move || relay_input(input, &received, &sender));
-        std::thread::spawn(move || obey(line, pid, &chunks, &synced, terminal.as_ref()));
+        std::thread::spawn(move || obey(line, pid, &chunks, &answered, terminal.as_ref()));
         let relay = |(stream, file)| {
             let runner = runner.clone();
             std::thread::spawn(move || relay_output(stream, file, &runner))
@@ -102,7 +103,7 @@ fn obey(
     mut line: GuestReceiver,
     pid: u32,
     chunks: &mpsc::Sender<ByteBuf>,
-    synced: &mpsc::Sender<i32>,
+    answered: &mpsc::Sender<i32>,
     terminal: Option<&OwnedFd>,
 ) {
     while let Ok(message) = line.receive() {
@@ -116,7 +117,7 @@ fn obey(
                 let _ = terminal.map(|master| terminal::set_window_size(master, size));
             }
             ToGuest::Closed(stream) => IS_CLOSED[stream as usize].store(true, Ordering::Relaxed),
-            ToGuest::Synced(errno) => _ = synced.send(errno),
+            ToGuest::Answer(errno) => _ = answered.send(errno),
             ToGuest::Start(_) => {}
         }
     }

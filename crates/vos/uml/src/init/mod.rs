@@ -1,9 +1,10 @@
 //! Pid 1 of the guest: sets the system up, runs the command, and reports its end.
 
 mod command;
+mod hostfs;
 mod ports;
-mod syncs;
 mod system;
+mod traps;
 
 use crate::Outcome;
 use crate::line::{GuestReceiver, GuestSender};
