@@ -22,6 +22,7 @@ pub mod service;
 pub mod settings;
 pub mod sync;
 pub mod tunnel;
+pub mod volume;
 pub mod wire;
 
 pub use error::{Error, ErrorKind, Failure};

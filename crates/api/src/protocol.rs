@@ -151,6 +151,8 @@ pub enum Request {
     Levels,
     /// The pairs of live hosts that cannot talk to each other. Answer: `BrokenLinks`.
     BrokenLinks,
+    /// About the users, backup or restore of a volume. Answer: `Replication`.
+    Volume(crate::volume::VolumeRequest),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.

@@ -18,6 +18,8 @@ mod run;
 mod services;
 mod streams;
 mod text_file;
+mod users;
+mod volume_archives;
 mod web;
 
 use arguments::verbs::{ContainerCommand, Verb};
@@ -125,6 +127,9 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
             copy::look(&container, &path)
         }
         Command::Internal(InternalCommand::Runner(runner)) => guests::runners::run(runner),
+        Command::Internal(InternalCommand::CleanUp { folder }) => {
+            volume_archives::workspace::clean_up(&folder)
+        }
         Command::Internal(InternalCommand::FromInput) => execute(web::command::read()?),
         Command::Internal(InternalCommand::BuildStep) => images::step::child(),
         Command::Internal(InternalCommand::ServeCommand) => cluster::forward::server::main(),

@@ -23,5 +23,7 @@ pub mod shim;
 pub mod spawn;
 mod state;
 pub mod tunnel;
+mod volumes;
 
 pub use detached::portable;
+pub use services::nodes_with_services;

@@ -38,8 +38,11 @@ pub fn populate_all(state: &Path, options: &ContainerOptions) -> Result<()> {
 pub fn populate(state: &Path, name: &str, layers: &[PathBuf], mount_point: &Path) -> Result<()> {
     volumes::make(state, name)?;
     let staging = volumes::folder(state, &format!(".{name}.new"));
-    copy(&volumes::folder(state, name), &staging, &Node::of_layers(layers), mount_point)
-        .context(format!("volume {name}"))
+    let folder = volumes::folder(state, name);
+    if folder.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        volumes::interrupt_backup(state, name);
+    }
+    copy(&folder, &staging, &Node::of_layers(layers), mount_point).context(format!("volume {name}"))
 }
 
 /// Fills an existing folder from `layers`, unless it has content. `staging` is a free path on its file system.

@@ -25,6 +25,7 @@ mod queue;
 mod recovery;
 mod resync;
 pub mod session;
+pub mod snapshot;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -14,5 +14,6 @@ pub mod networks;
 pub mod record;
 mod removal;
 pub mod replicas;
+pub mod scratch;
 pub mod snapshots;
 pub mod volumes;

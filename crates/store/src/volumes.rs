@@ -63,6 +63,7 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
             )));
         }
     }
+    interrupt_backup(state, name);
     match path.symlink_metadata().and_then(|_| crate::removal::remove_tree(&path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ErrorKind::NotFound
             .error(format!("no volume is called {name}; there are: dvs volume ls"))),
@@ -74,6 +75,37 @@ pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
             Ok(())
         }
     }
+}
+
+/// The name of the [scratch folder](crate::scratch) of a volume's backup, which is beside the volumes.
+#[must_use]
+pub fn backup_scratch(name: &str) -> String {
+    format!("backup-{name}")
+}
+
+/// Where a running backup listens for a volume's changes. The name has the version of their messages.
+#[must_use]
+pub fn backup_socket(state: &Path, name: &str) -> PathBuf {
+    crate::scratch::path(&folder(state, ""), &backup_scratch(name)).join("changes-1")
+}
+
+/// Makes a running backup fail. Must precede every change of a volume that no file server reports.
+pub fn interrupt_backup(state: &Path, name: &str) {
+    // Usually there is none.
+    let _ = fs::remove_file(backup_socket(state, name));
+}
+
+/// Makes a volume of a complete folder on the volumes' file system, durably.
+///
+/// # Errors
+/// The name is taken, or the disk fails.
+pub fn adopt(state: &Path, name: &str, from: &Path) -> Result<(), Failure> {
+    names::check("volume", name)?;
+    let path = folder(state, name);
+    if path.symlink_metadata().is_err() {
+        forget_owner(state, name)?;
+    }
+    crate::scratch::publish(from, &path).map_err(|error| failed(name, &path, &error))
 }
 
 /// The project that created a volume. Stored as JSON in `.NAME.owner-v1` beside the volume.

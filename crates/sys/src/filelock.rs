@@ -60,6 +60,23 @@ pub fn try_own_byte(file: impl AsFd, byte: i64) -> Result<bool> {
     Ok(is_own)
 }
 
+/// Takes or releases a shared lock on one byte. A directory can have such locks, and never an exclusive one.
+///
+/// # Errors
+/// What `fcntl` says.
+pub fn share_byte(file: impl AsFd, offset: u8, is_locked: bool) -> Result<()> {
+    let kind = if is_locked { libc::F_RDLCK } else { libc::F_UNLCK };
+    call_on(file, libc::F_OFD_SETLK, kind, (offset.into(), 1)).map(drop)
+}
+
+/// Whether anybody else holds a lock on one byte.
+///
+/// # Errors
+/// What `fcntl` says.
+pub fn is_byte_held(file: impl AsFd, offset: u8) -> Result<bool> {
+    Ok(call_on(file, libc::F_OFD_GETLK, libc::F_WRLCK, (offset.into(), 1))? != libc::F_UNLCK)
+}
+
 fn try_lock(file: impl AsFd, kind: libc::c_int) -> Result<bool> {
     match call(file, libc::F_OFD_SETLK, kind) {
         Ok(_) => Ok(true),

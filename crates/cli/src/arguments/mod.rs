@@ -627,9 +627,15 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Remove volumes with all that is in them.
+    /// Write a crash-consistent tar archive of a volume, also while it is in use.
+    Backup(crate::volume_archives::backup::BackupArguments),
+    /// Create a volume from an archive of dvs volume backup.
+    Restore(crate::volume_archives::restore::RestoreArguments),
+    /// Remove volumes with all that is in them, unless a container or service uses them.
     #[command(after_help = "Examples:\n  dvs volume rm data")]
     Rm {
+        #[command(flatten)]
+        unreachable: crate::users::Unreachable,
         /// Which.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
@@ -813,6 +819,11 @@ pub(crate) enum InternalCommand {
     BuildStep,
     /// Runs the command whose arguments are on standard input, as a JSON array.
     FromInput,
+    /// Removes a scratch folder once standard input has closed and its process has ended.
+    CleanUp {
+        /// The folder.
+        folder: PathBuf,
+    },
     /// The far side of `dvs node add`.
     Member,
     /// Tells a `dvs --host ... cp` by its exit code what is at its target.

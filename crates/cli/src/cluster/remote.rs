@@ -1,10 +1,11 @@
 //! `dvs --host ssh://[USER@]HOST[:PORT][/PATH/TO/dvs] ...`: the command runs on another machine, by that
 //! machine's own dvs. Keys, agents and jump hosts are the business of the system's ssh.
 //!
-//! As with docker's `-H`, the files of `cp`, `--env-file` and `--label-file` are this machine's.
+//! As with docker's `-H`, the files of `cp`, `volume backup`, `volume restore`, `--env-file` and `--label-file` are this machine's.
 
 use super::login_shell;
 use crate::arguments;
+use crate::arguments::VolumeCommand;
 use crate::arguments::containers::{DownArguments, UpArguments};
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::containers::copy;
@@ -289,6 +290,15 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
                 ));
             }
             None
+        }
+        arguments::Command::Volume(VolumeCommand::Backup(backup)) => {
+            return backup.run_on(|words, output| target.dvs(words, Stdio::null(), Some(output)));
+        }
+        arguments::Command::Volume(VolumeCommand::Restore(restore)) => {
+            return restore.run_on(|words, input| {
+                let output = std::io::stdout().as_fd().try_clone_to_owned().ok();
+                target.dvs(words, input.into(), output)
+            });
         }
         _ => None,
     };

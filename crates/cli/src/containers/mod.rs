@@ -378,7 +378,7 @@ pub(crate) fn remove(arguments: &RemoveArguments) -> Result<u8, Failure> {
         let anonymous = find(name)?.1.options.anonymous_volumes();
         patiently(name, ManageRequest::Remove { name: name.to_owned(), force: *force })?;
         let mut left = anonymous.iter().filter(|it| volumes::exists(&state, it));
-        left.try_for_each(|volume| volumes::remove(&state, volume))
+        left.try_for_each(|volume| volumes::remove(&state, volume, Default::default()))
     })
 }
 

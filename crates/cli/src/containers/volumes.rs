@@ -5,6 +5,8 @@ use crate::containers;
 use crate::copies::{self, status::Overview};
 use crate::failure::Failure;
 use crate::output::{self, Table};
+use crate::users::{self, Census, Subject, Unreachable};
+use crate::volume_archives::{backup, restore};
 use dvs_api::manage::ContainerDetails;
 use dvs_api::replication::Kind;
 use dvs_store::folders::Folders;
@@ -29,8 +31,10 @@ pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
         VolumeCommand::Update { copies, names, list } => {
             output::each(names, list.json, "updated", |name| copies.update_volume(name))
         }
-        VolumeCommand::Rm { names, list } => {
-            output::each(names, list.json, "removed", |name| remove(&state, name))
+        VolumeCommand::Backup(arguments) => backup::command(&state, arguments),
+        VolumeCommand::Restore(arguments) => restore::command(&state, arguments),
+        VolumeCommand::Rm { names, list, unreachable } => {
+            output::each(names, list.json, "removed", |name| remove(&state, name, *unreachable))
         }
     }
 }
@@ -49,24 +53,27 @@ pub(crate) fn exists(state: &Path, name: &str) -> bool {
     volumes::folder(state, name).exists() || copies::volumes::find(name).is_some()
 }
 
-/// Removes a volume, unless a container shares it.
+/// Removes a volume, unless something uses it.
 ///
 /// # Errors
-/// When one does or may, since its daemon does not answer; or when there is no such volume.
-pub(crate) fn remove(state: &Path, name: &str) -> Result<(), Failure> {
-    let folder = volumes::folder(state, name);
-    let replicated = copies::volumes::find(name).filter(|_| !folder.exists());
-    let users = match replicated.map(|id| (id, copies::volumes::users())) {
-        Some((_, (_, mut failures))) if !failures.is_empty() => return Err(failures.remove(0)),
-        Some((id, (mounts, _))) => mounted_by(&mounts, id),
-        None => users(&containers::of_every_daemon()?, &folder),
-    };
-    if !users.is_empty() {
-        return Err(Failure::new(format!(
-            "volume {name} is shared with {}; remove that first: dvs rm -f {}",
-            users.join(", "),
-            users.join(" ")
-        )));
+/// When something does or may, since a part of the cluster does not answer; or when there is no such volume.
+pub(crate) fn remove(state: &Path, name: &str, unreachable: Unreachable) -> Result<(), Failure> {
+    dvs_api::names::check("volume", name)?;
+    let is_local = volumes::folder(state, name).exists();
+    let replicated = copies::volumes::find(name).filter(|_| !is_local);
+    if is_local || replicated.is_some() {
+        let subject = replicated.map_or(Subject::LocalVolume(name), Subject::ReplicatedVolume);
+        let users = Census::take(is_local, unreachable).users(subject).map_err(|why| {
+            Failure::new(format!(
+                "volume {name} may be in use: {why}; to remove it anyway: dvs volume rm --ignore-unreachable {name}"
+            ))
+        })?;
+        if !users.is_empty() {
+            return Err(Failure::new(format!(
+                "volume {name} is shared with {}",
+                users::describe(&users)
+            )));
+        }
     }
     match replicated {
         Some(id) => copies::volumes::remove(id).and_then(|()| volumes::forget_owner(state, name)),
@@ -98,7 +105,7 @@ fn list(state: &Path, arguments: &ListArguments) -> Result<(), Failure> {
     let overview = Overview::collect(|catalog| {
         catalog.existing().filter(|it| it.kind == Kind::Volume).collect()
     });
-    let mounts = std::cell::LazyCell::new(|| copies::volumes::users().0);
+    let mounts = std::cell::LazyCell::new(copies::volumes::mounts);
     let replicated = overview.catalog.existing().filter(|it| it.kind == Kind::Volume);
     let mut rows = Vec::from_iter(rows.chain(
         replicated.map(|it| (it.name.clone(), mounted_by(&mounts, it.id), String::new(), Some(it))),

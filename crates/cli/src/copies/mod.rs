@@ -104,7 +104,7 @@ fn ask<T: DeserializeOwned>(node: &str, request: ReplicationRequest) -> Result<T
 }
 
 /// The name of a placement's home. The error says why it has none.
-fn home(catalog: &Catalog, placement: &Placement) -> Result<String, Failure> {
+pub(crate) fn home(catalog: &Catalog, placement: &Placement) -> Result<String, Failure> {
     match catalog.available(placement) {
         0 => Err(catalog.unavailable(placement)),
         _ if placement.is_orphaned => Err(Failure::new(format!(

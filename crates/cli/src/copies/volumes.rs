@@ -60,19 +60,19 @@ pub(crate) fn attach(options: &mut ContainerOptions) -> Result<(), Failure> {
     dvs_runtime::preflight::check_replication(&state, options)
 }
 
-/// The containers of all hosts with a lease, as `NODE/NAME`, each with a replicated volume that it mounts.
-pub(crate) fn users() -> (Vec<(u64, String)>, Vec<Failure>) {
+/// For lists: the containers of all hosts with a lease, as `NODE/NAME`, each with a replicated volume that it mounts.
+pub(crate) fn mounts() -> Vec<(u64, String)> {
     let catalog = catalog();
     let daemons = Vec::from_iter(
         catalog.live.iter().map(|node| members::Daemon::named(&catalog.name_of(*node))),
     );
-    let (all, failures) = members::collect(&daemons, |client| containers::of_node(client, true));
+    let (all, _) = members::collect(&daemons, |client| containers::of_node(client, true));
     let mounts = all.iter().flat_map(|(node, container)| {
         let ids =
             Settings::of(&container.options).unwrap_or_default().replicated_volumes.into_values();
         ids.map(move |id| (id, format!("{node}/{}", container.info.name)))
     });
-    (mounts.collect(), failures)
+    mounts.collect()
 }
 
 /// Removes a volume that no container mounts.

@@ -11,8 +11,9 @@ mod transfer;
 use crate::arguments::ListArguments;
 use crate::failure::{Failure, print_warning};
 use crate::output;
+use crate::users::{self, Census, Subject, Unreachable};
 use dvs_image::store::{Prune, Removed, Store};
-use dvs_image::{Name, Progress};
+use dvs_image::{Digest, Name, Progress};
 use dvs_store::folders::Folders;
 pub(crate) use list::{ImagesArguments, list, names};
 use serde_json::json;
@@ -50,6 +51,8 @@ pub(crate) enum ImageCommand {
         /// Do not ask.
         #[arg(short, long)]
         force: bool,
+        #[command(flatten)]
+        unreachable: Unreachable,
         #[command(flatten)]
         list: ListArguments,
     },
@@ -138,6 +141,8 @@ pub(crate) struct RemoveArguments {
     /// Remove all tags of an id. An image that is in use loses only its names.
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    unreachable: Unreachable,
     /// Names or ids.
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
@@ -168,21 +173,42 @@ pub(crate) fn execute(command: ImageCommand) -> Result<u8, Failure> {
         }
         ImageCommand::Ls(arguments) => list(&arguments),
         ImageCommand::Inspect { images, .. } => list::inspect(&images),
-        ImageCommand::Rm(RemoveArguments { force, images, list }) => {
-            print_removed(images.iter().map(|word| store().remove(word, force)), list.json)
+        ImageCommand::Rm(RemoveArguments { force, unreachable, images, list }) => {
+            let other = other_user(unreachable);
+            let remove = |word: &String| store().remove_unused(word, force, &other);
+            print_removed(images.iter().map(remove), list.json)
         }
-        ImageCommand::Prune { all, build_cache, force, list } => {
+        ImageCommand::Prune { all, build_cache, force, unreachable, list } => {
             let answer = if all && !force {
-                login::ask("Remove all images that no container uses? [y/N] ")?
+                login::ask("Remove all images that no container or service uses? [y/N] ")?
             } else {
                 None
             };
             let agrees = answer.is_none_or(|it| it.starts_with(['y', 'Y']));
             print_removed(
-                agrees.then(|| store().prune(Prune { tagged: all, build_cache })),
+                agrees.then(|| {
+                    store()
+                        .prune_unused(Prune { tagged: all, build_cache }, &other_user(unreachable))
+                }),
                 list.json,
             )
         }
+    }
+}
+
+/// Finds the users of images in the whole cluster. It is asked once, before the store is locked.
+pub(crate) fn other_user(
+    unreachable: Unreachable,
+) -> impl Fn(&Digest) -> Result<Option<String>, Failure> {
+    let census = Census::take(false, unreachable);
+    move |id| {
+        let users = census.users(Subject::Image(id)).map_err(|why| {
+            Failure::new(format!(
+                "image {} may be in use: {why}; to remove it anyway, add --ignore-unreachable",
+                id.short()
+            ))
+        })?;
+        Ok(users.first().map(users::User::to_string))
     }
 }
 

@@ -170,7 +170,7 @@ pub(super) fn remove_volumes(project: &Project, orphans: &[&str]) -> Result<(), 
         match volumes::owner(&state, &name).filter(|owner| owner.project == project.name) {
             _ if uses.iter().any(|it| it.external) => {}
             Some(owner) if !uses.is_empty() || owner.service.as_deref().is_some_and(is_removed) => {
-                crate::containers::volumes::remove(&state, &name)?;
+                crate::containers::volumes::remove(&state, &name, Default::default())?;
             }
             None if !uses.is_empty() => print_warning(&format!(
                 "volume {name} stays: there is no record that {} created it; remove it with: dvs volume rm {name}",

@@ -54,6 +54,9 @@ wait          | web                 | 137       | "exit_code":137     | nobody  
 rename        | web old             |           | "to":"old"          | web a/b        | a/b
 events        | --since 1h --until 0s | rename  | "action":"rename"   | --since never  | never
 rm            | old                 | old       | ["old"]             | nobody         | nobody
+volume backup | -q data -o data.tar |           | "volume":"data"     | nothing -o x   | nothing
+volume restore | -q again -i data.tar | again     | "volume":"again"    | -q again -i main | main
+volume rm     | again               | again     | "removed":["again"] | nothing        | nothing
 volume rm     | data                | data      | "removed":["data"]  | nothing        | nothing
 run           | -d --name job echo said | job   | "container":"job"   | --restart x true | --restart
 logs          | -f job              | said      | "stream":"stdout"   | -n x job       | --tail

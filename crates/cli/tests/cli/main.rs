@@ -44,4 +44,5 @@ mod stalls;
 mod terminals;
 mod upgrade;
 mod view;
+mod volumes;
 mod web;

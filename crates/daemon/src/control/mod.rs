@@ -231,6 +231,7 @@ fn converse(
             Request::Replication(request) => {
                 crate::replication::requests::serve(host, request, stream, answers)?;
             }
+            Request::Volume(request) => crate::volumes::serve(host, request, stream, answers)?,
             plain => answers.reply(answer(host, plain))?,
         }
     }

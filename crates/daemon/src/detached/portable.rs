@@ -37,6 +37,12 @@ pub fn peek(bytes: &Text) -> Result<Record, Failure> {
     })
 }
 
+/// The folder of volumes in the paths that [`peek`] returns.
+#[must_use]
+pub fn volumes_folder(bytes: &Text) -> Option<PathBuf> {
+    postcard::from_bytes(&bytes.0).ok().map(|Portable::Version1 { volumes, .. }| volumes)
+}
+
 /// The record with this host's paths. Fetches the image from another host if this one lacks it.
 pub(crate) fn import(host: &Host, bytes: &Text) -> Result<Record, Failure> {
     let unreadable = |why: String| {

@@ -12,6 +12,7 @@ pub(crate) mod requests;
 mod retiring;
 mod safeguards;
 mod slot;
+mod volume_archives;
 
 pub(crate) use slot::{Operation, Slot};
 

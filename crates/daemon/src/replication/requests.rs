@@ -55,6 +55,7 @@ fn receive(
         }
         (Err(failure), _) => return answers.reply(Err(failure.into())),
     };
+    host.interrupt_volume_backup(id);
     let ended = if let Some(checkpoints) = checkpoints {
         let opened = Receiver::open(&mut copy).and_then(|it| Ok((it.prove(checkpoints)?, it)));
         let (proof, receiver) = match opened {

@@ -121,7 +121,7 @@ impl Host {
         } else {
             config.state.clone()
         };
-        (folder, format!("services-1-{}", config.name))
+        (folder, format!("{OVERVIEW_PREFIX}{}", config.name))
     }
 
     fn watch_services(self: &Arc<Self>) {
@@ -168,6 +168,20 @@ impl Host {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
+}
+
+/// Starts the name of the file with a node's last overview.
+const OVERVIEW_PREFIX: &str = "services-1-";
+
+/// The nodes outside a cluster that had services when they last ran.
+#[must_use]
+pub fn nodes_with_services(state: &std::path::Path) -> Vec<String> {
+    let node = |file: std::fs::DirEntry| {
+        let node = file.file_name().to_str()?.strip_prefix(OVERVIEW_PREFIX)?.to_owned();
+        let overview: Overview = postcard::from_bytes(&std::fs::read(file.path()).ok()?).ok()?;
+        overview.services.values().any(|it| !it.is_removed).then_some(node)
+    };
+    state.read_dir().into_iter().flatten().flatten().filter_map(node).collect()
 }
 
 /// Answers a command.

@@ -6,6 +6,7 @@ use super::assignment::Duty;
 use super::channel::{Line, Reply};
 use super::messages::{
     Action, Assignment, First, Greeting, LEVEL, Layout, MOVABLE, Question, RESIZABLE, Report, Role,
+    TAPPED,
 };
 use super::process::{Busy, Shim};
 use super::spawn;
@@ -74,7 +75,9 @@ pub(super) fn begin(
         duty,
     )?;
     let mark = container_folder(&shim.config.folder, &format!("{id:x}"));
-    if let Err(error) = std::fs::write(&mark, format!("{RESIZABLE}{MOVABLE}{LEVEL}{level}\n")) {
+    if let Err(error) =
+        std::fs::write(&mark, format!("{RESIZABLE}{MOVABLE}{TAPPED}{LEVEL}{level}\n"))
+    {
         log::warn!("cannot write {}: {}", mark.display(), reason(&error));
     }
     let job = Arc::new(Job {

@@ -2,7 +2,7 @@
 
 use super::child::Child;
 use super::messages::{
-    Action, Assignment, LEVEL, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role,
+    Action, Assignment, LEVEL, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role, TAPPED,
 };
 use crate::resizing::RESIZE_TIMEOUT;
 use crate::state::Host;
@@ -228,6 +228,11 @@ impl Remote {
     pub(super) fn level(&self) -> Level {
         let level = self.mark().lines().find_map(|line| line.strip_prefix(LEVEL)?.parse().ok());
         level.map_or(Level::BASE, Level)
+    }
+
+    /// Whether it reports the changes of volumes to their backups.
+    pub(crate) fn has_taps(&self) -> bool {
+        self.mark().contains(TAPPED)
     }
 
     fn mark(&self) -> String {

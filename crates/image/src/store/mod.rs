@@ -12,7 +12,7 @@
 mod removal;
 mod transaction;
 
-pub use removal::{Prune, Removed};
+pub use removal::{OtherUser, Prune, Removed};
 pub use transaction::Transaction;
 pub(crate) use transaction::{Layer, Scratch};
 

@@ -28,12 +28,23 @@ pub struct Prune {
     pub build_cache: bool,
 }
 
+/// Names a user of an image that this host's records do not show, or fails if it cannot tell.
+pub type OtherUser<'a> = &'a dyn Fn(&Digest) -> Result<Option<String>>;
+
 impl Store {
     /// Removes a name, and the image with its last tag. `force` untags an image that is in use or has several tags.
     ///
     /// # Errors
     /// There is no such image, or `force` is needed.
     pub fn remove(&self, word: &str, force: bool) -> Result<Removed> {
+        self.remove_unused(word, force, &|_| Ok(None))
+    }
+
+    /// Like [`Store::remove`], and counts other users too.
+    ///
+    /// # Errors
+    /// Also those of `other`.
+    pub fn remove_unused(&self, word: &str, force: bool, other: OtherUser<'_>) -> Result<Removed> {
         if lookup(&self.layout.index()?, word)?.is_none() {
             return unknown(word);
         }
@@ -54,7 +65,7 @@ impl Store {
                 ));
             }
             untag(index, &id, &mut removed);
-            match self.user(&id, &mut locks)? {
+            match self.user(&id, other, &mut locks)? {
                 None => delete(index, &id, &mut removed),
                 Some(_) if force && !removed.untagged.is_empty() => {}
                 Some(user) => {
@@ -74,13 +85,22 @@ impl Store {
     /// # Errors
     /// The store cannot be read or changed.
     pub fn prune(&self, prune: Prune) -> Result<Removed> {
+        self.prune_unused(prune, &|_| Ok(None))
+    }
+
+    /// Like [`Store::prune`], and counts other users too.
+    ///
+    /// # Errors
+    /// Also those of `other`. Then nothing is removed.
+    pub fn prune_unused(&self, prune: Prune, other: OtherUser<'_>) -> Result<Removed> {
         let (mut removed, mut locks) = (Removed::default(), Vec::new());
         if !self.path("roots").exists() {
             return Ok(removed);
         }
         self.update(|index| {
             for id in BTreeSet::from_iter(index.manifests.values().cloned()) {
-                if (prune.tagged || tags(index, &id) == 0) && self.user(&id, &mut locks)?.is_none()
+                if (prune.tagged || tags(index, &id) == 0)
+                    && self.user(&id, other, &mut locks)?.is_none()
                 {
                     untag(index, &id, &mut removed);
                     delete(index, &id, &mut removed);
@@ -92,11 +112,17 @@ impl Store {
     }
 
     /// What uses an image. The lock keeps new users away, and must be held until the index is written.
-    fn user(&self, id: &Digest, locks: &mut Vec<File>) -> Result<Option<String>> {
+    fn user(
+        &self,
+        id: &Digest,
+        other: OtherUser<'_>,
+        locks: &mut Vec<File>,
+    ) -> Result<Option<String>> {
         let lock = File::open(self.layout.root(id)).ok();
         let is_pinned = lock.as_ref().is_some_and(|lock| lock.try_lock().is_err());
         let user =
             self.layout.users()?.remove(id).or(is_pinned.then(|| "a running container".into()));
+        let user = user.map_or_else(|| other(id), |user| Ok(Some(user)))?;
         locks.extend(lock.filter(|_| user.is_none()));
         Ok(user)
     }

@@ -1,5 +1,7 @@
 //! Real folders: a file server's tree takes random operations while its backup is attached, lost and compared.
 
+mod snapshots;
+
 use crate::backup::{Receiver, receive_folder};
 use crate::change::{CHUNK, Change, Object, Target, encode};
 use crate::check::{Differences, Suspicion};

@@ -14,6 +14,7 @@ use dvs_container::network::NAME_SERVER;
 use dvs_dvk::Endpoint;
 use dvs_fs::messages::{Attributes, ClientId, Credentials, Handle, InodeId, ROOT, Reply, Request};
 use dvs_fs::tree::HostFile;
+use dvs_fs::tree::host::mirror::{Mirrors, Taps};
 use dvs_fs::{
     ConfigError, FileServer, IdMap, Image, LayoutOptions, Share, SystemClock, TreeConfig,
 };
@@ -21,6 +22,7 @@ use dvs_fs_client::{
     Client, ClientError, ClientOptions, FsTransport, Mount, MountHandle, MountOptions, ServeError,
     TransportError,
 };
+use dvs_replica::snapshot::VolumeTap;
 use dvs_store::folders::{Folders, private_folder};
 use dvs_sys::{pipe, process, terminal};
 use std::fs::File;
@@ -55,19 +57,20 @@ pub struct Files<'a> {
 
 impl FileService {
     /// Starts it over the container's folder, or, to be found again after the container's end, over `kept`,
-    /// if the file system there can do that.
+    /// if the file system there can do that. `is_alone`: the container has one node.
     ///
     /// # Errors
     /// When a folder cannot be used.
     pub(crate) fn start(
-        (files, mirrors): (&Files<'_>, dvs_fs::tree::host::mirror::Mirrors),
+        (files, mirrors, is_alone): (&Files<'_>, Mirrors, bool),
         folder: &Path,
         kept: Option<PathBuf>,
         clients: Arc<Clients>,
         lasting: Option<&Lasting>,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
-        let (is_lasting, mut layout) = (lasting.is_some(), files.layout());
+        let (is_lasting, mut layout) =
+            (lasting.is_some(), files.layout(is_alone && lasting.is_none()));
         layout.mirrors = mirrors;
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);
@@ -177,7 +180,7 @@ impl FileService {
         let server = self.server();
         let tree = server.as_ref().and_then(|server| server.host_tree());
         let tree = tree.ok_or_else(|| Failure::new("the container's files are gone"))?;
-        tree.complete_with(&config, &files.layout())
+        tree.complete_with(&config, &files.layout(true))
             .map_err(|error| Failure::new(format!("the container's files: {error}")))
     }
 
@@ -350,9 +353,27 @@ impl Files<'_> {
         all.map(|(path, mode)| Share { host: path.clone(), path, mode }).collect()
     }
 
-    fn layout(&self) -> LayoutOptions {
+    /// A tap for each volume that the container can change.
+    fn taps(&self, state: &Path, passes_writes: bool) -> Taps {
+        let (all, mut taps) = (dvs_store::volumes::folder(state, ""), Taps::default());
+        for (named, real) in self.options.shares.iter().zip(self.shares(state)) {
+            let is_volume =
+                [&all, &state.join("volumes")].iter().any(|it| named.host.parent() == Some(it));
+            if is_volume && named.mode == ShareMode::ReadWrite {
+                let name = named.host.file_name().unwrap_or_default().to_string_lossy();
+                let socket = dvs_store::volumes::backup_socket(state, &name);
+                let tap = VolumeTap::new(&real.host, socket, passes_writes);
+                taps.0.push((real.host, Arc::new(tap)));
+            }
+        }
+        taps
+    }
+
+    /// `passes_writes`: the container's mount may let the kernel write shared files directly.
+    fn layout(&self, passes_writes: bool) -> LayoutOptions {
         let settings = Settings::of(self.options).unwrap_or_default();
-        let all_volumes = dvs_store::volumes::folder(&Folders::of_process().state, "");
+        let state = Folders::of_process().state;
+        let all_volumes = dvs_store::volumes::folder(&state, "");
         let volumes =
             self.options.shares.iter().filter(|it| it.host.parent() == Some(&all_volumes));
         let mut layout = LayoutOptions::default();
@@ -364,6 +385,7 @@ impl Files<'_> {
         layout.links = settings.host_view.links;
         layout.toolchains = settings.host_view.toolchains;
         layout.volumes = volumes.map(|share| share.path.clone()).collect();
+        layout.taps = self.taps(&state, passes_writes);
         layout
     }
 

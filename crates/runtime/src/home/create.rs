@@ -91,8 +91,13 @@ impl Home {
             PlannedFolder::New(folder) => {
                 let clients = Arc::new(Clients::default());
                 let (told, lasts) = (Arc::clone(&clients), lasting.as_deref());
-                let files =
-                    FileService::start((&wanted, host.mirrors()), &folder.path, kept, told, lasts)?;
+                let files = FileService::start(
+                    (&wanted, host.mirrors(), !spans_nodes),
+                    &folder.path,
+                    kept,
+                    told,
+                    lasts,
+                )?;
                 if members.len() == 1 && founders.is_none() {
                     files.one_client();
                 }

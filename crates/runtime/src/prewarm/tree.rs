@@ -70,7 +70,7 @@ impl Ahead {
         let options = ContainerOptions::default();
         let files = Files { options: &options, single: (0, 0), hostname: "dvs" };
         let files = FileService::start(
-            (&files, Default::default()),
+            (&files, Default::default(), true),
             &folder.path,
             None,
             Arc::clone(&clients),

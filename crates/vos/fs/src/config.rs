@@ -50,6 +50,8 @@ pub struct LayoutOptions {
     pub stored_owners: bool,
     /// The receivers of the changes in replicated folders.
     pub mirrors: crate::tree::host::mirror::Mirrors,
+    /// What lets backups follow the changes of volumes.
+    pub taps: crate::tree::host::mirror::Taps,
 }
 
 /// The read-only part of a tree.

@@ -3,15 +3,16 @@
 use super::{Answer, Created, blocking, check_name, created, done, ok};
 use crate::containers::volumes;
 use crate::images;
+use crate::users::Unreachable;
 use crate::web::error::{Kind, Problem};
 use crate::web::model::Copies;
-use axum::extract::{Json, Path};
+use axum::extract::{Json, Path, Query};
 use dvs_api::replication;
 use dvs_image::Name;
 use dvs_store::folders::Folders;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 /// A named volume.
 #[derive(Serialize, ToSchema)]
@@ -65,14 +66,30 @@ pub(super) async fn create_volume(Json(body): Json<NewVolume>) -> Answer {
     .await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Removal {
+    /// Remove it although a host or the cluster's leader cannot be asked for its users.
+    ignore_unreachable: Option<bool>,
+}
+
+impl Removal {
+    fn unreachable(&self) -> Unreachable {
+        Unreachable { ignore_unreachable: self.ignore_unreachable == Some(true) }
+    }
+}
+
 /// Remove an unused volume with its files
-#[utoipa::path(delete, path = "/v1/volumes/{name}", params(("name" = String, Path)), responses((status = 204)))]
-pub(super) async fn remove_volume(Path(name): Path<String>) -> Answer {
+#[utoipa::path(delete, path = "/v1/volumes/{name}", params(("name" = String, Path), Removal), responses((status = 204)))]
+pub(super) async fn remove_volume(
+    Path(name): Path<String>,
+    Query(query): Query<Removal>,
+) -> Answer {
     blocking(move || {
         let state = Folders::of_process().state;
         check_name("volume", &name)?;
         let kind = if volumes::exists(&state, &name) { Kind::Conflict } else { Kind::NotFound };
-        volumes::remove(&state, &name)
+        volumes::remove(&state, &name, query.unreachable())
             .map_err(|failure| kind.problem(failure))
             .and_then(|()| done())
     })
@@ -132,13 +149,13 @@ pub(super) async fn pull_image(Json(body): Json<NewImage>) -> Answer {
 }
 
 /// Remove a name of an unused image, and the image with its last name
-#[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id")), responses((status = 204)))]
-pub(super) async fn remove_image(Path(name): Path<String>) -> Answer {
+#[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id"), Removal), responses((status = 204)))]
+pub(super) async fn remove_image(Path(name): Path<String>, Query(query): Query<Removal>) -> Answer {
     blocking(move || {
         let store = images::store();
         store.get(&name).map_err(|failure| Kind::NotFound.problem(failure))?;
         store
-            .remove(&name, false)
+            .remove_unused(&name, false, &images::other_user(query.unreachable()))
             .map_err(|failure| Kind::Conflict.problem(failure))
             .and_then(|_| done())
     })

@@ -296,6 +296,7 @@ impl HostTree {
             lower_life: Life::Image,
             upper_life: Life::Private,
             mirror: options.mirrors.of(&config.upper.join("root")),
+            tap: None,
         };
         // A tree that exists has shown it. Its caller would take a failure for a reason to begin another one.
         if config.kept && !again {
@@ -604,6 +605,7 @@ impl HostTree {
             lower_life: Life::Shared,
             upper_life: if whose == Upper::Private { Life::Private } else { Life::Shared },
             mirror: options.mirrors.of(&share.host).filter(|_| share.mode == ShareMode::ReadWrite),
+            tap: options.taps.of(&share.host).filter(|_| share.mode == ShareMode::ReadWrite),
         };
         let covered = (directory.number, last.to_vec());
         let region = (region, kind);

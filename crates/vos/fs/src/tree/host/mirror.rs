@@ -1,4 +1,4 @@
-//! Reports the changes of a writable layer or volume to a [`Mirror`], in one total order.
+//! Reports the changes of a writable layer or volume to a [`Mirror`], in one total order, and to a [`Tap`].
 //!
 //! Reports describe the host's folder, with its whiteouts and marks, and paths are relative to it.
 
@@ -93,21 +93,70 @@ impl Mirrors {
     }
 }
 
-/// Reports the changes of one region. It does nothing if the region has no mirror.
+/// Passes a volume's changes to a receiver that comes and goes, and that other servers may report to as well.
+///
+/// Those servers can rename anything, so a tap gets descriptors where a [`Mirror`] gets paths.
+pub trait Tap: Send + Sync + std::fmt::Debug {
+    /// The calling thread begins a change. While there is a receiver, this excludes all other changes.
+    fn begin(&self);
+    /// Whether the calling thread's change has a receiver.
+    fn is_received(&self) -> bool;
+    /// Reports a step of that change. Each of its paths is one name, in the corresponding directory.
+    fn record(&self, mutation: Mutation<'_>, directories: &[BorrowedFd<'_>]);
+    /// The calling thread's change is complete.
+    fn end(&self);
+    /// Asks whether the kernel may get a file to write directly, which nobody would report.
+    fn allow_passthrough(&self) -> bool;
+}
+
+/// Taps by the host's folder that each one follows.
+#[derive(Debug, Clone, Default)]
+pub struct Taps(pub Vec<(PathBuf, Arc<dyn Tap>)>);
+
+impl PartialEq for Taps {
+    fn eq(&self, other: &Taps) -> bool {
+        self.0.iter().map(|it| &it.0).eq(other.0.iter().map(|it| &it.0))
+    }
+}
+
+impl Eq for Taps {}
+
+impl Taps {
+    pub(super) fn of(&self, folder: &Path) -> Option<Arc<dyn Tap>> {
+        self.0.iter().find(|it| it.0 == folder).map(|it| Arc::clone(&it.1))
+    }
+}
+
+/// Ends a tap's change when it is dropped.
+struct Tapped<'a>(&'a dyn Tap);
+
+impl Drop for Tapped<'_> {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+/// Reports the changes of one region. It does nothing if the region has neither a mirror nor a tap.
 pub(super) struct Reporter<'a> {
     tree: &'a HostTree,
     mirror: Option<&'a dyn Mirror>,
+    tap: Option<&'a dyn Tap>,
+    _tapped: Option<Tapped<'a>>,
     _lock: Option<MutexGuard<'a, ()>>,
 }
 
 impl HostTree {
     /// The reporter for an object's region, for a caller that holds its lock already.
     pub(super) fn reporter(&self, inode: InodeId) -> Reporter<'_> {
+        let is_followed =
+            self.is_mirrored() || (0..self.regions.len()).any(|it| self.regions[it].tap.is_some());
         let region =
-            self.is_mirrored().then(|| self.table().get(inode).map(|it| it.region).ok()).flatten();
+            is_followed.then(|| self.table().get(inode).map(|it| it.region).ok()).flatten();
         Reporter {
             tree: self,
             mirror: region.and_then(|it| self.regions[it].mirror.as_deref()),
+            tap: region.and_then(|it| self.regions[it].tap.as_deref()),
+            _tapped: None,
             _lock: None,
         }
     }
@@ -115,7 +164,15 @@ impl HostTree {
     /// Locks an object's region for a change.
     pub(super) fn mutate(&self, inode: InodeId) -> Result<Reporter<'_>> {
         let reporter = self.reporter(inode);
-        Ok(Reporter { _lock: reporter.mirror.map(Mirror::lock).transpose()?, ..reporter })
+        let _lock = reporter.mirror.map(Mirror::lock).transpose()?;
+        let _tapped = reporter.tap.inspect(|tap| tap.begin()).map(Tapped);
+        Ok(Reporter { _lock, _tapped, ..reporter })
+    }
+
+    /// Whether the kernel may use an open file past the server.
+    pub(super) fn may_bypass(&self, file: FileToken) -> bool {
+        let allows = |inode| self.reporter(inode).tap.is_none_or(Tap::allow_passthrough);
+        !self.is_mirrored() && self.file(file).is_ok_and(|it| allows(it.inode))
     }
 
     /// Locks an object's region, and announces a change of the object.
@@ -150,11 +207,12 @@ impl HostTree {
         data_only: bool,
         sync: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let reporter = self.mutate(inode)?;
+        let reporter = Reporter { tap: None, ..self.reporter(inode) };
         let Some(mirror) = reporter.mirror else { return sync() };
+        let lock = mirror.lock()?;
         reporter.edited(inode, Edit::Sync(data_only));
         let ticket = mirror.ticket();
-        drop(reporter);
+        drop(lock);
         sync().and_then(|()| mirror.wait(ticket))
     }
 
@@ -209,7 +267,20 @@ impl Reporter<'_> {
             .map_or(Ok(()), |(mirror, path)| mirror.intend(Some(&path), Intent::Everything))
     }
 
+    /// Calls `record` with the descriptors of some objects, if the tap has a receiver.
+    fn with_tap(&self, inodes: &[InodeId], record: impl FnOnce(&dyn Tap, &[BorrowedFd<'_>])) {
+        let Some(tap) = self.tap.filter(|it| it.is_received()) else { return };
+        let open = |inode: &InodeId| self.tree.quickest(&self.tree.record(*inode)?);
+        match inodes.iter().map(open).collect::<Result<Vec<_>>>() {
+            Ok(fds) => record(tap, &Vec::from_iter(fds.iter().map(|fd| fd.as_fd()))),
+            Err(errno) => tap.record(Mutation::Unknown(errno), &[]),
+        }
+    }
+
     pub(super) fn name(&self, parent: InodeId, name: &[u8], mutation: fn(&[u8]) -> Mutation<'_>) {
+        if crate::tree::check_name(name).is_ok() {
+            self.with_tap(&[parent], |tap, fds| tap.record(mutation(name), fds));
+        }
         self.path(parent, name).inspect(|(mirror, path)| mirror.record(mutation(path)));
     }
 
@@ -218,23 +289,35 @@ impl Reporter<'_> {
     }
 
     pub(super) fn renamed(&self, from: (InodeId, &[u8]), to: (InodeId, &[u8]), flags: u32) {
+        let is_exchange = flags & libc::RENAME_EXCHANGE != 0;
+        self.with_tap(&[from.0, to.0], |tap, fds| {
+            tap.record(Mutation::Renamed(from.1, to.1, is_exchange), fds);
+        });
         if let Some(((mirror, from), (_, to))) =
             self.path(from.0, from.1).zip(self.path(to.0, to.1))
         {
-            mirror.record(Mutation::Renamed(&from, &to, flags & libc::RENAME_EXCHANGE != 0));
+            mirror.record(Mutation::Renamed(&from, &to, is_exchange));
         }
     }
 
     /// Reports a hard link, before the table knows the new name.
     pub(super) fn linked(&self, inode: InodeId, parent: InodeId, name: &[u8]) {
+        self.with_tap(&[inode, parent], |tap, fds| {
+            tap.record(Mutation::Edited(fds[0], None, Edit::Linked(name)), &fds[1..]);
+        });
         let Some((mirror, path)) = self.path(parent, name) else { return };
         if self.tree.record(inode).is_ok_and(|it| it.gone) {
             return mirror.record(Mutation::Created(&path));
         }
-        self.edited(inode, Edit::Linked(&path));
+        self.mirror_edit(inode, Edit::Linked(&path));
     }
 
     pub(super) fn edited(&self, inode: InodeId, edit: Edit<'_>) {
+        self.with_tap(&[inode], |tap, fds| tap.record(Mutation::Edited(fds[0], None, edit), &[]));
+        self.mirror_edit(inode, edit);
+    }
+
+    fn mirror_edit(&self, inode: InodeId, edit: Edit<'_>) {
         let Some(mirror) = self.mirror else { return };
         let Some(record) =
             self.tree.record(inode).ok().filter(|it| it.side() == Side::Upper && !it.gone)

@@ -109,6 +109,7 @@ struct Region {
     upper_life: Life,
     /// Receives the changes of the upper layer.
     mirror: Option<Arc<dyn Mirror>>,
+    tap: Option<Arc<dyn mirror::Tap>>,
 }
 
 /// Names by region and lower directory.
@@ -484,7 +485,7 @@ impl Tree for HostTree {
     }
 
     fn host_file(&self, file: FileToken) -> Option<super::HostFile> {
-        self.shared_file(file).filter(|_| !self.is_mirrored())
+        self.shared_file(file).filter(|_| self.may_bypass(file))
     }
 
     fn waits_for_copies(&self, written: Option<FileToken>) -> bool {

@@ -68,6 +68,7 @@ mod tests {
         let region = |number| Region {
             lower: None,
             mirror: None,
+            tap: None,
             writable: true,
             upper: Upper::Host,
             root: InodeId { number, generation: 0 },

@@ -1,0 +1,233 @@
+//! Answers who uses a volume or an image. Every command that removes one asks here.
+
+use crate::cluster::hosts;
+use crate::cluster::members::{self, Daemon};
+use crate::containers;
+use crate::failure::Failure;
+use dvs_api::client::Client;
+use dvs_api::image::Digest;
+use dvs_api::protocol::{ContainerOptions, Request, Response, Text};
+use dvs_api::replication::Kind;
+use dvs_api::service::{Overview, ServiceRequest};
+use dvs_api::settings::Settings;
+use dvs_api::volume::VolumeRequest;
+use dvs_cluster::membership::store::Store;
+use dvs_daemon::portable;
+use dvs_store::folders::Folders;
+use dvs_store::volumes;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::PathBuf;
+
+/// What a removal does if some users cannot be known.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(crate) struct Unreachable {
+    /// Remove although a host or the cluster's leader cannot be asked for users. Known users still prevent it.
+    #[arg(long)]
+    pub(crate) ignore_unreachable: bool,
+}
+
+/// What may be in use.
+#[derive(Clone, Copy)]
+pub(crate) enum Subject<'a> {
+    /// An unreplicated volume of this host.
+    LocalVolume(&'a str),
+    ReplicatedVolume(u64),
+    Image(&'a Digest),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum User {
+    /// By a name that `dvs rm` accepts on this host.
+    Container(String),
+    Service(String),
+    /// The previous version of a service.
+    Rollback(String),
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            User::Container(name) => write!(out, "container {name}"),
+            User::Service(name) => write!(out, "service {name}"),
+            User::Rollback(name) => write!(out, "the rollback version of service {name}"),
+        }
+    }
+}
+
+/// Lists users, and says how to end the use.
+pub(crate) fn describe(users: &[User]) -> String {
+    let (mut containers, mut services) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    for user in users {
+        match user {
+            User::Container(name) => containers.push(name.as_str()),
+            User::Service(name) | User::Rollback(name) => drop(services.insert(name.as_str())),
+        }
+        names.push(if let User::Container(name) = user { name.clone() } else { user.to_string() });
+    }
+    // A service would replace its removed containers.
+    let advice = if services.is_empty() {
+        format!("remove that first: dvs rm -f {}", containers.join(" "))
+    } else {
+        format!(
+            "update the service, or remove it: dvs service rm {}",
+            Vec::from_iter(services).join(" ")
+        )
+    };
+    format!("{}; {advice}", names.join(", "))
+}
+
+struct Entry {
+    user: User,
+    options: ContainerOptions,
+    /// The folder of volumes in `options`, if it can mount the unreplicated volumes of this host.
+    volumes: Option<PathBuf>,
+}
+
+/// Everything in the cluster that can use a volume or an image.
+pub(crate) struct Census {
+    entries: Vec<Entry>,
+    /// Why there may be more.
+    gaps: Vec<Failure>,
+}
+
+impl Census {
+    /// With `is_local`, it serves only for [`Subject::LocalVolume`], and other hosts are not asked for containers.
+    pub(crate) fn take(is_local: bool, unreachable: Unreachable) -> Census {
+        let (folders, mut census) =
+            (Folders::of_process(), Census { entries: Vec::new(), gaps: Vec::new() });
+        let own = volumes::folder(&folders.state, "");
+        let live = Vec::from_iter(folders.live_nodes().into_iter().map(Daemon::Local));
+        // Temporary nodes have no replicated volumes, and the image store knows their images by its locks.
+        census.add_containers(&if is_local { members::local() } else { live.clone() }, Some(&own));
+        for daemon in &live {
+            let found = daemon.question(|client| services(client, &daemon.name()));
+            census.add(found.map(|(_, entries)| entries));
+        }
+        let member = Store::below(&folders.state).identity().ok().flatten().map(|it| it.name);
+        let is_member = member.is_some();
+        for node in dvs_daemon::nodes_with_services(&folders.state).into_iter().chain(member) {
+            if live.iter().all(|it| it.name() != node) {
+                census.gaps.push(Failure::new(format!(
+                    "node {node} is stopped, so its services are unknown (dvs node start)"
+                )));
+            }
+        }
+        if is_member && !is_local {
+            census.add_containers(&members::others(), None);
+            let found = census.other_replicated_containers();
+            census.add(found);
+        }
+        if unreachable.ignore_unreachable {
+            census.gaps.clear();
+        }
+        census
+    }
+
+    /// The users of a subject. Fails if it finds none, but there may be some.
+    pub(crate) fn users(&self, subject: Subject<'_>) -> Result<Vec<User>, Failure> {
+        let found = self.entries.iter().filter(|it| it.uses(subject)).map(|it| it.user.clone());
+        let mut users = BTreeSet::from_iter(found);
+        for user in users.clone() {
+            if let User::Service(name) = user {
+                users.remove(&User::Rollback(name));
+            }
+        }
+        match self.gaps.first() {
+            Some(gap) if users.is_empty() => Err(gap.clone()),
+            _ => Ok(users.into_iter().collect()),
+        }
+    }
+
+    fn add(&mut self, found: Result<Vec<Entry>, Failure>) {
+        match found {
+            Ok(entries) => self.entries.extend(entries),
+            Err(failure) => self.gaps.push(failure),
+        }
+    }
+
+    /// `volumes` is given for the daemons of this host.
+    fn add_containers(&mut self, daemons: &[Daemon], volumes: Option<&PathBuf>) {
+        let (all, failures) = members::collect(daemons, |client| containers::of_node(client, true));
+        self.gaps.extend(failures);
+        self.entries.extend(all.into_iter().map(|(node, container)| {
+            let name = container.info.name;
+            let user =
+                User::Container(if volumes.is_some() { name } else { format!("{node}/{name}") });
+            Entry { user, options: container.options, volumes: volumes.cloned() }
+        }));
+    }
+
+    /// The replicated containers that no host has listed, because they have lost their home or are changing it.
+    fn other_replicated_containers(&self) -> Result<Vec<Entry>, Failure> {
+        let (client, catalog) = (hosts::member()?, crate::copies::catalog());
+        let is_listed = |name: &str| {
+            self.entries.iter().any(|entry| {
+                matches!(&entry.user, User::Container(it) if it.rsplit('/').next() == Some(name))
+                    && Settings::of(&entry.options).is_ok_and(|it| it.copies.is_some())
+            })
+        };
+        let mut entries = Vec::new();
+        for placement in
+            catalog.existing().filter(|it| it.kind == Kind::Container && !is_listed(&it.name))
+        {
+            let record: Option<Text> =
+                client.volume(VolumeRequest::ContainerRecord(placement.id))?;
+            let Some(record) = record else { continue };
+            let (user, options) =
+                (User::Container(placement.name.clone()), portable::peek(&record)?.options);
+            entries.push(Entry { user, options, volumes: None });
+        }
+        if catalog.revision == 0 && !catalog.placements.is_empty() {
+            return Err(no_leader());
+        }
+        Ok(entries)
+    }
+}
+
+fn no_leader() -> Failure {
+    Failure::new("the cluster has no leader in reach (dvs cluster status)")
+}
+
+/// The current and the previous version of each service, whatever its number of replicas.
+fn services(client: &Client, node: &str) -> Result<Vec<Entry>, Failure> {
+    let Overview { revision, services, node_labels, .. } = client.services()?;
+    if revision == 0 {
+        return Err(no_leader());
+    }
+    let (labels, mut entries) = (node_labels.get(node), Vec::new());
+    for (name, service) in services.iter().filter(|(_, it)| !it.is_removed) {
+        let previous = service.previous.iter().map(|it| (User::Rollback(name.clone()), it));
+        for (user, version) in previous.chain([(User::Service(name.clone()), &service.current)]) {
+            let request = ServiceRequest::Template(name.clone(), version.number);
+            let record = match client.ask(&Request::Service(request))? {
+                Response::Template(template) => template.record,
+                other => return Err(client.unexpected(&other)),
+            };
+            let volumes = portable::volumes_folder(&record)
+                .filter(|_| version.spec.violated(node, labels).is_none());
+            entries.push(Entry { user, options: portable::peek(&record)?.options, volumes });
+        }
+    }
+    Ok(entries)
+}
+
+impl Entry {
+    fn uses(&self, subject: Subject<'_>) -> bool {
+        // Settings that this release cannot read may name anything.
+        let Ok(settings) = Settings::of(&self.options) else { return true };
+        match subject {
+            Subject::Image(id) => settings.image.is_some_and(|it| it.id == *id),
+            Subject::ReplicatedVolume(id) => {
+                settings.replicated_volumes.values().any(|it| *it == id)
+            }
+            Subject::LocalVolume(name) => {
+                self.volumes.as_ref().map(|it| it.join(name)).is_some_and(|folder| {
+                    self.options.shares.iter().any(|it| it.host.starts_with(&folder))
+                        && !settings.replicated_volumes.contains_key(&folder)
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Answers [`VolumeRequest`]s.
+
+use crate::control::Answers;
+use crate::state::{Host, Served};
+use dvs_api::protocol::{Failure, Request, Response, ShareMode};
+use dvs_api::sync::lock;
+use dvs_api::volume::VolumeRequest;
+use dvs_api::wire::{self, WireError};
+use dvs_api::{Error, ErrorKind};
+use dvs_store::volumes;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Held during a pause, so that one backup does not resume a container that another relies on.
+static PAUSING: Mutex<()> = Mutex::new(());
+
+pub(crate) fn serve(
+    host: &Arc<Host>,
+    request: VolumeRequest,
+    stream: &UnixStream,
+    answers: &Answers,
+) -> Result<(), WireError> {
+    match request {
+        VolumeRequest::Pause(name, limit) => pause(&writers(host, &name), limit, stream, answers),
+        other => answers.reply(answer(host, other)),
+    }
+}
+
+fn answer(host: &Arc<Host>, request: VolumeRequest) -> Result<Response, Error> {
+    Ok(match request {
+        VolumeRequest::ContainerRecord(id) => {
+            Response::replication(&host.coordinator()?.record(id)?)
+        }
+        VolumeRequest::CheckHome(id) => Response::replication(&host.check_home(id)?),
+        VolumeRequest::UnreportedWriters(name) => {
+            let unreported = writers(host, &name).into_iter().filter(|it| !it.reports);
+            Response::replication(&Vec::from_iter(unreported.map(|it| it.container.name())))
+        }
+        VolumeRequest::Adopt { name, copies, folder } => {
+            Response::replication(&host.adopt_volume(name, copies, &folder)?)
+        }
+        _ => return Err(ErrorKind::InvalidInput.error("no container is paused for a backup")),
+    })
+}
+
+/// A running container that can change a volume.
+struct Writer {
+    container: Served,
+    /// Its file server tells a backup of each change that it makes.
+    reports: bool,
+}
+
+fn writers(host: &Host, volume: &str) -> Vec<Writer> {
+    let folder = volumes::folder(&host.config().state, volume);
+    let real = folder.canonicalize().unwrap_or_else(|_| folder.clone());
+    let writer = |container: Served| {
+        let mut shares = container.facts()?.options.shares;
+        shares.retain(|it| {
+            it.mode == ShareMode::ReadWrite && (it.host == folder || it.host.starts_with(&real))
+        });
+        let has_taps = !matches!(&container, Served::Shim(shim) if !shim.has_taps());
+        // A part of the volume that is shared by its path has no tap.
+        let reports = has_taps && shares.iter().all(|it| it.host == folder);
+        (!shares.is_empty()).then_some(Writer { container, reports })
+    };
+    host.running().into_iter().filter_map(writer).collect()
+}
+
+/// The daemon ends the pause by itself, so a command that dies or is stopped cannot prolong it.
+fn pause(
+    writers: &[Writer],
+    limit: Duration,
+    stream: &UnixStream,
+    answers: &Answers,
+) -> Result<(), WireError> {
+    let (pausing, began) = (lock(&PAUSING), Instant::now());
+    let running =
+        Vec::from_iter(writers.iter().map(|it| &it.container).filter(|it| !it.is_frozen()));
+    let frozen: Result<(), Failure> = running.iter().try_for_each(|it| it.freeze(true));
+    let await_resume = || {
+        answers.reply(frozen.clone().map(|()| Response::replication(&())).map_err(Error::from))?;
+        let left = limit.saturating_sub(began.elapsed());
+        if frozen.is_err() || left.is_zero() {
+            return Ok(false);
+        }
+        stream.set_read_timeout(Some(left))?;
+        let next = wire::receive::<Request>(stream);
+        stream.set_read_timeout(None)?;
+        Ok::<_, WireError>(matches!(next, Ok((Request::Volume(VolumeRequest::Resume), _))))
+    };
+    let in_time = await_resume();
+    let has_lasted = writers.iter().all(|it| it.container.is_frozen());
+    for failure in running.iter().filter_map(|it| it.freeze(false).err()) {
+        log::warn!("{failure}");
+    }
+    drop(pausing);
+    let in_time = in_time?;
+    if frozen.is_err() {
+        return Ok(());
+    }
+    if !in_time {
+        wire::receive::<Request>(stream)?;
+    }
+    answers.reply(Ok(Response::replication(&(in_time && has_lasted))))
+}

@@ -1,0 +1,137 @@
+//! Snapshots of a volume that two file servers change.
+
+use super::*;
+use crate::snapshot::{self, Coverage, Places, VolumeTap};
+use dvs_fs::tree::host::mirror::{Mutation, Tap};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+/// A server with an image of its own, and the volume of `top`.
+fn server(top: &Path, name: &str) -> Home {
+    let (volume, own) = (top.join("volume"), top.join(name));
+    [&volume, &own.join("image"), &own.join("upper")]
+        .iter()
+        .for_each(|it| fs::create_dir_all(it).unwrap());
+    let (uid, gid) = dvs_sys::process::effective_ids();
+    let config = TreeConfig {
+        image: Image::Directory(own.join("image")),
+        layers: Vec::new(),
+        upper: own.join("upper"),
+        kept: false,
+        shares: vec![Share {
+            host: volume.clone(),
+            path: "/volume".into(),
+            mode: ShareMode::ReadWrite,
+        }],
+        ids: IdMap::for_daemon(uid, gid),
+        hidden: Vec::new(),
+        hostname: name.into(),
+        name_server: None,
+    };
+    let mut layout = LayoutOptions::default();
+    layout
+        .taps
+        .0
+        .push((volume.clone(), Arc::new(VolumeTap::new(&volume, top.join("socket"), false))));
+    layout.stored_owners = true;
+    let server =
+        FileServer::with_options(&config, &layout, Arc::new(SystemClock), Arc::new(Nobody), None)
+            .unwrap();
+    let found = server.host_tree().unwrap().lookup(ROOT, b"volume").unwrap().found.unwrap();
+    let stream = Arc::new(Stream::new(&volume, Queues::new(0, None, [].into())).unwrap());
+    Home {
+        server,
+        stream,
+        has_links: true,
+        root: volume,
+        top: found.attributes.inode,
+        open: Vec::new(),
+    }
+}
+
+fn take(top: &Path) -> std::io::Result<Coverage> {
+    let [source, socket, target, staging] =
+        ["volume", "socket", "copy", "staging"].map(|it| top.join(it));
+    snapshot::take(
+        Places { source: &source, socket: &socket, target: &target, staging: &staging },
+        |_| Ok(()),
+    )
+}
+
+/// One random operation of either server.
+fn operate(servers: &mut [Home; 2], random: &mut SmallRng) {
+    let server = &mut servers[usize::from(random.random::<bool>())];
+    // A server may hold names that the other has changed, and then fails like any other operation.
+    let _ = server.operate(random);
+}
+
+#[test]
+fn a_snapshot_is_the_state_between_two_changes() {
+    if dvs_sys::process::effective_ids().0 != 0 {
+        return println!("SKIPPED: the random modes need root");
+    }
+    seeds::run("snapshots", 20, |seed| {
+        let (top, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
+        let (top, has_ended) = (top.path(), AtomicBool::new(false));
+        let mut servers = ["one", "two"].map(|name| server(top, name));
+        (0..300).for_each(|_| operate(&mut servers, &mut random));
+        let (socket, volume) = (top.join("socket"), top.join("volume"));
+        let states = std::thread::scope(|scope| {
+            let taking = scope.spawn(|| (take(top), has_ended.store(true, SeqCst)).0);
+            let (mut states, mut has_begun) = (vec![listing(&volume)], false);
+            while !has_ended.load(SeqCst) {
+                operate(&mut servers, &mut random);
+                states.push(listing(&volume));
+                // While the socket exists, the cut is yet to come.
+                let is_listening = socket.exists();
+                if is_listening {
+                    states.drain(..states.len() - 1);
+                } else if has_begun {
+                    break;
+                }
+                has_begun |= is_listening;
+            }
+            assert_eq!(taking.join().unwrap().unwrap(), Coverage::Complete, "seed {seed}");
+            states
+        });
+        assert!(states.contains(&listing(&top.join("copy"))), "seed {seed}");
+    });
+}
+
+#[test]
+fn passthrough_is_announced() {
+    let top = scratch();
+    fs::create_dir(top.path().join("volume")).unwrap();
+    let tap = VolumeTap::new(&top.path().join("volume"), top.path().join("socket"), true);
+    assert_eq!(take(top.path()).unwrap(), Coverage::Complete);
+    assert!(tap.allow_passthrough());
+    assert_eq!(take(top.path()).unwrap(), Coverage::Passthrough);
+}
+
+#[test]
+fn a_missed_change_fails_the_snapshot() {
+    let faults: [fn(&VolumeTap, &Path); 2] = [
+        |_, socket| fs::remove_file(socket).unwrap(),
+        |tap, _| {
+            tap.begin();
+            tap.record(Mutation::Unknown(libc::EMFILE), &[]);
+            tap.end();
+        },
+    ];
+    for fault in faults {
+        let top = scratch();
+        let (volume, socket) = (top.path().join("volume"), top.path().join("socket"));
+        fs::create_dir(&volume).unwrap();
+        let [slow, tap] = [(); 2].map(|()| VolumeTap::new(&volume, socket.clone(), false));
+        // The snapshot waits for this earlier change.
+        slow.begin();
+        std::thread::scope(|scope| {
+            let taking = scope.spawn(|| take(top.path()));
+            while !socket.exists() && !taking.is_finished() {
+                std::thread::yield_now();
+            }
+            fault(&tap, &socket);
+            slow.end();
+            taking.join().unwrap().unwrap_err();
+        });
+    }
+}
