@@ -20,7 +20,7 @@ impl Level {
     pub const BASE: Level = Level(1);
     /// Adds the level to the consensus log, and named fields to a container's description.
     pub const NEGOTIATED: Level = Level(2);
-    /// Adds verified copies, incremental resynchronisation, volume backups and the state of links.
+    /// Adds verified copies, incremental resynchronisation, volume backups, and page tokens for writes.
     pub const VERIFIED: Level = Level(3);
     const LATEST: Level = Level::VERIFIED;
 
