@@ -1,6 +1,6 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
 # PostgreSQL under pgbench is backed up from another host and restored: first from a replicated volume into a plain
-# one, and then back.
+# one, and in a full run back again.
 . "$here/../failover/hosts.sh"
 make_base
 make_cluster 3
@@ -40,14 +40,23 @@ on 1 volume restore second -i first.tar
 serve second
 verify
 
-back_up second
+if [ "$DVS_TEST_FULL" ]; then
+    back_up second
+else
+    on 1 rm -f db
+    on 1 volume create small
+    tar -xf first.tar -C "$top/state1/volumes/small" ./PG_VERSION ./global
+    on 2 volume backup small -o second.tar
+fi
 says 125 'exists already' on 3 volume restore first -i second.tar
 says 125 'node n1 has a volume second' on 3 volume restore second --copies 3 -i second.tar
-head -c 1000000 second.tar | says 125 'is cut' on 3 volume restore third --copies 3 -i -
+head -c 100000 second.tar | says 125 'is cut' on 3 volume restore third --copies 3 -i -
 prints 1 sh -c 'ls -A "$0" | wc -l' "$top/state3/replicas"
 on 3 volume restore third --copies 3 -i second.tar
 prints 3 placement 2 third .in_sync
 says 0 '3 copies compared, 0 repaired' on 2 fs check volume:third
 on 1 volume backup -q third -o - | tar -tf - ./PG_VERSION
-serve third
-verify
+if [ "$DVS_TEST_FULL" ]; then
+    serve third
+    verify
+fi
