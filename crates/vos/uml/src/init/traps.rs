@@ -6,6 +6,8 @@ use crate::protocol::{FromGuest, Stream};
 use dvs_sys::mount;
 use dvs_sys::seccomp::{self, Action, Listener, Notification, Program, Reception};
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
@@ -63,8 +65,12 @@ fn install_filter(has_peers: bool) -> dvs_sys::error::Result<Listener> {
         always.push(libc::SYS_openat2);
     }
     let mut program = Program::new();
-    let trap = program.label();
+    let (trap, refuse) = (program.label(), program.label());
     program.load(seccomp::NUMBER);
+    // These pass their append flags in memory, where the filter cannot see them.
+    for number in [libc::SYS_io_setup, libc::SYS_io_uring_setup].into_iter().filter(|_| has_peers) {
+        program.if_equal(number as u32, refuse);
+    }
     always.into_iter().for_each(|number| program.if_equal(number as u32, trap));
     for (number, argument, flag) in flagged {
         let other = program.label();
@@ -77,6 +83,8 @@ fn install_filter(has_peers: bool) -> dvs_sys::error::Result<Listener> {
     program.answer(Action::Allow);
     program.place(trap);
     program.answer(Action::Notify);
+    program.place(refuse);
+    program.answer(Action::Fail(libc::ENOSYS as u16));
     program.assemble()?.install_with_listener(seccomp::WAIT_KILLABLE_RECV)
 }
 
@@ -111,6 +119,10 @@ impl Server {
     /// hostfs appends at the size that its own kernel knows, so two instances would overwrite each other.
     fn claim(&self, call: &Notification) -> i32 {
         let Some(path) = hostfs::appended_file(call) else { return 0 };
+        // A claim is for one name.
+        if path.metadata().is_ok_and(|it| it.nlink() > 1) {
+            return self.refuse(&path, "uml instances cannot append to a file with several names");
+        }
         let deadline = Instant::now() + CLAIM_TIMEOUT;
         while Instant::now() < deadline {
             match self.ask(&FromGuest::Claim(path.clone().into())) {
@@ -119,10 +131,11 @@ impl Server {
                 errno => return errno,
             }
         }
-        let line = format!(
-            "dvs: {}: another uml instance appends to it; give each instance its own file\n",
-            path.display()
-        );
+        self.refuse(&path, "another uml instance appends to it")
+    }
+
+    fn refuse(&self, path: &Path, why: &str) -> i32 {
+        let line = format!("dvs: {}: {why}; give each instance its own file\n", path.display());
         self.runner.send(&FromGuest::Output(Stream::Error, line.into_bytes().into()));
         libc::EBUSY
     }
