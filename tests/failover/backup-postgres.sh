@@ -51,7 +51,7 @@ fi
 says 125 'exists already' on 3 volume restore first -i second.tar
 says 125 'node n1 has a volume second' on 3 volume restore second --copies 3 -i second.tar
 head -c 100000 second.tar | says 125 'is cut' on 3 volume restore third --copies 3 -i -
-prints 1 sh -c 'ls -A "$0" | wc -l' "$top/state3/replicas"
+prints 1 sh -c 'find "$0" -mindepth 1 -maxdepth 1 -type d | wc -l' "$top/state3/replicas"
 on 3 volume restore third --copies 3 -i second.tar
 prints 3 placement 2 third .in_sync
 says 0 '3 copies compared, 0 repaired' on 2 fs check volume:third

@@ -103,9 +103,10 @@ node stop     | --all               | n2        | ["n1","n2"]         | nobody  
 "#;
 /// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
 /// runnable image (`images.rs`), or a client (`web.rs`).
-const ELSEWHERE: [&str; 16] = [
+const ELSEWHERE: [&str; 17] = [
     "web",
     "copies promote",
+    "volume update",
     "kv watch",
     "cluster recover",
     "attach",
