@@ -4,6 +4,8 @@ use crate::apply::Applier;
 use crate::aside::Aside;
 use crate::change::{Change, Inspection, Reply, encode};
 use crate::dirty::history::Run;
+use crate::dirty::regions::Region;
+use crate::folder::is_absent;
 use crate::tracker::{Proof, Tracker};
 use dvs_api::coordination::{read_frame, write_frame};
 use dvs_api::error::reason;
@@ -142,7 +144,12 @@ impl<'a> Receiver<'a> {
             (_, Some(aside)) if self.sets_aside => aside.before(&self.applier.root, change)?,
             _ => {}
         }
-        self.applier.apply(change, answers)
+        let result = self.applier.apply(change, answers);
+        // The copy lacks something that it should have, so it may differ outside its dirty regions.
+        if result.as_ref().is_err_and(is_absent) {
+            self.mark(&[Change::Mark(b"".as_slice().into(), Region::Tree)])?;
+        }
+        result
     }
 
     fn change_records(&mut self, change: &Change<'_>) -> Result<()> {

@@ -219,6 +219,20 @@ fn a_patch_is_applied_whole_or_not_at_all() {
 }
 
 #[test]
+fn a_backup_that_lacks_a_file_is_compared_whole() {
+    let state = scratch();
+    let mut copy = open(state.path(), 1);
+    let mut receiver = Receiver::open(&mut copy).unwrap();
+    let checkpoint = Change::Checkpoint(Position { epoch: 1, sequence: 1 }, false);
+    receiver.apply(&[encode(&checkpoint), encode(&Change::SyncAll)].concat()).unwrap();
+    let checkpoints = encode(&receiver.tracker.as_ref().unwrap().runs());
+    let changed = |it: &Receiver<'_>| it.prove(&checkpoints).unwrap().changed.unwrap().1;
+    assert!(changed(&receiver).is_empty());
+    receiver.apply(&encode(&Change::Remove(b"missing".as_slice().into()))).unwrap_err();
+    assert!(changed(&receiver).is_everything());
+}
+
+#[test]
 fn damaged_records_are_never_trusted() {
     seeds::run("damaged_records", 200, |seed| {
         let (state, mut random) = (scratch(), SmallRng::seed_from_u64(seed));
