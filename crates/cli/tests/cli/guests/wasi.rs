@@ -138,8 +138,8 @@ fn concurrent_appends_of_instances_all_arrive_and_sync_flags_are_refused() {
     );
     run(&world, &["--nodes", "3", "--instances", "3"], &module).good();
     let shared = fs::read_to_string(world.work().join("shared")).unwrap();
-    let count = |rank| shared.matches(&format!("DVS_RANK={rank}\0DVS_INSTANCES=3\0")).count();
-    assert_eq!([0, 1, 2].map(count), [200; 3]);
+    let count = |rank| shared.matches(&format!("DVS_INSTANCES=3\0DVS_RANK={rank}\0")).count();
+    assert_eq!(([0, 1, 2].map(count), shared.len()), ([200; 3], 600 * 27));
     nothing_left_but_the_cache(&world);
 }
 
