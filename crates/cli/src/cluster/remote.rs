@@ -5,9 +5,9 @@
 
 use super::login_shell;
 use crate::arguments;
-use crate::arguments::VolumeCommand;
 use crate::arguments::containers::{DownArguments, UpArguments};
 use crate::arguments::verbs::{ContainerCommand, Verb};
+use crate::arguments::volumes::VolumeCommand;
 use crate::containers::copy;
 use crate::failure::{Failure, print_warning};
 use crate::images::{ImageCommand, ImageVerb};

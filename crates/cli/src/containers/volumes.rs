@@ -1,6 +1,7 @@
 //! `dvs volume`: named volumes of this user on this host, and the replicated ones of its cluster.
 
-use crate::arguments::{ListArguments, VolumeCommand};
+use crate::arguments::ListArguments;
+use crate::arguments::volumes::VolumeCommand;
 use crate::containers;
 use crate::copies::{self, status::Overview};
 use crate::failure::Failure;
