@@ -33,6 +33,8 @@ pub(super) struct Workload {
     restart: Option<String>,
     /// Containers only.
     copies: Option<u8>,
+    /// With `copies`: syncs wait while fewer are in sync.
+    min_copies: Option<u8>,
     /// Services only.
     replicas: Option<u32>,
     /// Services only: the number follows the CPU load, from `replicas` up to this.
@@ -76,6 +78,7 @@ impl Workload {
             flag("health-cmd", self.health_cmd),
             flag("restart", self.restart),
             flag("copies", self.copies),
+            flag("min-copies", self.min_copies),
             flag("replicas", range),
             flag("constraint", self.constraints),
             vec!["--".into()],
