@@ -170,6 +170,7 @@ impl RaftStateMachine<Types> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            self.store.raise_applied(Some(entry.log_id));
             let result = lock(&self.applied).apply(entry, &*self.machine)?;
             if let Some(responder) = responder {
                 responder.send(result);
@@ -190,6 +191,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let saved = {
             let mut applied = lock(&self.applied);
             *applied = Applied::load(&snapshot, &*self.machine)?;
+            self.store.raise_applied(applied.last);
             self.store.save_snapshot(snapshot)
         };
         saved.await

@@ -90,7 +90,7 @@ pub(crate) async fn answer(
     }
     let mut reply = match message {
         Message::Compare => Vec::new(),
-        Message::Append(entries) if overwrites_applied(raft, &entries) => {
+        Message::Append(entries) if overwrites_applied(raft, witness, &entries) => {
             witness.set_outdated();
             return None;
         }
@@ -107,15 +107,17 @@ pub(crate) async fn answer(
     (!witness.is_outdated()).then_some(reply)
 }
 
-/// Whether a leader has a later term at an index that this replica has applied. Only a vote with amnesia can elect such
+/// Whether a leader has a later term at an index that this replica has ever applied. Only a vote with amnesia can elect such
 /// a leader. openraft would take the entries for equal, and the two states would differ for good.
 fn overwrites_applied(
     raft: &Raft<Types, StateMachine>,
+    witness: &Witness,
     request: &AppendEntriesRequest<Types>,
 ) -> bool {
-    let Some(applied) = raft.metrics().borrow_watched().last_applied else { return false };
+    let applied = raft.metrics().borrow_watched().last_applied;
+    let Some(applied) = applied.max(witness.store.applied()) else { return false };
     let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|it| &it.log_id));
-    ids.any(|id| id.index <= applied.index && id.leader_id.term > applied.leader_id.term)
+    ids.any(|id| id.index <= applied.index && id.leader_id > applied.leader_id)
 }
 
 pub(crate) struct Network(pub(crate) Arc<Witness>);

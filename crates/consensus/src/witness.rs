@@ -33,7 +33,7 @@ pub(crate) struct Witness {
     marks: Mutex<Marks>,
     phase: watch::Sender<Phase>,
     changed: Notify,
-    store: Store,
+    pub(crate) store: Store,
     pub(crate) transport: Arc<Transport>,
 }
 
@@ -107,10 +107,13 @@ impl Witness {
     }
 
     async fn store_marks(&self) -> io::Error {
+        let mut stored = self.store.applied();
         loop {
             self.changed.notified().await;
             let known = lock(&self.marks).known.clone();
-            if known != self.store.marks() {
+            let applied = self.store.applied();
+            if known != self.store.marks() || applied != stored {
+                stored = applied;
                 if let Err(error) = self.store.save_marks(known).await {
                     return error;
                 }

@@ -1,6 +1,6 @@
 //! The log's redb tables, and the thread that writes them with group commit.
 
-use super::{MARKS, WRITES};
+use super::{APPLIED, MARKS, WRITES};
 use crate::encode;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use std::io;
@@ -33,7 +33,7 @@ pub(super) fn write_all(database: &Database, queue: &Receiver<Write>, writes: &A
     while let Ok(first) = queue.recv() {
         let group: Vec<Write> = std::iter::once(first).chain(queue.try_iter()).collect();
         let mut changes = group.iter().flat_map(|write| &write.changes);
-        let counts = changes.any(|change| !matches!(change, Change::Set(MARKS, _)));
+        let counts = changes.any(|change| !matches!(change, Change::Set(MARKS | APPLIED, _)));
         let count = writes.load(Ordering::Acquire) + u64::from(counts);
         outcome = outcome
             .and_then(|()| commit(database, &group, count).map_err(|error| error.to_string()));

@@ -40,6 +40,8 @@ const SNAPSHOT: &str = "snapshot";
 /// The records of [`crate::marks`], with their format in their names. Older releases leave them alone.
 const WRITES: &str = "writes-1";
 const MARKS: &str = "marks-1";
+/// The last applied entry, with the replica that applied it. It is stored with the marks.
+const APPLIED: &str = "applied-1";
 
 #[derive(Default)]
 struct Memory {
@@ -49,6 +51,8 @@ struct Memory {
     purged: Option<LogIdOf<Types>>,
     entries: BTreeMap<u64, EntryOf<Types>>,
     marks: BTreeMap<ReplicaId, Mark>,
+    /// The last entry that this or an earlier run has applied.
+    applied: Option<LogIdOf<Types>>,
     bytes_since_snapshot: usize,
     snapshot_bytes: usize,
 }
@@ -66,7 +70,11 @@ impl Memory {
             .map(|marks| decode(&marks))
             .transpose()?
             .unwrap_or_default();
-        let mut memory = Memory { replica, generation, vote, purged, marks, ..Memory::default() };
+        let applied: Option<(ReplicaId, Option<LogIdOf<Types>>)> =
+            disk::record(database, APPLIED)?.map(|record| decode(&record)).transpose()?;
+        let applied = applied.filter(|it| it.0 == replica).and_then(|it| it.1);
+        let mut memory =
+            Memory { replica, generation, vote, purged, marks, applied, ..Memory::default() };
         for entry in disk::entries(database)? {
             memory.push(decode(&entry)?);
         }
@@ -204,9 +212,19 @@ impl Store {
     }
 
     pub(crate) async fn save_marks(&self, marks: BTreeMap<ReplicaId, Mark>) -> io::Result<()> {
-        let change = Change::Set(MARKS, encode(&marks));
+        let applied = encode(&(self.replica(), self.applied()));
+        let changes = vec![Change::Set(MARKS, encode(&marks)), Change::Set(APPLIED, applied)];
         lock(&self.memory).marks = marks;
-        self.write(vec![change]).await
+        self.write(changes).await
+    }
+
+    pub(crate) fn applied(&self) -> Option<LogIdOf<Types>> {
+        lock(&self.memory).applied
+    }
+
+    pub(crate) fn raise_applied(&self, id: Option<LogIdOf<Types>>) {
+        let applied = &mut lock(&self.memory).applied;
+        *applied = id.max(*applied);
     }
 
     pub(crate) fn needs_compaction(&self) -> bool {

@@ -132,6 +132,22 @@ fn a_restored_only_voter_waits_for_a_recovery_from_the_learner() {
 #[test]
 fn a_host_whose_applied_entries_are_overwritten_sets_its_log_aside() {
     needs_hosts!();
+    overwrite_the_entries_of_an_absent_host(
+        |net, host| net.cable(host, "down"),
+        |net, host| net.cable(host, "up"),
+    );
+}
+
+#[test]
+fn a_host_whose_entries_were_overwritten_while_it_was_off_sets_its_log_aside() {
+    needs_hosts!();
+    overwrite_the_entries_of_an_absent_host(
+        |net, host| net.crash(host),
+        |net, host| net.start(host),
+    );
+}
+
+fn overwrite_the_entries_of_an_absent_host(leave: fn(&Net<'_>, u16), come_back: fn(&Net<'_>, u16)) {
     let world = World::new();
     let net = Net::new(&world, 3);
     net.cluster();
@@ -143,15 +159,15 @@ fn a_host_whose_applied_entries_are_overwritten_sets_its_log_aside() {
     net.snapshot_running(restored);
     net.write_for_a_while(current);
     net.ok(current, "kv put day friday");
-    net.cable(current, "down");
+    leave(&net, current);
     net.crash(restored);
     net.restore(restored);
 
-    // Only the host that is cut off knows of the later entries.
+    // Only the absent host knows of the later entries.
     [restored, behind].into_iter().for_each(|host| net.start(host));
     net.status_when(behind, |_| true);
     net.ok(behind, "kv put day sunday");
-    net.cable(current, "up");
+    come_back(&net, current);
     eventually("both logs are set aside", || {
         net.is_set_aside(current) && net.is_set_aside(restored)
     });
