@@ -1,7 +1,7 @@
 //! Lets only one running instance append to a file.
 //!
 //! A claim is a lock on one byte of the kernel's executable, which every instance can open. The byte is chosen by a hash
-//! of the file's path, and the lock ends with the runner.
+//! of the file's path or inode number, and the lock ends with the runner.
 
 use dvs_sys::filelock;
 use std::collections::HashSet;
@@ -11,8 +11,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::path::Path;
 
-/// Most files that one instance claims; further claims fail with `ENOLCK`.
-const MAX_CLAIMS: usize = 4096;
+/// Most claims of one instance, which has two for each file. Further ones fail with `ENOLCK`.
+const MAX_CLAIMS: usize = 8192;
 
 /// The claims of one instance.
 #[derive(Default)]
@@ -23,8 +23,8 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Fails with `EBUSY` if another instance has the claim, or is asking for it.
-    pub(crate) fn take(&mut self, kernel: &Path, path: &OsStr) -> io::Result<()> {
-        let byte = (BuildHasherDefault::<DefaultHasher>::new().hash_one(path) >> 2).cast_signed();
+    pub(crate) fn take(&mut self, kernel: &Path, key: &OsStr) -> io::Result<()> {
+        let byte = (BuildHasherDefault::<DefaultHasher>::new().hash_one(key) >> 2).cast_signed();
         if self.bytes.contains(&byte) {
             return Ok(());
         }

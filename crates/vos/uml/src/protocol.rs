@@ -35,7 +35,7 @@ pub(crate) enum FromGuest {
     Ended(Outcome),
     /// The guest has written its files back, and the container's tree is to be made durable.
     Sync,
-    /// The guest is about to append to the file at this path.
+    /// The guest is about to append to the file with this path or inode number.
     Claim(OsString),
 }
 

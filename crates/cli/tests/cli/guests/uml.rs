@@ -26,19 +26,24 @@ fn a_command_has_real_root_and_its_own_streams_and_status() {
 fn only_one_running_instance_appends_to_a_file() {
     needs_guests!(Uml);
     let world = World::new();
-    fs::write(world.work().join("linked"), "").unwrap();
-    fs::hard_link(world.work().join("linked"), world.work().join("alias")).unwrap();
     let script = r#"await() { until [ -e "$1" ]; do sleep 0.1; done; }
         echo own >>"own.$DVS_RANK"
-        if [ "$DVS_RANK" = 0 ]; then echo first >>log; touch claimed; await refused; exit; fi
-        await claimed; echo never >>"$PWD/log"; echo never >>alias; touch refused
+        if [ "$DVS_RANK" = 0 ]; then
+            echo first >>log; exec 3>>new; mv new rotated; echo rotated >&3
+            sleep 1; touch claimed; await refused; exit
+        fi
+        await claimed; echo never >>"$PWD/log"; echo never >>rotated; ln rotated alias; echo never >>alias
+        perl -e 'syscall(206, 1, my $id = "\0" x 8); exit($!{ENOSYS} ? 0 : 1)' && echo 'no aio' >&2
+        touch refused
         until echo second >>log; do :; done 2>/dev/null"#;
     let ran =
         world.run(&["--vos", "uml", "--nodes", "2", "--instances", "2", "--", "sh", "-c", script]);
-    assert!(ran.code == 0 && ran.err.contains("log: another uml instance appends"), "{ran:?}");
-    let found = ["log", "own.0", "own.1", "alias"]
+    let messages =
+        ["log: another uml instance appends", "rotated: another", "alias: another", "no aio"];
+    assert!(ran.code == 0 && messages.iter().all(|it| ran.err.contains(it)), "{ran:?}");
+    let found = ["log", "own.0", "own.1", "rotated"]
         .map(|it| fs::read_to_string(world.work().join(it)).unwrap());
-    assert_eq!(found, ["first\nsecond\n", "own\n", "own\n", ""]);
+    assert_eq!(found, ["first\nsecond\n", "own\n", "own\n", "rotated\n"]);
     world.nothing_left();
 }
 

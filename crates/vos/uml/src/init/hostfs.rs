@@ -6,6 +6,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Whether a path leads to an object of this type in the tree.
@@ -17,10 +18,30 @@ fn is_in_tree(path: &Path, kind: u32) -> bool {
         && u32::from(found.stx_mode) & libc::S_IFMT == kind
 }
 
+fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path())
+}
+
+/// The pid, inode number and path of each descriptor that appends to a file of the tree.
+pub(super) fn appenders() -> impl Iterator<Item = (i32, u64, PathBuf)> {
+    let describe = |link: PathBuf| {
+        let process = link.parent()?.parent()?;
+        let info = fs::read_to_string(process.join("fdinfo").join(link.file_name()?)).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        let flags = i32::from_str_radix(flags.trim(), 8).ok()?;
+        (is_appending(flags) && is_in_tree(&link, libc::S_IFREG)).then_some(())?;
+        let pid = process.file_name()?.to_str()?.parse().ok()?;
+        Some((pid, link.metadata().ok()?.ino(), link.read_link().ok()?))
+    };
+    entries("/proc".into()).flat_map(|it| entries(it.join("fd"))).filter_map(describe)
+}
+
+fn is_appending(flags: i32) -> bool {
+    flags & libc::O_APPEND != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY
+}
+
 /// Gives the host everything that the guest has written.
 pub(super) fn write_back() {
-    let entries =
-        |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
     let lists = entries("/proc".into()).flat_map(|it| [it.join("fd"), it.join("map_files")]);
     // The `sync` of Linux 6.1 misses pages of hostfs that were changed through a mapping. Closing the file writes them.
     for link in lists.flat_map(entries).filter(|link| is_in_tree(link, libc::S_IFREG)) {
@@ -47,7 +68,7 @@ pub(super) fn appended_file(call: &Notification) -> Option<PathBuf> {
         libc::SYS_fcntl if arguments[1] as i32 != libc::F_SETFL => return None,
         _ => return real_path(&descriptor(arguments[0])),
     };
-    if flags as i32 & libc::O_APPEND == 0 || flags as i32 & libc::O_ACCMODE == libc::O_RDONLY {
+    if !is_appending(flags as i32) {
         return None;
     }
     let name = memory.string(name, libc::PATH_MAX as usize).ok()?;

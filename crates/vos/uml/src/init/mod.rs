@@ -1,5 +1,6 @@
 //! Pid 1 of the guest: sets the system up, runs the command, and reports its end.
 
+mod appends;
 mod command;
 mod hostfs;
 mod ports;

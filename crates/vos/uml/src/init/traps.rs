@@ -1,20 +1,16 @@
 //! Runs the command under a seccomp filter for the calls that hostfs does not carry to the container's tree.
 
+use super::appends::Appends;
 use super::hostfs;
 use crate::line::GuestSender;
 use crate::protocol::{FromGuest, Stream};
 use dvs_sys::mount;
-use dvs_sys::seccomp::{self, Action, Listener, Notification, Program, Reception};
+use dvs_sys::seccomp::{self, Action, Listener, Program, Reception};
+use std::cell::LazyCell;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::mpsc::{self, Receiver};
-use std::time::{Duration, Instant};
-
-/// How long an append waits for the end of the instance that has claimed its file.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-const CLAIM_PAUSE: Duration = Duration::from_millis(50);
+use std::sync::{Arc, Mutex, PoisonError};
 
 const SYNCS: [i64; 3] = [libc::SYS_sync, libc::SYS_syncfs, libc::SYS_sync_file_range];
 
@@ -36,8 +32,8 @@ pub(super) fn spawn(
     });
     let (child, listener) = started.recv().map_err(io::Error::other)??;
     if let Some(listener) = listener {
-        let server = Server { runner: runner.clone(), answers };
-        std::thread::spawn(move || server.serve(&listener));
+        let runner = Arc::new(Runner { sender: runner.clone(), answers: Mutex::new(answers) });
+        std::thread::spawn(move || serve(&runner, &listener));
     }
     Ok(child)
 }
@@ -45,6 +41,11 @@ pub(super) fn spawn(
 fn spawn_filtered(mut command: Command, has_peers: bool) -> io::Result<(Child, Option<Listener>)> {
     let listener = install_filter(has_peers).ok();
     if listener.is_none() {
+        if has_peers {
+            return Err(io::Error::other(
+                "instances of a kernel without seccomp could overwrite each other's appends; run one instance, or a kernel with CONFIG_SECCOMP_FILTER",
+            ));
+        }
         // In a kernel without seccomp, every write to the tree is synchronous instead.
         mount::mount(c"", c"none", c"/", libc::MS_REMOUNT | libc::MS_SYNCHRONOUS, c"")?;
     }
@@ -88,61 +89,37 @@ fn install_filter(has_peers: bool) -> dvs_sys::error::Result<Listener> {
     program.assemble()?.install_with_listener(seccomp::WAIT_KILLABLE_RECV)
 }
 
-struct Server {
-    runner: GuestSender,
-    answers: Receiver<i32>,
+/// Asks the runner, one request at a time.
+pub(super) struct Runner {
+    sender: GuestSender,
+    answers: Mutex<Receiver<i32>>,
 }
 
-impl Server {
-    fn serve(&self, listener: &Listener) {
-        while let Ok(reception) = listener.receive() {
-            let Reception::Call(call) = reception else { continue };
-            let is_sync = SYNCS.contains(&call.number.into());
-            let _ = match if is_sync { self.sync() } else { self.claim(&call) } {
-                0 => listener.proceed(call.id),
-                errno => listener.fail(call.id, errno),
-            };
-        }
+impl Runner {
+    /// Returns an errno.
+    pub(super) fn ask(&self, request: &FromGuest) -> i32 {
+        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        self.sender.send(request);
+        answers.recv().unwrap_or(libc::EIO)
     }
 
-    fn ask(&self, request: &FromGuest) -> i32 {
-        self.runner.send(request);
-        self.answers.recv().unwrap_or(libc::EIO)
-    }
-
-    /// hostfs passes only `fsync` on to its host.
-    fn sync(&self) -> i32 {
-        hostfs::write_back();
-        self.ask(&FromGuest::Sync)
-    }
-
-    /// hostfs appends at the size that its own kernel knows, so two instances would overwrite each other.
-    fn claim(&self, call: &Notification) -> i32 {
-        let Some(path) = hostfs::appended_file(call) else { return 0 };
-        // A claim is for one name.
-        if path.metadata().is_ok_and(|it| it.nlink() > 1) {
-            return self.refuse(&path, "uml instances cannot append to a file with several names");
-        }
-        let deadline = Instant::now() + CLAIM_TIMEOUT;
-        while Instant::now() < deadline {
-            match self.ask(&FromGuest::Claim(path.clone().into())) {
-                // The pause varies, because two instances that ask at once are both refused.
-                libc::EBUSY => std::thread::sleep(CLAIM_PAUSE.mul_f32(jitter())),
-                errno => return errno,
-            }
-        }
-        self.refuse(&path, "another uml instance appends to it")
-    }
-
-    fn refuse(&self, path: &Path, why: &str) -> i32 {
-        let line = format!("dvs: {}: {why}; give each instance its own file\n", path.display());
-        self.runner.send(&FromGuest::Output(Stream::Error, line.into_bytes().into()));
-        libc::EBUSY
+    pub(super) fn warn(&self, message: &str) {
+        let line = format!("dvs: {message}\n");
+        self.sender.send(&FromGuest::Output(Stream::Error, line.into_bytes().into()));
     }
 }
 
-/// A factor from 1 to 2.
-fn jitter() -> f32 {
-    use std::hash::{BuildHasher, RandomState};
-    1.0 + f32::from(RandomState::new().hash_one(()) as u8) / 256.0
+fn serve(runner: &Arc<Runner>, listener: &Listener) {
+    let appends = LazyCell::new(|| Appends::start(Arc::clone(runner)));
+    while let Ok(reception) = listener.receive() {
+        let Reception::Call(call) = reception else { continue };
+        let errno = if SYNCS.contains(&call.number.into()) {
+            // hostfs passes only `fsync` on to its host.
+            hostfs::write_back();
+            runner.ask(&FromGuest::Sync)
+        } else {
+            hostfs::appended_file(&call).map_or(0, |path| appends.claim(&path))
+        };
+        let _ = if errno == 0 { listener.proceed(call.id) } else { listener.fail(call.id, errno) };
+    }
 }
