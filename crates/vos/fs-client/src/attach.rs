@@ -7,8 +7,7 @@
 //!
 //! The kernel here has an offset of its own and sends it with each request. Where it is the one that
 //! sequential use must have led to, the request means "at the shared offset"; anything else means
-//! that the program has sought, and moves the shared offset too. (`pread` cannot be told from a seek
-//! and a read: the data are right, but the shared offset moves.)
+//! that the program has sought, and moves the shared offset too.
 
 use dvs_fs::messages::{Attributes, InodeId};
 use std::collections::HashMap;

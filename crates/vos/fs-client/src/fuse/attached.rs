@@ -13,7 +13,7 @@ use dvs_fs::messages::{
 use dvs_sys::fuse::reply::{Body, Entry};
 use dvs_sys::fuse::{Device, Header};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -41,8 +41,6 @@ pub(super) struct AttachedFile {
     node: u64,
     offset: Mutex<Offset>,
     pub(super) borrowing: Mutex<Borrowing>,
-    /// The last read or write was one at the shared offset.
-    in_sequence: AtomicBool,
     /// The server's handle for what the description itself cannot do (record locks, holes).
     side: Mutex<Option<Handle>>,
 }
@@ -53,16 +51,15 @@ impl AttachedFile {
         *self.side.lock().unwrap()
     }
 
-    /// What a request at the kernel's `offset` means. One that goes on where a plain read or write has ended is
-    /// taken for another such, so that `is_apart`, which looks at the caller, is seldom asked.
+    /// What a request at the kernel's `offset` means. `is_apart` looks at the caller, because FUSE does not tell a
+    /// `pread` from a `read` at the same offset.
     fn position(&self, offset: u64, is_apart: impl FnOnce() -> bool) -> Position {
         let position = self.offset.lock().unwrap().position(offset);
-        if position == Position::Sequential && self.in_sequence.load(Ordering::Relaxed) {
-            return position;
+        if matches!(position, Position::Apart(_)) || is_apart() {
+            Position::Apart(offset)
+        } else {
+            position
         }
-        let apart = is_apart();
-        self.in_sequence.store(!apart, Ordering::Relaxed);
-        if apart { Position::Apart(offset) } else { position }
     }
 
     /// The kernel will advance its offset by `count` bytes from `offset`, unless the call had one of its own.
@@ -141,7 +138,6 @@ impl Table {
         self.last += 1;
         let handle = ATTACHED | self.last;
         let (offset, side) = (Mutex::new(offset), Mutex::default());
-        let in_sequence = AtomicBool::new(false);
         let file = AttachedFile {
             description,
             attachment,
@@ -150,7 +146,6 @@ impl Table {
             node,
             offset,
             borrowing: Mutex::default(),
-            in_sequence,
             side,
         };
         self.open.insert(handle, Arc::new(file));
