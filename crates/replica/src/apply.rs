@@ -91,6 +91,7 @@ impl Applier {
             Change::Write(target, offset, data, (seconds, nanoseconds)) => {
                 let file = self.open_target(target, libc::O_WRONLY)?;
                 file.write_all_at(data, offset)?;
+                folder::write_behind(file.as_fd(), offset, data.len());
                 Ok(hostfile::set_times(
                     file.as_fd(),
                     SetTime::Keep,

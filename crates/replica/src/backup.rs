@@ -6,6 +6,7 @@ use crate::change::{Change, Inspection, Reply, encode};
 use crate::dirty::history::Run;
 use crate::dirty::regions::Region;
 use crate::folder::is_absent;
+use crate::frames;
 use crate::tracker::{Proof, Tracker};
 use dvs_api::coordination::{read_frame, write_frame};
 use dvs_api::error::reason;
@@ -97,9 +98,10 @@ impl<'a> Receiver<'a> {
         self.copy.iter().try_for_each(|copy| drop_checksums(&copy.folder.join("files")))?;
         // The home sends nothing until it has the reply, so the buffer never reads past the stream's end.
         let mut reader = BufReader::with_capacity(64 << 10, socket);
+        let mut buffer = Vec::new();
         loop {
-            let (_, frame) = read_frame(&mut reader)?;
-            let reply: Reply = self.apply(&frame).map_err(|error| reason(&error));
+            let frame = frames::read(&mut reader, &mut buffer)?;
+            let reply: Reply = self.apply(frame).map_err(|error| reason(&error));
             write_frame(socket, 0, &encode(&reply))?;
             if reply.is_err() || frame.is_empty() {
                 return reply.map(drop).map_err(io::Error::other);

@@ -93,6 +93,7 @@ impl Stream {
             Edit::Attributes => self.push(None, &Change::SetAttributes(target, describe(fd)?)),
             Edit::Wrote(offset, data) => {
                 self.push(None, &Change::Write(target, offset, data.into(), status.modified));
+                self.tracking.iter().for_each(|_| folder::write_behind(fd, offset, data.len()));
             }
             Edit::Copied(offset, length) => {
                 let file = folder::open(fd, libc::O_RDONLY)?;

@@ -137,5 +137,8 @@ impl Inspection {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain data can be encoded")
+    // A buffer that grows would copy a large write, and end up twice its size.
+    postcard::experimental::serialized_size(value)
+        .and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)))
+        .expect("plain data can be encoded")
 }

@@ -3,6 +3,7 @@
 //! The home's version counts, unless a majority disagrees with it or it is known to be damaged.
 
 use crate::change::Inspection;
+use crate::dirty::regions::{EXTENT, Region};
 use crate::folder::{self, absent, join, window};
 use crate::recovery::election::{has_gap, metadata};
 use crate::resync::BATCH;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
+use std::sync::MutexGuard;
 use std::time::Instant;
 
 /// Most paths that are named for each copy.
@@ -20,7 +22,7 @@ const MAX_PATHS: usize = 100;
 type Paths = BTreeSet<Vec<u8>>;
 
 /// The paths at which copies differ.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Differences {
     pub(crate) backups: BTreeMap<u16, Paths>,
     /// The home's content was wrong, and has been replaced.
@@ -53,19 +55,43 @@ pub(crate) enum Suspicion<'a> {
     Everywhere,
 }
 
+/// How a comparison shares the folder with its writers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Full,
+    /// It takes at most half of the streams' time.
+    Throttled,
+    /// The caller holds the folder's lock.
+    Locked,
+}
+
 impl Stream {
-    /// With `is_throttled`, the comparison takes at most half of the streams' time.
     pub(crate) fn compare(
         &self,
         backups: &BTreeSet<u16>,
         suspicion: Suspicion<'_>,
-        is_throttled: bool,
+        pace: Pace,
     ) -> Result<Differences> {
-        let (mut pending, mut found) = (vec![(Vec::new(), 0)], Differences::default());
+        self.compare_region((b"", Region::Tree), backups, suspicion, pace)
+    }
+
+    pub(crate) fn compare_region(
+        &self,
+        (top, region): (&[u8], Region),
+        backups: &BTreeSet<u16>,
+        suspicion: Suspicion<'_>,
+        pace: Pace,
+    ) -> Result<Differences> {
+        let bytes = match region {
+            Region::Tree => 0..u64::MAX,
+            Region::Extent(index) => index * EXTENT..(index * EXTENT).saturating_add(EXTENT),
+            Region::Attributes | Region::Entries => u64::MAX..u64::MAX,
+        };
+        let (mut pending, mut found) = (vec![(top.to_vec(), bytes.start)], Differences::default());
         while !pending.is_empty() {
             let (began, mut asked) = (Instant::now(), Vec::new());
             for (path, offset) in pending.split_off(pending.len().saturating_sub(BATCH)) {
-                let _guard = self.exclusive()?;
+                let _guard = self.lock_for(pace)?;
                 let answers = Vec::from_iter(
                     backups.iter().map(|node| (*node, self.inspect(*node, &path, offset, false))),
                 );
@@ -82,26 +108,31 @@ impl Stream {
                     Suspicion::Gaps => theirs.iter().all(|it| has_gap(&own, &it.1)),
                     Suspicion::Everywhere => true,
                 };
-                self.judge((&path, offset), (&own, is_suspect), &theirs, &mut found)?;
+                self.judge((&path, offset), (&own, is_suspect), &theirs, pace, &mut found)?;
                 let all = || theirs.iter().map(|it| &it.1).chain([&own]);
                 pending.extend(
                     BTreeSet::from_iter(all().flat_map(|it| &it.names))
                         .into_iter()
+                        .filter(|_| region == Region::Tree)
                         .map(|name| (join(&path, name), 0)),
                 );
                 pending.extend(
                     all()
                         .map(|it| it.next)
                         .min()
-                        .filter(|next| *next != u64::MAX)
+                        .filter(|next| *next < bytes.end)
                         .map(|next| (path, next)),
                 );
             }
-            if is_throttled {
+            if pace == Pace::Throttled {
                 std::thread::sleep(began.elapsed());
             }
         }
         Ok(found)
+    }
+
+    fn lock_for(&self, pace: Pace) -> Result<Option<MutexGuard<'_, ()>>> {
+        (pace != Pace::Locked).then(|| self.exclusive()).transpose()
     }
 
     fn judge(
@@ -109,6 +140,7 @@ impl Stream {
         (path, offset): (&[u8], u64),
         (own, is_damaged): (&Inspection, bool),
         theirs: &[(u16, Inspection)],
+        pace: Pace,
         found: &mut Differences,
     ) -> Result<()> {
         let objects = Vec::from_iter(theirs.iter().map(|(node, it)| (*node, metadata(it))));
@@ -123,6 +155,7 @@ impl Stream {
                 theirs.iter().filter_map(|(node, it)| Some((*node, it.hashes.get(index)?.clone())));
             let hashes = Vec::from_iter(hashes.filter(|it| it.1 != unreadable));
             if let Some(node) = outvoter(right, is_damaged || *right == unreadable, &hashes) {
+                let _guard = self.lock_for(pace)?;
                 self.restore_chunk(node, path, offset)?;
                 note(&mut found.repaired, path);
                 *right = hashes.into_iter().find(|it| it.0 == node).and_then(|it| it.1);
@@ -136,9 +169,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Replaces one chunk at the home with a backup's.
+    /// Replaces one chunk at the home with a backup's, under the folder's lock.
     fn restore_chunk(&self, node: u16, path: &[u8], offset: u64) -> Result<()> {
-        let _guard = self.exclusive()?;
         let answer = self.inspect(node, path, offset, true);
         self.flush();
         let (theirs, (fd, object)) =

@@ -168,6 +168,17 @@ pub(crate) fn read_chunk(file: &File, offset: u64) -> Result<Vec<u8>> {
     Ok(data)
 }
 
+/// After a bulk write, starts the write-back of each window that it has completed. The disk then works while data
+/// still arrives, and a later sync of anything on it has little to wait for.
+pub(crate) fn write_behind(fd: BorrowedFd<'_>, offset: u64, length: usize) {
+    let [start, end] = [offset, offset + length as u64].map(|it| it - it % WINDOW);
+    if length as u64 >= CHUNK && start < end {
+        // The next sync reports errors.
+        let _ = open(fd, libc::O_RDONLY)
+            .map(|it| hostfile::start_writeback(it.as_fd(), start, end - start));
+    }
+}
+
 /// The first chunk from `offset` on that is not a hole.
 pub(crate) fn next_data(file: &File, offset: u64) -> u64 {
     match hostfile::seek(file.as_fd(), offset, libc::SEEK_DATA.cast_unsigned()) {

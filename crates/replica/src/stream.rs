@@ -2,10 +2,12 @@
 
 use crate::change::{Change, FileId, Inspection, Reply, encode};
 use crate::folder::Folder;
+use crate::frames;
+use crate::precheck::Precheck;
 use crate::queue::Queues;
 use crate::tracking::{Progress, Tracking};
 use crate::worklist::Worklist;
-use dvs_api::coordination::{read_frame, write_frame};
+use dvs_api::coordination::read_frame;
 use dvs_api::sync::lock;
 use dvs_store::replicas::Position;
 use std::collections::{BTreeMap, HashSet};
@@ -51,6 +53,8 @@ pub(crate) struct State {
     /// The last ticket that somebody waits for.
     pub(crate) urgent: u64,
     pub(crate) progress: Progress,
+    /// `None` once the home's copy is verified.
+    pub(crate) precheck: Option<Precheck>,
 }
 
 pub(crate) fn detached() -> io::Error {
@@ -66,6 +70,7 @@ impl Stream {
             is_closed: false,
             urgent: 0,
             progress: Progress::default(),
+            precheck: None,
         });
         Ok(Stream {
             root: Folder::open(root)?,
@@ -178,15 +183,14 @@ impl Stream {
     /// Sends a backup's queue until the backup is detached.
     pub(crate) fn send(&self, node: u16, socket: &UnixStream) -> Result<()> {
         let mut reader = BufReader::new(socket);
-        let mut exchange = |frame: &[u8]| {
-            write_frame(socket, 0, frame)?;
+        let mut exchange = |items: &[Item]| {
+            frames::write(socket, items.iter().map(|item| item.0.as_slice()))?;
             let reply: Reply =
                 postcard::from_bytes(&read_frame(&mut reader)?.1).map_err(io::Error::other)?;
             reply.map_err(io::Error::other)
         };
         while let Some((items, ticket)) = self.next_frame(node, socket)? {
-            let answers =
-                exchange(&Vec::from_iter(items.iter().map(|item| item.0.as_slice())).concat())?;
+            let answers = exchange(&items)?;
             self.state().queues.acknowledge(node, ticket);
             self.progressed.notify_all();
             // Whoever asked may have given up.

@@ -4,9 +4,9 @@
 
 use crate::change::Change;
 use crate::dirty::marker::Marker;
-use crate::dirty::regions::{EXTENT, Region};
+use crate::dirty::regions::{EXTENT, Region, Regions};
 use crate::folder::{ancestors, is_absent};
-use crate::stream::Stream;
+use crate::stream::{State, Stream};
 use crate::tracker::Tracker;
 use dvs_api::sync::lock;
 use dvs_fs::tree::host::mirror::{Edit, Intent, Mutation};
@@ -18,6 +18,8 @@ use std::sync::{Mutex, MutexGuard};
 
 /// A change of more extents marks its whole file.
 const MAX_EXTENTS: u64 = 64;
+/// Most extents beyond the end of a file that are marked in advance.
+const MAX_FOLLOWING: u64 = 15;
 
 #[derive(Debug)]
 pub(crate) struct Tracking {
@@ -61,13 +63,26 @@ impl Stream {
         self.mark(b"", Region::Tree)
     }
 
-    /// Marks a change before it is made. Without a path, it may be anywhere.
+    /// Checks and marks a change before it is made. Without a path, it may be anywhere.
     pub(crate) fn mark_intent(&self, path: Option<&[u8]>, intent: Intent) -> Result<()> {
         let Some(path) = path else { return self.mark_everything() };
+        if self.is_marked(path, Region::Tree) && self.state().precheck.is_none() {
+            return Ok(());
+        }
+        self.each_region(path, intent, |region| {
+            self.precheck(path, region).and_then(|()| self.mark(path, region))
+        })
+    }
+
+    fn each_region(
+        &self,
+        path: &[u8],
+        intent: Intent,
+        visit: impl Fn(Region) -> Result<()>,
+    ) -> Result<()> {
         match intent {
-            _ if self.is_marked(path, Region::Tree) => Ok(()),
-            Intent::Attributes => self.mark(path, Region::Attributes),
-            Intent::Everything => self.mark(path, Region::Tree),
+            Intent::Attributes => visit(Region::Attributes),
+            Intent::Everything => visit(Region::Tree),
             Intent::Content(offset, length) => {
                 let end = || {
                     Ok::<_, std::io::Error>(
@@ -75,12 +90,11 @@ impl Stream {
                     )
                 };
                 let offset = offset.map_or_else(end, Ok).unwrap_or(0);
-                let mut extents =
-                    offset / EXTENT..=offset.saturating_add(length.max(1) - 1) / EXTENT;
+                let extents = offset / EXTENT..=offset.saturating_add(length.max(1) - 1) / EXTENT;
                 if extents.end() - extents.start() >= MAX_EXTENTS {
-                    return self.mark(path, Region::Tree);
+                    return visit(Region::Tree);
                 }
-                extents.try_for_each(|index| self.mark(path, Region::Extent(index)))
+                extents.map(Region::Extent).try_for_each(visit)
             }
         }
     }
@@ -105,7 +119,8 @@ impl Stream {
                     self.mark_everything()
                 }
                 (_, Edit::Wrote(offset, data)) => {
-                    self.mark_intent(Some(path), Intent::Content(Some(offset), data.len() as u64))
+                    let intent = Intent::Content(Some(offset), data.len() as u64);
+                    self.each_region(path, intent, |region| self.mark(path, region))
                 }
                 _ => Ok(()),
             },
@@ -118,21 +133,37 @@ impl Stream {
         self.tracking.as_ref().is_none_or(|it| lock(&it.marker).marked.covers(path, region))
     }
 
+    /// If a path does not exist: the first name that a change of it creates. A copy-up creates its directories too.
+    pub(crate) fn highest_missing<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
+        let is_missing =
+            |path: &&[u8]| self.root.resolve(path).is_err_and(|error| is_absent(&error));
+        Some(path).filter(is_missing).and_then(|_| ancestors(path).chain([path]).find(is_missing))
+    }
+
+    /// The extents that share the sync of a mark at the end of a growing file.
+    fn following_extents(&self, path: &[u8], region: Region) -> Vec<Region> {
+        let Region::Extent(index) = region else { return Vec::new() };
+        let size = self.root.resolve(path).and_then(|it| Ok(hostfile::status(it.as_fd())?.size));
+        let count =
+            if size.is_ok_and(|it| it <= index * EXTENT) { index.min(MAX_FOLLOWING) } else { 0 };
+        (index + 1..=index + count).map(Region::Extent).collect()
+    }
+
     fn mark(&self, path: &[u8], region: Region) -> Result<()> {
         let Some(Tracking { tracker, marker }) =
             self.tracking.as_ref().filter(|_| !self.is_marked(path, region))
         else {
             return Ok(());
         };
-        // A copy-up creates the missing directories above a path too.
-        let is_missing =
-            |path: &&[u8]| self.root.resolve(path).is_err_and(|error| is_absent(&error));
-        let missing = Some(path)
-            .filter(is_missing)
-            .and_then(|_| ancestors(path).chain([path]).find(is_missing));
+        let missing = self.highest_missing(path);
         let (path, region) = missing.map_or((path, region), |highest| (highest, Region::Tree));
+        let following = self.following_extents(path, region);
+        following.iter().try_for_each(|it| tracker.log.mark(path, *it))?;
         lock(marker).mark(&tracker.log, path, region, missing.is_some())?;
-        self.push(None, &Change::Mark(path.into(), region));
+        following.iter().for_each(|it| lock(marker).marked.add(path, *it));
+        for region in following.into_iter().chain([region]) {
+            self.push(None, &Change::Mark(path.into(), region));
+        }
         if path.is_empty() && region == Region::Tree {
             self.each_worklist(|list| {
                 list.widen();
@@ -181,7 +212,8 @@ impl Stream {
         let position = self.push_at(|position| [Change::Checkpoint(position, may_prune)]);
         *lock(marker) = Marker::default();
         {
-            let progress = &mut self.state().progress;
+            let State { progress, precheck, .. } = &mut *self.state();
+            precheck.iter_mut().for_each(|it| it.equal = Regions::default());
             (progress.checkpoint, progress.objects, progress.bytes) = (position, 0, 0);
         }
         tracker.generation.raise(position)?;

@@ -489,6 +489,19 @@ pub fn write_at(fd: BorrowedFd<'_>, data: &[u8], offset: u64) -> Result<usize> {
     check("pwrite", length as i64).map(|length| length as usize)
 }
 
+/// Starts writing a range of a file to its disk, and does not wait for the end.
+///
+/// # Errors
+/// As `sync_file_range(2)`.
+pub fn start_writeback(fd: BorrowedFd<'_>, offset: u64, length: u64) -> Result<()> {
+    let (offset, length) = (signed(offset)?, signed(length)?);
+    // SAFETY: integers only.
+    let result = unsafe {
+        libc::sync_file_range(fd.as_raw_fd(), offset, length, libc::SYNC_FILE_RANGE_WRITE)
+    };
+    check("sync_file_range", i64::from(result)).map(drop)
+}
+
 /// Writes at the end, wherever that is at the moment of writing (`RWF_APPEND`).
 ///
 /// # Errors

@@ -8,8 +8,9 @@ pub(crate) mod link;
 mod scrub;
 mod supervisor;
 
-use crate::check::Suspicion;
+use crate::check::{Pace, Suspicion};
 use crate::connection::Connection;
+use crate::precheck::Precheck;
 use crate::queue::Queues;
 use crate::recovery::Recovery;
 use crate::stream::Stream;
@@ -121,6 +122,8 @@ impl Session {
         );
         queues.min_backups = safeguards.map_or(0, |it| it.min_copies.saturating_sub(1).into());
         let mut stream = Stream::new(&copy.root(), queues).map_err(failed)?;
+        let is_unverified = tracker.is_some() && copy.trust() != Trust::Verified;
+        stream.state().precheck = is_unverified.then(Precheck::default);
         stream.tracking = tracker.map(Tracking::new);
         copy.set_position(None).and_then(|()| stream.checkpoint()).map_err(failed)?;
         let (stream, trust) = (Arc::new(stream), copy.trust());
@@ -253,14 +256,15 @@ impl Session {
         let (backups, catalog) =
             (self.stream.state().queues.in_sync(), lock(&self.view).catalog.clone());
         let Placement { home, .. } = self.placement;
-        let found =
-            self.stream.compare(&backups, Suspicion::Paths(damaged), false).map_err(|error| {
+        let found = self.stream.compare(&backups, Suspicion::Paths(damaged), Pace::Full).map_err(
+            |error| {
                 Failure::new(format!(
                     "comparing the copies of {}: {}",
                     self.placement,
                     reason(&error)
                 ))
-            })?;
+            },
+        )?;
         let at = |node, path: &Vec<u8>| {
             format!(
                 "/{} of {} on node {}",

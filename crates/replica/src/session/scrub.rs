@@ -1,6 +1,6 @@
 //! Compares all files in the background after a reboot, which may have damaged any of them.
 
-use crate::check::{Differences, Suspicion};
+use crate::check::{Differences, Pace, Suspicion};
 use crate::stream::Stream;
 use dvs_store::replicas::Trust;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ impl Scrub {
         &mut self,
         stream: &Arc<Stream>,
         (own, backups): (Trust, &BTreeMap<u16, Trust>),
-        is_throttled: bool,
+        pace: Pace,
         notify: impl FnOnce() + Send + 'static,
     ) {
         if self.running.is_some() || self.failed_at.is_some_and(|it| it.elapsed() < RETRY_INTERVAL)
@@ -37,10 +37,11 @@ impl Scrub {
             (_, Some(Trust::Verified)) => Suspicion::Everywhere,
             _ => Suspicion::Gaps,
         };
+        stream.state().precheck.iter_mut().for_each(|it| it.suspicion = suspicion);
         let (stream, nodes) = (Arc::clone(stream), BTreeSet::from_iter(backups.keys().copied()));
         let compared = nodes.clone();
         let compare = move || {
-            let found = stream.compare(&compared, suspicion, is_throttled);
+            let found = stream.compare(&compared, suspicion, pace);
             notify();
             found
         };

@@ -1,10 +1,11 @@
 //! Real folders: a file server's tree takes random operations while its backup is attached, lost and compared.
 
+mod prechecks;
 mod snapshots;
 
 use crate::backup::{Receiver, receive_folder};
 use crate::change::{CHUNK, Change, Object, Target, encode};
-use crate::check::{Differences, Suspicion};
+use crate::check::{Differences, Pace, Suspicion};
 use crate::folder::{Folder, join};
 use crate::queue::{MAX_LAG, Queues};
 use crate::stream::Stream;
@@ -304,7 +305,7 @@ fn a_backup_converges_while_its_home_changes() {
                         .wait_until(|it| it.queues.in_sync().len() == it.queues.backups().len())
                         .unwrap();
                     operate(round % 2 * 80);
-                    let found = stream.compare(&[1].into(), Suspicion::Paths(&[]), false);
+                    let found = stream.compare(&[1].into(), Suspicion::Paths(&[]), Pace::Full);
                     stream.update(|state| state.queues.detach(1));
                     found
                 });

@@ -1,10 +1,12 @@
 //! The thread that connects a session's backups, gives failed ones up, and commits the list of those in sync.
 
+mod verification;
+
 use super::checkpoints::Checkpoints;
 use super::link::Link;
 use super::scrub::Scrub;
 use super::{Session, View};
-use crate::change::{Change, encode};
+use crate::change::encode;
 use crate::connection::Connection;
 use crate::placement::choose_backups;
 use crate::queue::Phase;
@@ -167,7 +169,7 @@ impl Supervisor {
         if self.is_outdated {
             return Err("a backup has newer data");
         }
-        self.finish_scrub()?;
+        self.finish_comparisons()?;
         let Placement { id, epoch, .. } = self.placement;
         // Without a daemon, nothing can be connected or committed.
         let Ok((catalog, invited)) = self
@@ -214,8 +216,10 @@ impl Supervisor {
             .filter(|(_, it)| it.failures >= MAX_FAILURES)
             .map(|(node, _)| *node)
             .collect();
-        let is_verifying = self.stream.tracking.is_some()
-            && self.track(catalog.revision, &current, has_new_backup);
+        let is_verifying = self.stream.tracking.is_some() && {
+            self.track(catalog.revision, has_new_backup);
+            self.start_scrub(&current)
+        };
         let (activity, trust) = (self.activity(), Some(self.trust));
         *lock(&self.view) = View {
             activity,
@@ -229,8 +233,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Follows the safeguards, makes checkpoints and starts scrubs. Returns whether a current copy is unverified.
-    fn track(&mut self, revision: u64, current: &BTreeSet<u16>, has_new_backup: bool) -> bool {
+    /// Follows the safeguards, and makes checkpoints.
+    fn track(&mut self, revision: u64, has_new_backup: bool) {
         let Placement { id, epoch, .. } = self.placement;
         if self
             .followed
@@ -258,62 +262,6 @@ impl Supervisor {
         {
             self.checkpoints.recorded(generation);
         }
-        let trust = |node: &u16| {
-            let is_verified = self.peers.get(node)?.link.as_ref()?.is_verified.load(SeqCst);
-            Some((*node, if is_verified { Trust::Verified } else { Trust::CaughtUp }))
-        };
-        let backups = BTreeMap::from_iter(current.iter().filter_map(trust));
-        // A backup that is about to connect may have the deciding vote.
-        if self.stream.state().queues.backups().keys().all(|node| current.contains(node)) {
-            let events = self.events.clone();
-            let notify = move || drop(events.send(Event::Changed));
-            self.scrub.start(&self.stream, (self.trust, &backups), self.user.is_some(), notify);
-        }
-        backups.values().any(|it| *it.min(&self.trust) != Trust::Verified)
-    }
-
-    /// Acts on a scrub that has ended. The error says why the session must end.
-    fn finish_scrub(&mut self) -> Result<(), &'static str> {
-        let Some((nodes, found)) = self.scrub.finish() else { return Ok(()) };
-        // The session is being closed, and the next one compares again.
-        let Ok(mut copy) = self.copy.try_lock() else { return Ok(()) };
-        let Some((copy, tracking)) = copy.as_mut().zip(self.stream.tracking.as_ref()) else {
-            return Ok(());
-        };
-        let report = |node: u16, path: &Vec<u8>| {
-            log::warn!("/{} of {} is damaged on node {node}", path.escape_ascii(), self.placement);
-        };
-        found.home.iter().chain(&found.repaired).for_each(|path| report(self.placement.home, path));
-        if !found.home.is_empty() {
-            // The daemon withdraws an incomplete copy. A backup then takes over, and repairs this one.
-            let log = &tracking.tracker.log;
-            let withdrawn = log
-                .mark(b"", crate::dirty::regions::Region::Tree)
-                .and_then(|()| log.sync())
-                .and_then(|()| copy.update(|it| (it.is_complete, it.is_disputed) = (false, true)));
-            return Err(withdrawn.map_or(
-                "its copy is damaged, and cannot be withdrawn",
-                |()| "its copy is damaged",
-            ));
-        }
-        if copy.set_trust(Trust::Verified).is_ok() {
-            self.trust = Trust::Verified;
-        }
-        for node in nodes {
-            let peer = self.peers.entry(node).or_default();
-            if let Some(paths) = found.backups.get(&node) {
-                paths.iter().for_each(|path| report(node, path));
-                peer.is_distrusted = true;
-                self.detach(node);
-            } else if let Some(link) = &peer.link {
-                link.is_verified.store(true, SeqCst);
-                self.stream.push(Some(node), &Change::Trust(Trust::Verified));
-            }
-        }
-        if self.user.is_some() && !found.repaired.is_empty() {
-            return Err("its container may have read damaged data, which has been repaired");
-        }
-        Ok(())
     }
 
     /// Returns whether the cluster has the list of backups.
