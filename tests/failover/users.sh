@@ -34,6 +34,13 @@ says 125 'shared with service cache' on 1 down -v
 says 0 shop_data on 1 volume ls
 on 1 service rm cache
 
+echo '== an anonymous volume that goes with its container gets no second user'
+on 1 run -d --rm --name brief --nodes 1 --stop-timeout 0 --mount type=volume,target=/data --pull never --image base -- sleep 1000
+anonymous=$(on 1 volume ls | grep -o '^anonymous-[^ ]*')
+says 125 'is removed when container brief ends' on 1 run -v "$anonymous:/data" --pull never --image base -- true
+says 125 'is removed when container brief ends' on 1 service create --name reader -v "$anonymous:/data:ro" --pull never --image base -- true
+on 1 rm -f brief
+
 echo '== a host is down, and with it the home of a replicated container'
 on 1 save base new | on 3 load -q
 on 3 run -d --name idle --nodes 1 -v stopped:/data --pull never --image base -- true

@@ -83,6 +83,8 @@ struct Entry {
     options: ContainerOptions,
     /// The folder of volumes in `options`, if it can mount the unreplicated volumes of this host.
     volumes: Option<PathBuf>,
+    /// It is a container whose anonymous volumes are removed when it ends.
+    is_temporary: bool,
 }
 
 /// Everything in the cluster that can use a volume or an image.
@@ -140,6 +142,14 @@ impl Census {
         }
     }
 
+    /// The container that removes this anonymous volume when it ends, without asking for other users.
+    pub(crate) fn temporary_owner(&self, volume: &str) -> Option<&User> {
+        let owns = |it: &&Entry| {
+            it.is_temporary && it.options.shares.iter().any(|share| share.host.ends_with(volume))
+        };
+        self.entries.iter().find(owns).map(|it| &it.user)
+    }
+
     fn add(&mut self, found: Result<Vec<Entry>, Failure>) {
         match found {
             Ok(entries) => self.entries.extend(entries),
@@ -155,7 +165,10 @@ impl Census {
             let name = container.info.name;
             let user =
                 User::Container(if volumes.is_some() { name } else { format!("{node}/{name}") });
-            Entry { user, options: container.options, volumes: volumes.cloned() }
+            let is_temporary = !container.detached
+                || container.detached_options.remove_at_end
+                || container.options.service_replica().is_some();
+            Entry { user, options: container.options, volumes: volumes.cloned(), is_temporary }
         }));
     }
 
@@ -175,9 +188,10 @@ impl Census {
             let record: Option<Text> =
                 client.volume(VolumeRequest::ContainerRecord(placement.id))?;
             let Some(record) = record else { continue };
-            let (user, options) =
-                (User::Container(placement.name.clone()), portable::peek(&record)?.options);
-            entries.push(Entry { user, options, volumes: None });
+            let (user, record) =
+                (User::Container(placement.name.clone()), portable::peek(&record)?);
+            let is_temporary = record.detached.remove_at_end;
+            entries.push(Entry { user, options: record.options, volumes: None, is_temporary });
         }
         if catalog.revision == 0 && !catalog.placements.is_empty() {
             return Err(no_leader());
@@ -207,7 +221,8 @@ fn services(client: &Client, node: &str) -> Result<Vec<Entry>, Failure> {
             };
             let volumes = portable::volumes_folder(&record)
                 .filter(|_| version.spec.violated(node, labels).is_none());
-            entries.push(Entry { user, options: portable::peek(&record)?.options, volumes });
+            let options = portable::peek(&record)?.options;
+            entries.push(Entry { user, options, volumes, is_temporary: false });
         }
     }
     Ok(entries)

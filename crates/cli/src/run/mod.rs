@@ -229,6 +229,7 @@ pub(crate) fn options(
         None => default_directory,
     };
     let shared = all_shares(arguments, &current, stored.as_ref())?;
+    shares::check_borrowed(&shared, &Folders::of_process().state)?;
     let mut settings = Settings::default();
     let is_root = |user: &String| user.split(':').all(|it| ["", "0", "root"].contains(&it));
     let needs_users = stored.is_some() || !arguments.program.user.iter().all(is_root);

@@ -2,6 +2,7 @@
 
 use crate::arguments::mounts::{self, Share, Source};
 use crate::failure::{Failure, print_warning};
+use crate::users::{Census, Unreachable};
 use dvs_api::error::reason;
 use dvs_api::protocol::{MAX_SHARES, ShareMode, ShareOption};
 use dvs_store::folders::{Folders, fresh_number};
@@ -20,6 +21,8 @@ const KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// How the refusal to share such a folder begins.
 pub(super) const SYSTEM_FOLDER: &str = "the current folder would be shared with the container";
+
+const ANONYMOUS_PREFIX: &str = "anonymous-";
 
 /// The anonymous volumes that this command has named.
 static ANONYMOUS: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -64,7 +67,7 @@ pub(crate) fn resolve(share: &Share, current: &Path, state: &Path) -> Result<Sha
         Source::Volume(name) => volumes::folder(state, name),
         Source::Anonymous => {
             let mut names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            let name = format!("anonymous-{:016x}-{}", fresh_number(0), names.len());
+            let name = format!("{ANONYMOUS_PREFIX}{:016x}-{}", fresh_number(0), names.len());
             names.push(name.clone());
             volumes::folder(state, &name)
         }
@@ -117,6 +120,22 @@ pub(super) fn anonymous_among(shares: &[ShareOption]) -> Vec<String> {
         .filter(|name| shares.iter().any(|share| share.host.ends_with(name)))
         .cloned()
         .collect()
+}
+
+/// Refuses the anonymous volumes of other containers that remove them when they end.
+pub(super) fn check_borrowed(shares: &[ShareOption], state: &Path) -> Result<(), Failure> {
+    let own = anonymous_among(shares);
+    for name in shares.iter().filter_map(|it| volume_name(it, state)) {
+        if name.starts_with(ANONYMOUS_PREFIX)
+            && own.iter().all(|it| it != name)
+            && let Some(owner) = Census::take(false, Unreachable::default()).temporary_owner(name)
+        {
+            return Err(Failure::new(format!(
+                "volume {name} is removed when {owner} ends; share a named volume instead, or copy it: dvs volume backup {name} -o FILE"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Removes the anonymous volumes of a container that has ended in the foreground, or has failed to start.
