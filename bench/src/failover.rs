@@ -4,16 +4,18 @@ use crate::Bench;
 use crate::figures::{Compare, Report};
 use crate::scenario::{self, Figure};
 
-pub(crate) const PARTS: [&str; 5] = ["database", "files", "loss", "move", RECOVERY];
+pub(crate) const PARTS: [&str; 6] = ["database", "files", "backup", "loss", "move", RECOVERY];
 /// This part needs hosts with their own disks, so `recovery.sh` runs it.
 const RECOVERY: &str = "recovery";
-const FIGURES: [Figure; 11] = [
+const FIGURES: [Figure; 13] = [
     ("1", "pgbench, time for each transaction, 1 client", "µs", Some("2 x")),
     ("8", "pgbench, time for each transaction, 8 clients", "µs", Some("2 x")),
     ("select", "pgbench --select-only, 8 clients", "µs", Some("1 x")),
     ("write", "write and sync 512 MiB", "ms", Some("2.5 x")),
     ("read", "read it in a new container", "ms", Some("1 x")),
     ("memory", "peak memory of the shim behind a backup at 100 Mbit/s", "MB", None),
+    ("stall", "longest synced write to a volume of 1 GiB and 20,000 files", "ms", None),
+    ("backup memory", "peak memory of dvs volume backup", "MB", None),
     ("loss", "from the silent loss of a home to the next HTTP answer", "ms", Some("5 s")),
     ("leader loss", "the same when the home also leads the cluster", "ms", Some("5 s")),
     (RECOVERY, "from booting all hosts after a power cut to a sync on three copies", "ms", None),

@@ -60,6 +60,42 @@ files() {
     on 1 rm -f files1 files3
 }
 
+backup() {
+    # Prints its longest write in milliseconds when the file "stop" appears.
+    cat >writer.py <<'END'
+import os, time
+log, longest = os.open("/data/log", os.O_WRONLY | os.O_CREAT), 0.0
+open("started", "w").close()
+while not os.path.exists("stop"):
+    began = time.monotonic()
+    os.pwrite(log, bytes(4096), 0)
+    os.fsync(log)
+    longest = max(longest, time.monotonic() - began)
+    time.sleep(0.005)
+print(longest * 1000)
+END
+    longest_write() { # COMMAND...: while this runs
+        on 1 run -d --name writer --nodes 1 -v "data$copies:/data" -- python3 writer.py >/dev/null
+        eventually rm started
+        "$@" >/dev/null
+        touch stop
+        on 1 wait writer >/dev/null
+        on 1 logs writer
+        on 1 rm writer >/dev/null
+        rm stop
+    }
+    for copies in 1 3; do
+        on 1 volume create --copies $copies data$copies
+        on 1 run --nodes 1 -v data$copies:/data -- sh -c 'cd /data; head -c 1G /dev/urandom >large; seq 20000 | split -l 1 -a 4; sync -f .'
+        for _ in $(seq "$rounds"); do
+            longest_write sleep 3 | as "copies: $copies, no backup" stall
+            longest_write at 1 time -f %Me-3 -o peak dvs volume backup -q data$copies -o - | as "copies: $copies, during a backup" stall
+            as "dvs, copies: $copies" 'backup memory' <peak
+        done
+        on 1 volume rm data$copies
+    done
+}
+
 loss() {
     on 1 run -d --name web --copies 3 --restart always --image base -p 0.0.0.0:8080:80 -- httpd -f -h /etc
     answers() { curl -sf "10.77.0.$1:8080/passwd"; }
