@@ -11,8 +11,9 @@ in_db() { on 2 exec db -- sh -ec "$1"; }
 declare -A roots
 for name in data pair; do roots[$name]=replicas/$(placement 1 "$name" .id)/files/root; done
 file() { echo "$top/state$1/${roots[$2]}/$3"; } # HOST VOLUME NAME
-recovered() {
-    power_on 1 2 3 >/dev/null
+recovered() { recovered_after 1 2 3; }
+recovered_after() { # HOST...: which are off
+    power_on "$@" >/dev/null
     eventually in_db 'touch alive; sync alive'
     eventually holds 'all(.state == "healthy" and .home != null)' on 2 copies ls --json
     await_cluster
@@ -60,6 +61,28 @@ eventually cmp "$(file "$first" pair orders)" "$(file "$second" pair orders)"
 aside=$(placement 3 pair '.set_aside[0].path')
 prints 'junk paid' sort "$(file "$first" pair orders)" "$aside"/*-orders
 says 0 "has set aside its version in $aside" on 3 copies ls
+
+echo '== a rebooted copy waits for a second one'
+in_pair() { on "$first" run --nodes 1 --pull never --image base -v pair:/pair -w /pair -- sh -ec "$1"; }
+reboot_without_second() {
+    power_off "$first" "$second"
+    power_on "$first" >/dev/null
+    eventually placement "$first" pair ".state == \"unavailable\" and .home == \"n$first\""
+}
+in_pair 'echo monday >day; sync day .'
+reboot_without_second
+says 125 "bring n$second back" in_pair 'cat day'
+says 0 'waits for a second copy' on "$first" copies ls
+power_on "$second" >/dev/null
+eventually in_pair 'grep -x monday day; echo friday >day; sync day'
+await_healthy "$first" pair
+reboot_without_second
+on "$first" copies promote volume:pair --to "n$first" --force
+eventually in_pair 'grep -x friday day'
+recovered_after "$second"
+says 0 'has set aside in' on 1 node drain --migrate "$(placement 1 pair '.set_aside[0].node')"
+on 1 node resume n1 n2 n3 >/dev/null
+await_cluster
 
 echo '== the home dies while the copies catch up over a slow link'
 in_db 'head -c 2000000 /dev/urandom >large; sync large .'

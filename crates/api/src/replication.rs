@@ -232,6 +232,24 @@ impl Catalog {
         placement.in_sync.intersection(&self.live).count()
     }
 
+    /// Whether a host has the only available copy in sync, while other copies in sync are out of reach.
+    #[must_use]
+    pub fn is_alone(&self, placement: &Placement, node: u16) -> bool {
+        placement.in_sync.len() > 1 && placement.in_sync.intersection(&self.live).eq([&node])
+    }
+
+    /// Says that the home's copy waits for another after a reboot, and what to do.
+    #[must_use]
+    pub fn unconfirmed(&self, placement: &Placement) -> Failure {
+        let others = placement.in_sync.iter().filter(|it| **it != placement.home);
+        let (home, others) = (self.name_of(placement.home), others.map(|it| self.name_of(*it)));
+        Failure::new(format!(
+            "{placement} waits for a second copy, because node {home} has rebooted and may lack recent writes; bring {} back, or accept that risk: dvs copies promote {} --to {home} --force",
+            Vec::from_iter(others).join(" or "),
+            placement.argument()
+        ))
+    }
+
     /// `healthy`, `degraded` or `unavailable`.
     #[must_use]
     pub fn state(&self, placement: &Placement) -> &'static str {
@@ -369,6 +387,8 @@ pub enum ReplicationRequest {
     SetAside,
     /// Result: the [`Safeguards`] by id, as of the daemon's catalog.
     AllSafeguards,
+    /// Result: the ids for which this host has a rebooted copy that [is alone](Catalog::is_alone).
+    Waiting,
 }
 
 impl Response {

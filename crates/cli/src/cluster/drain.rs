@@ -51,6 +51,9 @@ pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
         }
         let found = find(&client, &arguments.nodes)?;
         if !wait || found.iter().all(|node| node.containers == 0) {
+            if *migrate {
+                crate::copies::status::warn_of_set_aside(&arguments.nodes);
+            }
             return nodes::print_nodes(&found, &arguments.list).map(|()| 0);
         }
         std::thread::sleep(LOOK_AGAIN);
@@ -93,7 +96,7 @@ fn find(client: &Client, names: &[String]) -> Result<Vec<NodeInfo>, Failure> {
     let one = |name: &String| match all.iter().find(|node| node.name == *name) {
         Some(node) if !node.down => Ok(node.clone()),
         Some(_) => Err(Failure::new(format!(
-            "node {name} is not reached; start it on its host: dvs node start"
+            "node {name} is not reached; start it on its host (dvs node start), or remove it for good (dvs node rm {name})"
         ))),
         None => Err(Failure::new(format!("no node is called {name}; there are: dvs node ls"))),
     };

@@ -228,6 +228,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// When one of them is no member, or the cluster has no majority.
 pub(crate) fn remove(names: &[String], list: &ListArguments) -> Result<u8, Failure> {
     let client = member()?;
+    crate::copies::status::warn_of_set_aside(names);
     for name in names {
         client.ask(&Request::RemoveNode(name.clone()))?;
         if !list.json {

@@ -37,7 +37,7 @@ pub(crate) enum CopiesCommand {
         /// The new home.
         #[arg(long, value_name = "NODE")]
         to: String,
-        /// If no copy in sync is available, use the node's stale one. Later writes are lost for good.
+        /// Use the node's copy although it is stale, or waits for a second one. Writes that it lacks are lost.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -52,7 +52,9 @@ pub(crate) fn execute(command: &CopiesCommand) -> Result<u8, Failure> {
     };
     let catalog = catalog();
     match named(&catalog, name)? {
-        Placement { kind: Kind::Container, is_orphaned: false, .. } => {
+        Placement { kind: Kind::Container, is_orphaned: false, home, .. }
+            if !force || catalog.name_of(*home) != *to =>
+        {
             containers::migrate::move_home(name, to).map(drop)
         }
         placement => ask(to, ReplicationRequest::Promote(placement.id, force)),
@@ -91,10 +93,11 @@ fn named<'a>(catalog: &'a Catalog, argument: &str) -> Result<&'a Placement, Fail
         .strip_prefix(VOLUME_PREFIX)
         .map_or((Kind::Container, argument), |name| (Kind::Volume, name));
     catalog.named(kind, name).ok_or_else(|| {
-        Failure::new(format!(
-            "no replicated {} is called {name}; there are: dvs copies ls",
-            kind.word()
-        ))
+        let hint = match catalog.named(Kind::Volume, name) {
+            Some(volume) => format!("for the volume, write {}", volume.argument()),
+            None => "there are: dvs copies ls".into(),
+        };
+        Failure::new(format!("no replicated {} is called {name}; {hint}", kind.word()))
     })
 }
 

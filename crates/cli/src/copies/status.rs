@@ -19,6 +19,8 @@ pub(crate) struct Overview {
     pub(crate) catalog: Catalog,
     activities: BTreeMap<u64, Activity>,
     safeguards: BTreeMap<u64, Safeguards>,
+    /// The placements whose rebooted home waits for a second copy.
+    waiting: BTreeSet<u64>,
 }
 
 /// One host's copy.
@@ -51,7 +53,21 @@ impl Overview {
                 .ok()
         };
         let safeguards = (!select(&catalog).is_empty()).then(ask).flatten().unwrap_or_default();
-        Overview { activities: current.map(|(_, row)| row).collect(), safeguards, catalog }
+        let lone = select(&catalog).into_iter().filter(|it| catalog.is_alone(it, it.home));
+        let lone = BTreeSet::from_iter(lone.map(|it| catalog.name_of(it.home)));
+        let lone = Vec::from_iter(lone.iter().map(|it| Daemon::named(it)));
+        let (waiting, _) =
+            members::collect(&lone, |it| it.replication(ReplicationRequest::Waiting));
+        let waiting = waiting.into_iter().map(|(_, id)| id).collect();
+        Overview { activities: current.map(|(_, row)| row).collect(), safeguards, waiting, catalog }
+    }
+
+    fn state(&self, placement: &Placement) -> &'static str {
+        if self.waiting.contains(&placement.id) {
+            "unavailable"
+        } else {
+            self.catalog.state(placement)
+        }
     }
 
     pub(crate) fn of(containers: &[ContainerDetails]) -> Overview {
@@ -95,7 +111,7 @@ impl Overview {
     /// `2/3 copies, degraded`.
     pub(crate) fn summary(&self, placement: &Placement) -> String {
         let count = format!("{}/{} copies", self.catalog.available(placement), placement.copies);
-        let state = Some(self.catalog.state(placement).to_owned()).filter(|it| it != "healthy");
+        let state = Some(self.state(placement).to_owned()).filter(|it| it != "healthy");
         let lag = Some(self.lag(placement))
             .filter(|bytes| *bytes > 0)
             .map(|bytes| format!("lag {}", output::bytes(bytes)));
@@ -104,7 +120,7 @@ impl Overview {
 
     /// What follows a container's status: the summary of its worst placement.
     pub(crate) fn note(&self, container: &ContainerDetails) -> String {
-        let worst = placements_of(&self.catalog, container).into_iter().max_by_key(|it| {
+        let worst = placements_of(&self.catalog, container).into_iter().rev().max_by_key(|it| {
             (usize::from(it.copies).saturating_sub(self.catalog.available(it)), self.lag(it))
         });
         worst.map(|it| format!(" ({})", self.summary(it))).unwrap_or_default()
@@ -123,7 +139,7 @@ impl Overview {
             "kind": placement.kind.word(),
             "name": placement.name,
             "id": format!("{:016x}", placement.id),
-            "state": self.catalog.state(placement),
+            "state": self.state(placement),
             "home": self.home(placement),
             "epoch": placement.epoch,
             "wanted": placement.copies,
@@ -142,6 +158,16 @@ fn set_aside(catalog: &Catalog) -> Vec<(String, (u64, PathBuf))> {
     let daemons = Vec::from_iter(live.map(|node| Daemon::named(&catalog.name_of(*node))));
     // Older releases set nothing aside, and a host that does not answer is about to show as lost.
     members::collect(&daemons, |client| client.replication(ReplicationRequest::SetAside)).0
+}
+
+/// Names the data that nodes have set aside, before an operator retires them.
+pub(crate) fn warn_of_set_aside(nodes: &[String]) {
+    for (node, (_, path)) in set_aside(&catalog()).iter().filter(|it| nodes.contains(&it.0)) {
+        print_warning(&format!(
+            "only node {node} has the data that it has set aside in {}; look at it before you discard that disk",
+            path.display()
+        ));
+    }
 }
 
 /// `dvs copies ls`.
@@ -184,7 +210,9 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
                 print_warning(&format!("the copy of {placement} on node {node}: {why}"));
             });
         }
-        if (1..overview.min_copies(placement).into())
+        if overview.waiting.contains(&placement.id) {
+            print_warning(&overview.catalog.unconfirmed(placement).message);
+        } else if (1..overview.min_copies(placement).into())
             .contains(&overview.catalog.available(placement))
         {
             print_warning(&format!(
@@ -197,7 +225,7 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
         };
         table.row(vec![
             placement.argument(),
-            overview.catalog.state(placement).into(),
+            overview.state(placement).into(),
             overview.home(placement).unwrap_or("-".into()),
             placement.epoch.to_string(),
             format!("{}/{}", overview.catalog.available(placement), placement.copies),

@@ -138,7 +138,7 @@ fn choose(host: &Host, catalog: &Catalog, placement: &Placement) -> Option<Task>
         _ if placement.is_orphaned => Task::TakeOver,
         None if is_home && placement.kind == Kind::Container => Task::TakeOver,
         Some(entry) if host.is_unpublished(&entry) => Task::Publish,
-        _ if !slot.is_unused() => return None,
+        _ if !slot.is_unused() || host.is_waiting(catalog, placement) => return None,
         _ if is_home && (needs_work() || needs_scrub()) => Task::Rebuild,
         _ if needs_scrub() => Task::AskForScrub,
         _ => return None,

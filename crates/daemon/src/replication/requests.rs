@@ -144,6 +144,9 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
             )
         }
         Request::AllSafeguards => host.safeguards(Response::replication)?,
+        Request::Waiting => Response::replication(&Vec::from_iter(
+            known.existing().filter(|it| host.is_waiting(&known, it)).map(|it| it.id),
+        )),
         Request::Verify(id) => {
             Response::replication(&host.replication.slot(id).needs_scrub.store(true, SeqCst))
         }
@@ -164,6 +167,7 @@ fn promote(host: &Arc<Host>, id: u64, force: bool) -> Result<(), Error> {
     Ok(match (catalog.available(placement), placement.kind) {
         (0, _) if !force => Err(catalog.unavailable(placement)),
         (0, _) => host.take_over(placement, true),
+        _ if force && host.is_waiting(&catalog, placement) => host.stop_waiting(placement),
         (_, Kind::Volume) => host.acquire(id).map(drop),
         (_, Kind::Container) => host.take_over(placement, false),
     }?)

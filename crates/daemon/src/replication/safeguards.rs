@@ -4,10 +4,10 @@ use super::disk_error;
 use crate::state::Host;
 use dvs_api::Failure;
 use dvs_api::level::Level;
-use dvs_api::replication::{NewCopies, Placement, Safeguards, Update, check_room};
+use dvs_api::replication::{Catalog, Choice, NewCopies, Placement, Safeguards, Update, check_room};
 use dvs_api::settings::Settings;
 use dvs_api::sync::lock;
-use dvs_store::replicas::LocalCopy;
+use dvs_store::replicas::{self, LocalCopy, Trust};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,6 +54,27 @@ impl Host {
     ) -> Result<bool, Failure> {
         let safeguards = self.fresh_safeguards(placement.id)?.unwrap_or_default();
         dvs_replica::session::reject_if_stale(copy, &safeguards).map_err(disk_error(placement))
+    }
+
+    /// Whether this host's copy has rebooted, and no other copy in sync is there to confirm it.
+    pub(super) fn is_waiting(&self, catalog: &Catalog, placement: &Placement) -> bool {
+        catalog.is_alone(placement, self.node())
+            && self.has_safeguards()
+            && replicas::trust(&replicas::folder(&self.config().state, placement.id))
+                == Trust::Rebooted
+    }
+
+    /// Makes a waiting copy the only one in sync. The others set their versions aside when they return.
+    pub(super) fn stop_waiting(self: &Arc<Self>, placement: &Placement) -> Result<(), Failure> {
+        self.take_over(placement, false)?;
+        let Placement { id, epoch, mut in_sync, .. } = self.own_placement(placement.id)?;
+        in_sync.remove(&self.node());
+        let generation = dvs_replica::generation_of(&replicas::folder(&self.config().state, id));
+        self.place(
+            id,
+            Update::SetAbsent(epoch, in_sync, Choice { generation, was_compared: false }),
+        )?;
+        self.place(id, Update::SetInSync { epoch, serial: 1, backups: [].into() }).map(drop)
     }
 
     /// Marks a copy that is out of sync as disputed, if the others were chosen without it and it may be better.

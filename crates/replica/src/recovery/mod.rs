@@ -68,6 +68,12 @@ impl Recovery<'_> {
         if proofs.iter().any(|it| it.stamp.synced.epoch >= placement.epoch) {
             return Ok(None);
         }
+        // A disk that was restored from a recent snapshot looks like one that has only lost power.
+        if has_rebooted && proofs.len() == 1 && !absent.is_empty() {
+            let catalog: Catalog =
+                self.connection.ask(ReplicationRequest::Catalog).map_err(io::Error::other)?;
+            return Err(io::Error::other(catalog.unconfirmed(placement)));
+        }
         let mut connection = Connection::new(self.daemon.into());
         let is_live = &mut |node| {
             connection

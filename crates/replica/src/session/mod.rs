@@ -103,6 +103,13 @@ impl Session {
                 "it is missing, incomplete or out of date; see: dvs copies ls",
             )));
         }
+        // Recovery would refuse this too, but only after it has begun an epoch.
+        if safeguards.is_some() && copy.trust() == Trust::Rebooted {
+            let catalog: Catalog = connection.ask(ReplicationRequest::Catalog)?;
+            if catalog.is_alone(current, current.home) {
+                return Err(catalog.unconfirmed(current));
+            }
+        }
         let (mut placement, mut excluded) = (current.clone(), BTreeMap::new());
         let tracker = loop {
             let claim = Update::Claim { epoch: placement.epoch, force: false };
