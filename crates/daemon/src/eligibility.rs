@@ -179,13 +179,23 @@ impl Host {
     }
 
     /// Drains this node or a linked one, or ends that; when it returns, all that answer know it.
-    pub(crate) fn drain(&self, node: u16, drained: bool) -> Result<(), Failure> {
+    pub(crate) fn drain(
+        self: &std::sync::Arc<Self>,
+        node: u16,
+        drained: bool,
+    ) -> Result<(), Failure> {
         if node != self.node() {
             return crate::peers::ask(self, node, || Call::Drain { drained }).map(drop);
         }
         self.standings.set_drained(self.config(), drained)?;
         self.services.report_now();
-        self.greet_all(&self.linked()).values().for_each(|failure| log::warn!("{failure}"));
+        // The link of a lost node lasts longer than the caller waits.
+        let (lost, live): (Vec<u16>, Vec<u16>) =
+            self.linked().into_iter().partition(|it| self.is_declared_lost(*it));
+        if !lost.is_empty() {
+            self.in_background("greeting", move |host| drop(host.greet_all(&lost)));
+        }
+        self.greet_all(&live).values().for_each(|failure| log::warn!("{failure}"));
         Ok(())
     }
 }
