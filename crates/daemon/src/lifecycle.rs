@@ -171,6 +171,11 @@ impl Ready {
             control::start(&host, control);
         }
         crate::moving::clean(&host);
+        if host.config().session.is_none() {
+            host.in_background("clean-up", |host| {
+                dvs_store::scratch::clean_state(&host.config().state);
+            });
+        }
         host.start_replication();
         host.resume_services();
         host.revive();

@@ -63,6 +63,15 @@ pub fn clean_up_after(path: &Path) -> io::Result<()> {
     sweep(path.parent().unwrap_or(path)).map(drop)
 }
 
+/// Removes the scratch folders that a crash of the host has left in a state folder.
+pub fn clean_state(state: &Path) {
+    for parent in ["volumes", "replicas"].map(|it| state.join(it)).iter().filter(|it| it.exists()) {
+        if let Err(error) = sweep(parent) {
+            log::warn!("temporary files in {} were not removed: {error}", parent.display());
+        }
+    }
+}
+
 /// Removes this user's abandoned scratch folders. The returned lock keeps other sweeps away.
 fn sweep(parent: &Path) -> io::Result<File> {
     let lock = File::open(parent)?;
