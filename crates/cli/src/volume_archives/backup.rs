@@ -31,7 +31,7 @@ const RESERVE: u64 = 256 << 20;
 #[command(after_help = "Examples:
   dvs volume backup data -o data.tar
   dvs volume backup n2/data -o - | zstd >data.tar.zst
-  restic backup --stdin-filename data.tar --stdin-from-command -- dvs volume backup data -o -
+  restic backup --stdin-filename data.tar --stdin-from-command -- dvs volume backup data -o -   # restic 0.17 or later
 
 The archive holds the volume as a power cut at one instant would have left it. The volume's host needs
 free space for a temporary copy.")]

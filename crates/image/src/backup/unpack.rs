@@ -68,7 +68,7 @@ fn check_version(from: &mut impl Read) -> Result<()> {
             "the archive has version {other}, and this dvs knows {VERSION}; upgrade dvs"
         ))),
         None => Err(Error::other(
-            "it is not an archive of dvs volume backup, or its start is cut or damaged (for other archives, use dvs cp)",
+            "it is not an archive of dvs volume backup, or its start is cut or damaged (decompress zstd --long first; for other archives, use dvs cp)",
         )),
     }
 }
