@@ -42,6 +42,10 @@ head -c 20000 all.tar >&3
 eventually has_scratch d
 kill -9 $! && exec 3>&-
 eventually is_clean 'again all'
+# What a power cut would leave.
+cp -a "$DVS_STATE_DIR"/volumes/{again,.dvs-scratch-backup-again}
+dvs node restart n1 >/dev/null
+eventually is_clean 'again all'
 
 echo '== a failed backup keeps the earlier archive'
 within big 'mkdir m; dd if=/dev/urandom of=m/ballast bs=1M count=24 2>/dev/null'
