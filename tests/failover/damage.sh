@@ -87,7 +87,10 @@ await_cluster
 echo '== the home dies while the copies catch up over a slow link'
 in_db 'head -c 2000000 /dev/urandom >large; sync large .'
 sum=$(in_db 'md5sum large')
+await_healthy 2 data
 old=$(home 2 db) other=$(next "$old")
+# The edits below stand for writes, so the file must be dirty. No checkpoint follows another within 5 s.
+in_db 'date >alive; sync -f .; dd if=large of=large bs=1 count=1 conv=notrunc,fsync 2>/dev/null'
 power_off 1 2 3
 # A write that has reached only the home's disk.
 attach_disk "$old" && head -c 2000000 /dev/urandom >>"$(file "$old" data large)"
