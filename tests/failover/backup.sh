@@ -90,3 +90,14 @@ says 125 'the writes of container part cannot be followed' dvs volume backup big
 eventually holds 'all(.state == "running")' dvs inspect part w1
 check 1m 1 2
 dvs rm -f w1 w2 part
+
+echo '== a program of the host that writes into the volume'
+python3 -c 'import itertools, mmap, sys
+with open(sys.argv[1], "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+    for count in itertools.count(): memory[:8] = b"%08d" % count' "$DVS_STATE_DIR/volumes/big/m/ballast" &
+is_counting() { head -c 8 "$DVS_STATE_DIR/volumes/big/m/ballast" | grep -qax '[0-9]\{8\}'; }
+eventually is_counting
+says 125 'a program outside its containers changed' dvs volume backup big -o changing.tar
+kill $! && wait $! || true
+[ ! -e changing.tar ] || die 'an inconsistent archive was kept'
+dvs volume backup -q big -o changing.tar

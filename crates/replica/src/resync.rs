@@ -66,6 +66,18 @@ impl Stream {
         sent: &AtomicU64,
         done: impl FnOnce() + Send,
     ) -> Result<()> {
+        self.send_with_checked_resync(node, socket, sent, || Ok(()), done)
+    }
+
+    /// Like [`Stream::send_with_resync`], and calls `check` when every path has been compared once.
+    pub(crate) fn send_with_checked_resync(
+        &self,
+        node: u16,
+        socket: &UnixStream,
+        sent: &AtomicU64,
+        check: impl FnOnce() -> Result<()> + Send,
+        done: impl FnOnce() + Send,
+    ) -> Result<()> {
         let abort = |_: &std::io::Error| {
             self.update(|state| {
                 state.worklists.remove(&node);
@@ -75,7 +87,7 @@ impl Stream {
             });
         };
         std::thread::scope(|scope| {
-            let compare = || self.resync(node, sent).map(|()| done()).inspect_err(abort);
+            let compare = || self.resync(node, sent, check).map(|()| done()).inspect_err(abort);
             let thread = std::thread::Builder::new()
                 .name("resync".into())
                 .spawn_scoped(scope, compare)
@@ -84,10 +96,21 @@ impl Stream {
         })
     }
 
-    fn resync(&self, node: u16, sent: &AtomicU64) -> Result<()> {
+    fn resync(
+        &self,
+        node: u16,
+        sent: &AtomicU64,
+        check: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let mut check = Some(check);
         loop {
             let guard = self.exclusive()?;
             let jobs = self.with_worklist(node, |list| list.first(BATCH))?;
+            if let Some(check) = check.take_if(|_| jobs.is_empty()) {
+                drop(guard);
+                check()?;
+                continue;
+            }
             if jobs.is_empty() {
                 self.state().worklists.remove(&node);
                 self.state()

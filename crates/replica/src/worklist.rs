@@ -157,7 +157,7 @@ impl Worklist {
         ancestors(path).any(|it| self.jobs.contains_key(it))
     }
 
-    fn overlaps(&self, path: &[u8]) -> bool {
+    pub(crate) fn overlaps(&self, path: &[u8]) -> bool {
         self.has_ancestor(path)
             || self.jobs.contains_key(path)
             || self.jobs.range(descendants(path)).next().is_some()

@@ -16,15 +16,18 @@ use dvs_api::volume::VolumeRequest;
 use dvs_replica::snapshot::{self, Coverage, Places, Progress};
 use dvs_store::folders::fresh_number;
 use dvs_store::{replicas, volumes};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Error};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The snapshot leaves this much of its disk to the containers, or a twentieth of a small disk.
 const RESERVE: u64 = 256 << 20;
+/// Longer than the kernel keeps a page dirty by default, so a file that is written through a mapping is verified.
+const LOOKBACK: Duration = Duration::from_secs(60);
 
 /// Arguments of `dvs volume backup`.
 #[derive(Debug, clap::Args)]
@@ -194,6 +197,7 @@ impl Backup<'_> {
             socket: &socket,
             target: &target,
             staging: &staging,
+            lookback: LOOKBACK,
         })?;
         let mut meter = Meter::new(format!("Writing {name}"), Some(size), is_quiet);
         let summary = dvs_image::backup::pack(&target, to, &mut |bytes| meter.set(bytes))?;
@@ -233,13 +237,21 @@ impl Backup<'_> {
         let mut meter =
             Meter::new(format!("Copying {}", self.name), Some(size), self.arguments.is_quiet());
         let mut unreported = self.unreported_writers()?;
-        let coverage = snapshot::take(places, |Progress { bytes, is_cut }| {
+        let mut coverage = snapshot::take(places, |Progress { bytes, is_cut }| {
             meter.set(bytes);
             if is_cut { Ok(()) } else { check_space(&disk, 0) }
         })?;
         unreported.extend(self.unreported_writers()?);
-        if coverage == Coverage::Passthrough || !unreported.is_empty() {
-            self.correct_in_a_pause(places, unreported.first())?;
+        if coverage.has_passthrough || !unreported.is_empty() {
+            let places = Places { lookback: Duration::ZERO, ..places };
+            coverage = self.correct_in_a_pause(places, unreported.first())?;
+        }
+        if let Some(path) = coverage.unreported {
+            return Err(Error::other(format!(
+                "a program outside its containers changed {} during the copy; stop it, or run it in a container with -v {}:FOLDER",
+                places.source.join(OsStr::from_bytes(&path)).to_string_lossy().escape_debug(),
+                self.name
+            )));
         }
         self.check_still_here().map(|()| size)
     }
@@ -258,7 +270,7 @@ impl Backup<'_> {
         &self,
         places: Places<'_>,
         unreported: Option<&String>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Coverage> {
         let too_slow = || {
             let (who, remedy) = match unreported {
                 Some(name) => {
@@ -287,7 +299,7 @@ impl Backup<'_> {
                 Err(failure) => Err(Error::other(failure)),
             })
         };
-        snapshot::take(places, progress).map(drop)
+        snapshot::take(places, progress)
     }
 
     /// A copy that is no longer the home's may have been deleted while it was read.

@@ -4,12 +4,13 @@
 //! that process by a socket at a known path, take the stream's lock through it, and report each change. The instant
 //! at which the resynchronisation has nothing left to compare is the *cut*; later changes are not reported.
 //!
-//! Whoever changes the folder without reporting removes the socket first. The cut removes it too, and is valid only if
-//! it was still there.
+//! A server that cannot report a change removes the socket first. The cut removes it too, and is valid only if it was
+//! still there. The changes of other programs are found by a second comparison before the cut.
 
 mod paths;
 mod reports;
 mod tap;
+pub(crate) mod verify;
 
 pub use tap::VolumeTap;
 
@@ -27,6 +28,7 @@ use std::fs::File;
 use std::io::{Error, Result};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Mutex;
@@ -81,6 +83,9 @@ pub struct Places<'a> {
     pub target: &'a Path,
     /// A free path on the target's file system.
     pub staging: &'a Path,
+    /// Objects that changed this long before the snapshot are checked for unreported changes too. Stores into a
+    /// mapping update the `ctime` only once for each write-back.
+    pub lookback: Duration,
 }
 
 /// How far a snapshot is.
@@ -93,13 +98,13 @@ pub struct Progress {
 }
 
 /// What a finished snapshot may lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use]
-pub enum Coverage {
-    /// Every server with a tap has reported all its changes.
-    Complete,
+pub struct Coverage {
     /// A kernel could write files directly. The copy is consistent only if its programs were paused.
-    Passthrough,
+    pub has_passthrough: bool,
+    /// The path of an object that changed without a report. The copy is not consistent.
+    pub unreported: Option<Vec<u8>>,
 }
 
 struct Snapshot<'a> {
@@ -133,8 +138,12 @@ pub fn take(places: Places<'_>, progress: impl FnMut(Progress) -> Result<()>) ->
     // A tap takes a socket that refuses it for an abandoned one, so the name appears only when it listens.
     let early = places.socket.with_extension("new");
     let listener = short_path(&early, |path| UnixListener::bind(path))?;
+    // The file system's own clock, which lags behind the system's.
+    let began = early.symlink_metadata()?;
+    let since =
+        (began.ctime() - places.lookback.as_secs().cast_signed(), began.ctime_nsec() as u32);
     std::fs::rename(early, places.socket)?;
-    let taken = snapshot.run(places, &root, &listener, progress);
+    let taken = snapshot.run(places, (&root, since), &listener, progress);
     // It is gone, unless the snapshot has failed.
     let _ = std::fs::remove_file(places.socket);
     taken
@@ -144,7 +153,7 @@ impl Snapshot<'_> {
     fn run(
         &self,
         places: Places<'_>,
-        root: &File,
+        (root, since): (&File, (i64, u32)),
         listener: &UnixListener,
         mut progress: impl FnMut(Progress) -> Result<()>,
     ) -> Result<Coverage> {
@@ -157,7 +166,7 @@ impl Snapshot<'_> {
             let receiving =
                 scope.spawn(move || receive_folder(&receiver, places.target, places.staging));
             let copying = scope.spawn(|| {
-                let copied = self.copy(root, &sender, &sent);
+                let copied = self.copy(root, &sender, &sent, since);
                 let _ = sender.shutdown(Shutdown::Both);
                 has_ended.store(true, SeqCst);
                 copied
@@ -193,14 +202,20 @@ impl Snapshot<'_> {
         });
         cancelled?;
         lock(&self.outcome).take().unwrap_or(Ok(()))?;
-        let has_passthrough = copied?;
+        let coverage = copied?;
         received?;
         progress(Progress { bytes: sent.into_inner(), is_cut: true })?;
-        Ok(if has_passthrough { Coverage::Passthrough } else { Coverage::Complete })
+        Ok(coverage)
     }
 
-    /// Runs the stream to its end, and returns whether a server has allowed passthrough.
-    fn copy(&self, root: &File, socket: &UnixStream, sent: &AtomicU64) -> Result<bool> {
+    /// Runs the stream to its end. Objects with a `ctime` from `since` on are verified.
+    fn copy(
+        &self,
+        root: &File,
+        socket: &UnixStream,
+        sent: &AtomicU64,
+        since: (i64, u32),
+    ) -> Result<Coverage> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while is_byte_held(root, CHANGING)? {
             if Instant::now() > deadline {
@@ -209,13 +224,15 @@ impl Snapshot<'_> {
             std::thread::sleep(Duration::from_millis(1));
         }
         let (has_passthrough, mut is_whole) = (is_byte_held(root, PASSTHROUGH)?, false);
-        self.stream.send_with_resync(COPY, socket, sent, || {
+        let mut unreported = None;
+        let check = || verify::find_unreported(&self.stream, since).map(|path| unreported = path);
+        self.stream.send_with_checked_resync(COPY, socket, sent, check, || {
             is_whole =
                 self.cut_if_complete() && self.stream.state().queues.in_sync().contains(&COPY);
             self.stream.update(|state| state.queues.detach(COPY));
         })?;
         is_whole
-            .then_some(has_passthrough)
+            .then_some(Coverage { has_passthrough, unreported })
             .ok_or_else(|| Error::other("a change could not be read"))
     }
 

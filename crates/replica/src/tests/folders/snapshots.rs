@@ -52,7 +52,13 @@ fn take(top: &Path) -> std::io::Result<Coverage> {
     let [source, socket, target, staging] =
         ["volume", "socket", "copy", "staging"].map(|it| top.join(it));
     snapshot::take(
-        Places { source: &source, socket: &socket, target: &target, staging: &staging },
+        Places {
+            source: &source,
+            socket: &socket,
+            target: &target,
+            staging: &staging,
+            lookback: std::time::Duration::from_secs(60),
+        },
         |_| Ok(()),
     )
 }
@@ -90,7 +96,7 @@ fn a_snapshot_is_the_state_between_two_changes() {
                 }
                 has_begun |= is_listening;
             }
-            assert_eq!(taking.join().unwrap().unwrap(), Coverage::Complete, "seed {seed}");
+            assert_eq!(taking.join().unwrap().unwrap(), Coverage::default(), "seed {seed}");
             states
         });
         assert!(states.contains(&listing(&top.join("copy"))), "seed {seed}");
@@ -102,9 +108,46 @@ fn passthrough_is_announced() {
     let top = scratch();
     fs::create_dir(top.path().join("volume")).unwrap();
     let tap = VolumeTap::new(&top.path().join("volume"), top.path().join("socket"), true);
-    assert_eq!(take(top.path()).unwrap(), Coverage::Complete);
+    assert_eq!(take(top.path()).unwrap(), Coverage::default());
     assert!(tap.allow_passthrough());
-    assert_eq!(take(top.path()).unwrap(), Coverage::Passthrough);
+    assert_eq!(take(top.path()).unwrap(), Coverage { has_passthrough: true, unreported: None });
+}
+
+#[test]
+fn unreported_changes_are_found() {
+    type Change = fn(&Path) -> std::io::Result<()>;
+    let changes: [(&str, Change); 5] = [
+        ("d/file", |it| fs::write(it.join("d/file"), "other")),
+        ("d/file", |it| fs::write(it.join("d/file"), "")),
+        ("d", |it| fs::write(it.join("d/new"), "")),
+        ("d", |it| fs::remove_file(it.join("d/file"))),
+        ("d", |it| fs::rename(it.join("d/file"), it.join("d/renamed"))),
+    ];
+    for (path, change) in changes {
+        let top = scratch();
+        let (volume, copy) = (top.path().join("volume"), top.path().join("copy"));
+        fs::create_dir_all(volume.join("d")).unwrap();
+        fs::write(volume.join("d/file"), "first").unwrap();
+        let stream = Stream::new(&volume, Queues::new(0, None, [].into())).unwrap();
+        stream.update(|state| state.queues.attach(0, None));
+        stream.begin_resync(0);
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let find = || snapshot::verify::find_unreported(&stream, (0, 0));
+        let mut found = Vec::new();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                crate::backup::receive_folder(&theirs, &copy, &top.path().join("staging")).unwrap();
+            });
+            let check = || {
+                found.push(find()?);
+                change(&volume)?;
+                find().map(|it| found.push(it))
+            };
+            let done = || stream.update(|state| state.queues.detach(0));
+            stream.send_with_checked_resync(0, &ours, &AtomicU64::new(0), check, done).unwrap();
+        });
+        assert_eq!(found, [None, Some(path.into())]);
+    }
 }
 
 #[test]
