@@ -38,6 +38,11 @@ fn no_restored_or_damaged_copy_wins() {
 }
 
 #[test]
+fn two_rebooted_copies_lose_no_version() {
+    scenario(&["../failover/two-copies"]);
+}
+
+#[test]
 fn no_command_or_port_costs_the_last_copy() {
     scenario(&["../failover/retiring"]);
 }
