@@ -213,6 +213,19 @@ impl Launcher {
         }
     }
 
+    /// See [`LauncherRequest::SeekListener`].
+    ///
+    /// # Errors
+    /// `ENOSYS` in a container that places no programs; also as [`Launcher::signal`].
+    pub fn seek_listener(&self) -> Result<OwnedFd, i32> {
+        self.ask(|request| LauncherRequest::SeekListener { request })?.file()
+    }
+
+    /// See [`LauncherRequest::TrapSeeks`].
+    pub fn trap_seeks(&self, id: LaunchId) {
+        let _ = self.shared.send(&LauncherRequest::TrapSeeks { id }, &[]);
+    }
+
     /// Lets a held program go on. Nothing happens when it is not held (any more).
     pub fn release(&self, id: LaunchId) {
         let _ = self.shared.send(&LauncherRequest::Release { id }, &[]);

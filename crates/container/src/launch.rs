@@ -299,6 +299,17 @@ pub enum LauncherRequest {
         /// What.
         view: ViewRequest,
     },
+    /// Get the listener for the programs of [`LauncherRequest::TrapSeeks`]. Answer: `Opened`, with it.
+    SeekListener {
+        /// The daemon's number for this request.
+        request: u64,
+    },
+    /// Have the `Launch` with this number trap `lseek` too, in the program and its descendants. All their trapped
+    /// calls go to the listener of [`LauncherRequest::SeekListener`], which must come first. No answer.
+    TrapSeeks {
+        /// The launch that follows.
+        id: LaunchId,
+    },
 }
 
 impl LauncherRequest {

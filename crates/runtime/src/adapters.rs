@@ -36,6 +36,15 @@ impl Attacher for AttachPort {
         }
     }
 
+    fn seek_shared(
+        &self,
+        file: &std::fs::File,
+        offset: i64,
+        whence: i32,
+    ) -> Option<Result<u64, i32>> {
+        self.0.seek_shared(file, offset, whence)
+    }
+
     fn has_record_locks(&self, object: u64) -> bool {
         self.0.has_record_locks(object)
     }
@@ -113,6 +122,10 @@ impl RemoteDescription for Description {
 
     fn seek(&self, offset: u64, whence: u32) -> Result<u64, i32> {
         self.shared.seek(offset, whence)
+    }
+
+    fn seek_shared(&self, offset: i64, whence: i32) -> Result<u64, i32> {
+        self.shared.seek_shared(offset, whence)
     }
 
     fn synchronize(&self, data_only: bool) -> Result<(), i32> {

@@ -77,6 +77,18 @@ impl Script {
     /// # Errors
     /// What `clone3` says: `EEXIST` when the pid is taken, `EAGAIN` at a limit, ...
     pub fn run(self, pid: Option<u32>) -> Result<Birth> {
+        self.start(pid, false)
+    }
+
+    /// Like [`Script::run`], but the new process is a child of the caller's parent (`CLONE_PARENT`).
+    ///
+    /// # Errors
+    /// As [`Script::run`].
+    pub fn run_as_sibling(self, pid: Option<u32>) -> Result<Birth> {
+        self.start(pid, true)
+    }
+
+    fn start(self, pid: Option<u32>, is_sibling: bool) -> Result<Birth> {
         let mut birth = Birth {
             child: 0,
             shared: Box::new(Shared {
@@ -96,7 +108,11 @@ impl Script {
         let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
         arguments.flags =
             (libc::CLONE_VM | libc::CLONE_CHILD_SETTID | libc::CLONE_CHILD_CLEARTID) as u64;
-        arguments.exit_signal = libc::SIGCHLD as u64;
+        if is_sibling {
+            arguments.flags |= libc::CLONE_PARENT as u64;
+        } else {
+            arguments.exit_signal = libc::SIGCHLD as u64;
+        }
         arguments.child_tid = birth.shared.presence.as_ptr() as u64;
         arguments.stack = birth.stack.as_mut_ptr() as u64 & !15;
         arguments.stack_size = (STACK - 16) as u64;

@@ -40,6 +40,17 @@ pub fn unshare(flags: i32) -> Result<()> {
 /// `CLONE_NEWTIME`, which shares a bit with the exit signal and so is for `unshare` and `setns` only.
 pub const CLONE_NEWTIME: i32 = 0x80;
 
+/// Opens a namespace by its name in a descriptor of `/proc/self/ns`, which stays usable after `/proc` is unmounted.
+///
+/// # Errors
+/// `ENOENT` if the kernel lacks that kind.
+pub fn open_own(folder: BorrowedFd<'_>, name: &std::ffi::CStr) -> Result<OwnedFd> {
+    let flags = libc::O_RDONLY | libc::O_CLOEXEC;
+    // SAFETY: the descriptor is open for the length of the call, and the name is NUL-terminated.
+    let file = unsafe { libc::openat(folder.as_raw_fd(), name.as_ptr(), flags) };
+    Ok(own(check("open(/proc/self/ns)", i64::from(file))?))
+}
+
 /// Enters a namespace: `fd` names a namespace, or (with several flags) a process by its pidfd.
 ///
 /// # Errors
@@ -125,12 +136,7 @@ impl TimeOffsets {
     /// # Errors
     /// As it.
     pub fn enter(&self) -> Result<()> {
-        let flags = libc::O_RDONLY | libc::O_CLOEXEC;
-        // SAFETY: the descriptor is open for the length of the call, the name NUL-terminated and static.
-        let file = unsafe {
-            libc::openat(self.namespaces.as_raw_fd(), c"time_for_children".as_ptr(), flags)
-        };
-        let file = own(check("open(time_for_children)", i64::from(file))?);
+        let file = open_own(std::os::fd::AsFd::as_fd(&self.namespaces), c"time_for_children")?;
         // SAFETY: integers only.
         check("setns", i64::from(unsafe { libc::setns(file.as_raw_fd(), CLONE_NEWTIME) }))?;
         Ok(())

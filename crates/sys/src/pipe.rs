@@ -160,6 +160,11 @@ pub fn same_description(left: impl AsFd, right: impl AsFd) -> Result<bool> {
 /// `lseek(2)`: the resulting offset. `ENXIO`: no data (or hole) behind `offset`.
 pub fn seek(fd: impl AsFd, offset: u64, whence: i32) -> Result<u64> {
     let offset = i64::try_from(offset).map_err(|_| SysError::new("lseek", libc::EINVAL))?;
+    seek_by(fd, offset, whence)
+}
+
+/// `lseek(2)` with an offset that may be negative.
+pub fn seek_by(fd: impl AsFd, offset: i64, whence: i32) -> Result<u64> {
     // SAFETY: lseek takes a descriptor and plain numbers.
     let result = unsafe { libc::lseek64(fd.as_fd().as_raw_fd(), offset, whence) };
     Ok(u64::try_from(check("lseek", result)?).unwrap_or(0))

@@ -270,7 +270,7 @@ impl Filter {
     /// # Errors
     /// As [`Filter::install`]; `EBUSY` when the thread has a listener already.
     pub fn install_with_listener(&self, flags: u64) -> Result<Listener> {
-        Ok(Listener { fd: own(self.seccomp(flags | NEW_LISTENER)?) })
+        Ok(own(self.seccomp(flags | NEW_LISTENER)?).into())
     }
 
     fn seccomp(&self, flags: u64) -> Result<i64> {
@@ -342,6 +342,8 @@ const IOCTL_FLAGS: u64 = ioctl_number(1, 4, 8);
 #[derive(Debug)]
 pub struct Listener {
     fd: OwnedFd,
+    /// See [`Listener::attach`].
+    second: std::sync::OnceLock<Box<Listener>>,
 }
 
 /// What [`Listener::receive`] found.
@@ -356,7 +358,7 @@ pub enum Reception {
 
 impl From<OwnedFd> for Listener {
     fn from(fd: OwnedFd) -> Self {
-        Listener { fd }
+        Listener { fd, second: std::sync::OnceLock::new() }
     }
 }
 
@@ -373,6 +375,28 @@ impl AsFd for Listener {
 }
 
 impl Listener {
+    /// Lets this listener also answer the calls that were received from `second`. Each filter numbers its calls from
+    /// a random 64-bit start, so an id identifies its listener. Only the first call has an effect.
+    pub fn attach(&self, second: Listener) {
+        let _ = self.second.set(Box::new(second));
+    }
+
+    /// The listener that was [attached](Listener::attach).
+    #[must_use]
+    pub fn second(&self) -> Option<&Listener> {
+        self.second.get().map(Box::as_ref)
+    }
+
+    /// Makes a request about a call on the listener that knows it.
+    fn route(&self, name: &'static str, request: impl Fn(RawFd) -> i32) -> Result<i64> {
+        match (check(name, i64::from(request(self.fd.as_raw_fd()))), self.second()) {
+            (Err(error), Some(second)) if error.errno == libc::ENOENT => {
+                second.route(name, request)
+            }
+            (result, _) => result,
+        }
+    }
+
     /// Waits for the next trapped call.
     ///
     /// # Errors
@@ -433,10 +457,8 @@ impl Listener {
 
     fn respond(&self, response: &Response) -> Result<()> {
         // SAFETY: the structure has the kernel's layout and lives through the call.
-        let done = unsafe {
-            libc::ioctl(self.fd.as_raw_fd(), IOCTL_SEND as _, std::ptr::from_ref(response))
-        };
-        check("ioctl(SECCOMP_IOCTL_NOTIF_SEND)", i64::from(done))?;
+        let send = |fd| unsafe { libc::ioctl(fd, IOCTL_SEND as _, std::ptr::from_ref(response)) };
+        self.route("ioctl(SECCOMP_IOCTL_NOTIF_SEND)", send)?;
         Ok(())
     }
 
@@ -469,8 +491,8 @@ impl Listener {
     #[must_use]
     pub fn is_valid(&self, id: u64) -> bool {
         // SAFETY: the kernel reads the eight bytes of the id.
-        let done = unsafe { libc::ioctl(self.fd.as_raw_fd(), IOCTL_VALID as _, &raw const id) };
-        done == 0
+        let ask = |fd| unsafe { libc::ioctl(fd, IOCTL_VALID as _, &raw const id) };
+        self.route("ioctl(SECCOMP_IOCTL_NOTIF_ID_VALID)", ask).is_ok()
     }
 
     /// Installs a descriptor in the caller: the lowest free number, or `number`; returns it. With
@@ -518,8 +540,8 @@ impl Listener {
             new_flags: if close_on_exec { libc::O_CLOEXEC as u32 } else { 0 },
         };
         // SAFETY: the structure has the kernel's layout and lives through the call.
-        let fd = unsafe { libc::ioctl(self.fd.as_raw_fd(), IOCTL_ADD as _, &raw const request) };
-        Ok(check("ioctl(SECCOMP_IOCTL_NOTIF_ADDFD)", i64::from(fd))? as RawFd)
+        let add = |fd| unsafe { libc::ioctl(fd, IOCTL_ADD as _, &raw const request) };
+        Ok(self.route("ioctl(SECCOMP_IOCTL_NOTIF_ADDFD)", add)? as RawFd)
     }
 
     /// Wake-ups by this listener stay on the CPU of the waker (`SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP`,

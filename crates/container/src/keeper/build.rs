@@ -15,6 +15,7 @@ use crate::frame;
 use crate::fuse::{Connection, minor_of};
 use crate::launch::LAUNCHER_NAME;
 use crate::launcher::script::Base;
+use crate::launcher::spawner::{OFFSET_CALLS, Spawner};
 use crate::messages::{Finish, Finished, ToPrepared};
 use crate::network::{self, Handles};
 use crate::options::SandboxOptions;
@@ -240,8 +241,7 @@ impl Context<'_> {
         // While the host's ids and files can still be used.
         let limit = process::prlimit(0, libc::RLIMIT_NOFILE, None).step("read limits")?;
         process::prlimit(0, libc::RLIMIT_NOFILE, Some((limit.1, limit.1))).step("set limits")?;
-        namespace::unshare(libc::CLONE_NEWCGROUP | libc::CLONE_NEWPID)
-            .step("make a cgroup and a pid namespace")?;
+        namespace::unshare(libc::CLONE_NEWCGROUP).step("make a cgroup namespace")?;
         let clocks = namespace::open_time_offsets();
         let mounts = File::open("/proc/self/ns/mnt").step("name the mount namespace")?;
         let fuse = || {
@@ -255,6 +255,9 @@ impl Context<'_> {
         };
         // Only where programs are placed are there any on other nodes.
         let places = spec.traps.contains(&(libc::SYS_execve as u32));
+        let namespaces =
+            || File::options().read(true).custom_flags(libc::O_PATH).open("/proc/self/ns");
+        let namespaces = places.then(namespaces).transpose().step("name the namespaces")?;
         let view = (places && !devices.is_empty()).then(fuse).transpose()?;
         // Of the namespace in which it is opened. Not every user may; there is another way.
         let tun = matches!(spec.network, Network::Dc(_))
@@ -297,6 +300,14 @@ impl Context<'_> {
             Network::Dc(network) => Some(network::build(network, tun)?),
             Network::Loopback | Network::Host => None,
         };
+        let confine_spawner = || {
+            let traps = [&spec.traps[..], &OFFSET_CALLS.map(|it| it as u32)].concat();
+            let confined = confine(spec, &traps, cookie, limit).map_err(|error| error.errno);
+            confined.map(|(base, listener)| (base, listener.into()))
+        };
+        let spawner = namespaces.map(|it| Spawner::fork(self.alone, it.into(), confine_spawner));
+        let spawner = spawner.transpose().step("make the spawner")?;
+        namespace::unshare(libc::CLONE_NEWPID).step("make a pid namespace")?;
         let (init, last_pid, warnings) = self.make_init()?;
         // A daemon outside the user namespace may not walk through the FUSE root, so it is given the
         // device that it makes terminals from.
@@ -309,31 +320,7 @@ impl Context<'_> {
         // Before the filter is there: it may report these calls, and nobody answers yet.
         let attach = root::listen()?;
 
-        let mut groups = process::groups().step("read the groups")?;
-        groups.sort_unstable();
-        let base = Base {
-            calls: Untrapped { cookie },
-            capabilities: CAPABILITIES,
-            open_files: limit,
-            limits: dvs_sys::task::limits(0).step("read the limits")?,
-            groups,
-        };
-        for signal in 1..=64 {
-            // What the keeper ignored the guest's programs must not find ignored.
-            let _ = base.calls.set_ignored(signal, false);
-        }
-        // Outside the bounding set, a capability survives exec only as an inheritable one. The
-        // launcher passes this one to a process that restores a migrated program, and to no other.
-        let inheritable = 1 << capability::CHECKPOINT_RESTORE;
-        capability::get()
-            .and_then(|sets| capability::set(capability::Sets { inheritable, ..sets }, 0))
-            .step("keep the capability to restore processes")?;
-        capability::limit_bounding_set(CAPABILITIES).step("drop capabilities")?;
-        let filter = filter::build(&spec.traps, Cookies { ours: cookie, exec: spec.exec_cookie })
-            .step("build the filter")?;
-        let flags = if spec.wait_killable { seccomp::WAIT_KILLABLE_RECV } else { 0 };
-        untrapped::carry(cookie);
-        let listener = filter.install_with_listener(flags).step("install the filter")?;
+        let (base, listener) = confine(spec, &spec.traps, cookie, limit)?;
         let done = FromLauncher::Done { init, minors, warnings };
         let mut descriptors = vec![listener.as_fd(), multiplexer.as_fd(), mounts.as_fd()];
         descriptors.extend(handles.iter().flat_map(Handles::borrow));
@@ -341,7 +328,16 @@ impl Context<'_> {
         descriptors.extend(devices.iter().map(AsFd::as_fd));
         frame::send(self.socket, &done, &descriptors).step("report")?;
         let from_tree = matches!(spec.root, RootSpec::Fuse { .. });
-        Ok(Unfinished { base, last_pid, clocks, aimed: spec.first_pid, from_tree, attach, view })
+        Ok(Unfinished {
+            base,
+            last_pid,
+            clocks,
+            aimed: spec.first_pid,
+            from_tree,
+            attach,
+            view,
+            spawner,
+        })
     }
 
     /// Makes pid 1 and waits until it has furnished the root: its pid outside, `ns_last_pid`,
@@ -370,6 +366,41 @@ impl Context<'_> {
             _ => Err(BuildError::new("pid 1 sent no descriptor", libc::EPROTO)),
         }
     }
+}
+
+/// Drops the capabilities that programs must not get, and installs the filter. `limit` is that of open files.
+fn confine(
+    spec: &ContainerSpec,
+    traps: &[u32],
+    cookie: u64,
+    limit: (u64, u64),
+) -> Result<(Base, seccomp::Listener), BuildError> {
+    let mut groups = process::groups().step("read the groups")?;
+    groups.sort_unstable();
+    let base = Base {
+        calls: Untrapped { cookie },
+        capabilities: CAPABILITIES,
+        open_files: limit,
+        limits: dvs_sys::task::limits(0).step("read the limits")?,
+        groups,
+    };
+    for signal in 1..=64 {
+        // What the keeper ignored the guest's programs must not find ignored.
+        let _ = base.calls.set_ignored(signal, false);
+    }
+    // Outside the bounding set, a capability survives exec only as an inheritable one. The
+    // launcher passes this one to a process that restores a migrated program, and to no other.
+    let inheritable = 1 << capability::CHECKPOINT_RESTORE;
+    capability::get()
+        .and_then(|sets| capability::set(capability::Sets { inheritable, ..sets }, 0))
+        .step("keep the capability to restore processes")?;
+    capability::limit_bounding_set(CAPABILITIES).step("drop capabilities")?;
+    let filter = filter::build(traps, Cookies { ours: cookie, exec: spec.exec_cookie })
+        .step("build the filter")?;
+    let flags = if spec.wait_killable { seccomp::WAIT_KILLABLE_RECV } else { 0 };
+    untrapped::carry(cookie);
+    let listener = filter.install_with_listener(flags).step("install the filter")?;
+    Ok((base, listener))
 }
 
 /// Pid 1: furnishes the stage, then only exists. Children that die are reaped by the kernel, because

@@ -6,6 +6,7 @@
 use super::root;
 use super::{BuildError, Step};
 use crate::launcher::script::Base;
+use crate::launcher::spawner::Spawner;
 use crate::launcher::view::View;
 use crate::launcher::{Launcher, inside};
 use crate::messages::Finish;
@@ -32,6 +33,8 @@ pub(super) struct Unfinished {
     pub(super) attach: UnixListener,
     /// `/dev/fuse`, for processes of other nodes in `/proc`.
     pub(super) view: Option<File>,
+    /// Only where programs are placed.
+    pub(super) spawner: Option<Spawner>,
 }
 
 impl Unfinished {
@@ -82,6 +85,7 @@ impl Unfinished {
         socket: OwnedFd,
     ) -> Result<Launcher, BuildError> {
         Launcher::new(alone, self.base, socket, self.last_pid, View::new(self.view))
+            .map(|launcher| launcher.with_spawner(self.spawner))
             .step("watch children")
     }
 

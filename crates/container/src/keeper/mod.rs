@@ -13,6 +13,7 @@
 //!
 //! ```text
 //! daemon -- keeper -- launcher (in the container's namespaces, except that it has no pid there)
+//!                        |-- spawner (only where programs are placed; no pid there either)
 //!                        |-- pid 1 (reaps; holds nothing)
 //!                        `-- programs
 //! ```

@@ -13,23 +13,25 @@ pub mod plan;
 pub mod repeat;
 pub mod script;
 mod sockets;
+pub(crate) mod spawner;
 pub mod view;
 
 use self::core::{Command, Core, Made, Told, Usage};
 use self::plan::Plan;
-use self::script::{Base, Outside};
+use self::script::Base;
+use self::spawner::Spawner;
 use self::view::View;
 use crate::frame::{self, FrameError};
 use crate::launch::{
     Bytes, LaunchId, LaunchSpec, LaunchStep, LauncherEvent, LauncherRequest, OPEN_FLAGS,
     SignalSender,
 };
-use dvs_sys::birth::Birth;
+use dvs_sys::birth::{Birth, Script};
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::process::{self, SingleThreaded, WaitState, Waited};
 use dvs_sys::ptrace;
 use dvs_sys::signals::SignalFd;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -48,8 +50,11 @@ pub struct Launcher {
     children: SignalFd,
     last_pid: File,
     core: Core,
-    /// Children that may not have got to their exec, by pid outside.
-    births: HashMap<u32, Birth>,
+    /// Children that may not have got to their exec, by pid outside. `None` for those of the spawner.
+    births: HashMap<u32, Option<Birth>>,
+    spawner: Option<Spawner>,
+    /// The launches that the spawner is to do.
+    trapping_seeks: HashSet<LaunchId>,
     sockets: sockets::Sockets,
     view: View,
     /// Pipes that are closed by the exec of programs that are not traced.
@@ -76,6 +81,7 @@ fn without_descriptors(request: &LauncherRequest) -> LauncherEvent {
         }
         LauncherRequest::Socket { request, .. }
         | LauncherRequest::Say { request, .. }
+        | LauncherRequest::SeekListener { request }
         | LauncherRequest::SenderOf { request } => LauncherEvent::Opened { request, errno },
         _ => LauncherEvent::Rejected,
     }
@@ -103,12 +109,18 @@ impl Launcher {
             last_pid,
             core,
             births: HashMap::new(),
+            spawner: None,
+            trapping_seeks: HashSet::new(),
             sockets: sockets::Sockets::default(),
             view,
             pipes: HashMap::new(),
             ended: VecDeque::new(),
             last: LaunchId(0),
         })
+    }
+
+    pub(crate) fn with_spawner(self, spawner: Option<Spawner>) -> Launcher {
+        Launcher { spawner, ..self }
     }
 
     /// Works for the successor of a daemon that is gone, until it is gone, too.
@@ -163,13 +175,23 @@ impl Launcher {
         let told = self.told(host_pid);
         let commands = self.core.executed(host_pid, told);
         if !self.core.is_starting(host_pid) {
-            self.births.remove(&host_pid);
+            self.forget_birth(host_pid);
         }
         self.perform(commands)
     }
 
     fn told(&self, host_pid: u32) -> Told {
-        self.births.get(&host_pid).map(script::told).unwrap_or_default()
+        match (self.births.get(&host_pid), &self.spawner) {
+            (Some(Some(birth)), _) => script::told(birth),
+            (Some(None), Some(spawner)) => spawner.told(host_pid),
+            _ => Told::default(),
+        }
+    }
+
+    fn forget_birth(&mut self, host_pid: u32) {
+        if let (Some(None), Some(spawner)) = (self.births.remove(&host_pid), &self.spawner) {
+            spawner.forget(host_pid);
+        }
     }
 
     /// Looks at children that have changed; whether there may be more.
@@ -190,14 +212,14 @@ impl Launcher {
         let commands = match waited.state {
             WaitState::Exited(_) | WaitState::Killed(..) => {
                 let told = self.told(waited.pid);
-                self.births.remove(&waited.pid);
+                self.forget_birth(waited.pid);
                 self.pipes.remove(&waited.pid);
                 self.view.ended(waited.pid);
                 self.core.ended(waited.pid, usage(waited), told)
             }
             WaitState::Stopped(_, ptrace::EVENT_EXEC) if self.core.is_starting(waited.pid) => {
                 let told = self.told(waited.pid);
-                self.births.remove(&waited.pid);
+                self.forget_birth(waited.pid);
                 self.core.stopped(waited.pid, waited.state, told)
             }
             state => self.core.stopped(waited.pid, state, Told::default()),
@@ -269,6 +291,15 @@ impl Launcher {
                 };
                 let device = device.as_ref().map(AsFd::as_fd);
                 self.report_with(&LauncherEvent::Viewed { request, seen }, device.as_slice())
+            }
+            LauncherRequest::SeekListener { request } => {
+                let spawner = self.spawner.as_mut().ok_or(libc::ENOSYS);
+                let listener = spawner.and_then(|spawner| spawner.listener(&self.base));
+                self.opened(request, listener.map(|listener| vec![listener]))
+            }
+            LauncherRequest::TrapSeeks { id } => {
+                self.trapping_seeks.insert(id);
+                Ok(())
             }
             LauncherRequest::Barrier { request } => {
                 self.report(&LauncherEvent::Signalled { request, errno: 0 })
@@ -356,23 +387,21 @@ impl Launcher {
         passed: &[OwnedFd],
     ) -> Result<Option<u32>, (LaunchStep, i32)> {
         let request = |errno| (LaunchStep::Request, errno);
+        let for_spawner = self.trapping_seeks.remove(&id).then(|| spec.clone());
         self.core.admit(id).map_err(request)?;
         let plan = Plan::new(spec, passed.len()).map_err(request)?;
         let cloned = |error: dvs_sys::error::SysError| (LaunchStep::Clone, error.errno);
-        let targets = plan.targets();
-        let sources = passed
-            .iter()
-            .map(|fd| Outside::new(fd.as_fd(), &targets))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(cloned)?;
         let (pid, hold, traced) = (plan.pid, plan.hold, plan.traced());
         let (blocked_signals, oom_score) = (plan.blocked_signals, plan.oom_score);
         let pipe = if traced { None } else { Some(descriptor::pipe().map_err(cloned)?) };
-        let writer = pipe.as_ref().map(|(_, writer)| Outside::new(writer.as_fd(), &targets));
-        let writer = writer.transpose().map_err(cloned)?;
-        let birth = script::script(&self.base, plan, &sources)?.run(pid).map_err(cloned)?;
-        drop((writer, sources));
-        let host_pid = birth.child();
+        let writer = pipe.as_ref().map(|(_, writer)| writer);
+        let (host_pid, birth) = if let Some(spec) = for_spawner {
+            let spawner = self.spawner.as_ref().ok_or(request(libc::ENOSYS))?;
+            (spawner.spawn(spec, passed, writer)?, None)
+        } else {
+            let birth = script::start(&self.base, plan, passed.iter().chain(writer), Script::run)?;
+            (birth.child(), Some(birth))
+        };
         self.last = self.last.max(id);
         self.births.insert(host_pid, birth);
         if let Some((reader, _writer)) = pipe {

@@ -99,6 +99,20 @@ impl AsFd for Outside<'_> {
     }
 }
 
+/// Creates the child for a plan with `run`. Descriptors beyond those that the plan names stay open until its exec.
+pub(super) fn start<'a>(
+    base: &Base,
+    plan: Plan,
+    passed: impl Iterator<Item = &'a OwnedFd>,
+    run: fn(Script, Option<u32>) -> Result<Birth, SysError>,
+) -> Result<Birth, (LaunchStep, i32)> {
+    let cloned = |error: SysError| (LaunchStep::Clone, error.errno);
+    let (targets, pid) = (plan.targets(), plan.pid);
+    let sources = passed.map(|fd| Outside::new(fd.as_fd(), &targets));
+    let sources = sources.collect::<Result<Vec<_>, _>>().map_err(cloned)?;
+    run(script(base, plan, &sources)?, pid).map_err(cloned)
+}
+
 /// The list for a plan. `sources` are the passed descriptors, with numbers outside the program's.
 ///
 /// # Errors

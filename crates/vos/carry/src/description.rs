@@ -18,6 +18,7 @@ use dvs_sys::descriptor::{set_status_flags, status_flags};
 use crate::engine::Engine;
 use crate::messages::{
     DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes, MAX_PAYLOAD, Position,
+    SEEK_SHARED,
 };
 use crate::reading::Pipe;
 
@@ -167,6 +168,16 @@ impl SharedDescription {
             DescriptionOutcome::Offset(offset) => Ok(offset),
             _ => Err(libc::EPROTO),
         }
+    }
+
+    /// `lseek` of the shared position. `ENOTTY` if the home runs a release that cannot do it.
+    pub fn seek_shared(&self, offset: i64, whence: i32) -> Result<u64, i32> {
+        let whence = u32::try_from(whence).map_err(|_| libc::EINVAL)?;
+        self.seek(offset.cast_unsigned(), whence | SEEK_SHARED).map_err(|errno| match errno {
+            libc::EINVAL => libc::ENOTTY,
+            libc::ERANGE => libc::EINVAL,
+            errno => errno,
+        })
     }
 
     /// The shared position, for which all others wait until [`SharedDescription::return_offset`].

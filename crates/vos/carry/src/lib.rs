@@ -206,6 +206,28 @@ impl Carrier {
         self.engine.set_terminal(device, attributes, flush)
     }
 
+    /// Does a program's `lseek` on the real description behind a proxy file, and returns the offset or an errno.
+    /// `None` if the program's own call is right.
+    #[must_use]
+    pub fn seek_shared(
+        &self,
+        file: std::fs::File,
+        offset: i64,
+        whence: i32,
+    ) -> Option<Result<u64, i32>> {
+        let seek = move |attacher: &dyn Attacher| attacher.seek_shared(&file, offset, whence);
+        self.engine.with_proxy(seek).unwrap_or(Some(Err(libc::EAGAIN)))
+    }
+
+    /// Updates this kernel's offset and size of a proxy file. `sendfile` and its like read by those, without a request.
+    pub fn refresh_proxy(&self, file: std::fs::File) {
+        self.engine.with_proxy(move |attacher| {
+            attacher.seek_shared(&file, 0, libc::SEEK_CUR);
+            // This asks for the size, and then fails.
+            let _ = dvs_sys::pipe::seek_by(&file, i64::MIN, libc::SEEK_END);
+        });
+    }
+
     /// A thread is about to open an end of a FIFO: for reading (and perhaps writing too) the FIFO
     /// itself, for writing the writers' end. Returns when it may go on, after at most a message or
     /// two; it waits for its other end in the kernel, and so does an open without `O_NONBLOCK`.

@@ -8,6 +8,8 @@ use crate::fifo::{FifoId, FifoMessage};
 use crate::sockets::{MAX_SOCKET_DATA, SocketNote};
 use serde::{Deserialize, Serialize};
 
+/// A flag of [`DescriptionOperation::Seek`].
+pub const SEEK_SHARED: u32 = 1 << 31;
 /// Version of this protocol; leads every encoded message.
 pub const PROTOCOL: u8 = 10;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.
@@ -186,6 +188,9 @@ pub enum DescriptionOperation {
         notify: bool,
     },
     /// `lseek(SEEK_DATA | SEEK_HOLE)` without moving the position for good. Answer: `Offset`.
+    ///
+    /// With [`SEEK_SHARED`] in `whence`, any `lseek` that does move it. That fails with `ERANGE` in place of `EINVAL`,
+    /// which is the answer of a release that does not know the flag.
     Seek {
         /// From where.
         offset: u64,

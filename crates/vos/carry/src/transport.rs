@@ -56,6 +56,16 @@ pub trait Attacher: Send + Sync {
     ) {
     }
 
+    /// `lseek` of the shared offset behind a proxy file. `None` for any other file.
+    fn seek_shared(
+        &self,
+        _file: &std::fs::File,
+        _offset: i64,
+        _whence: i32,
+    ) -> Option<Result<u64, i32>> {
+        None
+    }
+
     /// Whether programs of this node may hold `fcntl` locks of the object with this number.
     fn has_record_locks(&self, _object: u64) -> bool {
         false

@@ -6,8 +6,8 @@
 //! description itself, so that offset and `O_APPEND` are shared exactly.
 //!
 //! The kernel here has an offset of its own and sends it with each request. Where it is the one that
-//! sequential use must have led to, the request means "at the shared offset"; anything else means
-//! that the program has sought, and moves the shared offset too.
+//! sequential use and trapped seeks have led to, the request means "at the shared offset"; anything else means
+//! that the kernel has moved it without a request, as `sendfile` does, and moves the shared offset too.
 
 use dvs_fs::messages::{Attributes, InodeId};
 use std::collections::HashMap;
@@ -133,6 +133,15 @@ pub trait RemoteDescription: Send + Sync {
     fn seek(&self, offset: u64, whence: u32) -> Result<u64, i32> {
         let _ = (offset, whence);
         Err(libc::EINVAL)
+    }
+
+    /// `lseek` of the shared offset.
+    ///
+    /// # Errors
+    /// errno; `ENOTTY` if the description's node cannot do it.
+    fn seek_shared(&self, offset: i64, whence: i32) -> Result<u64, i32> {
+        let _ = (offset, whence);
+        Err(crate::seeking::NOT_SHARED)
     }
 
     /// `fsync`.

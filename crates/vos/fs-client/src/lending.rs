@@ -39,10 +39,13 @@ impl Lending {
 impl Seek {
     /// Offset and flags of the open file.
     pub(crate) fn state(&self) -> Option<(u64, u32)> {
-        // This asks no file system, and takes no lock.
-        let text = std::fs::read(format!("/proc/self/fdinfo/{}", self.descriptor)).ok()?;
-        dvs_sys::task::parse_fdinfo(&text)
+        descriptor_state(self.descriptor)
     }
+}
+
+/// Offset and flags of a descriptor of this process. This asks no file system, and takes no lock.
+pub(crate) fn descriptor_state(descriptor: i32) -> Option<(u64, u32)> {
+    dvs_sys::task::parse_fdinfo(&std::fs::read(format!("/proc/self/fdinfo/{descriptor}")).ok()?)
 }
 
 impl Client {

@@ -39,6 +39,7 @@ pub mod notices;
 pub mod numbering;
 mod parked;
 mod predict;
+mod seeking;
 mod settle;
 pub mod sockets;
 pub mod transport;
@@ -52,6 +53,7 @@ pub use fuse::{Estate, KeepSeats, Lasting, Mount, MountHandle, MountOptions, Ser
 pub use hooks::{Hooks, NoHooks, Opening};
 pub use lending::Lend;
 pub use notices::Invalidator;
+pub use seeking::is_attached_link;
 pub use sockets::SocketFile;
 pub use transport::{FsTransport, TransportError};
 pub use watching::{Folder, Step, Watchers};

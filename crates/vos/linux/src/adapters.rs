@@ -49,6 +49,14 @@ impl Launch for ContainerLauncher {
         });
     }
 
+    fn seek_listener(&self) -> Result<OwnedFd, i32> {
+        self.launcher.seek_listener()
+    }
+
+    fn trap_seeks(&self, id: LaunchId) {
+        self.launcher.trap_seeks(id);
+    }
+
     fn open(&self, path: &[u8], flags: i32) -> Result<OwnedFd, i32> {
         self.launcher.open(path, flags)
     }

@@ -107,6 +107,17 @@ pub trait Launch: Send + Sync {
     /// nothing can be asked) before this returns; it must not wait.
     fn launch_then(&self, id: LaunchId, spec: LaunchSpec, passed: Vec<OwnedFd>, done: LaunchDone);
 
+    /// See [`dvs_container::launch::LauncherRequest::SeekListener`].
+    ///
+    /// # Errors
+    /// errno; `ENOSYS` unless implemented.
+    fn seek_listener(&self) -> Result<OwnedFd, i32> {
+        Err(libc::ENOSYS)
+    }
+
+    /// See [`dvs_container::launch::LauncherRequest::TrapSeeks`].
+    fn trap_seeks(&self, _id: LaunchId) {}
+
     /// The launcher's own pid, outside: parent of what it starts.
     fn process(&self) -> u32;
 

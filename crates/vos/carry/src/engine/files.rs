@@ -10,7 +10,7 @@ use super::{Effects, Engine, State};
 use crate::description::{self, SharedDescription};
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, FileAttributes,
-    ProgramKey,
+    ProgramKey, SEEK_SHARED,
 };
 
 /// A description kept for another node.
@@ -81,6 +81,11 @@ impl State {
                 (Lock { operation }, _) => {
                     lock.now(&file, operation).map(|()| DescriptionOutcome::Done)
                 }
+                (Seek { offset, whence }, _) if whence & SEEK_SHARED != 0 => engine.seek_for_peer(
+                    &file,
+                    offset.cast_signed(),
+                    (whence & !SEEK_SHARED).cast_signed(),
+                ),
                 (
                     asked @ (Attributes | Seek { .. } | Truncate { .. } | WriteAside { .. }),
                     Some(origin),

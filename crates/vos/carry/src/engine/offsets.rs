@@ -1,12 +1,11 @@
 //! Where a program leaves the offsets of its shared files.
 //!
-//! Reads and writes are done at home, so the shared offset follows them. A seek that no read or write
-//! follows is seen by nobody: a program that reads ahead seeks back before it ends (`head`, a shell's
-//! `read`), and whoever shares the offset goes on from there. The kernel away keeps an offset of its
-//! own for the program's file, which is where the program means to be. So a copy of the descriptor is
-//! kept, and when the program has ended and that offset is not the one that its last read or write
-//! led to, home sets the shared one to it before the exit may be shown.
+//! Reads, writes and trapped seeks are done at home, so the shared offset follows them. The kernel away keeps an
+//! offset of its own for the program's file, which `sendfile` and `splice` move without a request. So a copy of the
+//! descriptor is kept. If that offset differs at the program's end from where the last request led, home sets the
+//! shared one to it before the exit may be shown.
 
+use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 
@@ -15,7 +14,8 @@ use dvs_sys::pipe;
 use super::away::Sent;
 use super::{Effects, Engine, State};
 use crate::description::{SharedDescription, seek_to};
-use crate::messages::{CarryMessage, DescriptionId, Position, ProgramKey};
+use crate::messages::{CarryMessage, DescriptionId, DescriptionOutcome, Position, ProgramKey};
+use crate::transport::Attacher;
 
 /// How often an offset is looked at anew because another program moves it meanwhile; then it is that
 /// program's affair.
@@ -65,6 +65,30 @@ impl OpenFile {
 }
 
 impl Engine {
+    /// Home: moves a shared offset. The file can itself be a proxy, if it was passed on.
+    pub(super) fn seek_for_peer(
+        &self,
+        file: &File,
+        offset: i64,
+        whence: i32,
+    ) -> Result<DescriptionOutcome, i32> {
+        let here = || pipe::seek_by(file, offset, whence).map_err(|error| error.errno);
+        match self.attacher.seek_shared(file, offset, whence).unwrap_or_else(here) {
+            Err(libc::EINVAL) => Err(libc::ERANGE),
+            result => result.map(DescriptionOutcome::Offset),
+        }
+    }
+
+    /// Away: works on a proxy file in a worker, because the mount accepts only their ids. `None` if all are busy.
+    pub(crate) fn with_proxy<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Attacher) -> T + Send + 'static,
+    ) -> Option<T> {
+        let ((sender, answer), attacher) = (std::sync::mpsc::channel(), Arc::clone(&self.attacher));
+        let _ = self.workers.run(move || _ = sender.send(work(&*attacher)));
+        answer.recv().ok()
+    }
+
     /// The body has ended: its offsets are settled and its files closed, then its streams. So who sees its end
     /// finds the locks gone that ended with its files.
     pub(crate) fn body_ended(&self, program: ProgramKey, sent: Sent) {

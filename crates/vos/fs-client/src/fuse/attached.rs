@@ -7,6 +7,7 @@ use super::files::has;
 use super::serve::{Answer, Served, Session};
 use super::synchronous::missing_sync;
 use crate::attach::{CallId, LocalOffset, NAME_LIFE, Position, RemoteDescription, Waiting};
+use crate::seeking::{NOT_SHARED, SharedSeek};
 use dvs_fs::messages::{
     Attributes, Credentials, Handle, InodeId, LockKind, Operation as Ask, Outcome, Stale,
 };
@@ -432,6 +433,33 @@ impl Session {
             }
             let mut body = Body::new();
             body.size(written);
+            Ok(body.bytes().to_vec())
+        })
+    }
+
+    /// Answers the request that stands for a program's `lseek`.
+    pub(super) fn seek_attached(
+        self: &Arc<Self>,
+        device: &Arc<Device>,
+        h: &Header,
+        handle: u64,
+        SharedSeek { mut offset, mut whence, descriptor }: SharedSeek,
+    ) -> Served {
+        let file = self.attached.get(handle).ok_or(NOT_SHARED)?;
+        let Offset::Shared(local) = *file.offset.lock().unwrap() else { return Err(NOT_SHARED) };
+        if whence == libc::SEEK_CUR {
+            let (kernels, _) = crate::lending::descriptor_state(descriptor).ok_or(libc::EIO)?;
+            // `sendfile` moves the kernel's offset without a request.
+            if let Position::At(moved) = local.position(kernels) {
+                offset = moved.cast_signed().checked_add(offset).ok_or(libc::EINVAL)?;
+                whence = libc::SEEK_SET;
+            }
+        }
+        self.on_description(device, h, file, false, move |file, _, _| {
+            let position = file.seek_shared(offset, whence)?;
+            file.advance(Position::Sequential, position, 0);
+            let mut body = Body::new();
+            body.u64(position);
             Ok(body.bytes().to_vec())
         })
     }

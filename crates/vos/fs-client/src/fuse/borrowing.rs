@@ -107,6 +107,27 @@ impl AttachedFile {
         }
     }
 
+    /// `lseek`, here if the offset is borrowed and at its home otherwise.
+    pub(super) fn seek_shared(&self, offset: i64, whence: i32) -> Result<u64, i32> {
+        if [libc::SEEK_SET, libc::SEEK_CUR].contains(&whence) {
+            let mut state = self.borrowing.lock().unwrap();
+            if state.loan.is_some() {
+                let base = if whence == libc::SEEK_CUR { state.offset.cast_signed() } else { 0 };
+                let position = base.checked_add(offset).and_then(|it| u64::try_from(it).ok());
+                state.offset = position.ok_or(libc::EINVAL)?;
+                return Ok(state.offset);
+            }
+        } else {
+            self.end_borrowing();
+        }
+        let position = self.description.seek_shared(offset, whence)?;
+        let mut state = self.borrowing.lock().unwrap();
+        if state.loan.is_none() {
+            state.offset = position;
+        }
+        Ok(position)
+    }
+
     /// The program does something else, or is done: the home has the offset, and its kernel knows the size.
     pub(super) fn end_borrowing(&self) {
         self.return_offset(None);

@@ -465,6 +465,9 @@ impl Session {
                 self.allocate(h, handle, (offset, length), mode)
             }
             Operation::Seek { handle, offset, whence } => {
+                if let Some(seek) = self.client.seeking.take(offset) {
+                    return self.seek_attached(device, h, handle, seek);
+                }
                 let inode = self.inode(h.node).ok();
                 match inode.and_then(|inode| self.client.lending.take(inode.number, offset)) {
                     Some(seek) => self.lend(device, h, handle, seek),

@@ -97,8 +97,9 @@ impl Personality {
         answered: Answered,
     ) {
         let mut arriving = self.migrations.arriving.lock().unwrap();
+        let traps_seeks = matches!(step, Step::OpenTrappingSeeks(_));
         match (step, arriving.get(&(from, number))) {
-            (Step::Open(opening), None) => {
+            (Step::Open(opening) | Step::OpenTrappingSeeks(opening), None) => {
                 let ghost = opening.returning.map(|_| opening.pid);
                 if arriving.len() >= MAX_TRANSFERS
                     || ghost.is_some() && arriving.values().any(|it| it.ghost == ghost)
@@ -112,7 +113,13 @@ impl Personality {
                     Transfer { inputs, pages: pages.clone(), pid: opening.pid, ghost, key: None };
                 let personality = Arc::clone(self);
                 let work = move || {
-                    personality.receive((from, number), &opening, pages, &received, answered);
+                    personality.receive(
+                        (from, number),
+                        (&opening, traps_seeks),
+                        pages,
+                        &received,
+                        answered,
+                    );
                 };
                 // Without a thread the call is dropped, and the source gives up.
                 if std::thread::Builder::new().name("restore".into()).spawn(work).is_ok() {
@@ -135,30 +142,31 @@ impl Personality {
     fn receive(
         self: &Arc<Self>,
         name: (u16, u64),
-        opening: &Opening,
+        (opening, traps_seeks): (&Opening, bool),
         pages: Pages,
         inputs: &Receiver<Input>,
         answered: Answered,
     ) {
         let mut last_answer = Some(answered);
-        let result = self.open_transfer(name.0, opening).and_then(|(holder, placeholder)| {
-            let container = Container::new(self)?;
-            let arrival = Arrival {
-                personality: self,
-                name,
-                pid: opening.pid,
-                holder,
-                imports: Imports::new(self, name.0),
-                restorer: Restorer::new(&container, placeholder, pages),
-                state: Vec::new(),
-                signals: Vec::new(),
-                descendants: Vec::new(),
-                is_orphan: false,
-                restore_began: Instant::now(),
-            };
-            last_answer.take().into_iter().for_each(|answered| answered(Ok(0)));
-            arrival.run(inputs, &mut last_answer)
-        });
+        let result =
+            self.open_transfer(name.0, opening, traps_seeks).and_then(|(holder, placeholder)| {
+                let container = Container::new(self)?;
+                let arrival = Arrival {
+                    personality: self,
+                    name,
+                    pid: opening.pid,
+                    holder,
+                    imports: Imports::new(self, name.0),
+                    restorer: Restorer::new(&container, placeholder, pages),
+                    state: Vec::new(),
+                    signals: Vec::new(),
+                    descendants: Vec::new(),
+                    is_orphan: false,
+                    restore_began: Instant::now(),
+                };
+                last_answer.take().into_iter().for_each(|answered| answered(Ok(0)));
+                arrival.run(inputs, &mut last_answer)
+            });
         // After a commit, the source's last question may still be on its way.
         while result.is_ok() && last_answer.is_none() {
             match inputs.recv_timeout(IDLE_TIMEOUT) {
@@ -175,9 +183,16 @@ impl Personality {
     }
 
     /// Checks the resources, and stops the process that will become the copy.
-    fn open_transfer(&self, from: u16, opening: &Opening) -> Result<(Holder, Tracee)> {
+    fn open_transfer(
+        &self,
+        from: u16,
+        opening: &Opening,
+        traps_seeks: bool,
+    ) -> Result<(Holder, Tracee)> {
         self.check_resources(&opening.cpu_features, opening.bytes)?;
-        let Some(placement) = opening.returning else { return self.launch_placeholder(opening) };
+        let Some(placement) = opening.returning else {
+            return self.launch_placeholder(opening, traps_seeks);
+        };
         let is_placed = self.home.lock().unwrap().ghost(opening.pid) == Some((from, placement));
         let ghost = self.ghosts.lock().unwrap().of(placement).map(|ghost| ghost.process);
         let process =
@@ -201,8 +216,8 @@ impl Personality {
         ))
     }
 
-    fn launch_placeholder(&self, opening: &Opening) -> Result<(Holder, Tracee)> {
-        let (id, launched) = self.launch_idle(LaunchSpec {
+    fn launch_placeholder(&self, opening: &Opening, traps_seeks: bool) -> Result<(Holder, Tracee)> {
+        let spec = LaunchSpec {
             session: if opening.leads_session {
                 SessionSpec::New { terminal: None }
             } else {
@@ -210,7 +225,8 @@ impl Personality {
             },
             oom_score_adjust: opening.oom_score_adjust,
             ..self.placeholder_spec(opening.pid, opening.ids, &opening.limits)?
-        })?;
+        };
+        let (id, launched) = self.launch_idle_with(spec, traps_seeks)?;
         let tracee = Tracee::seize(launched.host_pid, self.injection_cookie());
         let tracee = tracee
             .inspect_err(|_| _ = process::kill(launched.host_pid.cast_signed(), libc::SIGKILL))?;
@@ -328,7 +344,7 @@ impl Arrival<'_> {
                 self.signals = signals;
                 Ok(())
             }
-            Step::Open(_) | Step::Commit | Step::Confirm => {
+            Step::Open(_) | Step::OpenTrappingSeeks(_) | Step::Commit | Step::Confirm => {
                 Err(Error::Failed("a step came out of order".into()))
             }
         }

@@ -3,6 +3,7 @@
 use super::messages::{Exported, Step};
 use super::source::{Link, Route};
 use crate::Personality;
+use crate::supervisor::seeks::shares_offset;
 use dvs_carry::{CarriedDescriptor, Carrier, InheritedDescriptor, ProgramKey};
 use dvs_checkpoint::{Error, External, Frozen, Result};
 use dvs_net::lending::{Lending, Passed};
@@ -32,6 +33,8 @@ pub(super) struct Exports<'a> {
     listeners: Vec<Passed>,
     ports: Vec<Port>,
     connections: Vec<(Move, OwnedFd)>,
+    /// The check found a regular file that will be relayed, so the copy must trap `lseek`.
+    pub(super) shares_offset: bool,
 }
 
 impl Personality {
@@ -70,7 +73,16 @@ fn check_typed(file: &External) -> Result<()> {
 impl<'a> Exports<'a> {
     pub(super) fn new(personality: &'a Personality, route: Route, to: u16, user: u32) -> Self {
         let (listeners, ports, connections) = Default::default();
-        Exports { personality, route, to, user, listeners, ports, connections }
+        Exports {
+            personality,
+            route,
+            to,
+            user,
+            listeners,
+            ports,
+            connections,
+            shares_offset: false,
+        }
     }
 
     /// Whether the destination gets real descriptors for the process's stand-ins.
@@ -157,7 +169,7 @@ impl<'a> Exports<'a> {
     }
 
     /// Refuses the files of a running process that cannot move. Changes nothing.
-    pub(super) fn check(&self, link: &Link<'_>, files: Vec<External>) -> Result<()> {
+    pub(super) fn check(&mut self, link: &Link<'_>, files: Vec<External>) -> Result<()> {
         let mut relayed = Vec::new();
         for file in files {
             let checked = match self.way(&file) {
@@ -177,7 +189,8 @@ impl<'a> Exports<'a> {
         let trial = ProgramKey { home: self.personality.config.node, number: link.number };
         let result = self.relay(link.to, trial, 0, relayed);
         self.personality.carry.withdraw(trial);
-        result.map(drop)
+        self.shares_offset = shares_offset(&result?);
+        Ok(())
     }
 
     fn is_moved(&self, port: &Port) -> bool {
@@ -284,6 +297,9 @@ impl<'a> Exports<'a> {
         } else {
             self.relay(link.to, program, process, relayed)?
         };
+        if shares_offset(&carried) && !self.shares_offset {
+            return Err(Error::Busy("it began to share an open file during the move".into()));
+        }
         Ok((exported, carried))
     }
 

@@ -99,6 +99,8 @@ pub enum Step {
     Commit,
     /// Answer when the copy runs, with the microseconds since [`Step::Restore`] arrived.
     Confirm,
+    /// In place of [`Step::Open`], for a process that shares a file offset with its origin and must trap `lseek`.
+    OpenTrappingSeeks(Opening),
 }
 
 /// The start of a transfer.

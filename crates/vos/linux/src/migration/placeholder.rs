@@ -60,8 +60,20 @@ impl Personality {
     }
 
     pub(super) fn launch_idle(&self, spec: LaunchSpec) -> Result<(LaunchId, Launched)> {
+        self.launch_idle_with(spec, false)
+    }
+
+    pub(super) fn launch_idle_with(
+        &self,
+        spec: LaunchSpec,
+        traps_seeks: bool,
+    ) -> Result<(LaunchId, Launched)> {
         let program = self.ghost.try_clone().map_err(|error| Error::Failed(error.to_string()))?;
         let id = self.launcher.next_id();
+        if traps_seeks {
+            self.trap_seeks(id)
+                .map_err(|errno| dvs_sys::error::SysError::new("trapping lseek", errno))?;
+        }
         match self.launcher.launch(id, spec, vec![program]) {
             Ok(launched) => Ok((id, launched)),
             Err(failure) if failure.errno == libc::EEXIST => {

@@ -166,7 +166,8 @@ impl Leg<'_> {
     fn run(&mut self, container: &Container<'_>, mut dumper: Dumper<'_>) -> Result<()> {
         let opening = self.check(container, &dumper)?;
         self.link.job.update(|status| status.total_bytes = status.bytes + opening.bytes);
-        self.link.step(Step::Open(opening))?;
+        let open = if self.exports.shares_offset { Step::OpenTrappingSeeks } else { Step::Open };
+        self.link.step(open(opening))?;
         let mut rounds = Vec::new();
         while wants_another_round(&rounds) {
             let bytes = dumper.copy_round(self.link)?;
@@ -190,7 +191,7 @@ impl Leg<'_> {
     }
 
     /// Refuses what cannot move, without stopping the process.
-    fn check(&self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Opening> {
+    fn check(&mut self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Opening> {
         let (personality, process) = (self.personality, self.status.process);
         let (bytes, files) = dumper.check()?;
         if personality.sharing.lock().unwrap().together() == Some(personality.config.node) {

@@ -160,7 +160,7 @@ fn is_programs_own(errno: i32) -> bool {
 
 impl Personality {
     /// A home node asks for a program to be held; `answer` is called when it is, or cannot be. Waits
-    /// for nothing but the making of sockets.
+    /// only for new sockets and for the listener of seeks.
     pub(crate) fn prepare(self: &Arc<Self>, from: u16, prepare: Prepare, answer: Answered) {
         let Prepare { placement, lowest_open, spec, group, session, descriptors, jobserver } =
             prepare;
@@ -187,6 +187,7 @@ impl Personality {
             answer(self.not_prepared(key, None));
             return;
         };
+        let shares_offset = super::seeks::shares_offset(&descriptors);
         let mut local = match self.carry.import(from, program, descriptors) {
             Ok(local) => local,
             Err(errno) => {
@@ -215,6 +216,11 @@ impl Personality {
             && spec.affinity.is_none()
             && spec.oom_score_adjust.is_none();
         let id = self.launcher.next_id();
+        if shares_offset && let Err(errno) = self.trap_seeks(id) {
+            log::debug!("the seeks of {key:?} cannot be trapped here: errno {errno}");
+            answer(self.not_prepared(key, None));
+            return;
+        }
         self.bodies.lock().unwrap().expected.insert(key, id);
         let personality = Arc::clone(self);
         let done = move |result| {

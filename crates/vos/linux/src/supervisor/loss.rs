@@ -52,7 +52,8 @@ impl Personality {
         let refusal = match (admission != Admission::Open).then(|| decode(bytes)) {
             Some(Ok(Request::Prepare(_))) => Answer::NotPrepared,
             Some(Ok(Request::Restore(_, step)))
-                if admission == Admission::Closed && matches!(*step, Step::Open(_)) =>
+                if admission == Admission::Closed
+                    && matches!(*step, Step::Open(_) | Step::OpenTrappingSeeks(_)) =>
             {
                 Answer::Restore(Err(dvs_checkpoint::Error::Busy(
                     "the destination is leaving".into(),

@@ -32,6 +32,7 @@ pub(crate) mod programs;
 pub(crate) mod ranks;
 pub(crate) mod reception;
 pub(crate) mod renames;
+pub(crate) mod seeks;
 pub(crate) mod settings;
 pub(crate) mod shared;
 pub(crate) mod signals;

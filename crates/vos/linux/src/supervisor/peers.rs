@@ -40,7 +40,12 @@ impl Personality {
         };
         let request = match request {
             // Waits for nothing, and a change of threads costs as much as the rest of it.
-            Request::Prepare(prepare) if bytes.len() <= MAX_AT_ONCE && !has_sockets(&prepare) => {
+            Request::Prepare(prepare)
+                if bytes.len() <= MAX_AT_ONCE
+                    && !has_sockets(&prepare)
+                    && (self.listener.second().is_some()
+                        || !super::seeks::shares_offset(&prepare.descriptors)) =>
+            {
                 self.prepare(from, *prepare, Box::new(move |answer| reply(encoded(&answer))));
                 return;
             }

@@ -7,6 +7,7 @@ use dvs_sys::poll::EventFd;
 use dvs_sys::seccomp::{Notification, Reception as Received};
 use dvs_sys::task::TaskStatus;
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex};
 
 /// Most threads that receive and carry through trapped calls.
@@ -28,7 +29,12 @@ pub(crate) struct Reception {
     turn: Condvar,
     /// The node chosen for a call that its receiver carries through next.
     chosen: Mutex<std::collections::HashMap<u64, u16>>,
-    stop: std::sync::OnceLock<EventFd>,
+    /// Interrupts the wait, when the reception ends or has a second listener.
+    wake: std::sync::OnceLock<EventFd>,
+    /// The second listener has hung up, because no task has its filter any more.
+    lost_second: AtomicBool,
+    /// Which listener is served when both have calls.
+    prefers_second: AtomicBool,
 }
 
 impl Reception {
@@ -49,7 +55,7 @@ fn names_nested_pid(call: &Notification, argument: usize) -> bool {
 
 impl Personality {
     pub(crate) fn begin_reception(self: &Arc<Self>) -> Result<(), SysError> {
-        let _ = self.reception.stop.set(EventFd::new()?);
+        let _ = self.reception.wake.set(EventFd::new()?);
         self.reception.state.lock().unwrap().threads += 1;
         self.thread("linux-traps", Personality::receive_calls)
     }
@@ -57,8 +63,12 @@ impl Personality {
     pub(crate) fn end_reception(&self) {
         self.reception.state.lock().unwrap().ended = true;
         self.reception.turn.notify_all();
-        if let Some(stop) = self.reception.stop.get() {
-            let _ = stop.signal();
+        self.wake_reception();
+    }
+
+    pub(super) fn wake_reception(&self) {
+        if let Some(wake) = self.reception.wake.get() {
+            let _ = wake.signal();
         }
     }
 
@@ -113,25 +123,37 @@ impl Personality {
 
     /// Answers calls until one needs more; `None` when no program is left that could make one.
     fn lead(self: &Arc<Self>) -> Option<Notification> {
-        let stop = self.reception.stop.get()?;
+        let wake = self.reception.wake.get()?;
         loop {
-            let mut waits = [Poll::readable(self.listener.as_fd()), Poll::readable(stop.as_fd())];
-            if poll(&mut waits, None).is_err() {
+            let second =
+                self.listener.second().filter(|_| !self.reception.lost_second.load(Relaxed));
+            let mut waits =
+                [self.listener.as_fd(), wake.as_fd(), second.unwrap_or(&self.listener).as_fd()]
+                    .map(Poll::readable);
+            if poll(&mut waits[..2 + usize::from(second.is_some())], None).is_err() {
                 continue;
             }
-            let [calls, stops] = waits.map(|wait| wait.ready);
-            if stops != 0 || self.is_stopped() {
+            let [calls, woken, second_calls] = waits.map(|wait| wait.ready);
+            if woken != 0 {
+                let _ = wake.clear();
+            }
+            if self.is_stopped() || woken != 0 && self.reception.state.lock().unwrap().ended {
                 return None;
             }
-            if calls & libc::POLLIN == 0 {
-                if calls & (libc::POLLHUP | libc::POLLERR | libc::POLLNVAL) != 0 {
-                    return None;
-                }
-                continue;
+            if second_calls != 0 && second_calls & libc::POLLIN == 0 {
+                self.reception.lost_second.store(true, Relaxed);
             }
+            // They take turns, so that neither starves the other.
+            let prefers_second = self.reception.prefers_second.fetch_not(Relaxed);
+            let listener = match second.filter(|_| second_calls & libc::POLLIN != 0) {
+                Some(second) if prefers_second || calls & libc::POLLIN == 0 => second,
+                _ if calls & libc::POLLIN != 0 => &self.listener,
+                _ if calls & (libc::POLLHUP | libc::POLLERR | libc::POLLNVAL) != 0 => return None,
+                _ => continue,
+            };
             let received = match &self.lasting {
                 Some(calls) => calls.lock().unwrap().receive(&self.listener),
-                None => self.listener.receive(),
+                None => listener.receive(),
             };
             match received {
                 Ok(Received::Call(call)) => {
@@ -178,6 +200,9 @@ impl Personality {
             libc::SYS_pwritev2 | libc::SYS_io_setup => self.announce_writer(call),
             libc::SYS_tkill | libc::SYS_tgkill => return self.terminal_at_once(call),
             libc::SYS_flock => self.flock(call),
+            libc::SYS_lseek | libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range => {
+                return self.seek_at_once(call);
+            }
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
         }
@@ -216,6 +241,9 @@ impl Personality {
             libc::SYS_getrusage | libc::SYS_times => self.usage(call),
             libc::SYS_sched_getaffinity => self.cpus(call),
             libc::SYS_sysinfo => self.sysinfo(call),
+            libc::SYS_lseek | libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range => {
+                self.seek(call);
+            }
             libc::SYS_socket => self.socket_for_lists(call),
             libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sync_file_range => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),
