@@ -10,27 +10,36 @@ use std::collections::BTreeMap;
 pub(crate) struct Summary {
     form: StatsArgument,
     migrations: Vec<Event>,
+    refusals: Vec<Event>,
 }
 
 impl Summary {
     /// Collects the migrations of a container that was created after `since`.
     pub(crate) fn collect(form: StatsArgument, container: Option<&str>, since: i64) -> Summary {
-        let mut migrations = events::past(since);
-        migrations.retain(|it| it.action == "migrate" && Some(it.container.as_str()) == container);
-        Summary { form, migrations }
+        let mut own = events::past(since);
+        own.retain(|it| Some(it.container.as_str()) == container);
+        let with_action = |action| own.iter().filter(|it| it.action == action).cloned().collect();
+        Summary {
+            form,
+            migrations: with_action("migrate"),
+            refusals: with_action("migrate_refused"),
+        }
     }
 
     /// Prints the summary on standard error.
     pub(crate) fn print(&self, statistics: &Statistics) {
         let text = match self.form {
-            StatsArgument::Json => json(statistics, &self.migrations).to_string(),
-            StatsArgument::Text => readable(statistics, &self.migrations),
+            StatsArgument::Json => json(statistics, self).to_string(),
+            StatsArgument::Text => readable(statistics, self),
         };
         eprintln!("{text}");
     }
 }
 
-fn json(statistics: &Statistics, migrations: &[Event]) -> serde_json::Value {
+fn json(
+    statistics: &Statistics,
+    Summary { migrations, refusals, .. }: &Summary,
+) -> serde_json::Value {
     let nodes: Vec<serde_json::Value> = statistics
         .nodes
         .iter()
@@ -48,10 +57,11 @@ fn json(statistics: &Statistics, migrations: &[Event]) -> serde_json::Value {
         "nodes": nodes,
         "stayed": stayed,
         "process_migrations": migrations.iter().map(migration_json).collect::<Vec<_>>(),
+        "refused_migrations": refusals.iter().map(migration_json).collect::<Vec<_>>(),
     })
 }
 
-fn readable(statistics: &Statistics, migrations: &[Event]) -> String {
+fn readable(statistics: &Statistics, Summary { migrations, refusals, .. }: &Summary) -> String {
     let mut lines = vec![format!("dvs: {:.3} s", seconds(statistics.wall_microseconds))];
     for node in &statistics.nodes {
         lines.push(match node.stayed {
@@ -72,6 +82,11 @@ fn readable(statistics: &Statistics, migrations: &[Event]) -> String {
     }
     for ([from, to, reason], count) in counts {
         lines.push(format!("dvs: {count} migrated from {from} to {to}: {reason}"));
+    }
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    refusals.iter().for_each(|event| *counts.entry(migration(event)[3]).or_default() += 1);
+    for (reason, count) in counts {
+        lines.push(format!("dvs: {count} could not be moved by the balancer: {reason}"));
     }
     lines.join("\n")
 }
@@ -117,12 +132,14 @@ mod tests {
             stayed: vec![("has children".into(), 3)],
             wall_microseconds: 1_500_000,
         };
-        let value = json(&statistics, &[]);
+        let summary =
+            Summary { form: StatsArgument::Text, migrations: Vec::new(), refusals: Vec::new() };
+        let value = json(&statistics, &summary);
         assert_eq!(value["placed"], 7);
         assert_eq!(value["wall_seconds"], 1.5);
         assert_eq!(value["nodes"][1]["placed"], 7);
         assert_eq!(value["stayed"]["has children"], 3);
-        let text = readable(&statistics, &[]);
+        let text = readable(&statistics, &summary);
         assert!(text.starts_with("dvs: 1.500 s\n") && text.contains("n2: 7 programs"), "{text}");
         assert!(text.contains("3 stayed where they were: has children"));
     }

@@ -23,6 +23,12 @@ impl Owner for WeakHome {
             home.report_migration(pid, (from, to), &cause.to_string());
         }
     }
+
+    fn refused(&self, Move { pid, from, to, .. }: Move, reason: &str) {
+        if let Some(home) = self.0.upgrade() {
+            home.report_move("migrate_refused", pid, (from, to), reason);
+        }
+    }
 }
 
 impl Home {

@@ -61,6 +61,11 @@ impl Home {
 
     /// Records a completed migration for `dvs events`, `dvs top` and `--stats`.
     pub(super) fn report_migration(&self, pid: u32, (from, to): (u16, u16), reason: &str) {
+        self.report_move("migrate", pid, (from, to), reason);
+    }
+
+    /// Records a move, or with `migrate_refused` one that the balancer could not make.
+    pub(super) fn report_move(&self, action: &str, pid: u32, (from, to): (u16, u16), reason: &str) {
         let attributes = [
             ("pid", pid.to_string()),
             ("from", self.name_of(from)),
@@ -68,7 +73,7 @@ impl Home {
             ("reason", reason.to_owned()),
         ];
         let attributes = attributes.map(|(name, value)| (name.to_owned(), value));
-        self.host.report_event(&self.name(), "migrate", attributes.into());
+        self.host.report_event(&self.name(), action, attributes.into());
     }
 
     fn member_named(&self, node: &str) -> Result<u16, Error> {

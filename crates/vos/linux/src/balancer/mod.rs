@@ -7,7 +7,7 @@ mod sample;
 
 use crate::Personality;
 use crate::messages::{Answer, Request};
-use crate::migration::MigrationRequest;
+use crate::migration::{MigrationRequest, Refusal};
 use dvs_pm::balance::{Balancer, Move, is_uneven};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
@@ -32,6 +32,8 @@ pub trait Owner: Send + Sync {
     fn memory_limit(&self) -> Option<u64>;
     /// Reports a completed move.
     fn moved(&self, step: Move);
+    /// Reports a move that was refused, with the reason.
+    fn refused(&self, _step: Move, _reason: &str) {}
 }
 
 /// The balancer's state in a personality.
@@ -125,8 +127,10 @@ impl Personality {
             let outcome = this.run_on(step.from, request).outcome;
             log::debug!("balancing: {step:?}: {outcome:?}");
             finish(&this, outcome == Some(Ok(())));
-            if outcome == Some(Ok(())) {
-                owner.moved(step);
+            match outcome {
+                Some(Ok(())) => owner.moved(step),
+                Some(Err(Refusal::Unsupported(reason))) => owner.refused(step, &reason),
+                _ => {}
             }
         };
         if std::thread::Builder::new().name("balancer-move".into()).spawn(work).is_err() {
