@@ -26,18 +26,25 @@ const CARRIED_FLAGS: i32 = libc::O_NONBLOCK;
 pub struct Exporter {
     engine: Arc<Engine>,
     named_sockets: bool,
+    shared_memory: bool,
     shared_pipes: Vec<i32>,
 }
 
 impl Exporter {
     pub(crate) fn new(engine: Arc<Engine>) -> Self {
-        Exporter { engine, named_sockets: false, shared_pipes: Vec::new() }
+        Exporter { engine, named_sockets: false, shared_memory: false, shared_pipes: Vec::new() }
     }
 
     /// Also accepts connected Unix sockets that have names. Their stand-ins show none.
     #[must_use]
     pub fn with_named_sockets(&self) -> Self {
         Exporter { named_sockets: true, ..self.clone() }
+    }
+
+    /// Also accepts files in `/dev/shm`, for a receiver that opens them by their inodes.
+    #[must_use]
+    pub fn with_shared_memory(&self) -> Self {
+        Exporter { shared_memory: true, ..self.clone() }
     }
 
     /// Makes proxy files of the pipes with these numbers, so that each read and write happens on the real pipe
@@ -77,8 +84,14 @@ impl Exporter {
         descriptors.sort_by_key(|descriptor| descriptor.number);
         let mut seen = Vec::with_capacity(descriptors.len());
         for descriptor in descriptors {
-            let examined = examine(&descriptor.fd, &descriptor.path)
+            let mut examined = examine(&descriptor.fd, &descriptor.path)
                 .map_err(|error| failed(descriptor.number, error))?;
+            if self.shared_memory
+                && examined.tree_inode.is_some()
+                && examined.class == Class::Unsupported(Kind::MemoryFile)
+            {
+                examined.class = Class::File;
+            }
             seen.push(Seen { descriptor, examined, duplicate_of: None });
         }
         find_duplicates(&mut seen);

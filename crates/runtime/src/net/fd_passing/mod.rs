@@ -17,6 +17,9 @@ use dvs_carry::{
     LocalDescriptor, ProgramKey, Refusal, inode_number, needs_no_path,
 };
 use dvs_container::Launcher;
+use dvs_fs::messages::InodeId;
+use dvs_fs_client::Client;
+use dvs_fs_client::fifo::MEMORY_PREFIX;
 use dvs_net::Member;
 use dvs_net::lending::{Lending, Passed, PassedUdp, Unused};
 use dvs_net::streams::Streams;
@@ -96,6 +99,7 @@ pub(crate) struct Passing {
     parts: OnceLock<(Weak<Carrier>, Weak<Streams>)>,
     /// With them, where the container has a network over its nodes.
     lending: OnceLock<Arc<Lending>>,
+    files: OnceLock<Weak<Client>>,
     /// And the launcher's pid.
     ancestor: OnceLock<u32>,
     received: Received,
@@ -110,12 +114,17 @@ impl Passing {
         ids: (IdMap, IdMap),
     ) -> Passing {
         let next = AtomicU64::new(MESSAGE | dvs_store::folders::fresh_number(11) >> 1);
-        let (parts, lending, ancestor, received) = Default::default();
-        Passing { node, launcher, member, ids, parts, lending, ancestor, received, next }
+        let (parts, lending, files, ancestor, received) = Default::default();
+        Passing { node, launcher, member, ids, parts, lending, files, ancestor, received, next }
     }
 
     /// From now on there is something to pass them with; `launcher` is its pid.
-    pub(crate) fn begin(&self, carrier: &Arc<Carrier>, streams: &Arc<Streams>, launcher: u32) {
+    pub(crate) fn begin(
+        &self,
+        (carrier, files): (&Arc<Carrier>, &Arc<Client>),
+        streams: &Arc<Streams>,
+        launcher: u32,
+    ) {
         if let Some(member) = self.member.as_ref().and_then(Weak::upgrade) {
             let ground = Box::new(StandIns {
                 launcher: self.launcher.clone(),
@@ -124,6 +133,7 @@ impl Passing {
             });
             let _ = self.lending.set(Lending::new(&member, streams, ground));
         }
+        let _ = self.files.set(Arc::downgrade(files));
         let _ = self.ancestor.set(launcher);
         let _ = self.parts.set((Arc::downgrade(carrier), Arc::downgrade(streams)));
     }
@@ -170,7 +180,7 @@ impl Passing {
                 }
             }
         }
-        let carried = carrier.exporter().export(to, program, inherited);
+        let carried = carrier.exporter().with_shared_memory().export(to, program, inherited);
         let carried = carried.map_err(|refusal| why(&refusal))?;
         // The other node says when it has them; nothing here waits for that.
         carrier.exporter().drain(program, |_| ());
@@ -277,6 +287,12 @@ impl Passing {
             libc::EPROTO
         })?;
         let program = ProgramKey { home: from, number: packed.number };
+        // While the origin keeps them open for the carrier.
+        let memory = packed
+            .carried
+            .iter()
+            .filter_map(|it| Some((it.number, self.open_shared_memory(&it.what)?)));
+        let mut memory = Vec::from_iter(memory);
         let importer = carrier.importer();
         let locals = importer.import(from, program, packed.carried).map_err(|error| {
             log::debug!("passed descriptors: {error}");
@@ -285,7 +301,10 @@ impl Passing {
         let mut made = Places::default();
         let all = locals
             .into_iter()
-            .try_for_each(|local| self.open(local, &packed.objects, &mut made))
+            .try_for_each(|local| {
+                self.open(local, &packed.objects, &mut made)?;
+                made.replace_last(&mut memory)
+            })
             .and_then(|()| {
                 let mut sockets = packed.sockets.into_iter();
                 sockets.try_for_each(|it| self.take(&streams, from, it, &mut made))
@@ -302,6 +321,25 @@ impl Passing {
                 Err(errno)
             }
         }
+    }
+
+    /// Opens a file of `/dev/shm` by its inode. Unlike a proxy, it shares its pages and futexes with every other user
+    /// on this node. `None` for anything else.
+    fn open_shared_memory(&self, what: &Carried) -> Option<Result<OwnedFd, i32>> {
+        let Carried::Description { inode: Some(number), path, flags, position, .. } = what else {
+            return None;
+        };
+        let name = path.strip_prefix(b"/")?;
+        (name.starts_with(b"dev/shm/") || name.starts_with(MEMORY_PREFIX.as_bytes())).then(|| {
+            let files = self.files.get().and_then(Weak::upgrade).ok_or(libc::ESHUTDOWN)?;
+            let (file, flags) = (InodeId { number: *number, generation: 0 }, flags.cast_signed());
+            let fd = files.open_shared_memory(file, |path| {
+                self.launcher.open(path, flags & libc::O_ACCMODE)
+            })?;
+            let adjusted = set_status_flags(fd.as_fd(), flags)
+                .and_then(|()| pipe::seek(&fd, *position, libc::SEEK_SET));
+            adjusted.map(|_| fd).map_err(|error| error.errno)
+        })
     }
 
     /// The file systems of the container's tree on this node: `/usr` can have one of its own.
@@ -403,6 +441,16 @@ impl Places {
         let found = self.0.iter().find(|(number, _)| *number == place);
         let (_, fd) = found.ok_or(libc::EPROTO)?;
         fd.try_clone().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))
+    }
+
+    /// Exchanges what was made last for the entry of `better` with the same place, if there is one.
+    fn replace_last(&mut self, better: &mut Vec<(i32, Result<OwnedFd, i32>)>) -> Result<(), i32> {
+        if let Some((place, fd)) = self.0.last_mut()
+            && let Some(at) = better.iter().position(|it| it.0 == *place)
+        {
+            *fd = better.swap_remove(at).1?;
+        }
+        Ok(())
     }
 
     fn in_order(self) -> Result<Vec<OwnedFd>, i32> {
