@@ -39,7 +39,10 @@ pub enum Record {
     },
 }
 
-/// A file by name.
+/// The path of a deleted file that is reopened by its inode number. That of one in `/dev/shm` is empty.
+pub(crate) const DELETED: &[u8] = b"(deleted)";
+
+/// A file by name. With `O_TMPFILE`, the name is that of its directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedFile {
     pub(crate) path: ByteBuf,
@@ -98,13 +101,15 @@ pub(crate) enum Backing {
 }
 
 /// All state of a process tree except its private pages.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     /// Parents first.
     pub(crate) processes: Vec<Process>,
     pub(crate) files: Vec<OpenFile>,
     pub(crate) objects: Vec<MemoryObject>,
     pub(crate) channels: Vec<Channel>,
+    #[serde(skip)]
+    pub(crate) supplements: Vec<crate::supplement::Supplement>,
 }
 
 impl Image {
@@ -370,6 +375,7 @@ mod tests {
                 seals: 1,
             }],
             channels: vec![Channel::Pipe { capacity: 4096, content: b"x".to_vec().into() }],
+            supplements: Vec::new(),
         }
     }
 

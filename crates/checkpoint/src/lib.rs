@@ -24,11 +24,15 @@ mod error;
 pub mod file;
 pub mod image;
 mod layout;
+mod partial;
 mod proc;
 mod ranges;
+mod registers;
 mod restore;
 mod storage;
+mod supplement;
 mod tracee;
+mod vdso;
 
 pub use dump::{Dumper, External, Frozen, Sink};
 pub use error::{Error, Result};
@@ -65,6 +69,15 @@ pub trait Sandbox: Sync {
     /// # Errors
     /// The file no longer exists.
     fn open_unnamed(&self, inode: u64, flags: i32) -> Result<std::os::fd::OwnedFd>;
+    /// Opens a file that was classified as [`Origin::Deleted`].
+    ///
+    /// # Errors
+    /// The file no longer exists.
+    fn open_deleted(&self, inode: u64, flags: i32) -> Result<std::os::fd::OwnedFd> {
+        self.open_unnamed(inode, flags)
+    }
+    /// While `inode` is set, the process's `O_TMPFILE` opens that file instead of a new one. Only so can it be linked.
+    fn reuse_tmpfile(&self, _process: u32, _inode: Option<u64>) {}
     /// Whether a listening socket stands in for one of another node.
     fn is_remote_listener(&self, socket: &std::os::fd::OwnedFd) -> bool;
     /// The path of a directory of the shared file system.
@@ -93,4 +106,6 @@ pub enum Origin {
     Local,
     /// The file cannot move. The text completes "it has ...".
     Unsupported(&'static str),
+    /// Any other file of that file system that has lost its name. A stored dump holds its content.
+    Deleted,
 }

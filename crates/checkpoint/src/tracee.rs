@@ -1,6 +1,6 @@
 //! A stopped process that executes system calls on the tracer's behalf.
 //!
-//! Calls run between two syscall stops. Single-stepping would raise `SIGTRAP`, which resets the
+//! Calls run between two syscall stops. Single-stepping them would raise `SIGTRAP`, which resets the
 //! program's handler for that signal.
 
 use crate::error::{Error, Result, busy, failed, shown, unsupported};
@@ -30,7 +30,7 @@ const MAX_THREADS: usize = 1024;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const SYSCALL_INSTRUCTION: [u8; 2] = [0x0f, 0x05];
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
-const RESTART_UNLESS_HANDLED: i64 = -514;
+pub(crate) const RESTART_UNLESS_HANDLED: i64 = -514;
 /// `ERESTART_RESTARTBLOCK`: the kernel resumes the call from state that cannot be read.
 pub(crate) const RESTART_FROM_BLOCK: i64 = -516;
 const OPTIONS: u64 = ptrace::OPTION_SYSCALL_GOOD
@@ -89,6 +89,8 @@ pub struct Tracee {
     pub(crate) handle: OwnedFd,
     /// The main thread first.
     pub(crate) threads: Vec<Thread>,
+    /// Where the vDSO was at the stop or the last exec.
+    pub(crate) vdso: Range<u64>,
     memory: File,
     cookie: u64,
     /// Address of a `syscall` instruction.
@@ -149,6 +151,7 @@ impl Tracee {
             ptrace::set_signal_mask(tracee.threads[index].id, u64::MAX)?;
         }
         tracee.map_scratch()?;
+        crate::partial::complete_transfers(&mut tracee)?;
         Ok(tracee)
     }
 
@@ -157,6 +160,7 @@ impl Tracee {
             pid,
             handle: process::pidfd_open(pid)?,
             threads: Vec::new(),
+            vdso: 0..0,
             memory: open_memory(pid)?,
             cookie,
             instruction: 0,
@@ -209,8 +213,44 @@ impl Tracee {
         Ok(())
     }
 
+    /// Single-steps each thread until it has left the vDSO and its stubs, which a restore replaces.
+    pub(crate) fn leave_vdso(&mut self) -> Result<()> {
+        const MAX_STEPS: usize = 4096;
+        let bit = |signal: i32| 1_u64 << (signal - 1);
+        let is_inside = |rip| self.vdso.contains(&rip) || dvs_sys::clock_stubs::AREA.contains(&rip);
+        for thread in self.threads.iter_mut().filter(|it| is_inside(it.registers.rip)) {
+            // The kernel resets the action of a blocked or ignored signal that an instruction raises.
+            let status = task::TaskStatus::read(thread.id)?;
+            let restarts = thread.registers.orig_rax as i64 >= 0
+                && (RESTART_FROM_BLOCK..=-512).contains(&(thread.registers.rax as i64));
+            if restarts || status.ignored & bit(libc::SIGTRAP) != 0 {
+                return busy("a thread is inside the vDSO");
+            }
+            ptrace::set_registers(thread.id, &thread.registers)?;
+            ptrace::set_signal_mask(thread.id, !bit(libc::SIGTRAP))?;
+            for _ in 0..MAX_STEPS {
+                ptrace::step(thread.id)?;
+                let event = next_event(thread.id, None)?;
+                thread.registers = ptrace::registers(thread.id)?;
+                if event == WaitState::Stopped(libc::SIGSTOP, 0) {
+                    self.stop_deferred.set(true);
+                } else if event != WaitState::Stopped(libc::SIGTRAP, 0)
+                    || !is_inside(thread.registers.rip)
+                {
+                    break;
+                }
+            }
+            ptrace::set_signal_mask(thread.id, u64::MAX)?;
+            if is_inside(thread.registers.rip) {
+                return busy("a thread is inside the vDSO");
+            }
+        }
+        Ok(())
+    }
+
     fn map_scratch(&mut self) -> Result<()> {
         let (address, code) = vdso_code(self.pid)?;
+        self.vdso = address..address + code.len() as u64;
         let at = code.windows(2).position(|bytes| bytes == SYSCALL_INSTRUCTION);
         self.instruction =
             address + at.ok_or_else(|| failed("the vDSO makes no system call"))? as u64;

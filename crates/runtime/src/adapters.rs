@@ -424,6 +424,10 @@ impl Hooks for TreeHooks {
         }
     }
 
+    fn interrupting(&self, thread: u32) {
+        dvs_linux::restart_after_signal(thread);
+    }
+
     fn shared_memory_seen(&self, pid: u32, name: &[u8], is_new: bool) {
         if let Some(personality) = self.personality() {
             personality.shares_memory(pid, name, is_new);

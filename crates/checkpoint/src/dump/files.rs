@@ -10,8 +10,9 @@ use crate::image::{
     NamedFile, OpenFile, SharedMapping,
 };
 use crate::proc::{self, Device};
+use crate::supplement::{ObjectAttributes, Supplement};
 use crate::tracee::{DATA, DATA_LENGTH, Tracee, syscall};
-use dvs_sys::{descriptor, pipe};
+use dvs_sys::{descriptor, pipe, socket_options};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::os::fd::AsFd;
@@ -122,13 +123,20 @@ fn timerfd(tracee: &Tracee, number: i32) -> Result<FileKind> {
 
 impl<'a> Dump<'a> {
     fn file(&mut self, open: &'a Open) -> Result<()> {
-        let tracee = &self.frozen.tracees[open.holders[0].0];
+        let (tracee, file) = (&self.frozen.tracees[open.holders[0].0], self.image.files.len());
         let kind = match open.class {
             Class::Named { verify } => FileKind::Named(named(open, verify)),
             Class::Object => FileKind::Object(self.object(tracee, open)?),
             Class::Pipe => self.pipe(open)?,
             Class::Unix(Some(state)) => match state.peer {
-                None => FileKind::Unix(sockets::unconnected(tracee, open, state)?),
+                None => {
+                    let credentials = &self.image.processes[open.holders[0].0].credentials;
+                    let (socket, owner) = sockets::unconnected(tracee, open, state, credentials)?;
+                    self.image
+                        .supplements
+                        .extend(owner.map(|it| Supplement::SocketOwner(file, it)));
+                    FileKind::Unix(socket)
+                }
                 Some(peer) => self.socket_pair(open, peer.into())?,
             },
             Class::Anonymous(kind) => self.anonymous(tracee, open, kind)?,
@@ -145,7 +153,10 @@ impl<'a> Dump<'a> {
                 syscall!(tracee, SYS_fcntl, open.number(), F_GETSIG)?,
             ));
         }
-        let file = self.image.files.len();
+        if open.path.starts_with(b"socket:") && !open.is_shared {
+            let options = Some(socket_options::changed(&open.fd)).filter(|it| !it.is_empty());
+            self.image.supplements.extend(options.map(|it| Supplement::SocketOptions(file, it)));
+        }
         self.image.files.push(OpenFile { kind, flags: open.flags, position: open.position, owner });
         for &(process, number, close_on_exec) in &open.holders {
             self.image.processes[process].descriptors.push(Descriptor {
@@ -233,7 +244,12 @@ impl<'a> Dump<'a> {
 
     fn watch(&self, inotify: &Open, line: &str) -> Result<(u64, NamedFile, u64)> {
         let inode = proc::number(line, "ino:", 16)?;
-        let is_it = |it: &&Open| it.inode == inode && it.class == Class::Named { verify: true };
+        let is_it = |it: &&Open| {
+            it.inode == inode
+                && it.class == Class::Named { verify: true }
+                && it.path.starts_with(b"/")
+                && it.tmpfile_directory().is_none()
+        };
         let open = self.frozen.opens.iter().find(is_it).map(|open| open.path.clone());
         let Some(path) = open.or_else(|| self.sandbox.directory_path(inode)) else {
             return inotify
@@ -253,7 +269,19 @@ impl<'a> Dump<'a> {
             return Ok(*index);
         }
         syscall!(tracee, SYS_fstat, open.number(), DATA)?;
-        let [.., size] = tracee.words::<7>(DATA)?;
+        let [_, _, links, mode_and_user, group, _, size, _, _, times @ ..] =
+            tracee.words::<13>(DATA)?;
+        if links != 0 && !open.path.starts_with(b"/memfd:") {
+            return open
+                .refuse("a file that has lost the name by which it was opened, but has another");
+        }
+        let attributes = ObjectAttributes {
+            mode: mode_and_user as u32 & 0o7777,
+            owner: [(mode_and_user >> 32) as u32, group as u32],
+            times,
+            directory: open.tmpfile_directory().map(Into::into),
+        };
+        self.image.supplements.push(Supplement::Object(self.image.objects.len(), attributes));
         if size > MAX_OBJECT_BYTES - self.object_bytes() {
             return too_large();
         }

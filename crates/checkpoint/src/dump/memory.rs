@@ -3,11 +3,12 @@
 use super::{Dumper, Member, Sink};
 use crate::Origin;
 use crate::error::{Result, busy, failed, shown, unsupported};
-use crate::image::{Backing, Identity, Mapping, NamedFile, Record, Space, Vdso};
+use crate::image::{Backing, DELETED, Identity, Mapping, NamedFile, Record, Space, Vdso};
 use crate::layout::{self, ADVICE};
 use crate::proc::{self, Area};
 use crate::ranges::Ranges;
 use crate::tracee::{self, SCRATCH};
+use crate::vdso::RESERVED_END;
 use dvs_sys::pagemap::{PageMap, WriteTracker};
 use dvs_sys::task;
 use std::ops::Range;
@@ -96,8 +97,8 @@ impl AddressSpace {
 fn backing(dumper: &Dumper<'_>, area: &Area) -> Result<Option<Backing>> {
     let path = &area.path[..];
     let refuse = |what: &str| unsupported(format!("it maps {what} ({})", shown(path)));
-    if area.range.start < SCRATCH.end {
-        return unsupported(format!("it uses addresses below {:#x}", SCRATCH.end));
+    if area.range.start < RESERVED_END && area.range != dvs_sys::clock_stubs::AREA {
+        return unsupported(format!("it uses addresses below {RESERVED_END:#x}"));
     }
     if ["io", "pf", "ht", "ss", "um"].iter().any(|flag| area.has_flag(flag)) {
         return refuse("device memory, huge pages, a shadow stack or userfaultfd memory");
@@ -118,7 +119,8 @@ fn backing(dumper: &Dumper<'_>, area: &Area) -> Result<Option<Backing>> {
     let copied = || if area.shared { Ok(None) } else { refuse("a deleted file privately") };
     match dumper.sandbox.origin(path, dumper.mounts.by_device(area.device), area.inode) {
         Origin::Unnamed if dumper.sandbox.keeps_inodes() => Ok(Some(file(b""))),
-        Origin::Unnamed => copied(),
+        Origin::Deleted if dumper.sandbox.keeps_inodes() => Ok(Some(file(DELETED))),
+        Origin::Unnamed | Origin::Deleted => copied(),
         _ if is_deleted => copied(),
         Origin::Shared => Ok(Some(file(path))),
         Origin::Local => refuse("a file that only this node can open"),

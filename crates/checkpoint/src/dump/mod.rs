@@ -1,5 +1,6 @@
 //! The source side: checks, pre-copy rounds and the frozen process tree.
 
+mod directories;
 mod files;
 mod memory;
 mod process;
@@ -9,8 +10,9 @@ mod survey;
 use crate::error::{Error, Result, busy, unsupported};
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::proc::{self, Mounts};
+use crate::supplement::Supplement;
 use crate::tracee::{Tracee, syscall};
-use crate::{Sandbox, restore};
+use crate::{Sandbox, restore, vdso};
 use dvs_sys::pagemap::{self, WriteTracker};
 use dvs_sys::ptrace::{self, Shared};
 use dvs_sys::task::{self, TaskStatus};
@@ -162,7 +164,9 @@ impl<'a> Dumper<'a> {
             disarmed: Vec::new(),
         };
         frozen.members = self.members(Some(&mut frozen.tracees))?;
+        frozen.tracees.iter_mut().try_for_each(Tracee::leave_vdso)?;
         frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
+        directories::settle(&frozen.tracees, &mut frozen.opens)?;
         sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
         frozen.spaces = self.spaces(&frozen.members)?;
         files::check_objects(&frozen.opens, &frozen.spaces, &outsiders)?;
@@ -362,14 +366,14 @@ impl Frozen {
     /// # Errors
     /// The tree has state that cannot move, or the sink failed.
     pub fn dump(&mut self, dumper: &mut Dumper<'_>, sink: &dyn Sink) -> Result<Image> {
-        let mut image = Image {
-            processes: Vec::new(),
-            files: Vec::new(),
-            objects: Vec::new(),
-            channels: Vec::new(),
-        };
+        let layout = Supplement::RegisterLayout(dvs_sys::xsave::components().to_vec());
+        let mut image = Image { supplements: vec![layout], ..Image::default() };
         for index in 0..self.members.len() {
-            image.processes.push(process::dump(self, dumper.sandbox, index)?);
+            let process = process::dump(self, dumper.sandbox, index)?;
+            let identity = &self.spaces[index].space.identity;
+            let clocks = vdso::dump(&self.tracees[index], &identity.vdso, &process)?;
+            image.supplements.push(Supplement::Clocks(index, clocks));
+            image.processes.push(process);
         }
         files::dump(self, dumper.sandbox, &mut image)?;
         dumper.send_layout(&self.spaces, sink)?;

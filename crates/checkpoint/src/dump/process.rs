@@ -9,11 +9,19 @@ use dvs_sys::ptrace;
 use dvs_sys::task::{self, TaskStatus};
 
 const MEMBARRIER_GET_REGISTRATIONS: u64 = 1 << 9;
+const ARCH_GET_XCOMP_PERM: u64 = 0x1022;
+const TILE_DATA: u64 = 1 << 18;
 
 /// Dumps everything except memory and files. Stops the timers, so that none fires on both sides.
 pub(super) fn dump(frozen: &mut Frozen, sandbox: &dyn Sandbox, index: usize) -> Result<Process> {
     let (tracee, member) = (&frozen.tracees[index], &frozen.members[index]);
     let (process, status) = (tracee.pid, &member.status);
+    // The permission to use AMX belongs to the process. A kernel without it fails the call.
+    if syscall!(tracee, SYS_arch_prctl, ARCH_GET_XCOMP_PERM, DATA).is_ok()
+        && tracee.words::<1>(DATA)?[0] & TILE_DATA != 0
+    {
+        return unsupported("it has asked for the AMX registers");
+    }
     let mut timers = Vec::new();
     for kind in (0..3).map(TimerKind::Interval).chain(posix_timers(process)?) {
         let timer = Timer { kind, setting: disarm(tracee, kind)? };

@@ -2,7 +2,7 @@
 
 use super::survey::{Class, Open};
 use crate::error::{Result, busy, failed, shown};
-use crate::image::{Channel, SocketEnd, SocketOptions, UnixSocket};
+use crate::image::{Channel, Credentials, SocketEnd, SocketOptions, UnixSocket};
 use crate::proc;
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::inet::{self, SocketInfo};
@@ -47,18 +47,19 @@ fn options(open: &Open) -> Result<SocketOptions> {
     Ok(SocketOptions { values: listener::options(&open.fd), buffers: socket::buffers(&open.fd)? })
 }
 
-/// Describes a socket without a peer.
+/// Describes a socket without a peer. Also returns the user and group of its file.
 pub(super) fn unconnected(
     tracee: &Tracee,
     open: &Open,
     state: diag::UnixSocket,
-) -> Result<UnixSocket> {
+    credentials: &Credentials,
+) -> Result<(UnixSocket, Option<[u32; 2]>)> {
     let name = inet::unix_own(&open.fd)?;
-    let mut mode = 0;
+    let (mut mode, mut owner) = (0, None);
     if let Some(inode) = state.file {
         // The destination removes the socket file and binds the name again.
         let found = syscall!(tracee, SYS_lstat, tracee.put_string(&name)?, DATA);
-        let [_, number, _, mode_and_user] = tracee.words(DATA)?;
+        let [_, number, links, mode_and_user, group] = tracee.words(DATA)?;
         let folder =
             name.iter().rposition(|byte| *byte == b'/').map_or(&b"."[..], |at| &name[..=at]);
         let may_replace = syscall!(
@@ -69,22 +70,32 @@ pub(super) fn unconnected(
             libc::W_OK,
             libc::AT_EACCESS
         );
-        if found.is_err() || number as u32 != inode || may_replace.is_err() {
+        let [user, group] = [(mode_and_user >> 32) as u32, group as u32];
+        let is_own = user == credentials.uids[3]
+            && (group == credentials.gids[3] || credentials.groups.contains(&group));
+        let may_own = is_own || credentials.capabilities[2] >> dvs_sys::capability::CHOWN & 1 == 1;
+        if found.is_err()
+            || number as u32 != inode
+            || links != 1
+            || may_replace.is_err()
+            || !may_own
+        {
             return open.refuse(&format!(
                 "a Unix socket that the process cannot bind to {} again",
                 shown(&name)
             ));
         }
-        mode = mode_and_user & 0o7777;
+        (mode, owner) = (mode_and_user & 0o7777, Some([user, group]));
     }
     let backlog = listener::listens(&open.fd).then_some(state.queue[1]);
-    Ok(UnixSocket {
+    let socket = UnixSocket {
         kind: SocketInfo::of(&open.fd)?.kind,
         options: options(open)?,
         name: name.into(),
         mode,
         backlog,
-    })
+    };
+    Ok((socket, owner))
 }
 
 /// Describes a connected socket and its peer, which is `None` if it is closed.

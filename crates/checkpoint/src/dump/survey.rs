@@ -2,13 +2,13 @@
 
 use super::{Dumper, External, Member};
 use crate::error::{Error, Result, busy, failed, shown, unsupported};
-use crate::image::MAX_DESCRIPTORS;
+use crate::image::{DELETED, MAX_DESCRIPTORS};
 use crate::proc::{self, Device};
 use crate::{Origin, Sandbox};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::netlink::diag::UnixSocket;
 use dvs_sys::ptrace::{self, Shared};
-use dvs_sys::{listener, pipe, process, stat, task};
+use dvs_sys::{listener, pipe, process, socket_options, stat, task};
 use std::collections::{HashMap, HashSet};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -99,7 +99,7 @@ pub(super) struct Open {
     /// What is queued in it cannot be copied.
     pub(super) must_be_empty: bool,
     /// See [`External::is_shared`].
-    is_shared: bool,
+    pub(super) is_shared: bool,
 }
 
 impl Open {
@@ -120,6 +120,16 @@ impl Open {
                 is_shared: self.is_shared,
             })
         })
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        pipe::read(&self.fd, &mut []).is_err_and(|error| error.errno == libc::EISDIR)
+    }
+
+    /// The directory of a file that was created with `O_TMPFILE`.
+    pub(super) fn tmpfile_directory(&self) -> Option<Vec<u8>> {
+        let last = self.path.iter().rposition(|byte| *byte == b'/')?;
+        (self.flags & libc::O_TMPFILE == libc::O_TMPFILE).then(|| self.path[..=last].to_vec())
     }
 
     pub(super) fn refuse<T>(&self, what: &str) -> Result<T> {
@@ -253,11 +263,28 @@ fn classify(
         return Ok(Class::Object);
     }
     let is_deleted = open.path.ends_with(b" (deleted)");
+    if is_deleted && open.flags & libc::O_PATH != 0 {
+        return open.refuse("a deleted file that was opened with O_PATH");
+    }
+    if is_deleted
+        && file_system == "fuse"
+        && pipe::capacity(&open.fd).is_err()
+        && open.is_directory()
+    {
+        return open.refuse("a deleted directory");
+    }
+    let is_mapped = || {
+        proc::read(process, "maps")
+            .is_ok_and(|maps| proc::parse_areas(&maps).iter().any(|it| it.inode == open.inode))
+    };
     match dumper.sandbox.origin(&open.path, file_system, open.inode) {
         Origin::Unsupported(what) => open.refuse(what),
         Origin::Unnamed if !dumper.sandbox.keeps_inodes() => open.refuse("a file in /dev/shm"),
         // Reopening gives it an offset of its own, which only a file that is mapped does not need.
-        Origin::Unnamed if open.position != 0 && outsiders.sharer(process, open).is_some() => {
+        Origin::Unnamed
+            if outsiders.sharer(process, open).is_some()
+                && (open.position != 0 || !is_mapped()) =>
+        {
             open.refuse("a file in /dev/shm whose offset another process shares")
         }
         Origin::Unnamed => {
@@ -276,13 +303,21 @@ fn classify(
                 Class::External
             })
         }
-        Origin::Shared if pipe::capacity(&open.fd).is_ok() => Ok(Class::External),
-        Origin::Shared if outsiders.sharer(process, open).is_some() => Ok(Class::External),
-        Origin::Shared if is_deleted && outsiders.have_open(&open.path, open.inode) => {
+        Origin::Shared | Origin::Deleted if pipe::capacity(&open.fd).is_ok() => {
+            // A FIFO can get further readers and writers at any time.
+            open.is_shared = open.flags & libc::O_ACCMODE == libc::O_RDONLY;
             Ok(Class::External)
         }
-        Origin::Shared if is_deleted => Ok(Class::Object),
-        Origin::Shared => Ok(Class::Named { verify: true }),
+        Origin::Shared | Origin::Deleted if outsiders.sharer(process, open).is_some() => {
+            Ok(Class::External)
+        }
+        Origin::Deleted if dumper.sandbox.keeps_inodes() => {
+            open.path = open.tmpfile_directory().unwrap_or(DELETED.into());
+            Ok(Class::Named { verify: true })
+        }
+        Origin::Shared if !is_deleted => Ok(Class::Named { verify: true }),
+        _ if outsiders.have_open(&open.path, open.inode) => Ok(Class::External),
+        Origin::Shared | Origin::Deleted => Ok(Class::Object),
     }
 }
 
@@ -305,6 +340,9 @@ fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders
         // The caller duplicates sockets briefly to answer trapped calls.
         [(only, _)] if *only == std::process::id() => return busy(shared),
         _ => return unsupported(format!("{shared}; move their common ancestor with --tree")),
+    }
+    if let Some(option) = socket_options::unmovable(&open.fd) {
+        return open.refuse(&format!("a socket with {option}"));
     }
     open.must_be_empty = info.kind != libc::SOCK_STREAM || listener::listens(&open.fd);
     match (info.family, info.protocol) {

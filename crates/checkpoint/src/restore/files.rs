@@ -1,18 +1,16 @@
 //! Open files, locks and memory objects of a restored process tree.
 
+use super::objects::Object;
 use super::{Supplied, malformed, open};
 use crate::Sandbox;
-use crate::error::{Result, busy, failed, shown};
+use crate::error::{Result, busy, shown};
 use crate::image::{
-    Channel, FileKind, Image, LockKind, MemoryObject, NamedFile, OpenFile, Process, SocketOptions,
-    UnixSocket,
+    Channel, FileKind, Image, LockKind, NamedFile, OpenFile, Process, SocketOptions, UnixSocket,
 };
 use crate::tracee::{DATA, Tracee, syscall};
-use dvs_sys::{descriptor, inet, listener, pipe, socket};
-use std::fs::File;
+use dvs_sys::{descriptor, inet, listener, pipe, socket, socket_options};
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 const F_SETSIG: i32 = 10;
@@ -41,7 +39,8 @@ pub(super) fn restore(
         objects: image
             .objects
             .iter()
-            .map(|object| create_object(root, object))
+            .enumerate()
+            .map(|(index, object)| Object::create(root, object, image.object_attributes(index)))
             .collect::<Result<_>>()?,
         channels: image
             .channels
@@ -66,8 +65,8 @@ pub(super) fn restore(
     }
     for (tracee, process) in tracees.iter_mut().zip(&image.processes) {
         for mapping in &process.shared_memory {
-            let number =
-                tracee.give(shared.objects.get(mapping.object).ok_or_else(malformed)?.as_fd())?;
+            let number = tracee
+                .give(shared.objects.get(mapping.object).ok_or_else(malformed)?.fd.as_fd())?;
             let (range, flags) = (&mapping.range, libc::MAP_SHARED | libc::MAP_FIXED_NOREPLACE);
             syscall!(
                 tracee,
@@ -86,10 +85,8 @@ pub(super) fn restore(
         syscall!(tracee, SYS_fchdir, directory)?;
         syscall!(tracee, SYS_close, directory)?;
     }
-    for (fd, object) in
-        shared.objects.iter().zip(&image.objects).filter(|(_, object)| object.seals != 0)
-    {
-        descriptor::add_seals(fd.as_fd(), object.seals)?;
+    for (index, (made, object)) in shared.objects.iter().zip(&image.objects).enumerate() {
+        made.finish(tracees[0], object.seals, image.object_attributes(index))?;
     }
     drop(shared);
     let mut done = vec![false; image.files.len()];
@@ -97,6 +94,9 @@ pub(super) fn restore(
         for descriptor in &process.descriptors {
             if !std::mem::replace(done.get_mut(descriptor.file).ok_or_else(malformed)?, true) {
                 connect(sandbox, tracee, descriptor.number, &image.files[descriptor.file])?;
+                if let Some(options) = image.socket_options(descriptor.file) {
+                    socket_options::apply(&tracee.duplicate(descriptor.number)?, options)?;
+                }
             }
         }
         tracee.close_channel()?;
@@ -112,7 +112,7 @@ pub(super) fn restore(
 /// What several open files can refer to.
 struct Shared<'a> {
     sandbox: &'a dyn Sandbox,
-    objects: Vec<OwnedFd>,
+    objects: Vec<Object>,
     channels: Vec<[OwnedFd; 2]>,
     supplied: Vec<Supplied>,
 }
@@ -126,12 +126,7 @@ impl Shared<'_> {
             }
             FileKind::External(index) => return self.external(tracee, *index, file),
             FileKind::Object(index) => {
-                let fd = pipe::reopen(
-                    self.objects.get(*index).ok_or_else(malformed)?,
-                    file.flags & libc::O_ACCMODE,
-                )?;
-                pipe::seek(&fd, file.position, libc::SEEK_SET)?;
-                tracee.give(fd.as_fd())?
+                self.objects.get_mut(*index).ok_or_else(malformed)?.open(tracee, file)?
             }
             FileKind::Channel(index, end) => tracee.give(
                 self.channels
@@ -218,22 +213,6 @@ fn open_at(
 fn set_options(fd: &OwnedFd, options: &SocketOptions) -> Result<()> {
     listener::set_options(fd, &options.values)?;
     Ok(socket::set_buffers(fd, options.buffers)?)
-}
-
-fn create_object(root: &Tracee, object: &MemoryObject) -> Result<OwnedFd> {
-    let number =
-        syscall!(root, SYS_memfd_create, root.put_string(&object.name)?, libc::MFD_ALLOW_SEALING)?;
-    let file = File::from(root.take(number)?);
-    // Pages of zeros stay holes.
-    let mut pages = object
-        .content
-        .chunks(4096)
-        .zip((0..).step_by(4096))
-        .filter(|(page, _)| **page != [0; 4096]);
-    file.set_len(object.content.len() as u64)
-        .and_then(|()| pages.try_for_each(|(page, at)| file.write_all_at(page, at)))
-        .map_err(|error| failed(format!("cannot fill shared memory: {error}")))?;
-    Ok(file.into())
 }
 
 fn create_channel(root: &Tracee, channel: &Channel, owner: &Process) -> Result<[OwnedFd; 2]> {
@@ -341,7 +320,8 @@ pub(super) fn bind_names(tracee: &Tracee, process: &Process, image: &Image) {
     for descriptor in &process.descriptors {
         if let Some(OpenFile { kind: FileKind::Unix(unix), .. }) = image.files.get(descriptor.file)
             && !unix.name.is_empty()
-            && let Err(error) = bind_name(tracee, descriptor.number, unix)
+            && let Err(error) =
+                bind_name(tracee, descriptor.number, unix, image.socket_owner(descriptor.file))
         {
             log::error!(
                 "process {} has lost its socket name {}: {error}",
@@ -352,7 +332,12 @@ pub(super) fn bind_names(tracee: &Tracee, process: &Process, image: &Image) {
     }
 }
 
-fn bind_name(tracee: &Tracee, number: i32, unix: &UnixSocket) -> Result<()> {
+fn bind_name(
+    tracee: &Tracee,
+    number: i32,
+    unix: &UnixSocket,
+    owner: Option<[u32; 2]>,
+) -> Result<()> {
     if !inet::unix_own(&tracee.duplicate(number)?)?.is_empty() {
         return Ok(());
     }
@@ -370,11 +355,17 @@ fn bind_name(tracee: &Tracee, number: i32, unix: &UnixSocket) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(1));
     }
+    // Before it listens, so that nobody connects under other permissions.
+    let mut permitted = Ok(0);
+    if is_path {
+        let path = tracee.put_string(&unix.name)?;
+        permitted = syscall!(tracee, SYS_chmod, path, unix.mode);
+        if let Some([user, group]) = owner {
+            permitted = permitted.and(syscall!(tracee, SYS_lchown, path, user, group));
+        }
+    }
     if let Some(backlog) = unix.backlog {
         syscall!(tracee, SYS_listen, number, backlog, 0, 0, 0, 0)?;
     }
-    if is_path {
-        syscall!(tracee, SYS_chmod, tracee.put_string(&unix.name)?, unix.mode)?;
-    }
-    Ok(())
+    Ok(permitted.map(drop)?)
 }

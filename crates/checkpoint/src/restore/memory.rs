@@ -2,18 +2,17 @@
 
 use super::open;
 use crate::Sandbox;
-use crate::error::{Result, unsupported};
+use crate::error::Result;
 use crate::image::{Backing, Identity, Mapping, NamedFile};
 use crate::layout::{self, ADVICE, LOCKED};
 use crate::ranges::Ranges;
-use crate::tracee::{self, SCRATCH, Tracee, syscall};
+use crate::tracee::{SCRATCH, Tracee, syscall};
 use std::ops::Range;
 
-const ARCH_MAP_VDSO_64: u64 = 0x2003;
 const ADDRESS_SPACE_END: u64 = 0x7fff_ffff_f000;
 const MADV_DONTNEED_LOCKED: i32 = 24;
 
-/// Executes the process's program, which sets `/proc/PID/exe`, and unmaps all of it but the vDSO.
+/// Executes the process's program, which sets `/proc/PID/exe`, and unmaps all of it.
 pub(super) fn reset(tracee: &mut Tracee, identity: &Identity) -> Result<()> {
     if identity.leads_session {
         syscall!(tracee, SYS_setsid)?;
@@ -23,13 +22,6 @@ pub(super) fn reset(tracee: &mut Tracee, identity: &Identity) -> Result<()> {
     tracee.raise_descriptor_limit()?;
     tracee.open_channel(0)?;
     syscall!(tracee, SYS_munmap, SCRATCH.end, ADDRESS_SPACE_END - SCRATCH.end)?;
-    syscall!(tracee, SYS_arch_prctl, ARCH_MAP_VDSO_64, identity.vdso.start)?;
-    let (address, code) = tracee::vdso_code(tracee.pid)?;
-    if (address, crc32fast::hash(&code)) != (identity.vdso.code, identity.vdso.checksum) {
-        return unsupported(
-            "the destination's kernel has another vDSO; run the same kernel build on both hosts",
-        );
-    }
     Ok(())
 }
 

@@ -2,11 +2,12 @@
 
 mod files;
 mod memory;
+mod objects;
 mod process;
 
 use crate::Sandbox;
 use crate::error::{Error, Result, busy, failed, shown};
-use crate::image::{Identity, Image, NamedFile, PendingSignal, Record, Space};
+use crate::image::{DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
 use crate::proc;
 use crate::tracee::{self, DATA, Tracee, syscall};
 use dvs_sys::task::TaskStatus;
@@ -209,15 +210,18 @@ impl<'a> Restorer<'a> {
         };
         self.targets.sort_by_key(position);
         let image = &*self.image.insert(image);
-        for (Target { tracee, .. }, process) in self.targets.iter_mut().zip(&image.processes) {
-            process::create_tasks(self.sandbox, tracee, process)?;
+        for (index, (target, process)) in self.targets.iter_mut().zip(&image.processes).enumerate()
+        {
+            process::create_tasks(self.sandbox, &mut target.tracee, process)?;
+            let old = &target.identity().ok_or_else(malformed)?.vdso;
+            crate::vdso::restore(&target.tracee, old, process, image.clocks(index))?;
         }
         let mut tracees: Vec<&mut Tracee> =
             self.targets.iter_mut().map(|it| &mut it.tracee).collect();
         process::join_groups(&tracees, &image.processes)?;
         files::restore(self.sandbox, &mut tracees, image, supplied)?;
         for (tracee, process) in tracees.iter().zip(&image.processes) {
-            process::restore(self.sandbox, tracee, process)?;
+            process::restore(self.sandbox, tracee, process, image.register_layout())?;
         }
         Ok(())
     }
@@ -324,8 +328,18 @@ fn open(sandbox: &dyn Sandbox, tracee: &Tracee, file: &NamedFile, flags: i32) ->
         // `O_TMPFILE` stays among the flags of a file that was created with it.
         return tracee.give(sandbox.open_unnamed(inode, flags & !libc::O_TMPFILE)?.as_fd());
     }
-    let opened =
-        syscall!(tracee, SYS_openat, libc::AT_FDCWD, tracee.put_string(&file.path)?, flags, 0);
+    if let Some(inode) = file.inode.filter(|_| file.path == DELETED) {
+        return tracee.give(sandbox.open_deleted(inode, flags)?.as_fd());
+    }
+    let (path, is_tmpfile) =
+        (tracee.put_string(&file.path)?, flags & libc::O_TMPFILE == libc::O_TMPFILE);
+    if is_tmpfile {
+        sandbox.reuse_tmpfile(tracee.pid, file.inode);
+    }
+    let opened = syscall!(tracee, SYS_openat, libc::AT_FDCWD, path, flags, 0);
+    if is_tmpfile {
+        sandbox.reuse_tmpfile(tracee.pid, None);
+    }
     // A ghost has given up the privileges with which its program opened the file.
     if opened.is_err_and(|error| error.errno == libc::EACCES)
         && let Some(fd) =

@@ -1,10 +1,10 @@
 //! Threads, signal handlers, timers and credentials of a restored process.
 
 use super::{check_pid, clone, malformed};
-use crate::Sandbox;
 use crate::error::{Result, failed, unsupported};
 use crate::image::{Credentials, PendingSignal, Process, Thread, Timer, TimerKind};
 use crate::tracee::{DATA, Tracee, syscall};
+use crate::{Sandbox, registers};
 use dvs_sys::task::{self, TaskStatus};
 use dvs_sys::{limits, process, ptrace};
 
@@ -56,7 +56,14 @@ pub(super) fn join_groups(tracees: &[&mut Tracee], processes: &[Process]) -> Res
 }
 
 /// Restores the attributes of a process and its threads. Gives up the restorer's privileges.
-pub(super) fn restore(sandbox: &dyn Sandbox, tracee: &Tracee, process: &Process) -> Result<()> {
+///
+/// `layout` is that of the registers. An image without one is taken to have this CPU's.
+pub(super) fn restore(
+    sandbox: &dyn Sandbox,
+    tracee: &Tracee,
+    process: &Process,
+    layout: Option<&[[u32; 3]]>,
+) -> Result<()> {
     syscall!(tracee, SYS_umask, process.umask)?;
     // struct prctl_mm_map ends with the auxiliary vector, its length, and -1 to keep the executable.
     let auxv =
@@ -88,19 +95,19 @@ pub(super) fn restore(sandbox: &dyn Sandbox, tracee: &Tracee, process: &Process)
     let (current, state_length) =
         (sandbox.credentials(&status), ptrace::extended_state(tracee.pid)?.len());
     for (index, thread) in process.threads.iter().enumerate() {
-        restore_thread(tracee, index, thread, state_length)?;
+        restore_thread(tracee, index, thread)?;
+        let own = dvs_sys::xsave::components();
+        let state =
+            registers::convert(&thread.extended_state, layout.unwrap_or(own), own, state_length)?;
+        ptrace::set_extended_state(tracee.threads[index].id, &state)
+            .or_else(|_| unsupported("the destination's CPU lacks registers that it uses"))?;
         set_credentials(tracee, index, &current, process)?;
     }
     syscall!(tracee, SYS_prctl, libc::PR_SET_DUMPABLE, process.dumpable)?;
     Ok(())
 }
 
-fn restore_thread(
-    tracee: &Tracee,
-    index: usize,
-    thread: &Thread,
-    state_length: usize,
-) -> Result<()> {
+fn restore_thread(tracee: &Tracee, index: usize, thread: &Thread) -> Result<()> {
     let id = tracee.threads[index].id;
     syscall!(in index; tracee, SYS_prctl, libc::PR_SET_NAME, tracee.put_string(&thread.name)?)?;
     syscall!(in index; tracee, SYS_set_tid_address, thread.tid_address)?;
@@ -124,11 +131,7 @@ fn restore_thread(
     {
         return unsupported("it is bound to CPUs that the destination lacks");
     }
-    // The standard layout puts each component at the same offset on every CPU that has it.
-    let mut state = thread.extended_state.to_vec();
-    state.resize(state_length, 0);
-    ptrace::set_extended_state(id, &state)
-        .or_else(|_| unsupported("the destination's CPU lacks registers that it uses"))
+    Ok(())
 }
 
 /// Changes a thread's credentials from `current`. The kernel refuses anything that would be a gain.

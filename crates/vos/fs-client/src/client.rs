@@ -160,6 +160,8 @@ pub struct Client {
     parked: Mutex<Parked>,
     pub(crate) ahead: Mutex<Ahead>,
     fifos: Mutex<FifoNames>,
+    /// See [`Client::reuse_tmpfile`].
+    pub(crate) reused_tmpfiles: Mutex<std::collections::HashMap<u32, InodeId>>,
     sockets: Mutex<SocketNames>,
     pub(crate) gathering: Arc<Gathering>,
     pub(crate) leasing: Leasing,
@@ -212,6 +214,7 @@ impl Client {
             parked: Mutex::default(),
             ahead: Mutex::default(),
             fifos: Mutex::default(),
+            reused_tmpfiles: Mutex::default(),
             sockets: Mutex::new(SocketNames::new(rand::random())),
             gathering: Arc::default(),
             leasing: Leasing::default(),

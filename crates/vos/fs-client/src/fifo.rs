@@ -18,6 +18,8 @@ use std::collections::HashMap;
 pub const FIFO_PREFIX: &str = ".dvs-fifo-";
 /// What the one-time names of shared memory files begin with, see [`crate::Client::open_shared_memory`].
 pub const MEMORY_PREFIX: &str = ".dvs-shm-";
+/// The same for other files without a name, see [`crate::Client::open_deleted`].
+pub const DELETED_PREFIX: &str = ".dvs-deleted-";
 /// Most names that wait to be opened.
 pub const MAX_FIFO_NAMES: usize = 1024;
 
@@ -31,9 +33,14 @@ impl FifoNames {
         self.insert(FIFO_PREFIX, (fifo, writers), random)
     }
 
-    /// A name for a shared memory file.
-    pub(crate) fn add_memory(&mut self, file: InodeId, random: u128) -> Option<Vec<u8>> {
-        self.insert(MEMORY_PREFIX, (file, false), random)
+    /// A name for a regular file that has none.
+    pub(crate) fn add_file(
+        &mut self,
+        prefix: &str,
+        file: InodeId,
+        random: u128,
+    ) -> Option<Vec<u8>> {
+        self.insert(prefix, (file, false), random)
     }
 
     fn insert(&mut self, prefix: &str, target: (InodeId, bool), random: u128) -> Option<Vec<u8>> {

@@ -114,6 +114,9 @@ pub trait Hooks: Send + Sync {
     /// A thread has written to a proxy of a pipe that has no reader, and must get `SIGPIPE`.
     fn broken_pipe(&self, _thread: u32) {}
 
+    /// A thread's call is about to fail with `EINTR`, which FUSE cannot ask the kernel to restart.
+    fn interrupting(&self, _thread: u32) {}
+
     /// Somebody who sees the mount is to look a path up, without following a link at its end; may wait for that.
     fn look_up(&self, _path: &[u8]) {}
 

@@ -95,6 +95,17 @@ pub trait Files: Send + Sync {
         Err(libc::ENOSYS)
     }
 
+    /// See [`dvs_fs_client::Client::open_deleted`].
+    ///
+    /// # Errors
+    /// errno.
+    fn open_deleted(&self, _inode: u64, _open: &Opener<'_>) -> Result<OwnedFd, i32> {
+        Err(libc::ENOSYS)
+    }
+
+    /// See [`dvs_fs_client::Client::reuse_tmpfile`].
+    fn reuse_tmpfile(&self, _thread: u32, _inode: Option<u64>) {}
+
     /// A program of this node is about to watch files; when this returns, changes by others are told.
     ///
     /// # Errors

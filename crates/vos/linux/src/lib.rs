@@ -50,6 +50,7 @@ mod view;
 
 pub use reason::Reason;
 pub use statistics::Statistics;
+pub use supervisor::interruption::restart_after_signal;
 pub use supervisor::lasting::LastingCalls;
 pub use supervisor::openings::{OpenCall, names_offset};
 pub use supervisor::peers::Reply;

@@ -222,6 +222,14 @@ impl Files for TreeFiles {
         self.client.open_shared_memory(InodeId { number: inode, generation: 0 }, open)
     }
 
+    fn open_deleted(&self, inode: u64, open: &Opener<'_>) -> Result<OwnedFd, i32> {
+        self.client.open_deleted(InodeId { number: inode, generation: 0 }, open)
+    }
+
+    fn reuse_tmpfile(&self, thread: u32, inode: Option<u64>) {
+        self.client.reuse_tmpfile(thread, inode.map(|number| InodeId { number, generation: 0 }));
+    }
+
     fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {
         self.client.open_folder(directory)
     }

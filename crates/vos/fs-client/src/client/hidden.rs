@@ -76,7 +76,38 @@ impl Client {
         file: InodeId,
         open: impl FnOnce(&[u8]) -> Result<T, i32>,
     ) -> Result<T, i32> {
-        let name = self.fifos.lock().unwrap().add_memory(file, rand::random());
+        self.open_by_number(crate::fifo::MEMORY_PREFIX, file, open)
+    }
+
+    /// The same for a deleted file elsewhere in the tree, which some node still has open.
+    ///
+    /// # Errors
+    /// As [`Client::open_shared_memory`].
+    pub fn open_deleted<T>(
+        &self,
+        file: InodeId,
+        open: impl FnOnce(&[u8]) -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        self.open_by_number(crate::fifo::DELETED_PREFIX, file, open)
+    }
+
+    /// While `file` is set, a thread's `O_TMPFILE` opens it instead of a new file. The kernel lets a file without a
+    /// name be linked only if it was opened that way.
+    pub fn reuse_tmpfile(&self, thread: u32, file: Option<InodeId>) {
+        let mut reused = self.reused_tmpfiles.lock().unwrap();
+        match file {
+            Some(file) => reused.insert(thread, file),
+            None => reused.remove(&thread),
+        };
+    }
+
+    fn open_by_number<T>(
+        &self,
+        prefix: &str,
+        file: InodeId,
+        open: impl FnOnce(&[u8]) -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        let name = self.fifos.lock().unwrap().add_file(prefix, file, rand::random());
         let name = name.ok_or(libc::ENFILE)?;
         let opened = open(&[b"/", name.as_slice()].concat());
         self.take_fifo(&name);

@@ -508,15 +508,19 @@ impl Session {
         work: impl FnOnce(&Arc<AttachedFile>, CallId, bool) -> Result<Vec<u8>, i32> + Send + 'static,
     ) -> Served {
         let session = Arc::clone(self);
-        let (unique, call) = (h.unique, self.attached.call());
+        let (unique, thread, call) = (h.unique, h.pid, self.attached.call());
         self.later(device, h, libc::EAGAIN, move || {
             let description = Arc::clone(&file.description);
             let cancel = Arc::new(move || description.interrupt(call));
             let interrupted = waits && !session.interrupts.wait(unique, cancel);
-            match work(&file, call, waits && !interrupted) {
+            let result = match work(&file, call, waits && !interrupted) {
                 Err(libc::EAGAIN) if interrupted => Err(libc::EINTR),
                 done => done,
+            };
+            if result == Err(libc::EINTR) {
+                session.hooks.interrupting(thread);
             }
+            result
         })
     }
 

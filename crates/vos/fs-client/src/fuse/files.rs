@@ -288,6 +288,10 @@ impl Session {
     ) -> Served {
         let (parent, place) = self.node(h.node, |node| (node.inode, node.place))?;
         let parent = parent.ok_or(libc::ENOTDIR)?;
+        let reused = self.client.reused_tmpfiles.lock().unwrap().remove(&h.pid);
+        if let Some(inode) = reused {
+            return self.reopen_unnamed(device, h, (inode, place.below(b"unnamed")), flags, body);
+        }
         let operation = Ask::CreateUnnamed { parent, mode, flags };
         let answer = self.client.perform(convert::credentials(h), operation)?;
         let Outcome::Created { entry, handle, content, .. } = answer.outcome else {
@@ -295,6 +299,33 @@ impl Session {
         };
         let entry = (&entry, Duration::ZERO, answer.attributes);
         self.opened(device, h, entry, place.below(b"unnamed"), (handle, content, flags), body)
+    }
+
+    /// Answers TMPFILE with the file of [`crate::Client::reuse_tmpfile`].
+    fn reopen_unnamed(
+        &self,
+        device: &Device,
+        h: &Header,
+        (inode, place): (InodeId, Place),
+        flags: u32,
+        body: &mut Body,
+    ) -> Served {
+        // That mount has no handles, which keep a file without a name alive.
+        if self.unopened.is_some() {
+            return Err(libc::EXDEV);
+        }
+        let (credentials, flags) =
+            (convert::credentials(h), flags & !libc::O_TMPFILE.cast_unsigned());
+        let attributes = self.client.attributes(credentials, inode)?.0;
+        let (handle, content) = self.client.open(credentials, inode, flags)?;
+        let node = self.nodes.lock().unwrap().enter_unnamed(inode, place).ok_or(libc::EIO)?;
+        self.note_open(handle.0, inode, flags);
+        body.entry(&dvs_sys::fuse::reply::Entry {
+            node,
+            attr: convert::attr(&attributes),
+            ..Default::default()
+        });
+        self.answer_open(device, (node, inode), (handle, flags), (content, 0), body)
     }
 
     /// The answer to CREATE and TMPFILE: an entry and an open file.

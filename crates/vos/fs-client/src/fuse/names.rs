@@ -39,7 +39,10 @@ impl Session {
             return self.lookup_fifo(h, name, body);
         }
         if tree && h.node == ROOT_ID && name.starts_with(crate::fifo::MEMORY_PREFIX.as_bytes()) {
-            return self.lookup_shared_memory(h, name, body);
+            return self.lookup_by_number(h, name, Place::SharedMemory, body);
+        }
+        if tree && h.node == ROOT_ID && name.starts_with(crate::fifo::DELETED_PREFIX.as_bytes()) {
+            return self.lookup_by_number(h, name, Place::Elsewhere, body);
         }
         if tree && h.node == ROOT_ID && name.starts_with(crate::sockets::FOLDER_PREFIX.as_bytes()) {
             return self.lookup_socket_folder(name, body);
@@ -53,11 +56,11 @@ impl Session {
         self.looked_up(h, (parent, name), found, entry, body)
     }
 
-    /// Looks up a name from [`crate::Client::open_shared_memory`].
-    fn lookup_shared_memory(&self, h: &Header, name: &[u8], body: &mut Body) -> Served {
+    /// Looks up a name from [`crate::Client::open_shared_memory`] or [`crate::Client::open_deleted`].
+    fn lookup_by_number(&self, h: &Header, name: &[u8], place: Place, body: &mut Body) -> Served {
         let (file, _) = self.client.take_fifo(name).ok_or(libc::ENOENT)?;
         let attributes = self.client.attributes(convert::credentials(h), file)?.0;
-        let node = self.nodes.lock().unwrap().enter_unnamed(file).ok_or(libc::ENOENT)?;
+        let node = self.nodes.lock().unwrap().enter_unnamed(file, place).ok_or(libc::ENOENT)?;
         self.spend_fifo_name(name);
         body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
         Ok(Answer::Body)

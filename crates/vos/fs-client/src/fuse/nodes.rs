@@ -189,11 +189,11 @@ impl Nodes {
     }
 
     /// Enters a shared memory file for which the server has counted no reference. Opening it keeps it alive.
-    pub(super) fn enter_unnamed(&mut self, inode: InodeId) -> Option<u64> {
+    pub(super) fn enter_unnamed(&mut self, inode: InodeId, place: Place) -> Option<u64> {
         if !self.by_inode.contains_key(&inode) {
-            self.insert(Node::new(Some(inode), Place::SharedMemory));
+            self.insert(Node::new(Some(inode), place));
         }
-        self.enter(inode, Place::SharedMemory, false)
+        self.enter(inode, place, false)
     }
 
     /// An id of its own for an attached description, whether its file is in the tree or not: so it

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 /// How long a container is frozen again and again to find an instant at which it can be saved.
 const FREEZE_WINDOW: Duration = Duration::from_secs(2);
 
-/// The last entry of a process image. Its encoding is part of `dvs_checkpoint::image::VERSION`.
+/// The last entry of a process image, before the image's supplements. Its encoding is part of `dvs_checkpoint::image::VERSION`.
 #[derive(Serialize, Deserialize)]
 struct State {
     image: ByteBuf,
@@ -271,7 +271,8 @@ impl Personality {
             bytes,
             cpu_features: resources::cpu_features(),
         };
-        let checksum = writer.finish(postcard::to_stdvec(&state).map_err(network_error)?)?;
+        let state = postcard::to_stdvec(&state).map_err(network_error)?;
+        let checksum = writer.finish([state, image.encode_supplements()].concat())?;
         let others = self.ask_each(&self.other_nodes(), &Request::Flush, DEADLINE);
         if self.files.flush().is_err()
             || others.iter().any(|(_, answer)| *answer != Ok(Answer::Done(0)))
@@ -344,13 +345,13 @@ impl Personality {
         spec: &LaunchSpec,
     ) -> Result<(ProgramRef, State, Image)> {
         let (state, found) = file::read(open_image(path)?, |_| Ok(()))?;
-        let state = postcard::from_bytes::<State>(&state)
+        let state = postcard::take_from_bytes::<State>(&state)
             .ok()
             .filter(|_| checksum.is_none_or(|it| it == found));
-        let state = state.ok_or_else(|| {
+        let (state, supplements) = state.ok_or_else(|| {
             Error::Failed("the process image belongs to another checkpoint".into())
         })?;
-        let image = Image::decode(&state.image)?;
+        let image = Image::decode(&state.image)?.with_supplements(supplements)?;
         self.check_resources(&state.cpu_features, state.bytes)?;
         let pids: Vec<u32> = image.pids().collect();
         let ids = (spec.credentials.uids[1], spec.credentials.gids[1]);

@@ -335,10 +335,10 @@ impl Arrival<'_> {
             Step::Restore(piece) => {
                 self.restore_began = Instant::now();
                 self.state.extend_from_slice(&piece);
-                let state = postcard::from_bytes(&std::mem::take(&mut self.state));
-                self.restore(
-                    state.map_err(|_| Error::Failed("the process image is damaged".into()))?,
-                )
+                let bytes = std::mem::take(&mut self.state);
+                let (state, supplements) = postcard::take_from_bytes(&bytes)
+                    .map_err(|_| Error::Failed("the process image is damaged".into()))?;
+                self.restore(state, supplements)
             }
             Step::Signals(signals) => {
                 self.signals = signals;
@@ -350,8 +350,8 @@ impl Arrival<'_> {
         }
     }
 
-    fn restore(&mut self, mut state: FinalState) -> Result<()> {
-        let image = Image::decode(&state.image)?;
+    fn restore(&mut self, mut state: FinalState, supplements: &[u8]) -> Result<()> {
+        let image = Image::decode(&state.image)?.with_supplements(supplements)?;
         self.descendants = image.pids().skip(1).collect();
         self.signals = std::mem::take(&mut state.signals);
         match (state.departure.take(), &self.holder) {

@@ -159,8 +159,11 @@ impl<'a> Exports<'a> {
         let inherited = |(number, External { fd, flags, position, path, .. })| {
             InheritedDescriptor { number, fd, flags: i32::cast_unsigned(flags), position, path }
         };
-        // Standard streams must still look like pipes.
-        let shared = files.iter().filter(|(_, it)| it.is_shared && it.number > libc::STDERR_FILENO);
+        // Standard output and error must still look like pipes. Input that is sent ahead would reach two readers.
+        let is_input = |it: &External| it.flags & libc::O_ACCMODE == libc::O_RDONLY;
+        let shared = files
+            .iter()
+            .filter(|(_, it)| it.is_shared && (it.number > libc::STDERR_FILENO || is_input(it)));
         let exporter = self.personality.carrier()?.exporter().with_named_sockets();
         let exporter = exporter.with_shared_pipes(shared.map(|(number, _)| *number).collect());
         let exported =

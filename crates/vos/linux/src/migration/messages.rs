@@ -119,7 +119,7 @@ pub struct Opening {
     pub(super) oom_score_adjust: Option<i32>,
 }
 
-/// Everything that is sent while the process is frozen, except memory.
+/// Everything that is sent while the process is frozen, except memory. The image's supplements follow it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct FinalState {
     pub(super) image: ByteBuf,

@@ -12,6 +12,7 @@
 //! | `placeholder` | Starts the idle process that a copy is built in |
 //! | `evacuation` | Empties a node |
 //! | `pins` | Which processes the balancer must leave alone |
+//! | `tmpfs`, `recall` | Keep a process with, or return it to, what only one node has |
 //! | `checkpoints` | The same dump and restore, through a file |
 //! | `sandbox` | The container, as `dvs_checkpoint` sees it |
 //! | `resources` | CPU features and free memory of this node |
@@ -26,11 +27,13 @@ mod jobs;
 mod messages;
 mod pins;
 mod placeholder;
+mod recall;
 mod relocation;
 mod resources;
 mod room;
 mod sandbox;
 mod source;
+mod tmpfs;
 
 pub use checkpoints::Saved;
 pub use evacuation::Evacuated;

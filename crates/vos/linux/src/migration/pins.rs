@@ -27,6 +27,8 @@ impl Personality {
         if self.is_being_migrated(process) || self.home.lock().unwrap().ghost(pid).is_some() {
             return Err(Refusal::Failed("it is already being migrated".into()));
         }
+        // A file may be created there at any time.
+        self.check_tmpfs(process, true)?;
         let Some(reason) = self.pin_of(process).map_err(|_| Refusal::NoProcess)? else {
             return Ok(());
         };

@@ -62,9 +62,10 @@ pub(super) fn cpu_features() -> Vec<String> {
 
 fn features_in(cpuinfo: &str) -> Vec<String> {
     let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    // `ss` and `ssbd` are no instruction sets, unlike `sse` and `ssse3`.
+    // These share a prefix with instruction sets, but no program can use them.
+    let of_the_kernel = ["ss", "ssbd", "xsaves", "xsaveerptr"];
     let matters = |flag: &&str| {
-        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !["ss", "ssbd"].contains(flag)
+        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !of_the_kernel.contains(flag)
     };
     flags.split_whitespace().filter(matters).map(str::to_owned).collect()
 }
@@ -122,7 +123,7 @@ mod tests {
     #[test]
     fn only_missing_instruction_sets_refuse_a_move() {
         let old = features_in("model : 1\nflags\t: fpu sse2 ssse3 avx hypervisor\n");
-        let new = features_in("flags\t: fpu ss ssbd sse2 ssse3 avx avx512f sha_ni ibrs\n");
+        let new = features_in("flags\t: fpu ss ssbd xsaves sse2 ssse3 avx avx512f sha_ni ibrs\n");
         assert_eq!(check_cpu(&old, &new), Ok(()));
         let refusal = check_cpu(&new, &old).unwrap_err().to_string();
         assert_eq!(

@@ -3,11 +3,12 @@
 use super::Migrations;
 use super::relocation::PidCounterGuard;
 use crate::Personality;
+use crate::files::Opener;
 use crate::image::Baseline;
 use dvs_checkpoint::image::Credentials;
 use dvs_checkpoint::{Error, Origin, Result, Sandbox};
 use dvs_container::launch::{OPEN_FLAGS, SignalSender};
-use dvs_fs_client::fifo::MEMORY_PREFIX;
+use dvs_fs_client::fifo::{DELETED_PREFIX, MEMORY_PREFIX};
 use dvs_sys::descriptor::set_status_flags;
 use dvs_sys::error::SysError;
 use dvs_sys::task::TaskStatus;
@@ -36,6 +37,24 @@ impl<'a> Container<'a> {
     /// For a checkpoint, whose files are restored as copies.
     pub(super) fn with_new_inodes(self) -> Self {
         Container { keeps_inodes: false, ..self }
+    }
+
+    /// Opens a file by the one-time name that `name` gives it.
+    fn open_by_inode(
+        &self,
+        flags: i32,
+        name: impl FnOnce(&Opener<'_>) -> std::result::Result<OwnedFd, i32>,
+    ) -> Result<OwnedFd> {
+        let open = |path: &[u8]| self.personality.launcher.open(path, flags | OPEN_FLAGS);
+        let opened = name(&open);
+        // The process may have released the file since it was listed.
+        let fd = opened.map_err(|errno| {
+            Error::Busy(SysError::new("opening one of its files without a name", errno).to_string())
+        })?;
+        if flags & libc::O_PATH == 0 {
+            set_status_flags(fd.as_fd(), flags)?;
+        }
+        Ok(fd)
     }
 }
 
@@ -114,6 +133,8 @@ impl Sandbox for Container<'_> {
             Origin::Unsupported("a file in /dev/shm")
         } else if locked.contains(&inode) || locked.len() >= MAX_LOCKED_DIRECTORIES {
             Origin::Unsupported("a directory that has been locked with flock")
+        } else if name.starts_with(DELETED_PREFIX.as_bytes()) || name.ends_with(b" (deleted)") {
+            Origin::Deleted
         } else {
             Origin::Shared
         }
@@ -132,16 +153,15 @@ impl Sandbox for Container<'_> {
     }
 
     fn open_unnamed(&self, inode: u64, flags: i32) -> Result<OwnedFd> {
-        let open = |path: &[u8]| self.personality.launcher.open(path, flags | OPEN_FLAGS);
-        let opened = self.personality.files.open_shared_memory(inode, &open);
-        // The process may have released the file since it was listed.
-        let fd = opened.map_err(|errno| {
-            Error::Busy(SysError::new("opening its shared memory", errno).to_string())
-        })?;
-        if flags & libc::O_PATH == 0 {
-            set_status_flags(fd.as_fd(), flags)?;
-        }
-        Ok(fd)
+        self.open_by_inode(flags, |open| self.personality.files.open_shared_memory(inode, open))
+    }
+
+    fn open_deleted(&self, inode: u64, flags: i32) -> Result<OwnedFd> {
+        self.open_by_inode(flags, |open| self.personality.files.open_deleted(inode, open))
+    }
+
+    fn reuse_tmpfile(&self, process: u32, inode: Option<u64>) {
+        self.personality.files.reuse_tmpfile(process, inode);
     }
 
     fn is_remote_listener(&self, socket: &OwnedFd) -> bool {

@@ -301,8 +301,9 @@ impl Leg<'_> {
         let mut signals = frozen.pending_signals()?;
         let state =
             FinalState { image: image.encode().into(), signals: signals.clone(), files, departure };
-        let state =
+        let mut state =
             postcard::to_stdvec(&state).map_err(|error| Error::Failed(error.to_string()))?;
+        state.extend(image.encode_supplements());
         let (first, last) = state.split_at(state.len() - state.len() % MAX_PAGE_BYTES);
         for piece in first.chunks(MAX_PAGE_BYTES) {
             self.link.step(Step::State(piece.to_vec().into()))?;

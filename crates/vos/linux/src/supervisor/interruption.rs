@@ -23,8 +23,37 @@ impl Personality {
     }
 }
 
+/// Makes the `EINTR` that a waiting thread is about to get obey `SA_RESTART`. A thread that has a tracer keeps it.
+pub fn restart_after_signal(thread: u32) {
+    let (attached, is_attached) = std::sync::mpsc::channel::<()>();
+    let trace = move || {
+        if ptrace::seize(thread, 0).is_err() {
+            return;
+        }
+        let _ = ptrace::interrupt(thread);
+        drop(attached);
+        // The thread stops when its call has returned, before it handles any signal.
+        let_go_after(|| {
+            let Ok(mut registers) = ptrace::registers(thread) else { return };
+            if registers.orig_rax.cast_signed() >= 0
+                && registers.rax.cast_signed() == -i64::from(libc::EINTR)
+            {
+                registers.rax = (-i64::from(ERESTARTSYS)).cast_unsigned();
+                let _ = ptrace::set_registers(thread, &registers);
+            }
+        });
+    };
+    if std::thread::Builder::new().name("restart-call".into()).spawn(trace).is_ok() {
+        let _ = is_attached.recv();
+    }
+}
+
 /// Detaches this thread's only tracee, which was asked to stop: that can be done only from a stop.
 pub(super) fn let_go() {
+    let_go_after(|| ());
+}
+
+fn let_go_after(at_stop: impl Fn()) {
     while let Ok(stop) = process::wait(-1, libc::__WALL | libc::__WNOTHREAD, 0) {
         let Some(stop) = stop else { continue };
         let signal = match stop.state {
@@ -32,6 +61,7 @@ pub(super) fn let_go() {
             WaitState::Stopped(signal, 0) => signal,
             _ => 0,
         };
+        at_stop();
         if ptrace::detach(stop.pid, signal).is_ok() {
             return;
         }

@@ -20,7 +20,7 @@ mod futexes;
 pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
-mod interruption;
+pub(crate) mod interruption;
 pub(crate) mod lasting;
 pub(crate) mod loss;
 pub(crate) mod objects;

@@ -97,6 +97,13 @@ impl Personality {
         {
             return;
         }
+        let ipc_calls = [libc::SYS_shmget, libc::SYS_semget, libc::SYS_msgget, libc::SYS_mq_open];
+        if ipc_calls.contains(&call.number.into())
+            && !is_among_its_own(call.pid)
+            && self.recall_for_ipc(call)
+        {
+            return;
+        }
         match i64::from(call.number) {
             libc::SYS_landlock_restrict_self => {
                 self.pinned.lock().unwrap().landlock = true;

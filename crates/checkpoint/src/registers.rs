@@ -1,0 +1,67 @@
+//! Converts the XSAVE area of a thread between the layouts of two CPUs.
+
+use crate::error::{Result, failed, unsupported};
+
+/// The legacy area and the header, which are the same on every CPU.
+const COMMON: usize = 576;
+/// The offset of the bitmap of the components that are not in their initial state.
+const IN_USE: usize = 512;
+
+/// Returns `length` bytes in the layout `to`. Layouts are as [`dvs_sys::xsave::components`] gives them.
+pub(crate) fn convert(
+    state: &[u8],
+    from: &[[u32; 3]],
+    to: &[[u32; 3]],
+    length: usize,
+) -> Result<Vec<u8>> {
+    let damaged = || failed("the process image has incomplete registers");
+    let mut converted = state.get(..COMMON).ok_or_else(damaged)?.to_vec();
+    let in_use = u64::from_le_bytes(std::array::from_fn(|at| converted[IN_USE + at]));
+    converted.resize(length, 0);
+    for number in (2..64).filter(|number| in_use >> number & 1 == 1) {
+        let place = |layout: &[[u32; 3]]| {
+            let [_, offset, size] = layout.iter().find(|it| it[0] == number)?.map(|it| it as usize);
+            Some(offset..offset + size)
+        };
+        let source = place(from).and_then(|range| state.get(range)).ok_or_else(damaged)?;
+        match place(to).and_then(|range| converted.get_mut(range)) {
+            Some(target) if target.len() == source.len() => target.copy_from_slice(source),
+            _ => return unsupported("the destination's CPU lacks registers that it uses"),
+        }
+    }
+    Ok(converted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// AVX, the AVX-512 masks and PKRU.
+    const INTEL: [[u32; 3]; 3] = [[2, 576, 256], [5, 1088, 64], [9, 2688, 8]];
+    const AMD: [[u32; 3]; 3] = [[2, 576, 256], [5, 832, 64], [9, 2432, 8]];
+
+    fn state(layout: &[[u32; 3]], length: usize) -> Vec<u8> {
+        let (mut bytes, mut in_use) = (vec![0; length], 3_u64);
+        bytes[..IN_USE].fill(1);
+        for &[number, offset, size] in layout {
+            bytes[offset as usize..][..size as usize].fill(number as u8);
+            in_use |= 1 << number;
+        }
+        bytes[IN_USE..][..8].copy_from_slice(&in_use.to_le_bytes());
+        bytes
+    }
+
+    #[test]
+    fn components_move_to_the_offsets_of_the_destination() {
+        assert_eq!(convert(&state(&INTEL, 2696), &INTEL, &AMD, 2440), Ok(state(&AMD, 2440)));
+        assert_eq!(convert(&state(&AMD, 2440), &AMD, &INTEL, 2696), Ok(state(&INTEL, 2696)));
+    }
+
+    #[test]
+    fn only_a_component_in_use_must_exist_on_the_destination() {
+        let old = &INTEL[..1];
+        assert_eq!(convert(&state(old, 2696), &INTEL, old, 832), Ok(state(old, 832)));
+        assert!(convert(&state(&INTEL, 2696), &INTEL, old, 832).is_err());
+        assert!(convert(&state(&INTEL, 2696)[..900], &INTEL, &AMD, 2440).is_err());
+    }
+}
