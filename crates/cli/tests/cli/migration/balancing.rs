@@ -45,6 +45,24 @@ fn spreads(script: &str) {
     cluster.end();
 }
 
+#[test]
+fn a_container_with_a_tmpfs_is_not_balanced_and_its_statistics_say_why() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let options = [&BALANCED[..], &["--tmpfs", "/scratch"]].concat();
+    let guest = Guest::start(&cluster, &options, "python3 pools.py fork 0.1");
+    patiently("the balancer is refused", || {
+        cluster.good(&["events", "--since", "1h", "--until", "0s"]).contains("migrate_refused")
+    });
+    let ran = guest.finish();
+    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{ran:?}");
+    let statistics: Value = serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
+    assert_eq!(statistics["process_migrations"], serde_json::json!([]));
+    let reason = statistics["refused_migrations"][0]["reason"].as_str().unwrap();
+    assert!(reason.contains("tmpfs /scratch"), "{reason}");
+    cluster.end();
+}
+
 fn has_module(name: &str) -> bool {
     let found = Command::new("/usr/bin/python3").args(["-c", &format!("import {name}")]).output();
     let is_there = found.is_ok_and(|it| it.status.success());

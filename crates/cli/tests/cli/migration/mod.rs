@@ -3,6 +3,7 @@
 mod balancing;
 mod checkpoints;
 mod evacuation;
+mod exactness;
 mod faults;
 mod programs;
 mod refusals;

@@ -22,3 +22,20 @@ def rounds(pause=0.005):
 
 def same(found, wanted):
     assert found == wanted, (found, wanted)
+
+
+def request_move(pid, to):
+    """Asks the test to move a process. Returns a function that waits for the result: an empty text, or the refusal."""
+    os.symlink(f'{pid} {to}', 'request')
+
+    def result():
+        while os.path.islink('request'):
+            time.sleep(0.01)
+        with open('answer') as file:
+            return file.read()
+    return result
+
+
+def move(to='n2', pid=None):
+    """Has the test move a process, which must succeed."""
+    same(request_move(pid or os.getpid(), to)(), '')

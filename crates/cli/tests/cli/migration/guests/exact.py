@@ -1,0 +1,303 @@
+"""Each check runs in a process of its own, has it moved, and finds its state unchanged or the move refused."""
+import array
+import ctypes
+import fcntl
+import mmap
+import os
+import select
+import signal
+import socket
+import struct
+import sys
+import tempfile
+import threading
+import time
+import traceback
+
+from common import move, request_move, same
+
+libc = ctypes.CDLL(None, use_errno=True)
+CHECKS = []
+check = CHECKS.append
+
+
+def refused(reason):
+    answer = request_move(os.getpid(), 'n2')()
+    assert reason in answer, answer
+
+
+def spawn(work):
+    """Runs `work` in a child. Returns its pid, and a function that waits for its success."""
+    pid = os.fork()
+    if pid == 0:
+        try:
+            work()
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    return pid, lambda: same(os.waitpid(pid, 0)[1], 0)
+
+
+def await_file(path):
+    while not os.path.exists(path):
+        time.sleep(0.01)
+
+
+@check
+def deleted_files_keep_their_identity():
+    deleted = os.open('/tmp/deleted', os.O_CREAT | os.O_RDWR, 0o640)
+    os.write(deleted, b'text')
+    os.link('/tmp/deleted', '/tmp/other-name')
+    os.unlink('/tmp/deleted')
+    private = mmap.mmap(deleted, 4, mmap.MAP_PRIVATE)
+    unnamed = os.open('/tmp', os.O_TMPFILE | os.O_WRONLY, 0o604)
+    os.write(unnamed, b'result')
+
+    def describe():
+        return [(it.st_ino, it.st_mode, it.st_nlink, it.st_size) for it in map(os.fstat, (deleted, unnamed))]
+    before = describe()
+    for node in 'n2', 'n1', 'n3':
+        move(node)
+        same((describe(), private[:]), (before, b'text'))
+    os.write(deleted, b'more')
+    os.link(f'/proc/self/fd/{unnamed}', 'linked', dst_dir_fd=os.open('/tmp', os.O_RDONLY))
+    same([open(f'/tmp/{name}').read() for name in ('other-name', 'linked')], ['textmore', 'result'])
+
+
+@check
+def directories_move_only_at_their_end():
+    os.mkdir('/tmp/spool')
+    for number in range(300):
+        open(f'/tmp/spool/{number:0240}', 'w').close()
+    folder, room = os.open('/tmp/spool', os.O_RDONLY), ctypes.create_string_buffer(4096)
+    libc.getdents64(folder, room, 4096)
+    refused('which it is reading')
+    while libc.getdents64(folder, room, 4096) > 0:
+        pass
+    move()
+    open('/tmp/spool/late', 'w').close()
+    same(libc.getdents64(folder, room, 4096), 0)
+    os.lseek(folder, 0, os.SEEK_SET)
+    same(len(os.listdir(folder)), 301)
+
+
+@check
+def a_deleted_directory_is_refused():
+    os.mkdir('/tmp/gone')
+    os.open('/tmp/gone', os.O_RDONLY)
+    os.rmdir('/tmp/gone')
+    refused('a deleted directory')
+
+
+@check
+def a_memfd_keeps_its_mode_and_can_be_executed():
+    tool = os.memfd_create('tool')
+    os.write(tool, open('/bin/true', 'rb').read())
+    os.fchmod(tool, 0o750)
+    before = os.fstat(tool)
+    move()
+    same((os.fstat(tool).st_mode, os.fstat(tool).st_mtime_ns), (before.st_mode, before.st_mtime_ns))
+    os.execve(tool, ['true'], {})
+
+
+@check
+def sockets_keep_their_owner_and_options():
+    listener, udp = socket.socket(socket.AF_UNIX), socket.socket(type=socket.SOCK_DGRAM)
+    listener.bind('/tmp/socket')
+    listener.listen()
+    try:
+        os.chown('/tmp/socket', 33, 34)
+    except OSError:
+        pass  # The container has one user.
+    owner, server = os.stat('/tmp/socket')[4:6], socket.create_server(('127.0.0.1', 0))
+    options = [(listener, socket.SOL_SOCKET, socket.SO_PASSCRED), (udp, socket.IPPROTO_IP, socket.IP_RECVTOS),
+               (server, socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)]
+    for it, level, name in options:
+        it.setsockopt(level, name, 1)
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_FASTOPEN, 5)
+    client = socket.create_connection(server.getsockname())
+    client.send(b'ab')
+    accepted = server.accept()[0]
+    move()
+    same((accepted.recv(2), server.getsockopt(socket.IPPROTO_TCP, socket.TCP_FASTOPEN)), (b'ab', 5))
+    same((os.stat('/tmp/socket')[4:6], [it.getsockopt(level, name) for it, level, name in options]), (owner, [1] * 3))
+    reject = ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0))
+    udp.setsockopt(socket.SOL_SOCKET, 26, struct.pack('HP', 1, ctypes.addressof(reject)))
+    answer = request_move(os.getpid(), 'n1')()
+    assert 'SO_ATTACH_FILTER' in answer, answer
+
+
+@check
+def blocked_transfers_complete():
+    data = os.urandom(900_000)
+    pieces = [data[:10], data[10:500_000], data[500_000:]]
+    pipes, pairs = [os.pipe() for _ in range(2)], [socket.socketpair() for _ in range(3)]
+    calls = [lambda: os.write(pipes[0][1], data), lambda: os.writev(pipes[1][1], pieces),
+             lambda: pairs[0][1].send(data), lambda: pairs[1][1].sendmsg(pieces),
+             lambda: len(pairs[2][1].recv(len(data), socket.MSG_WAITALL))]
+    readers = [pipes[0][0], pipes[1][0], pairs[0][0].fileno(), pairs[1][0].fileno()]
+    pairs[2][0].send(data[:7])
+    counts = []
+    threads = [threading.Thread(target=lambda call=call: counts.append(call())) for call in calls]
+    for thread in threads:
+        thread.start()
+    for reader in readers:
+        select.select([reader], [], [])
+    move()
+    move('n1')
+    pairs[2][0].sendall(data[7:])
+    for reader in readers:
+        assert os.fdopen(reader, 'rb', closefd=False).read(len(data)) == data
+    for thread in threads:
+        thread.join()
+    same(counts, [len(data)] * 5)
+
+
+@check
+def a_fifo_without_a_writer_gets_later_data():
+    os.mkfifo('/tmp/control')
+
+    def child():
+        reader = os.open('/tmp/control', os.O_RDONLY | os.O_NONBLOCK)
+        move()
+        os.mkdir('/tmp/listening')
+        select.select([reader], [], [])
+        same(os.read(reader, 9), b'reload')
+    _, wait = spawn(child)
+    await_file('/tmp/listening')
+    os.write(os.open('/tmp/control', os.O_WRONLY | os.O_NONBLOCK), b'reload')
+    wait()
+
+
+@check
+def shared_input_is_read_once_and_restarts_after_a_signal():
+    reader, writer = os.pipe()
+    os.write(writer, b'abcd')
+    os.dup2(reader, 0)
+    os.close(reader)
+
+    def child():
+        move()
+        same(os.read(0, 1), b'a')
+        os.mkdir('/tmp/first')
+        await_file('/tmp/second')
+        same(os.read(0, 9), b'cd')
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.set_wakeup_fd(handled[1])
+        signal.setitimer(signal.ITIMER_REAL, 0.05, 0.05)
+        same((libc.read(0, ctypes.create_string_buffer(2), 2), ctypes.get_errno()), (-1, 4))
+        signal.siginterrupt(signal.SIGALRM, False)
+        os.mkdir('/tmp/restarting')
+        same(libc.read(0, ctypes.create_string_buffer(2), 2), 2)
+    handled = os.pipe()
+    os.set_blocking(handled[1], False)
+    _, wait = spawn(child)
+    await_file('/tmp/first')
+    same(os.read(0, 1), b'b')
+    os.mkdir('/tmp/second')
+    await_file('/tmp/restarting')
+    os.read(handled[0], 99)
+    for _ in range(3):
+        os.read(handled[0], 1)
+    os.write(writer, b'hi')
+    wait()
+
+
+@check
+def cpu_clocks_never_run_backwards():
+    has_ended, failures = threading.Event(), []
+
+    def watch():
+        clocks = [time.CLOCK_PROCESS_CPUTIME_ID, time.CLOCK_THREAD_CPUTIME_ID, time.CLOCK_MONOTONIC,
+                  time.CLOCK_REALTIME, time.pthread_getcpuclockid(threading.main_thread().ident)]
+        last = [0] * len(clocks)
+        while not has_ended.is_set():
+            now = list(map(time.clock_gettime_ns, clocks))
+            failures.extend(it for it in zip(clocks, last, now) if it[2] < it[1])
+            last = now
+    thread = threading.Thread(target=watch)
+    thread.start()
+    for node in 'n2', 'n3', 'n1', 'n2':
+        move(node)
+    has_ended.set()
+    thread.join()
+    same(failures, [])
+    assert abs(libc.time(None) - time.time()) < 60 and libc.sched_getcpu() >= 0 and time.clock_getres(1) > 0
+    used = time.process_time()
+    spawn(lambda: same(time.process_time() < used, True))[1]()
+
+
+@check
+def a_moved_process_returns_for_system_v_ipc():
+    def child():
+        move()
+        os.mkdir('/tmp/moved')
+        await_file('/tmp/made')
+        same(libc.shmget(4711, 4096, 0), int(os.readlink('/tmp/id')))
+    _, wait = spawn(child)
+    await_file('/tmp/moved')
+    segment = libc.shmget(4711, 4096, 0o1600)
+    os.symlink(str(segment), '/tmp/id')
+    os.mkdir('/tmp/made')
+    wait()
+    libc.shmctl(segment, 0, None)
+
+
+@check
+def shared_memory_is_passed_between_nodes():
+    ours, theirs = socket.socketpair()
+
+    def child():
+        move()
+        with tempfile.TemporaryFile(dir='/dev/shm', buffering=0) as file:
+            file.write(b'ok')
+            theirs.sendmsg([b'.'], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array('i', [file.fileno()]))])
+            theirs.sendmsg([b'.'], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array('i', [file.fileno()]))])
+        theirs.recv(1)
+    _, wait = spawn(child)
+    one, other = (mmap.mmap(socket.recv_fds(ours, 1, 1)[1][0], 2) for _ in range(2))
+    same((one[:], other[:]), (b'ok', b'ok'))
+    one[:] = b'OK'
+    same(other[:], b'OK')
+    ours.send(b'.')
+    wait()
+
+
+@check
+def a_shared_offset_and_a_lock_of_a_deleted_file_survive():
+    shared = os.open('/tmp/shared', os.O_CREAT | os.O_RDWR)
+    os.write(shared, b'0123456789')
+
+    def child():
+        locked = os.open('/tmp/lock', os.O_CREAT | os.O_RDWR)
+        fcntl.flock(locked, fcntl.LOCK_EX)
+        os.link('/tmp/lock', '/tmp/lock-again')
+        os.unlink('/tmp/lock')
+        move()
+        same(libc.flock(os.open('/tmp/lock-again', os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB), -1)
+        os.lseek(shared, 7, os.SEEK_SET)
+        os.mkdir('/tmp/sought')
+        await_file('/tmp/read')
+        same(os.lseek(shared, 0, os.SEEK_CUR), 8)
+    _, wait = spawn(child)
+    await_file('/tmp/sought')
+    same(os.read(shared, 1), b'7')
+    os.mkdir('/tmp/read')
+    wait()
+
+
+@check
+def files_in_a_tmpfs_keep_a_process_on_its_node():
+    open('/scratch/file', 'w').close()
+    refused('the tmpfs /scratch')
+    os.unlink('/scratch/file')
+    move()
+
+
+# The container keeps its processes together for a while after System V IPC, so that check comes last.
+for one in sorted(CHECKS, key=lambda it: 'system_v' in it.__name__):
+    if not sys.argv[1:] or sys.argv[1] in one.__name__:
+        print(one.__name__, file=sys.stderr, flush=True)
+        spawn(one)[1]()
+print('ok')
