@@ -399,6 +399,11 @@ impl Session {
                     let place = (target == Target::Offset).then_some(offset);
                     (Position::Apart(offset), file.description.write_aside(place, &data))
                 }
+                // `pwrite` appends too, but leaves the offset alone.
+                (_, Target::End) if session.hooks.names_offset(h.pid, true) => {
+                    file.end_borrowing();
+                    (Position::Apart(offset), file.description.write_aside(None, &data))
+                }
                 (_, Target::End) => {
                     file.follow_append(true)?;
                     (Position::Sequential, file.write_at_home(Position::Sequential, &data))
