@@ -14,7 +14,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -162,7 +162,7 @@ impl Transport {
         }))?;
         let handshake = async {
             socket.write_all(&dvs_dvk::route_preface(self.route)).await?;
-            let mut stream = TlsConnector::from(config).connect(name, socket).await?;
+            let mut stream = TlsConnector::from(config).connect(name, buffered(socket)).await?;
             let certificate = self.authenticate(stream.get_ref().1, node)?;
             let [low, high] = self.dvk.id().0.to_le_bytes();
             stream.write_all(&[VERSION, channel as u8, low, high]).await?;
@@ -195,7 +195,7 @@ impl Transport {
         configure(&socket)?;
         let acceptor = TlsAcceptor::from(self.dvk.tls_server().ok_or_else(denied)?);
         let handshake = async {
-            let mut stream = acceptor.accept(socket).await?;
+            let mut stream = acceptor.accept(buffered(socket)).await?;
             let mut hello = [0; 4];
             stream.read_exact(&mut hello).await?;
             let [VERSION, channel, low, high] = hello else {
@@ -242,6 +242,11 @@ pub async fn within<T>(
     operation: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     timeout(limit, operation).await.map_err(|_| io::ErrorKind::TimedOut)?
+}
+
+/// rustls reads 4 KiB at a time, which would take four system calls for one full record.
+fn buffered(socket: TcpStream) -> BufReader<TcpStream> {
+    BufReader::with_capacity(64 << 10, socket)
 }
 
 fn configure(socket: &TcpStream) -> io::Result<()> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::copy_bidirectional_with_sizes;
 
-const TUNNEL_BUFFER: usize = 64 << 10;
+const TUNNEL_BUFFER: usize = 256 << 10;
 
 impl Coordinator {
     /// Takes a connection that arrived for [`super::ROUTE`]. Blocks until the peer is authenticated, so that the
