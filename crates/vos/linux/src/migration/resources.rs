@@ -62,18 +62,19 @@ pub(super) fn cpu_features() -> Vec<String> {
 
 fn features_in(cpuinfo: &str) -> Vec<String> {
     let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    // These share a prefix with instruction sets, but no program can use them.
-    let of_the_kernel = ["ss", "ssbd", "xsaves", "xsaveerptr"];
+    // `ss` and `ssbd` are no instruction sets, unlike `sse` and `ssse3`.
     let matters = |flag: &&str| {
-        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !of_the_kernel.contains(flag)
+        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !["ss", "ssbd"].contains(flag)
     };
     flags.split_whitespace().filter(matters).map(str::to_owned).collect()
 }
 
 /// Refuses a process that may use instructions that are not in `available`.
 fn check_cpu(needed: &[String], available: &[String]) -> Result<()> {
-    let missing: Vec<&str> =
-        needed.iter().filter(|it| !available.contains(it)).map(String::as_str).collect();
+    // No program can use these. They stay in the list, because an earlier release compares them.
+    let is_for_programs = |flag: &&str| !["xsaves", "xsaveerptr"].contains(flag);
+    let absent = needed.iter().filter(|it| !available.contains(it));
+    let missing: Vec<&str> = absent.map(String::as_str).filter(is_for_programs).collect();
     if missing.is_empty() {
         return Ok(());
     }
