@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Weak};
 
+use dvs_sys::appending::at_offset;
 use dvs_sys::descriptor::{set_status_flags, status_flags};
 
 use crate::engine::Engine;
@@ -299,7 +300,7 @@ pub(crate) fn perform(
             seek_to(file, position)?;
             let mut data = vec![0; usize::try_from(length).unwrap_or(0).min(MAX_PAYLOAD)];
             let count = retry(|| match position {
-                Position::Apart(offset) => file.read_at(&mut data, offset),
+                Position::Apart(offset) => at_offset(|| file.read_at(&mut data, offset)),
                 _ => file.read(&mut data),
             })?;
             data.truncate(count);
@@ -308,7 +309,7 @@ pub(crate) fn perform(
         DescriptionOperation::Write { position, data } => {
             seek_to(file, position)?;
             let count = retry(|| match position {
-                Position::Apart(offset) => file.write_at(&data, offset),
+                Position::Apart(offset) => at_offset(|| file.write_at(&data, offset)),
                 _ => file.write(&data),
             })?;
             let length = u32::try_from(count).map_err(|_| libc::EOVERFLOW)?;
@@ -367,7 +368,7 @@ fn write_aside(file: &File, offset: Option<u64>, data: &[u8]) -> std::io::Result
     if flags & libc::O_APPEND != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY {
         return File::from(dvs_sys::pipe::reopen(file, libc::O_WRONLY)?).write_at(data, offset);
     }
-    file.write_at(data, offset)
+    at_offset(|| file.write_at(data, offset))
 }
 
 pub(crate) fn seek_to(mut file: &File, position: Position) -> Result<(), i32> {

@@ -112,6 +112,9 @@ fn line_of_waiting(thread: u32) -> Option<String> {
 /// its call names, and not at the file's.
 #[must_use]
 pub fn names_offset(thread: u32, is_writing: bool) -> bool {
+    if dvs_sys::appending::names_offset(thread) {
+        return true;
+    }
     match line_of_waiting(thread).map(|line| place(&line)) {
         Some(Place::Apart { writes, .. }) if is_writing => writes,
         Some(Place::Apart { reads, .. }) => reads,
