@@ -98,6 +98,7 @@ with open(sys.argv[1], "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
 is_counting() { head -c 8 "$DVS_STATE_DIR/volumes/big/m/ballast" | grep -qax '[0-9]\{8\}'; }
 eventually is_counting
 says 125 'a program outside its containers changed' dvs volume backup big -o changing.tar
-kill $! && wait $! || true
+kill $!
+wait $! || true
 [ ! -e changing.tar ] || die 'an inconsistent archive was kept'
 dvs volume backup -q big -o changing.tar
