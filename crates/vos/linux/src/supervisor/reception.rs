@@ -140,7 +140,7 @@ impl Personality {
             if self.is_stopped() || woken != 0 && self.reception.state.lock().unwrap().ended {
                 return None;
             }
-            if second_calls != 0 && second_calls & libc::POLLIN == 0 {
+            if second_calls & (libc::POLLHUP | libc::POLLNVAL) != 0 {
                 self.reception.lost_second.store(true, Relaxed);
             }
             // They take turns, so that neither starves the other.
