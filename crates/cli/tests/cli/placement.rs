@@ -22,6 +22,21 @@ fn by_default_work_that_keeps_the_home_busy_is_spread() {
     world.nothing_left();
 }
 
+#[test]
+fn a_program_that_traps_seeks_is_confined_like_any_other() {
+    needs_containers!();
+    let world = World::new();
+    // Each node's programs, with and without an inherited file, must all print the same line.
+    let script = r#"show='echo $(readlink /proc/self/root /proc/self/ns/*) $(ls /proc/self/fd/ | grep -vx 7) $(cat /proc/self/cgroup \
+            /proc/self/limits) $(grep -E "^(Cap|Sec|NoNew|Uid|Gid|Groups|SigIgn|SigBlk)" /proc/self/status)'
+        for _ in 1 2 3 4; do sh -c "$show"; done | sort -u >plain
+        for _ in 1 2 3 4; do sh -c "readlink /proc/self/fd/7 >>links; $show" 7<plain; done | sort -u >trapping
+        grep -c dvs-attached links; diff plain trapping"#;
+    let ran = world.run(&["--nodes=2", "--place=spread", "--cap-drop=CHOWN", "bash", "-c", script]);
+    assert!(ran.code == 0 && ran.out.trim().parse::<u32>().unwrap() > 0, "{ran:?}");
+    world.nothing_left();
+}
+
 /// Says on how many other nodes than its own the workers of a pool run, and what they start; then the same of a worker
 /// that gets no semaphore, and of a program that is started while there is a semaphore of another kind.
 const POOL: &str = r#"
