@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Supplement {
     /// For each process, by its index.
-    Clocks(usize, Clocks),
+    Clocks(usize, ProcessClocks),
     /// See [`dvs_sys::xsave::components`].
     RegisterLayout(Vec<[u32; 3]>),
     /// By index into [`Image::objects`].
@@ -23,7 +23,7 @@ pub(crate) enum Supplement {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Clocks {
+pub(crate) struct ProcessClocks {
     /// The vDSO that the program has linked to; empty if an earlier restore has redirected it.
     pub(crate) vdso: ByteBuf,
     /// Nanoseconds of CPU time of the process, then of each thread.
@@ -61,7 +61,7 @@ impl Image {
         }
     }
 
-    pub(crate) fn clocks(&self, process: usize) -> Option<&Clocks> {
+    pub(crate) fn clocks(&self, process: usize) -> Option<&ProcessClocks> {
         self.supplements.iter().find_map(|it| match it {
             Supplement::Clocks(index, clocks) if *index == process => Some(clocks),
             _ => None,

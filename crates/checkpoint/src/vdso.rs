@@ -8,7 +8,7 @@
 
 use crate::error::{Result, failed, unsupported};
 use crate::image::{Process, Vdso};
-use crate::supplement::Clocks;
+use crate::supplement::ProcessClocks;
 use crate::tracee::{self, DATA, Tracee, syscall};
 use dvs_sys::clock_stubs::{self, AREA, OFFSETS, REAL_CLOCK};
 use object::read::elf::ElfFile64;
@@ -79,7 +79,7 @@ fn kernel_time(tracee: &Tracee, clock: u32) -> Result<u64> {
 }
 
 /// Reads the clocks of a frozen process as its program sees them.
-pub(crate) fn dump(tracee: &Tracee, vdso: &Vdso, process: &Process) -> Result<Clocks> {
+pub(crate) fn dump(tracee: &Tracee, vdso: &Vdso, process: &Process) -> Result<ProcessClocks> {
     let (mut code, mut offsets) = (Vec::new(), Vec::new());
     if vdso.is_redirected() {
         let bytes = tracee.read(OFFSETS, (AREA.end - OFFSETS) as usize)?;
@@ -93,7 +93,7 @@ pub(crate) fn dump(tracee: &Tracee, vdso: &Vdso, process: &Process) -> Result<Cl
         let offset = offset.map_or(0, |it| it[1].wrapping_mul(SECOND).wrapping_add(it[2]));
         Ok(kernel_time(tracee, clock)?.wrapping_add(offset))
     };
-    Ok(Clocks {
+    Ok(ProcessClocks {
         vdso: code.into(),
         cpu_times: clock_ids(process).map(read).collect::<Result<_>>()?,
     })
@@ -111,7 +111,7 @@ pub(crate) fn restore(
     tracee: &Tracee,
     old: &Vdso,
     process: &Process,
-    clocks: Option<&Clocks>,
+    clocks: Option<&ProcessClocks>,
 ) -> Result<()> {
     syscall!(tracee, SYS_arch_prctl, ARCH_MAP_VDSO_64, clocks.map_or(old.start, |_| REAL.start))?;
     let (address, code) = tracee::vdso_code(tracee.pid)?;
