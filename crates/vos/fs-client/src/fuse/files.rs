@@ -87,8 +87,8 @@ impl Session {
         };
         // Where the kernel opens files by itself it has no number of ours.
         let handle = handle.filter(|_| self.unopened.is_none());
-        let handle = match (handle, attached) {
-            (Some(_), Some(file)) => Some(self.side_handle(h, inode, &file)?),
+        let handle = match (handle, &attached) {
+            (Some(_), Some(file)) => Some(self.side_handle(h, inode, file)?),
             (Some(handle), None) => Some(Handle(handle)),
             (None, _) => None,
         };
@@ -100,6 +100,10 @@ impl Session {
         let answer = self.client.perform(convert::credentials(h), operation)?;
         let Outcome::Attributes(attributes, _) = answer.outcome else { return Err(libc::EIO) };
         self.changed(inode);
+        // The kernel of the description's node sets the offset of an append by the size that it saw last.
+        if let Some(file) = attached.filter(|_| convert::changes(given).size.is_some()) {
+            file.description.learn_size();
+        }
         let valid = self.changed_attr_valid(h.node, &attributes, answer.attributes);
         body.attr_out(valid, &convert::attr(&attributes));
         Ok(Answer::Body)
