@@ -10,6 +10,7 @@ pub mod capability;
 pub mod clock;
 pub mod clock_stubs;
 pub mod close_on_fork;
+pub mod cpu_features;
 pub mod datagram;
 pub mod descriptor;
 pub mod errand;

@@ -15,7 +15,20 @@ use std::os::fd::{AsFd, AsRawFd};
 const NO_QUEUE: i32 = 0;
 const RECEIVE_QUEUE: i32 = 1;
 const SEND_QUEUE: i32 = 2;
+/// In [`closed_halves`]: reading has ended, by a shutdown or by [`FIN`].
+pub const READING: u8 = 1;
+/// In [`closed_halves`]: writing was shut down.
+pub const WRITING: u8 = 2;
+/// In [`closed_halves`]: the peer has sent its FIN.
+pub const FIN: u8 = 4;
 const ESTABLISHED: u8 = 1;
+const FIN_WAIT1: u8 = 4;
+const FIN_WAIT2: u8 = 5;
+const CLOSE_WAIT: u8 = 8;
+const LAST_ACK: u8 = 9;
+const CLOSING: u8 = 11;
+/// The states in which the own FIN counts as one byte of the send queue.
+const FIN_QUEUED: [u8; 3] = [FIN_WAIT1, LAST_ACK, CLOSING];
 const SO_BUF_LOCK: i32 = 72;
 /// The kind of that option in a TCP header.
 const SEGMENT_SIZE: u32 = 2;
@@ -56,15 +69,74 @@ pub struct Image {
 /// # Errors
 /// `EPERM`; `ENOTCONN` if it is not established, or half closed; `EBUSY` if packets keep arriving.
 pub fn dump(socket: &impl AsFd) -> Result<Image> {
+    match dump_with_halves(socket)? {
+        (image, 0) => Ok(image),
+        _ => Err(SysError::new("TCP_REPAIR", libc::ENOTCONN)),
+    }
+}
+
+/// Like [`dump`], also for a half-closed connection. Restore it as an open one, deliver the peer's [`FIN`] to it, and then
+/// call [`close_halves`].
+///
+/// # Errors
+/// See there.
+pub fn dump_with_halves(socket: &impl AsFd) -> Result<(Image, u8)> {
     set_tcp(socket, libc::TCP_REPAIR, 1_i32)?;
     for _ in 0..MAX_ATTEMPTS {
-        let before = lengths(socket)?;
-        let image = read(socket, before);
-        if lengths(socket)? == before {
-            return image;
+        let before = (state(socket)?, lengths(socket)?);
+        let halves = closed_halves(socket).ok_or(SysError::new("TCP_REPAIR", libc::ENOTCONN))?;
+        let ([received, written, unsent], fin) = (before.1, FIN_QUEUED.contains(&before.0).into());
+        let image =
+            read(socket, [received, written.saturating_sub(fin), unsent.saturating_sub(fin)]);
+        if (state(socket)?, lengths(socket)?) == before {
+            let mut image = image?;
+            // The restored socket sends its FIN again, with the same sequence number.
+            image.next[1] = image.next[1].wrapping_sub((halves & WRITING != 0).into());
+            // It also receives the peer's FIN again.
+            if halves & FIN != 0 {
+                image.next[0] = image.next[0].wrapping_sub(1);
+                let (next, [.., window, announced]) = (image.next[0], &mut image.window);
+                (*window, *announced) = (
+                    window
+                        .saturating_sub(
+                            next.wrapping_sub(*announced).cast_signed().max(0).cast_unsigned(),
+                        )
+                        .max(1),
+                    next,
+                );
+                image.window[0] = next;
+            }
+            return Ok((image, halves));
         }
     }
     Err(SysError::new("TCP_REPAIR", libc::EBUSY))
+}
+
+fn state(socket: &impl AsFd) -> Result<u8> {
+    Ok(get::<[u8; 8]>(socket, IPPROTO_TCP, libc::TCP_INFO)?[0])
+}
+
+/// [`READING`], [`WRITING`] and [`FIN`] of a TCP connection. `None` if there is none yet, or none any more.
+pub fn closed_halves(socket: &impl AsFd) -> Option<u8> {
+    let halves = match state(socket).ok()? {
+        ESTABLISHED => 0,
+        CLOSE_WAIT => FIN,
+        FIN_WAIT1 | FIN_WAIT2 => WRITING,
+        LAST_ACK | CLOSING => WRITING | FIN,
+        _ => return None,
+    };
+    let events = crate::poll::one(socket, libc::POLLRDHUP, Some(std::time::Duration::ZERO)).ok()?;
+    Some(if events & libc::POLLRDHUP == 0 { halves } else { halves | READING })
+}
+
+/// Closes the halves of a restored connection.
+pub fn close_halves(socket: &impl AsFd, halves: u8) {
+    if halves & READING != 0 {
+        crate::socket::end_reading(socket);
+    }
+    if halves & WRITING != 0 {
+        crate::socket::end_writing(socket);
+    }
 }
 
 /// Makes closing a socket send nothing to its peer.
@@ -145,11 +217,7 @@ fn read(socket: &impl AsFd, [received, written, unsent]: [usize; 3]) -> Result<I
     let (received, after_received) = peek(socket, RECEIVE_QUEUE, received)?;
     let (written, after_written) = peek(socket, SEND_QUEUE, written)?;
     let window = get(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?;
-    let [state, _, _, _, _, agreed, scales, _] =
-        get::<[u8; 8]>(socket, IPPROTO_TCP, libc::TCP_INFO)?;
-    if state != ESTABLISHED {
-        return Err(SysError::new("TCP_REPAIR", libc::ENOTCONN));
-    }
+    let [_, _, _, _, _, agreed, scales, _] = get::<[u8; 8]>(socket, IPPROTO_TCP, libc::TCP_INFO)?;
     // By their kinds in a TCP header: segment size, timestamps, selective acknowledgements, window scale.
     let mut options = vec![[SEGMENT_SIZE, get(socket, IPPROTO_TCP, libc::TCP_MAXSEG)?]];
     let scales = u32::from(scales & 15) | u32::from(scales >> 4) << 16;
