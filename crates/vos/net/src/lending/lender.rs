@@ -59,6 +59,34 @@ impl Lending {
         Ok(lent)
     }
 
+    /// What a program would see of a connection that was taken out.
+    pub(super) fn client(&self, connection: &OwnedFd, is_unix: bool) -> Result<Client, i32> {
+        if is_unix {
+            return self.ground.caller(connection).map(Client::Unix);
+        }
+        let own = plain(inet::local_address(connection).map_err(errno)?);
+        Ok(Client::Tcp { own, client: plain(listener::last_peer(connection).map_err(errno)?) })
+    }
+
+    /// Our end of a new connection in a listener's queue, from the same host or user as `client`; and the pid by which a
+    /// unix one is known again.
+    pub(super) fn connect_as(
+        &self,
+        socket: &OwnedFd,
+        client: Client,
+    ) -> Result<(OwnedFd, Option<i32>), i32> {
+        match client {
+            Client::Tcp { own, client } => {
+                let (member, from) = (self.member()?, SocketAddr::new(client.ip(), 0));
+                let connect = || member.connect_from(from, own, CONNECT_LIMIT);
+                Ok((listener::without_deferring(socket, connect)?, None))
+            }
+            Client::Unix(caller) => {
+                self.ground.enqueue(socket, caller).map(|(ours, pid)| (ours, Some(pid)))
+            }
+        }
+    }
+
     /// Serves one more stand-in, on the node `peer`; the socket by which its line is carried.
     pub(super) fn line_for(self: &Arc<Self>, peer: u16, lent: Arc<Lent>) -> Result<OwnedFd, i32> {
         let (line, answers, carried) = Line::new()?;
@@ -224,29 +252,15 @@ impl Lender {
         self.join(waiting.connection, ours);
     }
 
-    /// What a program would see of a connection that was taken out.
     fn client(&self, connection: &OwnedFd) -> Result<Client, i32> {
-        if self.lent.port.is_none() {
-            return self.lending.ground.caller(connection).map(Client::Unix);
-        }
-        let own = plain(inet::local_address(connection).map_err(errno)?);
-        Ok(Client::Tcp { own, client: plain(listener::last_peer(connection).map_err(errno)?) })
+        self.lending.client(connection, self.lent.port.is_none())
     }
 
-    /// Our end of a new connection in the queue, from the same host or user as this one; and the pid by which a unix
-    /// one is known again.
+    /// See [`Lending::connect_as`]; in the name of this connection's client.
     fn put_back(&self, connection: &OwnedFd) -> Result<(OwnedFd, Option<i32>), i32> {
-        let socket = &self.lent.socket;
         match self.client(connection)? {
-            Client::Tcp { own, client } => {
-                let (member, from) = (self.lending.member()?, SocketAddr::new(client.ip(), 0));
-                let connect = || member.connect_from(from, own, CONNECT_LIMIT);
-                Ok((listener::without_deferring(socket, connect)?, None))
-            }
             Client::Unix(_) if !self.lending.joined.has_room() => Err(libc::ENOBUFS),
-            Client::Unix(caller) => {
-                self.lending.ground.enqueue(socket, caller).map(|(ours, pid)| (ours, Some(pid)))
-            }
+            client => self.lending.connect_as(&self.lent.socket, client),
         }
     }
 
@@ -277,7 +291,7 @@ impl Drop for Lender {
 }
 
 /// The first connection of a queue, for us to pass its bytes on.
-fn take_out(socket: &OwnedFd) -> dvs_sys::error::Result<OwnedFd> {
+pub(super) fn take_out(socket: &OwnedFd) -> dvs_sys::error::Result<OwnedFd> {
     let connection = listener::accept_now(socket)?;
     if let Err(error) = listener::make_plain(&connection) {
         log::debug!("a connection keeps the options of its listener: {error}");

@@ -11,6 +11,7 @@
 //!
 //! Sockets of UDP go another way: [`udp`]. Connections get [`pairs`].
 
+mod backlog;
 mod joining;
 mod lender;
 mod line;
@@ -20,6 +21,7 @@ mod stand_in;
 mod turns;
 mod udp;
 
+pub use self::backlog::Unaccepted;
 use self::lender::Lent;
 pub use self::line::Caller;
 use self::line::Line;
@@ -331,7 +333,7 @@ fn reset(connection: OwnedFd) {
 }
 
 /// A server for both kinds of addresses shows its IPv4 clients by mapped ones.
-fn plain(address: SocketAddr) -> SocketAddr {
+pub(crate) fn plain(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

@@ -115,7 +115,9 @@ impl Member {
     /// The same for one from outside that has been here already.
     pub(super) fn send_outsiders(&self, node: u16, flow: Flow, data: &[u8]) {
         let known = self.clients().get(&flow).map(|(node, _)| *node);
-        if let Some(inbound) = self.inside.inbound.get() {
+        if node == self.here() {
+            self.take_inside(known, flow, data);
+        } else if let Some(inbound) = self.inside.inbound.get() {
             inbound.to_program(node, known, flow, data);
         }
     }

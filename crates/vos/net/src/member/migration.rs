@@ -5,7 +5,10 @@
 //! connection moves while the process is frozen, by the steps of [`super::moving`].
 
 use super::{Member, Move, MoveError, Sockets};
+use crate::lending::plain;
 use crate::messages::{Answer, Ask, Binding, Protocol};
+use crate::outside::packet;
+use crate::switch::frame;
 use dvs_sys::error::{Result as SysResult, SysError};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::{listener, repair, socket};
@@ -101,6 +104,16 @@ impl Connection {
         Ok(Connection { settings: SocketSettings::of(socket)?, image: repair::dump(socket)? })
     }
 
+    /// Like [`Connection::dump`], for a connection that may be half closed.
+    ///
+    /// # Errors
+    /// See [`repair::dump_with_halves`].
+    pub fn dump_with_halves(socket: &OwnedFd) -> SysResult<(Connection, u8)> {
+        let (settings, (image, halves)) =
+            (SocketSettings::of(socket)?, repair::dump_with_halves(socket)?);
+        Ok((Connection { settings, image }, halves))
+    }
+
     /// The kind of socket that it needs.
     #[must_use]
     pub fn settings(&self) -> &SocketSettings {
@@ -125,7 +138,66 @@ impl Connection {
     }
 }
 
+/// A datagram's sender and content.
+pub type Datagram = (SocketAddr, serde_bytes::ByteBuf);
+
+/// Takes the waiting datagrams out of a UDP socket.
+#[must_use]
+pub fn take_datagrams(socket: &OwnedFd) -> Vec<Datagram> {
+    /// More cannot have waited when this began.
+    const MAX_DATAGRAMS: usize = 1 << 16;
+    let mut buffer = vec![0; 1 << 16];
+    let next = || {
+        let (length, from) = inet::receive_from(socket, &mut buffer, false).ok()?;
+        Some((from, buffer[..length].to_vec().into()))
+    };
+    std::iter::from_fn(next).take(MAX_DATAGRAMS).collect()
+}
+
 impl Member {
+    /// Like [`Connection::resume`], for a connection with these [closed halves](repair::closed_halves).
+    ///
+    /// # Errors
+    /// See there.
+    pub fn resume_with_halves(
+        &self,
+        connection: &Connection,
+        socket: &OwnedFd,
+        halves: u8,
+    ) -> SysResult<()> {
+        const FIN_ACK: u8 = 0x11;
+        let image = &connection.image;
+        if halves & repair::FIN != 0 {
+            let numbers = [image.next[0], image.next[1].wrapping_sub(image.written.len() as u32)];
+            let scale = image
+                .options
+                .iter()
+                .find(|[kind, _]| *kind == 3)
+                .map_or(0, |[_, scales]| scales & 15);
+            let window = u16::try_from(image.window[1] >> scale).unwrap_or(u16::MAX);
+            let mut fin = packet::segment(
+                self.here(),
+                [image.peer, image.own].map(plain),
+                numbers,
+                FIN_ACK,
+                window,
+            );
+            if frame::is_own(plain(image.peer).ip()) {
+                frame::address_for_device(&mut fin);
+            }
+            self.give(&fin);
+        }
+        connection.resume(socket).map(|()| repair::close_halves(socket, halves))
+    }
+
+    /// Sends datagrams that a socket has received to its port on a node, which may be this one, in their senders' names.
+    pub fn repeat_datagrams(&self, node: u16, socket: &OwnedFd, datagrams: &[Datagram]) {
+        let Ok(own) = inet::local_address(socket) else { return };
+        for (from, data) in datagrams {
+            self.send_again(node, (plain(*from), plain(own)), data);
+        }
+    }
+
     /// Describes a listening or bound socket of this node. `user` owns it if the port was never claimed.
     ///
     /// # Errors

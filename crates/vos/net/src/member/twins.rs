@@ -40,7 +40,13 @@ impl Member {
             sender if sender.is_loopback() => sender,
             sender => address_for(sender),
         };
-        if let Some(mut frame) = datagram_to(node, from, SocketAddr::new(to, own.port()), data) {
+        let Some(mut frame) = datagram_to(node, from, SocketAddr::new(to, own.port()), data) else {
+            return;
+        };
+        if node == self.here() {
+            crate::switch::frame::address_for_device(&mut frame);
+            self.give(&frame);
+        } else {
             self.forward(node, &mut frame);
         }
     }

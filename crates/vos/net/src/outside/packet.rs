@@ -148,15 +148,30 @@ pub(super) fn icmp_sum(message: &[u8]) -> u16 {
 #[must_use]
 pub fn refusal(here: u16, from: SocketAddr, port: u16, sequence: u32) -> Vec<u8> {
     const RST_ACK: u8 = 0x14;
-    let mut body = Vec::with_capacity(20);
-    body.extend_from_slice(&from.port().to_be_bytes());
-    body.extend_from_slice(&port.to_be_bytes());
-    body.extend_from_slice(&0_u32.to_be_bytes());
-    body.extend_from_slice(&sequence.wrapping_add(1).to_be_bytes());
-    body.extend_from_slice(&[5 << 4, RST_ACK, 0, 0, 0, 0, 0, 0]);
-    let sum = transport_sum(inward(from.ip()), TCP, &body);
+    segment(
+        here,
+        [from, SocketAddr::new(address_for(from.ip()), port)],
+        [0, sequence.wrapping_add(1)],
+        RST_ACK,
+        0,
+    )
+}
+
+/// A segment without data from the first address to the second, with a sequence and an acknowledgement number.
+pub(crate) fn segment(
+    here: u16,
+    [from, to]: [SocketAddr; 2],
+    numbers: [u32; 2],
+    flags: u8,
+    window: u16,
+) -> Vec<u8> {
+    let (ends, mut body) = ([from.ip(), to.ip()], Vec::with_capacity(20));
+    body.extend([from.port(), to.port()].map(u16::to_be_bytes).as_flattened());
+    body.extend(numbers.map(u32::to_be_bytes).as_flattened());
+    body.extend([[5 << 4, flags], window.to_be_bytes(), [0; 2], [0; 2]].as_flattened());
+    let sum = transport_sum(ends, TCP, &body);
     body[16..18].copy_from_slice(&sum.to_be_bytes());
-    frame(here, inward(from.ip()), TCP, &body)
+    frame(here, ends, TCP, &body)
 }
 
 /// What cannot be reached, about a frame that left.
