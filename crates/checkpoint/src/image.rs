@@ -9,7 +9,7 @@ use std::ops::Range;
 pub const VERSION: u16 = 1;
 /// Most bytes of page content in one [`Record`].
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
-/// Most bytes of shared memory and deleted files in one image.
+/// Most bytes of shared memory and deleted files inside one image. Any more are streamed as records.
 pub const MAX_OBJECT_BYTES: u64 = 64 << 20;
 /// Most open descriptors of one process.
 pub const MAX_DESCRIPTORS: usize = 4096;
@@ -37,6 +37,8 @@ pub enum Record {
         /// The addresses.
         runs: Vec<Range<u64>>,
     },
+    /// Shared memory, tmpfs files and terminals. Records of this kind are applied in order.
+    Extension(crate::Extension),
 }
 
 /// The path of a deleted file that is reopened by its inode number. That of one in `/dev/shm` is empty.
@@ -292,6 +294,11 @@ pub(crate) enum FileKind {
     Inotify(Vec<(u64, NamedFile, u64)>),
     /// Index into the list that the caller supplies.
     External(usize),
+    /// Of the process with this pid.
+    PidFd(u32),
+    /// Of the pseudoterminal with this number.
+    Master(u32),
+    Slave(u32),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,8 +19,11 @@
 
 #![forbid(unsafe_code)]
 
+mod archive;
+mod content;
 mod dump;
 mod error;
+mod extension;
 pub mod file;
 pub mod image;
 mod layout;
@@ -29,15 +32,20 @@ mod proc;
 mod ranges;
 mod registers;
 mod restore;
+mod segments;
 mod storage;
 mod supplement;
+mod terminal;
 mod tracee;
 mod vdso;
 
-pub use dump::{Dumper, External, Frozen, Sink};
+pub use archive::Archive;
+pub use dump::{Clients, Dumper, External, Frozen, Queue, Queues, Sink, StreamEnd, listeners};
 pub use error::{Error, Result};
+pub use extension::Extension;
 pub use image::{Image, Record};
 pub use restore::{Pages, Restorer, Supplied};
+pub use segments::Segment;
 pub use storage::Fingerprint;
 pub use tracee::Tracee;
 
@@ -93,6 +101,27 @@ pub trait Sandbox: Sync {
     /// # Errors
     /// The pid counter cannot be set.
     fn choose_pid(&self, pid: Option<u32>) -> Result<()>;
+    /// All System V segments.
+    ///
+    /// # Errors
+    /// They cannot be listed.
+    fn segments(&self) -> Result<Vec<Segment>> {
+        Ok(Vec::new())
+    }
+    /// Makes the next new System V segment get this id, if that is free.
+    ///
+    /// # Errors
+    /// The kernel does not allow it.
+    fn choose_segment_id(&self, _id: u32) -> Result<()> {
+        error::unsupported("the destination cannot create System V segments")
+    }
+    /// A new, stopped process of the sandbox's root user.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    fn helper(&self) -> Result<Tracee> {
+        error::unsupported("its sandbox cannot start a helper process")
+    }
 }
 
 /// Where a file is stored.

@@ -59,6 +59,8 @@ pub(crate) struct Area {
     pub(crate) path: Vec<u8>,
     /// Bytes of private data, in memory or in swap. Only from `smaps`.
     pub(crate) private_bytes: u64,
+    /// Bytes of a shared mapping that the process has in memory. Only from `smaps`.
+    pub(crate) resident_bytes: u64,
     /// `VmFlags`. Only from `smaps`.
     flags: String,
 }
@@ -66,6 +68,11 @@ pub(crate) struct Area {
 impl Area {
     pub(crate) fn has_flag(&self, flag: &str) -> bool {
         self.flags.contains(flag)
+    }
+
+    /// Whether it maps a System V segment, whose id is then its inode number.
+    pub(crate) fn is_segment(&self) -> bool {
+        self.shared && self.path.starts_with(b"/SYSV") && self.path.ends_with(b" (deleted)")
     }
 }
 
@@ -77,12 +84,16 @@ pub(crate) fn parse_areas(text: &[u8]) -> Vec<Area> {
         if !line.first().is_some_and(u8::is_ascii_uppercase) {
             areas.extend(parse_header(line));
         } else if let Some(area) = areas.last_mut() {
+            let bytes = || {
+                let kib = number(&String::from_utf8_lossy(line).replace(':', " = "), "=", 10);
+                kib.unwrap_or(0).saturating_mul(1024)
+            };
             if let Some(flags) = line.strip_prefix(b"VmFlags:") {
                 area.flags = String::from_utf8_lossy(flags).into_owned();
             } else if line.starts_with(b"Anonymous:") || line.starts_with(b"Swap:") {
-                let kib = number(&String::from_utf8_lossy(line).replace(':', " = "), "=", 10);
-                area.private_bytes =
-                    area.private_bytes.saturating_add(kib.unwrap_or(0).saturating_mul(1024));
+                area.private_bytes = area.private_bytes.saturating_add(bytes());
+            } else if area.shared && line.starts_with(b"Rss:") {
+                area.resident_bytes = bytes();
             }
         }
     }

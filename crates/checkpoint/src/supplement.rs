@@ -2,6 +2,8 @@
 
 use crate::error::{Result, failed};
 use crate::image::Image;
+use crate::segments::Attachment;
+use crate::terminal::TerminalState;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -20,6 +22,25 @@ pub(crate) enum Supplement {
     SocketOwner(usize, [u32; 2]),
     /// See [`dvs_sys::socket_options::changed`]. By index into [`Image::files`].
     SocketOptions(usize, Vec<[i32; 3]>),
+    /// The name under which an entry of [`Image::objects`] is in the [`Archive`](crate::Archive).
+    ObjectPath(usize, ByteBuf),
+    /// By index of the process.
+    Attachment(usize, Attachment),
+    Terminal(Pseudoterminal),
+    /// The pid, user and group that `SO_PEERCRED` shows, by index into [`Image::channels`].
+    Creator(usize, [u32; 3]),
+    /// See [`Image::annotate`].
+    Annotation(ByteBuf),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pseudoterminal {
+    pub(crate) number: u32,
+    /// Of the slave's file.
+    pub(crate) attributes: ObjectAttributes,
+    /// Its session and foreground process group.
+    pub(crate) foreground: Option<(u32, u32)>,
+    pub(crate) state: TerminalState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +61,63 @@ pub(crate) struct ObjectAttributes {
     pub(crate) directory: Option<ByteBuf>,
 }
 
+impl ObjectAttributes {
+    /// From the start of a `struct stat`.
+    pub(crate) fn of(stat: &[u64; 13]) -> ObjectAttributes {
+        let [_, _, _, mode_and_user, group, _, _, _, _, times @ ..] = *stat;
+        let owner = [(mode_and_user >> 32) as u32, group as u32];
+        ObjectAttributes { mode: mode_and_user as u32 & 0o7777, owner, times, directory: None }
+    }
+}
+
 impl Image {
+    /// Stores bytes of the caller's among the supplements.
+    pub fn annotate(&mut self, bytes: Vec<u8>) {
+        self.supplements.push(Supplement::Annotation(bytes.into()));
+    }
+
+    /// What [`Image::annotate`] has stored.
+    #[must_use]
+    pub fn annotation(&self) -> Option<&[u8]> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::Annotation(bytes) => Some(&bytes[..]),
+            _ => None,
+        })
+    }
+
+    /// The keys of the System V segments that its processes have attached.
+    pub fn segment_keys(&self) -> impl Iterator<Item = i32> {
+        self.attachments().map(|(_, attachment)| attachment.key())
+    }
+
+    pub(crate) fn attachments(&self) -> impl Iterator<Item = (usize, &Attachment)> {
+        self.supplements.iter().filter_map(|it| match it {
+            Supplement::Attachment(process, attachment) => Some((*process, attachment)),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn terminals(&self) -> impl Iterator<Item = &Pseudoterminal> {
+        self.supplements.iter().filter_map(|it| match it {
+            Supplement::Terminal(terminal) => Some(terminal),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn object_path(&self, object: usize) -> Option<&[u8]> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::ObjectPath(index, path) if *index == object => Some(&path[..]),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn creator(&self, channel: usize) -> Option<[u32; 3]> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::Creator(index, creator) if *index == channel => Some(*creator),
+            _ => None,
+        })
+    }
+
     /// Encodes the state that [`Image::encode`] leaves out. The caller appends it to its own encoding.
     #[must_use]
     pub fn encode_supplements(&self) -> Vec<u8> {

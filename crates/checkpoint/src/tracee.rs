@@ -453,6 +453,23 @@ impl Tracee {
         Ok(())
     }
 
+    /// Runs `work` while the main thread has this effective user and group.
+    pub(crate) fn as_user<T>(
+        &self,
+        wanted: [u32; 2],
+        work: impl FnOnce() -> T,
+    ) -> dvs_sys::error::Result<T> {
+        let own = [syscall!(self, SYS_geteuid)?, syscall!(self, SYS_getegid)?];
+        if own == wanted.map(u64::from) {
+            return Ok(work());
+        }
+        syscall!(self, SYS_setresgid, u32::MAX, wanted[1], u32::MAX)?;
+        let result = syscall!(self, SYS_setresuid, u32::MAX, wanted[0], u32::MAX).map(|_| work());
+        syscall!(self, SYS_setresuid, u32::MAX, own[0], u32::MAX)?;
+        syscall!(self, SYS_setresgid, u32::MAX, own[1], u32::MAX)?;
+        result
+    }
+
     pub(crate) fn close_all(&mut self) -> Result<()> {
         self.channel = None;
         syscall!(self, SYS_close_range, 0, u32::MAX, 0)?;
@@ -460,7 +477,7 @@ impl Tracee {
     }
 
     /// Makes sure that the process is killed, not resumed, unless it is released explicitly.
-    pub(crate) fn condemn(&mut self) {
+    pub fn condemn(&mut self) {
         self.must_not_resume = true;
     }
 

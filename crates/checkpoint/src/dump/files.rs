@@ -1,82 +1,32 @@
-//! Open files, locks and memory objects of a frozen process tree.
+//! Open files and locks of a frozen process tree.
 
-use super::memory::AddressSpace;
-use super::survey::{Class, Open, Outsiders};
-use super::{Frozen, sockets};
-use crate::Sandbox;
-use crate::error::{Result, busy, failed, shown, unsupported};
-use crate::image::{
-    Channel, Descriptor, FileKind, Image, Lock, LockKind, MAX_OBJECT_BYTES, MemoryObject,
-    NamedFile, OpenFile, SharedMapping,
-};
-use crate::proc::{self, Device};
-use crate::supplement::{ObjectAttributes, Supplement};
-use crate::tracee::{DATA, DATA_LENGTH, Tracee, syscall};
-use dvs_sys::{descriptor, pipe, socket_options};
+use super::objects::Objects;
+use super::survey::{Class, Open};
+use super::{Dumper, Frozen, sockets, terminals};
+use crate::Sink;
+use crate::error::{Result, busy, failed};
+use crate::image::{Channel, Descriptor, FileKind, Image, Lock, LockKind, NamedFile, OpenFile};
+use crate::proc;
+use crate::supplement::Supplement;
+use crate::tracee::{DATA, Tracee, syscall};
+use dvs_sys::{pipe, socket_options};
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 const F_GETSIG: i32 = 11;
 const F_GETOWN_EX: i32 = 16;
 
-fn too_large<T>() -> Result<T> {
-    unsupported(format!(
-        "it has more than {} MiB of shared memory and deleted files",
-        MAX_OBJECT_BYTES >> 20
-    ))
-}
-
-/// Refuses memory objects that a process outside the tree has open or mapped.
-pub(super) fn check_objects(
-    opens: &[Open],
-    spaces: &[AddressSpace],
-    outsiders: &Outsiders,
-) -> Result<()> {
-    let mut objects: HashMap<(Device, u64), (&[u8], u64)> = HashMap::new();
-    for open in opens.iter().filter(|open| open.class == Class::Object) {
-        objects.insert((open.device, open.inode), (&open.path, 0));
-    }
-    for area in spaces.iter().flat_map(|space| &space.shared) {
-        let (_, size) = objects.entry((area.device, area.inode)).or_insert((&area.path, 0));
-        *size = (area.offset + (area.range.end - area.range.start)).max(*size);
-    }
-    if objects.is_empty() {
-        return Ok(());
-    }
-    if objects.values().map(|(_, size)| size).sum::<u64>() > MAX_OBJECT_BYTES {
-        return too_large();
-    }
-    // The caller maps the message rings of programs that use the DVK.
-    let others = outsiders.processes.iter().copied().chain([std::process::id()]);
-    let maps = others.filter_map(|process| proc::read(process, "maps").ok());
-    let mapped: Vec<_> =
-        maps.flat_map(|text| proc::parse_areas(&text)).map(|it| (it.device, it.inode)).collect();
-    match objects
-        .iter()
-        .find(|(key, (path, _))| mapped.contains(key) || outsiders.have_open(path, key.1))
-    {
-        Some((_, (path, _))) => unsupported(format!(
-            "it shares memory ({}) with another process; move their common ancestor with --tree",
-            shown(path)
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Adds the files to an image that has its processes.
-pub(super) fn dump(frozen: &Frozen, sandbox: &dyn Sandbox, image: &mut Image) -> Result<()> {
-    let mut dump = Dump {
-        frozen,
-        sandbox,
-        image,
-        objects: HashMap::new(),
-        channels: HashMap::new(),
-        externals: 0,
-    };
+pub(super) fn dump(
+    frozen: &Frozen,
+    dumper: &Dumper<'_>,
+    sink: &dyn Sink,
+    image: &mut Image,
+) -> Result<()> {
+    let (objects, sandbox) = (Objects::new(frozen, dumper, sink), dumper.sandbox);
+    let mut dump = Dump { frozen, dumper, image, objects, channels: HashMap::new(), externals: 0 };
     frozen.opens.iter().try_for_each(|open| dump.file(open))?;
-    (0..frozen.tracees.len()).try_for_each(|index| dump.shared_memory(index))?;
+    dump.objects.mappings(dump.image)?;
     for (index, tracee) in frozen.tracees.iter().enumerate() {
         sandbox.transfer_locks(tracee.pid, true);
         let locks = locks(tracee, index, &frozen.opens);
@@ -88,10 +38,9 @@ pub(super) fn dump(frozen: &Frozen, sandbox: &dyn Sandbox, image: &mut Image) ->
 
 struct Dump<'a> {
     frozen: &'a Frozen,
-    sandbox: &'a dyn Sandbox,
+    dumper: &'a Dumper<'a>,
     image: &'a mut Image,
-    /// Index in the image, and whether the content is complete.
-    objects: HashMap<(Device, u64), (usize, bool)>,
+    objects: Objects<'a>,
     /// By link text of the pipe or of the first socket.
     channels: HashMap<&'a [u8], usize>,
     externals: usize,
@@ -126,7 +75,16 @@ impl<'a> Dump<'a> {
         let (tracee, file) = (&self.frozen.tracees[open.holders[0].0], self.image.files.len());
         let kind = match open.class {
             Class::Named { verify } => FileKind::Named(named(open, verify)),
-            Class::Object => FileKind::Object(self.object(tracee, open)?),
+            Class::Object => FileKind::Object(self.objects.file(self.image, tracee, open)?),
+            Class::PidFd(pid) => FileKind::PidFd(pid),
+            Class::Slave(number) => FileKind::Slave(number),
+            Class::Master(number) => {
+                let groups = Vec::from_iter(self.image.processes.iter().filter_map(|it| it.group));
+                self.image
+                    .supplements
+                    .push(Supplement::Terminal(terminals::dump(tracee, open, number, &groups)?));
+                FileKind::Master(number)
+            }
             Class::Pipe => self.pipe(open)?,
             Class::Unix(Some(state)) => match state.peer {
                 None => {
@@ -198,6 +156,11 @@ impl<'a> Dump<'a> {
             return Ok(FileKind::Channel(*index, 1));
         }
         self.channels.insert(&open.path, self.image.channels.len());
+        // A server decides by these credentials what its client may do.
+        let accepted = peer.filter(|it| sockets::is_accepted(it)).unwrap_or(open);
+        let creator =
+            sockets::peer_credentials(&self.frozen.tracees[accepted.holders[0].0], accepted)?;
+        self.image.supplements.push(Supplement::Creator(self.image.channels.len(), creator));
         self.image.channels.push(sockets::pair(open, peer)?);
         Ok(FileKind::Channel(self.image.channels.len() - 1, 0))
     }
@@ -251,105 +214,22 @@ impl<'a> Dump<'a> {
                 && it.tmpfile_directory().is_none()
         };
         let open = self.frozen.opens.iter().find(is_it).map(|open| open.path.clone());
-        let Some(path) = open.or_else(|| self.sandbox.directory_path(inode)) else {
-            return inotify
-                .refuse("an inotify that watches a file that the process does not have open");
+        let device = proc::number(line, "sdev:", 16)? as u32;
+        let is_in_tree = self.dumper.mounts.by_device((device >> 20, device & 0xf_ffff)) == "fuse";
+        let Some(path) =
+            open.or_else(|| self.dumper.sandbox.directory_path(inode)).filter(|_| is_in_tree)
+        else {
+            return inotify.refuse(
+                "an inotify that watches a tmpfs, or a file that the process does not have open",
+            );
         };
         let file = NamedFile { path: path.into(), inode: Some(inode) };
         Ok((proc::number(line, "wd:", 16)?, file, proc::number(line, "mask:", 16)?))
-    }
-
-    fn object_bytes(&self) -> u64 {
-        self.image.objects.iter().map(|object| object.content.len() as u64).sum()
-    }
-
-    /// Copies a memfd or deleted file through the tracee, which may read it whatever its file system.
-    fn object(&mut self, tracee: &Tracee, open: &Open) -> Result<usize> {
-        if let Some((index, _)) = self.objects.get(&(open.device, open.inode)) {
-            return Ok(*index);
-        }
-        syscall!(tracee, SYS_fstat, open.number(), DATA)?;
-        let [_, _, links, mode_and_user, group, _, size, _, _, times @ ..] =
-            tracee.words::<13>(DATA)?;
-        if links != 0 && !open.path.starts_with(b"/memfd:") {
-            return open
-                .refuse("a file that has lost the name by which it was opened, but has another");
-        }
-        let attributes = ObjectAttributes {
-            mode: mode_and_user as u32 & 0o7777,
-            owner: [(mode_and_user >> 32) as u32, group as u32],
-            times,
-            directory: open.tmpfile_directory().map(Into::into),
-        };
-        self.image.supplements.push(Supplement::Object(self.image.objects.len(), attributes));
-        if size > MAX_OBJECT_BYTES - self.object_bytes() {
-            return too_large();
-        }
-        let mut content = Vec::new();
-        while (content.len() as u64) < size {
-            match syscall!(tracee, SYS_pread64, open.number(), DATA, DATA_LENGTH, content.len()) {
-                Ok(length @ 1..) => content.extend(tracee.read(DATA, length as usize)?),
-                _ => return open.refuse("a deleted file or directory that it cannot read"),
-            }
-        }
-        let seals = descriptor::seals(open.fd.as_fd()).unwrap_or(0);
-        self.objects.insert((open.device, open.inode), (self.image.objects.len(), true));
-        self.image.objects.push(MemoryObject {
-            name: object_name(&open.path),
-            content: content.into(),
-            seals,
-        });
-        Ok(self.image.objects.len() - 1)
-    }
-
-    /// Describes a process's mappings of objects. One without a descriptor is read through them.
-    fn shared_memory(&mut self, index: usize) -> Result<()> {
-        for area in &self.frozen.spaces[index].shared {
-            let (object, is_complete) = match self.objects.entry((area.device, area.inode)) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(new) => {
-                    let name = object_name(&area.path);
-                    self.image.objects.push(MemoryObject {
-                        name,
-                        content: Vec::new().into(),
-                        seals: 0,
-                    });
-                    *new.insert((self.image.objects.len() - 1, false))
-                }
-            };
-            if !is_complete {
-                let bytes = self.frozen.tracees[index]
-                    .read(area.range.start, (area.range.end - area.range.start) as usize)?;
-                let (content, at) = (&mut self.image.objects[object].content, area.offset as usize);
-                let length = content.len().max(at + bytes.len());
-                content.resize(length, 0);
-                content[at..at + bytes.len()].copy_from_slice(&bytes);
-            }
-            let mapping = SharedMapping {
-                range: area.range.clone(),
-                protection: area.protection,
-                object,
-                offset: area.offset,
-            };
-            self.image.processes[index].shared_memory.push(mapping);
-        }
-        Ok(())
     }
 }
 
 fn named(open: &Open, verify: bool) -> NamedFile {
     NamedFile { path: open.path.clone().into(), inode: verify.then_some(open.inode) }
-}
-
-fn object_name(path: &[u8]) -> serde_bytes::ByteBuf {
-    let name = path.strip_suffix(b" (deleted)").unwrap_or(path);
-    name.strip_prefix(b"/memfd:")
-        .unwrap_or(name)
-        .iter()
-        .copied()
-        .take(200)
-        .collect::<Vec<u8>>()
-        .into()
 }
 
 /// Lists a process's locks on reopened files, through [`Sandbox::transfer_locks`].

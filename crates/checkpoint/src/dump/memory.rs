@@ -27,13 +27,17 @@ pub(super) struct AddressSpace {
     populated: Vec<Area>,
     /// Mappings of memory objects.
     pub(super) shared: Vec<Area>,
+    /// Mappings of System V segments.
+    pub(super) segments: Vec<Area>,
+    /// The number of the terminal whose session it leads.
+    pub(super) terminal: Option<u32>,
 }
 
 impl AddressSpace {
     pub(super) fn read(dumper: &Dumper<'_>, member: &Member) -> Result<AddressSpace> {
         let process = member.process();
         let (mut mappings, mut populated, mut shared) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut data, mut code) = (u64::MAX, 0..0);
+        let (mut data, mut code, mut segments) = (u64::MAX, 0..0, Vec::new());
         for area in proc::without_overlaps(proc::parse_areas(&proc::read(process, "smaps")?)) {
             match &area.path[..] {
                 b"[vsyscall]" | b"[uprobes]" => {}
@@ -41,6 +45,7 @@ impl AddressSpace {
                 path if path.starts_with(b"[vvar") => data = data.min(area.range.start),
                 _ if area.range == SCRATCH && member.status.tracer != 0 => {}
                 _ => match backing(dumper, &area)? {
+                    None if area.is_segment() => segments.push(area),
                     None => shared.push(area),
                     Some(backing) => {
                         let bit = |(index, (flag, _)): (usize, &(&str, i32))| {
@@ -81,7 +86,16 @@ impl AddressSpace {
                 checksum: crc32fast::hash(&bytes),
             },
         };
-        Ok(AddressSpace { process, space: Space { identity, mappings }, populated, shared })
+        let terminal =
+            identity.leads_session.then(|| super::terminals::controlling(process)).flatten();
+        Ok(AddressSpace {
+            process,
+            space: Space { identity, mappings },
+            populated,
+            shared,
+            segments,
+            terminal,
+        })
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -103,8 +117,11 @@ fn backing(dumper: &Dumper<'_>, area: &Area) -> Result<Option<Backing>> {
     if ["io", "pf", "ht", "ss", "um"].iter().any(|flag| area.has_flag(flag)) {
         return refuse("device memory, huge pages, a shadow stack or userfaultfd memory");
     }
-    if path.starts_with(b"/SYSV") || path.starts_with(b"/[aio]") {
-        return refuse("System V shared memory or an AIO ring");
+    if path.starts_with(b"/[aio]") {
+        return refuse("an AIO ring");
+    }
+    if area.is_segment() {
+        return Ok(None);
     }
     if !area.shared && (area.inode == 0 || path == b"/dev/zero") {
         return Ok(Some(if area.has_flag("gd") { Backing::Stack } else { Backing::Anonymous }));

@@ -1,18 +1,26 @@
 //! The source side: checks, pre-copy rounds and the frozen process tree.
 
+mod clients;
 mod directories;
 mod files;
 mod memory;
+mod objects;
 mod process;
 mod sockets;
 mod survey;
+mod terminals;
+
+pub use clients::{Clients, listeners};
+pub use sockets::StreamEnd;
 
 use crate::error::{Error, Result, busy, unsupported};
+use crate::extension::Instruction;
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::proc::{self, Mounts};
+use crate::segments::{self, Attachment, Segment};
 use crate::supplement::Supplement;
 use crate::tracee::{Tracee, syscall};
-use crate::{Sandbox, restore, vdso};
+use crate::{Archive, Sandbox, restore, vdso};
 use dvs_sys::pagemap::{self, WriteTracker};
 use dvs_sys::ptrace::{self, Shared};
 use dvs_sys::task::{self, TaskStatus};
@@ -51,6 +59,28 @@ pub struct External {
     pub is_shared: bool,
 }
 
+/// The sockets whose waiting connections and datagrams the caller transfers. Each variant includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Queues {
+    /// None.
+    Empty,
+    /// TCP listeners and UDP sockets.
+    Internet,
+    /// Unix listeners too.
+    All,
+}
+
+/// A listener or UDP socket that only the tree holds.
+#[derive(Debug)]
+pub struct Queue {
+    /// A process that has it, by its pid inside the sandbox.
+    pub pid: u32,
+    /// Its number there.
+    pub number: i32,
+    /// A duplicate.
+    pub fd: OwnedFd,
+}
+
 /// A process of the tree.
 struct Member {
     status: TaskStatus,
@@ -81,6 +111,9 @@ impl Member {
     }
 }
 
+/// The processes that a freeze has stopped so far, and those that it may take over.
+type Freezing<'a> = (&'a mut Vec<Tracee>, &'a mut Clients);
+
 /// Dumps a process, and optionally its descendants.
 pub struct Dumper<'a> {
     sandbox: &'a dyn Sandbox,
@@ -89,6 +122,9 @@ pub struct Dumper<'a> {
     mounts: Mounts,
     /// By pid inside the sandbox.
     transfers: HashMap<u32, Transfer>,
+    /// The last [`Instruction::Terminals`].
+    terminals: Vec<(u32, u32)>,
+    archive: Archive,
 }
 
 impl<'a> Dumper<'a> {
@@ -98,12 +134,32 @@ impl<'a> Dumper<'a> {
     /// The process is gone.
     pub fn new(sandbox: &'a dyn Sandbox, root: u32, with_descendants: bool) -> Result<Self> {
         let mounts = Mounts::read(root)?;
-        Ok(Dumper { sandbox, root, with_descendants, mounts, transfers: HashMap::new() })
+        let (transfers, terminals, archive) = Default::default();
+        Ok(Dumper { sandbox, root, with_descendants, mounts, transfers, terminals, archive })
+    }
+
+    /// Lets the dump refer to the files of an archive that is restored before it.
+    pub fn refer_to(&mut self, archive: Archive) {
+        self.archive = archive;
+    }
+
+    /// The System V segments that the tree has attached.
+    ///
+    /// # Errors
+    /// The tree cannot be read, or another process has one of them attached too.
+    pub fn segments(&self) -> Result<Vec<Segment>> {
+        self.segments_in(&self.spaces(&self.members(None)?)?)
+    }
+
+    fn segments_in(&self, spaces: &[AddressSpace]) -> Result<Vec<Segment>> {
+        let areas = Vec::from_iter(spaces.iter().flat_map(|space| &space.segments));
+        // A stored dump has all segments in its archive.
+        segments::of_areas(self.sandbox, &areas, self.sandbox.keeps_inodes())
     }
 
     /// Looks for state that cannot move, without stopping anything.
     ///
-    /// Returns the bytes of private memory and the external files.
+    /// Returns the bytes of memory that it uses at least, and the external files.
     ///
     /// # Errors
     /// The reason why the tree cannot be dumped.
@@ -112,8 +168,12 @@ impl<'a> Dumper<'a> {
         let outsiders = Outsiders::read(self.sandbox, self.root);
         let spaces = self.spaces(&members)?;
         let opens = survey::survey(self, &members, &outsiders)?;
-        files::check_objects(&opens, &spaces, &outsiders)?;
-        let bytes = spaces.iter().map(AddressSpace::private_bytes).sum();
+        objects::check(&opens, &spaces, &outsiders)?;
+        let shared = |it: &AddressSpace| {
+            it.shared.iter().chain(&it.segments).map(|area| area.resident_bytes).sum::<u64>()
+        };
+        let bytes = spaces.iter().map(AddressSpace::private_bytes).sum::<u64>()
+            + spaces.iter().map(shared).max().unwrap_or(0);
         Ok((bytes, opens.iter().filter_map(Open::external).collect::<Result<_>>()?))
     }
 
@@ -153,6 +213,14 @@ impl<'a> Dumper<'a> {
     /// # Errors
     /// The tree has state that cannot move, or cannot be stopped. It runs on.
     pub fn freeze(&self) -> Result<Frozen> {
+        self.freeze_with(&mut Clients::default(), Queues::Empty)
+    }
+
+    /// Like [`Dumper::freeze`], for a tree of which some processes may be stopped already.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn freeze_with(&self, clients: &mut Clients, queues: Queues) -> Result<Frozen> {
         // Other processes can come to share a file only by a fork, which the frozen tree shows.
         let outsiders = Outsiders::read(self.sandbox, self.root);
         let mut frozen = Frozen {
@@ -162,20 +230,26 @@ impl<'a> Dumper<'a> {
             spaces: Vec::new(),
             opens: Vec::new(),
             disarmed: Vec::new(),
+            segments: Vec::new(),
+            helper: None,
+            queues,
         };
-        frozen.members = self.members(Some(&mut frozen.tracees))?;
+        frozen.members = self.members(Some(&mut (&mut frozen.tracees, clients)))?;
         frozen.tracees.iter_mut().try_for_each(Tracee::leave_vdso)?;
         frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
         directories::settle(&frozen.tracees, &mut frozen.opens)?;
         sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
         frozen.spaces = self.spaces(&frozen.members)?;
-        files::check_objects(&frozen.opens, &frozen.spaces, &outsiders)?;
+        frozen.segments = self.segments_in(&frozen.spaces)?;
+        objects::check(&frozen.opens, &frozen.spaces, &outsiders)?;
+        survey::check_pidfds(&frozen.members, &frozen.opens, &outsiders)?;
+        terminals::check(&frozen.members, &frozen.opens)?;
         frozen.check_quiet()?;
         Ok(frozen)
     }
 
     /// Lists the tree, parents first. With `frozen`, each process is stopped before it is examined.
-    fn members(&self, mut frozen: Option<&mut Vec<Tracee>>) -> Result<Vec<Member>> {
+    fn members(&self, mut frozen: Option<&mut Freezing<'_>>) -> Result<Vec<Member>> {
         let mut members = vec![self.member(self.root, None, frozen.as_deref_mut())?];
         let mut next = 0;
         while let Some(parent) = members.get(next) {
@@ -224,10 +298,10 @@ impl<'a> Dumper<'a> {
         &self,
         process: u32,
         parent: Option<&Member>,
-        frozen: Option<&mut Vec<Tracee>>,
+        mut frozen: Option<&mut Freezing<'_>>,
     ) -> Result<Member> {
         let tracee =
-            frozen.as_ref().map(|_| Tracee::seize(process, self.sandbox.cookie())).transpose()?;
+            frozen.as_mut().map(|it| it.1.seize(process, self.sandbox.cookie())).transpose()?;
         let status = TaskStatus::read(process)?;
         match status.state {
             b'T' => return unsupported("it is stopped; send it SIGCONT first"),
@@ -262,7 +336,7 @@ impl<'a> Dumper<'a> {
         }) {
             return unsupported("it is in another session than its parent");
         }
-        frozen.into_iter().zip(tracee).for_each(|(frozen, tracee)| frozen.push(tracee));
+        frozen.into_iter().zip(tracee).for_each(|(frozen, tracee)| frozen.0.push(tracee));
         Ok(Member { status, parent: parent.map(Member::pid), zombies: Vec::new() })
     }
 
@@ -278,6 +352,13 @@ impl<'a> Dumper<'a> {
 
     fn send_layout(&mut self, spaces: &[AddressSpace], sink: &dyn Sink) -> Result<()> {
         let mut old = std::mem::take(&mut self.transfers);
+        let terminals =
+            Vec::from_iter(spaces.iter().filter_map(|it| Some((it.pid(), it.terminal?))));
+        if terminals != self.terminals {
+            old.retain(|pid, _| spaces.first().is_some_and(|root| root.pid() == *pid));
+            self.terminals.clone_from(&terminals);
+            Instruction::Terminals(terminals).send(sink)?;
+        }
         for space in spaces {
             // The destination recreates the children of a process that it recreates.
             let parent = space.space.identity.parent;
@@ -336,6 +417,10 @@ pub struct Frozen {
     opens: Vec<Open>,
     /// Timers that the dump stopped, with the index of their process.
     disarmed: Vec<(usize, Timer)>,
+    segments: Vec<Segment>,
+    /// Has read the segments, and removes them after the commit.
+    helper: Option<Tracee>,
+    queues: Queues,
 }
 
 impl Frozen {
@@ -361,6 +446,23 @@ impl Frozen {
         self.opens.iter().filter_map(Open::external).collect()
     }
 
+    /// Changes which sockets [`Frozen::check_quiet`] leaves to the caller.
+    pub fn allow(&mut self, queues: Queues) {
+        self.queues = queues;
+    }
+
+    /// The listeners and UDP sockets.
+    ///
+    /// # Errors
+    /// The caller has no descriptors left.
+    pub fn queues(&self) -> Result<Vec<Queue>> {
+        let queue = |open: &Open| {
+            let fd = open.fd.try_clone().map_err(|error| Error::Failed(format!("dup: {error}")))?;
+            Ok(Queue { pid: self.members[open.holders[0].0].pid(), number: open.number(), fd })
+        };
+        self.opens.iter().filter(|open| open.queue.is_some()).map(queue).collect()
+    }
+
     /// Sends the remaining memory and returns all other state.
     ///
     /// # Errors
@@ -374,9 +476,18 @@ impl Frozen {
             let clocks = vdso::dump(&self.tracees[index], &identity.vdso, &process)?;
             image.supplements.push(Supplement::Clocks(index, clocks));
             image.processes.push(process);
+            for area in &self.spaces[index].segments {
+                image
+                    .supplements
+                    .push(Supplement::Attachment(index, Attachment::of(area, &self.segments)?));
+            }
         }
-        files::dump(self, dumper.sandbox, &mut image)?;
         dumper.send_layout(&self.spaces, sink)?;
+        files::dump(self, dumper, sink, &mut image)?;
+        if dumper.sandbox.keeps_inodes() && !self.segments.is_empty() {
+            let helper = self.helper.insert(dumper.sandbox.helper()?);
+            self.segments.iter().try_for_each(|segment| segment.send(helper, sink))?;
+        }
         for space in &self.spaces {
             dumper.transfers.entry(space.pid()).or_default().send_rest(space, sink)?;
         }
@@ -415,7 +526,9 @@ impl Frozen {
             dvs_sys::poll::one(fd, libc::POLLIN, Some(Duration::ZERO))
                 .is_ok_and(|it| it & libc::POLLIN != 0)
         };
-        match self.opens.iter().find(|open| open.must_be_empty && is_readable(&open.fd)) {
+        let matters =
+            |open: &&Open| open.must_be_empty && open.queue.is_none_or(|it| it > self.queues);
+        match self.opens.iter().filter(matters).find(|open| is_readable(&open.fd)) {
             Some(open) => busy(format!(
                 "descriptor {} has unread connections, datagrams or events",
                 open.number()
@@ -435,6 +548,11 @@ impl Frozen {
         self.disarmed.clear();
         self.opens.clear();
         self.tracees.iter_mut().for_each(Tracee::condemn);
+        if let Some(helper) = self.helper.take() {
+            for error in self.segments.iter().filter_map(|segment| segment.remove(&helper).err()) {
+                log::warn!("a System V segment that has moved remains here too: {error}");
+            }
+        }
         for tracee in &mut self.tracees {
             tracee.close_all()?;
         }

@@ -8,6 +8,7 @@ use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::netlink::{Netlink, diag};
 use dvs_sys::{listener, pipe, socket};
+use serde::{Deserialize, Serialize};
 
 /// Finds the peers of the Unix sockets. A stream whose peer is outside the tree becomes external.
 pub(super) fn resolve(root: &Tracee, opens: &mut [Open]) -> Result<()> {
@@ -22,6 +23,7 @@ pub(super) fn resolve(root: &Tracee, opens: &mut [Open]) -> Result<()> {
     let known = diag::unix_sockets(&Netlink::from(netlink))?;
     for open in opens.iter_mut().filter(|open| open.class == Class::Unix(None)) {
         let found = known.iter().find(|it| u64::from(it.inode) == open.inode).copied();
+        open.unix = found;
         let peer = found.map(|it| it.peer);
         // A connection that is not accepted yet also reports peer 0, but has not hung up.
         let is_internal = match peer {
@@ -98,25 +100,80 @@ pub(super) fn unconnected(
     Ok((socket, owner))
 }
 
+/// Whether a connected socket came from `accept`, or is bound otherwise.
+pub(super) fn is_accepted(open: &Open) -> bool {
+    inet::unix_own(&open.fd).is_ok_and(|name| !name.is_empty())
+}
+
+/// `SO_PEERCRED` as the holder sees it: pid, user and group.
+pub(super) fn peer_credentials(holder: &Tracee, open: &Open) -> Result<[u32; 3]> {
+    holder.put(&[0, 0, 12])?;
+    syscall!(
+        holder,
+        SYS_getsockopt,
+        open.number(),
+        libc::SOL_SOCKET,
+        libc::SO_PEERCRED,
+        DATA,
+        DATA + 16
+    )?;
+    let [pid_and_user, group] = holder.words(DATA)?;
+    Ok([pid_and_user as u32, (pid_and_user >> 32) as u32, group as u32])
+}
+
+fn end(open: &Open) -> Result<SocketEnd> {
+    let state = open.unix.ok_or_else(|| failed("a socket pair is incomplete"))?;
+    if proc::number(&open.info, "scm_fds:", 10).is_ok_and(|count| count > 0) {
+        return busy(format!("descriptor {} has unread descriptors", open.number()));
+    }
+    let mut unread = vec![0; pipe::available(&open.fd)?];
+    if !unread.is_empty() && socket::look_at_whole(&open.fd, &mut unread)? != unread.len() {
+        return busy(format!("descriptor {} has unread messages", open.number()));
+    }
+    Ok(SocketEnd { options: Some(options(open)?), unread: unread.into(), shutdown: state.shutdown })
+}
+
 /// Describes a connected socket and its peer, which is `None` if it is closed.
 pub(super) fn pair(one: &Open, other: Option<&Open>) -> Result<Channel> {
-    let end = |open: &Open| {
-        let Class::Unix(Some(state)) = open.class else {
-            return Err(failed("a socket pair is incomplete"));
-        };
-        if proc::number(&open.info, "scm_fds:", 10).is_ok_and(|count| count > 0) {
-            return busy(format!("descriptor {} has unread descriptors", open.number()));
-        }
-        let mut unread = vec![0; pipe::available(&open.fd)?];
-        if !unread.is_empty() && socket::look_at_whole(&open.fd, &mut unread)? != unread.len() {
-            return busy(format!("descriptor {} has unread messages", open.number()));
-        }
-        Ok(SocketEnd {
-            options: Some(options(open)?),
-            unread: unread.into(),
-            shutdown: state.shutdown,
-        })
-    };
     let ends = [end(one)?, other.map(end).transpose()?.unwrap_or_default()];
     Ok(Channel::Sockets { kind: SocketInfo::of(&one.fd)?.kind, ends })
+}
+
+/// One end of a Unix stream connection whose peer is in another tree. See [`crate::Restorer::connect`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamEnd {
+    /// The inode number that it had.
+    pub inode: u32,
+    /// That of its peer.
+    pub peer: u32,
+    pub(crate) end: SocketEnd,
+    pub(crate) is_accepted: bool,
+    pub(crate) peer_credentials: [u32; 3],
+}
+
+impl super::Frozen {
+    /// Describes the external file with this index, if it is a Unix stream socket that only this tree holds.
+    ///
+    /// # Errors
+    /// It holds descriptors that are being passed, or its connection has not been accepted yet.
+    pub fn stream_end(&self, index: usize) -> Result<Option<StreamEnd>> {
+        let open = self.opens.iter().filter(|it| it.class == Class::External).nth(index);
+        let Some((open, state)) = open.and_then(|open| Some((open, open.unix?))) else {
+            return Ok(None);
+        };
+        let Some(peer @ 1..) = state.peer else {
+            return busy(format!(
+                "descriptor {} is a connection that waits to be accepted",
+                open.number()
+            ));
+        };
+        let peer_credentials = peer_credentials(&self.tracees[open.holders[0].0], open)?;
+        Ok(Some(StreamEnd {
+            inode: state.inode,
+            peer,
+            end: end(open)?,
+            is_accepted: is_accepted(open),
+            peer_credentials,
+        }))
+    }
 }

@@ -1,6 +1,6 @@
 //! Classifies the open files of a process tree. Works on running processes too.
 
-use super::{Dumper, External, Member};
+use super::{Dumper, External, Member, Queues};
 use crate::error::{Error, Result, busy, failed, shown, unsupported};
 use crate::image::{DELETED, MAX_DESCRIPTORS};
 use crate::proc::{self, Device};
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// The kinds of anonymous inodes that can be recreated.
 const ANONYMOUS: [&str; 5] = ["[eventpoll]", "[eventfd]", "[timerfd]", "[signalfd]", "inotify"];
+
+const PIDFD: &[u8] = b"anon_inode:[pidfd]";
 
 /// The descriptors of all processes outside the tree, including the caller's own.
 pub(super) struct Outsiders {
@@ -37,12 +39,12 @@ impl Outsiders {
         Outsiders { processes, by_link }
     }
 
-    fn holders(&self, link: &[u8]) -> &[(u32, i32)] {
+    pub(super) fn holders(&self, link: &[u8]) -> &[(u32, i32)] {
         self.by_link.get(link).map_or(&[], Vec::as_slice)
     }
 
     /// The first process that shares this description. The caller comes last.
-    fn sharer(&self, process: u32, open: &Open) -> Option<u32> {
+    pub(super) fn sharer(&self, process: u32, open: &Open) -> Option<u32> {
         let shares = |&&(other, number): &&(u32, i32)| {
             ptrace::share(process, other, Shared::File(open.number(), number)) == Ok(true)
         };
@@ -80,6 +82,11 @@ pub(super) enum Class {
     /// A Unix socket that no outsider holds. The kernel's description is added while frozen.
     Unix(Option<UnixSocket>),
     Anonymous(&'static str),
+    /// With the pid inside the sandbox.
+    PidFd(u32),
+    /// A side of the pseudoterminal with this number.
+    Master(u32),
+    Slave(u32),
     External,
 }
 
@@ -98,6 +105,10 @@ pub(super) struct Open {
     pub(super) class: Class,
     /// What is queued in it cannot be copied.
     pub(super) must_be_empty: bool,
+    /// The caller may be able to transfer that.
+    pub(super) queue: Option<Queues>,
+    /// The kernel's description of a Unix socket, while frozen.
+    pub(super) unix: Option<UnixSocket>,
     /// See [`External::is_shared`].
     pub(super) is_shared: bool,
 }
@@ -190,6 +201,7 @@ pub(super) fn survey(
         }
     }
     resolve_pipes(&mut opens);
+    super::terminals::resolve(members, &mut opens, outsiders);
     Ok(opens)
 }
 
@@ -218,6 +230,8 @@ fn read(
         info,
         class: Class::External,
         must_be_empty: false,
+        queue: None,
+        unix: None,
         is_shared: false,
     };
     Ok((open, mount))
@@ -230,6 +244,14 @@ fn classify(
     file_system: &str,
     outsiders: &Outsiders,
 ) -> Result<Class> {
+    if open.path == PIDFD {
+        return match pidfd_target(&open.info) {
+            Some((process, _)) if outsiders.processes.contains(&process) => {
+                open.refuse("a pidfd of a process outside the tree")
+            }
+            target => Ok(Class::PidFd(target.map_or(0, |(_, pid)| pid))),
+        };
+    }
     if let Some(name) = open.path.strip_prefix(b"anon_inode:") {
         let Some(kind) = ANONYMOUS.into_iter().find(|kind| kind.as_bytes() == name) else {
             return open.refuse(&format!("of kind {}, which cannot move", shown(name)));
@@ -279,7 +301,7 @@ fn classify(
     };
     match dumper.sandbox.origin(&open.path, file_system, open.inode) {
         Origin::Unsupported(what) => open.refuse(what),
-        Origin::Unnamed if !dumper.sandbox.keeps_inodes() => open.refuse("a file in /dev/shm"),
+        Origin::Unnamed if !dumper.sandbox.keeps_inodes() => Ok(Class::Object),
         // Reopening gives it an offset of its own, which only a file that is mapped does not need.
         Origin::Unnamed
             if outsiders.sharer(process, open).is_some()
@@ -344,7 +366,12 @@ fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders
     if let Some(option) = socket_options::unmovable(&open.fd) {
         return open.refuse(&format!("a socket with {option}"));
     }
-    open.must_be_empty = info.kind != libc::SOCK_STREAM || listener::listens(&open.fd);
+    let listens = listener::listens(&open.fd);
+    open.must_be_empty = info.kind != libc::SOCK_STREAM || listens;
+    open.queue = match info.family {
+        libc::AF_UNIX => listens.then_some(Queues::All),
+        _ => open.must_be_empty.then_some(Queues::Internet),
+    };
     match (info.family, info.protocol) {
         (libc::AF_UNIX, _) => Ok(Class::Unix(None)),
         (libc::AF_INET | libc::AF_INET6, libc::IPPROTO_TCP | libc::IPPROTO_UDP) => {
@@ -354,6 +381,44 @@ fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders
             open.refuse(&format!("a socket of family {family} that is not Unix, TCP or UDP"))
         }
     }
+}
+
+/// The pids of a pidfd's process outside and inside the sandbox. `None` once it has been reaped.
+fn pidfd_target(info: &str) -> Option<(u32, u32)> {
+    let mut pids = info.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace();
+    Some((pids.next()?.parse().ok()?, pids.next_back()?.parse().ok()?))
+}
+
+/// Checks that the pidfds of a frozen tree can be opened again, and that no other one would see a descendant end.
+pub(super) fn check_pidfds(
+    members: &[Member],
+    opens: &[Open],
+    outsiders: &Outsiders,
+) -> Result<()> {
+    let is_inside = |pid| {
+        members.iter().any(|it| it.pid() == pid || it.zombies.iter().any(|zombie| zombie.0 == pid))
+    };
+    if let Some(open) =
+        opens.iter().find(|it| matches!(it.class, Class::PidFd(pid) if !is_inside(pid)))
+    {
+        return busy(format!(
+            "descriptor {} is a pidfd of a thread, or of a process that is gone",
+            open.number()
+        ));
+    }
+    for (holder, number) in outsiders.holders(PIDFD).iter().filter(|it| it.0 != std::process::id())
+    {
+        let target =
+            proc::text(*holder, &format!("fdinfo/{number}")).ok().and_then(|it| pidfd_target(&it));
+        if let Some((_, pid)) =
+            target.filter(|it| members[1..].iter().any(|member| member.process() == it.0))
+        {
+            return unsupported(format!(
+                "a process outside the tree has a pidfd of its descendant {pid}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// A pipe moves with the tree if the tree has both ends, or the other end is closed.

@@ -1,6 +1,7 @@
 //! Open files, locks and memory objects of a restored process tree.
 
 use super::objects::Object;
+use super::terminals::Terminals;
 use super::{Supplied, malformed, open};
 use crate::Sandbox;
 use crate::error::{Result, busy, shown};
@@ -9,6 +10,7 @@ use crate::image::{
 };
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::{descriptor, inet, listener, pipe, socket, socket_options};
+use std::collections::HashMap;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -26,6 +28,7 @@ pub(super) fn restore(
     tracees: &mut [&mut Tracee],
     image: &Image,
     supplied: Vec<Supplied>,
+    (mut streamed, terminals): (HashMap<usize, OwnedFd>, &mut Terminals),
 ) -> Result<()> {
     for (tracee, process) in tracees.iter_mut().zip(&image.processes) {
         tracee.close_channel()?;
@@ -34,21 +37,29 @@ pub(super) fn restore(
         )?;
     }
     let root = &*tracees[0];
+    let channel = |(index, channel)| {
+        let creator = image.creator(index);
+        let process = creator.and_then(|[pid, ..]| image.pids().position(|it| it == pid));
+        let (user, group) =
+            (image.processes[0].credentials.uids[3], image.processes[0].credentials.gids[3]);
+        create_channel(
+            &*tracees[process.unwrap_or(0)],
+            channel,
+            creator.map_or([user, group], |[_, ids @ ..]| ids),
+        )
+    };
     let mut shared = Shared {
         sandbox,
-        objects: image
-            .objects
-            .iter()
-            .enumerate()
-            .map(|(index, object)| Object::create(root, object, image.object_attributes(index)))
+        objects: (0..image.objects.len())
+            .map(|index| Object::create(root, image, index, &mut streamed))
             .collect::<Result<_>>()?,
-        channels: image
-            .channels
-            .iter()
-            .map(|channel| create_channel(root, channel, &image.processes[0]))
-            .collect::<Result<_>>()?,
+        channels: image.channels.iter().enumerate().map(channel).collect::<Result<_>>()?,
         supplied,
+        terminals,
     };
+    for (process, attachment) in image.attachments() {
+        attachment.restore(tracees.get(process).ok_or_else(malformed)?)?;
+    }
     for (index, file) in image.files.iter().enumerate() {
         let mut first: Option<(&Tracee, i32)> = None;
         for (tracee, process) in tracees.iter().zip(&image.processes) {
@@ -115,6 +126,7 @@ struct Shared<'a> {
     objects: Vec<Object>,
     channels: Vec<[OwnedFd; 2]>,
     supplied: Vec<Supplied>,
+    terminals: &'a mut Terminals,
 }
 
 impl Shared<'_> {
@@ -139,6 +151,15 @@ impl Shared<'_> {
                 let number = syscall!(tracee, SYS_socket, libc::AF_UNIX, unix.kind, 0)?;
                 set_options(&tracee.duplicate(number as i32)?, &unix.options)?;
                 number
+            }
+            FileKind::PidFd(pid) => {
+                syscall!(tracee, SYS_pidfd_open, *pid, file.flags & libc::O_EXCL)?
+            }
+            FileKind::Master(number) => {
+                tracee.give(self.terminals.master(tracee, *number)?.as_fd())?
+            }
+            FileKind::Slave(number) => {
+                self.terminals.open_slave(tracee, *number, file.flags & libc::O_ACCMODE)?
             }
             FileKind::Epoll(_) => syscall!(tracee, SYS_epoll_create1, 0)?,
             FileKind::Inotify(_) => syscall!(tracee, SYS_inotify_init1, 0)?,
@@ -215,14 +236,19 @@ fn set_options(fd: &OwnedFd, options: &SocketOptions) -> Result<()> {
     Ok(socket::set_buffers(fd, options.buffers)?)
 }
 
-fn create_channel(root: &Tracee, channel: &Channel, owner: &Process) -> Result<[OwnedFd; 2]> {
+/// `owner` is the user and group of a pipe, or those that both sockets show as their peer's.
+pub(super) fn create_channel(
+    root: &Tracee,
+    channel: &Channel,
+    owner: [u32; 2],
+) -> Result<[OwnedFd; 2]> {
     let does_not_fit =
         || busy("the unread data of a pipe or socket does not fit on the destination");
     match channel {
         Channel::Pipe { capacity, content } => {
             syscall!(root, SYS_pipe2, DATA, libc::O_NONBLOCK)?;
             // The owner decides who may reopen it through /proc. Without the right it stays as it is.
-            let (uid, gid) = (owner.credentials.uids[3], owner.credentials.gids[3]);
+            let [uid, gid] = owner;
             let _ = syscall!(root, SYS_fchown, root.words::<1>(DATA)?[0] as u32, uid, gid);
             let ends = root.take_pair()?;
             pipe::set_capacity(&ends[1], *capacity)?;
@@ -232,7 +258,12 @@ fn create_channel(root: &Tracee, channel: &Channel, owner: &Process) -> Result<[
             Ok(ends)
         }
         Channel::Sockets { kind, ends } => {
-            syscall!(root, SYS_socketpair, libc::AF_UNIX, *kind, 0, DATA)?;
+            let create = || syscall!(root, SYS_socketpair, libc::AF_UNIX, *kind, 0, DATA);
+            match root.as_user(owner, create) {
+                // A ghost that has dropped its privileges. Its own ids grant nothing new.
+                Err(error) if error.errno == libc::EPERM => create(),
+                created => created?,
+            }?;
             let fds = root.take_pair()?;
             for (fd, end) in fds.iter().zip(ends) {
                 end.options.iter().try_for_each(|options| set_options(fd, options))?;

@@ -1,6 +1,7 @@
 //! Builds an address space.
 
 use super::open;
+use super::terminals::Terminals;
 use crate::Sandbox;
 use crate::error::Result;
 use crate::image::{Backing, Identity, Mapping, NamedFile};
@@ -13,9 +14,14 @@ const ADDRESS_SPACE_END: u64 = 0x7fff_ffff_f000;
 const MADV_DONTNEED_LOCKED: i32 = 24;
 
 /// Executes the process's program, which sets `/proc/PID/exe`, and unmaps all of it.
-pub(super) fn reset(tracee: &mut Tracee, identity: &Identity) -> Result<()> {
+pub(super) fn reset(
+    tracee: &mut Tracee,
+    identity: &Identity,
+    terminals: &mut Terminals,
+) -> Result<()> {
     if identity.leads_session {
         syscall!(tracee, SYS_setsid)?;
+        terminals.control(tracee, identity.pid)?;
     }
     tracee.close_all()?;
     tracee.execute(libc::AT_FDCWD as u64, &identity.executable, &identity.executable)?;

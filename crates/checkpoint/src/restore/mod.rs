@@ -4,12 +4,14 @@ mod files;
 mod memory;
 mod objects;
 mod process;
+mod terminals;
 
-use crate::Sandbox;
 use crate::error::{Error, Result, busy, failed, shown};
-use crate::image::{DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
+use crate::extension::{Instruction, Storage};
+use crate::image::{Channel, DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
 use crate::proc;
 use crate::tracee::{self, DATA, Tracee, syscall};
+use crate::{Sandbox, Segment, StreamEnd, archive, content};
 use dvs_sys::task::TaskStatus;
 use std::collections::HashMap;
 use std::fs::File;
@@ -83,6 +85,11 @@ pub struct Restorer<'a> {
     targets: Vec<Target>,
     pages: Pages,
     image: Option<Image>,
+    terminals: terminals::Terminals,
+    /// The objects that were streamed, by their index in the image.
+    objects: HashMap<usize, OwnedFd>,
+    /// The segments that were created. They go with a tree that never runs.
+    segments: Vec<Segment>,
 }
 
 impl<'a> Restorer<'a> {
@@ -97,6 +104,9 @@ impl<'a> Restorer<'a> {
             targets: vec![Target { tracee: placeholder, space: None }],
             pages,
             image: None,
+            terminals: terminals::Terminals::default(),
+            objects: HashMap::new(),
+            segments: Vec::new(),
         }
     }
 
@@ -117,7 +127,56 @@ impl<'a> Restorer<'a> {
             Record::Discard { pid, runs } => {
                 memory::discard(&self.targets[self.index_of(pid)?].tracee, &runs)
             }
+            Record::Extension(extension) => self.extend(extension.0),
         }
+    }
+
+    fn extend(&mut self, instruction: Instruction) -> Result<()> {
+        let root = &self.targets[0].tracee;
+        match instruction {
+            Instruction::Terminals(leaders) => {
+                self.terminals.leaders = leaders;
+                self.remove_descendants(&[])
+            }
+            Instruction::CreateSegment(segment) => {
+                segment.create(self.sandbox, root).map(|()| self.segments.push(segment))
+            }
+            Instruction::Write(Storage::Segment(segment), pieces) => segment.write(root, &pieces),
+            Instruction::CreateObject { index, name, size, directory } => {
+                let fd =
+                    root.take(objects::create_empty(root, &name, size, directory.as_ref())?)?;
+                self.objects.insert(index, fd);
+                Ok(())
+            }
+            Instruction::Write(Storage::Object(index), pieces) => {
+                let number = root.give(self.objects.get(&index).ok_or_else(malformed)?.as_fd())?;
+                pieces
+                    .iter()
+                    .try_for_each(|(offset, bytes)| content::write(root, number, *offset, bytes))?;
+                Ok(syscall!(root, SYS_close, number).map(drop)?)
+            }
+            Instruction::CreateName(path, kind) => {
+                archive::create(root, &path, &kind).map_err(|error| archive::about(&path, error))
+            }
+            Instruction::Write(Storage::File(path), pieces) => {
+                archive::write(root, &path, &pieces).map_err(|error| archive::about(&path, error))
+            }
+            Instruction::SetAttributes { path, attributes, is_link } => {
+                archive::set_attributes(root, &path, &attributes, is_link)
+                    .map_err(|error| archive::about(&path, error))
+            }
+        }
+    }
+
+    /// Recreates a connection between two trees, before [`Restorer::restore`].
+    ///
+    /// # Errors
+    /// Its unread data does not fit.
+    pub fn connect(&self, ends: [&StreamEnd; 2]) -> Result<[OwnedFd; 2]> {
+        let [_, owner @ ..] = ends[usize::from(ends[1].is_accepted)].peer_credentials;
+        let channel =
+            Channel::Sockets { kind: libc::SOCK_STREAM, ends: ends.map(|it| it.end.clone()) };
+        files::create_channel(self.root(), &channel, owner)
     }
 
     fn index_of(&self, pid: u32) -> Result<usize> {
@@ -152,7 +211,7 @@ impl<'a> Restorer<'a> {
             let Target { tracee, space: old } = &mut self.targets[index];
             let old = old.replace(space.clone()).filter(|_| kept.contains(&pid));
             if old.is_none() {
-                memory::reset(tracee, &space.identity)?;
+                memory::reset(tracee, &space.identity, &mut self.terminals)?;
                 self.pages
                     .0
                     .write()
@@ -219,7 +278,9 @@ impl<'a> Restorer<'a> {
         let mut tracees: Vec<&mut Tracee> =
             self.targets.iter_mut().map(|it| &mut it.tracee).collect();
         process::join_groups(&tracees, &image.processes)?;
-        files::restore(self.sandbox, &mut tracees, image, supplied)?;
+        let made = (std::mem::take(&mut self.objects), &mut self.terminals);
+        files::restore(self.sandbox, &mut tracees, image, supplied, made)?;
+        std::mem::take(&mut self.terminals).finish(&tracees, image)?;
         for (tracee, process) in tracees.iter().zip(&image.processes) {
             process::restore(self.sandbox, tracee, process, image.register_layout())?;
         }
@@ -256,6 +317,7 @@ impl<'a> Restorer<'a> {
             files::bind_names(tracee, process, &image);
             process::finish(tracee, process, signals)?;
         }
+        self.segments.clear();
         // Children first, so that no parent finds a child that is still traced.
         std::mem::take(&mut self.targets)
             .into_iter()
@@ -282,6 +344,12 @@ impl Drop for Restorer<'_> {
         self.pages.0.write().unwrap().clear();
         // Reaping frees the pids. If the root is dead, the sandbox's init does it.
         let _ = self.remove_descendants(&[]);
+        if !self.segments.is_empty()
+            && let Ok(helper) = self.sandbox.helper()
+        {
+            // One that was marked for removal may be gone.
+            self.segments.iter().for_each(|segment| _ = segment.remove(&helper));
+        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! Recreates memfds, anonymous shared memory and the deleted files of a checkpoint.
 
-use crate::error::{Result, failed};
-use crate::image::{MemoryObject, OpenFile};
+use crate::content;
+use crate::error::Result;
+use crate::image::{Image, MemoryObject, OpenFile};
 use crate::supplement::ObjectAttributes;
-use crate::tracee::{DATA, DATA_LENGTH, Tracee, syscall};
+use crate::tracee::{Tracee, syscall};
 use dvs_sys::descriptor;
-use std::fs::File;
+use serde_bytes::ByteBuf;
+use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::FileExt;
 
 /// An object with its content.
 pub(super) struct Object {
@@ -17,14 +18,30 @@ pub(super) struct Object {
 }
 
 impl Object {
+    /// Creates the entry of [`Image::objects`] with this index, unless it is among the `streamed` ones.
     pub(super) fn create(
         root: &Tracee,
-        object: &MemoryObject,
-        attributes: Option<&ObjectAttributes>,
+        image: &Image,
+        index: usize,
+        streamed: &mut HashMap<usize, OwnedFd>,
     ) -> Result<Object> {
-        let fd = match attributes.and_then(|it| it.directory.as_ref()) {
-            Some(directory) => create_tmpfile(root, directory, &object.content)?,
-            None => create_memfd(root, object)?,
+        let (MemoryObject { name, content, .. }, attributes) =
+            (&image.objects[index], image.object_attributes(index));
+        let fd = if let Some(fd) = streamed.remove(&index) {
+            fd
+        } else if let Some(path) = image.object_path(index) {
+            root.take(syscall!(root, SYS_open, root.put_string(path)?, libc::O_RDWR)?)?
+        } else {
+            let number = create_empty(
+                root,
+                name,
+                content.len() as u64,
+                attributes.and_then(|it| it.directory.as_ref()),
+            )?;
+            content::non_zero(content).into_iter().try_for_each(|run| {
+                content::write(root, number, run.start as u64, &content[run])
+            })?;
+            root.take(number)?
         };
         Ok(Object { fd, is_given: false })
     }
@@ -64,32 +81,23 @@ impl Object {
     }
 }
 
-fn create_memfd(root: &Tracee, object: &MemoryObject) -> Result<OwnedFd> {
-    let number =
-        syscall!(root, SYS_memfd_create, root.put_string(&object.name)?, libc::MFD_ALLOW_SEALING)?;
-    let file = File::from(root.take(number)?);
-    // Pages of zeros stay holes.
-    let mut pages = object
-        .content
-        .chunks(4096)
-        .zip((0..).step_by(4096))
-        .filter(|(page, _)| **page != [0; 4096]);
-    file.set_len(object.content.len() as u64)
-        .and_then(|()| pages.try_for_each(|(page, at)| file.write_all_at(page, at)))
-        .map_err(|error| failed(format!("cannot fill shared memory: {error}")))?;
-    Ok(file.into())
-}
-
-/// The tracee writes the content, because the file system may answer only the sandbox's own users.
-fn create_tmpfile(root: &Tracee, directory: &[u8], content: &[u8]) -> Result<OwnedFd> {
-    let flags = libc::O_TMPFILE | libc::O_RDWR;
-    let number =
-        syscall!(root, SYS_openat, libc::AT_FDCWD, root.put_string(directory)?, flags, 0o600)?;
-    for piece in content.chunks(DATA_LENGTH) {
-        root.write(DATA, piece)?;
-        if syscall!(root, SYS_write, number, DATA, piece.len())? != piece.len() as u64 {
-            return Err(failed("there is no space for one of its unnamed files"));
-        }
-    }
-    root.take(number)
+/// Creates a memfd, or an unnamed file in `directory`, and returns its number.
+pub(super) fn create_empty(
+    root: &Tracee,
+    name: &[u8],
+    size: u64,
+    directory: Option<&ByteBuf>,
+) -> Result<u64> {
+    let number = match directory {
+        Some(directory) => syscall!(
+            root,
+            SYS_open,
+            root.put_string(directory)?,
+            libc::O_TMPFILE | libc::O_RDWR,
+            0o600
+        )?,
+        None => syscall!(root, SYS_memfd_create, root.put_string(name)?, libc::MFD_ALLOW_SEALING)?,
+    };
+    syscall!(root, SYS_ftruncate, number, size)?;
+    Ok(number)
 }
