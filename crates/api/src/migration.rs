@@ -16,6 +16,15 @@ pub enum MigrationRequest {
     },
     /// Report on the migration with this id, after waiting briefly for its end.
     Poll(u64),
+    /// Like [`MigrationRequest::Start`], without comparing the CPUs.
+    StartOnAnyCpu {
+        /// The pid inside the container.
+        pid: u32,
+        /// The name of the destination node.
+        to: String,
+        /// Move the descendants too.
+        tree: bool,
+    },
 }
 
 /// The progress of a migration that has not failed.

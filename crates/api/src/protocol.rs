@@ -153,6 +153,8 @@ pub enum Request {
     BrokenLinks,
     /// About the users, backup or restore of a volume. Answer: `Replication`.
     Volume(crate::volume::VolumeRequest),
+    /// The instruction sets of this node and the linked ones. Answer: `CpuFeatures`.
+    CpuFeatures,
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.
@@ -223,6 +225,8 @@ pub enum Response {
     Levels(crate::level::Levels),
     /// Pairs of node numbers, the lower one first.
     BrokenLinks(Vec<(u16, u16)>),
+    /// By node number. A node of the first release reports none, and is left out.
+    CpuFeatures(Vec<(u16, Vec<String>)>),
 }
 
 /// Another daemon of the cluster.

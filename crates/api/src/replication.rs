@@ -389,6 +389,8 @@ pub enum ReplicationRequest {
     AllSafeguards,
     /// Result: the ids for which this host has a rebooted copy that [is alone](Catalog::is_alone).
     Waiting,
+    /// Like `Move`, without comparing the CPUs.
+    MoveToAnyCpu(String, String),
 }
 
 impl Response {

@@ -25,6 +25,8 @@ pub struct Standing {
     changes: u64,
     /// The highest level that the node supports.
     pub level: Level,
+    /// See [`dvs_sys::cpu_features::own`].
+    pub cpu_features: Vec<String>,
 }
 
 /// This node's standing, and what others have said, with the life that said it.
@@ -53,7 +55,13 @@ impl Standings {
         let marker = config.session.is_none().then(|| config.state.join(marker(&config.name)));
         let drained = marker.as_ref().is_some_and(|file| file.exists());
         Standings {
-            own: Mutex::new(Standing { protocols, drained, changes: 0, level: Level::supported() }),
+            own: Mutex::new(Standing {
+                protocols,
+                drained,
+                changes: 0,
+                level: Level::supported(),
+                cpu_features: dvs_sys::cpu_features::own(),
+            }),
             marker,
             others: Mutex::default(),
         }

@@ -125,7 +125,6 @@ enum Rule {
     TrapPrctl,
     /// An entry of [`TRAPPED_FOR_OTHERS`].
     TrapOthers(usize),
-    TrapChildrenUsage,
     TrapOwnCpus,
     TrapSocketLists,
     TrapNonBlocking,
@@ -152,7 +151,6 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_pwritev2 => Rule::TrapAppendFlags,
                 libc::SYS_sync_file_range => Rule::TrapRangeWaits,
                 libc::SYS_prctl => Rule::TrapPrctl,
-                libc::SYS_getrusage => Rule::TrapChildrenUsage,
                 libc::SYS_sched_getaffinity => Rule::TrapOwnCpus,
                 libc::SYS_fcntl => Rule::TrapNonBlocking,
                 libc::SYS_tkill => Rule::TrapStops(0),
@@ -187,7 +185,6 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         prctl: program.label(),
         others: [program.label(), program.label(), program.label()],
         stops: [program.label(), program.label()],
-        usage: program.label(),
         cpus: program.label(),
         socket: program.label(),
         ioctl: program.label(),
@@ -259,13 +256,11 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
     program.load(seccomp::argument_low(2));
     program.if_equal(libc::NETLINK_SOCK_DIAG as u32, labels.trap);
     program.answer(Action::Allow);
-    // By their first argument. The C library names a thread by its id when it only wants its attributes.
-    for (label, trapped) in [(labels.usage, libc::RUSAGE_CHILDREN as u32), (labels.cpus, 0)] {
-        program.place(label);
-        program.load(seccomp::argument_low(0));
-        program.if_equal(trapped, labels.trap);
-        program.answer(Action::Allow);
-    }
+    // The C library names a thread by its id when it only wants its attributes.
+    program.place(labels.cpus);
+    program.load(seccomp::argument_low(0));
+    program.if_equal(0, labels.trap);
+    program.answer(Action::Allow);
     for (label, argument, flags) in [
         (labels.append, 5, (libc::RWF_APPEND | libc::RWF_NOAPPEND) as u32),
         (labels.range, 3, libc::SYNC_FILE_RANGE_WAIT_AFTER),
@@ -307,7 +302,6 @@ struct Labels {
     prctl: Label,
     others: [Label; TRAPPED_FOR_OTHERS.len()],
     stops: [Label; 2],
-    usage: Label,
     cpus: Label,
     socket: Label,
     ioctl: Label,
@@ -329,7 +323,6 @@ impl Labels {
             Rule::TrapExecveat => self.execveat,
             Rule::TrapPrctl => self.prctl,
             Rule::TrapOthers(index) => self.others.get(index).copied().unwrap_or(self.trap),
-            Rule::TrapChildrenUsage => self.usage,
             Rule::TrapOwnCpus => self.cpus,
             Rule::TrapSocketLists => self.socket,
             Rule::TrapNonBlocking => self.fcntl,
@@ -512,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_usage_of_children_is_trapped() {
+    fn usage_is_trapped_unless_the_launcher_asks() {
         let number = libc::SYS_getrusage as u32;
         let filter = build(&[number], COOKIES).unwrap();
         let run = |who: i32, cookie| {
@@ -521,8 +514,8 @@ mod tests {
         };
         assert_eq!(run(libc::RUSAGE_CHILDREN, 0), Some(NOTIFY));
         assert_eq!(run(libc::RUSAGE_CHILDREN, COOKIES.ours), Some(ALLOW));
-        assert_eq!(run(libc::RUSAGE_SELF, 0), Some(ALLOW));
-        assert_eq!(run(libc::RUSAGE_THREAD, 0), Some(ALLOW));
+        assert_eq!(run(libc::RUSAGE_SELF, 0), Some(NOTIFY));
+        assert_eq!(run(libc::RUSAGE_THREAD, 0), Some(NOTIFY));
     }
 
     #[test]

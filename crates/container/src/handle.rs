@@ -287,6 +287,14 @@ impl Launcher {
         self.ask_number(|request| LauncherRequest::AimPids { request, next: Some(next) })
     }
 
+    /// See [`LauncherRequest::ChooseSegmentId`].
+    ///
+    /// # Errors
+    /// errno, as [`Launcher::signal`].
+    pub fn choose_segment_id(&self, id: u32) -> Result<(), i32> {
+        self.ask(|request| LauncherRequest::ChooseSegmentId { request, id }).map(drop)
+    }
+
     /// The pid that was given out last in the container (`ns_last_pid`). Waits as long as the launcher is
     /// frozen, so that the questions of who asks regularly do not pile up.
     ///

@@ -310,6 +310,13 @@ pub enum LauncherRequest {
         /// The launch that follows.
         id: LaunchId,
     },
+    /// Choose the id of the next System V segment. Answer: `Signalled`.
+    ChooseSegmentId {
+        /// The daemon's number for this request.
+        request: u64,
+        /// The id.
+        id: u32,
+    },
 }
 
 impl LauncherRequest {

@@ -27,6 +27,18 @@ impl Host {
         self.dvk().peers().into_iter().find(|(peer, _)| peer.0 == node).map(|(_, life)| life)
     }
 
+    /// The instruction sets of this node and of the linked ones that report them.
+    pub(crate) fn cpu_features(&self) -> Vec<(u16, Vec<String>)> {
+        let others = self
+            .linked()
+            .into_iter()
+            .filter_map(|node| Some((node, self.standings.reported(node)?.1)));
+        let all = [(self.node(), self.standings.own())].into_iter().chain(others);
+        all.map(|(node, it)| (node, it.cpu_features))
+            .filter(|(_, features)| !features.is_empty())
+            .collect()
+    }
+
     fn standing_of(&self, node: u16) -> Option<Standing> {
         let (life, standing) = self.standings.reported(node)?;
         (self.life_of(node) == Some(life)).then_some(standing)

@@ -81,7 +81,7 @@ impl Host {
         let mut refusal =
             ErrorKind::Unavailable.error(format!("no other node takes work; {}", eligible.advice));
         for (_, node) in eligible.nodes {
-            match self.move_home(name, &node) {
+            match self.move_home(name, &node, false) {
                 Err(error) if error.kind == ErrorKind::Unavailable => refusal = error,
                 moved => return moved.map(drop),
             }

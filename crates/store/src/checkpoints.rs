@@ -26,6 +26,8 @@ pub const PROCESSES: &str = "processes";
 pub const MOVING: &str = "moving";
 /// An empty file in a checkpoint without a file snapshot.
 const PROCESSES_ONLY: &str = "processes-only";
+/// An empty file in a checkpoint that may be restored on any CPU.
+const ANY_CPU: &str = "any-cpu";
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -242,6 +244,20 @@ pub fn tree_in(folder: &Path) -> PathBuf {
 #[must_use]
 pub fn has_files(folder: &Path) -> bool {
     !folder.join(PROCESSES_ONLY).exists()
+}
+
+/// Lets a checkpoint be restored on any CPU.
+///
+/// # Errors
+/// Its folder cannot be written.
+pub fn ignore_cpu(state: &Path, name: &str) -> Result<(), Error> {
+    fs::write(folder(state, name)?.join(ANY_CPU), []).map_err(|error| failed(name, &error))
+}
+
+/// Whether [`ignore_cpu`] was called for the checkpoint in this folder.
+#[must_use]
+pub fn ignores_cpu(folder: &Path) -> bool {
+    folder.join(ANY_CPU).exists()
 }
 
 fn marker(files: &Path) -> PathBuf {

@@ -8,6 +8,7 @@ pub(crate) mod hosts;
 mod login_shell;
 pub(crate) mod members;
 pub(crate) mod nodes;
+mod obstacles;
 pub(crate) mod remote;
 pub(crate) mod routing;
 pub(crate) mod ssh;

@@ -1,6 +1,7 @@
 //! `dvs node`, and finding the daemons that run.
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
+use crate::cluster::obstacles::Obstacles;
 use crate::cluster::{add, drain, hosts};
 use crate::coordination::cluster::state;
 use crate::failure::{Failure, print_warning};
@@ -129,7 +130,7 @@ fn ls(list: &ListArguments) -> Result<u8, Failure> {
     if status.log.is_none() && !list.json {
         status.warnings.iter().for_each(|warning| print_warning(warning));
     }
-    print_with_roles(&infos, &status.hosts, list)?;
+    print_with_roles(&infos, &status.hosts, &Obstacles::ask(&reached.nodes, &infos), list)?;
     report(reached.failures)
 }
 
@@ -142,12 +143,13 @@ fn report(failures: Vec<Failure>) -> Result<u8, Failure> {
 }
 
 pub(crate) fn print_nodes(infos: &[NodeInfo], list: &ListArguments) -> Result<(), Failure> {
-    print_with_roles(infos, &[], list)
+    print_with_roles(infos, &[], &Obstacles::default(), list)
 }
 
 fn print_with_roles(
     infos: &[NodeInfo],
     hosts: &[HostStatus],
+    obstacles: &Obstacles,
     list: &ListArguments,
 ) -> Result<(), Failure> {
     let host = |info: &NodeInfo| hosts.iter().find(|host| host.node == info.id && !info.ephemeral);
@@ -158,7 +160,7 @@ fn print_with_roles(
     }
     if list.json {
         let rows: Vec<serde_json::Value> =
-            infos.iter().map(|info| json(info, host(info))).collect();
+            infos.iter().map(|info| json(info, host(info), obstacles)).collect();
         return output::print_json(&rows.into());
     }
     let mut header =
@@ -186,7 +188,9 @@ fn print_with_roles(
         row.resize(header.len(), "-".into());
         table.row(row);
     }
-    table.print()
+    table.print()?;
+    obstacles.lines().iter().for_each(|line| print_warning(line));
+    Ok(())
 }
 
 fn kind(info: &NodeInfo) -> &'static str {
@@ -198,7 +202,7 @@ fn kind(info: &NodeInfo) -> &'static str {
     }
 }
 
-fn json(info: &NodeInfo, host: Option<&HostStatus>) -> serde_json::Value {
+fn json(info: &NodeInfo, host: Option<&HostStatus>, obstacles: &Obstacles) -> serde_json::Value {
     serde_json::json!({
         "node": info.name,
         "id": info.id,
@@ -218,6 +222,7 @@ fn json(info: &NodeInfo, host: Option<&HostStatus>) -> serde_json::Value {
         "voter": host.map(|host| host.role.votes()),
         "state": host.map(state),
         "drained": info.drained,
+        "cannot_migrate_to": obstacles.of(&info.name),
         "warning": info.warning,
         "refused_connections": info.refused,
         "link_statistics": info.links.iter().map(link).collect::<Vec<_>>(),

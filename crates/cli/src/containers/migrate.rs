@@ -26,6 +26,9 @@ pub(crate) struct MigrateArguments {
     /// Also move its descendants and the memory that they share.
     #[arg(long, requires = "pid")]
     tree: bool,
+    /// Move even if the destination's CPU lacks features of the source's. A program that uses one of them crashes.
+    #[arg(long)]
+    ignore_cpu: bool,
     #[command(flatten)]
     list: ListArguments,
 }
@@ -47,7 +50,12 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
         _ => Err(Failure::new("the node gave an unexpected answer; restart it: dvs node restart")),
     };
     let bar = if arguments.list.json { ProgressBar::hidden() } else { progress_bar() };
-    let mut migration = ask(MigrationRequest::Start { pid, to: arguments.to.clone(), tree })?;
+    let to = arguments.to.clone();
+    let mut migration = ask(if arguments.ignore_cpu {
+        MigrationRequest::StartOnAnyCpu { pid, to, tree }
+    } else {
+        MigrationRequest::Start { pid, to, tree }
+    })?;
     while !migration.done {
         bar.set_length(migration.total_bytes.max(migration.bytes));
         bar.set_position(migration.bytes);
@@ -73,20 +81,22 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
 }
 
 /// Moves a container's home. The move continues if this command ends.
-pub(crate) fn move_home(container: &str, to: &str) -> Result<Moved, Failure> {
+pub(crate) fn move_home(container: &str, to: &str, ignores_cpu: bool) -> Result<Moved, Failure> {
     let (client, found) = containers::find(container)?;
     let spinner = ProgressBar::new_spinner()
         .with_message(format!("moving {container} to {to}"))
         .with_finish(ProgressFinish::AndClear);
     spinner.enable_steady_tick(std::time::Duration::from_millis(100));
     client.be_patient()?;
-    client.replication(ReplicationRequest::Move(found.info.name, to.into()))
+    let request =
+        if ignores_cpu { ReplicationRequest::MoveToAnyCpu } else { ReplicationRequest::Move };
+    client.replication(request(found.info.name, to.into()))
 }
 
 fn migrate_home(
-    MigrateArguments { container, to, list, .. }: &MigrateArguments,
+    MigrateArguments { container, to, list, ignore_cpu, .. }: &MigrateArguments,
 ) -> Result<u8, Failure> {
-    let Moved { from, processes, bytes, freeze } = move_home(container, to)?;
+    let Moved { from, processes, bytes, freeze } = move_home(container, to, *ignore_cpu)?;
     let name = container.rsplit('/').next().unwrap_or(container);
     let moved = format!("moved {name} from {from} to {to}: {}", output::bytes(bytes));
     match processes {

@@ -55,7 +55,7 @@ pub(crate) fn execute(command: &CopiesCommand) -> Result<u8, Failure> {
         Placement { kind: Kind::Container, is_orphaned: false, home, .. }
             if !force || catalog.name_of(*home) != *to =>
         {
-            containers::migrate::move_home(name, to).map(drop)
+            containers::migrate::move_home(name, to, false).map(drop)
         }
         placement => ask(to, ReplicationRequest::Promote(placement.id, force)),
     }?;

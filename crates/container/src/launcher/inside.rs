@@ -137,6 +137,27 @@ pub fn signal(
     })
 }
 
+/// Writes `shm_next_id`, in a procfs of its own, because the container's `/proc/sys` is read-only.
+///
+/// # Errors
+/// errno.
+pub(super) fn choose_segment_id(
+    alone: SingleThreaded,
+    calls: Untrapped,
+    id: u32,
+) -> Result<(), i32> {
+    let write = || {
+        let proc = dvs_sys::mount::detached_new(c"proc", &[])?;
+        let file = dvs_sys::hostfile::open_beneath(
+            std::os::fd::AsFd::as_fd(&proc),
+            c"sys/kernel/shm_next_id",
+            libc::O_WRONLY,
+        )?;
+        dvs_sys::pipe::write(&file, id.to_string().as_bytes())
+    };
+    run(alone, calls, |_| write().map_or_else(|error| error.errno, |_| 0))
+}
+
 /// Reads `ns_last_pid` of the container and, with `next`, makes `next` the number to be given out
 /// next. `file` is that file, opened on any procfs: it acts on the namespace of who uses it.
 ///

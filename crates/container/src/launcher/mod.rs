@@ -301,6 +301,11 @@ impl Launcher {
                 self.trapping_seeks.insert(id);
                 Ok(())
             }
+            LauncherRequest::ChooseSegmentId { request, id } => {
+                let errno =
+                    inside::choose_segment_id(self.alone, self.base.calls, id).err().unwrap_or(0);
+                self.report(&LauncherEvent::Signalled { request, errno })
+            }
             LauncherRequest::Barrier { request } => {
                 self.report(&LauncherEvent::Signalled { request, errno: 0 })
             }

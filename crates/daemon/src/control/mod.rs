@@ -354,6 +354,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
         Request::BrokenLinks => {
             host.coordinator().and_then(|it| it.broken_links()).map(Response::BrokenLinks)
         }
+        Request::CpuFeatures => Ok(Response::CpuFeatures(host.cpu_features())),
         Request::MayRestart => host.may_restart().map(|()| Response::Done),
         Request::Link(peers) => host.link(&peers).map(|()| Response::Done),
         Request::Processes(of) => return host.processes(of.as_deref()).map(Response::Processes),

@@ -20,7 +20,12 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Host {
     /// Moves a container to another node. An error of the kind `Unavailable` is the destination's refusal.
-    pub(crate) fn move_home(self: &Arc<Self>, name: &str, to: &str) -> Result<Moved, Error> {
+    pub(crate) fn move_home(
+        self: &Arc<Self>,
+        name: &str,
+        to: &str,
+        ignores_cpu: bool,
+    ) -> Result<Moved, Error> {
         let (entry, from) = (self.detached_files(name)?, self.config().name.clone());
         let moved = Moved { from, ..Moved::default() };
         if to == moved.from {
@@ -45,6 +50,16 @@ impl Host {
         let folders = self
             .folders_to_move(&entry, self.sibling(to).is_some())
             .map_err(|failure| refused(ErrorKind::Conflict, &failure.message))?;
+        if let Some(obstacle) =
+            self.cpu_obstacle(node).filter(|_| !ignores_cpu && entry.phase() != Phase::Exited)
+        {
+            return Err(refused(
+                ErrorKind::Unavailable,
+                &format!(
+                    "{obstacle}; stop it first, or overrule this: dvs migrate --ignore-cpu {name} --to {to}"
+                ),
+            ));
+        }
         let connect = || {
             let client = self.connect_to(to)?;
             client
@@ -57,7 +72,14 @@ impl Host {
         let socket =
             connect().map_err(|failure| refused(ErrorKind::Unavailable, &failure.message))?;
         let workspace = Workspace::create(self, entry.id())?;
-        Departure { host: self, entry, to, node, socket, folders, workspace, moved }.run()
+        Departure { host: self, entry, to, node, socket, folders, workspace, moved, ignores_cpu }
+            .run()
+    }
+
+    /// Why the processes of this node cannot run on another one's CPU.
+    fn cpu_obstacle(&self, node: u16) -> Option<String> {
+        let (_, theirs) = self.cpu_features().into_iter().find(|it| it.0 == node)?;
+        dvs_sys::cpu_features::obstacle(&self.standings.own().cpu_features, &theirs)
     }
 
     /// The unreplicated folders of a container. The error says why it cannot move.
@@ -68,11 +90,10 @@ impl Host {
     ) -> Result<Vec<(Part, PathBuf)>, Failure> {
         let (options, state) = (entry.options().0, &self.config().state);
         let settings = Settings::of(&options)?;
-        if let Some(tmpfs) =
-            settings.sandbox.tmpfs.first().filter(|_| entry.phase() != Phase::Exited)
-        {
+        let loses_tmpfs = self.home(&entry.name()).is_ok_and(|home| !home.saves_tmpfs());
+        if let Some(tmpfs) = settings.sandbox.tmpfs.first().filter(|_| loses_tmpfs) {
             return Err(Failure::new(format!(
-                "its tmpfs at {} would be lost; stop it first",
+                "an older dvs runs it, so its tmpfs at {} would be lost; stop it first",
                 tmpfs.path.display()
             )));
         }
@@ -174,6 +195,7 @@ struct Departure<'a> {
     folders: Vec<(Part, PathBuf)>,
     workspace: Workspace,
     moved: Moved,
+    ignores_cpu: bool,
 }
 
 impl Departure<'_> {
@@ -260,6 +282,9 @@ impl Departure<'_> {
         self.entry
             .link_output(&bundle)
             .map_err(|error| Failure::new(format!("its output: {}", reason(&error))))?;
+        if self.ignores_cpu && checkpoints::describe(&bundle, checkpoints::MOVING).is_ok() {
+            checkpoints::ignore_cpu(&bundle, checkpoints::MOVING)?;
+        }
         self.folders.push((Part::Bundle, bundle));
         self.send_folders()?;
         let record = self.entry.record();

@@ -132,7 +132,12 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
             Response::replication(&begin(id).map(|_operation| promote(host, id, force))??)
         }
         Request::Check(id) => Response::replication(&check(host, id)?),
-        Request::Move(container, to) => Response::replication(&host.move_home(&container, &to)?),
+        Request::Move(container, to) => {
+            Response::replication(&host.move_home(&container, &to, false)?)
+        }
+        Request::MoveToAnyCpu(container, to) => {
+            Response::replication(&host.move_home(&container, &to, true)?)
+        }
         Request::Settle(id) => {
             Response::replication(&begin(id).map(|_operation| host.detached().by_id(id).is_some())?)
         }

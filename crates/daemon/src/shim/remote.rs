@@ -190,6 +190,14 @@ impl Remote {
     }
 
     pub(crate) fn migrate(&self, request: &MigrationRequest) -> Result<Migration, Error> {
+        if matches!(request, MigrationRequest::StartOnAnyCpu { .. })
+            && self.level() < Level::VERIFIED
+        {
+            let name = self.name();
+            return Err(ErrorKind::Conflict.error(format!(
+                "container {name} was started beside an older dvs, which has no --ignore-cpu"
+            )));
+        }
         let answer = self.ask(Question::Migrate(request.clone()));
         answer.map_err(|failure| ErrorKind::Unavailable.wrap(failure))?
     }

@@ -86,6 +86,11 @@ impl Served {
         either!(self.checkpoint(name, leave_running))
     }
 
+    /// Whether [`Served::suspend`] saves the files of tmpfs mounts. A shim of the first release does not.
+    pub(crate) fn saves_tmpfs(&self) -> bool {
+        !matches!(self, Served::Shim(remote) if !remote.has_taps())
+    }
+
     pub(crate) fn suspend(&self, folder: &std::path::Path) -> Result<(), dvs_api::Error> {
         either!(self.suspend(folder))
     }

@@ -6,7 +6,7 @@ use dvs_api::{Error, ErrorKind};
 use dvs_checkpoint::Error as DumpError;
 use dvs_container::launch::LaunchSpec;
 use dvs_linux::ProgramRef;
-use dvs_linux::migration::Saved;
+use dvs_linux::migration::{Expected, Saved};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
 use dvs_sys::clock;
 use std::os::fd::OwnedFd;
@@ -61,7 +61,7 @@ impl Home {
             if let Some(other) = self.processes().into_iter().find(is_left_out) {
                 // A health check or `dvs exec` may end by itself.
                 return Err(DumpError::Busy(format!(
-                    "process {} does not descend from its first program",
+                    "process {} has started meanwhile, or cannot return from its node",
                     other.pid
                 )));
             }
@@ -89,7 +89,7 @@ impl Home {
         };
         self.part
             .personality
-            .save_checkpoint((first.pid, !with_files), &path, leave_running, complete)
+            .save_checkpoint((first.pid, true), &path, leave_running, complete)
             .map_err(|error| match error {
                 DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
                 DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
@@ -105,17 +105,23 @@ impl Home {
         spec: &LaunchSpec,
         standard: &[OwnedFd],
     ) -> Result<ProgramRef, Failure> {
-        let image =
-            (&*folder.join(checkpoints::PROCESSES), checkpoints::describe_in(folder)?.checksum);
-        self.part.personality.restore_checkpoint(image, spec, standard).map_err(|error| {
-            let name = folder.file_name().unwrap_or_default().to_string_lossy();
-            let subject = if checkpoints::has_files(folder) {
-                format!("checkpoint {name}")
-            } else {
-                "its processes".into()
-            };
-            Failure::new(format!("{subject} cannot be restored: {error}"))
-        })
+        let Checkpoint { checksum, processes, .. } = checkpoints::describe_in(folder)?;
+        let expected = Expected {
+            processes: Some(processes as usize),
+            ignores_cpu: checkpoints::ignores_cpu(folder),
+        };
+        let image = (&*folder.join(checkpoints::PROCESSES), checksum);
+        self.part.personality.restore_checkpoint_with(image, spec, standard, expected).map_err(
+            |error| {
+                let name = folder.file_name().unwrap_or_default().to_string_lossy();
+                let subject = if checkpoints::has_files(folder) {
+                    format!("checkpoint {name}")
+                } else {
+                    "its processes".into()
+                };
+                Failure::new(format!("{subject} cannot be restored: {error}"))
+            },
+        )
     }
 }
 

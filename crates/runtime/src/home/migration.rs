@@ -14,7 +14,7 @@ impl Home {
         let name = self.name();
         let request = match request {
             MigrationRequest::Poll(id) => migration::MigrationRequest::Poll(*id),
-            MigrationRequest::Start { .. } if self.is_frozen() => {
+            _ if self.is_frozen() => {
                 return Err(ErrorKind::Conflict
                     .error(format!("container {name} is paused; first: dvs unpause {name}")));
             }
@@ -23,6 +23,13 @@ impl Home {
                 to: self.member_named(to)?,
                 tree: *tree,
             },
+            MigrationRequest::StartOnAnyCpu { pid, to, tree } => {
+                migration::MigrationRequest::StartOnAnyCpu {
+                    pid: *pid,
+                    to: self.member_named(to)?,
+                    tree: *tree,
+                }
+            }
         };
         let status = self.part.personality.migrate(request);
         if matches!(status.outcome, None | Some(Ok(()))) {

@@ -53,6 +53,10 @@ impl Launch for ContainerLauncher {
         self.launcher.seek_listener()
     }
 
+    fn choose_segment_id(&self, id: u32) -> Result<(), i32> {
+        self.launcher.choose_segment_id(id)
+    }
+
     fn trap_seeks(&self, id: LaunchId) {
         self.launcher.trap_seeks(id);
     }

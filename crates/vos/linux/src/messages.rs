@@ -197,6 +197,19 @@ pub enum Request {
         /// The container's memory limit on each node.
         memory_limit: Option<u64>,
     },
+    /// Begin or end delaying Unix connections for the sender's transfer with this number. Answer: `Done`.
+    DelayConnects(u64, bool),
+    /// Queue the connections that waited at a listener which has moved to the node. Answer: `Done`.
+    Enqueue {
+        /// A process that has the listener.
+        pid: u32,
+        /// Its descriptor.
+        number: i32,
+        /// The connections.
+        backlog: Vec<dvs_net::lending::Unaccepted>,
+    },
+    /// The sender has taken back the ports of its transfer with this number. Answer: `Backlogs`.
+    ReturnQueues(u64),
     /// A restored checkpoint uses these pids, so they must not be allocated. Answer: `Done`.
     SkipPids(Vec<u32>),
 }
@@ -286,6 +299,8 @@ pub enum Answer {
     Roots(Vec<(u32, String)>),
     /// The measurements of one node.
     Sample(dvs_pm::balance::Sample),
+    /// The connections that waited at each port, by the asking node's cookie.
+    Backlogs(Vec<(u64, Vec<dvs_net::lending::Unaccepted>)>),
 }
 
 /// Where a process stands, in the DC's pids.
@@ -420,6 +435,8 @@ pub enum Note {
         /// The processes have ended.
         ended: bool,
     },
+    /// A System V segment has moved to the sending node.
+    SegmentArrived(Thing),
 }
 
 #[cfg(test)]

@@ -118,6 +118,14 @@ pub trait Launch: Send + Sync {
     /// See [`dvs_container::launch::LauncherRequest::TrapSeeks`].
     fn trap_seeks(&self, _id: LaunchId) {}
 
+    /// See [`dvs_container::launch::LauncherRequest::ChooseSegmentId`].
+    ///
+    /// # Errors
+    /// errno; `ENOSYS` unless implemented.
+    fn choose_segment_id(&self, _id: u32) -> Result<(), i32> {
+        Err(libc::ENOSYS)
+    }
+
     /// The launcher's own pid, outside: parent of what it starts.
     fn process(&self) -> u32;
 

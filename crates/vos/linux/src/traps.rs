@@ -34,9 +34,8 @@ pub const TRAPS: [(i64, &str); 44] = [
     // The container's filter traps changes of a terminal only, and what makes standard output or error non-blocking.
     (libc::SYS_ioctl, "terminals of placed programs"),
     (libc::SYS_fcntl, "room in the pipes of placed programs that do not wait"),
-    // The container's filter traps the usage of children only.
-    (libc::SYS_getrusage, "what placed children used"),
-    (libc::SYS_times, "what placed children used"),
+    (libc::SYS_getrusage, "what placed children and moved processes used"),
+    (libc::SYS_times, "what placed children and moved processes used"),
     // The container's filter traps the caller's own only.
     (libc::SYS_sched_getaffinity, "the CPUs of all nodes, for build tools"),
     (libc::SYS_chroot, "another root directory"),

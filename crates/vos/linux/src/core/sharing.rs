@@ -142,6 +142,21 @@ impl Sharing {
         true
     }
 
+    /// A segment has moved to a node.
+    pub fn moves(&mut self, node: u16, thing: Thing) {
+        if let Thing::Memory(key) | Thing::OwnMemory(key) = thing {
+            self.things.remove(&Thing::Memory(key));
+            self.own.retain(|(_, own)| *own != key);
+        }
+        self.begins(node, thing);
+    }
+
+    /// Whether this node shares something that lasts as long as it does.
+    #[must_use]
+    pub fn has_local_sockets(&self) -> bool {
+        self.nodes.get(&self.here) == Some(&false)
+    }
+
     /// A program of this node reaches for a thing.
     #[must_use]
     pub fn find(&self, thing: &Thing) -> Found {

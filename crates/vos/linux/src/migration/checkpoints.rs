@@ -1,10 +1,12 @@
 //! Saves a container's process trees, each in a file, and starts a container from them.
 
 use super::exports::network_error;
+use super::history::StartTimes;
 use super::jobs::{Job, Leaving, on_own_thread};
 use super::messages::Refusal;
-use super::resources;
 use super::sandbox::Container;
+use super::stored_files::{Silenced, Stored};
+use super::tmpfs;
 use crate::messages::{Answer, Request};
 use crate::ports::LaunchFailure;
 use crate::supervisor::DEADLINE;
@@ -12,12 +14,12 @@ use crate::{Personality, ProgramRef};
 use dvs_checkpoint::file::{self, Writer};
 use dvs_checkpoint::image::PendingSignal;
 use dvs_checkpoint::{
-    Dumper, Error, External, Fingerprint, Frozen, Image, Pages, Restorer, Result, Supplied, Tracee,
+    Archive, Clients, Dumper, Error, Fingerprint, Image, Pages, Queues, Record, Restorer, Result,
+    Tracee,
 };
 use dvs_container::launch::LaunchSpec;
-use dvs_net::member::migration::{Connection, Port, SocketSettings};
-use dvs_sys::inet::{self, SocketInfo};
-use dvs_sys::{listener, repair};
+use dvs_sys::cpu_features;
+use dvs_sys::task::{self, TaskStatus};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::fs::File;
@@ -28,7 +30,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a container is frozen again and again to find an instant at which it can be saved.
-const FREEZE_WINDOW: Duration = Duration::from_secs(2);
+const FREEZE_WINDOW: Duration = Duration::from_secs(5);
+
+const SHARED_MEMORY: &[u8] = b"/dev/shm";
 
 /// The last entry of a process image, before the image's supplements. Its encoding is part of `dvs_checkpoint::image::VERSION`.
 #[derive(Serialize, Deserialize)]
@@ -39,18 +43,6 @@ struct State {
     mapped: Vec<Fingerprint>,
     bytes: u64,
     cpu_features: Vec<String>,
-}
-
-/// An external file in a checkpoint.
-#[derive(Serialize, Deserialize)]
-enum Stored {
-    /// The container's standard input, output or error.
-    Standard(u8),
-    Port(Port),
-    /// One end of a connection whose other end is in the checkpoint too.
-    Connection(Box<Connection>),
-    /// An unused socket, or a connection that cannot outlive the container.
-    Closed(SocketSettings),
 }
 
 /// A process image that has been written, while its processes are still frozen.
@@ -64,15 +56,13 @@ pub struct Saved {
     pub clocks: (i64, i64),
 }
 
-/// Connections in repair mode. Dropping the list lets them go on.
-struct Silenced(Vec<OwnedFd>);
-
-impl Drop for Silenced {
-    fn drop(&mut self) {
-        for error in self.0.iter().filter_map(|socket| repair::resume(socket).err()) {
-            log::error!("a connection did not survive a checkpoint: {error}");
-        }
-    }
+/// What the caller knows about a checkpoint that it restores.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Expected {
+    /// The number of processes in all its images.
+    pub processes: Option<usize>,
+    /// The CPUs are not compared.
+    pub ignores_cpu: bool,
 }
 
 fn text_of(refusal: Refusal) -> Error {
@@ -90,14 +80,9 @@ fn image_path(path: &Path, index: usize) -> PathBuf {
     if index == 0 { path.into() } else { path.with_added_extension(index.to_string()) }
 }
 
-/// Refuses pipes that leave a tree and are not the container's standard streams.
-fn check_pipes(trees: &[Vec<External>]) -> Result<()> {
-    let end = |file: &External| (file.path.clone(), file.flags & libc::O_ACCMODE);
-    let pipes = trees.iter().flatten().filter(|file| file.path.starts_with(b"pipe:"));
-    if pipes.map(end).all(|it| trees[0].iter().any(|first| end(first) == it)) {
-        return Ok(());
-    }
-    Err(Error::Busy("a process outside its first program's tree has a pipe to another tree, or to a dvs exec command without -d".into()))
+/// The files of all trees that exist.
+fn image_paths(path: &Path) -> impl Iterator<Item = PathBuf> {
+    (0..).map(|index| image_path(path, index)).take_while(|it| it.exists())
 }
 
 /// Opens the image of a tree.
@@ -148,7 +133,9 @@ impl Personality {
             others.retain(|(root, _)| remaining.contains(root));
             let others_processes = others.iter().map(|(_, (process, _))| *process);
             let roots = Vec::from_iter([first].into_iter().chain(others_processes));
-            match on_own_thread(|| self.save_trees(&roots, path, leave_running, &mut complete)) {
+            match on_own_thread(|| {
+                self.save_trees((&roots, busy_since.is_some()), path, leave_running, &mut complete)
+            }) {
                 Err(Error::Busy(_))
                     if busy_since.get_or_insert_with(Instant::now).elapsed() < FREEZE_WINDOW =>
                 {
@@ -161,125 +148,77 @@ impl Personality {
 
     fn save_trees(
         &self,
-        roots: &[u32],
+        (roots, is_retry): (&[u32], bool),
         path: &Path,
         leave_running: bool,
         complete: &mut impl FnMut(&Saved) -> Result<()>,
     ) -> Result<()> {
-        let container = Container::new(self)?.with_new_inodes();
-        let (mut trees, mut externals) = (Vec::new(), Vec::new());
-        for root in roots {
-            let dumper = Dumper::new(&container, *root, true)?;
-            let bytes = dumper.check()?.0;
-            let frozen = dumper.freeze()?;
-            externals.push(frozen.externals()?);
-            trees.push((frozen, dumper, bytes));
+        let mut container =
+            Container::new(self)?.with_new_inodes().with_user_of(&TaskStatus::read(roots[0])?);
+        container.archived = tmpfs::mount_points(&task::text(roots[0], "mountinfo")?);
+        if container.archived.iter().all(|path| path != SHARED_MEMORY) {
+            container.archived.push(SHARED_MEMORY.into());
         }
-        check_pipes(&externals)?;
-        let (mut silenced, counts) =
-            (Silenced(Vec::new()), Vec::from_iter(externals.iter().map(Vec::len)));
-        let mut files = self
-            .store_files(&Vec::from_iter(externals.into_iter().flatten()), &mut silenced)?
-            .into_iter();
-        let mut saved = Vec::new();
-        for (index, (frozen, dumper, bytes)) in trees.iter_mut().enumerate() {
-            let files = files.by_ref().take(counts[index]).collect();
-            saved.push(self.write_image(
-                frozen,
-                dumper,
-                (files, *bytes),
-                &image_path(path, index),
-            )?);
+        if self.has_semaphores_or_queues() != Some(false) {
+            return Err(Error::Unsupported("it uses System V semaphores or message queues".into()));
+        }
+        let check = |root: &u32| {
+            let (dumper, mut start_times) =
+                (Dumper::new(&container, *root, true)?, StartTimes::new());
+            self.read_start_times(*root, &mut start_times);
+            Ok((dumper.check()?.0, dumper, start_times))
+        };
+        let checked = roots.iter().map(check).collect::<Result<Vec<_>>>()?;
+        let mut clients =
+            if is_retry { Clients::stop(&container, roots) } else { Clients::default() };
+        // Connections that wait for a server are cut if they come from the outside, and refused otherwise.
+        let freeze = |(_, dumper, _): &(_, Dumper<'_>, _)| {
+            dumper.freeze_with(&mut clients, Queues::Internet)
+        };
+        let mut trees = checked.iter().map(freeze).collect::<Result<Vec<_>>>()?;
+        let mut silenced = Silenced::default();
+        let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
+        let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
+        let (mut archive, mut pids, mut checksums) = (None, Vec::new(), Vec::new());
+        for (index, (((bytes, mut dumper, start_times), files), mapped)) in
+            checked.into_iter().zip(files).zip(mapped).enumerate()
+        {
+            let file = File::create(image_path(path, index)).map_err(network_error)?;
+            let (writer, frozen) = (Writer::new(BufWriter::new(&file))?, &mut trees[index]);
+            if index == 0 {
+                archive = Some(Archive::save(&container, &container.archived, &writer)?);
+            }
+            dumper.refer_to(archive.clone().unwrap_or_default());
+            let mut image = frozen.dump(&mut dumper, &writer)?;
+            self.save_history(roots[index], start_times, &mut image);
+            let (signals, cpu_features) = (frozen.pending_signals()?, cpu_features::needed());
+            let state =
+                State { image: image.encode().into(), signals, files, mapped, bytes, cpu_features };
+            let state = postcard::to_stdvec(&state).map_err(network_error)?;
+            checksums.push(writer.finish([state, image.encode_supplements()].concat())?);
+            // The caller syncs the first file.
+            if index > 0 {
+                file.sync_all().map_err(network_error)?;
+            }
+            pids.extend(image.pids());
         }
         // An earlier attempt may have had more trees.
-        let _ = std::fs::remove_file(image_path(path, trees.len()));
-        complete(&Saved {
-            pids: saved.iter().flat_map(|it| it.pids.clone()).collect(),
-            ..saved[0]
-        })?;
-        if !leave_running {
-            silenced.0.clear();
-            // The container ends with its first program.
-            trees.into_iter().rev().try_for_each(|(frozen, ..)| frozen.retire(&[]).map(drop))?;
+        for stale in image_paths(path).skip(trees.len()).collect::<Vec<_>>() {
+            std::fs::remove_file(stale).map_err(network_error)?;
         }
-        Ok(())
-    }
-
-    fn store_files(&self, files: &[External], silenced: &mut Silenced) -> Result<Vec<Stored>> {
-        let ends = |file: &External| {
-            Some((inet::local_address(&file.fd).ok()?, inet::peer_address(&file.fd).ok()?))
-        };
-        let canonical = |it: std::net::SocketAddr| (it.ip().to_canonical(), it.port());
-        let connection = |file: &External| {
-            ends(file)
-                .filter(|_| listener::is_established(&file.fd))
-                .map(|(own, peer)| (canonical(own), canonical(peer)))
-        };
-        let connections: Vec<_> = files.iter().filter_map(connection).collect();
-        let mut store = |file: &External| {
-            if file.path.starts_with(b"pipe:") {
-                let is_input = file.flags & libc::O_ACCMODE == libc::O_RDONLY;
-                return Ok(Stored::Standard(if is_input {
-                    0
-                } else if file.number == 2 {
-                    2
-                } else {
-                    1
-                }));
-            }
-            let Some(info) =
-                SocketInfo::of(&file.fd).ok().filter(|info| info.family != libc::AF_UNIX)
-            else {
-                let path = String::from_utf8_lossy(&file.path).escape_debug().to_string();
-                return Err(Error::Unsupported(format!(
-                    "descriptor {} is {path}, which a checkpoint cannot hold",
-                    file.number
-                )));
-            };
-            let member = self.member()?;
-            let has_port = inet::local_address(&file.fd)?.port() != 0;
-            if connection(file).is_some_and(|(own, peer)| connections.contains(&(peer, own))) {
-                silenced.0.push(file.fd.try_clone().map_err(network_error)?);
-                Ok(Stored::Connection(Box::new(
-                    Connection::dump(&file.fd).map_err(|error| Error::Busy(error.to_string()))?,
-                )))
-            } else if listener::listens(&file.fd) || info.protocol == libc::IPPROTO_UDP && has_port
-            {
-                Ok(Stored::Port(member.describe_port(&file.fd, 0)?))
-            } else {
-                Ok(Stored::Closed(SocketSettings::of(&file.fd)?))
-            }
-        };
-        files.iter().map(&mut store).collect()
-    }
-
-    fn write_image(
-        &self,
-        frozen: &mut Frozen,
-        dumper: &mut Dumper<'_>,
-        (files, bytes): (Vec<Stored>, u64),
-        path: &Path,
-    ) -> Result<Saved> {
-        let writer = Writer::new(BufWriter::new(File::create(path).map_err(network_error)?))?;
-        let image = frozen.dump(dumper, &writer)?;
-        let (signals, mapped) = (frozen.pending_signals()?, frozen.sync_files()?);
-        let state = State {
-            image: image.encode().into(),
-            signals,
-            files,
-            mapped,
-            bytes,
-            cpu_features: resources::cpu_features(),
-        };
-        let state = postcard::to_stdvec(&state).map_err(network_error)?;
-        let checksum = writer.finish([state, image.encode_supplements()].concat())?;
         let others = self.ask_each(&self.other_nodes(), &Request::Flush, DEADLINE);
         if self.files.flush().is_err()
             || others.iter().any(|(_, answer)| *answer != Ok(Answer::Done(0)))
         {
             return Err(Error::Failed("a node could not write its files back".into()));
         }
-        Ok(Saved { pids: image.pids().collect(), checksum, clocks: frozen.clocks()? })
+        complete(&Saved { pids, checksum: checksums[0], clocks: trees[0].clocks()? })?;
+        if !leave_running {
+            silenced.0.clear();
+            // The container ends with its first program.
+            trees.into_iter().rev().try_for_each(|frozen| frozen.retire(&[]).map(drop))?;
+        }
+        Ok(())
     }
 
     /// Starts the container's first program from a process image, instead of executing `spec`.
@@ -295,41 +234,61 @@ impl Personality {
         spec: &LaunchSpec,
         standard: &[OwnedFd],
     ) -> Result<ProgramRef> {
-        let others = (1..)
-            .map(|index| (image_path(path, index), None))
-            .take_while(|(path, _)| path.exists());
-        let start = |(path, checksum): (PathBuf, _)| {
-            self.start_placeholder((&path, checksum), spec).map(|tree| (path, tree))
+        self.restore_checkpoint_with((path, checksum), spec, standard, Expected::default())
+    }
+
+    /// Like [`Personality::restore_checkpoint`].
+    ///
+    /// # Errors
+    /// See there.
+    pub fn restore_checkpoint_with(
+        self: &Arc<Self>,
+        (path, checksum): (&Path, u32),
+        spec: &LaunchSpec,
+        standard: &[OwnedFd],
+        expected: Expected,
+    ) -> Result<ProgramRef> {
+        let paths = Vec::from_iter([path.into()].into_iter().chain(image_paths(path).skip(1)));
+        let start = |(index, path): (usize, &PathBuf)| {
+            self.start_placeholder(
+                (path, (index == 0).then_some(checksum)),
+                spec,
+                expected.ignores_cpu,
+            )
         };
-        let trees = [(path.into(), Some(checksum))]
-            .into_iter()
-            .chain(others)
-            .map(start)
-            .collect::<Result<Vec<_>>>()?;
-        let first = trees[0].1.0.clone();
+        let trees = paths.iter().enumerate().map(start).collect::<Result<Vec<_>>>()?;
+        if expected
+            .processes
+            .is_some_and(|count| count != trees.iter().flat_map(|it| it.2.pids()).count())
+        {
+            return Err(Error::Failed("one of its process images is missing".into()));
+        }
+        let first = trees[0].0.clone();
         on_own_thread(|| {
-            let container = Container::new(self)?.with_new_inodes();
+            let user = (spec.credentials.uids[1], spec.credentials.gids[1]);
+            let container = Container::new(self)?.with_new_inodes().with_user(user);
             let mut restorers = Vec::new();
-            for (path, (program, state, _)) in &trees {
-                let mut restorer = Restorer::new(
-                    &container,
-                    Tracee::seize(program.host_pid, self.injection_cookie())?,
-                    Pages::default(),
-                );
-                restorer.check_files(&state.mapped)?;
-                file::read(open_image(path)?, |record| restorer.apply(record))?;
+            for (path, (program, state, _)) in paths.iter().zip(&trees) {
+                let placeholder = Tracee::seize(program.host_pid, self.injection_cookie())?;
+                let mut restorer = Restorer::new(&container, placeholder, Pages::default());
+                file::read(open_image(path)?, |record| {
+                    // The files of a tmpfs exist by now.
+                    if matches!(record, Record::Layout(_)) {
+                        restorer.check_files(&state.mapped)?;
+                    }
+                    restorer.apply(record)
+                })?;
                 restorers.push((restorer, state.signals.clone()));
             }
-            let mut files = self
-                .supply_files(
-                    &Vec::from_iter(trees.iter().flat_map(|(_, (_, state, _))| &state.files)),
-                    standard,
-                )?
-                .into_iter();
-            for ((restorer, _), (_, (_, state, image))) in restorers.iter_mut().zip(trees) {
-                let pids = image.pids().collect();
+            let files = Vec::from_iter(trees.iter().flat_map(|(_, state, _)| &state.files));
+            let mut files = self.supply_files(&restorers[0].0, &files, standard)?.into_iter();
+            for ((restorer, _), (program, state, image)) in restorers.iter_mut().zip(trees) {
+                let (pids, keys) = (image.pids().collect(), Vec::from_iter(image.segment_keys()));
+                let history = image.annotation().unwrap_or_default().to_vec();
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
                 self.reserve_pids(pids);
+                self.restore_history(program.host_pid, &history);
+                self.announce_segments(program.host_pid, &keys);
             }
             restorers
                 .into_iter()
@@ -343,6 +302,7 @@ impl Personality {
         self: &Arc<Self>,
         (path, checksum): (&Path, Option<u32>),
         spec: &LaunchSpec,
+        ignores_cpu: bool,
     ) -> Result<(ProgramRef, State, Image)> {
         let (state, found) = file::read(open_image(path)?, |_| Ok(()))?;
         let state = postcard::take_from_bytes::<State>(&state)
@@ -352,7 +312,7 @@ impl Personality {
             Error::Failed("the process image belongs to another checkpoint".into())
         })?;
         let image = Image::decode(&state.image)?.with_supplements(supplements)?;
-        self.check_resources(&state.cpu_features, state.bytes)?;
+        self.check_resources(if ignores_cpu { &[] } else { &state.cpu_features }, state.bytes)?;
         let pids: Vec<u32> = image.pids().collect();
         let ids = (spec.credentials.uids[1], spec.credentials.gids[1]);
         let placeholder = LaunchSpec {
@@ -366,31 +326,5 @@ impl Personality {
             .run_program(placeholder, vec![self.ghost.try_clone().map_err(network_error)?])
             .map_err(not_started)?;
         Ok((program, state, image))
-    }
-
-    fn supply_files(&self, files: &[&Stored], standard: &[OwnedFd]) -> Result<Vec<Supplied>> {
-        let mut made = Vec::new();
-        for file in files {
-            made.push(match file {
-                Stored::Standard(number) => {
-                    let stream = standard
-                        .get(usize::from(*number))
-                        .ok_or_else(|| network_error("a standard stream is missing"))?;
-                    stream.try_clone().map_err(network_error)?
-                }
-                Stored::Port(port) => self.adopt_port(port)?,
-                Stored::Connection(connection) => self.new_socket(connection.settings())?,
-                Stored::Closed(settings) => self.unbound_socket(settings)?,
-            });
-        }
-        // Ports come first, and no end may send before its peer exists.
-        let connections = || {
-            files.iter().zip(&made).filter_map(|(file, socket)| {
-                if let Stored::Connection(it) = file { Some((it, socket)) } else { None }
-            })
-        };
-        connections().try_for_each(|(connection, socket)| connection.restore_silently(socket))?;
-        connections().try_for_each(|(connection, socket)| connection.resume(socket))?;
-        Ok(made.into_iter().map(Supplied::File).collect())
     }
 }

@@ -66,6 +66,7 @@ impl Migrations {
 
     pub(crate) fn abort_transfer(&self, from: u16, number: u64) {
         self.notify(|name, _| *name == (from, number), Event::Abort);
+        self.adopted_ports.take((from, number));
     }
 
     pub(super) fn abort_transfers_from(&self, node: u16) {
@@ -150,17 +151,19 @@ impl Personality {
         let mut last_answer = Some(answered);
         let result =
             self.open_transfer(name.0, opening, traps_seeks).and_then(|(holder, placeholder)| {
-                let container = Container::new(self)?;
+                let container = Container::new(self)?.with_user(opening.ids);
                 let arrival = Arrival {
                     personality: self,
                     name,
                     pid: opening.pid,
                     holder,
-                    imports: Imports::new(self, name.0),
+                    imports: Imports::new(self, name),
                     restorer: Restorer::new(&container, placeholder, pages),
                     state: Vec::new(),
                     signals: Vec::new(),
                     descendants: Vec::new(),
+                    history: Vec::new(),
+                    segment_keys: Vec::new(),
                     is_orphan: false,
                     restore_began: Instant::now(),
                 };
@@ -180,6 +183,7 @@ impl Personality {
             .try_iter()
             .filter_map(|it| if let Input::Step(_, answered) = it { Some(answered) } else { None });
         last_answer.into_iter().chain(waiting).for_each(|answered| answered(result.clone()));
+        self.migrations.adopted_ports.expire(name);
     }
 
     /// Checks the resources, and stops the process that will become the copy.
@@ -227,10 +231,7 @@ impl Personality {
             ..self.placeholder_spec(opening.pid, opening.ids, &opening.limits)?
         };
         let (id, launched) = self.launch_idle_with(spec, traps_seeks)?;
-        let tracee = Tracee::seize(launched.host_pid, self.injection_cookie());
-        let tracee = tracee
-            .inspect_err(|_| _ = process::kill(launched.host_pid.cast_signed(), libc::SIGKILL))?;
-        Ok((Holder::Placeholder { id, launched }, tracee))
+        Ok((Holder::Placeholder { id, launched }, self.seize_idle(launched)?))
     }
 }
 
@@ -262,6 +263,9 @@ struct Arrival<'a> {
     state: Vec<u8>,
     signals: Vec<PendingSignal>,
     descendants: Vec<u32>,
+    /// The image's annotation.
+    history: Vec<u8>,
+    segment_keys: Vec<i32>,
     /// The root has no ghost.
     is_orphan: bool,
     restore_began: Instant,
@@ -353,6 +357,8 @@ impl Arrival<'_> {
     fn restore(&mut self, mut state: FinalState, supplements: &[u8]) -> Result<()> {
         let image = Image::decode(&state.image)?.with_supplements(supplements)?;
         self.descendants = image.pids().skip(1).collect();
+        self.history = image.annotation().unwrap_or_default().to_vec();
+        self.segment_keys = image.segment_keys().collect();
         self.signals = std::mem::take(&mut state.signals);
         match (state.departure.take(), &self.holder) {
             (Some(departure), Holder::Placeholder { .. }) => {
@@ -440,6 +446,8 @@ impl Arrival<'_> {
             personality.counted_here(process, crate::Reason::Policy);
             while self.restorer.root().take_signal(DOORBELL as u64)? {}
         }
+        personality.restore_history(process, &self.history);
+        personality.announce_segments(process, &self.segment_keys);
         self.imports.release();
         self.restorer.resume(&self.signals)?;
         Ok(self.restore_began.elapsed().as_micros() as u64)

@@ -7,11 +7,11 @@ use crate::supervisor::seeks::shares_offset;
 use dvs_carry::{CarriedDescriptor, Carrier, InheritedDescriptor, ProgramKey};
 use dvs_checkpoint::{Error, External, Frozen, Result};
 use dvs_net::lending::{Lending, Passed};
-use dvs_net::member::migration::{Port, SocketSettings};
+use dvs_net::member::migration::{Connection, Port, SocketSettings};
 use dvs_net::{Member, Move};
 use dvs_sys::error::SysError;
 use dvs_sys::inet::{self, SocketInfo};
-use dvs_sys::{listener, pipe};
+use dvs_sys::{listener, pipe, repair};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ impl<'a> Exports<'a> {
             )));
         }
         let is_tcp = info.protocol == libc::IPPROTO_TCP;
-        if is_tcp && listener::is_established(&file.fd) {
+        if repair::closed_halves(&file.fd).is_some() {
             Ok(Way::Connection(info.family))
         } else if inet::local_address(&file.fd)?.port() == 0 {
             Ok(Way::Unbound)
@@ -121,7 +121,7 @@ impl<'a> Exports<'a> {
             Ok(Way::Port(member.describe_port(&file.fd, self.user)?))
         } else {
             Err(Error::Busy(format!(
-                "descriptor {} is a TCP socket that is connecting, half closed or only bound",
+                "descriptor {} is a TCP socket that is connecting, only bound, or whose connection has ended",
                 file.number
             )))
         }
@@ -280,10 +280,13 @@ impl<'a> Exports<'a> {
                         .next()
                         .ok_or_else(|| network_error("a connection is missing"))?;
                     // The peer may have closed it since it was examined.
-                    let dumped = self.personality.member()?.dump_connection(step, socket);
-                    Exported::Connection(Box::new(
-                        dumped.map_err(|error| Error::Busy(error.to_string()))?,
-                    ))
+                    let redirected = self.personality.member()?.redirect(step, socket);
+                    let dumped =
+                        redirected.and_then(|()| Ok(Connection::dump_with_halves(socket)?));
+                    match dumped.map_err(|error| Error::Busy(error.to_string()))? {
+                        (connection, 0) => Exported::Connection(Box::new(connection)),
+                        (connection, halves) => Exported::HalfClosed(Box::new(connection), halves),
+                    }
                 }
                 Way::Relay if self.reclaims() => self.original(&file)?,
                 Way::Relay => {
@@ -313,6 +316,19 @@ impl<'a> Exports<'a> {
         self.connections.clear();
     }
 
+    /// Takes the ports back. True if any had moved.
+    pub(super) fn reclaim_ports(&mut self) -> bool {
+        let ports = std::mem::take(&mut self.ports);
+        for port in &ports {
+            if let Ok(Err(error)) =
+                self.personality.member().map(|member| member.reclaim_port(port))
+            {
+                log::error!("a port did not survive a failed migration: {error}");
+            }
+        }
+        !ports.is_empty()
+    }
+
     /// Takes the connections back. It must happen before the process resumes.
     pub(super) fn keep_connections(&mut self) {
         for (step, socket) in self.connections.drain(..) {
@@ -330,12 +346,6 @@ impl Drop for Exports<'_> {
         if let Ok(lending) = self.personality.lending() {
             self.listeners.iter().for_each(|passed| lending.take_back(self.to, passed));
         }
-        for port in &self.ports {
-            if let Ok(Err(error)) =
-                self.personality.member().map(|member| member.reclaim_port(port))
-            {
-                log::error!("a port did not survive a failed migration: {error}");
-            }
-        }
+        self.reclaim_ports();
     }
 }

@@ -19,6 +19,7 @@ pub(super) struct Imports<'a> {
     personality: &'a Personality,
     /// The source node.
     from: u16,
+    transfer: u64,
     ports: HashMap<u64, OwnedFd>,
     connections: Vec<(Move, OwnedFd)>,
 }
@@ -58,13 +59,20 @@ impl Personality {
 }
 
 impl<'a> Imports<'a> {
-    pub(super) fn new(personality: &'a Personality, from: u16) -> Self {
-        Imports { personality, from, ports: HashMap::new(), connections: Vec::new() }
+    pub(super) fn new(personality: &'a Personality, (from, transfer): (u16, u64)) -> Self {
+        Imports { personality, from, transfer, ports: HashMap::new(), connections: Vec::new() }
     }
 
     pub(super) fn adopt_ports(&mut self, ports: &[Port]) -> Result<()> {
         for port in ports {
-            self.ports.insert(port.cookie, self.personality.adopt_port(port)?);
+            let socket = self.personality.adopt_port(port)?;
+            let copy = socket.try_clone().map_err(network_error)?;
+            self.personality.migrations.adopted_ports.add(
+                (self.from, self.transfer),
+                port.cookie,
+                copy,
+            );
+            self.ports.insert(port.cookie, socket);
         }
         Ok(())
     }
@@ -95,10 +103,12 @@ impl<'a> Imports<'a> {
                     taken.map_err(|errno| SysError::new("sharing a listener", errno))?
                 }
                 Exported::Unbound(settings) => self.personality.unbound_socket(settings)?,
-                Exported::Connection(connection) => {
+                Exported::Connection(connection) | Exported::HalfClosed(connection, _) => {
                     let (_, socket) = connections.next().ok_or_else(missing)?;
                     connection.restore_silently(socket)?;
-                    connection.resume(socket)?;
+                    let halves =
+                        if let Exported::HalfClosed(_, halves) = file { *halves } else { 0 };
+                    self.personality.member()?.resume_with_halves(connection, socket, halves)?;
                     socket.try_clone().map_err(network_error)?
                 }
                 Exported::Original(original, flags) => {
@@ -136,6 +146,7 @@ impl<'a> Imports<'a> {
 
     /// Lets the connections' frames through, after the commit.
     pub(super) fn release(&mut self) {
+        self.personality.migrations.adopted_ports.take((self.from, self.transfer));
         for (step, socket) in self.connections.drain(..) {
             if let Ok(Err(error)) =
                 self.personality.member().map(|member| member.release(&step, &socket))

@@ -10,7 +10,7 @@ use crate::messages::{Answer, Request, encode};
 use crate::supervisor::DEADLINE;
 use dvs_checkpoint::Error;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,8 @@ const MAX_ATTEMPTS: u32 = 5;
 pub(super) struct Job {
     status: Mutex<MigrationStatus>,
     ended: Condvar,
+    /// The CPUs of its nodes are not compared.
+    pub(super) ignores_cpu: AtomicBool,
 }
 
 impl Job {
@@ -68,6 +70,12 @@ impl Personality {
         let job = match request {
             MigrationRequest::Start { pid, to, tree } => {
                 self.start_job(pid, to, move |this, job| this.run_job(job, pid, to, tree))
+            }
+            MigrationRequest::StartOnAnyCpu { pid, to, tree } => {
+                self.start_job(pid, to, move |this, job| {
+                    job.ignores_cpu.store(true, Relaxed);
+                    this.run_job(job, pid, to, tree)
+                })
             }
             MigrationRequest::Balance { pid, to } => self.start_job(pid, to, move |this, job| {
                 this.check_balanceable(pid)?;
@@ -278,6 +286,11 @@ impl Personality {
         is_whole: bool,
     ) -> Result<(), Refusal> {
         let before = job.status.lock().unwrap().clone();
+        if let (MigrationRequest::Start { pid, to, tree }, true) =
+            (request, job.ignores_cpu.load(Relaxed))
+        {
+            request = MigrationRequest::StartOnAnyCpu { pid, to, tree };
+        }
         loop {
             let bytes = encode(&Request::Migrate(request)).unwrap_or_default();
             let Ok(Answer::Migration(theirs)) = self.ask(node, bytes, DEADLINE) else {

@@ -38,6 +38,15 @@ pub enum MigrationRequest {
         /// The destination of a tree that has no ties to another node.
         home: u16,
     },
+    /// Like [`MigrationRequest::Start`], without comparing the CPUs.
+    StartOnAnyCpu {
+        /// The process.
+        pid: u32,
+        /// The destination.
+        to: u16,
+        /// Move its descendants too.
+        tree: bool,
+    },
 }
 
 /// Why a migration did not happen.
@@ -157,4 +166,6 @@ pub(super) enum Exported {
     Listener(Passed),
     /// A TCP or UDP socket without a port.
     Unbound(SocketSettings),
+    /// Like [`Exported::Connection`], with the [halves](dvs_sys::repair::closed_halves) that are closed.
+    HalfClosed(Box<Connection>, u8),
 }

@@ -12,8 +12,10 @@
 //! | `placeholder` | Starts the idle process that a copy is built in |
 //! | `evacuation` | Empties a node |
 //! | `pins` | Which processes the balancer must leave alone |
-//! | `tmpfs`, `recall` | Keep a process with, or return it to, what only one node has |
-//! | `checkpoints` | The same dump and restore, through a file |
+//! | `tmpfs`, `ipc`, `recall` | Keep a process with, or return it to, what only one node has |
+//! | `queues` | Forwards waiting connections and datagrams |
+//! | `history` | Start times and CPU usage from before a move |
+//! | `checkpoints`, `stored_files` | The same dump and restore, through a file |
 //! | `sandbox` | The container, as `dvs_checkpoint` sees it |
 //! | `resources` | CPU features and free memory of this node |
 //! | `relocation` | Routing for the pids of descendants that moved |
@@ -22,20 +24,24 @@ mod checkpoints;
 mod destination;
 mod evacuation;
 mod exports;
+pub(crate) mod history;
 mod imports;
+mod ipc;
 mod jobs;
 mod messages;
 mod pins;
 mod placeholder;
+mod queues;
 mod recall;
 mod relocation;
 mod resources;
 mod room;
 mod sandbox;
 mod source;
+mod stored_files;
 mod tmpfs;
 
-pub use checkpoints::Saved;
+pub use checkpoints::{Expected, Saved};
 pub use evacuation::Evacuated;
 pub use messages::{MigrationRequest, MigrationStatus, Opening, Refusal, Step};
 
@@ -74,6 +80,9 @@ pub(crate) struct Migrations {
     adopted: Mutex<Vec<Incarnation>>,
     cgroups: OnceLock<Vec<String>>,
     room: room::Room,
+    pub(crate) connect_delays: queues::ConnectDelays,
+    adopted_ports: queues::AdoptedPorts,
+    pub(crate) histories: history::Histories,
 }
 
 impl Migrations {

@@ -3,7 +3,7 @@
 use super::sandbox::Container;
 use crate::Personality;
 use crate::ports::Launched;
-use dvs_checkpoint::{Error, Result};
+use dvs_checkpoint::{Error, Result, Tracee};
 use dvs_container::launch::{
     DescriptorSource, DescriptorSpec, LaunchCredentials, LaunchId, LaunchSpec,
 };
@@ -44,6 +44,20 @@ impl Personality {
             .filter(|limit| limit.0 != libc::RLIMIT_STACK)
             .for_each(|limit| limit.1 = limit.2);
         Ok(LaunchSpec { pid: Some(pid), limits, ..spec })
+    }
+
+    /// Starts and stops an idle process of the container's root, or of `ids` if there is none. Dropping it kills it.
+    pub(super) fn start_helper(&self, ids: (u32, u32)) -> Result<Tracee> {
+        let (_, launched) =
+            self.launch_idle(LaunchSpec { pid: None, ..self.placeholder_spec(0, ids, &[])? })?;
+        let mut helper = self.seize_idle(launched)?;
+        helper.condemn();
+        Ok(helper)
+    }
+
+    pub(super) fn seize_idle(&self, launched: Launched) -> Result<Tracee> {
+        let tracee = Tracee::seize(launched.host_pid, self.injection_cookie());
+        tracee.inspect_err(|_| _ = process::kill(launched.host_pid.cast_signed(), libc::SIGKILL))
     }
 
     /// Learns what every program has, on a node where none has run yet.

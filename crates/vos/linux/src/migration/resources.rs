@@ -2,43 +2,17 @@
 
 use dvs_checkpoint::{Error, Result};
 use dvs_pm::balance::Memory;
+use dvs_sys::cpu_features;
 use std::path::Path;
-
-/// Prefixes of the flags in `/proc/cpuinfo` for instructions that programs select at start.
-const INSTRUCTION_SETS: [&str; 27] = [
-    "abm",
-    "adx",
-    "aes",
-    "amx",
-    "avx",
-    "bmi",
-    "clflushopt",
-    "clwb",
-    "cx16",
-    "f16c",
-    "fma",
-    "fsgsbase",
-    "gfni",
-    "movbe",
-    "movdir",
-    "ospke",
-    "pclmul",
-    "popcnt",
-    "rdpid",
-    "rdrand",
-    "rdseed",
-    "rdtscp",
-    "sha",
-    "ss",
-    "vaes",
-    "vpclmul",
-    "xsave",
-];
 
 impl crate::Personality {
     /// Refuses a process that needs other instructions or more memory than this node has.
     pub(super) fn check_resources(&self, features: &[String], bytes: u64) -> Result<()> {
-        check_cpu(features, &cpu_features())?;
+        if let Some(obstacle) = cpu_features::obstacle(features, &cpu_features::own()) {
+            return Err(Error::Unsupported(format!(
+                "{obstacle}; dvs migrate --ignore-cpu overrules this"
+            )));
+        }
         let cgroups = self.migrations.cgroups.get().map_or(&[][..], Vec::as_slice);
         self.migrations.room.wait_for(bytes, || check_memory(bytes, cgroups))
     }
@@ -53,35 +27,6 @@ impl crate::Personality {
         });
         limited.filter(|it| it.free < free).unwrap_or(Memory { free, total })
     }
-}
-
-/// The instruction sets of this node's CPU.
-pub(super) fn cpu_features() -> Vec<String> {
-    features_in(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
-}
-
-fn features_in(cpuinfo: &str) -> Vec<String> {
-    let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    // `ss` and `ssbd` are no instruction sets, unlike `sse` and `ssse3`.
-    let matters = |flag: &&str| {
-        INSTRUCTION_SETS.iter().any(|it| flag.starts_with(it)) && !["ss", "ssbd"].contains(flag)
-    };
-    flags.split_whitespace().filter(matters).map(str::to_owned).collect()
-}
-
-/// Refuses a process that may use instructions that are not in `available`.
-fn check_cpu(needed: &[String], available: &[String]) -> Result<()> {
-    // No program can use these. They stay in the list, because an earlier release compares them.
-    let is_for_programs = |flag: &&str| !["xsaves", "xsaveerptr"].contains(flag);
-    let absent = needed.iter().filter(|it| !available.contains(it));
-    let missing: Vec<&str> = absent.map(String::as_str).filter(is_for_programs).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(Error::Unsupported(format!(
-        "the destination's CPU lacks {}, which the process may use",
-        missing.join(", ")
-    )))
 }
 
 /// The number after `key` in a file of the kernel.
@@ -114,22 +59,5 @@ fn check_memory(bytes: u64, cgroups: &[String]) -> Result<()> {
             free >> 20
         ))),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_missing_instruction_sets_refuse_a_move() {
-        let old = features_in("model : 1\nflags\t: fpu sse2 ssse3 avx hypervisor\n");
-        let new = features_in("flags\t: fpu ss ssbd xsaves sse2 ssse3 avx avx512f sha_ni ibrs\n");
-        assert_eq!(check_cpu(&old, &new), Ok(()));
-        let refusal = check_cpu(&new, &old).unwrap_err().to_string();
-        assert_eq!(
-            refusal,
-            "the destination's CPU lacks avx512f, sha_ni, which the process may use"
-        );
     }
 }

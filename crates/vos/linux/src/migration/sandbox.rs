@@ -6,7 +6,7 @@ use crate::Personality;
 use crate::files::Opener;
 use crate::image::Baseline;
 use dvs_checkpoint::image::Credentials;
-use dvs_checkpoint::{Error, Origin, Result, Sandbox};
+use dvs_checkpoint::{Error, Origin, Result, Sandbox, Segment, Tracee};
 use dvs_container::launch::{OPEN_FLAGS, SignalSender};
 use dvs_fs_client::fifo::{DELETED_PREFIX, MEMORY_PREFIX};
 use dvs_sys::descriptor::set_status_flags;
@@ -22,6 +22,10 @@ pub(super) struct Container<'a> {
     personality: &'a Personality,
     pub(super) baseline: &'a Baseline,
     keeps_inodes: bool,
+    /// The user and group of a helper, in a container that has no root.
+    user: (u32, u32),
+    /// The mount points of the tmpfs mounts that a checkpoint holds.
+    pub(super) archived: Vec<Vec<u8>>,
     /// While the pid counter is borrowed: the guard, and the pid that was allocated last.
     borrowed: Mutex<Option<(PidCounterGuard<'a>, u32)>>,
 }
@@ -31,12 +35,29 @@ impl<'a> Container<'a> {
         let baseline = personality
             .baseline()
             .ok_or_else(|| Error::Failed("the container has not started".into()))?;
-        Ok(Container { personality, baseline, keeps_inodes: true, borrowed: Mutex::default() })
+        Ok(Container {
+            personality,
+            baseline,
+            keeps_inodes: true,
+            user: (0, 0),
+            archived: Vec::new(),
+            borrowed: Mutex::default(),
+        })
     }
 
     /// For a checkpoint, whose files are restored as copies.
     pub(super) fn with_new_inodes(self) -> Self {
         Container { keeps_inodes: false, ..self }
+    }
+
+    pub(super) fn with_user(self, user: (u32, u32)) -> Self {
+        Container { user, ..self }
+    }
+
+    /// With the effective user and group of a process.
+    pub(super) fn with_user_of(self, status: &TaskStatus) -> Self {
+        let user = (self.baseline.user(status.uids[1]), self.baseline.group(status.gids[1]));
+        self.with_user(user)
     }
 
     /// Opens a file by the one-time name that `name` gives it.
@@ -105,7 +126,10 @@ impl Sandbox for Container<'_> {
                 if is_main && personality.is_pinned(thread)
                     || personality.may_be_confined(thread, status) =>
             {
-                Pinned.to_string()
+                personality.cause_of_pin(thread).map_or_else(
+                    || Pinned.to_string(),
+                    |cause| format!("it or an ancestor {cause}"),
+                )
             }
             // A container of one node does not trap the calls that would show these.
             Ok(()) if dvs_sys::task::link(thread, "root").is_ok_and(|root| root != b"/") => {
@@ -122,15 +146,19 @@ impl Sandbox for Container<'_> {
     fn origin(&self, path: &[u8], file_system: &str, inode: u64) -> Origin {
         let name = path.strip_prefix(b"/").unwrap_or_default();
         let locked = self.personality.migrations.locked_directories.lock().unwrap();
-        if file_system != "fuse" || name.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes())
+        let is_below = |top: &Vec<u8>| {
+            path.strip_prefix(&top[..]).is_some_and(|it| it.is_empty() || it[0] == b'/')
+        };
+        if file_system == "tmpfs" && self.archived.iter().any(is_below) {
+            if name.ends_with(b" (deleted)") { Origin::Deleted } else { Origin::Shared }
+        } else if file_system != "fuse"
+            || name.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes())
         {
             Origin::Local
         } else if name.starts_with(MEMORY_PREFIX.as_bytes())
             || name.starts_with(b"dev/shm/") && name.ends_with(b" (deleted)")
         {
             Origin::Unnamed
-        } else if name.starts_with(b"dev/shm/") && !self.keeps_inodes {
-            Origin::Unsupported("a file in /dev/shm")
         } else if locked.contains(&inode) || locked.len() >= MAX_LOCKED_DIRECTORIES {
             Origin::Unsupported("a directory that has been locked with flock")
         } else if name.starts_with(DELETED_PREFIX.as_bytes()) || name.ends_with(b" (deleted)") {
@@ -182,6 +210,19 @@ impl Sandbox for Container<'_> {
         } else {
             processes.remove(&process);
         }
+    }
+
+    fn segments(&self) -> Result<Vec<Segment>> {
+        self.personality.segments()
+    }
+
+    fn choose_segment_id(&self, id: u32) -> Result<()> {
+        let chosen = self.personality.launcher.choose_segment_id(id);
+        Ok(chosen.map_err(|errno| SysError::new("choosing the id of a System V segment", errno))?)
+    }
+
+    fn helper(&self) -> Result<Tracee> {
+        self.personality.start_helper(self.user)
     }
 
     fn free_pid(&self, pid: u32) {

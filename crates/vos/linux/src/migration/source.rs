@@ -1,9 +1,10 @@
 //! The source's side of one leg: pre-copy, freeze, and the commit.
 
 use super::exports::Exports;
+use super::history::StartTimes;
 use super::jobs::Job;
 use super::messages::{Departure, FinalState, Opening, Step};
-use super::resources;
+use super::queues::Forwarding;
 use super::sandbox::Container;
 use crate::Personality;
 use crate::core::Placement;
@@ -18,10 +19,12 @@ use crate::supervisor::background::is_in_background;
 use crate::supervisor::ghosts::GhostToBe;
 use crate::supervisor::groups::Group;
 use dvs_checkpoint::image::{MAX_PAGE_BYTES, PendingSignal};
-use dvs_checkpoint::{Dumper, Error, External, Frozen, Record, Result, Sink};
+use dvs_checkpoint::{
+    Clients, Dumper, Error, External, Frozen, Queue, Queues, Record, Result, Sink,
+};
 use dvs_sys::process::pidfd_open;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
-use dvs_sys::{pipe, stat};
+use dvs_sys::{cpu_features, pipe, stat};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,8 +32,10 @@ use std::time::{Duration, Instant};
 
 /// How long a process is frozen again and again to find an instant at which it can move.
 const FREEZE_WINDOW: Duration = Duration::from_millis(500);
+/// For so long a server may empty its queues itself. Forwarded connections depend on the source, and show another port.
+const DRAIN_WINDOW: Duration = Duration::from_millis(100);
 /// Time for connections that were already on their way to reach the old listener.
-const PORT_SETTLING: Duration = Duration::from_millis(2);
+pub(super) const PORT_SETTLING: Duration = Duration::from_millis(2);
 
 /// How a leg changes the place of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +62,7 @@ impl Link<'_> {
             Step::Record(Record::Pages { bytes, .. })
             | Step::State(bytes)
             | Step::Restore(bytes) => bytes.len(),
+            Step::Record(Record::Extension(extension)) => extension.content_bytes(),
             _ => 0,
         };
         let peers = &self.personality.peers;
@@ -70,6 +76,9 @@ impl Link<'_> {
         self.job.update(|status| status.bytes += length as u64);
         match answer.map(|bytes| decode(&bytes)) {
             Ok(Ok(Answer::Restore(result))) => result,
+            Ok(Err(_)) => Err(Error::Unsupported(
+                "it has state that the destination's dvs does not know; upgrade that".into(),
+            )),
             Err(PeerError::Gone(_)) => Err(Error::Failed("the destination is lost".into())),
             _ => Err(Error::Failed("the destination did not answer".into())),
         }
@@ -89,6 +98,10 @@ struct Leg<'a> {
     status: TaskStatus,
     route: Route,
     exports: Exports<'a>,
+    forwarding: Forwarding<'a>,
+    /// The queues that can be forwarded.
+    queues: Queues,
+    start_times: StartTimes,
     /// The new placement of a process that leaves its origin, until the commit.
     placement: Option<Placement>,
 }
@@ -97,6 +110,8 @@ struct Leg<'a> {
 struct Prepared {
     signals: Vec<PendingSignal>,
     descendants: Vec<u32>,
+    queues: Vec<Queue>,
+    has_segments: bool,
     /// Relayed regular files, which the ghost keeps open under their numbers.
     kept_files: Vec<(i32, OwnedFd)>,
     /// Time from the freeze until the last step was sent.
@@ -113,15 +128,29 @@ impl Personality {
         to: u16,
         tree: bool,
     ) -> Result<()> {
-        let container = Container::new(self)?;
         let status = TaskStatus::read(process)?;
+        let container = Container::new(self)?.with_user_of(&status);
         let link =
             Link { personality: self, job, to, number: self.migrations.next.fetch_add(1, Relaxed) };
         let exports = Exports::new(self, route, to, container.baseline.user(status.uids[1]));
-        let mut leg =
-            Leg { personality: self, link: &link, status, route, exports, placement: None };
+        let mut leg = Leg {
+            personality: self,
+            link: &link,
+            status,
+            route,
+            exports,
+            forwarding: Forwarding::new(self, to, link.number),
+            queues: Queues::Empty,
+            start_times: StartTimes::new(),
+            placement: None,
+        };
         let result = leg.run(&container, Dumper::new(&container, process, tree)?);
         if result.is_err() {
+            if leg.exports.reclaim_ports() {
+                leg.forwarding.fetch_back(
+                    task::descendants(vec![process]).flat_map(dvs_checkpoint::listeners).collect(),
+                );
+            }
             self.post(to, &Note::AbortTransfer(link.number));
             leg.placement
                 .into_iter()
@@ -168,13 +197,15 @@ impl Leg<'_> {
         self.link.job.update(|status| status.total_bytes = status.bytes + opening.bytes);
         let open = if self.exports.shares_offset { Step::OpenTrappingSeeks } else { Step::Open };
         self.link.step(open(opening))?;
+        self.queues = if self.forwarding.is_possible() { Queues::All } else { Queues::Empty };
+        self.personality.read_start_times(self.status.process, &mut self.start_times);
         let mut rounds = Vec::new();
         while wants_another_round(&rounds) {
             let bytes = dumper.copy_round(self.link)?;
             self.link.job.update(|status| status.rounds += u32::from(bytes > 0));
             rounds.push(bytes);
         }
-        let mut frozen = self.freeze(&dumper)?;
+        let mut frozen = self.freeze(container, &dumper)?;
         let prepared = self.prepare(&mut frozen, &mut dumper);
         let prepared = prepared.inspect_err(|_| self.exports.keep_connections())?;
         let (processes, frozen_for) = (1 + prepared.descendants.len() as u32, prepared.frozen_for);
@@ -183,6 +214,7 @@ impl Leg<'_> {
             .link
             .step(if self.route == Route::Orphan { Step::Commit } else { Step::Confirm })
             .map_err(|error| Error::Failed(format!("after the commit, {error}")))?;
+        self.forwarding.deliver();
         self.link.job.update(|status| {
             status.processes = processes;
             status.freeze_microseconds += frozen_for.as_micros() as u64 + rest;
@@ -194,12 +226,7 @@ impl Leg<'_> {
     fn check(&mut self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Opening> {
         let (personality, process) = (self.personality, self.status.process);
         let (bytes, files) = dumper.check()?;
-        if personality.sharing.lock().unwrap().together() == Some(personality.config.node) {
-            return Err(Error::Unsupported(
-                "the container uses System V IPC, message queues or local sockets on its node"
-                    .into(),
-            ));
-        }
+        personality.check_ipc(dumper)?;
         let has_terminal = terminal_of(process, &files).is_some();
         if has_terminal && self.route == Route::Depart && Quirk::Shell.applies_to(&self.status.name)
         {
@@ -215,7 +242,11 @@ impl Leg<'_> {
                 Route::Depart | Route::Orphan => None,
             },
             bytes,
-            cpu_features: resources::cpu_features(),
+            cpu_features: if self.link.job.ignores_cpu.load(Relaxed) {
+                Vec::new()
+            } else {
+                cpu_features::needed()
+            },
             ids: (
                 container.baseline.user(self.status.uids[1]),
                 container.baseline.group(self.status.gids[1]),
@@ -230,22 +261,32 @@ impl Leg<'_> {
     }
 
     /// Moves the ports, then freezes the process at an instant at which all its state can move.
-    fn freeze(&mut self, dumper: &Dumper<'_>) -> Result<Frozen> {
-        let (deadline, mut pause) = (Instant::now() + FREEZE_WINDOW, Duration::from_millis(1));
+    fn freeze(&mut self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Frozen> {
+        let (began, mut pause, mut is_first) = (Instant::now(), Duration::from_millis(1), true);
         loop {
             let mut attempt = || {
                 if self.exports.move_ports(self.link, &dumper.check()?.1)? {
                     std::thread::sleep(PORT_SETTLING);
                 }
-                let frozen = dumper.freeze()?;
+                let is_draining = began.elapsed() < DRAIN_WINDOW;
+                let mut clients = if is_first {
+                    Clients::default()
+                } else {
+                    Clients::stop(container, &[self.status.process])
+                };
+                let mut frozen = dumper.freeze_with(
+                    &mut clients,
+                    if is_draining { Queues::Empty } else { self.queues },
+                )?;
+                frozen.allow(self.queues);
                 self.exports.check_frozen(&frozen.externals()?)?;
                 Ok(frozen)
             };
             match attempt() {
-                Err(Error::Busy(_)) if Instant::now() < deadline => std::thread::sleep(pause),
+                Err(Error::Busy(_)) if began.elapsed() < FREEZE_WINDOW => std::thread::sleep(pause),
                 result => return result,
             }
-            pause = (pause * 2).min(FREEZE_WINDOW / 16);
+            (pause, is_first) = ((pause * 2).min(FREEZE_WINDOW / 16), false);
         }
     }
 
@@ -254,7 +295,8 @@ impl Leg<'_> {
         let (personality, process, pid) =
             (self.personality, self.status.process, self.status.inner_process());
         self.status = TaskStatus::read(process)?;
-        let image = frozen.dump(dumper, self.link)?;
+        let mut image = frozen.dump(dumper, self.link)?;
+        personality.save_history(process, std::mem::take(&mut self.start_times), &mut image);
         let files = frozen.externals()?;
         let is_file = |file: &&External| {
             file.path.starts_with(b"/")
@@ -319,11 +361,15 @@ impl Leg<'_> {
             signals = now;
             self.link.step(Step::Signals(signals.clone()))?;
         }
+        let queues = if self.queues == Queues::All { frozen.queues()? } else { Vec::new() };
+        self.forwarding.prepare(&queues);
         frozen.check_quiet()?;
         self.exports.check_terminals(frozen)?;
         Ok(Prepared {
             signals,
             descendants: image.pids().skip(1).collect(),
+            queues,
+            has_segments: image.segment_keys().next().is_some(),
             kept_files,
             frozen_for,
         })
@@ -338,6 +384,7 @@ impl Leg<'_> {
             self.register_ghost(placement).inspect_err(|_| self.exports.keep_connections())?;
         }
         self.exports.commit();
+        self.forwarding.take(prepared.queues);
         personality.migrations.relocate(&prepared.descendants, self.link.to, false);
         let ended = |error: Error| Error::Failed(format!("after the commit, {error}"));
         if let Route::Return(key) = self.route {
@@ -355,6 +402,11 @@ impl Leg<'_> {
         } else {
             personality.migrations.relocate(&[pid], self.link.to, false);
             drop(frozen.retire(&prepared.signals).map_err(ended)?);
+        }
+        if prepared.has_segments {
+            // The next look finds that they have left.
+            personality.objects.lock().unwrap().used(None, personality.now());
+            personality.want_ticks();
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use dvs_sys::{hostfile, task};
 use std::os::fd::AsFd;
 
 /// The mount points of the writable tmpfs mounts that the user has asked for.
-fn mount_points(mountinfo: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn mount_points(mountinfo: &[u8]) -> Vec<Vec<u8>> {
     let of_line = |line: &[u8]| {
         let words = Vec::from_iter(line.split(|byte| *byte == b' '));
         let kind = words.iter().skip_while(|word| **word != b"-").nth(1)?;
@@ -47,7 +47,7 @@ impl Personality {
         };
         let path = String::from_utf8_lossy(path);
         let reason = format!(
-            "it may need the files in the tmpfs {}, which only its node has",
+            "it may need the files in the tmpfs {}, which only its node has; they move with the whole container",
             path.escape_debug()
         );
         self.migrations.note_result(process, Err(reason.clone()));

@@ -56,7 +56,7 @@ impl Personality {
         // A subreaper must get the orphans below it, which a kernel gives to one of its own node only.
         let no_subreaper = call.arguments[..2] == [libc::PR_SET_CHILD_SUBREAPER as u64, 0];
         if !death_signal && !no_subreaper {
-            self.pin(call.pid);
+            self.pin(call.pid, "is a subreaper or has secure bits");
         }
         let _ = self.listener.proceed(call.id);
         true

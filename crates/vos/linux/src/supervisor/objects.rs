@@ -15,8 +15,7 @@ use std::sync::Arc;
 const LATE: u64 = 8000;
 /// Most threads that are remembered between two looks; with more, the node's sharing never ends.
 const MAX_MAKERS: usize = 65_536;
-/// The kernel's lists of System V objects: a heading, then a line for each.
-const LISTS: [&[u8]; 3] = [MEMORY, b"/proc/sysvipc/sem", b"/proc/sysvipc/msg"];
+/// The kernel's list of System V segments: a heading, then a line for each.
 const MEMORY: &[u8] = b"/proc/sysvipc/shm";
 /// Columns of that one (proc(5)).
 const KEY: usize = 0;
@@ -111,7 +110,10 @@ impl Personality {
         }
     }
 
-    fn rows(&self, list: &[u8]) -> Option<impl Iterator<Item = std::io::Result<String>>> {
+    pub(crate) fn rows(
+        &self,
+        list: &[u8],
+    ) -> Option<impl Iterator<Item = std::io::Result<String>>> {
         let file = std::fs::File::from(self.launcher.open(list, libc::O_RDONLY).ok()?);
         Some(BufReader::new(file).lines().skip(1))
     }
@@ -130,18 +132,25 @@ impl Personality {
     /// `None`: it cannot be told.
     fn objects_left(&self) -> Option<Left> {
         let mut left = Left::Nothing;
-        for list in LISTS {
-            for row in self.rows(list)? {
-                if list != MEMORY || !self.sharing.lock().unwrap().is_own(column(&row.ok()?, KEY)?)
-                {
-                    return Some(Left::Others);
-                }
-                left = Left::Own;
+        for row in self.rows(MEMORY)? {
+            if !self.sharing.lock().unwrap().is_own(column(&row.ok()?, KEY)?) {
+                return Some(Left::Others);
+            }
+            left = Left::Own;
+        }
+        Some(if self.has_semaphores_or_queues()? { Left::Others } else { left })
+    }
+
+    /// `None`: it cannot be told.
+    pub(crate) fn has_semaphores_or_queues(&self) -> Option<bool> {
+        for list in [b"/proc/sysvipc/sem", b"/proc/sysvipc/msg"] {
+            if self.rows(list)?.next().is_some() {
+                return Some(true);
             }
         }
         let queues = self.launcher.open(b"/dev/mqueue", libc::O_PATH | libc::O_DIRECTORY).ok()?;
         let mut queues = std::fs::read_dir(format!("/proc/self/fd/{}", queues.as_raw_fd())).ok()?;
-        Some(if queues.next().is_some() { Left::Others } else { left })
+        Some(queues.next().is_some())
     }
 }
 

@@ -73,6 +73,14 @@ impl Personality {
             Request::Prepare(_) | Request::Restore(..) => Answer::NotPrepared,
             Request::SkipPids(pids) => Answer::Done(self.skip_pids(&pids)),
             Request::Migrate(request) => Answer::Migration(self.migrate(request)),
+            Request::DelayConnects(transfer, is_active) => {
+                self.migrations.connect_delays.set((from, transfer), is_active);
+                Answer::Done(0)
+            }
+            Request::Enqueue { pid, number, backlog } => {
+                Answer::Done(self.enqueue(from, (pid, number), backlog))
+            }
+            Request::ReturnQueues(transfer) => self.return_queues(from, transfer),
             Request::Roots => Answer::Roots(self.roots()),
             Request::Sample { memory_limit } => Answer::Sample(self.sample(memory_limit)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),
@@ -258,6 +266,7 @@ impl Personality {
             Note::AbortTransfer(number) => self.migrations.abort_transfer(from, number),
             Note::Relocated { pids, ended } => self.migrations.relocate(&pids, from, ended),
             Note::Shares(thing) => self.shared_elsewhere(from, thing),
+            Note::SegmentArrived(thing) => self.sharing.lock().unwrap().moves(from, thing),
             Note::SharesNoMore => self.sharing.lock().unwrap().ends(from),
             Note::SharesOnlyOwn => _ = self.sharing.lock().unwrap().ends_but_own(from),
             Note::StopAnswer { placement, stop } => {

@@ -10,7 +10,7 @@ use dvs_sys::process::{pidfd_open, pidfd_send_signal};
 use dvs_sys::seccomp::Notification;
 use dvs_sys::stat::fstat;
 use dvs_sys::task::{TaskMemory, TaskStat, TaskStatus, duplicate_descriptor, is_stream_socket};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::io::Write;
 use std::net::TcpListener;
 use std::os::fd::AsFd;
@@ -35,8 +35,8 @@ const MAX_GENERATIONS: usize = 1024;
 /// Processes that must stay, and so must what they start.
 #[derive(Debug, Default)]
 pub(crate) struct Pinned {
-    /// Pid outside and start time.
-    processes: HashSet<(u32, u64)>,
+    /// The cause, by pid outside and start time.
+    processes: HashMap<(u32, u64), &'static str>,
     everything: bool,
     /// Somebody has used Landlock, or changed its root.
     landlock: bool,
@@ -56,7 +56,7 @@ enum Side {
 }
 
 /// Whether a thread is of a program that [keeps to itself](keeps_to_itself).
-fn is_among_its_own(thread: u32) -> bool {
+pub(crate) fn is_among_its_own(thread: u32) -> bool {
     dvs_sys::task::text(thread, "comm").is_ok_and(|name| keeps_to_itself(name.trim_ascii_end()))
 }
 
@@ -73,7 +73,7 @@ impl Personality {
             }
         }
         let quiet = match i64::from(call.number) {
-            libc::SYS_connect => !self.is_named_elsewhere(),
+            libc::SYS_connect => self.is_connect_native(),
             // The host's programs change files, too.
             libc::SYS_inotify_add_watch => return false,
             _ => false,
@@ -82,6 +82,11 @@ impl Personality {
             let _ = self.listener.proceed(call.id);
         }
         alone || quiet
+    }
+
+    /// Whether the kernel alone can answer a `connect` to a name.
+    pub(crate) fn is_connect_native(&self) -> bool {
+        !self.is_named_elsewhere() && !self.migrations.connect_delays.is_active()
     }
 
     /// Whether another node has a name, of a socket or anything else, that a program here could look for.
@@ -107,17 +112,19 @@ impl Personality {
         match i64::from(call.number) {
             libc::SYS_landlock_restrict_self => {
                 self.pinned.lock().unwrap().landlock = true;
-                self.pin(call.pid);
+                self.pin(call.pid, "is confined by Landlock");
             }
             libc::SYS_chroot => {
                 self.pinned.lock().unwrap().chroot = true;
-                self.pin(call.pid);
+                self.pin(call.pid, "has changed its root directory");
             }
-            libc::SYS_set_mempolicy | libc::SYS_mbind if names_numa_nodes(call) => {
-                self.pin(call.pid);
+            libc::SYS_set_mempolicy | libc::SYS_mbind if binds_to_numa_nodes(call) => {
+                self.pin(call.pid, "is bound to NUMA nodes by a memory policy");
             }
             // This value asks and changes nothing.
-            libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => self.pin(call.pid),
+            libc::SYS_personality if call.arguments[0] as u32 != u32::MAX => {
+                self.pin(call.pid, "has changed its personality");
+            }
             libc::SYS_inotify_add_watch => self.begin_watch(call),
             libc::SYS_shmget if key != libc::IPC_PRIVATE && is_among_its_own(call.pid) => {
                 self.own_memory(call, key);
@@ -178,7 +185,7 @@ impl Personality {
     }
 
     /// Tells all other nodes. Called under the lock of `sharing`, so that they hear of changes in their order.
-    pub(super) fn post_to_all(&self, note: &Note) {
+    pub(crate) fn post_to_all(&self, note: &Note) {
         for node in self.other_nodes() {
             self.post(node, note);
         }
@@ -251,7 +258,8 @@ impl Personality {
         (side == Side::Seek || !stream).then_some(thing)
     }
 
-    pub(crate) fn pin(&self, thread: u32) {
+    /// `cause` completes "it or an ancestor ...".
+    pub(crate) fn pin(&self, thread: u32, cause: &'static str) {
         let mut pinned = self.pinned.lock().unwrap();
         let identity = TaskStatus::read(thread)
             .and_then(|status| Ok((status.process, TaskStat::read(status.process)?.started)));
@@ -261,11 +269,11 @@ impl Personality {
                 Ok(stat) => stat.started == started,
                 Err(error) => !matches!(error.errno, libc::ENOENT | libc::ESRCH),
             };
-            pinned.processes.retain(lives);
+            pinned.processes.retain(|identity, _| lives(identity));
         }
         match identity {
             Ok(identity) if pinned.processes.len() < MAX_PINNED => {
-                pinned.processes.insert(identity);
+                pinned.processes.insert(identity, cause);
             }
             Ok(_) => pinned.everything = true,
             Err(_) => {}
@@ -277,6 +285,16 @@ impl Personality {
         let Pinned { landlock, chroot, .. } = *self.pinned.lock().unwrap();
         landlock && status.no_new_privileges
             || chroot && !dvs_sys::task::link(thread, "root").is_ok_and(|root| root == b"/")
+    }
+
+    /// Why a process or its nearest pinned ancestor is pinned. `None` also if that cannot be told.
+    pub(crate) fn cause_of_pin(&self, process: u32) -> Option<&'static str> {
+        let pinned = self.pinned.lock().unwrap();
+        let with_stat = |process| Some((process, TaskStat::read(process).ok()?));
+        let mut line =
+            std::iter::successors(with_stat(process), |(_, stat)| with_stat(stat.parent))
+                .take(MAX_GENERATIONS);
+        line.find_map(|(process, stat)| pinned.processes.get(&(process, stat.started)).copied())
     }
 
     /// Whether a process is pinned or descends from one that is, or may do so.
@@ -291,7 +309,7 @@ impl Personality {
         let mut process = process;
         for _ in 0..MAX_GENERATIONS {
             let Ok(stat) = TaskStat::read(process) else { return true };
-            if pinned.processes.contains(&(process, stat.started)) {
+            if pinned.processes.contains_key(&(process, stat.started)) {
                 return true;
             }
             // An orphan's parents are not known any more.
@@ -307,20 +325,24 @@ impl Personality {
     }
 }
 
-/// Whether a `set_mempolicy` or `mbind` call names NUMA nodes of this host. With an empty mask it selects default or
-/// local allocation, which is what a process gets on any node, or it fails.
-fn names_numa_nodes(call: &Notification) -> bool {
-    let [mask, max_node] = match (i64::from(call.number), call.arguments) {
-        (libc::SYS_mbind, [_, _, _, mask, max_node, _]) | (_, [_, mask, max_node, ..]) => {
-            [mask, max_node]
+/// Whether a `set_mempolicy` or `mbind` call restricts memory to NUMA nodes of this host. Other policies are hints, and
+/// naming a host's only node restricts nothing.
+fn binds_to_numa_nodes(call: &Notification) -> bool {
+    /// Without the flags.
+    const MODE: u64 = 0xff;
+    let [mode, mask, max_node] = match (i64::from(call.number), call.arguments) {
+        (libc::SYS_mbind, [_, _, mode, mask, max_node, _]) | (_, [mode, mask, max_node, ..]) => {
+            [mode, mask, max_node]
         }
     };
     let length = max_node.saturating_sub(1).div_ceil(8).min(MAX_NODE_MASK) as usize;
-    if mask == 0 || length == 0 {
+    if mode & MODE != libc::MPOL_BIND as u64 || mask == 0 || length == 0 {
         return false;
     }
+    let has_one_node =
+        || std::fs::read("/sys/devices/system/node/online").map_or(true, |it| it == b"0\n");
     let bytes = TaskMemory::new(call.pid).bytes(mask, length);
-    !bytes.is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
+    !bytes.is_ok_and(|bytes| bytes.first().is_some_and(|first| first & 1 == 1) && has_one_node())
 }
 
 /// The thing that a socket begins to serve with `listen`.

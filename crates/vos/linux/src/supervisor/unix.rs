@@ -78,6 +78,10 @@ impl Personality {
                     None => Outcome::Proceed,
                 }
             }
+            libc::SYS_connect if self.migrations.connect_delays.is_active() => {
+                self.connect_later(*call, (socket, info, status), Instant::now());
+                return true;
+            }
             libc::SYS_connect => {
                 match self.connect_elsewhere(connections, call, &socket, &info, &status) {
                     Some(Err(libc::EAGAIN))
@@ -97,7 +101,7 @@ impl Personality {
         true
     }
 
-    /// Answers a connect when the server has room in its queue.
+    /// Answers a connect when the server has room in its queue, and no listener is moving.
     fn connect_later(
         self: &Arc<Self>,
         call: Notification,
@@ -108,10 +112,15 @@ impl Personality {
         let job = move || {
             let Some(connections) = personality.connections.as_deref() else { return };
             std::thread::sleep((since.elapsed() / 4).clamp(PAUSES.0, PAUSES.1));
+            if personality.migrations.connect_delays.is_active() {
+                return personality.connect_later(call, (socket, info, status), since);
+            }
+            let blocks =
+                status_flags(socket.as_fd()).is_ok_and(|flags| flags & libc::O_NONBLOCK == 0);
             let outcome =
                 match personality.connect_elsewhere(connections, &call, &socket, &info, &status) {
                     // Behind the others, whose servers may have room.
-                    Some(Err(libc::EAGAIN)) if since.elapsed() < QUEUE_LIMIT => {
+                    Some(Err(libc::EAGAIN)) if blocks && since.elapsed() < QUEUE_LIMIT => {
                         return personality.connect_later(call, (socket, info, status), since);
                     }
                     Some(result) => Outcome::Done(result.err().unwrap_or(0)),

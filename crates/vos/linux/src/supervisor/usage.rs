@@ -1,8 +1,9 @@
-//! The CPU time of placed children, for `getrusage`, `times` and what builds on them.
+//! The CPU time of placed children and moved processes, for `getrusage`, `times` and what builds on them.
 
 use super::Personality;
 use crate::core::Placement;
 use crate::core::usage::{Ancestor, MAX_GENERATIONS, Usage};
+use crate::migration::history::{Ticks, sum};
 use crate::quirks::Quirk;
 use dvs_sys::seccomp::Notification;
 use dvs_sys::task::{self, TICKS_PER_SECOND, TaskStat, TaskStatus};
@@ -99,34 +100,48 @@ impl Personality {
         self.accounts.lock().unwrap().close(process, lives)
     }
 
-    /// Lets the call go on if no child of anybody has run elsewhere.
+    /// Lets the call go on if the kernel has counted everything.
     pub(crate) fn usage_at_once(&self, call: &Notification) -> bool {
-        let native = self.accounts.lock().unwrap().is_empty();
+        let native = self.migrations.histories.is_empty()
+            && (is_own(call) || self.accounts.lock().unwrap().is_empty());
         if native {
             let _ = self.listener.proceed(call.id);
         }
         native
     }
 
-    /// Answers `getrusage(RUSAGE_CHILDREN)` and `times` with what the kernel counts and what placed
-    /// children used elsewhere. What the kernel does not show from outside (the children's context
-    /// switches and transfers) is 0 then.
+    /// Answers `getrusage` and `times` with what the kernel counts and what was used elsewhere. What the kernel does not
+    /// show from outside, such as transfers, is 0 then.
     pub(crate) fn usage(&self, call: &Notification) {
         let answer = TaskStatus::read(call.pid).ok().and_then(|status| {
-            let used = self.used_elsewhere(status.process);
-            if used == Usage::default() {
+            let (used, history) = (
+                self.used_elsewhere(status.process),
+                self.migrations.histories.get(status.process),
+            );
+            if history.is_none() && (is_own(call) || used == Usage::default()) {
                 return None;
             }
-            let stat = TaskStat::read(status.process).ok()?;
+            let (history, mut stat) =
+                (history.unwrap_or_default(), TaskStat::read(status.process).ok()?);
+            (stat.cpu, stat.children_cpu) =
+                (sum(stat.cpu, history.own), sum(stat.children_cpu, history.children));
             if i64::from(call.number) == libc::SYS_times {
                 let value = task::ticks_now();
                 let words = times(&stat, used);
                 // Without room for them the call gives the time alone.
                 let written = call.arguments[0] == 0 || write(call, call.arguments[0], &words);
-                written.then_some(value)
-            } else {
-                write(call, call.arguments[1], &children(&stat, used)).then_some(0)
+                return written.then_some(value);
             }
+            let words = match call.arguments[0] as i32 {
+                libc::RUSAGE_CHILDREN => children(&stat, used),
+                libc::RUSAGE_SELF => own(stat.cpu, status.process),
+                libc::RUSAGE_THREAD => {
+                    let earlier = history.threads.get(status.ns_thread.last()?)?;
+                    own(sum(TaskStat::of_thread(call.pid).ok()?.cpu, *earlier), status.process)
+                }
+                _ => return None,
+            };
+            write(call, call.arguments[1], &words).then_some(0)
         });
         // Whatever is not as it should be, the kernel says so better.
         let _ = match answer {
@@ -134,6 +149,30 @@ impl Personality {
             None => self.listener.proceed(call.id),
         };
     }
+}
+
+/// Whether a call asks only for the caller's own usage.
+fn is_own(call: &Notification) -> bool {
+    i64::from(call.number) == libc::SYS_getrusage
+        && call.arguments[0] as i32 != libc::RUSAGE_CHILDREN
+}
+
+/// `struct rusage` with these times, and the peak memory of a process.
+fn own(cpu: Ticks, process: u32) -> [u64; 18] {
+    let status =
+        String::from_utf8_lossy(&task::text(process, "status").unwrap_or_default()).into_owned();
+    let peak = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
+    let mut words = [0; 18];
+    for (time, ticks) in words.chunks_mut(2).zip([cpu.0, cpu.1]) {
+        time.copy_from_slice(&[
+            ticks / TICKS_PER_SECOND,
+            ticks % TICKS_PER_SECOND * MICROSECONDS_PER_TICK,
+        ]);
+    }
+    words[4] = peak.unwrap_or(0);
+    words
 }
 
 fn write(call: &Notification, address: u64, words: &[u64]) -> bool {

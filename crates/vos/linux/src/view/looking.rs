@@ -1,7 +1,8 @@
 //! A question about a process, on its way to the node that has it, and there.
 
-use super::standing::{mark_running, mend_stat, mend_status, with_terminal};
+use super::standing::{mark_running, mend_stat, mend_status, with_history, with_terminal};
 use crate::messages::{Answer, Identity, Manner, Request};
+use crate::migration::history::History;
 use crate::supervisor::Personality;
 use dvs_container::view::{Asker, Look, Object, Part, Question, STANDING, Seen, ViewRequest};
 use dvs_sys::task::{TaskStat, TaskStatus};
@@ -93,6 +94,11 @@ impl Personality {
             "stat" => mend_stat(&text.0, &who, self.stat_of_leader(pid, &who).as_deref()),
             _ => Some(mend_status(&text.0, &who)),
         });
+        let history = self
+            .history_of(pid)
+            .filter(|_| name == "stat" && matches!(look.object.part, Part::Process(_)));
+        let mended =
+            history.and_then(|it| with_history(mended.as_ref().unwrap_or(&text.0), &it)).or(mended);
         Answer::Seen(mended.map_or(seen, |text| Ok(Seen::Bytes(text.into()))))
     }
 
@@ -105,6 +111,21 @@ impl Personality {
         };
         let is_body = self.bodies.lock().unwrap().by_pid(pid).is_some();
         is_body || self.has_guests() && status().is_some_and(is_moved)
+    }
+
+    fn history_of(&self, pid: u32) -> Option<History> {
+        let histories = &self.migrations.histories;
+        if histories.is_empty() { None } else { histories.get(self.process_of(pid).ok()?) }
+    }
+
+    /// Whether some processes of this node may need a mended `stat`.
+    pub(super) fn has_mended(&self) -> bool {
+        self.has_guests() || !self.migrations.histories.is_empty()
+    }
+
+    /// Whether this one does.
+    pub(super) fn is_mended(&self, pid: u32) -> bool {
+        self.is_displaced(pid) || self.history_of(pid).is_some()
     }
 
     /// Whether programs of other nodes run here, or what they have left.

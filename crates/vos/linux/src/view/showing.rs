@@ -42,7 +42,7 @@ impl Personality {
         let (pid, standing) = match wanted(&path, opens)? {
             Wanted::All => return later(Box::new(move || personality.show_all())),
             Wanted::One { pid, standing } => (pid, standing),
-            Wanted::Own if !self.has_guests() => return None,
+            Wanted::Own if !self.has_mended() => return None,
             Wanted::Own => (own()?, true),
             Wanted::Sockets => {
                 let cover = (own().filter(|_| self.shares_network(thread))?, Cover::Network);
@@ -55,7 +55,7 @@ impl Personality {
         } else if self.is_foreign(pid) {
             Cover::Absent
         } else {
-            (standing && self.is_displaced(pid)).then_some(Cover::Standing)?
+            (standing && self.is_mended(pid)).then_some(Cover::Standing)?
         };
         // These stay as long as their process does.
         if cover != Cover::Absent && self.view.cover(pid) == Some(cover) {
@@ -114,9 +114,9 @@ impl Personality {
         let mut all: Vec<_> = elsewhere.values().flatten().map(|it| (*it, Cover::Absent)).collect();
         all.retain(|(pid, _)| self.is_foreign(*pid));
         all.extend(self.ghosts.lock().unwrap().committed().map(|pid| (pid, Cover::Ghost)));
-        if self.has_guests() {
+        if self.has_mended() {
             let here = self.processes_here().unwrap_or_default().into_iter();
-            all.extend(here.filter(|pid| self.is_displaced(*pid)).map(|it| (it, Cover::Standing)));
+            all.extend(here.filter(|pid| self.is_mended(*pid)).map(|it| (it, Cover::Standing)));
         }
         self.show(&all);
         // Those have ended.

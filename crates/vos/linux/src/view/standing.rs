@@ -1,11 +1,14 @@
 //! Parent, group, session and terminal in `stat` and `status` (proc_pid_stat(5), proc_pid_status(5)). Pure.
 
 use crate::messages::Identity;
+use crate::migration::history::History;
 
 /// Places of the fields behind the name.
 const PARENT: usize = 1;
 const SESSION: usize = 3;
 const TERMINAL: usize = 4;
+const CPU_TIMES: usize = 11;
+const START_TIME: usize = 19;
 
 /// The line of a `stat` up to the end of the name, which may have any bytes, and the fields behind it.
 fn split(stat: &[u8]) -> Option<(&[u8], Vec<&[u8]>)> {
@@ -23,6 +26,21 @@ pub(super) fn mend_stat(stat: &[u8], who: &Identity, leader: Option<&[u8]>) -> O
         let terminal = TERMINAL..TERMINAL + 2;
         fields.get_mut(terminal.clone())?.copy_from_slice(leader.get(terminal)?);
     }
+    Some([name, &fields.join(&b' ')].concat())
+}
+
+/// A `stat` with the start time and CPU usage that a restored process had before.
+pub(super) fn with_history(stat: &[u8], history: &History) -> Option<Vec<u8>> {
+    let (name, mut fields) = split(stat)?;
+    let earlier = [history.own.0, history.own.1, history.children.0, history.children.1];
+    let add = |(field, more): (&&[u8], u64)| {
+        Some(str::from_utf8(field).ok()?.parse::<u64>().ok()?.saturating_add(more).to_string())
+    };
+    let times: Vec<_> =
+        fields.get(CPU_TIMES..START_TIME)?.iter().zip(earlier).map(add).collect::<Option<_>>()?;
+    let started = history.started.to_string();
+    *fields.get_mut(START_TIME)? = started.as_bytes();
+    fields.splice(CPU_TIMES..CPU_TIMES + times.len(), times.iter().map(String::as_bytes));
     Some([name, &fields.join(&b' ')].concat())
 }
 
@@ -90,6 +108,18 @@ mod tests {
             assert_eq!(mend_stat(bad.as_bytes(), &WHO, None), None);
         }
         assert_eq!(mend_stat(stat, &WHO, Some(b"1 (a) S")), None);
+    }
+
+    #[test]
+    fn history_adds_to_the_usage_and_replaces_the_start_time() {
+        let history =
+            History { started: 7, own: (100, 200), children: (300, 400), ..History::default() };
+        let stat = b"9 (a) S 1 9 9 0 -1 0 0 0 0 0 1 2 3 4 20 0 1 0 999 5\n";
+        assert_eq!(
+            with_history(stat, &history).unwrap(),
+            b"9 (a) S 1 9 9 0 -1 0 0 0 0 0 101 202 303 404 20 0 1 0 7 5\n"
+        );
+        assert_eq!(with_history(&stat[..40], &history), None);
     }
 
     #[test]

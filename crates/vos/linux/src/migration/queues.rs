@@ -1,0 +1,219 @@
+//! Connections and datagrams that wait at the sockets of a migrating process.
+//!
+//! They stay in place until the commit, and the source then forwards them. TCP and UDP ports move before the freeze, so
+//! after an abort the destination returns what has reached it meanwhile. A Unix listener is bound again only after the
+//! commit, so all nodes delay their `connect` calls until it is.
+
+use crate::Personality;
+use crate::messages::{Answer, Request, encode};
+use crate::supervisor::DEADLINE;
+use dvs_checkpoint::Queue;
+use dvs_net::lending::Unaccepted;
+use dvs_net::member::migration::take_datagrams;
+use dvs_sys::inet::SocketInfo;
+use dvs_sys::{listener, process, task};
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+/// Longest delay of a `connect`, in case the source is lost.
+const MAX_DELAY: Duration = Duration::from_secs(5);
+/// How long the source waits for the destination to queue the connections. The rest follows later.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The transfers for which this node delays Unix connections, by source and number, each with its deadline.
+#[derive(Default)]
+pub(crate) struct ConnectDelays(Mutex<HashMap<(u16, u64), Instant>>);
+
+impl ConnectDelays {
+    pub(crate) fn set(&self, transfer: (u16, u64), is_active: bool) {
+        let mut delays = self.0.lock().unwrap();
+        delays.remove(&transfer);
+        delays.extend(is_active.then(|| (transfer, Instant::now() + MAX_DELAY)));
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        let mut delays = self.0.lock().unwrap();
+        delays.retain(|_, deadline| Instant::now() < *deadline);
+        !delays.is_empty()
+    }
+}
+
+/// Each port by the source's cookie.
+type Ports = Vec<(u64, OwnedFd)>;
+
+/// The ports of incoming transfers. They stay open after a failure, until the source has taken them back.
+#[derive(Default)]
+pub(super) struct AdoptedPorts(Mutex<HashMap<(u16, u64), Ports>>);
+
+impl AdoptedPorts {
+    pub(super) fn add(&self, transfer: (u16, u64), cookie: u64, socket: OwnedFd) {
+        self.0.lock().unwrap().entry(transfer).or_default().push((cookie, socket));
+    }
+
+    pub(super) fn take(&self, transfer: (u16, u64)) -> Ports {
+        self.0.lock().unwrap().remove(&transfer).unwrap_or_default()
+    }
+
+    /// Waits for the source of a transfer that has ended, and closes the ports if it does not ask for them.
+    pub(super) fn expire(&self, transfer: (u16, u64)) {
+        let deadline = Instant::now() + MAX_DELAY;
+        while self.0.lock().unwrap().contains_key(&transfer) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.take(transfer);
+    }
+}
+
+/// The queues of one leg. Dropping it ends the delay.
+pub(super) struct Forwarding<'a> {
+    personality: &'a Personality,
+    to: u16,
+    transfer: u64,
+    is_delaying: bool,
+    /// The pid and descriptor of each listener, with its connections.
+    backlogs: Vec<(u32, i32, Vec<Unaccepted>)>,
+}
+
+impl<'a> Forwarding<'a> {
+    pub(super) fn new(personality: &'a Personality, to: u16, transfer: u64) -> Self {
+        Forwarding { personality, to, transfer, is_delaying: false, backlogs: Vec::new() }
+    }
+
+    fn ask(&self, nodes: &[u16], request: &Request) -> bool {
+        self.personality
+            .ask_each(nodes, request, DEADLINE)
+            .iter()
+            .all(|(_, answer)| *answer == Ok(Answer::Done(0)))
+    }
+
+    /// Whether queues can be forwarded. The first release does not know the requests.
+    pub(super) fn is_possible(&self) -> bool {
+        self.personality.lending().is_ok()
+            && self.ask(&[self.to], &Request::DelayConnects(self.transfer, false))
+    }
+
+    fn delay(&mut self, is_active: bool) {
+        self.is_delaying = is_active;
+        let personality = self.personality;
+        personality
+            .migrations
+            .connect_delays
+            .set((personality.config.node, self.transfer), is_active);
+        self.ask(&personality.other_nodes(), &Request::DelayConnects(self.transfer, is_active));
+    }
+
+    /// Right before the commit.
+    pub(super) fn prepare(&mut self, queues: &[Queue]) {
+        if queues
+            .iter()
+            .any(|it| SocketInfo::of(&it.fd).is_ok_and(|info| info.family == libc::AF_UNIX))
+        {
+            self.delay(true);
+        }
+    }
+
+    /// Right after the commit: empties and closes the old sockets.
+    pub(super) fn take(&mut self, queues: Vec<Queue>) {
+        let take =
+            |Queue { pid, number, fd }| (pid, number, self.personality.empty_queue(self.to, &fd));
+        self.backlogs = queues.into_iter().map(take).collect();
+    }
+
+    /// After an abort, once the ports are back: fetches what waits at the destination.
+    pub(super) fn fetch_back(&self, listeners: Vec<OwnedFd>) {
+        let request = encode(&Request::ReturnQueues(self.transfer)).unwrap_or_default();
+        let Ok(Answer::Backlogs(backlogs)) = self.personality.ask(self.to, request, DEADLINE)
+        else {
+            return;
+        };
+        let by_cookie = |socket: OwnedFd| Some((SocketInfo::of(&socket).ok()?.cookie, socket));
+        let mut sockets: HashMap<u64, OwnedFd> =
+            listeners.into_iter().filter_map(by_cookie).collect();
+        for (cookie, backlog) in backlogs.into_iter().filter(|it| !it.1.is_empty()) {
+            self.personality.restore_backlog(self.to, sockets.remove(&cookie), backlog);
+        }
+    }
+
+    /// Once the copy runs.
+    pub(super) fn deliver(&mut self) {
+        for (pid, number, backlog) in std::mem::take(&mut self.backlogs) {
+            if !backlog.is_empty()
+                && !self.ask(&[self.to], &Request::Enqueue { pid, number, backlog })
+            {
+                log::warn!("the connections that waited at a listener of process {pid} are lost");
+            }
+        }
+    }
+}
+
+impl Drop for Forwarding<'_> {
+    fn drop(&mut self) {
+        if self.is_delaying {
+            self.delay(false);
+        }
+    }
+}
+
+impl Personality {
+    /// Forwards a socket's datagrams to a node, or returns a listener's connections, which that node must fetch.
+    fn empty_queue(&self, to: u16, socket: &OwnedFd) -> Vec<Unaccepted> {
+        if listener::listens(socket) {
+            return self.lending().map(|it| it.take_backlog(to, socket)).unwrap_or_default();
+        }
+        if let Ok(member) = self.member() {
+            member.repeat_datagrams(to, socket, &take_datagrams(socket));
+        }
+        Vec::new()
+    }
+
+    /// Answers [`Request::ReturnQueues`].
+    pub(crate) fn return_queues(&self, from: u16, transfer: u64) -> Answer {
+        let ports = self.migrations.adopted_ports.take((from, transfer));
+        if !ports.is_empty() {
+            std::thread::sleep(super::source::PORT_SETTLING);
+        }
+        Answer::Backlogs(
+            ports
+                .iter()
+                .map(|(cookie, socket)| (*cookie, self.empty_queue(from, socket)))
+                .collect(),
+        )
+    }
+
+    /// Answers [`Request::Enqueue`] with an errno.
+    pub(crate) fn enqueue(
+        &self,
+        from: u16,
+        (pid, number): (u32, i32),
+        backlog: Vec<Unaccepted>,
+    ) -> i32 {
+        let find = || {
+            task::duplicate_descriptor(
+                &process::pidfd_open(self.process_of(pid).ok()?).ok()?,
+                number,
+            )
+            .ok()
+        };
+        self.restore_backlog(from, find(), backlog)
+    }
+
+    fn restore_backlog(&self, from: u16, socket: Option<OwnedFd>, backlog: Vec<Unaccepted>) -> i32 {
+        let Ok(lending) = self.lending() else { return libc::ESHUTDOWN };
+        let Some(socket) = socket.filter(listener::listens) else {
+            lending.refuse_backlog(from, &backlog);
+            return libc::ECONNREFUSED;
+        };
+        let (done, wait) = mpsc::channel::<()>();
+        let work = move || {
+            lending.restore_backlog(from, &socket, backlog);
+            drop(done);
+        };
+        if std::thread::Builder::new().name("backlog".into()).spawn(work).is_err() {
+            return libc::EAGAIN;
+        }
+        let _ = wait.recv_timeout(QUEUE_TIMEOUT);
+        0
+    }
+}
