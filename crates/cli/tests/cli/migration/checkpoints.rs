@@ -137,11 +137,8 @@ fn damaged_and_foreign_checkpoints_are_refused_and_the_files_stay() {
 fn a_container_that_cannot_be_saved_runs_on() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    start(&cluster, &[], "(sleep 1000 &); python3 refused.py plain");
-    cluster.complains(
-        &["checkpoint", "create", "it", "none"],
-        &["does not descend from its first program"],
-    );
+    start(&cluster, &[], "(sleep 1000 &); python3 refused.py semaphores");
+    cluster.complains(&["checkpoint", "create", "it", "none"], &["System V semaphores"]);
     assert_eq!(cluster.0.output(&["checkpoint", "ls", "--json"]).json(), serde_json::json!([]));
     finish(cluster, &[]);
 }

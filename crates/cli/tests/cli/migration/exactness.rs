@@ -47,8 +47,46 @@ fn serve(
     (out, tally)
 }
 
+/// The destination `checkpoint` saves and restores the container. Options can follow a node's name.
 fn migrate(cluster: &Cluster, pid: &str, to: &str) -> Ran {
-    cluster.0.output(&["migrate", "it", pid, "--to", to])
+    if to != "checkpoint" {
+        return cluster.0.output(&Vec::from_iter(
+            ["migrate", "it", pid, "--to"].into_iter().chain(to.split(' ')),
+        ));
+    }
+    let saved = cluster.0.output(&["checkpoint", "create", "it", "now"]);
+    if saved.code == 0 {
+        cluster.good(&["start", "--checkpoint", "now", "it"]);
+        cluster.good(&["checkpoint", "rm", "now"]);
+    }
+    saved
+}
+
+fn check_trees(route: &str) {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
+    assert_eq!(
+        serve(
+            &cluster,
+            &["--tmpfs", "/scratch:exec"],
+            &format!("python3 whole.py {route}"),
+            perform
+        )
+        .0,
+        "ok\n"
+    );
+    cluster.end();
+}
+
+#[test]
+fn a_tree_moves_with_what_it_shares() {
+    check_trees("'n2 --tree' 'n1 --tree'");
+}
+
+#[test]
+fn a_checkpoint_holds_what_a_tree_shares() {
+    check_trees("checkpoint");
 }
 
 #[test]
@@ -60,21 +98,11 @@ fn state_moves_exactly_or_the_move_is_refused() {
     cluster.end();
 }
 
-/// Compares the output of each seed with and without moves along `route`, where `checkpoint` saves and restores.
+/// Compares the output of each seed with and without moves along `route`.
 fn compare(seeds: std::ops::Range<usize>, route: &str) {
     const BATCH: usize = 20;
     let cluster = Cluster::new("3");
-    let perform = |pid: &str, to: &str| {
-        if to != "checkpoint" {
-            return migrate(&cluster, pid, to);
-        }
-        let saved = cluster.0.output(&["checkpoint", "create", "it", "now"]);
-        if saved.code == 0 {
-            cluster.good(&["start", "--checkpoint", "now", "it"]);
-            cluster.good(&["checkpoint", "rm", "now"]);
-        }
-        saved
-    };
+    let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
     for first in seeds.clone().step_by(BATCH) {
         let count = BATCH.min(seeds.end - first);
         let script = format!("python3 differential.py {first} {count}");

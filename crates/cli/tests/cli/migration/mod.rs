@@ -7,6 +7,7 @@ mod exactness;
 mod faults;
 mod programs;
 mod refusals;
+mod workloads;
 
 use crate::world::cluster::Cluster;
 use crate::world::{Ran, World, eventually, finish, wait};

@@ -16,7 +16,8 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
         ("shared_socket", "another process shares"),
         ("seccomp", "seccomp filter"),
         ("locked_directory", "locked with flock"),
-        ("half_closed", "half closed"),
+        ("only_bound", "only bound"),
+        ("semaphores", "semaphores"),
         ("numa_node", "memory policy"),
     ];
     for (case, reason) in cases {
@@ -31,7 +32,7 @@ fn unsupported_state_is_refused_with_a_reason_that_ps_shows() {
 }
 
 #[test]
-fn a_memory_policy_that_names_no_numa_node_is_not_refused() {
+fn a_memory_policy_that_is_only_a_hint_is_not_refused() {
     needs_python!();
     super::survives_moves(&[], "python3 refused.py numa_local; exit", &[]);
 }
@@ -48,6 +49,40 @@ fn a_destination_without_memory_is_refused() {
     guest.migrate("n2", &[]).complains(125, &["cannot move to n2", "MiB free"]);
     guest.await_progress();
     assert_eq!(guest.finish().good(), "ok\n");
+    cluster.end();
+}
+
+#[test]
+fn a_cpu_that_lacks_a_feature_is_listed_and_refused_unless_it_is_ignored() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let mut start = cluster.0.dvs(&["node", "start"]);
+    start.env("DVS_WITHOUT", "sse2");
+    crate::world::finish(start).good();
+    let lacks = "the destination's CPU lacks sse2";
+    let listed = cluster.0.output(&["node", "ls"]);
+    assert!(
+        listed.err.contains(&format!("processes cannot move from n1 to n2: {lacks}")),
+        "{listed:?}"
+    );
+    let nodes = cluster.0.output(&["node", "ls", "--json"]).json();
+    assert!(nodes[0]["cannot_migrate_to"]["n2"].as_str().unwrap().starts_with(lacks), "{nodes}");
+    assert_eq!(nodes[1]["cannot_migrate_to"], serde_json::json!({}));
+
+    let mut run =
+        cluster.0.dvs(&["run", "-d", "--name=it", "--nodes=2", "-w=/tmp", "--", "sleep", "1000"]);
+    run.current_dir("/");
+    crate::world::finish(run).good();
+    let pid = cluster.0.output(&["ps", "it", "--json"]).json()[0]["pid"].to_string();
+    for subject in [&["migrate", "it", &pid][..], &["migrate", "it"]] {
+        let started = cluster.inspect("it")["started"].clone();
+        cluster.complains(&[subject, &["--to", "n2"]].concat(), &[lacks, "--ignore-cpu"]);
+        assert_eq!(cluster.inspect("it")["started"], started);
+        cluster.good(&[subject, &["--to", "n2", "--ignore-cpu"]].concat());
+        assert_eq!(cluster.0.output(&["ps", "it", "--json"]).json()[0]["node"], "n2");
+        cluster.good(&[subject, &["--to", "n1"]].concat());
+    }
+    cluster.good(&["rm", "-f", "it"]);
     cluster.end();
 }
 

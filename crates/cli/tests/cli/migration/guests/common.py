@@ -1,6 +1,7 @@
 """The protocol between a guest and its test."""
 import os
 import time
+import traceback
 
 
 def ready(pid=None):
@@ -39,3 +40,16 @@ def request_move(pid, to):
 def move(to='n2', pid=None):
     """Has the test move a process, which must succeed."""
     same(request_move(pid or os.getpid(), to)(), '')
+
+
+def spawn(work):
+    """Runs `work` in a child. Returns its pid, and a function that waits for its success."""
+    pid = os.fork()
+    if pid == 0:
+        try:
+            work()
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
+    return pid, lambda: same(os.waitpid(pid, 0)[1], 0)

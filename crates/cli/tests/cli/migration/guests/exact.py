@@ -12,9 +12,8 @@ import sys
 import tempfile
 import threading
 import time
-import traceback
 
-from common import move, request_move, same
+from common import move, request_move, same, spawn
 
 libc = ctypes.CDLL(None, use_errno=True)
 CHECKS = []
@@ -24,19 +23,6 @@ check = CHECKS.append
 def refused(reason):
     answer = request_move(os.getpid(), 'n2')()
     assert reason in answer, answer
-
-
-def spawn(work):
-    """Runs `work` in a child. Returns its pid, and a function that waits for its success."""
-    pid = os.fork()
-    if pid == 0:
-        try:
-            work()
-        except BaseException:
-            traceback.print_exc()
-            os._exit(1)
-        os._exit(0)
-    return pid, lambda: same(os.waitpid(pid, 0)[1], 0)
 
 
 def await_file(path):

@@ -23,7 +23,7 @@ if case == 'children':
             pass
         os._exit(0)
 elif case == 'pidfd':
-    held = os.pidfd_open(os.getpid())
+    held = os.pidfd_open(os.getppid())
 elif case == 'process_file':
     held = open('/proc/self/status')
 elif case == 'netlink':
@@ -39,14 +39,15 @@ elif case == 'seccomp':
     assert libc.prctl(38, 1, 0, 0, 0) == 0 and libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow_all))) == 0
 elif case == 'locked_directory':
     fcntl.flock(os.open('/tmp', os.O_RDONLY), fcntl.LOCK_EX)
-elif case == 'half_closed':
-    listener = socket.create_server(('', 8000))
-    held = socket.create_connection(('127.0.0.1', 8000))
-    listener.accept()[0].close()
+elif case == 'only_bound':
+    held = socket.socket()
+    held.bind(('', 8000))
+elif case == 'semaphores':
+    ctypes.CDLL(None).semget(0, 1, 0o600)
 elif case in ('numa_node', 'numa_local'):
-    # OpenBLAS prefers the local node with an empty mask. The calls are trapped also where the kernel lacks NUMA.
-    mask, page = ctypes.c_ulong(case == 'numa_node'), mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
-    policy = (1, ctypes.addressof(mask), 64)
+    # MPOL_BIND to node 1, or MPOL_INTERLEAVE over node 0 as in x265. They are trapped also on a kernel without NUMA.
+    mask, page = ctypes.c_ulong(2 if case == 'numa_node' else 1), mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
+    policy = (2 if case == 'numa_node' else 3, ctypes.addressof(mask), 64)
     mbind = (237, ctypes.addressof(ctypes.c_char.from_buffer(page)), 4096, *policy, 0)
     for call in mbind, (238, *policy), (238, 0, 0, 0):
         ctypes.CDLL(None).syscall(*map(ctypes.c_long, call))
