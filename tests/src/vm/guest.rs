@@ -101,8 +101,9 @@ impl Guest {
             .output()?;
         let mut machine = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
-            // Kernels that use cmpxchg16b crash in QEMU 7.2, which emulates it wrongly.
-            .args(["-cpu", &format!("{cpu},-cx16,-la57,check=off")])
+            // Kernels that use cmpxchg16b crash in QEMU 7.2, which emulates it wrongly. MPX without
+            // XSAVEC exists in no real CPU.
+            .args(["-cpu", &format!("{cpu},-cx16,-la57,-mpx,check=off")])
             .args(["-accel", "tcg", "-smp", "1", "-m", &MEMORY.to_string()])
             .args(["-nodefaults", "-no-reboot", "-display", "none"])
             .args(["-rtc", &format!("base={}", String::from_utf8_lossy(&clock.stdout).trim())])

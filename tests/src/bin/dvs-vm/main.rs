@@ -7,6 +7,7 @@ mod failover;
 mod image;
 mod limits;
 mod make;
+mod moves;
 mod package;
 mod power;
 mod service;
@@ -117,6 +118,8 @@ const PARTS: &[Part] = &[
     (Full, "limits of a running container", limits::updated),
     (Smoke, "a spread build", make::spread_build),
     (Smoke, "a service", service::balanced),
+    (Smoke, "moves between kernels", moves::between_kernels),
+    (Smoke, "moves between CPUs", moves::between_cpus),
     (Full, "one time on all nodes", one_time),
     (Full, "time of a sleep by another node's clock", sleep),
     (Full, "one tree on all nodes", one_tree),
