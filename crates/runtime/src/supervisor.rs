@@ -66,7 +66,12 @@ pub(super) fn start(services: Services<'_>) -> Result<Arc<Personality>, Failure>
         }
         None => Personality::start(config, parts),
     };
-    started.map_err(|error| failed("its personality", &error))
+    let personality = started.map_err(|error| failed("its personality", &error))?;
+    let weak = Arc::downgrade(&personality);
+    services.carrier.on_double_read(Arc::new(move |program| {
+        weak.upgrade().inspect(|it| it.end_for_double_read(program));
+    }));
+    Ok(personality)
 }
 
 /// Adapts the node's services to the personality's ports.

@@ -54,6 +54,21 @@ if __name__ == '__main__':
 "#;
 
 #[test]
+fn a_placed_program_that_reads_the_same_bytes_as_its_parent_is_ended() {
+    needs_containers!();
+    // The child holds a copy of both lines before the parent reads the first.
+    let child = "until read -t 0; do sleep .01; done; touch sent; until [ -e read ]; do sleep .01; done; read x";
+    let script = format!(
+        "printf 'a\\nb\\n' | {{ bash -c '{child}' <&0 & until [ -e sent ]; do :; done; read y; : >read; wait $!; echo $y $?; }}"
+    );
+    let world = World::new();
+    let ran =
+        world.output(&["run", "--nodes", "2", "--place", "spread", "--", "bash", "-c", &script]);
+    assert_eq!(ran.out, "a 137\n", "{ran:?}");
+    assert!(ran.err.contains("have read the same bytes of a pipe"), "{ran:?}");
+}
+
+#[test]
 fn workers_of_python_stay_with_their_semaphores_and_what_they_start_is_spread() {
     needs_containers!();
     if !std::path::Path::new("/usr/bin/python3").exists() {

@@ -15,6 +15,7 @@ mod output;
 mod simulation;
 
 pub use backlog::Backlog;
+pub(crate) use input::SentBytes;
 pub use input::{INPUT_WINDOW, InputFeeder, InputSender, layout, would_merge};
 pub use keyboard::{Keyboard, KeyboardStep, MAX_PAUSE};
 pub use newlines::Newlines;

@@ -168,6 +168,12 @@ impl Carrier {
         self.engine.watch_terminals(host);
     }
 
+    /// Calls `report` when a placed program has read bytes of a pipe or socket that a process of this node has read too. It comes
+    /// before the program's drain ends, and must not wait.
+    pub fn on_double_read(&self, report: Arc<dyn Fn(ProgramKey) + Send + Sync>) {
+        self.engine.locked(|state, _| state.home_on_double_read(report));
+    }
+
     /// From now on programs that inherit an end of a `socketpair` can be placed, and placed here.
     pub fn carry_sockets(&self, host: Arc<dyn SocketHost>) {
         self.engine.sockets.begin(host);

@@ -97,6 +97,39 @@ impl InputSender {
     }
 }
 
+/// Home: the bytes that were sent and are not known to be read. By them a second reader at home is noticed.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SentBytes(VecDeque<u8>);
+
+impl SentBytes {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.0.extend(bytes);
+    }
+
+    /// Removes the first `length` bytes from the real pipe or socket with `read`, and keeps `outstanding` more.
+    /// False if other bytes or fewer were there.
+    pub(crate) fn take_out(
+        &mut self,
+        (length, outstanding): (usize, usize),
+        mut read: impl FnMut(&mut [u8]) -> usize,
+    ) -> bool {
+        let (mut buffer, length) = ([0; 16 << 10], length.min(self.0.len()));
+        let mut expected = &self.0.make_contiguous()[..length];
+        while !expected.is_empty() {
+            let most = expected.len().min(buffer.len());
+            let count = read(&mut buffer[..most]);
+            match expected.strip_prefix(&buffer[..count]) {
+                Some(rest) if count > 0 => expected = rest,
+                _ => break,
+            }
+        }
+        let is_same = expected.is_empty();
+        self.0.drain(..length);
+        self.0.truncate(outstanding);
+        is_same
+    }
+}
+
 /// Lengths of writes that put as many as possible of `total` bytes into a pipe and use all slots of
 /// it; the number of slots is a power of two, at most `most_slots`.
 ///
@@ -251,6 +284,19 @@ mod tests {
         assert_eq!(sender.wanted(), 0);
         sender.ready();
         assert_eq!(sender.wanted() as u64, INPUT_WINDOW);
+    }
+
+    #[test]
+    fn bytes_that_another_reader_has_taken_are_noticed() {
+        let take = |mut left: &[u8], length| {
+            let mut sent = SentBytes::default();
+            sent.push(b"abcd");
+            sent.take_out((length, 0), |buffer| std::io::Read::read(&mut left, buffer).unwrap())
+        };
+        assert_eq!(
+            [take(b"abcde", 3), take(b"cd", 0), take(b"cd", 2), take(b"ab", 3)],
+            [true, true, false, false]
+        );
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::readers::{Pipe, Reader};
 use super::terminals::Typed;
 use super::unread::Cut;
 use super::{Effects, IN, ONCE, OUT, State, Watched, room};
-use crate::core::{InputSender, MAX_SLOTS, OutputReceiver};
+use crate::core::{InputSender, MAX_SLOTS, OutputReceiver, SentBytes};
 use crate::messages::{CarryMessage, DescriptionId, MAX_STREAM_DATA, ProgramKey, StreamId};
 
 /// Bytes that a terminal is trusted to take soon once it is writable.
@@ -44,6 +44,7 @@ enum Kind {
         pipe: Pipe,
         /// What was sent and not read has been asked back.
         recalled: bool,
+        copy: SentBytes,
     },
 }
 
@@ -127,6 +128,8 @@ pub(super) struct Home {
     held: HashMap<ProgramKey, u32>,
     /// Locks that a thread waits for, by asker and request.
     pub(super) waiting_locks: HashMap<(u16, u64), Waiting>,
+    /// See [`crate::Carrier::on_double_read`].
+    on_double_read: Option<Arc<dyn Fn(ProgramKey) + Send + Sync>>,
     next: u64,
 }
 
@@ -150,6 +153,16 @@ impl Home {
 }
 
 impl State {
+    pub(crate) fn home_double_read(&self, program: ProgramKey, effects: &mut Effects) {
+        if let Some(report) = self.home.on_double_read.clone() {
+            effects.callbacks.push(Box::new(move || report(program)));
+        }
+    }
+
+    pub(crate) fn home_on_double_read(&mut self, report: Arc<dyn Fn(ProgramKey) + Send + Sync>) {
+        self.home.on_double_read = Some(report);
+    }
+
     /// Whether a program elsewhere is sent this pipe ahead.
     pub(crate) fn home_sends_ahead(&self, pipe: Pipe) -> bool {
         self.home.ahead.contains_key(&pipe)
@@ -205,7 +218,12 @@ impl State {
     ) -> Result<StreamId, SysError> {
         let stream = StreamId(self.home.number());
         let key = self.watch(&fd, ONCE, Watched::Home(stream))?;
-        let kind = Kind::Input { core: InputSender::new(), pipe, recalled: false };
+        let kind = Kind::Input {
+            core: InputSender::new(),
+            pipe,
+            recalled: false,
+            copy: SentBytes::default(),
+        };
         self.home.ahead.insert(pipe, stream);
         let new = Stream {
             to,
@@ -342,11 +360,31 @@ impl State {
         consumed: u64,
         effects: &mut Effects,
     ) {
-        if let Some(Stream { kind: Kind::Input { core, .. }, fd, .. }) = self.own(from, stream) {
+        if let Some(Stream { kind: Kind::Input { core, .. }, .. }) = self.own(from, stream) {
             if let Ok(more) = core.consumed(consumed) {
-                discard(fd, more);
+                self.home_take_out(stream, more, effects);
             }
             self.home_remove(stream, effects);
+        }
+    }
+
+    /// Removes from the pipe what the program has read. If other bytes are there, a process here has read those too.
+    fn home_take_out(&mut self, stream: StreamId, length: usize, effects: &mut Effects) {
+        let Some(Stream { kind: Kind::Input { core, copy, .. }, fd, program, .. }) =
+            self.home.streams.get_mut(&stream)
+        else {
+            return;
+        };
+        let read = |buffer: &mut [u8]| loop {
+            match super::read_now(fd, buffer) {
+                Err(error) if error.errno == libc::EINTR => {}
+                result => break result.unwrap_or(0),
+            }
+        };
+        let is_same = copy.take_out((length, core.outstanding()), read);
+        if !is_same {
+            let program = *program;
+            self.home_double_read(program, effects);
         }
     }
 
@@ -371,7 +409,7 @@ impl State {
         total: u64,
         effects: &mut Effects,
     ) {
-        let Some(Stream { kind: Kind::Input { core, pipe, recalled }, fd, .. }) =
+        let Some(Stream { kind: Kind::Input { core, pipe, recalled, .. }, .. }) =
             self.own(from, stream)
         else {
             return;
@@ -380,7 +418,7 @@ impl State {
         if let Ok(more) = core.recalled(total)
             && std::mem::take(recalled)
         {
-            discard(fd, more);
+            self.home_take_out(stream, more, effects);
             self.home_recalled_all(pipe, effects);
             self.home_pump(stream, effects);
         } else {
@@ -395,11 +433,11 @@ impl State {
         total: u64,
         effects: &mut Effects,
     ) {
-        let Some(Stream { kind: Kind::Input { core, .. }, fd, .. }) = self.own(from, stream) else {
+        let Some(Stream { kind: Kind::Input { core, .. }, .. }) = self.own(from, stream) else {
             return;
         };
         if let Ok(more) = core.consumed(total) {
-            discard(fd, more);
+            self.home_take_out(stream, more, effects);
             self.home_pump(stream, effects);
         } else {
             self.home_remove(stream, effects);
@@ -573,7 +611,7 @@ impl State {
             return;
         }
         let Some(found) = self.home.streams.get_mut(&stream) else { return };
-        let Kind::Input { core, recalled: false, .. } = &mut found.kind else { return };
+        let Kind::Input { core, recalled: false, copy, .. } = &mut found.kind else { return };
         let skip = core.outstanding();
         let wanted = core.wanted();
         if wanted == 0 {
@@ -598,6 +636,7 @@ impl State {
                 }
                 // Nothing behind what is outstanding: the next report of the body looks again.
                 let fresh = self.buffer.get(skip..filled).unwrap_or_default();
+                copy.push(fresh);
                 for bytes in fresh.chunks(MAX_STREAM_DATA) {
                     core.sent(bytes.len());
                     let (records, bytes) = (Vec::new(), bytes.to_vec());
@@ -772,19 +811,4 @@ impl State {
 fn whole_pages(fd: &OwnedFd) -> usize {
     let free = |capacity: usize| Some(capacity.saturating_sub(2 * pipe::available(fd).ok()?));
     pipe::capacity(fd).ok().and_then(free).unwrap_or(0)
-}
-
-/// Takes bytes out of a pipe: those that the body has read.
-fn discard(fd: &OwnedFd, mut length: usize) {
-    let mut buffer = [0; 16384];
-    while length > 0 {
-        let most = length.min(buffer.len());
-        let Some(space) = buffer.get_mut(..most) else { return };
-        match super::read_now(fd, space) {
-            Err(error) if error.errno == libc::EINTR => {}
-            // Less than what was copied: another reader at home took it.
-            Ok(0) | Err(_) => return,
-            Ok(count) => length -= count,
-        }
-    }
 }

@@ -10,7 +10,7 @@ use dvs_sys::socket::{self, Ahead};
 
 use super::relay::{End, MAX_REST, Relay, WINDOW, Way, events, in_band, is_broken, waiting};
 use super::{MAX_SOCKET_DATA, SocketNote, Then};
-use crate::core::{Backlog, InputSender};
+use crate::core::{Backlog, InputSender, SentBytes};
 use crate::messages::{ProgramKey, StreamId};
 
 /// The real socket, for one program.
@@ -19,6 +19,7 @@ pub(crate) struct Real {
     pub(super) end: End,
     output: Backlog<OwnedFd>,
     input: InputSender,
+    sent: SentBytes,
     /// The stand-in exists, and somebody has it.
     open: bool,
     /// Its copies have been asked back.
@@ -42,6 +43,7 @@ impl Real {
             end,
             output: Backlog::default(),
             input: InputSender::new(),
+            sent: SentBytes::default(),
             open: false,
             recalled: false,
             told_broken: false,
@@ -110,6 +112,7 @@ impl Real {
         match socket::look_ahead(&self.end.fd, buffer, false) {
             Ok(Ahead::Plain(length)) => {
                 let fresh = buffer.get(skip..length.min(skip + wanted)).unwrap_or_default();
+                self.sent.push(fresh);
                 for bytes in fresh.chunks(MAX_SOCKET_DATA) {
                     self.input.sent(bytes.len());
                     way.post(&self.end, SocketNote::Data { bytes: bytes.to_vec(), parcel: None });
@@ -118,6 +121,9 @@ impl Real {
             Ok(Ahead::Descriptors) if skip == 0 => {
                 if let Some((length, note)) = way.pack(&self.end, libc::MSG_PEEK)? {
                     self.input.sent(length);
+                    if let SocketNote::Data { bytes, .. } = &note {
+                        self.sent.push(bytes);
+                    }
                     way.post(&self.end, note);
                 }
             }
@@ -128,14 +134,12 @@ impl Real {
     }
 
     /// Takes out what the program has read.
-    fn discard(&self, mut length: usize, buffer: &mut [u8]) {
-        // Less is there if another reader at home has taken it.
-        while length > 0 && waiting(&self.end.fd) > 0 {
-            let most = length.min(buffer.len());
-            match socket::receive_now(&self.end.fd, buffer.get_mut(..most).unwrap_or_default()) {
-                Ok(heard) if heard.length > 0 => length -= heard.length,
-                _ => return,
-            }
+    fn discard(&mut self, length: usize, way: &Way) {
+        let read = |buffer: &mut [u8]| {
+            socket::receive_now(&self.end.fd, buffer).map_or(0, |heard| heard.length)
+        };
+        if !self.sent.take_out((length, self.input.outstanding()), read) {
+            way.double_read(self.end.program);
         }
     }
 }
@@ -213,7 +217,7 @@ impl Relay {
             }
             SocketNote::Taken(total) => {
                 let Ok(more) = real.input.consumed(total) else { return self.fail_real(stream) };
-                real.discard(more, &mut self.buffer);
+                real.discard(more, &self.way);
                 // It keeps its turn; and where somebody reads, those who do not shall have short ones.
                 for other in self.shared.get(&inode).into_iter().flat_map(|shared| &shared.reals) {
                     self.reals.entry(*other).and_modify(|other| other.end.put_off());
@@ -222,7 +226,7 @@ impl Relay {
             }
             SocketNote::Recalled(total) => {
                 let Ok(more) = real.input.recalled(total) else { return self.fail_real(stream) };
-                real.discard(more, &mut self.buffer);
+                real.discard(more, &self.way);
                 real.recalled = false;
                 let reals = &mut self.shared.entry(inode).or_default().reals;
                 reals.retain(|other| *other != stream);

@@ -144,6 +144,12 @@ impl Way {
         self.post_to(end.peer, end.stream, note);
     }
 
+    pub(super) fn double_read(&self, program: ProgramKey) {
+        if let Some(engine) = self.engine.upgrade() {
+            engine.locked(|state, effects| state.home_double_read(program, effects));
+        }
+    }
+
     fn post_to(&self, to: u16, stream: StreamId, note: SocketNote) {
         if let Some(engine) = self.engine.upgrade() {
             engine.post(to, CarryMessage::Socket { stream, note });

@@ -241,6 +241,26 @@ impl Personality {
         }
     }
 
+    /// Ends a placed program that has read the same bytes of a pipe or socket as a process of this node.
+    pub fn end_for_double_read(&self, program: dvs_carry::ProgramKey) {
+        let placement = crate::core::Placement(program.number);
+        let ghost = self.ghosts.lock().unwrap().of(placement).map(|it| (it.process, it.handle()));
+        let Some((status, handle)) =
+            ghost.and_then(|(process, handle)| Some((TaskStatus::read(process).ok()?, handle)))
+        else {
+            return;
+        };
+        let line = format!(
+            "dvs: process {} and one on another node have read the same bytes of a pipe or socket; run with --place home\n",
+            status.inner_process()
+        );
+        // A ghost has closed its standard error.
+        if let Ok(parent) = TaskStatus::read(status.parent) {
+            tell(&parent, line);
+        }
+        let _ = pidfd_send_signal(handle.as_fd(), libc::SIGKILL);
+    }
+
     fn address(&self, call: &Notification, side: Side) -> Option<Thing> {
         let [descriptor, address, length, ..] = call.arguments;
         let mut memory = TaskMemory::new(call.pid);
