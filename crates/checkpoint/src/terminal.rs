@@ -66,7 +66,10 @@ fn read(fd: &OwnedFd) -> Option<Vec<u8>> {
 }
 
 fn read_all(fd: &OwnedFd) -> ByteBuf {
-    Vec::from_iter(std::iter::from_fn(|| read(fd).filter(|it| !it.is_empty())).flatten()).into()
+    Vec::from_iter(
+        std::iter::from_fn(|| read(fd).filter(|it| !it.is_empty())).take(BUFFER).flatten(),
+    )
+    .into()
 }
 
 fn write_all(fd: &OwnedFd, bytes: &[u8]) -> Result<()> {

@@ -446,6 +446,12 @@ impl Frozen {
         self.opens.iter().filter_map(Open::external).collect()
     }
 
+    /// The number of a Unix connection whose unread input a process outside the tree could take too.
+    #[must_use]
+    pub fn contested_socket(&self) -> Option<i32> {
+        self.opens.iter().find(|open| open.is_contested).map(Open::number)
+    }
+
     /// Changes which sockets [`Frozen::check_quiet`] leaves to the caller.
     pub fn allow(&mut self, queues: Queues) {
         self.queues = queues;

@@ -109,6 +109,8 @@ pub(super) struct Open {
     pub(super) queue: Option<Queues>,
     /// The kernel's description of a Unix socket, while frozen.
     pub(super) unix: Option<UnixSocket>,
+    /// Input waits in a connection that another process holds too.
+    pub(super) is_contested: bool,
     /// See [`External::is_shared`].
     pub(super) is_shared: bool,
 }
@@ -231,6 +233,7 @@ fn read(
         class: Class::External,
         must_be_empty: false,
         queue: None,
+        is_contested: false,
         unix: None,
         is_shared: false,
     };
@@ -348,10 +351,12 @@ fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders
     let holders = outsiders.holders(&open.path);
     let is_unix_stream = (info.family, info.kind) == (libc::AF_UNIX, libc::SOCK_STREAM);
     let is_connected_stream = is_unix_stream && inet::unix_peer(&open.fd).is_ok();
+    let has_other_user = holders.iter().any(|holder| holder.0 != std::process::id());
     if is_connected_stream && !holders.is_empty() {
+        open.is_contested =
+            has_other_user && pipe::available(&open.fd).is_ok_and(|unread| unread > 0);
         return Ok(Class::External);
     }
-    let has_other_user = holders.iter().any(|holder| holder.0 != std::process::id());
     if has_other_user && listener::listens(&open.fd) || sandbox.is_remote_listener(&open.fd) {
         open.is_shared = true;
         return Ok(Class::External);

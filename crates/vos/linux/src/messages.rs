@@ -197,6 +197,8 @@ pub enum Request {
         /// The container's memory limit on each node.
         memory_limit: Option<u64>,
     },
+    /// A restored checkpoint uses these pids, so they must not be allocated. Answer: `Done`.
+    SkipPids(Vec<u32>),
     /// Begin or end delaying Unix connections for the sender's transfer with this number. Answer: `Done`.
     DelayConnects(u64, bool),
     /// Queue the connections that waited at a listener which has moved to the node. Answer: `Done`.
@@ -210,8 +212,6 @@ pub enum Request {
     },
     /// The sender has taken back the ports of its transfer with this number. Answer: `Backlogs`.
     ReturnQueues(u64),
-    /// A restored checkpoint uses these pids, so they must not be allocated. Answer: `Done`.
-    SkipPids(Vec<u32>),
 }
 
 /// How a node answers a [`Request::Look`].

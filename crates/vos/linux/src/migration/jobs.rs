@@ -27,6 +27,8 @@ pub(super) struct Job {
     ended: Condvar,
     /// The CPUs of its nodes are not compared.
     pub(super) ignores_cpu: AtomicBool,
+    /// Nobody has asked for it, so it must not stall the process for long, or relay its connections.
+    pub(super) is_balancing: AtomicBool,
 }
 
 impl Job {
@@ -78,6 +80,7 @@ impl Personality {
                 })
             }
             MigrationRequest::Balance { pid, to } => self.start_job(pid, to, move |this, job| {
+                job.is_balancing.store(true, Relaxed);
                 this.check_balanceable(pid)?;
                 this.run_job(job, pid, to, false)
             }),

@@ -87,6 +87,11 @@ impl Link<'_> {
 
 impl Sink for Link<'_> {
     fn send(&self, record: Record) -> Result<()> {
+        if matches!(record, Record::Extension(_)) && self.job.is_balancing.load(Relaxed) {
+            return Err(Error::Unsupported(
+                "it would be frozen while its large or System V shared memory is copied".into(),
+            ));
+        }
         self.step(Step::Record(record)).map(drop)
     }
 }
@@ -268,7 +273,8 @@ impl Leg<'_> {
                 if self.exports.move_ports(self.link, &dumper.check()?.1)? {
                     std::thread::sleep(PORT_SETTLING);
                 }
-                let is_draining = began.elapsed() < DRAIN_WINDOW;
+                let is_draining =
+                    began.elapsed() < DRAIN_WINDOW || self.link.job.is_balancing.load(Relaxed);
                 let mut clients = if is_first {
                     Clients::default()
                 } else {
@@ -278,6 +284,14 @@ impl Leg<'_> {
                     &mut clients,
                     if is_draining { Queues::Empty } else { self.queues },
                 )?;
+                // A relay cannot give each byte to exactly one of them.
+                if let Some(number) =
+                    frozen.contested_socket().filter(|_| self.link.job.is_balancing.load(Relaxed))
+                {
+                    return Err(Error::Unsupported(format!(
+                        "descriptor {number} is a socket from which another process may read too"
+                    )));
+                }
                 frozen.allow(self.queues);
                 self.exports.check_frozen(&frozen.externals()?)?;
                 Ok(frozen)

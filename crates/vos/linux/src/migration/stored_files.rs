@@ -171,6 +171,11 @@ impl Personality {
             } else {
                 Stored::Datagrams(port, datagrams)
             })
+        } else if addresses(file).is_some_and(is_inside) {
+            Err(Error::Busy(format!(
+                "descriptor {} is a connection that another node relays",
+                file.number
+            )))
         } else if listener::last_peer(&file.fd).is_ok_and(|peer| is_inside([own, peer]))
             && pipe::available(&file.fd).is_ok_and(|unread| unread > 0)
         {

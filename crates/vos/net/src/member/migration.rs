@@ -144,14 +144,19 @@ pub type Datagram = (SocketAddr, serde_bytes::ByteBuf);
 /// Takes the waiting datagrams out of a UDP socket.
 #[must_use]
 pub fn take_datagrams(socket: &OwnedFd) -> Vec<Datagram> {
-    /// More cannot have waited when this began.
-    const MAX_DATAGRAMS: usize = 1 << 16;
-    let mut buffer = vec![0; 1 << 16];
-    let next = || {
-        let (length, from) = inet::receive_from(socket, &mut buffer, false).ok()?;
-        Some((from, buffer[..length].to_vec().into()))
-    };
-    std::iter::from_fn(next).take(MAX_DATAGRAMS).collect()
+    /// The kernel charges more than this to the socket for each datagram.
+    const OVERHEAD: usize = 256;
+    let (mut buffer, mut all) = (vec![0; 1 << 16], Vec::new());
+    // More cannot have waited when this began.
+    let mut room =
+        socket::buffers(socket).map_or(0, |[_, receive]| receive as usize) + buffer.len();
+    while room > 0
+        && let Ok((length, from)) = inet::receive_from(socket, &mut buffer, false)
+    {
+        room = room.saturating_sub(length + OVERHEAD);
+        all.push((from, buffer[..length].to_vec().into()));
+    }
+    all
 }
 
 impl Member {

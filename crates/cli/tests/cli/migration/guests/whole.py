@@ -163,9 +163,10 @@ def a_socket_pair_shows_its_creator():
 @check
 def usage_never_runs_backwards_and_the_start_time_stays():
     def read():
-        own = [resource.getrusage(it)[:2] for it in (resource.RUSAGE_SELF, resource.RUSAGE_THREAD, resource.RUSAGE_CHILDREN)]
+        own = [resource.getrusage(it)[:2] for it in scopes]
         stats = [open(f'/proc/{it}/stat').read().split() for it in (os.getpid(), child.pid)]
         return [*sum(own, ()), *os.times()[:4], *map(int, stats[0][13:17])], [it[21] for it in stats]
+    scopes = resource.RUSAGE_SELF, resource.RUSAGE_THREAD, resource.RUSAGE_CHILDREN
     subprocess.run([sys.executable, '-c', 'sum(range(10 ** 7))'])
     child = subprocess.Popen(['sleep', '1000'])
     while time.process_time() < 0.3:
@@ -173,7 +174,8 @@ def usage_never_runs_backwards_and_the_start_time_stays():
     usage, started = read()
     for _ in travel():
         now = read()
-        assert all(old <= new < 2 * old + 50 for old, new in zip(usage, now[0])) and now[1] == started, (usage, started, now)
+        same(now[1], started)
+        assert all(old <= new < 2 * old + 50 for old, new in zip(usage, now[0])), (usage, now)
         usage = now[0]
     child.kill()
 
@@ -239,10 +241,9 @@ def a_refused_move_loses_no_connection():
 
     def server():
         # The ports have moved by the time that this is refused.
-        _held = open('/proc/self/status')
+        os.open('/proc/self/status', os.O_RDONLY)
         while (connection := listener.accept()[0]).recv(1):
             connection.send(b'.')
-        return _held
     pid, wait = spawn(server)
     listener.close()
     answer = request_move(pid, ROUTE[0])

@@ -48,6 +48,7 @@ encode_both() {
 video() { subject rounds encode_both; }
 
 asyncio() {
+    # shellcheck disable=SC2016 # The child shell expands it.
     subject python3 -uc '
 import asyncio, os
 
