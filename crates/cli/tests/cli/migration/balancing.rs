@@ -93,6 +93,14 @@ fn joblib_spreads() {
 }
 
 #[test]
+fn a_numpy_pool_spreads() {
+    needs_python!();
+    if has_module("numpy") {
+        spreads("python3 pools.py numpy 0.1");
+    }
+}
+
+#[test]
 fn gunicorn_spreads() {
     needs_python!();
     if has_module("gunicorn") {

@@ -8,7 +8,7 @@ import time
 from common import ready, rounds, same
 
 WORKERS = 3
-counter = None
+counter = matrix = None
 
 
 def keep(value):
@@ -20,7 +20,7 @@ def task(number, seconds):
     """Its result is larger than a pipe, so the workers must take turns."""
     end = time.process_time() + seconds
     while time.process_time() < end:
-        sum(range(20_000))
+        assert sum(range(20_000)) if matrix is None else (matrix @ matrix == 200).all()
     if counter:
         with counter.get_lock():
             counter.value += 1
@@ -41,6 +41,9 @@ def check(run):
 
 if __name__ == '__main__':
     kind, seconds = sys.argv[1], float(sys.argv[2])
+    if kind == 'numpy':
+        import numpy
+        kind, matrix = 'fork', numpy.ones((200, 200))
     if kind == 'joblib':
         import joblib
         with joblib.Parallel(WORKERS, batch_size=1) as parallel:
