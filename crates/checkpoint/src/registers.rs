@@ -6,6 +6,9 @@ use crate::error::{Result, failed, unsupported};
 const COMMON: usize = 576;
 /// The offset of the bitmap of the components that are not in their initial state.
 const IN_USE: usize = 512;
+/// The component of the protection keys, and the value that Linux gives a process that has none.
+const PKRU: u32 = 9;
+const DEFAULT_PKRU: u32 = 0x5555_5554;
 
 /// Returns `length` bytes in the layout `to`. Layouts are as [`dvs_sys::xsave::components`] gives them.
 pub(crate) fn convert(
@@ -26,6 +29,9 @@ pub(crate) fn convert(
         let source = place(from).and_then(|range| state.get(range)).ok_or_else(damaged)?;
         match place(to).and_then(|range| converted.get_mut(range)) {
             Some(target) if target.len() == source.len() => target.copy_from_slice(source),
+            None if number == PKRU && source.starts_with(&DEFAULT_PKRU.to_le_bytes()) => {
+                converted[IN_USE..][..8].copy_from_slice(&(in_use & !(1 << PKRU)).to_le_bytes());
+            }
             _ => return unsupported("the destination's CPU lacks registers that it uses"),
         }
     }
@@ -55,6 +61,15 @@ mod tests {
     fn components_move_to_the_offsets_of_the_destination() {
         assert_eq!(convert(&state(&INTEL, 2696), &INTEL, &AMD, 2440), Ok(state(&AMD, 2440)));
         assert_eq!(convert(&state(&AMD, 2440), &AMD, &INTEL, 2696), Ok(state(&INTEL, 2696)));
+    }
+
+    #[test]
+    fn unused_protection_keys_need_no_register() {
+        let (new, old) = ([INTEL[0], INTEL[2]], &INTEL[..1]);
+        let mut with_keys = state(&new, 2696);
+        assert!(convert(&with_keys, &new, old, 832).is_err());
+        with_keys[2688..2692].copy_from_slice(&DEFAULT_PKRU.to_le_bytes());
+        assert_eq!(convert(&with_keys, &new, old, 832), Ok(state(old, 832)));
     }
 
     #[test]
