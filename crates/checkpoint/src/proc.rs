@@ -59,6 +59,8 @@ pub(crate) struct Area {
     pub(crate) path: Vec<u8>,
     /// Bytes of private data, in memory or in swap. Only from `smaps`.
     pub(crate) private_bytes: u64,
+    /// Other processes map some of its written pages. Only from `smaps`.
+    pub(crate) has_common_pages: bool,
     /// Bytes of a shared mapping that the process has in memory. Only from `smaps`.
     pub(crate) resident_bytes: u64,
     /// `VmFlags`. Only from `smaps`.
@@ -92,6 +94,8 @@ pub(crate) fn parse_areas(text: &[u8]) -> Vec<Area> {
                 area.flags = String::from_utf8_lossy(flags).into_owned();
             } else if line.starts_with(b"Anonymous:") || line.starts_with(b"Swap:") {
                 area.private_bytes = area.private_bytes.saturating_add(bytes());
+            } else if line.starts_with(b"Shared_Dirty:") {
+                area.has_common_pages = bytes() > 0;
             } else if area.shared && line.starts_with(b"Rss:") {
                 area.resident_bytes = bytes();
             }

@@ -12,6 +12,7 @@ use crate::vdso::RESERVED_END;
 use dvs_sys::pagemap::{PageMap, WriteTracker};
 use dvs_sys::task;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 
 /// Records in flight. They overlap reading, transfer and writing, and bound the memory used.
@@ -222,6 +223,15 @@ impl Transfer {
 /// Sends pages and returns those that could be read. A running process may unmap some meanwhile.
 fn send(space: &AddressSpace, pages: &Ranges, sink: &dyn Sink) -> Result<Ranges> {
     let memory = tracee::open_memory(space.process)?;
+    // `process_vm_readv` pins pages, which gives the process its own copy of those that it shares since a fork.
+    let common = space.populated.iter().filter(|area| area.has_common_pages);
+    let common = Vec::from_iter(common.map(|area| area.range.clone()));
+    let read = |run: &Range<u64>, room: &mut [u8]| {
+        let next = common.get(common.partition_point(|area| area.end <= run.start));
+        next.is_some_and(|area| area.start < run.end)
+            && memory.read_exact_at(room, run.start).is_ok()
+            || tracee::read_memory(space.process, &memory, run.start, room).is_ok()
+    };
     let batches = pages.batches(BATCH_BYTES);
     let helpers = batches.len().min(SENDERS).saturating_sub(1);
     let (waiting, sent) = (Mutex::new(batches.into_iter()), Mutex::new(Ok(Vec::new())));
@@ -232,7 +242,7 @@ fn send(space: &AddressSpace, pages: &Ranges, sink: &dyn Sink) -> Result<Ranges>
             let mut filled = 0;
             runs.retain(|run| {
                 let room = &mut bytes[filled..filled + length(run)];
-                let is_read = tracee::read_memory(space.process, &memory, run.start, room).is_ok();
+                let is_read = read(run, room);
                 filled += if is_read { length(run) } else { 0 };
                 is_read
             });
