@@ -28,6 +28,9 @@ pub const MOVING: &str = "moving";
 const PROCESSES_ONLY: &str = "processes-only";
 /// An empty file in a checkpoint that may be restored on any CPU.
 const ANY_CPU: &str = "any-cpu";
+/// Paths and inode numbers of files: a format version, then a postcard list.
+const INODE_NUMBERS: &str = "inode-numbers";
+const INODE_NUMBERS_VERSION: u8 = 1;
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -165,6 +168,27 @@ impl Draft {
         fs::write(self.folder.join(PROCESSES_ONLY), []).map_err(|error| failed(&self.name, &error))
     }
 
+    /// Stores the inode numbers that the processes have seen.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn store_inode_numbers(&self, files: &[(PathBuf, u64)]) -> Result<(), Error> {
+        let files = Vec::from_iter(files.iter().map(|(path, number)| (path.as_os_str(), number)));
+        postcard::to_stdvec(&(INODE_NUMBERS_VERSION, files))
+            .map_err(io::Error::other)
+            .and_then(|bytes| durable::replace(&self.folder, INODE_NUMBERS, &bytes))
+            .map_err(|error| failed(&self.name, &error))
+    }
+
+    /// The size of the process images of all trees.
+    #[must_use]
+    pub fn image_bytes(&self) -> u64 {
+        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let images =
+            entries.filter(|it| it.path().file_stem().is_some_and(|stem| stem == PROCESSES));
+        images.filter_map(|it| Some(it.metadata().ok()?.len())).sum()
+    }
+
     /// Begins the snapshot of the files.
     ///
     /// # Errors
@@ -258,6 +282,18 @@ pub fn ignore_cpu(state: &Path, name: &str) -> Result<(), Error> {
 #[must_use]
 pub fn ignores_cpu(folder: &Path) -> bool {
     folder.join(ANY_CPU).exists()
+}
+
+/// What [`Draft::store_inode_numbers`] stored in a checkpoint's folder. Older checkpoints have none.
+#[must_use]
+pub fn inode_numbers(folder: &Path) -> Vec<(PathBuf, u64)> {
+    let bytes = fs::read(folder.join(INODE_NUMBERS)).unwrap_or_default();
+    match postcard::from_bytes::<(u8, Vec<(std::ffi::OsString, u64)>)>(&bytes) {
+        Ok((INODE_NUMBERS_VERSION, files)) => {
+            files.into_iter().map(|(path, number)| (path.into(), number)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn marker(files: &Path) -> PathBuf {

@@ -52,6 +52,8 @@ pub struct LayoutOptions {
     pub mirrors: crate::tree::host::mirror::Mirrors,
     /// What lets backups follow the changes of volumes.
     pub taps: crate::tree::host::mirror::Taps,
+    /// The inode numbers that files had in the tree of which this one is a copy.
+    pub inode_numbers: Vec<(PathBuf, u64)>,
 }
 
 /// The read-only part of a tree.

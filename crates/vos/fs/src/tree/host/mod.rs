@@ -39,6 +39,7 @@ mod moving;
 mod names;
 mod news;
 mod nodes;
+mod numbers;
 mod options;
 mod owner;
 mod parting;

@@ -12,7 +12,7 @@ use super::succession::SavedLower;
 use crate::messages::{InodeId, ROOT, Stale};
 use crate::state::{FAR, MANY};
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
@@ -172,6 +172,9 @@ pub(super) struct Table {
     by_key: HashMap<(usize, Key), u64>,
     /// Numbers of objects, also of those that have been forgotten.
     numbers: HashMap<(usize, Key), u64>,
+    /// Numbers that came from another tree. No other file may derive one of them.
+    #[serde(skip)]
+    reserved: HashSet<u64>,
     /// Files that exist no longer.
     #[serde(skip)]
     dead: Vec<Dead>,
@@ -207,7 +210,10 @@ impl Table {
             self.numbers.retain(|_, number| records.contains_key(number));
         }
         let mut number = stable_number(region, &key);
-        while number <= ROOT.number || self.records.contains_key(&number) {
+        while number <= ROOT.number
+            || self.records.contains_key(&number)
+            || self.reserved.contains(&number)
+        {
             number = number.wrapping_add(1) & NUMBERS;
         }
         self.numbers.insert((region, key), number);
@@ -246,6 +252,27 @@ impl Table {
     /// A backing file's number, as an earlier server or its maker gave it.
     pub(super) fn know_number(&mut self, region: usize, key: Key, number: u64) {
         self.numbers.insert((region, key), number & NUMBERS);
+    }
+
+    /// Reserves those of the numbers that are valid and unused, and returns them.
+    pub(super) fn reserve_numbers(&mut self, numbers: impl Iterator<Item = u64>) -> HashSet<u64> {
+        let mut free =
+            HashSet::from_iter(numbers.filter(|it| (ROOT.number + 1..=NUMBERS).contains(it)));
+        for used in self.numbers.values().chain(self.records.keys()) {
+            free.remove(used);
+        }
+        self.reserved.extend(&free);
+        free
+    }
+
+    /// Gives a reserved number to an object, unless the object is still referenced.
+    pub(super) fn renumber(&mut self, old: &Record, number: u64) {
+        if !self.records.contains_key(&old.number) && !self.records.contains_key(&number) {
+            for key in [old.upper, old.lower.as_ref().map(|lower| lower.key)].into_iter().flatten()
+            {
+                self.numbers.insert((old.region, key), number);
+            }
+        }
     }
 
     /// The known object that a file is taken for.
@@ -401,6 +428,9 @@ impl Table {
         record.upper = record.upper.or(upper);
         record.lower = record.lower.take().or(lower);
         let keys = [record.upper, record.lower.as_ref().map(|lower| lower.key)];
+        if keys.iter().flatten().all(|key| stable_number(region, key) != number) {
+            self.reserved.insert(number);
+        }
         for key in keys.into_iter().flatten() {
             self.by_key.insert((region, key), number);
             self.numbers.insert((region, key), number);
