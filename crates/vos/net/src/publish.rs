@@ -40,7 +40,7 @@ const DATAGRAMS_AT_ONCE: usize = 64;
 /// Most clients whose datagrams are remembered; the one that was quiet longest makes room.
 pub const MAX_CLIENTS: usize = 1024;
 /// For how long it is known on which node datagrams are taken.
-const KNOWN: Duration = Duration::from_secs(1);
+pub(crate) const KNOWN: Duration = Duration::from_secs(1);
 
 /// How often the node of a program may turn out to be gone before a client is refused.
 const MAX_GONE: usize = 100;

@@ -163,6 +163,11 @@ impl Personality {
             return self.lending().map(|it| it.take_backlog(to, socket)).unwrap_or_default();
         }
         if let Ok(member) = self.member() {
+            if let Ok(own) = dvs_sys::inet::local_address(socket)
+                && !own.ip().is_loopback()
+            {
+                member.forward_datagrams(own.port(), to);
+            }
             member.repeat_datagrams(to, socket, &take_datagrams(socket));
         }
         Vec::new()

@@ -4,7 +4,7 @@
 use super::Member;
 use crate::messages::{Answer, Ask, Protocol};
 use crate::outside::packet::datagram;
-use crate::publish::{Flow, MAX_CLIENTS};
+use crate::publish::{Flow, KNOWN, MAX_CLIENTS};
 use dvs_container::network::moved::End;
 use dvs_container::network::{CLIENTS_MARK, address_for};
 use dvs_sys::inet;
@@ -33,11 +33,18 @@ pub(super) struct Inside {
     inbound: OnceLock<Box<dyn Inbound>>,
     /// Clients whose datagrams came from a node, and when the last one did.
     clients: Mutex<HashMap<Flow, (u16, Instant)>>,
+    /// UDP ports that have moved to a node, and when. A publisher sends here until it asks for the port's node again.
+    departed: Mutex<HashMap<u16, (u16, Instant)>>,
 }
 
 impl Inside {
     pub(super) fn new(make: MakeSocket) -> Inside {
-        Inside { make, inbound: OnceLock::new(), clients: Mutex::default() }
+        Inside {
+            make,
+            inbound: OnceLock::new(),
+            clients: Mutex::default(),
+            departed: Mutex::default(),
+        }
     }
 }
 
@@ -112,6 +119,15 @@ impl Member {
         }
     }
 
+    /// Forwards the datagrams of a port's outside clients to `node` for a while, or stops doing so if that is this node.
+    pub fn forward_datagrams(&self, port: u16, node: u16) {
+        let mut departed = self.inside.departed.lock().unwrap();
+        departed.retain(|other, (_, since)| *other != port && since.elapsed() < 2 * KNOWN);
+        if node != self.here() {
+            departed.insert(port, (node, Instant::now()));
+        }
+    }
+
     /// The same for one from outside that has been here already.
     pub(super) fn send_outsiders(&self, node: u16, flow: Flow, data: &[u8]) {
         let known = self.clients().get(&flow).map(|(node, _)| *node);
@@ -125,6 +141,12 @@ impl Member {
     /// A client's datagram for a program of this node; `from` is where the client is known, unless it answers a program.
     pub fn take_inside(&self, from: Option<u16>, (port, (address, client)): Flow, data: &[u8]) {
         let flow = (port, (address, client));
+        let departed = self.inside.departed.lock().unwrap().get(&port).copied();
+        if let Some((node, _)) = departed.filter(|(_, since)| since.elapsed() < 2 * KNOWN)
+            && let Some(inbound) = self.inside.inbound.get()
+        {
+            return inbound.to_program(node, from, flow, data);
+        }
         if let Some(from) = from {
             let mut clients = self.clients();
             if !clients.contains_key(&flow) && clients.len() >= MAX_CLIENTS {

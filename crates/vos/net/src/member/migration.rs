@@ -262,6 +262,9 @@ impl Member {
 
     fn take_over(&self, socket: u64, binding: Binding) -> SysResult<()> {
         self.watch(&binding);
+        if binding.protocol == Protocol::Udp {
+            self.forward_datagrams(binding.address.port(), self.here());
+        }
         self.claims.lock().unwrap().set(socket, binding).settling += 1;
         let granted = self.ask(&Ask::TakeOver { socket, binding }) == Ok(Answer::Done);
         if granted {
