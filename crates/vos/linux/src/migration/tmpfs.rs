@@ -47,7 +47,7 @@ impl Personality {
         };
         let path = String::from_utf8_lossy(path);
         let reason = format!(
-            "it may need the files in the tmpfs {}, which only its node has; they move with the whole container",
+            "it may need the files in the tmpfs {}, which only its node has; remove them, or use a volume",
             path.escape_debug()
         );
         self.migrations.note_result(process, Err(reason.clone()));
