@@ -72,6 +72,9 @@ impl FileService {
         let (is_lasting, mut layout) =
             (lasting.is_some(), files.layout(is_alone && lasting.is_none()));
         layout.mirrors = mirrors;
+        if let Some(checkpoint) = kept.as_deref().and_then(dvs_store::checkpoints::being_restored) {
+            layout.inode_numbers = dvs_store::checkpoints::inode_numbers(&checkpoint);
+        }
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);
             let notifier = Arc::clone(&clients);
@@ -133,6 +136,13 @@ impl FileService {
     pub(crate) fn adopt(&self, client: ClientId, objects: &[u64], last_handle: u64) -> Vec<u64> {
         let server = self.server();
         server.map_or_else(Vec::new, |server| server.adopt(client, objects, last_handle))
+    }
+
+    /// The paths and inode numbers of the files in `open`, and of others that programs have used.
+    pub(crate) fn inode_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
+        let server = self.server();
+        let tree = server.as_ref().and_then(|server| server.host_tree());
+        tree.map(|tree| tree.inode_numbers(open)).unwrap_or_default()
     }
 
     /// Whether what is known of the image is as it was at a time.

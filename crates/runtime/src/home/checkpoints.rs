@@ -73,6 +73,10 @@ impl Home {
                 } else {
                     draft.omit_files().map(|()| None)?
                 };
+                draft.store_inode_numbers(
+                    &self.files.inode_numbers(&self.part.personality.open_inodes()),
+                )?;
+                let bytes = bytes.unwrap_or(0) + draft.image_bytes();
                 draft.commit(&Checkpoint {
                     version: checkpoints::VERSION,
                     container: info.name.clone(),
@@ -80,7 +84,7 @@ impl Home {
                     command: info.command.clone(),
                     created: u64::try_from(clock::real() / 1_000_000_000).unwrap_or(0),
                     processes: saved.pids.len() as u32,
-                    bytes: bytes.unwrap_or(0) + path.metadata().map_or(0, |it| it.len()),
+                    bytes,
                     checksum: saved.checksum,
                     clocks: saved.clocks,
                 })

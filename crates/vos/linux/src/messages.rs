@@ -435,8 +435,8 @@ pub enum Note {
         /// The processes have ended.
         ended: bool,
     },
-    /// A System V segment has moved to the sending node.
-    SegmentArrived(Thing),
+    /// A System V segment has moved from the given node to the sending one.
+    SegmentArrived(u16, Thing),
 }
 
 #[cfg(test)]

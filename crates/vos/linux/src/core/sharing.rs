@@ -142,8 +142,13 @@ impl Sharing {
         true
     }
 
-    /// A segment has moved to a node.
-    pub fn moves(&mut self, node: u16, thing: Thing) {
+    /// A segment has moved to a node. It leaves the node on which programs are kept together only with all other objects.
+    pub fn moves(&mut self, (source, node): (u16, u16), thing: Thing) {
+        if !matches!(thing, Thing::OwnMemory(_))
+            && self.nodes.first_key_value() == Some((&source, &true))
+        {
+            self.nodes.remove(&source);
+        }
         if let Thing::Memory(key) | Thing::OwnMemory(key) = thing {
             self.things.remove(&Thing::Memory(key));
             self.own.retain(|(_, own)| *own != key);
@@ -241,6 +246,16 @@ mod tests {
         assert_eq!(sharing.find(&Thing::Udp(80)), Found::Here);
         assert!(sharing.begins(1, Thing::Unnamed), "both at once: the lower node");
         assert_eq!(sharing.together(), Some(1));
+    }
+
+    #[test]
+    fn programs_gather_where_the_segments_have_moved() {
+        let mut sharing = Sharing::new(2);
+        sharing.begins(1, Thing::Memory(7));
+        sharing.moves((1, 3), Thing::OwnMemory(8));
+        assert_eq!(sharing.together(), Some(1));
+        sharing.moves((1, 2), Thing::Memory(7));
+        assert_eq!((sharing.together(), sharing.find(&Thing::Memory(7))), (Some(2), Found::Here));
     }
 
     #[test]

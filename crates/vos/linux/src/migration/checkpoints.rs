@@ -146,6 +146,45 @@ impl Personality {
         }
     }
 
+    /// The inode numbers of all files that this node's processes have open.
+    #[must_use]
+    pub fn open_inodes(&self) -> Vec<u64> {
+        let inode = |entry: std::fs::DirEntry| {
+            let info = std::fs::read_to_string(entry.path()).ok()?;
+            info.lines().find_map(|line| line.strip_prefix("ino:")?.trim().parse::<u64>().ok())
+        };
+        let of_process = |(process, _): (u32, u32)| {
+            std::fs::read_dir(format!("/proc/{process}/fdinfo"))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(inode)
+        };
+        self.launcher.processes().into_iter().flat_map(of_process).collect()
+    }
+
+    /// Refuses trees that share a process group, because each is restored in a session of its own.
+    fn check_groups(&self, roots: &[u32]) -> Result<()> {
+        let group = |process| TaskStatus::read(process).ok()?.ns_group.first().copied();
+        let root_of = |process| {
+            let parent = |it: &u32| task::TaskStat::read(*it).ok().map(|stat| stat.parent);
+            std::iter::successors(Some(process), parent).find(|it| roots.contains(it))
+        };
+        let processes = if roots.len() > 1 { self.launcher.processes() } else { Vec::new() };
+        let mut trees_of_groups = std::collections::HashMap::new();
+        for (process, pid) in processes {
+            if let Some((group, root)) = group(process).zip(root_of(process))
+                && let (other_root, other) = *trees_of_groups.entry(group).or_insert((root, pid))
+                && other_root != root
+            {
+                return Err(Error::Busy(format!(
+                    "processes {other} and {pid} share a process group, and the parent of one has ended; start such programs with setsid"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),
@@ -169,6 +208,7 @@ impl Personality {
             Ok((dumper.check()?.0, dumper, start_times))
         };
         let checked = roots.iter().map(check).collect::<Result<Vec<_>>>()?;
+        self.check_restorable(checked.iter().map(|(bytes, ..)| bytes).sum())?;
         let mut clients =
             if is_retry { Clients::stop(&container, roots) } else { Clients::default() };
         // Connections that wait for a server are cut if they come from the outside, and refused otherwise.
@@ -176,6 +216,7 @@ impl Personality {
             dumper.freeze_with(&mut clients, Queues::Internet)
         };
         let mut trees = checked.iter().map(freeze).collect::<Result<Vec<_>>>()?;
+        self.check_groups(roots)?;
         let mut silenced = Silenced::default();
         let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
@@ -288,7 +329,7 @@ impl Personality {
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
                 self.reserve_pids(pids);
                 self.restore_history(program.host_pid, &history);
-                self.announce_segments(program.host_pid, &keys);
+                self.announce_segments(self.config.node, program.host_pid, &keys);
             }
             restorers
                 .into_iter()

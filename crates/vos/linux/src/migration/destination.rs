@@ -447,7 +447,7 @@ impl Arrival<'_> {
             while self.restorer.root().take_signal(DOORBELL as u64)? {}
         }
         personality.restore_history(process, &self.history);
-        personality.announce_segments(process, &self.segment_keys);
+        personality.announce_segments(self.name.0, process, &self.segment_keys);
         self.imports.release();
         self.restorer.resume(&self.signals)?;
         Ok(self.restore_began.elapsed().as_micros() as u64)

@@ -35,8 +35,8 @@ impl Personality {
         }
     }
 
-    /// Tells all nodes that the segments with these keys have arrived here with a tree.
-    pub(super) fn announce_segments(&self, root: u32, keys: &[i32]) {
+    /// Tells all nodes that the segments with these keys have arrived here from `source` with a tree.
+    pub(super) fn announce_segments(&self, source: u16, root: u32, keys: &[i32]) {
         if keys.is_empty() {
             return;
         }
@@ -50,8 +50,8 @@ impl Personality {
                 _ if is_private => Thing::OwnMemory(key),
                 _ => Thing::Memory(key),
             };
-            sharing.moves(self.config.node, thing.clone());
-            self.post_to_all(&Note::SegmentArrived(thing));
+            sharing.moves((source, self.config.node), thing.clone());
+            self.post_to_all(&Note::SegmentArrived(source, thing));
         }
     }
 }

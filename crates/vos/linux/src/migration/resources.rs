@@ -17,6 +17,21 @@ impl crate::Personality {
         self.migrations.room.wait_for(bytes, || check_memory(bytes, cgroups))
     }
 
+    /// Refuses to save processes that the container's limit could not hold again. A restore duplicates the pages that
+    /// forked processes share.
+    pub(super) fn check_restorable(&self, bytes: u64) -> Result<()> {
+        let cgroups = self.migrations.cgroups.get().into_iter().flatten();
+        let limit = cgroups.filter_map(|folder| memory_limit(Path::new(folder))).min();
+        match limit.filter(|limit| *limit < bytes && !self.migrations.room.can_grow()) {
+            Some(limit) => Err(Error::Unsupported(format!(
+                "a restore needs {} MiB, because it duplicates the pages that forked processes share, and the limit is {} MiB; raise it with dvs update --memory",
+                bytes.div_ceil(1 << 20),
+                limit >> 20
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// The host's memory or the container's `limit` on this node, whichever has less room.
     pub(crate) fn memory(&self, limit: Option<u64>) -> Memory {
         let [free, total] = ["MemAvailable:", "MemTotal:"].map(|key| host_memory(key).unwrap_or(0));
@@ -39,6 +54,12 @@ fn host_memory(key: &str) -> Option<u64> {
     value(Path::new("/proc/meminfo"), key).map(|kib| kib << 10)
 }
 
+/// The limit of a cgroup of either version.
+fn memory_limit(folder: &Path) -> Option<u64> {
+    let limit = |name| value(&folder.join(name), "");
+    limit("memory.max").or_else(|| limit("memory.limit_in_bytes"))
+}
+
 /// Bytes of anonymous memory in a cgroup of either version.
 fn anonymous(folder: &Path) -> Option<u64> {
     let stat = folder.join("memory.stat");
@@ -47,11 +68,10 @@ fn anonymous(folder: &Path) -> Option<u64> {
 
 /// Refuses a process that does not fit into the host's free memory or the container's limit.
 fn check_memory(bytes: u64, cgroups: &[String]) -> Result<()> {
-    let in_cgroups = cgroups.iter().map(Path::new).filter_map(|folder| {
-        let limit = |name| value(&folder.join(name), "");
-        let limit = limit("memory.max").or_else(|| limit("memory.limit_in_bytes"))?;
-        Some(limit.saturating_sub(anonymous(folder)?))
-    });
+    let in_cgroups = cgroups
+        .iter()
+        .map(Path::new)
+        .filter_map(|folder| Some(memory_limit(folder)?.saturating_sub(anonymous(folder)?)));
     match in_cgroups.chain(host_memory("MemAvailable:")).min() {
         Some(free) if free < bytes => Err(Error::Unsupported(format!(
             "it needs {} MiB of memory, and the destination has {} MiB free for the container",

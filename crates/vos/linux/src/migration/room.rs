@@ -16,6 +16,11 @@ const HOLD: Duration = Duration::from_secs(5);
 pub(super) struct Room(Mutex<Option<(u64, Instant)>>);
 
 impl Room {
+    /// Whether the node's limit is a share of a total.
+    pub(super) fn can_grow(&self) -> bool {
+        self.0.lock().unwrap().is_some()
+    }
+
     /// Repeats `check` while a larger share may still make it pass.
     pub(super) fn wait_for<E>(
         &self,

@@ -266,7 +266,9 @@ impl Personality {
             Note::AbortTransfer(number) => self.migrations.abort_transfer(from, number),
             Note::Relocated { pids, ended } => self.migrations.relocate(&pids, from, ended),
             Note::Shares(thing) => self.shared_elsewhere(from, thing),
-            Note::SegmentArrived(thing) => self.sharing.lock().unwrap().moves(from, thing),
+            Note::SegmentArrived(source, thing) => {
+                self.sharing.lock().unwrap().moves((source, from), thing);
+            }
             Note::SharesNoMore => self.sharing.lock().unwrap().ends(from),
             Note::SharesOnlyOwn => _ = self.sharing.lock().unwrap().ends_but_own(from),
             Note::StopAnswer { placement, stop } => {
