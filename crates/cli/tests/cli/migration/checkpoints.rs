@@ -143,6 +143,37 @@ fn a_container_that_cannot_be_saved_runs_on() {
     finish(cluster, &[]);
 }
 
+/// A guest that runs `setup` in Perl, and then makes progress until it is told to stop.
+fn perl(setup: &str) -> String {
+    format!(
+        "exec perl -e '{setup}; until (-e q(stop)) {{ open F, q(>>progress); print F 1; close F; select undef, undef, undef, .02 }} print qq(ok\\n)'"
+    )
+}
+
+#[test]
+fn trees_that_share_a_process_group_are_refused() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    start(&cluster, &[], &perl("fork or do { fork or sleep 1000; exit }; wait"));
+    cluster.complains(&["checkpoint", "create", "it", "none"], &["share a process group"]);
+    finish(cluster, &[]);
+}
+
+#[test]
+fn pages_that_forked_processes_share_stay_shared_and_must_fit_the_limit() {
+    needs_cgroups!();
+    let cluster = Cluster::new("1");
+    start(&cluster, &["-m", "100m"], &perl("$x = q(x); $x x= 60 << 20; fork or sleep 1000"));
+    let create = ["checkpoint", "create", "--leave-running", "it", "one"];
+    cluster.complains(&create, &["a restore needs", "100 MiB"]);
+    cluster.good(&["update", "-m", "300m", "it"]);
+    cluster.good(&create);
+    let script =
+        "cat /proc/[0-9]*/smaps_rollup 2>/dev/null | awk '/^Shared_Dirty/ && $2 > 60000' | wc -l";
+    assert_eq!(cluster.good(&["exec", "it", "--", "sh", "-c", script]), "2\n");
+    finish(cluster, &["one"]);
+}
+
 #[test]
 fn a_home_moves_with_programs_that_other_nodes_have_placed_on_it() {
     needs_containers!();

@@ -98,6 +98,70 @@ fn state_moves_exactly_or_the_move_is_refused() {
     cluster.end();
 }
 
+#[test]
+fn a_published_udp_port_answers_right_after_a_move() {
+    needs_python!();
+    let cluster = Cluster::new("3");
+    let script = "import os, socket\nport = socket.socket(2, 2)\nport.bind(('', 53))\nos.symlink(str(os.getpid()), 'pid')\n\
+                  while True: port.sendto(*port.recvfrom(9))";
+    let run = [
+        "run",
+        "-d",
+        "--name",
+        "it",
+        "--nodes",
+        "3",
+        "--place",
+        "home",
+        "-p",
+        "127.0.0.1:0:53/udp",
+    ];
+    cluster.good(&[&run[..], &["--", "python3", "-c", script]].concat());
+    let link = cluster.0.work().join("pid");
+    eventually("the guest has bound its port", || link.is_symlink());
+    let (pid, client) =
+        (fs::read_link(link).unwrap(), std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+    client.connect(cluster.good(&["port", "it", "53/udp"]).trim()).unwrap();
+    client.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    let echo = |data: &str| {
+        let mut answer = [0; 2];
+        client.send(data.as_bytes()).unwrap();
+        client.recv(&mut answer).expect(data);
+        assert_eq!(answer, data.as_bytes());
+    };
+    echo("go");
+    for node in ["n2", "n3", "n1"] {
+        migrate(&cluster, pid.to_str().unwrap(), node).good();
+        echo(node);
+    }
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
+#[test]
+fn a_drain_leaves_a_process_with_the_files_of_its_tmpfs() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let run =
+        ["run", "-d", "--name", "it", "--nodes", "3", "--place", "home", "--tmpfs", "/scratch"];
+    let script = "echo $$ >pid; until [ -e go ]; do sleep .02; done; echo data >/scratch/file; : >written; \
+                  until [ -e stop ]; do sleep .02; done; cat /scratch/file";
+    cluster.good(&[&run[..], &["--", "bash", "-c", script]].concat());
+    let work = cluster.0.work();
+    let pid = || fs::read_to_string(work.join("pid")).unwrap_or_default();
+    eventually("the guest has started", || pid().ends_with('\n'));
+    migrate(&cluster, pid().trim(), "n2 --tree").good();
+    fs::write(work.join("go"), "").unwrap();
+    eventually("the guest has written its file", || work.join("written").exists());
+    let drained = cluster.0.output(&["node", "drain", "--migrate", "n2"]);
+    assert!(format!("{}{}", drained.out, drained.err).contains("tmpfs /scratch"), "{drained:?}");
+    cluster.good(&["node", "resume", "n2"]);
+    fs::write(work.join("stop"), "").unwrap();
+    assert_eq!([cluster.good(&["wait", "it"]), cluster.good(&["logs", "it"])], ["0\n", "data\n"]);
+    cluster.good(&["rm", "it"]);
+    cluster.end();
+}
+
 /// Compares the output of each seed with and without moves along `route`.
 fn compare(seeds: std::ops::Range<usize>, route: &str) {
     const BATCH: usize = 20;

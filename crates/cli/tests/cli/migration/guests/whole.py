@@ -9,6 +9,7 @@ import resource
 import select
 import signal
 import socket
+import sqlite3
 import struct
 import subprocess
 import sys
@@ -178,6 +179,20 @@ def usage_never_runs_backwards_and_the_start_time_stays():
         assert all(old <= new < 2 * old + 50 for old, new in zip(usage, now[0])), (usage, now)
         usage = now[0]
     child.kill()
+
+
+@check
+def files_keep_their_inode_numbers():
+    database = sqlite3.connect('/tmp/whole.db', isolation_level=None)
+    database.execute('create table turns(node)')
+    open('/tmp/closed', 'w').close()
+    os.link('/tmp/closed', '/tmp/linked')
+    paths = ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep']
+    before = [os.stat(path).st_ino for path in paths]
+    for destination in travel():
+        database.execute('insert into turns values(?)', [destination])
+        same([os.stat(path).st_ino for path in paths], before)
+    same([node for node, in database.execute('select * from turns')], ROUTE)
 
 
 @check
