@@ -140,9 +140,7 @@ impl FileService {
 
     /// The paths and inode numbers of the files in `open`, and of others that programs have used.
     pub(crate) fn inode_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
-        let server = self.server();
-        let tree = server.as_ref().and_then(|server| server.host_tree());
-        tree.map(|tree| tree.inode_numbers(open)).unwrap_or_default()
+        self.server().map(|server| server.inode_numbers(open)).unwrap_or_default()
     }
 
     /// Whether what is known of the image is as it was at a time.

@@ -151,6 +151,38 @@ fn perl(setup: &str) -> String {
 }
 
 #[test]
+fn a_container_of_one_node_keeps_its_inode_numbers() {
+    needs_containers!();
+    let cluster = Cluster::new("2");
+    let script = "exec 3>open; : >closed; exec sleep 1000";
+    let mut run = cluster.0.dvs(&[
+        "run",
+        "-d",
+        "--name=it",
+        "-w=/tmp",
+        "--nodes=1",
+        "--",
+        "bash",
+        "-c",
+        script,
+    ]);
+    run.current_dir("/");
+    crate::world::finish(run).good();
+    let numbers =
+        || cluster.0.output(&["exec", "it", "--", "stat", "-c%i", "/tmp/open", "/tmp/closed"]);
+    eventually("the guest has made its files", || numbers().code == 0);
+    let before = numbers().out;
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    assert_eq!(numbers().out, before);
+    cluster.good(&["migrate", "it", "--to", "n2"]);
+    assert_eq!(numbers().out, before);
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.good(&["checkpoint", "rm", "one"]);
+    cluster.end();
+}
+
+#[test]
 fn trees_that_share_a_process_group_are_refused() {
     needs_containers!();
     let cluster = Cluster::new("1");

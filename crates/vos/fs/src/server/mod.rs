@@ -144,6 +144,12 @@ impl FileServer {
         server
     }
 
+    /// See [`Tree::inode_numbers`].
+    #[must_use]
+    pub fn inode_numbers(&self, open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
+        self.shared.tree.inode_numbers(open)
+    }
+
     /// Never answers with [`crate::messages::TOKEN_CONFLICT`], which clients of release 0.2 and before do not know.
     pub fn serve_old_clients(&self) {
         lock(&self.shared.core).has_old_clients = true;

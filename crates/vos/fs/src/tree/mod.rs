@@ -385,6 +385,10 @@ pub trait Tree: Send + Sync {
     fn place(&self, _inode: InodeId) -> Option<(InodeId, Vec<u8>)> {
         None
     }
+    /// The paths and numbers of the regular files in `open`, and of other known ones, preferring those that were written.
+    fn inode_numbers(&self, _open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
+        Vec::new()
+    }
     /// Whether [`Tree::outside_changes`] can tell of something.
     fn watches(&self) -> bool {
         false

@@ -27,9 +27,8 @@ fn path_of(table: &Table, record: &Record) -> Option<PathBuf> {
 }
 
 impl HostTree {
-    /// The paths and numbers of the regular files in `open`, and of other known ones, preferring those that were written.
-    #[must_use]
-    pub fn inode_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
+    /// Implements [`Tree::inode_numbers`].
+    pub(super) fn list_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
         let (table, open) = (self.table(), std::collections::HashSet::<&u64>::from_iter(open));
         let is_open = |it: &Record| open.contains(&it.number) || table.is_open(it.number);
         let mut files = Vec::from_iter(table.all().filter(|it| it.kind == libc::S_IFREG));
