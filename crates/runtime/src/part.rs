@@ -315,7 +315,11 @@ impl Part {
             .map_err(|error| failed("its carrier", &error))?;
         let carrier = Arc::new(carrier);
         if let (Some(part), Some(doors)) = (&streams, doors) {
-            passing.begin((&carrier, client), &part.streams, container.launcher_pid);
+            passing.begin(
+                (&carrier, client),
+                &part.streams,
+                (container.init, container.launcher_pid),
+            );
             carrier.carry_sockets(Arc::new(Inherited { doors, init: container.init }));
         }
         let personality = supervisor::start(Services {

@@ -87,6 +87,14 @@ pub fn needs_no_path(fd: &OwnedFd, flags: u32) -> bool {
         && fstat(fd).is_ok_and(|found| by_kind(found.mode, found.rdev))
 }
 
+/// Whether a descriptor is a regular file, or a proxy of one.
+#[must_use]
+pub fn has_offset(descriptor: &crate::InheritedDescriptor) -> bool {
+    examine(&descriptor.fd, &descriptor.path).is_ok_and(|it| {
+        matches!(it.class, Class::File | Class::Unsupported(Kind::MemoryFile | Kind::ForeignFile))
+    })
+}
+
 /// Looks at a descriptor; `path` is the text of its `/proc` link.
 ///
 /// A FUSE mount that belongs to the container's user namespace answers `fstat` only to processes in

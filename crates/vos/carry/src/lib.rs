@@ -47,7 +47,7 @@ mod transport;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use classify::{FOREIGN_INODE, inode_number, is_kernel_file, needs_no_path};
+pub use classify::{FOREIGN_INODE, has_offset, inode_number, is_kernel_file, needs_no_path};
 pub use description::{MAX_LOCK_WAITERS, MAX_WORKERS, SharedDescription};
 pub use descriptor::{
     Carried, CarriedDescriptor, InheritedDescriptor, Kind, Local, LocalDescriptor, MAX_DESCRIPTORS,

@@ -16,6 +16,11 @@ use std::time::{Duration, Instant};
 
 /// What the names of attached descriptions begin with.
 pub const NAME_PREFIX: &str = ".dvs-attached-";
+/// In [`Attached::flags`]: its users may not trap `lseek`, so the kernel gets no offset that could become stale.
+/// Reads and writes use the shared offset. Calls that need the kernel's offset fail.
+pub const UNSEEKABLE: u32 = 1 << 30;
+/// With [`UNSEEKABLE`]: it is a file in `/dev/shm`, and shares its pages with this node's other users.
+pub const SHARED_PAGES: u32 = 1 << 29;
 /// Most descriptions that wait to be opened.
 pub const MAX_WAITING: usize = 4096;
 /// How long a name waits to be opened.

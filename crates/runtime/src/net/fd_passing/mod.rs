@@ -5,9 +5,11 @@
 //! a stand-in, one of UDP a twin (`dvs_net::lending`). What cannot go there is refused with a reason.
 
 mod again;
+mod offsets;
 mod stand_ins;
 
 use self::again::{Earlier, Received};
+use self::offsets::{Sharing, is_shared_memory};
 use self::stand_ins::StandIns;
 use super::socket_proxy::{other, seen};
 use crate::messages;
@@ -19,7 +21,7 @@ use dvs_carry::{
 use dvs_container::Launcher;
 use dvs_fs::messages::InodeId;
 use dvs_fs_client::Client;
-use dvs_fs_client::fifo::MEMORY_PREFIX;
+use dvs_fs_client::attach::{SHARED_PAGES, UNSEEKABLE};
 use dvs_net::Member;
 use dvs_net::lending::{Lending, Passed, PassedUdp, Unused};
 use dvs_net::streams::Streams;
@@ -102,6 +104,7 @@ pub(crate) struct Passing {
     files: OnceLock<Weak<Client>>,
     /// And the launcher's pid.
     ancestor: OnceLock<u32>,
+    init: OnceLock<u32>,
     received: Received,
     next: AtomicU64,
 }
@@ -114,16 +117,28 @@ impl Passing {
         ids: (IdMap, IdMap),
     ) -> Passing {
         let next = AtomicU64::new(MESSAGE | dvs_store::folders::fresh_number(11) >> 1);
-        let (parts, lending, files, ancestor, received) = Default::default();
-        Passing { node, launcher, member, ids, parts, lending, files, ancestor, received, next }
+        let (parts, lending, files, ancestor, init, received) = Default::default();
+        Passing {
+            node,
+            launcher,
+            member,
+            ids,
+            parts,
+            lending,
+            files,
+            ancestor,
+            init,
+            received,
+            next,
+        }
     }
 
-    /// From now on there is something to pass them with; `launcher` is its pid.
+    /// From now on there is something to pass them with. `init` and `launcher` are pids outside.
     pub(crate) fn begin(
         &self,
         (carrier, files): (&Arc<Carrier>, &Arc<Client>),
         streams: &Arc<Streams>,
-        launcher: u32,
+        (init, launcher): (u32, u32),
     ) {
         if let Some(member) = self.member.as_ref().and_then(Weak::upgrade) {
             let ground = Box::new(StandIns {
@@ -134,7 +149,7 @@ impl Passing {
             let _ = self.lending.set(Lending::new(&member, streams, ground));
         }
         let _ = self.files.set(Arc::downgrade(files));
-        let _ = self.ancestor.set(launcher);
+        let _ = (self.ancestor.set(launcher), self.init.set(init));
         let _ = self.parts.set((Arc::downgrade(carrier), Arc::downgrade(streams)));
     }
 
@@ -180,8 +195,14 @@ impl Passing {
                 }
             }
         }
+        let added = self.offset_flags(&inherited);
         let carried = carrier.exporter().with_shared_memory().export(to, program, inherited);
-        let carried = carried.map_err(|refusal| why(&refusal))?;
+        let mut carried = carried.map_err(|refusal| why(&refusal))?;
+        for (one, added) in carried.iter_mut().zip(added) {
+            if let Carried::Description { flags, .. } = &mut one.what {
+                *flags |= added;
+            }
+        }
         // The other node says when it has them; nothing here waits for that.
         carrier.exporter().drain(program, |_| ());
         let mut packed = Packed { number, carried, objects: Vec::new(), sockets: Vec::new() };
@@ -214,6 +235,20 @@ impl Passing {
             return Err("the names of such files are too long".into());
         }
         Ok(content)
+    }
+
+    /// [`Sharing::flags`] of each descriptor that is a regular file. Older receivers ignore these flags.
+    fn offset_flags(&self, files: &[InheritedDescriptor]) -> Vec<u32> {
+        let client = self.files.get().and_then(Weak::upgrade);
+        let (Some(client), Some(init), Some(launcher)) =
+            (client, self.init.get(), self.ancestor.get())
+        else {
+            return Vec::new();
+        };
+        let sharing = Sharing::new(files, [*init, *launcher]);
+        let flags =
+            |file| if dvs_carry::has_offset(file) { sharing.flags(file, &client) } else { 0 };
+        files.iter().map(flags).collect()
     }
 
     /// Lends a socket with this connection, or one that listens, or is of UDP.
@@ -329,15 +364,21 @@ impl Passing {
         let Carried::Description { inode: Some(number), path, flags, position, .. } = what else {
             return None;
         };
-        let name = path.strip_prefix(b"/")?;
-        (name.starts_with(b"dev/shm/") || name.starts_with(MEMORY_PREFIX.as_bytes())).then(|| {
+        // An older kernel cannot map an unseekable file. At the highest offset it refuses `read` and `write`.
+        let position = match flags & UNSEEKABLE {
+            0 => *position,
+            _ if dvs_sys::features::direct_mmap() => return None,
+            _ => i64::MAX.cast_unsigned(),
+        };
+        let flags = flags & !(UNSEEKABLE | SHARED_PAGES);
+        is_shared_memory(path).then(|| {
             let files = self.files.get().and_then(Weak::upgrade).ok_or(libc::ESHUTDOWN)?;
             let (file, flags) = (InodeId { number: *number, generation: 0 }, flags.cast_signed());
             let fd = files.open_shared_memory(file, |path| {
                 self.launcher.open(path, flags & libc::O_ACCMODE)
             })?;
             let adjusted = set_status_flags(fd.as_fd(), flags)
-                .and_then(|()| pipe::seek(&fd, *position, libc::SEEK_SET));
+                .and_then(|()| pipe::seek(&fd, position, libc::SEEK_SET));
             adjusted.map(|_| fd).map_err(|error| error.errno)
         })
     }
@@ -370,7 +411,8 @@ impl Passing {
             Local::Fd(fd) => fd,
             Local::DuplicateOf(other) => made.duplicate(other)?,
             Local::Open { path, flags, offset } => {
-                let flags = flags.cast_signed();
+                let offset = offset.filter(|_| flags & UNSEEKABLE == 0);
+                let flags = (flags & !(UNSEEKABLE | SHARED_PAGES)).cast_signed();
                 let object = objects.iter().find(|(place, _)| *place == local.number);
                 let fd = match object {
                     Some((_, object)) => self.open_again(&path, flags, *object)?,

@@ -18,9 +18,12 @@ impl Client {
         description: Arc<dyn RemoteDescription>,
         like: Attached,
     ) -> Result<AttachToken, i32> {
-        let mut table = self.attached.lock().unwrap();
+        let (mut table, weak) = (self.attached.lock().unwrap(), Arc::downgrade(&description));
         let (token, over) = table.add(description, like, Instant::now(), rand::random());
         drop(table);
+        if let Ok(token) = &token {
+            self.seeking.note_unseekable(token, weak, like.flags);
+        }
         for waiting in over {
             waiting.description.closed();
         }

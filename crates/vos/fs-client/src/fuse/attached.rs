@@ -4,9 +4,12 @@ use super::appends::Target;
 use super::borrowing::Borrowing;
 use super::convert;
 use super::files::has;
+use super::nodes::Place;
 use super::serve::{Answer, Served, Session};
 use super::synchronous::missing_sync;
-use crate::attach::{CallId, LocalOffset, NAME_LIFE, Position, RemoteDescription, Waiting};
+use crate::attach::{
+    CallId, LocalOffset, NAME_LIFE, Position, RemoteDescription, SHARED_PAGES, UNSEEKABLE, Waiting,
+};
 use crate::seeking::{NOT_SHARED, SharedSeek};
 use dvs_fs::messages::{
     Attributes, Credentials, Handle, InodeId, LockKind, Operation as Ask, Outcome, Stale,
@@ -52,10 +55,28 @@ impl AttachedFile {
         *self.side.lock().unwrap()
     }
 
+    pub(super) fn is_unseekable(&self) -> bool {
+        self.flags & UNSEEKABLE != 0
+    }
+
+    /// Whether it has the node of its file. A write at its origin could then wait for the lock that this write holds.
+    pub(super) fn shares_pages(&self) -> bool {
+        self.flags & SHARED_PAGES != 0
+    }
+
+    /// Advances the shared offset for a write on this node, and returns where that begins.
+    pub(super) fn reserve(&self, length: usize) -> Result<u64, i32> {
+        let end = self.description.seek_shared(length as i64, libc::SEEK_CUR)?;
+        end.checked_sub(length as u64).ok_or(libc::EIO)
+    }
+
     /// What a request at the kernel's `offset` means. `is_apart` looks at the caller, because FUSE does not tell a
     /// `pread` from a `read` at the same offset.
     fn position(&self, offset: u64, is_apart: impl FnOnce() -> bool) -> Position {
-        let position = self.offset.lock().unwrap().position(offset);
+        let position = match self.offset.lock().unwrap().position(offset) {
+            Position::At(_) if self.is_unseekable() => Position::Sequential,
+            position => position,
+        };
         if matches!(position, Position::Apart(_)) || is_apart() {
             Position::Apart(offset)
         } else {
@@ -296,15 +317,23 @@ impl Session {
                 return Err(errno);
             }
         };
-        let node = self.nodes.lock().unwrap().enter_attached(waiting.like.inode);
+        let mut nodes = self.nodes.lock().unwrap();
+        let memory = waiting.like.inode.filter(|_| waiting.like.flags & SHARED_PAGES != 0);
+        let shared = memory.and_then(|inode| nodes.enter_unnamed(inode, Place::SharedMemory));
+        let node = shared.unwrap_or_else(|| nodes.enter_attached(waiting.like.inode));
+        drop(nodes);
         for over in self.attached.look_up((node, h.pid), waiting, attributes) {
             over.description.closed();
         }
-        let mut table = self.attached.table.lock().unwrap();
-        table.names.insert(node, name.to_vec());
-        if table.names.len().is_multiple_of(NAMES_AT_ONCE) {
-            drop(table);
-            self.drop_spent_names();
+        if shared.is_some() {
+            self.spend_fifo_name(name);
+        } else {
+            let mut table = self.attached.table.lock().unwrap();
+            table.names.insert(node, name.to_vec());
+            if table.names.len().is_multiple_of(NAMES_AT_ONCE) {
+                drop(table);
+                self.drop_spent_names();
+            }
         }
         body.entry(&Entry { node, attr: convert::attr(&attributes), ..Entry::default() });
         Ok(Answer::Body)
@@ -333,7 +362,9 @@ impl Session {
             Some(inode) => self.client.attributes(convert::credentials(h), inode)?.0,
             None => waiting.description.attributes()?,
         };
-        Ok(Attributes { mode: attributes.mode | 0o666, ..attributes })
+        // Other users of the file's own node must not gain rights.
+        let rights = if waiting.like.flags & SHARED_PAGES == 0 { 0o666 } else { 0 };
+        Ok(Attributes { mode: attributes.mode | rights, ..attributes })
     }
 
     /// Attributes of an attached description's node.
@@ -541,6 +572,15 @@ impl Session {
         if last {
             file.description.closed();
         }
+    }
+
+    /// Refuses `sendfile` and `splice` from an unseekable file, which would read pages at the kernel's offset.
+    pub(super) fn refuse_splice(&self, h: &Header, handle: u64) -> Result<(), i32> {
+        let is_unseekable = self.attached.get(handle).is_some_and(|file| file.is_unseekable());
+        if is_unseekable && self.hooks.write_call(h.pid) == Some(crate::WriteCall::Splice) {
+            return Err(libc::EINVAL);
+        }
+        Ok(())
     }
 
     /// The description that does a read or write. Not for `pages` of a mapping, where the file is the tree's: these

@@ -7,7 +7,7 @@
 use super::attached::{AttachedFile, is_attached};
 use super::convert;
 use super::serve::{Served, Session};
-use crate::attach::Position;
+use crate::attach::{Position, UNSEEKABLE};
 use crate::cache::Mark;
 use crate::gather::MAX_PIECE;
 use crate::lending::Seek;
@@ -157,7 +157,8 @@ impl Session {
             file.end_borrowing();
             return None;
         }
-        (file.flags & AT_HOME == 0 && file.borrowing.lock().unwrap().goes_on()).then_some(())?;
+        (file.flags & (AT_HOME | UNSEEKABLE) == 0 && file.borrowing.lock().unwrap().goes_on())
+            .then_some(())?;
         let inode = self.inode(h.node).ok()?;
         let handle = self.side_handle(h, inode, file);
         let mut state = file.borrowing.lock().unwrap();

@@ -409,6 +409,9 @@ impl Session {
         arguments: ReadArguments,
     ) -> Served {
         let length = arguments.size.min(u32::try_from(MAX_IO).unwrap_or(u32::MAX));
+        if !arguments.direct {
+            self.refuse_splice(h, arguments.handle)?;
+        }
         if let Some(file) = self.description_for(h, arguments.handle, !arguments.direct) {
             if file.description.is_stream() {
                 return self.receive_attached(device, h, file, length, arguments.flags);
@@ -472,7 +475,7 @@ impl Session {
         self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
-        (handle, offset): (u64, u64),
+        (handle, mut offset): (u64, u64),
         (write_flags, flags): (u32, u32),
         (data, whole): (&[u8], Option<&Arc<Vec<u8>>>),
         body: &mut Body,
@@ -487,8 +490,19 @@ impl Session {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
             }
-            let flags = (!from_pages).then_some(flags);
-            return self.write_attached(device, h, file, (offset, flags), (data, kill_privileges));
+            if !file.shares_pages() {
+                let flags = (!from_pages).then_some(flags);
+                return self.write_attached(
+                    device,
+                    h,
+                    file,
+                    (offset, flags),
+                    (data, kill_privileges),
+                );
+            }
+            if !has(flags, libc::O_APPEND) {
+                offset = file.reserve(data.len())?;
+            }
         }
         let inode = self.inode(h.node)?;
         let mut append = false;
@@ -747,6 +761,9 @@ impl Session {
         length: u64,
         body: &mut Body,
     ) -> Served {
+        if self.attached.get(from).is_some_and(|file| file.is_unseekable()) {
+            return Err(libc::EINVAL);
+        }
         // Without `OPEN` requests it is not known whether the target has `O_SYNC`.
         if attached::is_attached(from) || attached::is_attached(to) || self.unopened.is_some() {
             // The kernel copies by itself then.
