@@ -29,6 +29,7 @@ pub mod image;
 mod layout;
 mod partial;
 mod proc;
+mod protection_keys;
 mod ranges;
 mod registers;
 mod restore;

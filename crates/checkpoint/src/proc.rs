@@ -63,6 +63,8 @@ pub(crate) struct Area {
     pub(crate) has_common_pages: bool,
     /// Bytes of a shared mapping that the process has in memory. Only from `smaps`.
     pub(crate) resident_bytes: u64,
+    /// Its protection key. Only from `smaps`.
+    pub(crate) key: u8,
     /// `VmFlags`. Only from `smaps`.
     flags: String,
 }
@@ -94,6 +96,11 @@ pub(crate) fn parse_areas(text: &[u8]) -> Vec<Area> {
                 area.flags = String::from_utf8_lossy(flags).into_owned();
             } else if line.starts_with(b"Anonymous:") || line.starts_with(b"Swap:") {
                 area.private_bytes = area.private_bytes.saturating_add(bytes());
+            } else if let Some(key) = line.strip_prefix(b"ProtectionKey:") {
+                area.key = str::from_utf8(key.trim_ascii())
+                    .ok()
+                    .and_then(|it| it.parse().ok())
+                    .unwrap_or(0);
             } else if line.starts_with(b"Shared_Dirty:") {
                 area.has_common_pages = bytes() > 0;
             } else if area.shared && line.starts_with(b"Rss:") {

@@ -32,8 +32,21 @@ pub(crate) fn convert(
             None if number == PKRU && source.starts_with(&DEFAULT_PKRU.to_le_bytes()) => {
                 converted[IN_USE..][..8].copy_from_slice(&(in_use & !(1 << PKRU)).to_le_bytes());
             }
-            _ => return unsupported("the destination's CPU lacks registers that it uses"),
+            _ => {
+                return unsupported(format!(
+                    "the destination's CPU lacks registers that it uses (XSAVE component {number})"
+                ));
+            }
         }
+    }
+    // Without a value the kernel sets 0, which no CPU without the register could take back.
+    let offset =
+        |layout: &[[u32; 3]]| layout.iter().find(|it| it[0] == PKRU).map(|it| it[1] as usize);
+    if let (None, Some(at)) = (offset(from), offset(to))
+        && let Some(target) = converted.get_mut(at..at + size_of_val(&DEFAULT_PKRU))
+    {
+        target.copy_from_slice(&DEFAULT_PKRU.to_le_bytes());
+        converted[IN_USE..][..8].copy_from_slice(&(in_use | 1 << PKRU).to_le_bytes());
     }
     Ok(converted)
 }
@@ -70,6 +83,8 @@ mod tests {
         assert!(convert(&with_keys, &new, old, 832).is_err());
         with_keys[2688..2692].copy_from_slice(&DEFAULT_PKRU.to_le_bytes());
         assert_eq!(convert(&with_keys, &new, old, 832), Ok(state(old, 832)));
+        with_keys[2692..].fill(0);
+        assert_eq!(convert(&state(old, 832), old, &new, 2696), Ok(with_keys));
     }
 
     #[test]

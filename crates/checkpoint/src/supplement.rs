@@ -2,6 +2,7 @@
 
 use crate::error::{Result, failed};
 use crate::image::Image;
+use crate::protection_keys::ProtectionKeys;
 use crate::segments::Attachment;
 use crate::terminal::TerminalState;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ pub(crate) enum Supplement {
     Creator(usize, [u32; 3]),
     /// See [`Image::annotate`].
     Annotation(ByteBuf),
+    /// By index of the process.
+    ProtectionKeys(usize, ProtectionKeys),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +144,13 @@ impl Image {
     pub(crate) fn clocks(&self, process: usize) -> Option<&ProcessClocks> {
         self.supplements.iter().find_map(|it| match it {
             Supplement::Clocks(index, clocks) if *index == process => Some(clocks),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn protection_keys(&self, process: usize) -> Option<&ProtectionKeys> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::ProtectionKeys(index, keys) if *index == process => Some(keys),
             _ => None,
         })
     }

@@ -30,6 +30,8 @@ pub(super) struct AddressSpace {
     pub(super) shared: Vec<Area>,
     /// Mappings of System V segments.
     pub(super) segments: Vec<Area>,
+    /// Mappings with a protection key.
+    pub(super) keyed: Vec<Area>,
     /// The number of the terminal whose session it leads.
     pub(super) terminal: Option<u32>,
 }
@@ -39,7 +41,9 @@ impl AddressSpace {
         let process = member.process();
         let (mut mappings, mut populated, mut shared) = (Vec::new(), Vec::new(), Vec::new());
         let (mut data, mut code, mut segments) = (u64::MAX, 0..0, Vec::new());
-        for area in proc::without_overlaps(proc::parse_areas(&proc::read(process, "smaps")?)) {
+        let areas = proc::without_overlaps(proc::parse_areas(&proc::read(process, "smaps")?));
+        let keyed = areas.iter().filter(|area| area.key != 0).cloned().collect();
+        for area in areas {
             match &area.path[..] {
                 b"[vsyscall]" | b"[uprobes]" => {}
                 b"[vdso]" => code = area.range,
@@ -95,6 +99,7 @@ impl AddressSpace {
             populated,
             shared,
             segments,
+            keyed,
             terminal,
         })
     }

@@ -17,6 +17,7 @@ use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
 use crate::proc::{self, Mounts};
+use crate::protection_keys::ProtectionKeys;
 use crate::segments::{self, Attachment, Segment};
 use crate::supplement::Supplement;
 use crate::tracee::{Tracee, syscall};
@@ -481,6 +482,8 @@ impl Frozen {
             let identity = &self.spaces[index].space.identity;
             let clocks = vdso::dump(&self.tracees[index], &identity.vdso, &process)?;
             image.supplements.push(Supplement::Clocks(index, clocks));
+            let keys = ProtectionKeys::dump(&self.tracees[index], &self.spaces[index].keyed);
+            image.supplements.extend(keys.map(|it| Supplement::ProtectionKeys(index, it)));
             image.processes.push(process);
             for area in &self.spaces[index].segments {
                 image

@@ -281,7 +281,8 @@ impl<'a> Restorer<'a> {
         let made = (std::mem::take(&mut self.objects), &mut self.terminals);
         files::restore(self.sandbox, &mut tracees, image, supplied, made)?;
         std::mem::take(&mut self.terminals).finish(&tracees, image)?;
-        for (tracee, process) in tracees.iter().zip(&image.processes) {
+        for (index, (tracee, process)) in tracees.iter().zip(&image.processes).enumerate() {
+            image.protection_keys(index).map_or(Ok(()), |keys| keys.restore(tracee))?;
             process::restore(self.sandbox, tracee, process, image.register_layout())?;
         }
         Ok(())
