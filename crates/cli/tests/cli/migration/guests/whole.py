@@ -187,7 +187,8 @@ def files_keep_their_inode_numbers():
     database.execute('create table turns(node)')
     open('/tmp/closed', 'w').close()
     os.link('/tmp/closed', '/tmp/linked')
-    paths = ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep']
+    os.makedirs('/tmp/folder/below')
+    paths = ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep', '/tmp', '/tmp/folder', '/tmp/folder/below']
     before = [os.stat(path).st_ino for path in paths]
     for destination in travel():
         database.execute('insert into turns values(?)', [destination])

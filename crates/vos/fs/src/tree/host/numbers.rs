@@ -1,4 +1,4 @@
-//! Carries the inode numbers of regular files into a copy of the tree.
+//! Carries the inode numbers of regular files and directories into a copy of the tree.
 //!
 //! A number derives from the backing file, so a copy has other numbers. A restored process may compare them with those
 //! that it remembers: SQLite stops writing to a database whose number has changed.
@@ -14,7 +14,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Most files that are carried without being open. Each costs a lookup while the container is frozen.
-const MAX_CLOSED: usize = 4096;
+const MAX_CLOSED: usize = 16_384;
+
+fn is_carried(record: &Record) -> bool {
+    [libc::S_IFREG, libc::S_IFDIR].contains(&record.kind) && record.number != ROOT.number
+}
 
 fn path_of(table: &Table, record: &Record) -> Option<PathBuf> {
     let (mut names, mut at) = (Vec::new(), record);
@@ -31,8 +35,8 @@ impl HostTree {
     pub(super) fn list_numbers(&self, open: &[u64]) -> Vec<(PathBuf, u64)> {
         let (table, open) = (self.table(), std::collections::HashSet::<&u64>::from_iter(open));
         let is_open = |it: &Record| open.contains(&it.number) || table.is_open(it.number);
-        let mut files = Vec::from_iter(table.all().filter(|it| it.kind == libc::S_IFREG));
-        files.sort_by_key(|it| (!is_open(it), it.upper.is_none()));
+        let mut files = Vec::from_iter(table.all().filter(|it| is_carried(it)));
+        files.sort_by_key(|it| (!is_open(it), it.kind != libc::S_IFDIR, it.upper.is_none()));
         files.truncate(files.partition_point(|it| is_open(it)) + MAX_CLOSED);
         files.into_iter().filter_map(|it| Some((path_of(&table, it)?, it.number))).collect()
     }
@@ -42,8 +46,7 @@ impl HostTree {
         let mut free = self.table().reserve_numbers(files.iter().map(|(_, number)| *number));
         for (path, number) in files {
             if free.remove(number)
-                && let Some(record) =
-                    self.unreferenced_record(path).filter(|it| it.kind == libc::S_IFREG)
+                && let Some(record) = self.unreferenced_record(path).filter(is_carried)
             {
                 self.table().renumber(&record, *number);
             }
