@@ -45,12 +45,11 @@ fn spreads(script: &str) {
     cluster.end();
 }
 
-#[test]
-fn a_container_with_a_tmpfs_is_not_balanced_and_its_statistics_say_why() {
-    needs_python!();
+/// Runs a pool of this kind until the balancer is refused. Nothing may move, and the statistics must name `cause`.
+fn stays(options: &[&str], kind: &str, cause: &str) {
     let cluster = Cluster::new("3");
-    let options = [&BALANCED[..], &["--tmpfs", "/scratch"]].concat();
-    let guest = Guest::start(&cluster, &options, "python3 pools.py fork 0.1");
+    let options = [&BALANCED[..], options].concat();
+    let guest = Guest::start(&cluster, &options, &format!("python3 pools.py {kind} 0.1"));
     patiently("the balancer is refused", || {
         cluster.good(&["events", "--since", "1h", "--until", "0s"]).contains("migrate_refused")
     });
@@ -59,8 +58,20 @@ fn a_container_with_a_tmpfs_is_not_balanced_and_its_statistics_say_why() {
     let statistics: Value = serde_json::from_str(ran.err.lines().last().unwrap()).unwrap();
     assert_eq!(statistics["process_migrations"], serde_json::json!([]));
     let reason = statistics["refused_migrations"][0]["reason"].as_str().unwrap();
-    assert!(reason.contains("tmpfs /scratch"), "{reason}");
+    assert!(reason.contains(cause), "{reason}");
     cluster.end();
+}
+
+#[test]
+fn a_container_with_a_tmpfs_is_not_balanced_and_its_statistics_say_why() {
+    needs_python!();
+    stays(&["--tmpfs", "/scratch"], "fork", "tmpfs /scratch");
+}
+
+#[test]
+fn a_process_that_walks_a_tree_is_not_balanced() {
+    needs_python!();
+    stays(&[], "walker", "a directory open");
 }
 
 fn has_module(name: &str) -> bool {

@@ -9,8 +9,24 @@ use crate::output_sync::shares_output_lock;
 use crate::quirks::Quirk;
 use crate::{Personality, Reason};
 use dvs_sys::error::SysError;
+use dvs_sys::guest_file::descriptor_numbers;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
 use dvs_sys::words::Words;
+
+/// `tar --one-file-system`, `du -x` and `find -xdev` would skip the rest of their tree.
+const WALKS_TREE: &str =
+    "it has a directory open and may compare device numbers, which differ between nodes";
+
+fn has_open_directory(process: u32) -> bool {
+    descriptor_numbers(process).into_iter().any(|number| {
+        let info = task::text(process, &format!("fdinfo/{number}")).ok();
+        let flags = info
+            .and_then(|info| task::parse_fdinfo(&info))
+            .map_or(0, |(_, flags)| flags.cast_signed());
+        // `O_TMPFILE` includes `O_DIRECTORY`.
+        flags & libc::O_TMPFILE == libc::O_DIRECTORY
+    })
+}
 
 /// The arguments or the environment of a running process.
 fn words(process: u32, file: &str) -> Result<Words, SysError> {
@@ -29,11 +45,13 @@ impl Personality {
         }
         // A file may be created there at any time.
         self.check_tmpfs(process, true)?;
-        let Some(reason) = self.pin_of(process).map_err(|_| Refusal::NoProcess)? else {
-            return Ok(());
+        let reason = match self.pin_of(process).map_err(|_| Refusal::NoProcess)? {
+            Some(reason) => reason.to_string(),
+            None if has_open_directory(process) => WALKS_TREE.into(),
+            None => return Ok(()),
         };
-        self.migrations.note_result(process, Err(reason.to_string()));
-        Err(Refusal::Unsupported(reason.to_string()))
+        self.migrations.note_result(process, Err(reason.clone()));
+        Err(Refusal::Unsupported(reason))
     }
 
     fn pin_of(&self, process: u32) -> Result<Option<Reason>, SysError> {

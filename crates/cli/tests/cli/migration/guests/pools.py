@@ -44,6 +44,8 @@ if __name__ == '__main__':
     if kind == 'numpy':
         import numpy
         kind, matrix = 'fork', numpy.ones((200, 200))
+    if kind == 'walker':
+        kind, walk = 'fork', os.scandir('/usr')
     if kind == 'joblib':
         import joblib
         with joblib.Parallel(WORKERS, batch_size=1) as parallel:
