@@ -276,7 +276,7 @@ impl Hooks for TreeHooks {
     }
 
     fn bridges_fifos(&self) -> bool {
-        self.personality().is_some_and(|personality| personality.is_spread())
+        self.personality().is_some_and(|personality| personality.bridges_fifos())
     }
 
     fn opening(&self, pid: u32) -> Option<Opening> {

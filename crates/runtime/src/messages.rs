@@ -43,7 +43,7 @@ pub struct Description {
     pub is_fenced: bool,
     /// It is a replica of a service.
     pub(crate) is_replica: bool,
-    /// See [`crate::guest::Guest::extra_traps`].
+    /// See [`crate::guest::Guest::extra_traps`] and [`dvs_linux::traps::AFTER_RESTORE`].
     pub(crate) extra_traps: Vec<u32>,
     /// How programs are placed.
     pub(crate) policy: Policy,

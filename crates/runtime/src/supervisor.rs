@@ -13,7 +13,7 @@ use dvs_fs_client::Client;
 use dvs_linux::adapters::ContainerLauncher;
 use dvs_linux::ports::{Carry, Connections};
 use dvs_linux::tree_files::TreeFiles;
-use dvs_linux::{Config, Parts, Personality, traps};
+use dvs_linux::{Config, Parts, Personality};
 use dvs_pm::placement::Policy;
 use dvs_sys::clock;
 use std::os::fd::{AsFd, OwnedFd};
@@ -56,7 +56,7 @@ pub(super) fn start(services: Services<'_>) -> Result<Arc<Personality>, Failure>
         first_placement: u64::try_from(clock::real()).unwrap_or(1),
         policy: services.policy,
         exec_cookie: services.spec.exec_cookie,
-        traps: services.spec.traps != traps::numbers(true),
+        traps: services.spec.traps.contains(&(libc::SYS_execve as u32)),
     };
     let parts = parts(&services, listener);
     let started = match services.lasting {

@@ -58,6 +58,7 @@ impl Home {
         let image = options.image.clone();
         let cloned = dvs_store::snapshots::folder_of(&host.config().state, &options.image);
         let restored = kept.as_deref().and_then(dvs_store::checkpoints::being_restored);
+        let is_restored = restored.is_some();
         let cloned = restored.map(|folder| dvs_store::checkpoints::tree_in(&folder)).or(cloned);
         let written: Vec<PathBuf> = kept.iter().cloned().chain(cloned).collect();
         let resolve = |written| users::resolve(defaults.user.as_deref(), written, &image);
@@ -139,6 +140,8 @@ impl Home {
             is_late: false,
             extra_traps: if spans_nodes {
                 guest::select(settings.vos).extra_traps()
+            } else if is_restored {
+                dvs_linux::traps::AFTER_RESTORE.into()
             } else {
                 Vec::new()
             },

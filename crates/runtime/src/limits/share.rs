@@ -169,6 +169,8 @@ impl Share {
             let limit = state.held.get(resource).copied().unwrap_or(0);
             let ceiling = state.ceiling(*resource).min(of_host);
             let personality = self.personality.upgrade().filter(|_| *resource == Resource::Memory);
+            let total = self.totals.get(resource).map_or(ceiling, |total| ceiling.min(*total));
+            let personality = personality.inspect(|it| it.set_memory_ceiling(total));
             let expected = personality.map_or(0, |it| it.expected_memory());
             Some((*resource, Reading { used, denials, expected, limit, ceiling }))
         };

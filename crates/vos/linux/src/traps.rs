@@ -71,6 +71,9 @@ const ALONE: [i64; 6] = [
     libc::SYS_inotify_add_watch,
 ];
 
+/// What a container of one node traps in addition if it starts from a checkpoint.
+pub const AFTER_RESTORE: [u32; 2] = [libc::SYS_getrusage as u32, libc::SYS_times as u32];
+
 /// The numbers alone, for `ContainerSpec::traps`; `alone`: of a container that has one node and gets no other.
 #[must_use]
 pub fn numbers(alone: bool) -> Vec<u32> {

@@ -148,6 +148,7 @@ impl Personality {
         inputs: &Receiver<Input>,
         answered: Answered,
     ) {
+        self.migrations.fifos.has_moved.store(true, std::sync::atomic::Ordering::SeqCst);
         let mut last_answer = Some(answered);
         let result =
             self.open_transfer(name.0, opening, traps_seeks).and_then(|(holder, placeholder)| {

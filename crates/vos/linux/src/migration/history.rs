@@ -126,13 +126,7 @@ impl Personality {
 
     /// Records the history of a restored tree that has not run yet. `annotation` is that of its image.
     pub(super) fn restore_history(&self, root: u32, annotation: &[u8]) {
-        // A container of one node traps none of the calls.
-        let Some(mut all) = postcard::from_bytes::<HashMap<u32, History>>(annotation)
-            .ok()
-            .filter(|_| self.config.traps)
-        else {
-            return;
-        };
+        let Ok(mut all) = postcard::from_bytes::<HashMap<u32, History>>(annotation) else { return };
         let uncounted = |process| {
             let (mut history, stat) =
                 (all.remove(&self.pid_inside(process)?)?, TaskStat::read(process).ok()?);

@@ -173,6 +173,7 @@ impl Personality {
             return if tree { self.gather(job, process) } else { Ok(()) };
         }
         self.check_tmpfs(process, false)?;
+        self.bridge_fifos(process)?;
         let (route, next) = body.map_or((Route::Depart, to), |key| (Route::Return(key), key.home));
         self.run_attempts(job, process, route, next, tree)?;
         if next == to {

@@ -13,6 +13,7 @@
 //! | `evacuation` | Empties a node |
 //! | `pins` | Which processes the balancer must leave alone |
 //! | `tmpfs`, `ipc`, `recall` | Keep a process with, or return it to, what only one node has |
+//! | `fifos` | Connects named FIFOs from the first move on |
 //! | `queues` | Forwards waiting connections and datagrams |
 //! | `history` | Start times and CPU usage from before a move |
 //! | `checkpoints`, `stored_files` | The same dump and restore, through a file |
@@ -24,6 +25,7 @@ mod checkpoints;
 mod destination;
 mod evacuation;
 mod exports;
+mod fifos;
 pub(crate) mod history;
 mod imports;
 mod ipc;
@@ -80,6 +82,9 @@ pub(crate) struct Migrations {
     adopted: Mutex<Vec<Incarnation>>,
     cgroups: OnceLock<Vec<String>>,
     room: room::Room,
+    /// `None` unless the container has a total.
+    memory_ceiling: Mutex<Option<u64>>,
+    pub(crate) fifos: fifos::FifoUse,
     pub(crate) connect_delays: queues::ConnectDelays,
     adopted_ports: queues::AdoptedPorts,
     pub(crate) histories: history::Histories,

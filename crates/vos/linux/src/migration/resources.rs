@@ -22,11 +22,17 @@ impl crate::Personality {
     pub(super) fn check_restorable(&self, bytes: u64) -> Result<()> {
         let cgroups = self.migrations.cgroups.get().into_iter().flatten();
         let limit = cgroups.filter_map(|folder| memory_limit(Path::new(folder))).min();
-        match limit.filter(|limit| *limit < bytes && !self.migrations.room.can_grow()) {
+        let ceiling = *self.migrations.memory_ceiling.lock().unwrap();
+        match ceiling.or(limit).filter(|limit| *limit < bytes) {
             Some(limit) => Err(Error::Unsupported(format!(
-                "a restore needs {} MiB, because it duplicates the pages that forked processes share, and the limit is {} MiB; raise it with dvs update --memory",
+                "a restore needs {} MiB, because it duplicates the pages that forked processes share, and the limit is {} MiB; {}",
                 bytes.div_ceil(1 << 20),
-                limit >> 20
+                limit >> 20,
+                if ceiling.is_some() {
+                    "run it with a higher --total-memory and --memory"
+                } else {
+                    "raise it with dvs update --memory"
+                }
             ))),
             None => Ok(()),
         }

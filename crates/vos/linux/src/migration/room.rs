@@ -16,11 +16,6 @@ const HOLD: Duration = Duration::from_secs(5);
 pub(super) struct Room(Mutex<Option<(u64, Instant)>>);
 
 impl Room {
-    /// Whether the node's limit is a share of a total.
-    pub(super) fn can_grow(&self) -> bool {
-        self.0.lock().unwrap().is_some()
-    }
-
     /// Repeats `check` while a larger share may still make it pass.
     pub(super) fn wait_for<E>(
         &self,
@@ -40,6 +35,11 @@ impl Room {
 }
 
 impl Personality {
+    /// Sets the bytes up to which this node's share can grow.
+    pub fn set_memory_ceiling(&self, bytes: u64) {
+        *self.migrations.memory_ceiling.lock().unwrap() = Some(bytes);
+    }
+
     /// Bytes that an arriving process needs. Once this has been called, such a process waits for its room.
     #[must_use]
     pub fn expected_memory(&self) -> u64 {

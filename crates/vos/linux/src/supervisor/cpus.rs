@@ -29,7 +29,9 @@ impl Personality {
     pub(crate) fn cpus_at_once(&self, call: &Notification) -> bool {
         let is_starter = |name: Vec<u8>| Quirk::CountsAllCpus.applies_to(name.trim_ascii_end());
         let native = self.machine().is_none()
-            && (!self.is_spread() || !task::text(call.pid, "comm").is_ok_and(is_starter));
+            && (self.config.policy == dvs_pm::placement::Policy::Home
+                || !self.is_spread()
+                || !task::text(call.pid, "comm").is_ok_and(is_starter));
         if native {
             let _ = self.listener.proceed(call.id);
         }

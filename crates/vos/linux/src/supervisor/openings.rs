@@ -179,8 +179,10 @@ impl Personality {
     #[must_use]
     pub fn is_spread(&self) -> bool {
         let has_others = || self.placement.lock().unwrap().nodes().nth(1).is_some();
+        let has_moved = self.migrations.fifos.has_moved.load(std::sync::atomic::Ordering::SeqCst);
         // A container with one node has connections if it can grow.
-        self.config.policy != Policy::Home && (self.connections.is_some() || has_others())
+        (self.config.policy != Policy::Home || has_moved)
+            && (self.connections.is_some() || has_others())
     }
 
     /// What a thread (its pid outside) is opening; it must be about to wait for the file system.
