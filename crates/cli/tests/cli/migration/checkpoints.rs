@@ -150,24 +150,41 @@ fn perl(setup: &str) -> String {
     )
 }
 
+/// Starts the container `it` without a shared working directory, which would keep its home in place.
+fn start_movable(cluster: &Cluster, option: &str, script: &str) {
+    let mut run =
+        cluster.0.dvs(&["run", "-d", "--name=it", "-w=/tmp", option, "--", "bash", "-c", script]);
+    run.current_dir("/");
+    crate::world::finish(run).good();
+}
+
+#[test]
+fn usage_in_a_container_of_one_node_continues_after_a_restore() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let setup = "$n++ until (times)[0] > .3; END { $? = (times)[0] < .3 }";
+    start(&cluster, &[], &perl(setup));
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    finish(cluster, &["one"]);
+}
+
+#[test]
+fn a_restore_must_fit_the_total_memory() {
+    needs_cgroups!();
+    let cluster = Cluster::new("2");
+    let options = ["--nodes=2", "--place=home", "--total-memory=110m"];
+    start(&cluster, &options, &perl("$x = q(x); $x x= 20 << 20; fork or sleep 1000 for 1..6"));
+    cluster.complains(&["checkpoint", "create", "it", "none"], &["a restore needs", "110 MiB"]);
+    finish(cluster, &[]);
+}
+
 #[test]
 fn a_container_of_one_node_keeps_its_inode_numbers() {
     needs_containers!();
     let cluster = Cluster::new("2");
     let script = "exec 3>open; : >closed; exec sleep 1000";
-    let mut run = cluster.0.dvs(&[
-        "run",
-        "-d",
-        "--name=it",
-        "-w=/tmp",
-        "--nodes=1",
-        "--",
-        "bash",
-        "-c",
-        script,
-    ]);
-    run.current_dir("/");
-    crate::world::finish(run).good();
+    start_movable(&cluster, "--nodes=1", script);
     let numbers =
         || cluster.0.output(&["exec", "it", "--", "stat", "-c%i", "/tmp/open", "/tmp/closed"]);
     eventually("the guest has made its files", || numbers().code == 0);
@@ -212,20 +229,7 @@ fn a_home_moves_with_programs_that_other_nodes_have_placed_on_it() {
     let cluster = Cluster::new("3");
     let script =
         "for i in 1 2 3; do bash -c 'for i in 1 2 3; do sleep 1000 & done; wait' & done; wait";
-    let mut run = cluster.0.dvs(&[
-        "run",
-        "-d",
-        "--name=it",
-        "-w=/tmp",
-        "--place=spread",
-        "--",
-        "bash",
-        "-c",
-        script,
-    ]);
-    // A shared working directory would keep the home in place.
-    run.current_dir("/");
-    crate::world::finish(run).good();
+    start_movable(&cluster, "--place=spread", script);
     let sleepers = || {
         let rows = cluster.0.output(&["ps", "it", "--json"]).json();
         let rows = rows.as_array().unwrap().iter().filter(|row| row["command"] == "sleep 1000");

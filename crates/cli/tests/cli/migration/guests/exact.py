@@ -1,6 +1,7 @@
 """Each check runs in a process of its own, has it moved, and finds its state unchanged or the move refused."""
 import array
 import ctypes
+import errno
 import fcntl
 import mmap
 import os
@@ -28,6 +29,24 @@ def refused(reason):
 def await_file(path):
     while not os.path.exists(path):
         time.sleep(0.01)
+
+
+@check
+def fifos_connect_nodes_from_the_first_move_on():
+    os.mkfifo('/tmp/jobs')
+    early = os.open('/tmp/jobs', os.O_RDWR)
+    refused('a named FIFO open')
+    os.close(early)
+
+    def child():
+        move()
+        os.mkdir('/tmp/away')
+        with open('/tmp/jobs', 'w') as jobs:
+            jobs.write('job')
+    _, wait = spawn(child)
+    await_file('/tmp/away')
+    same(open('/tmp/jobs').read(), 'job')
+    wait()
 
 
 @check
@@ -248,6 +267,133 @@ def shared_memory_is_passed_between_nodes():
     same(other[:], b'OK')
     ours.send(b'.')
     wait()
+
+
+def error_of(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno
+
+
+def exchange_file(path, in_child, in_parent):
+    """Creates a file, and calls both functions with the ends of a connection between two nodes."""
+    ours, theirs = socket.socketpair()
+    with open(path, 'wb') as file:
+        file.write(b'0123456789')
+
+    def child():
+        ours.close()
+        move()
+        theirs.send(b'.')
+        in_child(theirs)
+    _, wait = spawn(child)
+    theirs.close()
+    ours.recv(1)
+    in_parent(ours)
+    wait()
+
+
+def shared_paths(name):
+    """Before Linux 6.6 a file in /dev/shm cannot share its offset."""
+    is_recent = [int(it) for it in os.uname().release.split('.')[:2]] >= [6, 6]
+    return [f'/tmp/{name}'] + [f'/dev/shm/{name}'] * is_recent
+
+
+def give(connection, path):
+    file = os.open(path, os.O_RDWR)
+    os.read(file, 2)
+    socket.send_fds(connection, [b'.'], [file])
+    return file
+
+
+def take(connection):
+    return socket.recv_fds(connection, 1, 1)[1][0]
+
+
+def turn(connection):
+    same((connection.send(b'.'), connection.recv(1)), (1, b'.'))
+
+
+@check
+def a_file_that_its_sender_keeps_has_one_offset():
+    def send(connection):
+        file = give(connection, path)
+        connection.recv(1)
+        same((os.lseek(file, 0, os.SEEK_CUR), os.read(file, 1)), (4, b'4'))
+        turn(connection)
+        same(os.pread(file, 20, 0), b'01234ab789')
+
+    def receive(connection):
+        file, pipe = take(connection), os.pipe()
+        same(os.read(file, 2), b'23')
+        turn(connection)
+        same([error_of(os.lseek, file, 0, os.SEEK_CUR), error_of(os.pread, file, 1, 0)], [errno.ESPIPE] * 2)
+        os.write(file, b'ab')
+        # A newer kernel sends this to the file system as a read.
+        if error_of(os.splice, file, pipe[1], 1) != errno.EINVAL:
+            same(os.read(pipe[0], 1), b'7')
+        same(open(path, 'rb').read(), b'01234ab789')
+        if path.startswith('/dev/shm'):
+            own, passed = (mmap.mmap(it, 10) for it in (os.open(path, os.O_RDWR), file))
+            own[:1] = b'!'
+            same(passed[:], b'!1234ab789')
+            passed[:1] = b'0'
+            passed.flush()
+        connection.send(b'.')
+    for path in shared_paths('kept'):
+        exchange_file(path, send, receive)
+        os.unlink(path)
+
+
+@check
+def a_file_that_its_sender_closes_can_seek():
+    def send(connection):
+        os.close(give(connection, path))
+        connection.recv(1)
+
+    def receive(connection):
+        file = take(connection)
+        same((os.lseek(file, 3, os.SEEK_CUR), os.read(file, 1), os.pread(file, 1, 0)), (5, b'5', b'0'))
+        connection.send(b'.')
+    for path in '/tmp/closed', '/dev/shm/closed':
+        exchange_file(path, send, receive)
+        os.unlink(path)
+
+
+@check
+def a_moved_receiver_that_traps_lseek_sees_the_shared_offset():
+    def in_child(connection):
+        file = take(connection)
+        turn(connection)
+        same((os.lseek(file, 0, os.SEEK_CUR), os.lseek(file, 8, os.SEEK_SET)), (5, 8))
+        connection.send(b'.')
+
+    def in_parent(connection):
+        file = give(connection, path)
+        same((connection.recv(1), os.read(file, 3)), (b'.', b'234'))
+        turn(connection)
+        same(os.read(file, 1), b'8')
+    # A process traps lseek if it moves with a file that another process shares.
+    os.open('/etc/passwd', os.O_RDONLY)
+    for path in shared_paths('trapped'):
+        exchange_file(path, in_child, in_parent)
+        os.unlink(path)
+
+
+@check
+def protection_keys_stay_allocated_and_on_their_pages():
+    keys = [libc.pkey_alloc(0, 0) for _ in range(3)]
+    if -1 in keys:
+        return  # The CPU has none.
+    page = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
+    address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(page)))
+    same((libc.pkey_free(keys[1]), libc.pkey_mprotect(address, 4096, 3, keys[2]), libc.pkey_set(keys[2], 2)), (0, 0, 0))
+    zero = os.open('/dev/zero', os.O_RDONLY)
+    for node in 'n2', 'n1':
+        move(node)
+        same((libc.read(zero, address, 1), ctypes.get_errno()), (-1, errno.EFAULT))
+    same((libc.pkey_alloc(0, 0), libc.pkey_set(keys[2], 0), libc.read(zero, address, 1)), (keys[1], 0, 1))
 
 
 @check
