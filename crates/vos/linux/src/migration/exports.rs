@@ -14,6 +14,7 @@ use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::{listener, pipe, repair};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// How an external file moves.
 enum Way {
@@ -66,6 +67,26 @@ pub(super) fn network_error(error: impl std::fmt::Display) -> Error {
 fn check_typed(file: &External) -> Result<()> {
     if file.path.starts_with(b"/dev/pts/") && dvs_sys::terminal::has_input(&file.fd) == Ok(true) {
         return Err(Error::Busy("its terminal has unread input".into()));
+    }
+    Ok(())
+}
+
+/// Waits until a stand-in pipe has passed its output on. After the commit, a full pipe would hold the process up for
+/// as long as nobody reads.
+fn await_output(file: &External) -> Result<()> {
+    const TIMEOUT: Duration = Duration::from_millis(200);
+    let (is_output, began) = (file.flags & libc::O_ACCMODE == libc::O_WRONLY, Instant::now());
+    while is_output
+        && file.path.starts_with(b"pipe:")
+        && pipe::available(&file.fd).is_ok_and(|it| it > 0)
+    {
+        if began.elapsed() > TIMEOUT {
+            return Err(Error::Busy(format!(
+                "descriptor {} is a full pipe to another node, which nobody reads",
+                file.number
+            )));
+        }
+        std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())
 }
@@ -229,7 +250,10 @@ impl<'a> Exports<'a> {
             {
                 Err(Error::Busy(format!("descriptor {} has output that is not read", file.number)))
             }
-            Way::Relay if self.reclaims() => self.original(file).and_then(|_| check_typed(file)),
+            Way::Relay if self.reclaims() => self
+                .original(file)
+                .and_then(|_| check_typed(file))
+                .and_then(|()| await_output(file)),
             _ => Ok(()),
         })
     }
