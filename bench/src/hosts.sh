@@ -1,13 +1,15 @@
 # What the scripts with several hosts begin with. $0 is dvs.
 set -euo pipefail
 dvs=$0
-# The cgroup of each host, by its number, if it has one.
+# The cgroups of each host, by its number, separated by spaces.
 groups=()
 
 as() { sed "s/^/$1\t/"; }
 on() {
     local enter=()
-    if [ "${groups[$1]:-}" ]; then enter=(sh -c 'echo 0 >"$0"/cgroup.procs && exec "$@"' "${groups[$1]}"); fi
+    if [ "${groups[$1]:-}" ]; then
+        enter=(sh -ec 'for group in $0; do echo 0 >"$group"/cgroup.procs; done; exec "$@"' "${groups[$1]}")
+    fi
     DVS_RUN_DIR=$hosts/run$1 DVS_STATE_DIR=$hosts/state$1 "${enter[@]}" nsenter --net="/run/netns/$1" "${@:2}"
 }
 dvs_on() { on "$1" "$dvs" "${@:2}"; }

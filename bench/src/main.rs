@@ -210,7 +210,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Placed => programs::placed(&bench, rounds(10), &mut report)?,
         What::Local => programs::local(&bench, rounds(10), &mut report)?,
         What::Calls => programs::calls(&bench, rounds(10), &mut report)?,
-        What::Scaling(selection) => scaling::measure(&bench, selection, rounds(1), &mut report)?,
+        What::Scaling(selection) => scaling::measure(&bench, selection, rounds(3), &mut report)?,
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
         What::Failover { parts } => failover::measure(&bench, parts, rounds(5), &mut report)?,
         What::Services { parts } => services::measure(&bench, parts, rounds(5), &mut report)?,

@@ -69,16 +69,31 @@ impl Hierarchy {
         (0..count).map(|index| self.group(index, 1)).collect()
     }
 
+    /// A cgroup for each of so many hosts, which together have the quota of three nodes.
+    pub(crate) fn hosts(&self, count: u16) -> anyhow::Result<Vec<Host>> {
+        let host = |index| {
+            let quota = self.with_quota(index, 3 * QUOTA / u64::from(count))?;
+            let meter = match self {
+                Hierarchy::V1(root) if !root.join("cpuacct.usage").exists() => {
+                    Some(Group::new(&root.with_file_name("cpuacct"), index)?)
+                }
+                _ => None,
+            };
+            Ok(Host { quota, meter })
+        };
+        (0..count).map(host).collect()
+    }
+
     /// A cgroup with the quota of so many nodes.
     pub(crate) fn group(&self, index: u16, nodes: u16) -> anyhow::Result<Group> {
-        let quota = QUOTA * u64::from(nodes);
+        self.with_quota(index, QUOTA * u64::from(nodes))
+    }
+
+    fn with_quota(&self, index: u16, quota: u64) -> anyhow::Result<Group> {
         let root = match self {
             Hierarchy::V1(root) | Hierarchy::V2(root) => root,
         };
-        let folder = root.join(format!("dvs-bench-{}-{index}", std::process::id()));
-        std::fs::create_dir(&folder)
-            .with_context(|| format!("cannot make {} (root only)", folder.display()))?;
-        let group = Group(folder);
+        let group = Group::new(root, index)?;
         let write = |name: &str, text: String| {
             let path = group.0.join(name);
             std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
@@ -97,10 +112,31 @@ impl Hierarchy {
     }
 }
 
+/// The cgroups of one host. With version 1, another hierarchy may count its CPU time.
+pub(crate) struct Host {
+    quota: Group,
+    meter: Option<Group>,
+}
+
+impl Host {
+    /// Its folders as `hosts.sh` takes them. The last one counts CPU time.
+    pub(crate) fn folders(&self) -> String {
+        let groups = [&self.quota].into_iter().chain(&self.meter);
+        Vec::from_iter(groups.map(|group| group.0.display().to_string())).join(" ")
+    }
+}
+
 /// A cgroup of one node; removed at its end.
 pub(crate) struct Group(pub(crate) PathBuf);
 
 impl Group {
+    fn new(root: &Path, index: u16) -> anyhow::Result<Group> {
+        let folder = root.join(format!("dvs-bench-{}-{index}", std::process::id()));
+        std::fs::create_dir(&folder)
+            .with_context(|| format!("cannot make {} (root only)", folder.display()))?;
+        Ok(Group(folder))
+    }
+
     /// Seconds that a command takes in it.
     pub(crate) fn time(&self, bench: &Bench, folder: &Path, words: &[&str]) -> anyhow::Result<f64> {
         let mut command = bench.dvs.native("sh");

@@ -1,8 +1,9 @@
-//! Real parallel programs on three hosts of half a core each, against one such host natively.
+//! Real parallel programs on hosts that share one and a half cores, against one such host natively.
 //!
-//! The hosts are network namespaces, linked by TLS, and their daemons run inside the quotas. Every run gets new hosts
-//! and a new copy of its input. `run.sh` does that work.
+//! The hosts are network namespaces, linked by TLS, and their daemons run inside the quotas. Each round gets new hosts,
+//! and runs twice on them, each time in a new copy of its input. `run.sh` does that work.
 
+mod inputs;
 mod rows;
 
 use crate::Bench;
@@ -12,13 +13,15 @@ use crate::programs::measurer;
 use crate::quota::Hierarchy;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use rows::{Input, Row};
+use inputs::prepare;
+use rows::Row;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 const SCRIPT: &str = concat!(include_str!("../hosts.sh"), include_str!("run.sh"));
-const HOSTS: u16 = 3;
+/// The quota of all hosts together.
+const CORES: f64 = 1.5;
 
 /// What to measure.
 #[derive(Debug, Default, clap::Args)]
@@ -26,10 +29,13 @@ pub(crate) struct Selection {
     /// Only these rows [default: all].
     #[arg(value_enum)]
     rows: Vec<Row>,
+    /// Numbers of hosts. Others than divisors of 24 leave workers idle [default: 3,8].
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(2..=9))]
+    hosts: Vec<u16>,
     /// Round trips between the hosts, in microseconds [default: 0,1000].
     #[arg(long, value_delimiter = ',')]
     round_trip: Vec<u32>,
-    /// A folder with the source trees lua and redis. Missing ones are downloaded into it from the host's Debian mirror
+    /// A folder with the source trees lua, redis and crates. Missing ones are downloaded into it
     /// [default: sources, beside this program].
     #[arg(long)]
     sources: Option<PathBuf>,
@@ -61,13 +67,45 @@ impl Way {
         }
     }
 
-    fn goal(self, row: Row) -> Option<&'static str> {
-        match self {
-            Way::Dvs(_) if row.is_guard() => Some("0.9"),
-            Way::Dvs(0) => Some("2.6"),
-            Way::Dvs(1000) => Some("2.3"),
+    fn goal(self, row: Row, hosts: u16) -> Option<&'static str> {
+        match (self, hosts) {
+            (Way::Dvs(_), _) if row.is_guard() => Some("0.9"),
+            (Way::Dvs(0), 3) => Some("2.7"),
+            (Way::Dvs(1000), 3) => Some("2.5"),
+            (Way::Dvs(0), 8) if matches!(row, Row::Redis | Row::Xargs) => Some("6"),
             _ => None,
         }
+    }
+}
+
+/// The rounds of one way's first or second run.
+#[derive(Debug, Clone, Default)]
+struct Runs {
+    seconds: Series,
+    cpu_seconds: Series,
+    /// By the first host.
+    megabytes: Series,
+}
+
+impl Runs {
+    /// Adds a line of `run.sh`.
+    fn add(&mut self, line: &str) -> anyhow::Result<()> {
+        let mut words = line.split(' ');
+        for series in [&mut self.seconds, &mut self.cpu_seconds, &mut self.megabytes] {
+            series.0.push(words.next().context("a short line")?.parse::<f64>()? / 1e6);
+        }
+        Ok(())
+    }
+
+    /// The four columns, as medians.
+    fn columns(&self, reference: &Runs) -> String {
+        format!(
+            "{:8.2} ×{:8.2} ×{:8.0} %{:8.1} MB",
+            self.seconds.paired(&reference.seconds, |ours, base| base / ours),
+            self.cpu_seconds.paired(&reference.cpu_seconds, |ours, base| ours / base),
+            self.cpu_seconds.paired(&self.seconds, |cpu, seconds| 100.0 * cpu / seconds / CORES),
+            self.megabytes.median()
+        )
     }
 }
 
@@ -84,45 +122,54 @@ pub(crate) fn measure(
     let rows = if selection.rows.is_empty() { Row::value_variants() } else { &selection.rows };
     let trips =
         if selection.round_trip.is_empty() { &[0, 1000][..] } else { &selection.round_trip };
-    let has_icecc = Farm::installed().contains(&Farm::Icecc);
-    let mut columns: Vec<Way> = trips.iter().copied().map(Way::Dvs).collect();
+    let counts = if selection.hosts.is_empty() { &[3, 8][..] } else { &selection.hosts };
+    let mut ways: Vec<Way> = trips.iter().copied().map(Way::Dvs).collect();
     if rows.iter().any(|row| row.is_build()) && !selection.no_icecc {
-        match has_icecc {
-            true => columns.extend(trips.iter().copied().map(Way::Icecc)),
+        match Farm::installed().contains(&Farm::Icecc) {
+            true => ways.extend(trips.iter().copied().map(Way::Icecc)),
             false => report.note("icecc is skipped: it is not installed (apt-get install icecc)."),
         }
     }
-    let mut table = format!("\n{:28}", "times as fast");
-    columns.iter().try_for_each(|way| write!(table, "{:>13}", way.title()))?;
+    let mut table =
+        format!("\n{:28}{:>10}{:>10}{:>10}{:>11}", "", "speed-up", "CPU", "busy", "home sent");
     let hosts = Hosts { bench, hierarchy: Hierarchy::find()?, folder: measurer(bench)? };
     for &row in rows {
         let (title, input, command) = row.describe();
-        write!(table, "\n{title:28}")?;
         let (tree, preamble) = match prepare(bench, input, selection.sources.as_deref()) {
             Ok(prepared) => prepared,
             Err(error) => {
-                write!(table, "skipped: {error}")?;
+                write!(table, "\n{title}: skipped: {error}")?;
                 continue;
             }
         };
         let reference = if row.is_guard() { Way::Home } else { Way::Native };
-        let ways = columns.iter().filter(|way| row.is_build() || !matches!(way, Way::Icecc(_)));
-        let mut lines: Vec<(Way, Series)> =
-            [reference].iter().chain(ways).map(|way| (*way, Series::default())).collect();
-        for _ in 0..rounds {
-            for (way, series) in &mut lines {
-                let seconds = hosts.time(*way, &tree, &format!("{preamble}{command}"));
-                let seconds = seconds.with_context(|| format!("{title}, {}", way.title()))?;
-                eprintln!("dvs-bench: {title}, {}: {seconds:.2} s", way.title());
-                series.0.push(seconds);
+        let others = ways.iter().filter(|way| row.is_build() || !matches!(way, Way::Icecc(_)));
+        let ways = Vec::from_iter([reference].iter().chain(others).copied());
+        for &count in counts {
+            let title = format!("{title}, {count} hosts");
+            let command = format!("export WORKERS={count}; {preamble}{command}");
+            let mut results = vec![<[Runs; 2]>::default(); ways.len()];
+            for _ in 0..rounds {
+                for (way, runs) in ways.iter().zip(&mut results) {
+                    let name = format!("{title}, {}", way.title());
+                    hosts.run((*way, count), &tree, &command, runs).context(name.clone())?;
+                    let seconds = runs.iter().filter_map(|it| it.seconds.0.last());
+                    eprintln!("dvs-bench: {name}: {:.2?} s", Vec::from_iter(seconds));
+                }
             }
+            write!(table, "\n{title}, against {}", reference.title())?;
+            let mut lines = vec![(reference.title(), results[0][0].seconds.clone(), None)];
+            for (way, [first, second]) in ways.iter().zip(&results).skip(1) {
+                for (run, runs, goal) in
+                    [("first", first, None), ("second", second, way.goal(row, count))]
+                {
+                    let name = format!("{}, {run} run", way.title());
+                    write!(table, "\n  {name:26}{}", runs.columns(&results[0][0]))?;
+                    lines.push((name, runs.seconds.clone(), goal));
+                }
+            }
+            report.group(&title, "s", Compare::SpeedUp, lines);
         }
-        for (_, series) in lines.iter().skip(1) {
-            write!(table, "{:13.2}", series.paired(&lines[0].1, |ours, base| base / ours))?;
-        }
-        table += if row.is_guard() { "  of --place home" } else { "" };
-        let lines = lines.into_iter().map(|(way, series)| (way.title(), series, way.goal(row)));
-        report.group(title, "s", Compare::SpeedUp, lines.collect());
     }
     report.note(table);
     Ok(())
@@ -136,76 +183,41 @@ struct Hosts<'a> {
 }
 
 impl Hosts<'_> {
-    /// Seconds of one run of a command in a new copy of `tree`.
-    fn time(&self, way: Way, tree: &Path, command: &str) -> anyhow::Result<f64> {
-        let copy = tempfile::tempdir_in(self.bench.dvs.folder())?;
-        output(self.bench.dvs.native("cp").arg("-a").arg(tree.join(".")).arg(copy.path()))?;
-        let groups = self.hierarchy.nodes(HOSTS)?;
-        let (name, round_trip) = match way {
-            Way::Native => return groups[0].time(self.bench, copy.path(), &["sh", "-c", command]),
-            Way::Home => ("home", 0),
-            Way::Dvs(round_trip) => ("load", round_trip),
-            Way::Icecc(round_trip) => ("icecc", round_trip),
+    /// Adds a round on `count` new hosts to the first and second runs. A reference runs only once.
+    fn run(
+        &self,
+        (way, count): (Way, u16),
+        tree: &Path,
+        command: &str,
+        runs: &mut [Runs; 2],
+    ) -> anyhow::Result<()> {
+        let (name, round_trip, times) = match way {
+            Way::Native => ("native", 0, 1),
+            Way::Home => ("home", 0, 1),
+            Way::Dvs(round_trip) => ("load", round_trip, 2),
+            Way::Icecc(round_trip) => ("icecc", round_trip, 2),
         };
+        let copies = tempfile::tempdir_in(self.bench.dvs.folder())?;
+        for number in 0..times {
+            output(
+                self.bench
+                    .dvs
+                    .native("cp")
+                    .arg("-a")
+                    .arg(tree)
+                    .arg(copies.path().join(number.to_string())),
+            )?;
+        }
+        let hosts = self.hierarchy.hosts(count)?;
         let mut script = self.bench.dvs.native("unshare");
         script.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT]);
         script.arg(self.bench.dvs.binary()).arg(name).arg((round_trip / 2).to_string());
-        script.arg(copy.path()).arg(command).args(groups.iter().map(|group| &group.0));
+        script.arg(copies.path()).arg(command).args(hosts.iter().map(|host| host.folders()));
         script.current_dir(&self.folder);
-        Ok(output(&mut self.bench.pinned(script))?.parse::<f64>()? / 1e6)
+        let printed = output(&mut self.bench.pinned(script))?;
+        ensure!(printed.lines().count() == times, "unexpected output: {printed}");
+        runs.iter_mut().zip(printed.lines()).try_for_each(|(runs, line)| runs.add(line))
     }
-}
-
-/// The folder of an input, and what its command must begin with.
-///
-/// # Errors
-/// What is missing on this host.
-fn prepare(
-    bench: &Bench,
-    input: Input,
-    sources: Option<&Path>,
-) -> anyhow::Result<(PathBuf, String)> {
-    let works = |words: &[&str]| output(bench.dvs.native("env").args(words)).is_ok();
-    let (interpreter, file, text) = match input {
-        Input::Python(module) => {
-            let found = works(&["python3", "-c", &format!("import {module}")]);
-            ensure!(found, "needs python3 with the module {module}");
-            ("python3", "tasks.py", include_str!("tasks.py"))
-        }
-        Input::Perl => {
-            ensure!(works(&["perl", "-v"]), "needs perl");
-            ("perl", "tasks.pl", include_str!("tasks.pl"))
-        }
-        Input::Source(name, package) => {
-            ensure!(works(&["gcc", "-v"]) && works(&["make", "-v"]), "needs gcc and make");
-            return Ok((source_tree(bench, sources, name, package)?, String::new()));
-        }
-    };
-    let folder = bench.dvs.own_folder(interpreter)?;
-    std::fs::write(folder.join(file), text)?;
-    let loops =
-        output(bench.dvs.native(interpreter).args([file, "calibrate"]).current_dir(&folder))?;
-    Ok((folder, format!("export LOOPS_PER_SECOND={loops}; ")))
-}
-
-fn source_tree(
-    bench: &Bench,
-    sources: Option<&Path>,
-    name: &str,
-    package: &str,
-) -> anyhow::Result<PathBuf> {
-    let default = std::env::current_exe()?.with_file_name("sources");
-    let tree = std::path::absolute(sources.unwrap_or(&default))?.join(name);
-    if !tree.is_dir() {
-        // With the caller's environment, which may name a proxy.
-        let mut download = Command::new("bash");
-        download.args(["-c", include_str!("sources.sh"), "bash", package]).arg(&tree);
-        if let Err(error) = output(download.current_dir(bench.dvs.own_folder("apt")?)) {
-            eprintln!("dvs-bench: downloading {package}: {error:#}");
-            anyhow::bail!("needs the sources of {package} in {}", tree.display());
-        }
-    }
-    Ok(tree)
 }
 
 /// What a command that must succeed prints.

@@ -2,17 +2,21 @@
 
 use clap::ValueEnum;
 
-/// One workload. It has three workers, or six for a build.
+/// One workload. It has one worker for each host, or two for a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Row {
-    /// xargs -P3.
+    /// xargs -P.
     Xargs,
-    /// pytest -n3.
+    /// pytest -n.
     Pytest,
-    /// Lua 5.4, make -j6.
+    /// Lua 5.4, make -j.
     Lua,
-    /// redis, make -j6.
+    /// redis, make -j.
     Redis,
+    /// regex, `serde_json` and five smaller crates, cargo build -j.
+    Cargo,
+    /// 24 times import numpy, pytest.
+    Imports,
     /// multiprocessing.Pool.
     Pool,
     /// `ProcessPoolExecutor`.
@@ -36,28 +40,42 @@ pub(super) enum Input {
     Perl,
     /// A source tree: the name of its folder, and its Debian source package.
     Source(&'static str, &'static str),
+    /// The package of `crates.sh`.
+    Crates,
 }
 
 const REDIS: Input = Input::Source("redis", "redis");
 
 impl Row {
-    /// Its title, its input and its shell command.
+    /// Its title, its input and its shell command, which finds the number of hosts in `WORKERS`.
     pub(super) fn describe(self) -> (&'static str, Input, &'static str) {
         let pools = Input::Python("multiprocessing");
         match self {
-            Row::Xargs => ("xargs -P3", Input::Perl, "seq 24 | xargs -P3 -n1 perl tasks.pl one"),
+            Row::Xargs => {
+                ("xargs -P", Input::Perl, "seq 24 | xargs -P$WORKERS -n1 perl tasks.pl one")
+            }
             Row::Pytest => {
-                ("pytest -n3", Input::Python("xdist"), "python3 -m pytest -q -n3 tasks.py")
+                ("pytest -n", Input::Python("xdist"), "python3 -m pytest -q -n$WORKERS tasks.py")
             }
             Row::Lua => (
-                "Lua 5.4, make -j6",
+                "Lua 5.4, make -j",
                 Input::Source("lua", "lua5.4"),
-                r#"make -s -j6 -C src all SYSCFLAGS=-DLUA_USE_POSIX CC="${COMPILER:-gcc}" && src/lua -v"#,
+                r#"make -s -j$((2 * WORKERS)) -C src all SYSCFLAGS=-DLUA_USE_POSIX CC="${COMPILER:-gcc}" && src/lua -v"#,
             ),
             Row::Redis => (
-                "redis, make -j6",
+                "redis, make -j",
                 REDIS,
-                r#"make -s -j6 MALLOC=libc CC="${COMPILER:-gcc}" && src/redis-server --version"#,
+                r#"make -s -j$((2 * WORKERS)) MALLOC=libc CC="${COMPILER:-gcc}" && src/redis-server --version"#,
+            ),
+            Row::Cargo => (
+                "cargo build -j",
+                Input::Crates,
+                "cargo build -q --offline -j$((2 * WORKERS)) && target/debug/sample",
+            ),
+            Row::Imports => (
+                "24 × import numpy, pytest",
+                Input::Python("numpy, pytest"),
+                "seq 24 | xargs -P$WORKERS -n1 python3 -c 'import numpy, pytest'",
             ),
             Row::Pool => ("multiprocessing.Pool", pools, "python3 tasks.py pool"),
             Row::Executor => ("ProcessPoolExecutor", pools, "python3 tasks.py executor"),

@@ -1,4 +1,4 @@
-# 24 CPU-bound tasks of 0.4 s on three forked workers. Usage: tasks.pl calibrate|one|fork
+# 24 CPU-bound tasks of 0.4 s on $WORKERS forked workers. Usage: tasks.pl calibrate|one|fork
 use strict;
 use warnings;
 
@@ -11,9 +11,9 @@ if ($ARGV[0] eq 'calibrate') {
 } elsif ($ARGV[0] eq 'one') {
     task();
 } else {
-    for (1 .. 3) {
+    for (1 .. $ENV{WORKERS}) {
         next if fork // die "fork: $!";
-        task() for 1 .. 8;
+        task() for 1 .. 24 / $ENV{WORKERS};
         exit;
     }
     $? and die "a worker ended with status $?" while wait > 0;

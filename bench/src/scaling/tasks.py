@@ -1,4 +1,4 @@
-"""CPU-bound tasks on three workers. Usage: tasks.py calibrate|pool|executor|joblib|chatty; pytest runs it too.
+"""CPU-bound tasks on $WORKERS workers. Usage: tasks.py calibrate|pool|executor|joblib|chatty; pytest runs it too.
 
 A task is a fixed number of loops, which `calibrate` measures once, so a slow or moved worker cannot do less work.
 """
@@ -6,7 +6,7 @@ import os
 import sys
 import time
 
-TASKS, SECONDS, WORKERS = 24, 0.4, 3
+TASKS, SECONDS, WORKERS = 24, 0.4, int(os.environ.get('WORKERS', 3))
 CHATTY_TASKS, CHATTY_SECONDS = 10000, 100e-6
 
 
