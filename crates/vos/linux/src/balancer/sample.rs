@@ -45,7 +45,8 @@ impl Personality {
     /// Measures this node for the balancer. Ghosts count only as children.
     pub(crate) fn sample(&self, memory_limit: Option<u64>) -> Sample {
         let stat = |(process, pid)| Some((process, pid, TaskStat::read(process).ok()?));
-        let all: Vec<_> = self.launcher.processes().into_iter().filter_map(stat).collect();
+        let all: Vec<_> =
+            self.launcher.processes_for_listing().into_iter().filter_map(stat).collect();
         let parents: HashSet<u32> = all.iter().map(|(.., stat)| stat.parent).collect();
         let is_program = |process: u32, pid: u32| {
             let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
