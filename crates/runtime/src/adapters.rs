@@ -128,6 +128,10 @@ impl RemoteDescription for Description {
         self.shared.seek_shared(offset, whence)
     }
 
+    fn reserve(&self, length: u32) -> Result<Option<u64>, i32> {
+        self.shared.reserve(length)
+    }
+
     fn synchronize(&self, data_only: bool) -> Result<(), i32> {
         self.shared.sync(data_only)
     }

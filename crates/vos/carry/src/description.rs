@@ -181,6 +181,14 @@ impl SharedDescription {
         })
     }
 
+    /// Advances the shared position by `length` bytes, and returns where it was. `None`: the description appends.
+    pub fn reserve(&self, length: u32) -> Result<Option<u64>, i32> {
+        match self.seek_shared(length.into(), crate::messages::SEEK_RESERVE) {
+            Err(libc::EXDEV) => Ok(None),
+            end => end?.checked_sub(length.into()).map(Some).ok_or(libc::EIO),
+        }
+    }
+
     /// The shared position, for which all others wait until [`SharedDescription::return_offset`].
     pub fn borrow_offset(&self) -> Result<u64, i32> {
         match self.call(DescriptionOperation::BorrowOffset)? {

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// A flag of [`DescriptionOperation::Seek`].
 pub const SEEK_SHARED: u32 = 1 << 31;
+/// A `whence` for [`SEEK_SHARED`]: like `SEEK_CUR`, but fails with `EXDEV` if the description has `O_APPEND`.
+pub(crate) const SEEK_RESERVE: i32 = 1 << 8;
 /// Version of this protocol; leads every encoded message.
 pub const PROTOCOL: u8 = 10;
 /// Most payload bytes of one [`CarryMessage::StreamData`] and of one read or write of a description.

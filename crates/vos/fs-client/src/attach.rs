@@ -149,6 +149,15 @@ pub trait RemoteDescription: Send + Sync {
         Err(crate::seeking::NOT_SHARED)
     }
 
+    /// Advances the shared offset by `length` bytes, and returns where it was. `None`: the description appends.
+    ///
+    /// # Errors
+    /// errno; `EINVAL` unless implemented.
+    fn reserve(&self, length: u32) -> Result<Option<u64>, i32> {
+        let _ = length;
+        Err(libc::EINVAL)
+    }
+
     /// `fsync`.
     ///
     /// # Errors

@@ -68,6 +68,10 @@ pub trait Invalidator: Send + Sync {
     fn has_record_locks(&self, _object: u64) -> bool {
         false
     }
+    /// Whether a program of this node has taken a lock of any kind on a file.
+    fn was_locked(&self, _inode: InodeId) -> bool {
+        false
+    }
 }
 
 /// Counts what follows each other without a [`PAUSE`].

@@ -9,7 +9,7 @@ mod offsets;
 mod stand_ins;
 
 use self::again::{Earlier, Received};
-use self::offsets::{Sharing, is_shared_memory};
+use self::offsets::{ADDED_FLAGS, KEEPS_DESCRIPTION, Sharing, is_shared_memory};
 use self::stand_ins::StandIns;
 use super::socket_proxy::{other, seen};
 use crate::messages;
@@ -21,7 +21,7 @@ use dvs_carry::{
 use dvs_container::Launcher;
 use dvs_fs::messages::InodeId;
 use dvs_fs_client::Client;
-use dvs_fs_client::attach::{SHARED_PAGES, UNSEEKABLE};
+use dvs_fs_client::attach::UNSEEKABLE;
 use dvs_net::Member;
 use dvs_net::lending::{Lending, Passed, PassedUdp, Unused};
 use dvs_net::streams::Streams;
@@ -367,10 +367,10 @@ impl Passing {
         // An older kernel cannot map an unseekable file. At the highest offset it refuses `read` and `write`.
         let position = match flags & UNSEEKABLE {
             0 => *position,
-            _ if dvs_sys::features::direct_mmap() => return None,
+            _ if flags & KEEPS_DESCRIPTION != 0 || dvs_sys::features::direct_mmap() => return None,
             _ => i64::MAX.cast_unsigned(),
         };
-        let flags = flags & !(UNSEEKABLE | SHARED_PAGES);
+        let flags = flags & !ADDED_FLAGS;
         is_shared_memory(path).then(|| {
             let files = self.files.get().and_then(Weak::upgrade).ok_or(libc::ESHUTDOWN)?;
             let (file, flags) = (InodeId { number: *number, generation: 0 }, flags.cast_signed());
@@ -412,7 +412,7 @@ impl Passing {
             Local::DuplicateOf(other) => made.duplicate(other)?,
             Local::Open { path, flags, offset } => {
                 let offset = offset.filter(|_| flags & UNSEEKABLE == 0);
-                let flags = (flags & !(UNSEEKABLE | SHARED_PAGES)).cast_signed();
+                let flags = (flags & !ADDED_FLAGS).cast_signed();
                 let object = objects.iter().find(|(place, _)| *place == local.number);
                 let fd = match object {
                     Some((_, object)) => self.open_again(&path, flags, *object)?,

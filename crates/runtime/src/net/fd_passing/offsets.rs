@@ -3,7 +3,8 @@
 //! A receiver cannot be made to trap `lseek`, so its kernel's offset is right only if nobody else moves it.
 //! Any other file becomes [unseekable](UNSEEKABLE) there.
 
-use dvs_carry::InheritedDescriptor;
+use dvs_carry::{InheritedDescriptor, inode_number};
+use dvs_fs::messages::InodeId;
 use dvs_fs_client::Client;
 use dvs_fs_client::attach::{SHARED_PAGES, UNSEEKABLE};
 use dvs_fs_client::fifo::MEMORY_PREFIX;
@@ -13,6 +14,10 @@ use dvs_sys::task::{self, TaskStat};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+/// The receiver must not open the file anew, because the description may have a lock.
+pub(super) const KEEPS_DESCRIPTION: u32 = 1 << 28;
+/// All flags that [`Sharing::flags`] can add.
+pub(super) const ADDED_FLAGS: u32 = UNSEEKABLE | SHARED_PAGES | KEEPS_DESCRIPTION;
 /// How long a sender gets to close its copy while it is blocked, and while it is running.
 const CLOSE_TIMEOUTS: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(200));
@@ -75,8 +80,11 @@ impl<'a> Sharing<'a> {
     pub(super) fn flags(&self, file: &InheritedDescriptor, client: &Client) -> u32 {
         let is_memory = is_shared_memory(&file.path) || client.shares_pages(&file.path);
         let shared = if is_memory { UNSEEKABLE | SHARED_PAGES } else { UNSEEKABLE };
-        if dvs_fs_client::is_attached_link(&file.path) {
-            return shared;
+        let is_locked = |number| client.was_locked(InodeId { number, generation: 0 });
+        if dvs_fs_client::is_attached_link(&file.path)
+            || is_memory && inode_number(&file.fd).is_ok_and(is_locked)
+        {
+            return shared | KEEPS_DESCRIPTION;
         }
         loop {
             let (was_queued, holders) = (self.is_any_queued(), self.holders(file));

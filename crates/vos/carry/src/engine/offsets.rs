@@ -6,15 +6,18 @@
 //! shared one to it before the exit may be shown.
 
 use std::fs::File;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 
+use dvs_sys::descriptor::status_flags;
 use dvs_sys::pipe;
 
 use super::away::Sent;
 use super::{Effects, Engine, State};
 use crate::description::{SharedDescription, seek_to};
-use crate::messages::{CarryMessage, DescriptionId, DescriptionOutcome, Position, ProgramKey};
+use crate::messages::{
+    CarryMessage, DescriptionId, DescriptionOutcome, Position, ProgramKey, SEEK_RESERVE,
+};
 use crate::transport::Attacher;
 
 /// How often an offset is looked at anew because another program moves it meanwhile; then it is that
@@ -72,7 +75,14 @@ impl Engine {
         offset: i64,
         whence: i32,
     ) -> Result<DescriptionOutcome, i32> {
-        let here = || pipe::seek_by(file, offset, whence).map_err(|error| error.errno);
+        let appends = || status_flags(file.as_fd()).is_ok_and(|flags| flags & libc::O_APPEND != 0);
+        let here = || match whence {
+            SEEK_RESERVE if appends() => Err(libc::EXDEV),
+            SEEK_RESERVE => {
+                pipe::seek_by(file, offset, libc::SEEK_CUR).map_err(|error| error.errno)
+            }
+            _ => pipe::seek_by(file, offset, whence).map_err(|error| error.errno),
+        };
         match self.attacher.seek_shared(file, offset, whence).unwrap_or_else(here) {
             Err(libc::EINVAL) => Err(libc::ERANGE),
             result => result.map(DescriptionOutcome::Offset),

@@ -64,10 +64,10 @@ impl AttachedFile {
         self.flags & SHARED_PAGES != 0
     }
 
-    /// Advances the shared offset for a write on this node, and returns where that begins.
-    pub(super) fn reserve(&self, length: usize) -> Result<u64, i32> {
-        let end = self.description.seek_shared(length as i64, libc::SEEK_CUR)?;
-        end.checked_sub(length as u64).ok_or(libc::EIO)
+    /// Advances the shared offset for a write on this node, and returns where that begins. `None`: at the file's end.
+    pub(super) fn reserve(&self, length: usize, flags: u32) -> Result<Option<u64>, i32> {
+        self.follow_append(has(flags, libc::O_APPEND))?;
+        self.description.reserve(length as u32)
     }
 
     /// What a request at the kernel's `offset` means. `is_apart` looks at the caller, because FUSE does not tell a

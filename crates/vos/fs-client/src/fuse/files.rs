@@ -486,6 +486,7 @@ impl Session {
         // Pages written back belong where they are, whatever file the kernel found to write them.
         let from_pages = write_flags & flag::WRITE_CACHE != 0;
         let kill_privileges = write_flags & flag::WRITE_KILL_SUIDGID != 0;
+        let mut appending = None;
         if let Some(file) = self.description_for(h, handle, from_pages) {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
@@ -500,8 +501,9 @@ impl Session {
                     (data, kill_privileges),
                 );
             }
-            if !has(flags, libc::O_APPEND) {
-                offset = file.reserve(data.len())?;
+            match file.reserve(data.len(), flags)? {
+                Some(reserved) => offset = reserved,
+                None => appending = Some(file),
             }
         }
         let inode = self.inode(h.node)?;
@@ -512,7 +514,8 @@ impl Session {
                 return Ok(Answer::Body);
             }
             self.refuse_lent_splice(h, (handle, offset))?;
-            append = self.target(h, flags, (offset, data.len()))? != Target::Offset;
+            append = appending.is_some()
+                || self.target(h, flags, (offset, data.len()))? != Target::Offset;
         }
         if has(flags, libc::O_DSYNC) {
             // The file may be delegated through another descriptor.
@@ -554,6 +557,9 @@ impl Session {
         match answer?.outcome {
             Outcome::Written { length, size } if length as usize <= sent.len() => {
                 let synced = self.sync_write(h, (inode, used.handle), flags);
+                if let Some(file) = appending {
+                    file.description.seek_shared(size.cast_signed(), libc::SEEK_SET)?;
+                }
                 self.changed(inode);
                 if kill_privileges {
                     self.may_have_lost_set_id(h.node, inode);

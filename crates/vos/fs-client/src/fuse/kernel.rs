@@ -93,6 +93,12 @@ impl Invalidator for Kernel {
         self.session.upgrade().is_some_and(|session| session.owners.any_of(object))
     }
 
+    fn was_locked(&self, inode: InodeId) -> bool {
+        self.session.upgrade().is_some_and(|it| {
+            it.nodes.lock().unwrap().of(inode).is_some_and(|node| node.locked || node.had_flock)
+        })
+    }
+
     fn knows(&self, inode: InodeId) -> bool {
         !self.ids(inode).is_empty()
     }

@@ -55,7 +55,9 @@ impl Session {
         }
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, given.handle)?;
-        if !flock {
+        if flock {
+            self.node(h.node, |node| node.had_flock = true)?;
+        } else {
             self.node(h.node, |node| node.locked = true)?;
             self.owners.locks(given.handle, inode.number, LockOwner(given.owner))?;
         }

@@ -69,6 +69,8 @@ pub(super) struct Node {
     pub(super) directory: Option<InodeId>,
     /// Whether a record lock was ever asked for here; closing then must be told to the server.
     pub(super) locked: bool,
+    /// A program of this node has called `flock` on it.
+    pub(super) had_flock: bool,
     /// Until when the kernel may keep names of this directory.
     pub(super) keeps_names: Until,
     /// Until when all names of the last listing with attributes are kept, here or by the kernel.
@@ -331,6 +333,7 @@ impl Node {
             lent: None,
             remainder: None,
             locked: false,
+            had_flock: false,
             had_set_id: false,
             keeps_names: Until::Never,
             listed: Until::Never,

@@ -362,6 +362,60 @@ def a_file_that_its_sender_closes_can_seek():
 
 
 @check
+def a_passed_file_shares_its_append_flag():
+    def send(connection):
+        file = give(connection, path)
+        connection.recv(1)
+        fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+        turn(connection)
+        same((os.lseek(file, 0, os.SEEK_CUR), os.pread(file, 20, 0)), (11, b'0123456789a'))
+
+    def receive(connection):
+        file = take(connection)
+        turn(connection)
+        os.write(file, b'a')
+        connection.send(b'.')
+    for path in shared_paths('appended'):
+        exchange_file(path, send, receive)
+        os.unlink(path)
+
+
+@check
+def a_lock_goes_with_a_passed_file():
+    def send(connection):
+        with open(path) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            socket.send_fds(connection, [b'.'], [file.fileno()])
+        turn(connection)
+
+    def receive(connection):
+        take(connection)
+        connection.recv(1)
+        same(error_of(fcntl.flock, open(path), fcntl.LOCK_EX | fcntl.LOCK_NB), errno.EAGAIN)
+        connection.send(b'.')
+    for path in '/tmp/locked', '/dev/shm/locked':
+        exchange_file(path, send, receive)
+        os.unlink(path)
+
+
+@check
+def a_writer_returns_only_when_its_pipe_has_room():
+    reader, writer = os.pipe()
+
+    def child():
+        os.close(reader)
+        move()
+        os.write(writer, bytes(1 << 20))
+    pid, wait = spawn(child)
+    os.close(writer)
+    select.select([reader], [], [])
+    answer = request_move(pid, 'n1')()
+    assert 'a full pipe' in answer, answer
+    same(len(os.fdopen(reader, 'rb').read()), 1 << 20)
+    wait()
+
+
+@check
 def a_moved_receiver_that_traps_lseek_sees_the_shared_offset():
     def in_child(connection):
         file = take(connection)
