@@ -22,7 +22,9 @@ impl Level {
     pub const NEGOTIATED: Level = Level(2);
     /// Adds verified copies, incremental resynchronisation, volume backups, and page tokens for writes.
     pub const VERIFIED: Level = Level(3);
-    const LATEST: Level = Level::VERIFIED;
+    /// Adds the digests by which nodes cache the content of files.
+    pub const CACHED: Level = Level(4);
+    const LATEST: Level = Level::CACHED;
 
     /// The highest level of this binary. Tests lower it with `DVS_TEST_LEVEL`.
     pub fn supported() -> Level {

@@ -54,6 +54,9 @@ fn build(
     let incarnation = host.dvk().incarnation();
     let id = ClientId { node, incarnation };
     let client = connect_files(&endpoint, description.files, id).map_err(|error| failed(&error))?;
+    if description.extensions.level >= dvs_api::level::Level::CACHED {
+        client.set_content_source(Box::new(crate::fs::content::NodeContent::new(host.config())));
+    }
     let manager = dc.endpoint().map_err(|error| failed(&error))?;
     let way = Way::There(manager, description.manager);
     let part = Part::build(Site {

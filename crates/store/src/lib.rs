@@ -4,6 +4,7 @@
 
 pub mod checkpoints;
 pub mod config;
+pub mod content_cache;
 pub mod durable;
 pub mod folders;
 pub mod fuse_recovery;

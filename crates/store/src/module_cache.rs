@@ -13,12 +13,15 @@ use std::time::SystemTime;
 /// Most bytes of the cache, and so of one entry. The least recently used entries are removed first.
 pub const MAX_BYTES: u64 = 2 << 30;
 
+/// Its place in the state folder.
+pub const FOLDER: &str = "cache/wasi-1";
+
 /// Creates the cache folder if necessary, and returns its real path.
 ///
 /// # Errors
 /// The folder cannot be created.
 pub fn folder(state: &Path) -> io::Result<PathBuf> {
-    let folder = state.join("cache/wasi-1");
+    let folder = state.join(FOLDER);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
     // Every user of a container may read it.
     fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
@@ -56,7 +59,7 @@ pub fn receive(folder: &Path, runner: &mut impl Read) -> io::Result<()> {
 }
 
 /// Removes the least recently used entries until at most `bytes` remain.
-fn evict(folder: &Path, bytes: u64) -> io::Result<()> {
+pub(crate) fn evict(folder: &Path, bytes: u64) -> io::Result<()> {
     let describe = |entry: fs::DirEntry| {
         let metadata = entry.metadata().ok()?;
         Some((metadata.modified().ok()?, metadata.len(), entry.path()))

@@ -167,6 +167,7 @@ pub struct Client {
     pub(crate) leasing: Leasing,
     losses: Mutex<Losses>,
     pub(crate) lending: Lending,
+    pub(crate) content: crate::content::Content,
     pub(crate) seeking: crate::seeking::Seeking,
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
@@ -220,6 +221,7 @@ impl Client {
             leasing: Leasing::default(),
             losses: Mutex::default(),
             lending: Lending::default(),
+            content: crate::content::Content::default(),
             seeking: crate::seeking::Seeking::default(),
             watching: Arc::default(),
             mapped: Mapped::default(),
@@ -399,6 +401,12 @@ impl Client {
     #[must_use]
     pub fn has_record_locks(&self, object: u64) -> bool {
         self.invalidators().iter().any(|kernel| kernel.has_record_locks(object))
+    }
+
+    /// Whether a program of this node has taken a lock of any kind on a file.
+    #[must_use]
+    pub fn was_locked(&self, inode: InodeId) -> bool {
+        self.invalidators().iter().any(|kernel| kernel.was_locked(inode))
     }
 
     /// Lets the kernel drop what is recalled, and tells the server. `came`: when the notice did.

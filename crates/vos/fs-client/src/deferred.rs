@@ -102,6 +102,7 @@ pub(crate) fn handles(operation: &mut Operation) -> [Option<(InodeId, &mut Handl
         | Operation::ReadDirectory { inode, handle, .. }
         | Operation::Allocate { inode, handle, .. }
         | Operation::Seek { inode, handle, .. }
+        | Operation::Digests { inode, handle, .. }
         | Operation::TestLock { inode, handle, .. }
         | Operation::SetLock { inode, handle, .. }
         | Operation::SetAttributes { inode, handle: Some(handle), .. } => {

@@ -404,6 +404,7 @@ impl Client {
                         | Operation::ListXattr { .. }
                         | Operation::Read { .. }
                         | Operation::Seek { .. }
+                        | Operation::Digests { .. }
                         | Operation::Flush { .. }
                         | Operation::Release { .. }
                 );

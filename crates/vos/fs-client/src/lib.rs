@@ -22,6 +22,7 @@ mod ahead;
 pub mod attach;
 pub mod cache;
 pub mod client;
+mod content;
 mod deferred;
 pub mod fifo;
 mod folder_locks;
@@ -48,6 +49,7 @@ mod write_call;
 
 pub use attach::{AttachToken, Attached, CallId, Moved, Position, RemoteDescription, Wake};
 pub use client::{Client, ClientError, ClientOptions};
+pub use content::ContentSource;
 pub use folder_locks::OpenFolder;
 pub use fuse::{Estate, KeepSeats, Lasting, Mount, MountHandle, MountOptions, ServeError};
 pub use hooks::{Hooks, NoHooks, Opening};

@@ -14,6 +14,7 @@ mod change;
 pub mod config;
 pub mod core;
 pub mod decode;
+pub mod digests;
 pub mod messages;
 mod operation;
 pub mod server;

@@ -642,6 +642,15 @@ pub enum Operation {
     },
     /// Puts all that the server has on stable storage. Answer: [`Outcome::Done`].
     SyncTree,
+    /// Answer: [`Outcome::Digests`], valid while the file's attributes are; `EOPNOTSUPP` if it has none. From level 4 on.
+    Digests {
+        /// File.
+        inode: InodeId,
+        /// Open file.
+        handle: Handle,
+        /// Counts in units of [`crate::digests::SPAN`].
+        span: u32,
+    },
 }
 
 /// A request.
@@ -737,6 +746,8 @@ pub enum Outcome {
         /// There is still much more room than clients hold back.
         roomy: bool,
     },
+    /// To [`Operation::Digests`].
+    Digests(crate::digests::Digests),
 }
 
 /// A reply: the outcome, or an errno.

@@ -25,6 +25,7 @@ impl Operation {
             | Operation::RemoveXattr { inode, .. }
             | Operation::Allocate { inode, .. }
             | Operation::Seek { inode, .. }
+            | Operation::Digests { inode, .. }
             | Operation::Path { inode }
             | Operation::LeaseDirectory { inode }
             | Operation::Delegate { inode, .. }

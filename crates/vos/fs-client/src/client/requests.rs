@@ -23,9 +23,20 @@ impl Client {
         if let Some(answer) = self.gathered(&operation)? {
             return Ok(answer);
         }
-        if let Some(data) = self.read_ahead(&operation) {
+        if let Some(data) =
+            self.read_ahead(&operation).or_else(|| self.read_by_digest(credentials, &operation))
+        {
             return Ok(self.answer_here(Outcome::Data(data)));
         }
+        self.perform_at_server(credentials, operation)
+    }
+
+    /// As [`Client::perform`], past the data that this node has.
+    pub(crate) fn perform_at_server(
+        &self,
+        credentials: Credentials,
+        operation: Operation,
+    ) -> Result<Answer, i32> {
         if let Some(answer) = self.open_and_read(credentials, &operation) {
             return Ok(answer);
         }

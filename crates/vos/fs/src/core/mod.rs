@@ -144,6 +144,8 @@ pub enum Done {
     Renamed(Renamed),
     /// A directory that can be leased; without numbers yet. And the directory and name by which it is found.
     Listed(Box<crate::batch::Leased>, Option<(InodeId, Vec<u8>)>),
+    /// The digests of a span.
+    Digests(crate::digests::Digests),
 }
 
 /// What the core wants done.

@@ -435,6 +435,7 @@ impl Core {
                 Outcome::Data(data)
             }
             (_, Done::Data(data)) => Outcome::Data(data),
+            (_, Done::Digests(digests)) => Outcome::Digests(digests),
             (_, Done::Offset(offset)) => Outcome::Offset(offset),
             (_, Done::Capacity(c)) => Outcome::FileSystem {
                 block_size: c.block_size,

@@ -106,6 +106,7 @@ impl Subject {
             | Operation::Fsync { inode, handle, .. }
             | Operation::ReadDirectory { inode, handle, .. }
             | Operation::Allocate { inode, handle, .. }
+            | Operation::Digests { inode, handle, .. }
             | Operation::Seek { inode, handle, .. } => [Some((*handle, *inode)), None],
             Operation::CopyRange { from, to, .. } => [Some((from.1, from.0)), Some((to.1, to.0))],
             _ => [None, None],

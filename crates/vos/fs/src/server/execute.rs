@@ -202,6 +202,7 @@ pub(crate) fn run(
             // For its size.
             tree.attributes(*inode).map_or(Done::Nothing, Done::Found)
         }
+        Operation::Digests { span, .. } => Done::Digests(tree.digests(&caller, file()?, *span)?),
         Operation::Seek { offset, whence, .. } => {
             Done::Offset(tree.seek(file()?, *offset, *whence)?)
         }

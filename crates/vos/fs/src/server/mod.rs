@@ -393,6 +393,7 @@ fn is_slow(tree: &dyn Tree, operation: &Operation) -> bool {
     match operation {
         Operation::Fsync { .. }
         | Operation::SyncTree
+        | Operation::Digests { .. }
         | Operation::CopyRange { .. }
         | Operation::Allocate { .. } => true,
         Operation::Open { inode, flags } => writes(*flags) && tree.is_slow_to_change(*inode),

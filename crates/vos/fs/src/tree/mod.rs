@@ -385,7 +385,7 @@ pub trait Tree: Send + Sync {
     fn place(&self, _inode: InodeId) -> Option<(InodeId, Vec<u8>)> {
         None
     }
-    /// The paths and numbers of the regular files in `open`, and of other known ones, preferring those that were written.
+    /// The paths and numbers of the files and directories in `open`, and of other known ones, preferring those that were written.
     fn inode_numbers(&self, _open: &[u64]) -> Vec<(std::path::PathBuf, u64)> {
         Vec::new()
     }
@@ -429,6 +429,18 @@ pub trait Tree: Send + Sync {
         false
     }
 
+    /// The digests of a span of an open file.
+    ///
+    /// # Errors
+    /// `EOPNOTSUPP`: the file is not one that other nodes may store.
+    fn digests(
+        &self,
+        _caller: &Caller,
+        _file: FileToken,
+        _span: u32,
+    ) -> Result<crate::digests::Digests> {
+        Err(libc::EOPNOTSUPP)
+    }
     /// The host's own file behind an open one, if it may be read and written past the tree.
     fn host_file(&self, _file: FileToken) -> Option<HostFile> {
         None

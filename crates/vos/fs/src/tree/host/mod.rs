@@ -27,6 +27,7 @@ mod attributes;
 pub(crate) mod checksums;
 mod copyup;
 mod credentials;
+mod digests;
 mod files;
 mod hidden;
 mod kept;
@@ -134,6 +135,7 @@ pub struct HostTree {
     checksums: Option<Arc<Checksums>>,
     /// How often a program has met a damaged mark or chunk.
     damage_met: AtomicU64,
+    digests: digests::Recent,
     /// Held while a mark is read for the first time. Taken after a directory's lock.
     reading_mark: Mutex<()>,
     /// Where temporary files of copying are made; on the file system of all private upper layers.
@@ -487,6 +489,15 @@ impl Tree for HostTree {
 
     fn pack(&self) -> std::result::Result<PackedTree, StateError> {
         self.to_bytes().map(PackedTree::Host)
+    }
+
+    fn digests(
+        &self,
+        caller: &Caller,
+        file: FileToken,
+        span: u32,
+    ) -> Result<crate::digests::Digests> {
+        self.span_digests(caller, file, span)
     }
 
     fn host_file(&self, file: FileToken) -> Option<super::HostFile> {
