@@ -17,6 +17,7 @@ mod project;
 mod run;
 mod services;
 mod streams;
+mod system;
 mod text_file;
 mod users;
 mod volume_archives;
@@ -114,6 +115,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Cluster(command) => coordination::cluster::execute(command),
         Command::Kv(command) => coordination::kv::execute(command),
         Command::Lock(arguments) => coordination::lock::execute(&arguments),
+        Command::System(command) => system::execute(&command),
         Command::Doctor(list) => doctor::doctor(&list),
         Command::Completion { shell } => completion(shell),
         Command::Version(list) => version(&list),

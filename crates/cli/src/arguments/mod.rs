@@ -136,6 +136,9 @@ pub(crate) enum Command {
         #[arg(value_name = "DIR")]
         folder: Option<PathBuf>,
     },
+    /// Show and empty the caches of this host.
+    #[command(subcommand, after_help = "Examples:\n  dvs system df\n  dvs system prune")]
+    System(crate::system::SystemCommand),
     /// Look after the files of detached containers.
     #[command(subcommand, after_help = "Examples:\n  dvs fs check web")]
     Fs(FsCommand),

@@ -6,6 +6,7 @@ mod world;
 mod commands;
 mod compat;
 mod consensus;
+mod content_cache;
 mod datagrams;
 mod detached;
 mod elasticity;

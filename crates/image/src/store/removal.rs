@@ -111,6 +111,32 @@ impl Store {
         Ok(Removed { is_deferred: !self.collect_garbage(prune.build_cache)?, ..removed })
     }
 
+    /// The files and folders that only the build cache needs.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn build_cache_paths(&self) -> Result<Vec<std::path::PathBuf>> {
+        let mut layers = crate::build::cached_layers(self);
+        for manifest in self.layout.index()?.manifests.into_keys() {
+            let used = Vec::from_iter(self.image(&manifest)?.layers());
+            layers.retain(|layer| used.iter().all(|it| it.diff_id != layer.diff_id));
+        }
+        let paths = layers
+            .iter()
+            .flat_map(|it| [self.layout.layer(&it.diff_id), self.layout.blob(&it.blob.digest)]);
+        Ok(BTreeSet::from_iter(paths.chain(["cache", "mounts"].map(|name| self.path(name))))
+            .into_iter()
+            .collect())
+    }
+
+    /// Empties the build cache, and removes no image. False if a pull or build prevents it.
+    ///
+    /// # Errors
+    /// The store cannot be read or changed.
+    pub fn prune_build_cache(&self) -> Result<bool> {
+        if self.path("roots").exists() { self.collect_garbage(true) } else { Ok(true) }
+    }
+
     /// What uses an image. The lock keeps new users away, and must be held until the index is written.
     fn user(
         &self,
