@@ -7,15 +7,22 @@ use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The folder of an input, and what its command must begin with.
-///
+/// An input that is ready to run.
+pub(super) struct Prepared {
+    pub(super) tree: PathBuf,
+    /// What the command must begin with.
+    pub(super) preamble: String,
+    /// A folder outside `/usr` that a container must see.
+    pub(super) toolchain: Option<String>,
+}
+
 /// # Errors
 /// What is missing on this host.
 pub(super) fn prepare(
     bench: &Bench,
     input: Input,
     sources: Option<&Path>,
-) -> anyhow::Result<(PathBuf, String)> {
+) -> anyhow::Result<Prepared> {
     let works = |words: &[&str]| output(bench.dvs.native("env").args(words)).is_ok();
     let (interpreter, file, text) = match input {
         Input::Python(module) => {
@@ -30,23 +37,26 @@ pub(super) fn prepare(
         Input::Source(name, package) => {
             ensure!(works(&["gcc", "-v"]) && works(&["make", "-v"]), "needs gcc and make");
             let script = [include_str!("sources.sh"), "bash", package];
-            return Ok((source_tree(bench, sources, name, &script)?, String::new()));
+            let tree = source_tree(bench, sources, name, &script)?;
+            return Ok(Prepared { tree, preamble: String::new(), toolchain: None });
         }
         Input::Crates => {
-            let cargo = output(Command::new("rustc").args(["--print", "sysroot"]));
-            let preamble =
-                format!("export PATH='{}/bin':$PATH; ", cargo.context("needs rustc and cargo")?);
-            return Ok((
-                source_tree(bench, sources, "crates", &[include_str!("crates.sh"), "bash"])?,
-                preamble,
-            ));
+            let toolchain = output(Command::new("rustc").args(["--print", "sysroot"]))
+                .context("needs rustc and cargo")?;
+            let tree = source_tree(bench, sources, "crates", &[include_str!("crates.sh"), "bash"])?;
+            let preamble = format!("export PATH='{toolchain}/bin':$PATH; ");
+            return Ok(Prepared { tree, preamble, toolchain: Some(toolchain) });
         }
     };
     let folder = bench.dvs.own_folder(interpreter)?;
     std::fs::write(folder.join(file), text)?;
     let loops =
         output(bench.dvs.native(interpreter).args([file, "calibrate"]).current_dir(&folder))?;
-    Ok((folder, format!("export LOOPS_PER_SECOND={loops}; ")))
+    Ok(Prepared {
+        tree: folder,
+        preamble: format!("export LOOPS_PER_SECOND={loops}; "),
+        toolchain: None,
+    })
 }
 
 /// `script` are the arguments of `bash -c` that download the tree.

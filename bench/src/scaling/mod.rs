@@ -13,10 +13,10 @@ use crate::programs::measurer;
 use crate::quota::Hierarchy;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use inputs::prepare;
+use inputs::{Prepared, prepare};
 use rows::Row;
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 const SCRIPT: &str = concat!(include_str!("../hosts.sh"), include_str!("run.sh"));
@@ -135,7 +135,7 @@ pub(crate) fn measure(
     let hosts = Hosts { bench, hierarchy: Hierarchy::find()?, folder: measurer(bench)? };
     for &row in rows {
         let (title, input, command) = row.describe();
-        let (tree, preamble) = match prepare(bench, input, selection.sources.as_deref()) {
+        let input = match prepare(bench, input, selection.sources.as_deref()) {
             Ok(prepared) => prepared,
             Err(error) => {
                 write!(table, "\n{title}: skipped: {error}")?;
@@ -147,12 +147,12 @@ pub(crate) fn measure(
         let ways = Vec::from_iter([reference].iter().chain(others).copied());
         for &count in counts {
             let title = format!("{title}, {count} hosts");
-            let command = format!("export WORKERS={count}; {preamble}{command}");
+            let command = format!("export WORKERS={count}; {}{command}", input.preamble);
             let mut results = vec![<[Runs; 2]>::default(); ways.len()];
             for _ in 0..rounds {
                 for (way, runs) in ways.iter().zip(&mut results) {
                     let name = format!("{title}, {}", way.title());
-                    hosts.run((*way, count), &tree, &command, runs).context(name.clone())?;
+                    hosts.run((*way, count), &input, &command, runs).context(name.clone())?;
                     let seconds = runs.iter().filter_map(|it| it.seconds.0.last());
                     eprintln!("dvs-bench: {name}: {:.2?} s", Vec::from_iter(seconds));
                 }
@@ -187,7 +187,7 @@ impl Hosts<'_> {
     fn run(
         &self,
         (way, count): (Way, u16),
-        tree: &Path,
+        input: &Prepared,
         command: &str,
         runs: &mut [Runs; 2],
     ) -> anyhow::Result<()> {
@@ -204,7 +204,7 @@ impl Hosts<'_> {
                     .dvs
                     .native("cp")
                     .arg("-a")
-                    .arg(tree)
+                    .arg(&input.tree)
                     .arg(copies.path().join(number.to_string())),
             )?;
         }
@@ -213,7 +213,7 @@ impl Hosts<'_> {
         script.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT]);
         script.arg(self.bench.dvs.binary()).arg(name).arg((round_trip / 2).to_string());
         script.arg(copies.path()).arg(command).args(hosts.iter().map(|host| host.folders()));
-        script.current_dir(&self.folder);
+        script.current_dir(&self.folder).envs(input.toolchain.iter().map(|it| ("TOOLCHAIN", it)));
         let printed = output(&mut self.bench.pinned(script))?;
         ensure!(printed.lines().count() == times, "unexpected output: {printed}");
         runs.iter_mut().zip(printed.lines()).try_for_each(|(runs, line)| runs.add(line))

@@ -2,6 +2,7 @@
 # Follows hosts.sh. Runs a command on new hosts, once in each subfolder of a folder. Prints for each run its
 # microseconds, the hosts' microseconds of CPU time, and the bytes that host 1 sent.
 # Arguments: native, icecc or a placement policy; the cables' delay; the folder; the command; the hosts' cgroups.
+# TOOLCHAIN may name a folder to show in the container.
 # shellcheck disable=SC2154,SC2034 # hosts.sh sets hosts and reads groups.
 way=$1 delay=$2 folder=$3 command=$4
 groups=("" "${@:5}")
@@ -44,7 +45,7 @@ bytes_sent() { nsenter --net=/run/netns/1 cat /proc/net/dev | awk '/^ *eth/ { su
 case $way in
 native) wire_hosts 0 1 && run=() ;;
 icecc) wire_hosts "$delay" $count && start_icecc && run=(env 'COMPILER=icecc gcc') ;;
-*) make_hosts "$delay" $count && run=("$dvs" run --nodes "$count" --place "$way" --) ;;
+*) make_hosts "$delay" $count && run=("$dvs" run --nodes "$count" --place "$way" ${TOOLCHAIN:+-v "$TOOLCHAIN:$TOOLCHAIN:cow"} --) ;;
 esac
 for copy in "$folder"/*; do
     cd "$copy" || exit
