@@ -91,6 +91,8 @@ rmi           | app                 | Untagged  | ["app:latest"]      | nothing 
 image rm      | two                 | Deleted   | "deleted":["sha256: | nothing        | nothing
 load          | -q -i app.tar       | app:latest | ["app:latest"]     | -i main        | main
 image prune   | --all               | Deleted   | ["app:latest"]      | extra          | extra
+system df     |                     | content   | "cache":"build"     | extra          | extra
+system prune  | -f                  | reclaimed | "reclaimed_bytes"   | extra          | extra
 kv put        | colour blue         | 1         | "revision":1        | .dvs/a b       | .dvs/
 kv get        | --prefix col        | blue      | "value":"blue"      |                | KEY
 cluster update | --lost-after 1m    | 60s       | "lost_after_seconds":60 | --lost-after x | --lost-after
