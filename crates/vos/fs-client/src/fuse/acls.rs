@@ -13,8 +13,10 @@ impl Session {
     pub(super) fn acl(&self, h: &Header, name: &[u8]) -> Result<Vec<u8>, i32> {
         let inode = self.node(h.node, |node| node.inode)?.or_else(|| self.loans.fifo(h));
         let inode = inode.ok_or(libc::ENODATA)?;
-        // A description is opened with its own rights, not with its file's.
-        if self.attached.looked_up(h.node, h.pid).is_some() {
+        // A description is opened with its own rights, not with its file's. A shared node must keep the file's.
+        if self.attached.looked_up(h.node, h.pid).is_some()
+            && self.node(h.node, |node| node.attached)?
+        {
             return Err(libc::ENODATA);
         }
         let (mark, credentials) = (self.client.mark(), convert::credentials(h));
