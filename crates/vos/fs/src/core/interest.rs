@@ -226,7 +226,12 @@ impl Interests {
         let list = self.content.entry(inode).or_default();
         if let Some(held) = list.iter_mut().find(|held| held.client == client) {
             let unbroken = held.opens > 0 || now < held.until;
-            let keep = unbroken && held.recall == 0 && (!check_version || held.version == version);
+            // An earlier opening may have been told to drop old pages, and this answer may overtake that one.
+            let has_dropped = held.cached || held.opens == 0 || life == Life::Image;
+            let keep = unbroken
+                && has_dropped
+                && held.recall == 0
+                && (!check_version || held.version == version);
             held.opens += 1;
             // A kernel that may not keep its pages drops them at this opening.
             held.cached = held.cached && (keep || held.opens > 1);

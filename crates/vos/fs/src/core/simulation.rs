@@ -664,6 +664,15 @@ fn no_cache_is_older_under_short_leases() {
     run("short leases", Life::Shared, true);
 }
 
+/// In this world, an opening overtakes one that drops the pages of an expired lease.
+#[test]
+fn no_cache_is_older_when_two_openings_race() {
+    let mut world = World::new(Random::new(1_798_859_728_249_564_011), Life::Shared, false);
+    (0..STEPS).for_each(|_| world.step(true));
+    world.settle();
+    assert!(world.end().cached_reads > 0);
+}
+
 #[test]
 fn no_cache_is_older_under_endless_leases() {
     run("endless leases", Life::Image, true);
