@@ -1,7 +1,7 @@
 //! Nodes take the content of large files from their own host or their cache, and never a stale one.
 
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually, finish};
+use crate::world::{World, eventually};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,7 @@ const MB: u64 = 1_000_000;
 
 /// Starts three nodes that act as if their hosts had no file in common.
 fn different_hosts(world: World) -> Cluster {
-    let mut start = world.dvs(&["node", "start", "--count", "3"]);
-    start.env("DVS_WITHOUT", "host-files");
-    finish(start).good();
-    Cluster(world)
+    Cluster::without("host-files", world)
 }
 
 /// Runs a script whose programs start on the other nodes. Returns its output, and the bytes that the home sent.
@@ -41,6 +38,12 @@ fn cached_bytes(cluster: &Cluster) -> u64 {
 fn entries(cluster: &Cluster) -> Vec<PathBuf> {
     let list = |folder: PathBuf| folder.read_dir().unwrap().map(|it| it.unwrap().path());
     list(cluster.0.state_folder().join("cache/content-1")).flat_map(list).collect()
+}
+
+/// Checks that the nodes leave nothing but their cache.
+fn end_with_cache(cluster: Cluster) {
+    fs::remove_dir_all(cluster.0.state_folder().join("cache")).unwrap();
+    cluster.end();
 }
 
 /// Waits until a file is old enough to be cached.
@@ -74,7 +77,7 @@ fn a_second_build_gets_its_compiler_from_the_cache() {
             > Some(10 * MB)
     );
     assert_eq!(cached_bytes(&cluster), 0);
-    cluster.end();
+    end_with_cache(cluster);
 }
 
 #[test]
@@ -138,5 +141,5 @@ fn changed_damaged_and_private_files_are_read_right() {
     file.write_all_at(b"!", 1_000_000).and_then(|()| file.set_modified(modified)).unwrap();
     settle(&public);
     check("cat /tools/public", &[&changed]);
-    cluster.end();
+    end_with_cache(cluster);
 }

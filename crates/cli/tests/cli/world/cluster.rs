@@ -14,6 +14,14 @@ impl Cluster {
         Cluster(world)
     }
 
+    /// Starts three nodes that act as if their hosts lacked a feature (`DVS_WITHOUT`).
+    pub fn without(feature: &str, world: World) -> Cluster {
+        let mut start = world.dvs(&["node", "start", "--count", "3"]);
+        start.env("DVS_WITHOUT", feature);
+        super::finish(start).good();
+        Cluster(world)
+    }
+
     pub fn good(&self, words: &[&str]) -> String {
         self.0.output(words).good().to_owned()
     }

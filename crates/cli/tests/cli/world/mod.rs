@@ -191,16 +191,9 @@ impl World {
 
     fn all_left(&self) -> Vec<String> {
         let mut left = self.left_running();
-        // The content cache is meant to outlive containers and nodes.
-        let is_cache =
-            |file: &String| file.contains("/cache/content-1") || file.ends_with("/state/cache");
         for folder in [self.run_folder(), self.state_folder()] {
             // Folders and their guards are kept for the next command while one of them is used.
-            left.extend(
-                files(&folder)
-                    .into_iter()
-                    .filter(|file| !file.ends_with("/guard") && !is_cache(file)),
-            );
+            left.extend(files(&folder).into_iter().filter(|file| !file.ends_with("/guard")));
         }
         let ours = |text: &String| text.contains(self.root.path().to_str().unwrap());
         left.extend(mounts().difference(&self.mounts).filter(|mount| ours(mount)).cloned());
