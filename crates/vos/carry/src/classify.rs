@@ -116,7 +116,12 @@ pub(crate) fn examine(fd: &OwnedFd, path: &[u8]) -> Result<Examined, SysError> {
             }
             let directory =
                 matches!(pipe::read(fd, &mut []), Err(SysError { errno: libc::EISDIR, .. }));
-            let class = classify_unseen(path, flags, pipe::capacity(fd).is_ok(), directory);
+            let is_pipe = pipe::capacity(fd).is_ok();
+            // An unseekable proxy has `O_DIRECT` although no program asked for it.
+            let is_proxy = || !is_pipe && pipe::seek(fd, 0, libc::SEEK_CUR).is_err();
+            let is_added = flags & libc::O_DIRECT != 0 && is_proxy();
+            let flags = if is_added { flags & !libc::O_DIRECT } else { flags };
+            let class = classify_unseen(path, flags, is_pipe, directory);
             let attributes =
                 FileAttributes { device: TREE_DEVICE, inode, ..FileAttributes::default() };
             Ok(Examined { class, flags, attributes, tree_inode: Some(inode) })

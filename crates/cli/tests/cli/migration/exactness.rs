@@ -1,6 +1,7 @@
 //! Moves and checkpoints at the guest's request, which must not change what it sees.
 
 use super::copy_guests;
+use crate::world::World;
 use crate::world::cluster::Cluster;
 use crate::world::{Ran, eventually};
 use std::fs;
@@ -95,6 +96,15 @@ fn state_moves_exactly_or_the_move_is_refused() {
     let cluster = Cluster::new("3");
     let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
     assert_eq!(serve(&cluster, &["--tmpfs", "/scratch"], "python3 exact.py", perform).0, "ok\n");
+    cluster.end();
+}
+
+#[test]
+fn passed_shared_memory_is_mapped_on_the_code_path_for_older_kernels() {
+    needs_python!();
+    let cluster = Cluster::without("direct-mmap", World::new());
+    let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
+    assert_eq!(serve(&cluster, &[], "python3 exact.py shared_memory", perform).0, "ok\n");
     cluster.end();
 }
 

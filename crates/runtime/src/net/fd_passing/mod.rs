@@ -9,7 +9,7 @@ mod offsets;
 mod stand_ins;
 
 use self::again::{Earlier, Received};
-use self::offsets::{ADDED_FLAGS, KEEPS_DESCRIPTION, Sharing, is_shared_memory};
+use self::offsets::{ADDED_FLAGS, OffsetCheck, is_shared_memory};
 use self::stand_ins::StandIns;
 use super::socket_proxy::{other, seen};
 use crate::messages;
@@ -237,7 +237,7 @@ impl Passing {
         Ok(content)
     }
 
-    /// [`Sharing::flags`] of each descriptor that is a regular file. Older receivers ignore these flags.
+    /// [`OffsetCheck::flags`] of each descriptor that is a regular file. Older receivers ignore these flags.
     fn offset_flags(&self, files: &[InheritedDescriptor]) -> Vec<u32> {
         let client = self.files.get().and_then(Weak::upgrade);
         let (Some(client), Some(init), Some(launcher)) =
@@ -245,9 +245,8 @@ impl Passing {
         else {
             return Vec::new();
         };
-        let sharing = Sharing::new(files, [*init, *launcher]);
-        let flags =
-            |file| if dvs_carry::has_offset(file) { sharing.flags(file, &client) } else { 0 };
+        let check = OffsetCheck::new(files, [*init, *launcher]);
+        let flags = |file| if dvs_carry::has_offset(file) { check.flags(file, &client) } else { 0 };
         files.iter().map(flags).collect()
     }
 
@@ -358,27 +357,19 @@ impl Passing {
         }
     }
 
-    /// Opens a file of `/dev/shm` by its inode. Unlike a proxy, it shares its pages and futexes with every other user
-    /// on this node. `None` for anything else.
+    /// Opens a file of `/dev/shm` that its sender has closed, by its inode. `None` for anything else.
     fn open_shared_memory(&self, what: &Carried) -> Option<Result<OwnedFd, i32>> {
         let Carried::Description { inode: Some(number), path, flags, position, .. } = what else {
             return None;
         };
-        // An older kernel cannot map an unseekable file. At the highest offset it refuses `read` and `write`.
-        let position = match flags & UNSEEKABLE {
-            0 => *position,
-            _ if flags & KEEPS_DESCRIPTION != 0 || dvs_sys::features::direct_mmap() => return None,
-            _ => i64::MAX.cast_unsigned(),
-        };
-        let flags = flags & !ADDED_FLAGS;
-        is_shared_memory(path).then(|| {
+        (flags & UNSEEKABLE == 0 && is_shared_memory(path)).then(|| {
             let files = self.files.get().and_then(Weak::upgrade).ok_or(libc::ESHUTDOWN)?;
             let (file, flags) = (InodeId { number: *number, generation: 0 }, flags.cast_signed());
             let fd = files.open_shared_memory(file, |path| {
                 self.launcher.open(path, flags & libc::O_ACCMODE)
             })?;
             let adjusted = set_status_flags(fd.as_fd(), flags)
-                .and_then(|()| pipe::seek(&fd, position, libc::SEEK_SET));
+                .and_then(|()| pipe::seek(&fd, *position, libc::SEEK_SET));
             adjusted.map(|_| fd).map_err(|error| error.errno)
         })
     }
@@ -412,7 +403,9 @@ impl Passing {
             Local::DuplicateOf(other) => made.duplicate(other)?,
             Local::Open { path, flags, offset } => {
                 let offset = offset.filter(|_| flags & UNSEEKABLE == 0);
-                let flags = (flags & !ADDED_FLAGS).cast_signed();
+                // Otherwise `splice` reads cached pages at the kernel's offset, without a request.
+                let direct = if flags & UNSEEKABLE == 0 { 0 } else { libc::O_DIRECT };
+                let flags = (flags & !ADDED_FLAGS).cast_signed() | direct;
                 let object = objects.iter().find(|(place, _)| *place == local.number);
                 let fd = match object {
                     Some((_, object)) => self.open_again(&path, flags, *object)?,

@@ -14,10 +14,8 @@ use dvs_sys::task::{self, TaskStat};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
-/// The receiver must not open the file anew, because the description may have a lock.
-pub(super) const KEEPS_DESCRIPTION: u32 = 1 << 28;
-/// All flags that [`Sharing::flags`] can add.
-pub(super) const ADDED_FLAGS: u32 = UNSEEKABLE | SHARED_PAGES | KEEPS_DESCRIPTION;
+/// All flags that [`OffsetCheck::flags`] can add.
+pub(super) const ADDED_FLAGS: u32 = UNSEEKABLE | SHARED_PAGES;
 /// How long a sender gets to close its copy while it is blocked, and while it is running.
 const CLOSE_TIMEOUTS: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(200));
@@ -29,16 +27,16 @@ pub(super) fn is_shared_memory(path: &[u8]) -> bool {
 }
 
 /// The regular files of one message, and the processes that may share them.
-pub(super) struct Sharing<'a> {
+pub(super) struct OffsetCheck<'a> {
     files: &'a [InheritedDescriptor],
     /// Pid 1 and the launcher.
     roots: [u32; 2],
     since: Instant,
 }
 
-impl<'a> Sharing<'a> {
+impl<'a> OffsetCheck<'a> {
     pub(super) fn new(files: &'a [InheritedDescriptor], roots: [u32; 2]) -> Self {
-        Sharing { files, roots, since: Instant::now() }
+        OffsetCheck { files, roots, since: Instant::now() }
     }
 
     /// The container's processes, and this one, which keeps descriptions for other nodes.
@@ -84,7 +82,7 @@ impl<'a> Sharing<'a> {
         if dvs_fs_client::is_attached_link(&file.path)
             || is_memory && inode_number(&file.fd).is_ok_and(is_locked)
         {
-            return shared | KEEPS_DESCRIPTION;
+            return shared;
         }
         loop {
             let (was_queued, holders) = (self.is_any_queued(), self.holders(file));

@@ -64,6 +64,12 @@ impl AttachedFile {
         self.flags & SHARED_PAGES != 0
     }
 
+    /// Before Linux 6.6 a file cannot be mapped if it bypasses the page cache, which cannot follow a shared offset.
+    /// A file in `/dev/shm` then supports `mmap`, and refuses `read` and `write`.
+    pub(super) fn is_for_mapping_only(&self) -> bool {
+        self.shares_pages() && !dvs_sys::features::direct_mmap()
+    }
+
     /// Advances the shared offset for a write on this node, and returns where that begins. `None`: at the file's end.
     pub(super) fn reserve(&self, length: usize, flags: u32) -> Result<Option<u64>, i32> {
         self.follow_append(has(flags, libc::O_APPEND))?;

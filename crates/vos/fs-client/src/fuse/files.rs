@@ -416,6 +416,9 @@ impl Session {
             if file.description.is_stream() {
                 return self.receive_attached(device, h, file, length, arguments.flags);
             }
+            if file.is_for_mapping_only() {
+                return Err(libc::EINVAL);
+            }
             return self.read_attached(
                 device,
                 h,
@@ -490,6 +493,9 @@ impl Session {
         if let Some(file) = self.description_for(h, handle, from_pages) {
             if file.description.is_stream() {
                 return self.send_attached(device, h, file, data, flags);
+            }
+            if file.is_for_mapping_only() {
+                return Err(libc::EINVAL);
             }
             if !file.shares_pages() {
                 let flags = (!from_pages).then_some(flags);

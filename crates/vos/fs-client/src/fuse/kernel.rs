@@ -95,7 +95,11 @@ impl Invalidator for Kernel {
 
     fn was_locked(&self, inode: InodeId) -> bool {
         self.session.upgrade().is_some_and(|it| {
-            it.nodes.lock().unwrap().of(inode).is_some_and(|node| node.locked || node.had_flock)
+            it.nodes
+                .lock()
+                .unwrap()
+                .of(inode)
+                .is_some_and(|node| node.locked || node.was_ever_flocked)
         })
     }
 

@@ -56,7 +56,7 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, given.handle)?;
         if flock {
-            self.node(h.node, |node| node.had_flock = true)?;
+            self.node(h.node, |node| node.was_ever_flocked = true)?;
         } else {
             self.node(h.node, |node| node.locked = true)?;
             self.owners.locks(given.handle, inode.number, LockOwner(given.owner))?;

@@ -70,7 +70,7 @@ pub(super) struct Node {
     /// Whether a record lock was ever asked for here; closing then must be told to the server.
     pub(super) locked: bool,
     /// A program of this node has called `flock` on it.
-    pub(super) had_flock: bool,
+    pub(super) was_ever_flocked: bool,
     /// Until when the kernel may keep names of this directory.
     pub(super) keeps_names: Until,
     /// Until when all names of the last listing with attributes are kept, here or by the kernel.
@@ -333,7 +333,7 @@ impl Node {
             lent: None,
             remainder: None,
             locked: false,
-            had_flock: false,
+            was_ever_flocked: false,
             had_set_id: false,
             keeps_names: Until::Never,
             listed: Until::Never,

@@ -18,7 +18,9 @@ const READY: u32 = (libc::POLLIN | libc::POLLOUT | libc::POLLRDNORM | libc::POLL
 impl AttachedFile {
     /// How the kernel treats it.
     pub(super) fn open_flags(&self) -> u32 {
-        if self.description.is_stream() || self.is_unseekable() {
+        if self.is_for_mapping_only() {
+            open::KEEP_CACHE | open::STREAM | open::NONSEEKABLE
+        } else if self.description.is_stream() || self.is_unseekable() {
             open::DIRECT_IO | open::STREAM | open::NONSEEKABLE
         } else {
             open::DIRECT_IO

@@ -330,10 +330,8 @@ def a_file_that_its_sender_keeps_has_one_offset():
         turn(connection)
         same([error_of(os.lseek, file, 0, os.SEEK_CUR), error_of(os.pread, file, 1, 0)], [errno.ESPIPE] * 2)
         os.write(file, b'ab')
-        # A newer kernel sends this to the file system as a read.
-        if error_of(os.splice, file, pipe[1], 1) != errno.EINVAL:
-            same(os.read(pipe[0], 1), b'7')
         same(open(path, 'rb').read(), b'01234ab789')
+        same((os.splice(file, pipe[1], 1), os.read(pipe[0], 1)), (1, b'7'))
         if path.startswith('/dev/shm'):
             own, passed = (mmap.mmap(it, 10) for it in (os.open(path, os.O_RDWR), file))
             own[:1] = b'!'
@@ -344,6 +342,30 @@ def a_file_that_its_sender_keeps_has_one_offset():
     for path in shared_paths('kept'):
         exchange_file(path, send, receive)
         os.unlink(path)
+
+
+@check
+def shared_memory_that_its_sender_keeps_is_mapped_and_has_no_offset_of_its_own():
+    def send(connection):
+        file = give(connection, path)
+        connection.recv(1)
+        same(os.pread(file, 20, 0), b'!123456789')
+
+    def receive(connection):
+        file = take(connection)
+        with mmap.mmap(file, 10) as pages:
+            pages[:1] = b'!'
+            pages.flush()
+            same(error_of(os.lseek, file, 0, os.SEEK_SET), errno.ESPIPE)
+            try:
+                same(os.read(file, 1), b'2')
+            except OSError as error:
+                # Before Linux 6.6.
+                same([error.errno, error_of(os.write, file, b'?')], [errno.EINVAL] * 2)
+        connection.send(b'.')
+    path = '/dev/shm/mapped'
+    exchange_file(path, send, receive)
+    os.unlink(path)
 
 
 @check
