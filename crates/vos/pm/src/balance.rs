@@ -36,6 +36,8 @@ const CALL_COST: u64 = 500;
 const MOVE_COST: u64 = 40;
 /// The assumed bytes that a move copies in a millisecond.
 const COPY_RATE: u64 = 200_000;
+/// For this long after a job has ended, others are expected to end too, and placement to even the load.
+const TURNOVER: u64 = 5000;
 /// A node is short of memory if less than this percentage is free.
 const SHORT_BELOW: u64 = 10;
 /// A destination must keep this percentage of its memory free.
@@ -192,10 +194,13 @@ impl Tracked {
         is_free && now >= self.stays_until && !self.latest().has_children
     }
 
-    /// Whether it has run for longer than a move takes. A process tends to run as long again as it has run.
-    fn is_old_enough(&self) -> bool {
+    /// Whether running at the speed `after` saves more than a move costs.
+    ///
+    /// A process tends to run as long again as it has run. CPU time up to `usual` does not count: jobs end at that age.
+    fn move_pays(&self, (before, after): (u64, u64), usual: u64) -> bool {
         let Process { user_time, bytes, .. } = self.latest();
-        self.span() >= OVERLOAD_DELAY && user_time >= MOVE_COST + bytes / COPY_RATE
+        let saved = user_time.saturating_sub(usual) * after.saturating_sub(before) / after.max(1);
+        self.span() >= OVERLOAD_DELAY && saved >= MOVE_COST + bytes / COPY_RATE
     }
 
     /// Its speed on a node where each thread gets `speed`, if its calls go back to a node with `source_speed`.
@@ -278,6 +283,8 @@ pub struct Balancer {
     processes: BTreeMap<u32, Tracked>,
     overloaded_since: BTreeMap<u16, u64>,
     short_since: BTreeMap<u16, u64>,
+    /// The jobs that have ended within [`TURNOVER`]: when, and the most CPU time of one.
+    ended: VecDeque<(u64, u64)>,
 }
 
 /// Notes whether a condition holds for a node. True once it has held for `delay`.
@@ -360,6 +367,12 @@ impl Balancer {
             || self.processes.values().any(|it| it.moving.is_some() || is_fresh(it))
     }
 
+    /// Whether jobs have ended recently, as in a build. Uneven loads are then normal and brief.
+    #[must_use]
+    pub fn has_turnover(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
     /// Whether some move may still be undone.
     #[must_use]
     pub fn watches_moves(&self) -> bool {
@@ -377,6 +390,12 @@ impl Balancer {
                 }
             }
         }
+        let has_ended =
+            |it: &&Tracked| it.misses == 1 && it.moving.is_none() && samples.contains_key(&it.node);
+        let longest =
+            self.processes.values().filter(has_ended).map(|it| it.latest().user_time).max();
+        self.ended.extend(longest.filter(|it| *it >= MOVE_COST).map(|it| (now, it)));
+        self.ended.retain(|(time, _)| now < time + TURNOVER);
         self.processes.retain(|_, it| it.moving.is_some() || it.misses < MAX_MISSES);
         for since in [&mut self.overloaded_since, &mut self.short_since] {
             since.retain(|node, _| samples.contains_key(node));
@@ -401,8 +420,8 @@ impl Balancer {
     /// The move that gains most speed; of equal ones, that of the smallest process.
     fn for_cpu(&self, now: u64, from: u16, nodes: &BTreeMap<u16, Node>) -> Option<Move> {
         let source = nodes[&from];
-        let busy = self.candidates(now, from);
-        let busy = busy.filter(|(_, it)| it.is_old_enough() && it.latest().running > 0);
+        let usual = 2 * self.ended.iter().map(|(_, user_time)| *user_time).max().unwrap_or(0);
+        let busy = self.candidates(now, from).filter(|(_, it)| it.latest().running > 0);
         let options = busy.filter_map(|(pid, process)| {
             let (demand, bytes) = (process.demand(), process.latest().bytes);
             let roomy = nodes.iter().filter(|(_, it)| it.memory.has_room_for(bytes));
@@ -410,7 +429,8 @@ impl Balancer {
             let (speed, Reverse(to)) = speeds.max()?;
             let speed = process.speed_with_traffic(speed, source.speed(0));
             let step = Move { pid, from, to, cause: Cause::Cpu };
-            (to != from && source.gains(speed)).then_some((speed * demand.min(1000), bytes, step))
+            let pays = source.gains(speed) && process.move_pays((source.speed(0), speed), usual);
+            (to != from && pays).then_some((speed * demand.min(1000), bytes, step))
         });
         options.max_by_key(|(gain, bytes, _)| (*gain, Reverse(*bytes))).map(|it| it.2)
     }

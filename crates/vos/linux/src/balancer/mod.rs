@@ -81,7 +81,8 @@ impl Personality {
             let (now, loads) = (self.now(), self.placement.lock().unwrap().loads());
             has_run |= loads.values().any(|load| load.runnable > 0);
             let core = self.balancing.core.lock().unwrap();
-            let interval = if core.is_alert(now) || is_uneven(&loads, host_millicpus) {
+            let may_move = !core.has_turnover() && is_uneven(&loads, host_millicpus);
+            let interval = if core.is_alert(now) || may_move {
                 ALERT_INTERVAL
             } else if has_run || core.watches_moves() {
                 BUSY_INTERVAL

@@ -146,6 +146,23 @@ fn nothing_moves_without_a_gain() {
 }
 
 #[test]
+fn among_short_jobs_only_a_much_older_one_moves() {
+    let mut world = World::new(&[1000; 2], busy(1));
+    world.run(1);
+    // The job ends after one second of work, and the next two share a CPU.
+    world.jobs.clear();
+    world.now += STEP;
+    let samples = (0..).zip(&world.loads).map(|(id, load)| (id, (*load, world.sample(id))));
+    let samples = samples.collect();
+    world.balancer.observe(world.now, &samples);
+    world.jobs = busy(2);
+    world.run(4);
+    assert_eq!((world.causes(), world.balancer.has_turnover()), (vec![], true));
+    world.run(2);
+    assert_eq!((world.causes(), world.balancer.has_turnover()), (vec![Cause::Cpu], false));
+}
+
+#[test]
 fn a_large_process_must_be_older() {
     let first_move = |bytes| {
         let mut world = World::new(&[1000; 2], vec![Job { bytes, ..Job::default() }; 2]);
