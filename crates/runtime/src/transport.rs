@@ -94,6 +94,7 @@ fn lane_of(operation: &Operation) -> Lane {
         | Operation::Write { .. }
         | Operation::WriteBack { .. }
         | Operation::Commit { .. }
+        | Operation::ImageDigests { .. }
         | Operation::ReadDirectory { .. } => Lane::Bulk,
         _ => Lane::Small,
     }

@@ -47,6 +47,12 @@ impl ContentCache {
         self.folder.join(&name[..2]).join(&name[2..])
     }
 
+    /// Whether a digest has an entry.
+    #[must_use]
+    pub fn contains(&self, digest: &[u8; 32]) -> bool {
+        self.path(digest).exists()
+    }
+
     /// The unverified entry of a digest.
     #[must_use]
     pub fn get(&self, digest: &[u8; 32]) -> Option<Vec<u8>> {

@@ -92,6 +92,22 @@ fn identical_files_of_the_host_need_no_cache() {
 }
 
 #[test]
+fn a_change_that_keeps_size_and_time_reaches_the_pages_of_other_nodes() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    // A small and a large file of the image. `cat` runs on the other two nodes in turn.
+    let script = r#"for file in /usr/include/stdio.h $(realpath /usr/bin/perl); do
+            touch -r $file /tmp/time
+            for i in 1 2; do cat $file >/dev/null; done
+            printf DVS 1<>$file
+            touch -r /tmp/time $file
+            for i in 1 2; do head -c 3 $file; done
+        done"#;
+    assert_eq!(run(&cluster, &[], script).0, "DVS".repeat(4));
+    cluster.end();
+}
+
+#[test]
 fn changed_damaged_and_private_files_are_read_right() {
     needs_containers!();
     let cluster = different_hosts(World::new());

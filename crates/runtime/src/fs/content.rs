@@ -54,6 +54,12 @@ impl ContentSource for NodeContent {
         self.cache.as_ref()?.get(digest)
     }
 
+    fn seems_to_have(&self, path: &[u8], size: u64, first: &Digest) -> bool {
+        let local = self.translate(Path::new(OsStr::from_bytes(path)));
+        local.is_some_and(|it| it.metadata().is_ok_and(|it| it.len() == size))
+            || self.cache.as_ref().is_some_and(|cache| cache.contains(first))
+    }
+
     fn put(&self, digest: &Digest, block: &[u8]) {
         if let Some(Err(error)) = self.cache.as_ref().map(|cache| cache.put(digest, block)) {
             log::debug!("a block was not cached: {error}");

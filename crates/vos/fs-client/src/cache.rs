@@ -7,6 +7,7 @@
 //! request began (or if the log no longer reaches back so far).
 
 use crate::absent::Absent;
+use crate::known_digests::KnownDigests;
 use crate::listings::Listings;
 use dvs_fs::messages::{Attributes, InodeId, Lease, Stale};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -104,6 +105,7 @@ pub struct Cache {
     written_past: HashSet<InodeId>,
     pub(crate) listings: Listings,
     pub(crate) absent: Absent,
+    pub(crate) digests: KnownDigests,
     log: VecDeque<Logged>,
     logged: u64,
 }
@@ -132,6 +134,14 @@ impl Cache {
     #[must_use]
     pub fn names_in(&self, directory: InodeId) -> usize {
         self.names.get(&directory).map_or(0, HashMap::len)
+    }
+
+    /// The attributes of the objects of a directory whose names and attributes are granted for ever.
+    pub(crate) fn image_entries(&self, directory: InodeId) -> impl Iterator<Item = Attributes> {
+        let names = self.names.get(&directory).into_iter().flat_map(HashMap::values);
+        names.filter(|name| name.until == Until::Always).filter_map(|name| {
+            self.attributes.get(&name.inode?).filter(|it| it.until == Until::Always)?.attributes
+        })
     }
 
     /// Where a name was absent and its lease is over: so many other absent ones whose leases ended no earlier, or will
@@ -172,7 +182,12 @@ impl Cache {
     /// The size that an object was last known to have, even if that may not be relied on any more.
     #[must_use]
     pub fn last_size(&self, inode: InodeId) -> Option<u64> {
-        Some(self.attributes.get(&inode)?.attributes?.size)
+        Some(self.last_attributes(inode)?.size)
+    }
+
+    /// The same for all its attributes.
+    pub(crate) fn last_attributes(&self, inode: InodeId) -> Option<Attributes> {
+        self.attributes.get(&inode)?.attributes
     }
 
     /// Whether an object that had these attributes at the mark is known to be as it was.
@@ -343,6 +358,7 @@ impl Cache {
         self.contents.remove(&inode);
         self.listings.end(inode);
         self.absent.take(inode);
+        self.digests.remove(inode);
         if let Some(names) = self.names.remove(&inode) {
             self.name_count -= names.len();
         }
@@ -366,8 +382,11 @@ impl Cache {
             ) => {
                 self.listings.end(*it);
                 self.absent.take(*it);
+                self.digests.remove(*it);
             }
-            Logged::AllAttributes => (self.listings, self.absent) = Default::default(),
+            Logged::AllAttributes => {
+                (self.listings, self.absent, self.digests) = Default::default();
+            }
         }
         if self.log.len() == MAX_LOG {
             self.log.pop_front();

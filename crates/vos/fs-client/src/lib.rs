@@ -31,6 +31,7 @@ mod gather;
 mod growth;
 mod held;
 pub mod hooks;
+mod known_digests;
 mod leasing;
 mod lending;
 mod listings;

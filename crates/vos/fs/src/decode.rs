@@ -96,6 +96,9 @@ pub(crate) fn check(operation: &Operation) -> Result<(), DecodeError> {
             name(n)?;
             limit("an attribute's value", value.len(), MAX_XATTR)
         }
+        Operation::ImageDigests { files } => {
+            limit("a list", files.len(), crate::digests::MAX_BATCH)
+        }
         Operation::Commit { steps } => limit("a commit", steps.len(), MAX_IO),
         Operation::Forget { inodes } => limit("a list", inodes.len(), MAX_FORGET),
         _ => Ok(()),

@@ -8,6 +8,10 @@ pub const BLOCK: usize = 64 << 10;
 pub const SPAN: u64 = 2 << 20;
 /// Largest file that has digests. Larger ones are data, which would displace the toolchains from a cache.
 pub const MAX_FILE: u64 = 512 << 20;
+/// Largest file that [`Operation::ImageDigests`](crate::messages::Operation::ImageDigests) covers.
+pub const SMALL_FILE: u64 = 128 << 10;
+/// Most files of one such operation.
+pub const MAX_BATCH: usize = 64;
 /// Seconds since its last change after which a file has digests. Within one tick of the kernel's clock, a second
 /// change could leave all its times the same.
 pub const MIN_AGE: i64 = 2;

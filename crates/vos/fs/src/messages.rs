@@ -651,6 +651,11 @@ pub enum Operation {
         /// Counts in units of [`crate::digests::SPAN`].
         span: u32,
     },
+    /// Answer: [`Outcome::ImageDigests`]. From level 4 on.
+    ImageDigests {
+        /// Small files that the client refers to, at most [`crate::digests::MAX_BATCH`].
+        files: Vec<InodeId>,
+    },
 }
 
 /// A request.
@@ -748,6 +753,9 @@ pub enum Outcome {
     },
     /// To [`Operation::Digests`].
     Digests(crate::digests::Digests),
+    /// To [`Operation::ImageDigests`]: the files that belong to an image and have digests. The content of each is granted
+    /// for ever, as by an [`Operation::Open`].
+    ImageDigests(Vec<(InodeId, crate::digests::Digests)>),
 }
 
 /// A reply: the outcome, or an errno.

@@ -109,6 +109,7 @@ impl Client {
         if let Ok(Answer { outcome: Outcome::Data(data), .. }) = read
             && data.len() as u64 == before.attributes.size
         {
+            self.store_small_content(&before.attributes, &data);
             self.ahead.lock().unwrap().contents.put(self.now(), handle, (before, data));
         }
     }

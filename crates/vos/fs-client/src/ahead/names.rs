@@ -5,8 +5,11 @@ use crate::absent::{Names, Source};
 use crate::cache::{KeptName, Until};
 use crate::client::requests::MAX_TOGETHER;
 use crate::client::{Answer, Client, Found};
+use crate::listings::LONGEST;
 use dvs_fs::core::SHARED_LEASE;
-use dvs_fs::messages::{Credentials, DirectoryEntry, Entry, InodeId, Operation, Outcome, ROOT};
+use dvs_fs::messages::{
+    Credentials, DirectoryEntry, Entry, InodeId, Lease, Operation, Outcome, ROOT,
+};
 use std::sync::Arc;
 
 /// An absent name that is wanted again after so many milliseconds is worth a lease.
@@ -115,7 +118,8 @@ impl Client {
         mut take: impl FnMut(&[DirectoryEntry]),
     ) -> Option<()> {
         let size = self.cache().last_size(inode)?;
-        let mut left = self.ahead()?.walks.missed(self.now(), (inode, plus), size)?;
+        let is_image = plus && self.kept_attributes(inode).is_some_and(|it| it.1 == Until::Always);
+        let mut left = self.ahead()?.walks.missed(self.now(), (inode, plus), size, is_image)?;
         let handle =
             self.open_directory(credentials, inode, libc::O_DIRECTORY.cast_unsigned()).ok()?;
         let mut next = Some(0);
@@ -137,13 +141,17 @@ impl Client {
 
     /// The references of these entries go to no kernel now; [`Client::take_spare`] may have them later.
     pub(crate) fn spare(&self, entries: impl Iterator<Item = Entry>) {
-        let objects = entries.filter_map(|it| Some(it.attributes?.inode));
         let now = self.now();
+        // An image's objects take up no room that a removal would free, so they can wait for longer.
+        let objects = entries.filter_map(|it| {
+            let is_image = it.attributes_lease.milliseconds == Lease::FOREVER.milliseconds;
+            Some((if is_image { now + LONGEST } else { now }, it.attributes?.inode))
+        });
         let over: Vec<_> = match self.ahead() {
-            Some(mut ahead) => {
-                objects.filter_map(|it| Some(ahead.references.put(now, it, ())?.0)).collect()
-            }
-            None => objects.collect(),
+            Some(mut ahead) => objects
+                .filter_map(|(since, it)| Some(ahead.references.put(since, it, ())?.0))
+                .collect(),
+            None => objects.map(|(_, it)| it).collect(),
         };
         self.give_back(over);
         self.watch_ahead();

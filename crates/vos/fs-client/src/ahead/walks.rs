@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// sixteen names): an entry of a listing costs the server as much as a lookup, and only saves the way.
 const LEAST_MISSES: u64 = 8;
 const BYTES_PER_MISS: u64 = 512;
-/// So many times fewer are enough when [`LEAST_MISSES`] names of the last listing were wanted.
+/// So many times fewer are enough in an image, or when [`LEAST_MISSES`] names of the last listing were wanted.
 const EAGERNESS: u64 = 4;
 /// Most names that are fetched for each of these, since not every file system's sizes tell.
 const NAMES_PER_MISS: usize = 64;
@@ -66,11 +66,12 @@ impl Walks {
         now: u64,
         directory: (InodeId, bool),
         size: u64,
+        is_image: bool,
     ) -> Option<usize> {
         self.misses.take_before(now.saturating_sub(COUNTED_FOR));
         let (since, before) = self.misses.get(&directory).copied().unwrap_or((now, Some(0)));
-        let misses =
-            before? + if directory.1 && self.wanted >= LEAST_MISSES { EAGERNESS } else { 1 };
+        let is_eager = is_image || directory.1 && self.wanted >= LEAST_MISSES;
+        let misses = before? + if is_eager { EAGERNESS } else { 1 };
         let lists = misses >= LEAST_MISSES.max(size / BYTES_PER_MISS);
         self.misses.put(since, directory, (since, (!lists).then_some(misses)));
         if lists {
@@ -208,7 +209,7 @@ mod tests {
         let mut walks = Walks::default();
         let mut listings = |now, size| -> Vec<_> {
             (1..5000)
-                .filter_map(|miss| Some((miss, walks.missed(now, (ROOT, true), size)?)))
+                .filter_map(|miss| Some((miss, walks.missed(now, (ROOT, true), size, false)?)))
                 .collect()
         };
         assert_eq!(listings(0, 4096), [(8, 512)]);
@@ -222,7 +223,7 @@ mod tests {
         (0..LEAST_MISSES).for_each(|_| walks.name_wanted());
         let misses = |number| {
             (1..99).find(|_| {
-                walks.missed(0, (InodeId { number, generation: 0 }, true), 4096).is_some()
+                walks.missed(0, (InodeId { number, generation: 0 }, true), 4096, false).is_some()
             })
         };
         assert_eq!([2, 3].map(misses), [Some(2), Some(8)]);

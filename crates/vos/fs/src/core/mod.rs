@@ -146,6 +146,8 @@ pub enum Done {
     Listed(Box<crate::batch::Leased>, Option<(InodeId, Vec<u8>)>),
     /// The digests of a span.
     Digests(crate::digests::Digests),
+    /// Small files of an image, and their digests.
+    ImageDigests(Vec<(Found, crate::digests::Digests)>),
 }
 
 /// What the core wants done.
@@ -652,6 +654,21 @@ impl Core {
         } else {
             Lease::NONE
         }
+    }
+
+    /// Grants the content of an image's file as if the client had opened, read and closed it. False if it may not.
+    fn grant_image_content(&mut self, now: Instant, waiting: &Waiting, found: &Found) -> bool {
+        let (client, inode) = (waiting.running.client, found.attributes.inode);
+        // The interest ends when the client forgets the file.
+        if !self.sessions.get(&client).is_some_and(|it| it.references.contains_key(&inode))
+            || !self.may_grant(waiting, &Stale::Content(inode))
+        {
+            return false;
+        }
+        let lease = self.grant_content(now, waiting, found, false);
+        self.interests.touch_content(client, inode);
+        self.interests.close_content(client, inode, NEVER);
+        lease.milliseconds == Lease::FOREVER.milliseconds
     }
 
     /// Forgets changes that no operation under way can meet.

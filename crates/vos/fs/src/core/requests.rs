@@ -436,6 +436,11 @@ impl Core {
             }
             (_, Done::Data(data)) => Outcome::Data(data),
             (_, Done::Digests(digests)) => Outcome::Digests(digests),
+            (_, Done::ImageDigests(mut files)) => {
+                files.retain(|(found, _)| self.grant_image_content(now, waiting, found));
+                let by_inode = |(found, digests): (Found, _)| (found.attributes.inode, digests);
+                Outcome::ImageDigests(files.into_iter().map(by_inode).collect())
+            }
             (_, Done::Offset(offset)) => Outcome::Offset(offset),
             (_, Done::Capacity(c)) => Outcome::FileSystem {
                 block_size: c.block_size,

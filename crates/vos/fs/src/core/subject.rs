@@ -76,7 +76,10 @@ impl Subject {
             Operation::CreateUnnamed { parent, flags, .. } => {
                 Subject::CreateUnnamed(*parent, *flags)
             }
-            Operation::Read { inode, .. } => Subject::Read(*inode),
+            // A client with digests fills its pages without reading here.
+            Operation::Read { inode, .. } | Operation::Digests { inode, .. } => {
+                Subject::Read(*inode)
+            }
             Operation::Write { inode, .. } | Operation::Allocate { inode, .. } => {
                 Subject::Write(*inode)
             }

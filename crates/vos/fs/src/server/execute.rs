@@ -203,6 +203,9 @@ pub(crate) fn run(
             tree.attributes(*inode).map_or(Done::Nothing, Done::Found)
         }
         Operation::Digests { span, .. } => Done::Digests(tree.digests(&caller, file()?, *span)?),
+        Operation::ImageDigests { files } => Done::ImageDigests(
+            files.iter().filter_map(|file| tree.image_digests(&caller, *file).ok()).collect(),
+        ),
         Operation::Seek { offset, whence, .. } => {
             Done::Offset(tree.seek(file()?, *offset, *whence)?)
         }

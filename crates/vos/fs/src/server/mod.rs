@@ -394,6 +394,7 @@ fn is_slow(tree: &dyn Tree, operation: &Operation) -> bool {
         Operation::Fsync { .. }
         | Operation::SyncTree
         | Operation::Digests { .. }
+        | Operation::ImageDigests { .. }
         | Operation::CopyRange { .. }
         | Operation::Allocate { .. } => true,
         Operation::Open { inode, flags } => writes(*flags) && tree.is_slow_to_change(*inode),

@@ -441,6 +441,17 @@ pub trait Tree: Send + Sync {
     ) -> Result<crate::digests::Digests> {
         Err(libc::EOPNOTSUPP)
     }
+    /// The digests of a small file of an image, which need not be open.
+    ///
+    /// # Errors
+    /// `EOPNOTSUPP`: it is another file, or not one that other nodes may store.
+    fn image_digests(
+        &self,
+        _caller: &Caller,
+        _inode: InodeId,
+    ) -> Result<(Found, crate::digests::Digests)> {
+        Err(libc::EOPNOTSUPP)
+    }
     /// The host's own file behind an open one, if it may be read and written past the tree.
     fn host_file(&self, _file: FileToken) -> Option<HostFile> {
         None

@@ -74,7 +74,12 @@ impl HostTree {
         found
     }
 
-    fn found_without_acls(&self, record: &Record, fd: BorrowedFd<'_>, status: &Status) -> Found {
+    pub(super) fn found_without_acls(
+        &self,
+        record: &Record,
+        fd: BorrowedFd<'_>,
+        status: &Status,
+    ) -> Found {
         let region = &self.regions[record.region];
         let side = record.side();
         let placed = self.placed(record);

@@ -266,7 +266,7 @@ impl HostTree {
             damaged: RwLock::default(),
             checksums: checksums.transpose().map_err(&state)?,
             damage_met: AtomicU64::new(0),
-            digests: super::digests::Recent::default(),
+            digests: super::digests::RecentDigests::default(),
             reading_mark: Mutex::default(),
             table: Mutex::new(Table::default()),
             masks: RwLock::default(),

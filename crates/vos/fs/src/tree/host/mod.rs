@@ -135,7 +135,7 @@ pub struct HostTree {
     checksums: Option<Arc<Checksums>>,
     /// How often a program has met a damaged mark or chunk.
     damage_met: AtomicU64,
-    digests: digests::Recent,
+    digests: digests::RecentDigests,
     /// Held while a mark is read for the first time. Taken after a directory's lock.
     reading_mark: Mutex<()>,
     /// Where temporary files of copying are made; on the file system of all private upper layers.
@@ -498,6 +498,14 @@ impl Tree for HostTree {
         span: u32,
     ) -> Result<crate::digests::Digests> {
         self.span_digests(caller, file, span)
+    }
+
+    fn image_digests(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+    ) -> Result<(Found, crate::digests::Digests)> {
+        self.small_file_digests(caller, inode)
     }
 
     fn host_file(&self, file: FileToken) -> Option<super::HostFile> {
