@@ -13,6 +13,9 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+/// So many files of a directory are hashed as soon as one of them is read.
+const FEW_FILES: usize = 16;
+
 /// Where a node looks for a block before it asks the server.
 pub trait ContentSource: Send + Sync {
     /// Opens the regular file of this host that corresponds to `path` on the server's.
@@ -73,7 +76,7 @@ impl Client {
             .then(|| self.cache().learn_content(mark, inode))
     }
 
-    /// Asks for the digests of a file, and from the second of a directory on also for those of its known neighbours.
+    /// Asks for the digests of a file, and of its known neighbours if they are few or it is not the first of them.
     fn fetch_small_digests(
         &self,
         credentials: Credentials,
@@ -91,7 +94,9 @@ impl Client {
             }
         }
         drop(cache);
-        batch.truncate(if is_in_use { MAX_BATCH } else { 1 });
+        if !is_in_use && batch.len() > FEW_FILES {
+            batch.truncate(1);
+        }
         let files = batch.iter().map(|it| it.inode).collect();
         let answer = self.perform(credentials, Operation::ImageDigests { files });
         let Ok(Outcome::ImageDigests(mut given)) = answer.map(|it| it.outcome) else { return };

@@ -73,6 +73,12 @@ impl Listings {
         self.count(added);
     }
 
+    /// Keeps a whole listing that came in one page.
+    pub(crate) fn put(&mut self, directory: InodeId, until: Until, page: &[DirectoryEntry]) {
+        self.begin(directory, 0, until);
+        self.add(directory, 0, 0, page);
+    }
+
     /// The directory has changed, or may have.
     pub(crate) fn end(&mut self, directory: InodeId) {
         if let Some(kept) = self.kept.remove(&directory) {

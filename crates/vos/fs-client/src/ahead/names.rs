@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// An absent name that is wanted again after so many milliseconds is worth a lease.
 const AGAIN: u64 = 100;
+/// Bytes of a directory that one page of a listing covers.
+const SMALL_DIRECTORY: u64 = 4096;
 
 impl Client {
     /// As [`Client::lookup_at_server`], for a program, which may want other names of the directory next.
@@ -44,6 +46,31 @@ impl Client {
             self.fetch_absent(credentials, parent, found.name);
         }
         Ok(found)
+    }
+
+    /// Lists a small directory of an image before its first lookup. That answers all lookups and listings there.
+    pub(crate) fn list_image_directory(
+        &self,
+        credentials: Credentials,
+        inode: InodeId,
+    ) -> Option<()> {
+        let mark = self.mark();
+        let (attributes, Until::Always) = self.kept_attributes(inode)? else { return None };
+        (attributes.size <= SMALL_DIRECTORY && self.ahead()?.walks.is_new(self.now(), inode))
+            .then_some(())?;
+        let mut all = Vec::new();
+        self.read_pages(credentials, (inode, true), 1, |page| all.extend_from_slice(page));
+        self.spare(all.iter().filter_map(|it| it.entry));
+        let is_lasting = |it: Entry| it.name_lease.milliseconds == Lease::FOREVER.milliseconds;
+        let is_whole = all.last()?.last && all.iter().filter_map(|it| it.entry).all(is_lasting);
+        let (now, mut cache) = (self.now(), self.cache());
+        (is_whole && cache.is_unchanged(now, mark, &attributes)).then_some(())?;
+        let until = Until::At(now + LONGEST);
+        let mut names = Names::new(Source::Listed, until);
+        all.iter().for_each(|entry| names.add(&entry.name));
+        cache.absent.put(inode, names);
+        cache.listings.put(inode, until, &all);
+        Some(())
     }
 
     /// No kernel may keep this answer, since the server does not know of it. Who asks again later gets a lease.
@@ -115,11 +142,22 @@ impl Client {
         credentials: Credentials,
         inode: InodeId,
         plus: bool,
-        mut take: impl FnMut(&[DirectoryEntry]),
+        take: impl FnMut(&[DirectoryEntry]),
     ) -> Option<()> {
         let size = self.cache().last_size(inode)?;
         let is_image = plus && self.kept_attributes(inode).is_some_and(|it| it.1 == Until::Always);
-        let mut left = self.ahead()?.walks.missed(self.now(), (inode, plus), size, is_image)?;
+        let wanted = self.ahead()?.walks.missed(self.now(), (inode, plus), size, is_image)?;
+        self.read_pages(credentials, (inode, plus), wanted, take)
+    }
+
+    /// Lists a directory page by page, until `left` names have come.
+    fn read_pages(
+        &self,
+        credentials: Credentials,
+        (inode, plus): (InodeId, bool),
+        mut left: usize,
+        mut take: impl FnMut(&[DirectoryEntry]),
+    ) -> Option<()> {
         let handle =
             self.open_directory(credentials, inode, libc::O_DIRECTORY.cast_unsigned()).ok()?;
         let mut next = Some(0);

@@ -80,6 +80,15 @@ impl Walks {
         lists.then(|| MAX_LISTED.min(misses as usize * NAMES_PER_MISS))
     }
 
+    /// Whether nothing was looked up in a directory lately. It counts as listed from now on.
+    pub(super) fn is_new(&mut self, now: u64, directory: InodeId) -> bool {
+        let is_new = self.misses.get(&(directory, true)).is_none();
+        if is_new {
+            self.misses.put(now, (directory, true), (now, None));
+        }
+        is_new
+    }
+
     /// A name that was fetched is looked up.
     pub(super) fn name_wanted(&mut self) {
         self.wanted += 1;

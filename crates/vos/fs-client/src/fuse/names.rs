@@ -51,6 +51,12 @@ impl Session {
             return self.lookup_in_room(room, name, body);
         }
         let (parent, place) = self.directory(h.node)?;
+        if !tree
+            && self.client.list_image_directory(convert::credentials(h), parent).is_some()
+            && let Some(served) = self.lookup_at_once(h, name, body)
+        {
+            return served;
+        }
         let found = self.client.look_ahead(convert::credentials(h), parent, name)?;
         let entry = self.entry(h, place.below(name), found).ok_or(libc::EIO)?;
         self.looked_up(h, (parent, name), found, entry, body)
@@ -305,6 +311,13 @@ impl Session {
         body: &mut Body,
     ) -> Served {
         let (inode, place) = self.directory(h.node)?;
+        if self.unopened.is_some()
+            && arguments.offset == 0
+            && self.client.list_image_directory(convert::credentials(h), inode).is_some()
+            && let Some(answer) = self.read_kept_dir(h, arguments, plus, body)
+        {
+            return Ok(answer);
+        }
         let limit = arguments.size as usize;
         // The kernel asks for attributes at the beginning of each listing, whether it has them or not.
         let begins = plus && arguments.offset == 0;
