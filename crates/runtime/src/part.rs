@@ -338,6 +338,7 @@ impl Part {
         })?;
         let _ = later.set(Arc::downgrade(&personality));
         personality.block_leased(block, *node);
+        personality.set_server_node(description.home);
         personality.set_cgroups(container.cgroups.clone());
         let launcher = container.launcher.clone();
         client.watch_for(Arc::new(WatchPort {

@@ -24,6 +24,9 @@ const SPARE_OLD: usize = 8;
 /// Ancestors among which the program is looked for that starts another; those between are forks, such as subshells.
 const MAX_ANCESTORS: usize = 3;
 
+/// The tasks that the container's servers count for on a home whose CPUs are all busy. Other nodes wait for them.
+const SERVER_TASKS: u64 = 2;
+
 /// How programs are spread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Policy {
@@ -138,8 +141,10 @@ impl View {
     }
 
     /// Tasks per CPU with one more, in thousandths.
-    fn pressure(&self, now: u64, waiting_forks: usize) -> u64 {
-        (self.tasks(now, waiting_forks) + 1) * 1_000_000 / u64::from(self.load.millicpus.max(1))
+    fn pressure(&self, now: u64, waiting_forks: usize, has_servers: bool) -> u64 {
+        let (tasks, millicpus) = (self.tasks(now, waiting_forks), u64::from(self.load.millicpus));
+        let servers = if has_servers && tasks * 1000 >= millicpus { SERVER_TASKS } else { 0 };
+        (tasks + servers + 1) * 1_000_000 / millicpus.max(1)
     }
 }
 
@@ -147,6 +152,8 @@ impl View {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
     here: u16,
+    /// The container's home.
+    server: Option<u16>,
     policy: Policy,
     nodes: BTreeMap<u16, View>,
     turn: u16,
@@ -157,7 +164,12 @@ impl Placement {
     #[must_use]
     pub fn new(here: u16, policy: Policy) -> Self {
         let nodes = BTreeMap::from([(here, View::default())]);
-        Placement { here, policy, nodes, turn: here }
+        Placement { here, server: None, policy, nodes, turn: here }
+    }
+
+    /// Names the node of the container's servers. Once its CPUs are busy, it gets fewer programs than the others.
+    pub fn set_server(&mut self, node: u16) {
+        self.server = Some(node);
     }
 
     /// The policy in force.
@@ -300,20 +312,22 @@ impl Placement {
         // Equal nodes are taken in turn, so that the lowest number does not get everything.
         let others =
             self.nodes.iter().filter(|(node, view)| **node != here && view.load.millicpus > 0);
-        let ranked = others.map(|(node, view)| (view.pressure(now, 0), *node <= turn, *node));
-        let Some((there, _, node)) = ranked.min().filter(|best| best.0 < home.pressure(now, 0))
-        else {
-            return here;
-        };
+        let serves = |node: u16| self.server == Some(node);
+        let ranked =
+            others.map(|(node, view)| (view.pressure(now, 0, serves(*node)), *node <= turn, *node));
+        // An only child takes its parent's place, and so adds nothing for the servers to compete with.
+        let is_only_child = processes.parent(process).is_some_and(|it| processes.has_one_child(it));
+        let own = home.pressure(now, 0, serves(here) && !is_only_child);
+        let Some((there, _, node)) = ranked.min().filter(|best| best.0 < own) else { return here };
         let keeps = |parent| {
-            let stays = match home.started.iter().find(|it| it.process == parent) {
+            match home.started.iter().find(|it| it.process == parent) {
                 // Who has placed the parent knew of the programs that are on their way to the nodes; this node may not.
                 Some(it) => it.cause == Cause::Chosen && it.time + LATELY > now,
-                None => home.pressure(now, 1) <= there,
-            };
-            stays && processes.has_one_child(parent)
+                None => home.pressure(now, 1, false) <= there,
+            }
         };
-        if home.load.millicpus > 0 && processes.parent(process).is_some_and(keeps) {
+        if home.load.millicpus > 0 && is_only_child && processes.parent(process).is_some_and(keeps)
+        {
             return here;
         }
         self.turn = node;
@@ -384,6 +398,19 @@ mod tests {
             *counts.entry(placement.choose(1, process, &tree)).or_insert(0) += 1;
         }
         assert_eq!(counts, BTreeMap::from([(1, 3), (2, 3), (3, 3)]));
+    }
+
+    #[test]
+    fn a_busy_server_gets_fewer_programs_whoever_places_them() {
+        for server in 1..=2 {
+            let (mut placement, mut counts) = (cluster(Policy::Load), [0; 3]);
+            placement.set_server(server);
+            for process in 0..7 {
+                counts[usize::from(placement.choose(0, process, &Tree::default())) - 1] += 1;
+                assert!(process != 2 || counts == [1; 3], "idle CPUs come first: {counts:?}");
+            }
+            assert_eq!(counts, if server == 1 { [1, 3, 3] } else { [3, 1, 3] });
+        }
     }
 
     #[test]

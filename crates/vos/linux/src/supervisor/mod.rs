@@ -388,6 +388,11 @@ impl Personality {
         self.namespace.get().ok_or(SysError::new("ioctl", libc::ESRCH))?.process(pid)
     }
 
+    /// Names the container's home, whose servers need some of its CPU.
+    pub fn set_server_node(&self, node: u16) {
+        self.placement.lock().unwrap().set_server(node);
+    }
+
     /// A node takes part, or reports its load.
     pub fn node_load(&self, node: u16, load: Load) {
         let now = self.now();
