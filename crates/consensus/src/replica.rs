@@ -18,9 +18,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-const HEARTBEAT_MILLISECONDS: u64 = 60;
+const HEARTBEAT_MILLISECONDS: u64 = 100;
 /// A follower campaigns after the upper bound, which is the leader's lease, plus a random time in this range.
-const ELECTION_MILLISECONDS: (u64, u64) = (140, 240);
+const ELECTION_MILLISECONDS: (u64, u64) = (160, 260);
 /// A replica that has not acknowledged anything for this long counts as unresponsive.
 const UNRESPONSIVE: Duration = Duration::from_millis(500);
 /// Most entries by which a replica may lag and still count as responsive.
