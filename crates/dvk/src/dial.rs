@@ -168,16 +168,10 @@ pub(crate) fn connect(
         return Err(ConnectError::Handshake { node: id, error: HelloError::Ourselves(id) });
     }
     let peer = shared.peer_or_new(id, address.range())?;
-    let dialer = Arc::new(Dialer {
-        peer: Arc::clone(&peer),
-        address: address.clone(),
-        until,
-        failure: Mutex::new(None),
-        had_session: AtomicBool::new(false),
-        running: Mutex::new(Lane::ALL.len()),
-    });
+    peer.resume(shared);
+    let dialer = Dialer::new(Arc::clone(&peer), address.clone(), until, Lane::ALL.len());
     // While an earlier session's threads wind up, its end is waited for.
-    while !peer.start_dialing() {
+    while !peer.start_dialing(address) {
         let open = peer.wait_open(Instant::now() + AGAIN, || false);
         if open {
             return Ok(());
@@ -187,15 +181,7 @@ pub(crate) fn connect(
         }
     }
     for lane in Lane::ALL {
-        let dialer = Arc::clone(&dialer);
-        shared.spawn("dvk-dial", move |shared| {
-            dialer.run(shared, lane);
-            let mut running = dialer.running.lock().unwrap();
-            *running -= 1;
-            if *running == 0 {
-                dialer.peer.stop_dialing();
-            }
-        });
+        dialer.start(shared, lane);
     }
     let stop = || dialer.failure.lock().unwrap().is_some() || *dialer.running.lock().unwrap() == 0;
     if peer.wait_open(until, stop) {
@@ -208,13 +194,40 @@ pub(crate) fn connect(
     Err(failure.unwrap_or(ConnectError::TimedOut { node: id }))
 }
 
+/// Makes the connections of one lane of a resumed session, until that ends or is suspended again.
+pub(crate) fn resume(shared: &Arc<Shared>, peer: Arc<Peer>, address: LinkAddress, lane: Lane) {
+    Dialer::new(peer, address, Instant::now(), 1).start(shared, lane);
+}
+
 impl Dialer {
+    fn new(peer: Arc<Peer>, address: LinkAddress, until: Instant, lanes: usize) -> Arc<Dialer> {
+        let (failure, had_session) = Default::default();
+        Arc::new(Dialer { peer, address, until, failure, had_session, running: Mutex::new(lanes) })
+    }
+
+    fn start(self: &Arc<Self>, shared: &Arc<Shared>, lane: Lane) {
+        let dialer = Arc::clone(self);
+        let run = move |shared: &Arc<Shared>| {
+            dialer.run(shared, lane);
+            dialer.stop(lane);
+        };
+        if let Err(error) = shared.try_spawn("dvk-dial", run) {
+            shared.refuse_connection(format!("thread dvk-dial: {error}"));
+            self.stop(lane);
+        }
+    }
+
+    fn stop(&self, lane: Lane) {
+        *self.running.lock().unwrap() -= 1;
+        self.peer.stop_dialing(lane);
+    }
+
     fn run(&self, shared: &Arc<Shared>, lane: Lane) {
         loop {
             // In this order: a session that begins in between has not ended.
             let had_session = self.had_session.load(Ordering::SeqCst);
             let has_session = self.note_session();
-            if had_session && !has_session {
+            if had_session && !has_session || self.peer.is_suspended() {
                 return;
             }
             let over = !has_session && Instant::now() >= self.until;
@@ -234,6 +247,7 @@ impl Dialer {
                     || (has_session && matches!(error, ConnectError::Tls { .. }));
                 if !passing || (!has_session && Instant::now() >= self.until) {
                     failure.get_or_insert(error);
+                    return;
                 }
             }
             self.pause(shared);
@@ -250,7 +264,7 @@ impl Dialer {
     /// Waits before the next attempt; not longer than the node lives.
     fn pause(&self, shared: &Shared) {
         let until = Instant::now() + self.address.again();
-        while !shared.is_closed() && Instant::now() < until {
+        while !shared.is_closed() && !self.peer.is_suspended() && Instant::now() < until {
             std::thread::sleep(AGAIN);
         }
     }

@@ -48,6 +48,9 @@ const HOST_STALE: Duration = Duration::from_secs(4);
 /// and a peer that does not come back is waited for so long.
 const HOST_RECONNECT: Duration = Duration::from_secs(20);
 
+/// How long a closing node tries to reach the peers of suspended sessions.
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How a node is made.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
@@ -372,6 +375,40 @@ impl Node {
         }
     }
 
+    /// Whether [`Node::suspend`] would act: the peer supports it and has dialled this node, and nothing is in transit.
+    #[must_use]
+    pub fn may_suspend(&self, peer: impl Into<NodeId>) -> bool {
+        self.shared().peer(peer.into()).is_some_and(|peer| peer.may_suspend())
+    }
+
+    /// Closes the connections to a peer, and ends their threads, but keeps the session. The next message of either node
+    /// resumes it; this node then dials `address`. Until then neither notices that the other has died.
+    pub fn suspend(&self, peer: impl Into<NodeId>, address: impl Into<LinkAddress>) {
+        if let Some(peer) = self.shared().peer(peer.into()) {
+            peer.suspend(self.shared(), address.into());
+        }
+    }
+
+    /// Whether the session with a peer is [suspended](Node::suspend).
+    #[must_use]
+    pub fn is_suspended(&self, peer: impl Into<NodeId>) -> bool {
+        self.shared().peer(peer.into()).is_some_and(|peer| peer.is_suspended())
+    }
+
+    /// Starts to reconnect a suspended session. It ends if the peer is not reached in time.
+    pub fn resume(&self, peer: impl Into<NodeId>) {
+        if let Some(peer) = self.shared().peer(peer.into()) {
+            peer.resume(self.shared());
+        }
+    }
+
+    /// Ends the session with a peer as if it had timed out. Unlike after [`Node::give_up`], it can be renewed.
+    pub fn time_out(&self, peer: impl Into<NodeId>) {
+        if let Some(peer) = self.shared().peer(peer.into()) {
+            peer.give_up(self.shared(), DownReason::Silent);
+        }
+    }
+
     /// Cuts the connections of a peer as a broken network would; they are made again. For tests.
     pub fn cut(&self, peer: impl Into<NodeId>) {
         if let Some(peer) = self.shared().peer(peer.into()) {
@@ -400,6 +437,13 @@ impl Node {
     /// Says goodbye to the peers, fails what waits, ends all threads and waits for them (but not
     /// for the calling one, if it is one of them).
     pub fn close(&self) {
+        let mut suspended = self.shared().all_peers();
+        suspended.retain(|peer| peer.is_suspended());
+        suspended.iter().for_each(|peer| peer.resume(self.shared()));
+        let until = Instant::now() + GOODBYE_TIMEOUT;
+        for peer in suspended {
+            peer.wait_open(until, || false);
+        }
         self.shared().close();
     }
 

@@ -17,6 +17,7 @@ use crate::core::lane::Packet;
 use crate::core::link::{DownReason, LaneStatistics, Link, LinkError, Output, Received};
 use crate::core::packed::{self, Pace};
 use crate::deliver::{self, Task, Waiter};
+use crate::dial::{self, LinkAddress};
 use crate::ids::{Lane, NodeId, Place};
 use crate::lead::Turn;
 use crate::node::{NodeEvent, Shared};
@@ -45,8 +46,10 @@ struct State {
     streams: [Option<(u64, Arc<Stream>)>; Lane::ALL.len()],
     /// Somebody writes on the lane, or its flusher will.
     writing: [bool; Lane::ALL.len()],
-    /// We make this peer's connections at present.
-    dialing: bool,
+    /// The lane has a thread that makes its connections.
+    dialing: [bool; Lane::ALL.len()],
+    /// Where to dial when a suspended session resumes.
+    address: Option<LinkAddress>,
     leaving: bool,
 }
 
@@ -151,7 +154,8 @@ impl Peer {
             link,
             streams: Default::default(),
             writing: Default::default(),
-            dialing: false,
+            dialing: Default::default(),
+            address: None,
             leaving: false,
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
@@ -189,17 +193,63 @@ impl Peer {
         self.lock().link.is_open(lane)
     }
 
-    /// Whether we may begin to make this peer's connections; true once until `stop_dialing`.
-    pub(crate) fn start_dialing(&self) -> bool {
-        !std::mem::replace(&mut self.lock().dialing, true)
+    /// Claims the dialling of all lanes, unless one is claimed already. `stop_dialing` releases each.
+    pub(crate) fn start_dialing(&self, address: &LinkAddress) -> bool {
+        let mut state = self.lock();
+        state.address = Some(address.clone());
+        let is_free = !state.dialing.contains(&true);
+        if is_free {
+            state.dialing.fill(true);
+        }
+        is_free
     }
 
-    pub(crate) fn stop_dialing(&self) {
-        self.lock().dialing = false;
+    pub(crate) fn stop_dialing(&self, lane: Lane) {
+        self.lock().dialing[lane.index()] = false;
         self.changed.notify_all();
     }
 
-    /// Waits until all lanes are open, `stop` says so, or the time is over. True if they are.
+    pub(crate) fn may_suspend(&self) -> bool {
+        self.lock().link.may_suspend()
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.lock().link.is_suspended()
+    }
+
+    pub(crate) fn suspend(&self, shared: &Arc<Shared>, address: LinkAddress) {
+        let mut state = self.lock();
+        let mut after = After::default();
+        state.address = Some(address);
+        let outputs = state.link.suspend();
+        self.apply(shared, &mut state, outputs, &mut after);
+        drop(state);
+        self.changed.notify_all();
+        self.finish(shared, after);
+    }
+
+    pub(crate) fn resume(&self, shared: &Arc<Shared>) {
+        self.lock().link.resume(shared.now());
+        self.redial(shared);
+    }
+
+    /// Starts a dialer for each lane of a resumed session that needs one.
+    fn redial(&self, shared: &Arc<Shared>) {
+        for lane in Lane::ALL {
+            let mut state = self.lock();
+            if state.link.must_dial(lane)
+                && !state.dialing[lane.index()]
+                && !state.leaving
+                && let Some((own, address)) = self.own.upgrade().zip(state.address.clone())
+            {
+                state.dialing[lane.index()] = true;
+                drop(state);
+                dial::resume(shared, own, address, lane);
+            }
+        }
+    }
+
+    /// Waits until all lanes are open, `stop` says so when a dialer ends, or the time is over. True if they are.
     pub(crate) fn wait_open(&self, until: Instant, mut stop: impl FnMut() -> bool) -> bool {
         let mut state = self.lock();
         loop {
@@ -210,9 +260,7 @@ impl Peer {
             if rest.is_zero() || state.leaving || stop() {
                 return false;
             }
-            // Short, because `stop` may change without a word.
-            state =
-                self.changed.wait_timeout(state, rest.min(Duration::from_millis(20))).unwrap().0;
+            state = self.changed.wait_timeout(state, rest).unwrap().0;
         }
     }
 
@@ -398,6 +446,10 @@ impl Peer {
             return shared.unlinked(Place { node: self.id, incarnation }, lane, frame);
         }
         let write = state.link.send(lane, frame).unwrap_or(false);
+        if !write && state.link.is_suspended() {
+            drop(state);
+            return self.resume(shared);
+        }
         if !write || state.writing[lane.index()] || batch::postpone(shared, self, lane) {
             return;
         }
@@ -428,6 +480,7 @@ impl Peer {
         self.apply(shared, &mut state, outputs, &mut after);
         drop(state);
         self.finish(shared, after);
+        self.redial(shared);
         for lane in Lane::ALL {
             let mut flush = self.lanes[lane.index()].flush.lock().unwrap();
             if !flush.has_thread && std::mem::take(&mut flush.wanted) && !shared.is_closed() {

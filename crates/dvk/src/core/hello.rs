@@ -9,11 +9,13 @@ pub const MAGIC: [u8; 4] = *b"DVSL";
 /// Version of the link protocol. Sides with different versions refuse each other by name.
 pub const PROTOCOL: u16 = 2;
 /// Features that this version knows; what is used on a link is the intersection.
-pub const FEATURES: u64 = PACKS;
+pub const FEATURES: u64 = PACKS | SUSPENDS;
 /// Blocks may be packed: [`super::packed`].
 pub const PACKS: u64 = 1;
 /// The sender starts a new session with an incarnation that it has lost: [`super::link::Link::renewable`].
 pub const RENEWS: u64 = 2;
+/// An idle session may close its connections: [`super::link::Link::suspend`].
+pub const SUSPENDS: u64 = 4;
 /// The upper half of a handshake's features holds the sender's epoch. Older releases ignore those bits.
 pub(crate) const EPOCH_SHIFT: u32 = 32;
 /// Most bytes of a proof of identity.

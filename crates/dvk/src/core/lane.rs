@@ -171,6 +171,11 @@ impl Lane {
         self.bytes < BUFFER_BYTES && self.unacknowledged.len() < BUFFER_FRAMES
     }
 
+    /// Whether all data is acknowledged, in both directions.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.unacknowledged.is_empty() && self.received_frames == 0
+    }
+
     pub(crate) fn is_overrun(&self) -> bool {
         self.bytes > BUFFER_BYTES * OVERRUN || self.unacknowledged.len() > BUFFER_FRAMES * OVERRUN
     }

@@ -7,9 +7,11 @@
 //! Two [renewable](Link::renewable) ends are the exception: after a timeout, the same incarnations may start a new,
 //! empty session. Each end then raises its *epoch*, so that a handshake of the old session is never taken for the new
 //! one. Nothing of the old session is delivered, and both ends report its end first.
+//!
+//! An idle session can be [suspended](Link::suspend): it keeps its state, but has no connections and detects no failure.
 
 use super::frame::{Frame, Kind};
-use super::hello::{EPOCH_SHIFT, FEATURES, Hello, HelloError, MAGIC, PROTOCOL, RENEWS};
+use super::hello::{EPOCH_SHIFT, FEATURES, Hello, HelloError, MAGIC, PROTOCOL, RENEWS, SUSPENDS};
 use super::lane::{Accepted, Lane as LaneState, LaneError, Packet};
 use crate::ids::{Lane, NodeId};
 use std::sync::Arc;
@@ -28,6 +30,8 @@ pub enum Goodbye {
     Revoked = 4,
     /// It has discarded the session, and accepts a new one. Sent only between renewable ends.
     Reset = 5,
+    /// It closes its connections and keeps the session.
+    Suspend = 6,
 }
 
 /// Constant properties of the own end.
@@ -176,12 +180,23 @@ enum State {
     Lost { incarnation: u64, epoch: u32, is_ready: bool },
 }
 
+/// Whether a session needs connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activity {
+    /// It was never suspended. Only the end that has started it dials again after a cut.
+    Continuous,
+    Suspended,
+    /// It was suspended before. Both ends dial.
+    Resumed,
+}
+
 /// State machine of the link to one node.
 #[derive(Debug)]
 pub struct Link {
     config: LinkConfig,
     peer: NodeId,
     state: State,
+    activity: Activity,
     features: u64,
     /// The features of this end.
     offered: u64,
@@ -198,6 +213,7 @@ impl Link {
             config,
             peer,
             state: State::Away { ended: 0 },
+            activity: Activity::Continuous,
             features: 0,
             offered: FEATURES,
             epoch: 0,
@@ -240,6 +256,66 @@ impl Link {
     #[must_use]
     pub fn is_open(&self, lane: Lane) -> bool {
         self.lane(lane).open
+    }
+
+    /// Whether [`Link::suspend`] would succeed. The peer must have dialled, which shows that it can resume the session.
+    #[must_use]
+    pub fn may_suspend(&self) -> bool {
+        self.features & SUSPENDS != 0
+            && self.lanes.iter().all(|lane| lane.open && lane.is_settled())
+            && self.lanes.iter().any(|lane| !lane.ours)
+    }
+
+    /// Closes the connections of a session with nothing in transit. Either end can [resume](Link::resume) it.
+    pub fn suspend(&mut self) -> Vec<Output> {
+        if !self.may_suspend() {
+            return Vec::new();
+        }
+        self.activity = Activity::Suspended;
+        let mut outputs = Vec::new();
+        for lane in Lane::ALL {
+            let state = self.lane_mut(lane);
+            state.open = false;
+            state.say_goodbye(Goodbye::Suspend as u8);
+            outputs.push(Output::Write(lane));
+            outputs.extend(state.connection.map(|connection| Output::Close { lane, connection }));
+        }
+        outputs
+    }
+
+    /// Whether the session is suspended.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.activity == Activity::Suspended
+    }
+
+    /// Makes a suspended session need connections again. It ends if they do not come in time, as after a cut.
+    pub fn resume(&mut self, now: u64) {
+        if self.is_suspended() {
+            self.activity = Activity::Resumed;
+            self.lanes.iter_mut().for_each(|lane| lane.lost_since = Some(now));
+        }
+    }
+
+    /// Whether this end must dial a lane of a resumed session.
+    #[must_use]
+    pub fn must_dial(&self, lane: Lane) -> bool {
+        self.activity == Activity::Resumed && !self.is_open(lane)
+    }
+
+    /// The peer has suspended the session. Data that has crossed its goodbye resumes it at once.
+    fn suspended_by_peer(&mut self, now: u64) -> Vec<Output> {
+        let mut outputs = Vec::new();
+        for lane in Lane::ALL {
+            let state = self.lane_mut(lane);
+            outputs.extend(state.connection.map(|connection| Output::Close { lane, connection }));
+            state.detach(now);
+        }
+        self.activity = Activity::Suspended;
+        if self.lanes.iter().any(|lane| lane.buffered().0 > 0) {
+            self.resume(now);
+        }
+        outputs
     }
 
     /// Whether posts and calls may be sent.
@@ -316,6 +392,9 @@ impl Link {
         now: u64,
     ) -> Result<Received, LinkError> {
         if frame.header.kind == Kind::Goodbye {
+            if frame.header.status == Goodbye::Suspend as u8 && self.incarnation().is_some() {
+                return Ok(Received { frame: None, outputs: self.suspended_by_peer(now) });
+            }
             if frame.header.status == Goodbye::Reset as u8 && self.incarnation().is_none() {
                 // The peer had a session with this epoch, whose handshake never arrived here.
                 self.epoch = self.epoch.saturating_add(1);
@@ -339,6 +418,10 @@ impl Link {
                 Some(error) if !opened && outputs.is_empty() => Err(error.into()),
                 _ => Ok(Received { frame: None, outputs }),
             };
+        }
+        if frame.header.kind != Kind::Hello && self.activity != Activity::Continuous {
+            // It has crossed this end's goodbye, and is sent again on the next connection.
+            return Err(LinkError::Superseded);
         }
         let hello = Hello::parse(frame)?;
         hello.check(&self.config.cluster, self.config.node, &self.config.proof)?;
@@ -366,7 +449,7 @@ impl Link {
         up
     }
 
-    /// Takes a data frame over. True if the runtime should write.
+    /// Takes a data frame over. True if the runtime should write. It must [resume](Link::resume) a suspended session.
     ///
     /// # Errors
     /// Without a session.
@@ -404,6 +487,9 @@ impl Link {
         let State::Up { is_discarded, .. } = self.state else { return Vec::new() };
         if is_discarded {
             return self.down(DownReason::Reset, now);
+        }
+        if self.is_suspended() {
+            return Vec::new();
         }
         let LinkConfig { heartbeat, stale, silence, reconnect, .. } = self.config;
         let mut outputs = Vec::new();
@@ -486,6 +572,7 @@ impl Link {
     }
 
     fn attach(&mut self, lane: Lane, connection: u64, ours: bool, now: u64) -> Vec<Output> {
+        self.resume(now);
         let before = self.lane(lane).connection;
         self.lane_mut(lane).attach(connection, ours, now);
         let hello = Hello {
@@ -565,6 +652,7 @@ impl Link {
     fn down(&mut self, reason: DownReason, now: u64) -> Vec<Output> {
         let State::Up { incarnation, epoch, .. } = self.state else { return Vec::new() };
         let mut outputs = vec![Output::Down { incarnation, reason }];
+        self.activity = Activity::Continuous;
         let tell = match reason {
             DownReason::Left | DownReason::GivenUp | DownReason::Closed | DownReason::Reset => None,
             _ if self.may_renew(reason) => Some(Goodbye::Reset),
@@ -597,7 +685,7 @@ impl Link {
     fn session_ends(&mut self, reason: DownReason, keep: Lane, now: u64) -> Vec<Output> {
         let State::Up { incarnation, .. } = self.state else { return Vec::new() };
         let mut outputs = vec![Output::Down { incarnation, reason }];
-        self.state = State::Away { ended: incarnation };
+        (self.state, self.activity) = (State::Away { ended: incarnation }, Activity::Continuous);
         for lane in Lane::ALL {
             let mut fresh = LaneState::new(now);
             if lane == keep {

@@ -69,6 +69,34 @@ fn join(one: &mut Link, two: &mut Link, lane: Lane, connection: u64, now: u64) {
     }
 }
 
+#[test]
+fn a_suspended_session_outlasts_all_timeouts_until_it_is_resumed() {
+    let (mut one, mut two) = session();
+    assert_eq!(one.suspend(), [], "it has dialled");
+    assert_eq!(two.suspend().len(), 4);
+    carry(&mut two, &mut one, Lane::Small, 1, 1);
+    for link in [&mut one, &mut two] {
+        assert!(link.is_suspended() && link.tick(1000).is_empty() && !link.must_dial(Lane::Bulk));
+        link.resume(1000);
+        assert!(link.must_dial(Lane::Bulk) && link.tick(1049).is_empty());
+        assert_eq!(link.tick(1050)[0], Output::Down { incarnation: 1, reason: DownReason::Cut });
+    }
+}
+
+#[test]
+fn a_frame_that_crosses_a_suspension_resumes_the_session() {
+    let (mut one, mut two) = session();
+    two.suspend();
+    one.send(Lane::Bulk, post(7)).unwrap();
+    let crossed = written(&mut one, Lane::Bulk, 1).remove(0);
+    assert_eq!(two.received(Lane::Bulk, 2, crossed, 1), Err(LinkError::Superseded));
+    carry(&mut two, &mut one, Lane::Small, 1, 1);
+    assert!(one.must_dial(Lane::Bulk));
+    join(&mut one, &mut two, Lane::Bulk, 3, 2);
+    assert_eq!(carry(&mut one, &mut two, Lane::Bulk, 3, 2), [7]);
+    assert!(two.must_dial(Lane::Small));
+}
+
 fn session() -> (Link, Link) {
     let (mut one, mut two) = (link(1, 1, 2), link(2, 1, 1));
     join(&mut one, &mut two, Lane::Small, 1, 0);

@@ -98,6 +98,52 @@ fn cut_connections(count: usize) {
     assert!(statistics.connections > 1 && statistics.sent_bytes > 0, "{statistics:?}");
 }
 
+/// Two hosts of which the second has dialled the first.
+fn suspendable() -> Hosts {
+    let hosts = Hosts::new(2);
+    hosts.nodes[1].connect(1, hosts.addresses[0], LONG).unwrap();
+    eventually("the link is idle", || hosts.nodes[0].may_suspend(2));
+    assert!(!hosts.nodes[1].may_suspend(1), "it cannot know that its peer reaches it");
+    hosts
+}
+
+#[test]
+fn suspensions_at_any_instant_lose_double_and_reorder_nothing() {
+    let hosts = suspendable();
+    let suspend =
+        |index: usize| hosts.nodes[index].suspend(2 - index as u16, hosts.addresses[1 - index]);
+    let connections = || hosts.nodes[0].link_statistics(2, Lane::Small).unwrap().connections;
+    while connections() < 12 {
+        eventually("one end may suspend", || {
+            (0..2).any(|it| hosts.nodes[it].may_suspend(2 - it as u16))
+        });
+        nothing_is_lost(&hosts, 3, 1, |turn| suspend(turn % 2));
+    }
+}
+
+#[test]
+fn either_end_resumes_a_suspended_session_and_hears_of_the_others_end() {
+    for index in 0..2 {
+        let hosts = suspendable();
+        let server = hosts.dc(1 - index).endpoint().unwrap();
+        let client = hosts.dc(index).endpoint().unwrap();
+        let suspend = || {
+            eventually("both ends are suspended", || {
+                (0..2)
+                    .for_each(|it| hosts.nodes[it].suspend(2 - it as u16, hosts.addresses[1 - it]));
+                hosts.nodes[0].is_suspended(2) && hosts.nodes[1].is_suspended(1)
+            });
+        };
+        suspend();
+        assert_eq!(hosts.nodes[0].peers(), [(NodeId(2), 1)]);
+        client.post_within(Lane::Bulk, &server.address(), vec![7], LONG).unwrap();
+        assert_eq!(server.receive(LONG).unwrap().body, [7]);
+        suspend();
+        hosts.nodes[index].close();
+        eventually("the session has ended", || hosts.nodes[1 - index].peers().is_empty());
+    }
+}
+
 #[test]
 fn a_network_that_swallows_everything_is_walked_around() {
     let times = HostTimes {
