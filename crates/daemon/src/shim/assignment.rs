@@ -22,6 +22,8 @@ use std::time::Duration;
 const LINK_PATIENCE: Duration = Duration::from_secs(10);
 /// A link that has not come after so many milliseconds is tried from its other end.
 const OTHER_WAY: u32 = 500;
+/// Most links that a shim makes at a time. All nodes of a container dial at once, and each handshake has a timeout.
+const DIALS_AT_ONCE: usize = 8;
 /// How long a question about a neighbour waits for a daemon and its answer.
 const NEIGHBOUR_PATIENCE: Duration = Duration::from_secs(30);
 /// How long a report waits for a daemon that is restarting.
@@ -91,13 +93,14 @@ impl Duty {
 
     /// Links to those before it that do not come by themselves: a host behind NAT can only call out.
     pub(super) fn link_back(&self, host: &Host) {
-        if !matches!(descriptor::wait_readable(host.stopping(), Some(OTHER_WAY)), Ok(false))
+        let members = self.ways();
+        let delay = OTHER_WAY * members.len().div_ceil(DIALS_AT_ONCE) as u32;
+        if !matches!(descriptor::wait_readable(host.stopping(), Some(delay)), Ok(false))
             || self.begun.load(Ordering::SeqCst)
         {
             return;
         }
         let linked = host.dvk().peers();
-        let members = self.ways();
         let before = members.iter().take_while(|it| it.node != host.node());
         let missing = before.filter(|it| linked.iter().all(|(node, _)| node.0 != it.node));
         if let Err(failure) = self.dial(host, missing) {
@@ -120,7 +123,9 @@ impl Duty {
                 ))
             })
         };
-        dvs_pool::each(&members.collect::<Vec<_>>(), |member| dial(member)).into_iter().collect()
+        Vec::from_iter(members)
+            .chunks(DIALS_AT_ONCE)
+            .try_for_each(|some| dvs_pool::each(some, |member| dial(member)).into_iter().collect())
     }
 
     /// All parts are there.
