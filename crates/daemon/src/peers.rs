@@ -264,7 +264,7 @@ pub(crate) fn links(dvk: &Node) -> Vec<LinkInfo> {
         let sum = |figure: fn(&LaneStatistics) -> u64| lanes.iter().map(figure).sum();
         LinkInfo {
             node: node.0,
-            open: lanes.iter().all(|lane| lane.open),
+            open: lanes.iter().all(|lane| lane.open) || dvk.is_suspended(node),
             connections: sum(|lane| lane.connections),
             sent: sum(|lane| lane.sent_frames - lane.resent.min(lane.sent_frames)),
             sent_bytes: sum(|lane| lane.sent_bytes),
@@ -280,7 +280,7 @@ pub(crate) fn links(dvk: &Node) -> Vec<LinkInfo> {
 /// All nodes of the cluster: this one, those that answer, and those that are only known.
 pub(crate) fn nodes(host: &Host) -> Vec<NodeInfo> {
     let mut linked = host.linked();
-    linked.retain(|node| is_connected(host.dvk(), NodeId(*node)));
+    linked.retain(|node| is_connected(host.dvk(), NodeId(*node)) || host.dvk().is_suspended(*node));
     // Clocks may have been set since the links were made.
     let silent = host.greet_all(&linked);
     linked.retain(|node| !silent.contains_key(node));

@@ -13,6 +13,11 @@ fn a_rootless_container_outlives_its_home() {
 }
 
 #[test]
+fn many_hosts_suspend_their_idle_links() {
+    scenario(&["../failover/many-hosts"]);
+}
+
+#[test]
 fn two_homes_never_both_act() {
     scenario(&["../failover/fencing"]);
 }

@@ -1,7 +1,7 @@
 //! This host's lease. Heartbeats renew it, and their replies bring the roster and the voters.
 
 use super::Coordinator;
-use super::messages::{Call, Heartbeat, Renewal, decode_with_level};
+use super::messages::{Call, Heartbeat, Renewal, decode_renewal};
 use crate::membership::Contact;
 use crate::state::Space;
 use dvs_api::level::Level;
@@ -110,7 +110,8 @@ impl Coordinator {
         };
         let sent = clock::boot();
         let reply = timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?;
-        let (renewal, level) = decode_with_level::<Renewal>(&reply)?;
+        let (renewal, level, lost) = decode_renewal(&reply)?;
+        self.end_suspended_links(&lost);
         self.level.send_replace(Some(level));
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);

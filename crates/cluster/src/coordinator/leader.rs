@@ -146,7 +146,10 @@ impl Coordinator {
             }
             Call::Heartbeat(heartbeat) => {
                 let renewal = Box::pin(self.renew_host(local, from, heartbeat)).await?;
-                return Some(encode(&(renewal, local.state().level)));
+                let state = local.state();
+                let lost =
+                    state.hosts.iter().filter(|(_, lease)| lease.lost).map(|(node, _)| *node);
+                return Some(encode(&(renewal, state.level, BTreeSet::from_iter(lost))));
             }
             Call::Status => {
                 let term = local.replica.read_barrier().await?;

@@ -48,7 +48,8 @@ impl Coordinator {
             |node, lane| self.dvk.link_statistics(NodeId(node), lane).is_some_and(|it| it.open);
         let mut closed = self.members();
         closed.retain(|node| {
-            *node != self.node && !Lane::ALL.iter().all(|lane| is_open(*node, *lane))
+            let is_connected = Lane::ALL.iter().all(|lane| is_open(*node, *lane));
+            *node != self.node && !is_connected && !self.dvk.is_suspended(*node)
         });
         let mut since = lock(&self.unlinked_since);
         since.retain(|node, _| closed.contains(node));

@@ -9,7 +9,6 @@ use dvs_api::level::Level;
 use dvs_consensus::{ReplicaId, RequestId, encode};
 use dvs_dvk::coordination::protocol::Request;
 use dvs_dvk::tls::Fingerprint;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -49,10 +48,11 @@ impl Envelope {
     }
 }
 
-/// Decodes a message and the level after it. A sender at the base level may omit that.
-pub(super) fn decode_with_level<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Level)> {
-    let (message, rest) = postcard::take_from_bytes(bytes).ok()?;
-    Some((message, rest.first().copied().map_or(Level::BASE, Level)))
+/// Decodes the answer to a heartbeat. An older leader omits the lost hosts, and perhaps the level.
+pub(super) fn decode_renewal(bytes: &[u8]) -> Option<(Renewal, Level, BTreeSet<u16>)> {
+    let (renewal, rest) = postcard::take_from_bytes(bytes).ok()?;
+    let (level, rest) = postcard::take_from_bytes(rest).unwrap_or((Level::BASE, &[]));
+    Some((renewal, level, postcard::from_bytes(rest).unwrap_or_default()))
 }
 
 /// Every call except `Probe` is for the leader.
@@ -60,7 +60,7 @@ pub(super) fn decode_with_level<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T,
 pub(super) enum Call {
     /// Result: [`Probed`].
     Probe,
-    /// Result: [`Renewal`], followed by the cluster's level.
+    /// Result: [`Renewal`], followed by the cluster's level and its lost hosts.
     Heartbeat(Heartbeat),
     /// Result: that of the key store.
     Keys(Space, Request),

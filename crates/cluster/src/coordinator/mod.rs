@@ -5,6 +5,7 @@
 
 mod forward;
 mod heartbeat;
+mod idle_links;
 mod leader;
 mod levels;
 mod links;
@@ -182,6 +183,9 @@ impl Coordinator {
         }
         runtime.spawn(Arc::clone(&coordinator).find_leaders());
         runtime.spawn(Arc::clone(&coordinator).send_heartbeats());
+        if coordinator.membership.is_some() {
+            runtime.spawn(Arc::clone(&coordinator).suspend_idle_links());
+        }
         let supervise = Arc::clone(&coordinator).supervise(queue);
         let thread = std::thread::Builder::new().name("consensus".into()).spawn(move || {
             runtime.block_on(supervise);

@@ -1,0 +1,34 @@
+# shellcheck shell=bash disable=SC2154 # tests/images/run sets here and top.
+# A cluster that is large enough to suspend its idle links: containers span it, and it notices hosts that leave.
+# shellcheck source=tests/failover/hosts.sh
+. "$here/../failover/hosts.sh"
+count=10
+[ -z "$DVS_TEST_FULL" ] || count=50
+make_cluster $count
+
+is_idle() { ! pids "$1" "^dvs-n$1$" | xargs -I{} sh -c 'cat /proc/{}/task/*/comm' | grep -E '^dvk-(dial|read)'; }
+spans() { # HOST COUNT: a container with the default nodes has so many, and places programs on them
+    on "$1" run --place spread --stats -- sh -c "for i in \$(seq $2); do /bin/true; done" 2>stats
+    prints "$2" grep -c 'programs placed' stats
+    prints 1 grep -c ': 0 programs placed' stats
+}
+
+eventually is_idle $count
+spans $count $count
+says 1 dvk- is_idle $count
+holds '.warnings == []' on 2 cluster status --json
+
+# A host that stops says goodbye over its suspended links.
+eventually is_idle 6
+on 6 node stop --all >/dev/null
+spans 7 $((count - 1))
+on 6 node start >/dev/null
+await_cluster
+
+# Only its lease shows that a host has died: no connection breaks, and nobody calls it.
+eventually is_idle 8
+pull_plug 8
+eventually grep -rq 'node 8 is gone' "$top/run9" --include=log
+spans 9 $((count - 1))
+boot 8
+await_cluster
