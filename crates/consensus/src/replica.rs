@@ -121,10 +121,12 @@ impl Replica {
     async fn compact(&self) {
         let mut metrics = self.raft.metrics();
         while metrics.borrow_watched().running_state.is_ok() && metrics.changed().await.is_ok() {
-            if self.store.needs_compaction() && self.raft.trigger().snapshot().await.is_err() {
-                return;
+            if self.store.needs_compaction() {
+                if self.raft.trigger().snapshot().await.is_err() {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 

@@ -45,6 +45,8 @@ pub(super) struct Readers {
     session: Arc<Session>,
     first: Arc<Device>,
     turns: Mutex<Turns>,
+    /// With one CPU, or a quota below two, polling would take its time from the programs.
+    may_poll: bool,
     /// The mount is gone. Set under the lock of `turns`.
     over: AtomicBool,
     turn: Condvar,
@@ -80,6 +82,7 @@ impl Readers {
             session,
             first,
             turns: Mutex::new(Turns::new(cores)),
+            may_poll: cores > 1,
             over: AtomicBool::new(false),
             turn: Condvar::new(),
             ended: Condvar::new(),
@@ -286,7 +289,9 @@ impl Readers {
             self.turn.notify_all();
             return None;
         }
-        turns.burst.asked(read.ok().and_then(Request::caller).unwrap_or(0), now);
+        if self.may_poll {
+            turns.burst.asked(read.ok().and_then(Request::caller).unwrap_or(0), now);
+        }
         Some(turns.lacks_one(true))
     }
 
