@@ -73,6 +73,11 @@ build --target builder
 says 0 '1 linux 3' inside 'cat report'
 build --target builder --no-cache
 says 0 '1 linux 4' inside 'cat report'
+holds '.[] | select(.cache == "build") | .bytes > 0' dvs system df --json
+holds '.reclaimed_bytes > 0' dvs system prune --json
+holds 'all(.bytes == 0)' dvs system df --json
+build --target builder
+says 0 '1 linux 1' inside 'cat report'
 
 echo '== RUN on three nodes'
 steps() { printf 'FROM base\n%s\n' "$1" | dvs build -t app -f - "${@:2}" context; }

@@ -81,6 +81,43 @@ fn a_second_build_gets_its_compiler_from_the_cache() {
 }
 
 #[test]
+fn the_second_lua_build_gets_under_15_mb_from_the_home() {
+    needs_containers!();
+    let cluster = different_hosts(World::new());
+    let mut download = std::process::Command::new("bash");
+    download.args([
+        "-c",
+        include_str!("../../../../bench/src/scaling/sources.sh"),
+        "bash",
+        "lua5.4",
+        "lua",
+    ]);
+    if !download.current_dir(cluster.0.work()).status().unwrap().success() {
+        println!("SKIPPED: needs the source package lua5.4 of a Debian mirror");
+        return cluster.end();
+    }
+    let build = "cd lua/src; make -s clean; make -s -j6 all SYSCFLAGS=-DLUA_USE_POSIX 2>/dev/null; ./lua -e 'print(6 * 7)'; cd ../..";
+    let [(first, cold), (second, warm)] = [(); 2].map(|()| run(&cluster, &[], build));
+    assert_eq!([first, second], ["42\n"; 2]);
+    assert!(cold > 15 * MB && warm < 15 * MB, "{cold}, then {warm}");
+    end_with_cache(cluster);
+}
+
+#[test]
+fn small_files_are_fetched_once() {
+    needs_containers!();
+    let cluster = different_hosts(World::new());
+    let script = "cksum /usr/include/linux/*.h | sha256sum";
+    let native =
+        std::process::Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output();
+    let [(first, cold), (second, warm)] =
+        [(); 2].map(|()| run(&cluster, &["-e", "LC_ALL=C"], script));
+    assert_eq!([first.as_bytes(), second.as_bytes()], [&native.unwrap().stdout; 2]);
+    assert!(cold > 3 * MB && warm < MB, "{cold}, then {warm}");
+    end_with_cache(cluster);
+}
+
+#[test]
 fn identical_files_of_the_host_need_no_cache() {
     needs_containers!();
     let cluster = Cluster::new("3");

@@ -66,3 +66,23 @@ impl ContentSource for NodeContent {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_of_the_home_is_found_in_this_hosts_store() {
+        let state = tempfile::tempdir().unwrap();
+        let layers = state.path().join(LAYERS);
+        std::fs::create_dir_all(layers.join("abc/bin")).unwrap();
+        std::fs::write(layers.join("abc/bin/cc"), "compiler").unwrap();
+        let source = NodeContent { layers, cache: None, uses_host_files: false };
+        let path = b"/var/lib/elsewhere/images/layers/abc/bin/cc";
+        assert_eq!(std::io::read_to_string(source.open(path).unwrap()).unwrap(), "compiler");
+        assert!(
+            source.seems_to_have(path, 8, &[0; 32]) && !source.seems_to_have(path, 9, &[0; 32])
+        );
+        assert!(source.open(b"/var/lib/elsewhere/images/layers/abc/bin").is_none());
+    }
+}

@@ -11,8 +11,12 @@ impl Session {
     /// A file is about to be opened for reading: its content comes in the same round trip, and so do the next files.
     pub(super) fn fetch_ahead(&self, h: &Header, (node, inode): (u64, InodeId)) {
         let directory = self.node(node, |node| node.directory).ok().flatten();
-        self.client.find_small_content(convert::credentials(h), directory, inode);
-        let Some(next) = self.client.files_after(h.pid, directory, inode) else { return };
+        let is_local = |file| {
+            self.client.find_small_content(convert::credentials(h), directory, file).is_some()
+        };
+        is_local(inode);
+        let Some(mut next) = self.client.files_after(h.pid, directory, inode) else { return };
+        next.retain(|file| !is_local(*file));
         let mut nodes = self.nodes.lock().unwrap();
         let doubt = |inode| {
             let has_pages = nodes.of(inode).is_some_and(Node::doubt_pages);
