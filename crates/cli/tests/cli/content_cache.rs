@@ -1,10 +1,11 @@
 //! Nodes take the content of large files from their own host or their cache, and never a stale one.
 
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually};
+use crate::world::{World, eventually, finish};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::SystemTime;
 
 const MB: u64 = 1_000_000;
@@ -84,7 +85,7 @@ fn a_second_build_gets_its_compiler_from_the_cache() {
 fn the_second_lua_build_gets_under_15_mb_from_the_home() {
     needs_containers!();
     let cluster = different_hosts(World::new());
-    let mut download = std::process::Command::new("bash");
+    let mut download = Command::new("bash");
     download.args([
         "-c",
         include_str!("../../../../bench/src/scaling/sources.sh"),
@@ -108,13 +109,26 @@ fn small_files_are_fetched_once() {
     needs_containers!();
     let cluster = different_hosts(World::new());
     let script = "cksum /usr/include/linux/*.h | sha256sum";
-    let native =
-        std::process::Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output();
+    let native = Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output();
     let [(first, cold), (second, warm)] =
         [(); 2].map(|()| run(&cluster, &["-e", "LC_ALL=C"], script));
     assert_eq!([first.as_bytes(), second.as_bytes()], [&native.unwrap().stdout; 2]);
     assert!(cold > 3 * MB && warm < MB, "{cold}, then {warm}");
     end_with_cache(cluster);
+}
+
+#[test]
+fn the_content_cache_example_runs() {
+    needs_containers!();
+    let world = World::new();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/content-cache/run");
+    let mut example = Command::new(path);
+    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
+    let ran = finish(example);
+    let kilobytes = |line: &str| line.split(' ').nth(2).unwrap().parse::<u64>().unwrap();
+    let sent = Vec::from_iter(ran.good().lines().take(2).map(kilobytes));
+    assert!(sent[0] > 10 * sent[1], "{ran:?}");
+    world.nothing_left();
 }
 
 #[test]
