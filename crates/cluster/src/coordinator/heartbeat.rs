@@ -111,7 +111,7 @@ impl Coordinator {
         let sent = clock::boot();
         let reply = timeout(CONTACT_TIMEOUT, self.retry(Call::Heartbeat(heartbeat))).await.ok()?;
         let (renewal, level, lost) = decode_renewal(&reply)?;
-        self.end_suspended_links(&lost);
+        self.set_lost_hosts(lost);
         self.level.send_replace(Some(level));
         // The next heartbeat asks for `lost_after`, and may shorten the lease even if its reply is lost.
         let ttl = ttl.unwrap_or(Duration::MAX).min(renewal.lost_after);

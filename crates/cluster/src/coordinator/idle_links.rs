@@ -4,6 +4,7 @@
 
 use super::Coordinator;
 use super::forward::PROBE_TIMEOUT;
+use dvs_api::sync::lock;
 use dvs_dvk::Lane;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,10 +51,17 @@ impl Coordinator {
         }
     }
 
-    /// Ends the suspended links to hosts that the leader has declared lost.
-    pub(super) fn end_suspended_links(&self, lost: &BTreeSet<u16>) {
+    /// Records the hosts that the leader has declared lost, and ends the suspended links to them.
+    pub(super) fn set_lost_hosts(&self, lost: BTreeSet<u16>) {
         let suspended = lost.iter().filter(|it| self.dvk.is_suspended(**it));
         suspended.for_each(|node| self.dvk.time_out(*node));
+        *lock(&self.lost_hosts) = lost;
+    }
+
+    /// Whether a host has lost both its lease and its connections. Its link waits for it much longer.
+    pub fn is_lost_and_cut_off(&self, node: u16) -> bool {
+        let is_open = |lane| self.dvk.link_statistics(node, lane).is_some_and(|it| it.open);
+        lock(&self.lost_hosts).contains(&node) && !Lane::ALL.into_iter().any(is_open)
     }
 
     fn suspended_links(&self) -> BTreeSet<u16> {

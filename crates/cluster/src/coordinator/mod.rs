@@ -82,6 +82,8 @@ pub struct Coordinator {
     level: watch::Sender<Option<Level>>,
     /// When the DVK link to a member was first seen without a connection.
     unlinked_since: Mutex<BTreeMap<u16, std::time::Instant>>,
+    /// According to the leader's last answer to a heartbeat.
+    lost_hosts: Mutex<BTreeSet<u16>>,
 }
 
 /// This host's replica.
@@ -176,6 +178,7 @@ impl Coordinator {
             lease: Mutex::default(),
             level: watch::Sender::default(),
             unlinked_since: Mutex::default(),
+            lost_hosts: Mutex::default(),
         });
         if let Some(membership) = &coordinator.membership {
             let weak = Arc::downgrade(&coordinator);

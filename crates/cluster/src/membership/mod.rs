@@ -334,7 +334,9 @@ impl Membership {
             log::warn!("node {from} sent a roster without the authority's signature");
             return;
         }
+        let mut removed = Vec::from_iter(state.roster.members.iter().map(|it| it.node));
         state.roster.follow(signed.roster.clone());
+        removed.retain(|node| state.roster.member(*node).is_none());
         if signed.roster.version != state.roster.version || signed == state.signed {
             return;
         }
@@ -347,6 +349,8 @@ impl Membership {
         // Read again under this lock, so that an older list never replaces a newer one.
         let _storing = dvs_api::sync::lock(&self.storing);
         dvk.set_revoked(self.trust().revoked);
+        // A suspended link has no connection whose certificate could be checked.
+        removed.into_iter().filter(|it| dvk.is_suspended(*it)).for_each(|node| dvk.time_out(node));
         self.wake();
     }
 

@@ -22,16 +22,16 @@ impl Host {
     }
 
     /// Whether the cluster has declared a node lost, as far as this host can know. A fail-over must not wait for such
-    /// a node; a cluster without copies goes by its links alone.
+    /// a node. In a cluster without copies, its connections must be gone too.
     pub(crate) fn is_declared_lost(&self, node: u16) -> bool {
         let catalog = self.replication.catalog();
-        let is_in_contact =
-            || lock(&self.coordinator).as_ref().is_some_and(|it| it.is_in_contact());
-        catalog.revision > 0
+        let Some(coordinator) = lock(&self.coordinator).clone() else { return false };
+        let is_lost_with_copies = catalog.revision > 0
             && !catalog.placements.is_empty()
             && catalog.hosts.contains_key(&node)
-            && !catalog.live.contains(&node)
-            && is_in_contact()
+            && !catalog.live.contains(&node);
+        (is_lost_with_copies || coordinator.is_lost_and_cut_off(node))
+            && coordinator.is_in_contact()
     }
 
     /// How long this host is certain to keep its lease.
