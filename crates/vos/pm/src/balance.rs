@@ -32,8 +32,6 @@ const WARM_UP: u64 = 8000;
 const WARM_UP_GROWTH: u64 = 128 << 10;
 /// The assumed cost of one call after a move, in microseconds of the CPU of the node that the process has left.
 const CALL_COST: u64 = 500;
-/// The same for a process whose memory grows. It is loading code, which the destination mostly has itself.
-const LOADING_CALL_COST: u64 = 50;
 /// The assumed CPU time of moving an empty process.
 const MOVE_COST: u64 = 40;
 /// The assumed bytes that a move copies in a millisecond.
@@ -208,15 +206,10 @@ impl Tracked {
     /// Its speed on a node where each thread gets `speed`, if its calls go back to a node with `source_speed`.
     fn speed_with_traffic(&self, speed: u64, source_speed: u64) -> u64 {
         let calls = self.rate(|it| it.calls).saturating_mul(1000);
-        let cost = if self.is_growing() { LOADING_CALL_COST } else { CALL_COST };
-        let waiting = (calls / self.rate(|it| it.user_time).max(1)).saturating_mul(cost);
+        let waiting = (calls / self.rate(|it| it.user_time).max(1)).saturating_mul(CALL_COST);
         let waiting = waiting.saturating_mul(1000) / source_speed.max(1);
         // Both terms are microseconds per second of work.
         1_000_000_000 / (1_000_000_000 / speed.max(1)).saturating_add(waiting)
-    }
-
-    fn is_growing(&self) -> bool {
-        self.rate(|it| it.bytes) >= WARM_UP_GROWTH
     }
 
     /// The node to go back to, if its last move has made it slower.
@@ -224,7 +217,7 @@ impl Tracked {
         let (node, before) = self.before?;
         let is_slower = self.rate(|it| it.user_time) * 100 < before * UNDO_BELOW;
         let is_active = self.rate(|it| it.calls) >= ACTIVE_CALLS;
-        let is_warm = now >= self.moved_at + WARM_UP || !self.is_growing();
+        let is_warm = now >= self.moved_at + WARM_UP || self.rate(|it| it.bytes) < WARM_UP_GROWTH;
         (self.span() >= WINDOW * 3 / 4 && is_slower && is_active && is_warm).then_some(node)
     }
 

@@ -135,23 +135,13 @@ fn nothing_moves_without_a_gain() {
         ("drained destination", World::new(&[500, 0], busy(3))),
         ("drained source", World::new(&[0, 500], busy(3))),
         ("chatty", World::new(&[500; 3], chatty)),
-        ("many calls", World::new(&[500; 3], vec![Job { calls: 2000, ..Job::default() }; 8])),
+        ("loading", World::new(&[500; 3], vec![Job { calls: 2000, ..Job::default() }; 8])),
         ("one host", one_host),
         ("rivals", rivals),
         ("exempt", exempt),
     ] {
         world.run(20);
         assert_eq!(world.causes(), [], "{name}");
-    }
-}
-
-#[test]
-fn workers_move_while_they_load_their_modules_unless_they_are_chatty() {
-    for (calls, moves) in [(2000, 2), (30_000, 0)] {
-        let mut world =
-            World::new(&[500; 3], vec![Job { calls, growth: MIB / 4, ..Job::default() }; 3]);
-        world.run(3);
-        assert_eq!(world.causes().len(), moves, "{calls} calls");
     }
 }
 
