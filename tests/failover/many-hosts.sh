@@ -7,7 +7,7 @@ count=10
 make_cluster $count
 
 is_idle() { ! pids "$1" "^dvs-n$1$" | xargs -I{} sh -c 'cat /proc/{}/task/*/comm' | grep -E '^dvk-(dial|read)'; }
-has_available() { [[ $(on "$1" run --nodes 64 -- true 2>&1 || true) = *"and $2 are available"* ]]; }
+counts_nodes() { [[ $(on "$1" run --nodes 64 -- true 2>&1 || true) = *"and $2 run;"* ]]; }
 spans() { # HOST COUNT: a container with the default nodes has so many, and places programs on them
     on "$1" run --place spread --stats -- sh -c "for i in \$(seq $2); do /bin/true; done" 2>stats
     prints "$2" grep -c 'programs placed' stats
@@ -29,11 +29,11 @@ await_cluster
 # Only its lease shows that a host has died: no connection breaks, and nobody calls it.
 eventually is_idle 8
 pull_plug 8
-eventually has_available 9 $((count - 1))
+eventually counts_nodes 9 $((count - 1))
 spans 9 $((count - 1))
 
 # A removed host is left out as soon as the roster has arrived.
 eventually is_idle 7
 on 1 node rm n7 >/dev/null
-eventually has_available 9 $((count - 2))
+eventually counts_nodes 9 $((count - 2))
 spans 9 $((count - 2))
