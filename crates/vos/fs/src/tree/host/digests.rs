@@ -66,7 +66,10 @@ impl HostTree {
         let found = self.found_without_acls(&record, fd.as_fd(), &status);
         let is_public = found.attributes.mode & libc::S_IROTH != 0;
         let is_settled = record.side() == Side::Lower && status.changed.0 + MIN_AGE < now;
-        let is_storable = record.kind == libc::S_IFREG && status.size <= MAX_FILE;
+        // What the server generates, such as `/etc/hosts`, belongs to this container alone.
+        let is_storable = record.kind == libc::S_IFREG
+            && status.size <= MAX_FILE
+            && self.placed(&record).is_none();
         (is_public && is_settled && is_storable).then_some((found, status)).ok_or(libc::EOPNOTSUPP)
     }
 
