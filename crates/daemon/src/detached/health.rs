@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 
 /// The default time between checks in the start period, in milliseconds, as in docker.
 const START_INTERVAL: u64 = 5000;
+/// A container that exits kills a running check. If it has exited this long after a check, that check does not count.
+const EXIT_GRACE: Duration = Duration::from_millis(250);
 
 /// Decides from the results of the checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +85,12 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, options: He
             if !good && is_paused() {
                 continue;
             }
+            let before = judge.health;
             let health = judge.looked(good, began.elapsed());
+            let turns_unhealthy = health == Health::Unhealthy && before != health;
+            if turns_unhealthy && !entry.pause_in_run(life, EXIT_GRACE) {
+                return;
+            }
             if !entry.note_health(&host, life, health) {
                 return;
             }
