@@ -385,7 +385,7 @@ fn aborting_ends_every_thread_and_every_waiter() {
         assert_eq!(waiter.line(), "waiting");
         until("the waiter to wait", || node.handle.threads() > 2 && stub.count("lock") >= 2);
         // The number of a FUSE connection is the minor number of its device.
-        let number = fs::metadata(&node.path).unwrap().dev() & 0xff;
+        let number = libc::minor(fs::metadata(&node.path).unwrap().dev());
         let control = "/sys/fs/fuse/connections";
         let abort = format!("{control}/{number}/abort");
         if !std::path::Path::new(&abort).exists() {
