@@ -28,6 +28,7 @@ pub mod file;
 pub mod image;
 mod layout;
 mod partial;
+mod pause;
 mod proc;
 mod protection_keys;
 mod ranges;
@@ -45,6 +46,7 @@ pub use dump::{Clients, Dumper, External, Frozen, Queue, Queues, Sink, StreamEnd
 pub use error::{Error, Result};
 pub use extension::Extension;
 pub use image::{Image, Record};
+pub use pause::Pause;
 pub use restore::{Pages, Restorer, Supplied};
 pub use segments::Segment;
 pub use storage::Fingerprint;
@@ -102,6 +104,8 @@ pub trait Sandbox: Sync {
     /// # Errors
     /// The pid counter cannot be set.
     fn choose_pid(&self, pid: Option<u32>) -> Result<()>;
+    /// Ends a series of [`Sandbox::choose_pid`] calls, during which other processes may be paused.
+    fn finish_choosing_pids(&self) {}
     /// All System V segments.
     ///
     /// # Errors

@@ -122,7 +122,11 @@ impl<'a> Restorer<'a> {
     /// A file or pid is not available here, or the record is inconsistent.
     pub fn apply(&mut self, record: Record) -> Result<()> {
         match record {
-            Record::Layout(spaces) => self.lay_out(spaces),
+            Record::Layout(spaces) => {
+                let result = self.lay_out(spaces);
+                self.sandbox.finish_choosing_pids();
+                result
+            }
             Record::Pages { pid, runs, bytes } => self.pages.write(pid, &runs, &bytes),
             Record::Discard { pid, runs } => {
                 memory::discard(&self.targets[self.index_of(pid)?].tracee, &runs)
@@ -269,9 +273,13 @@ impl<'a> Restorer<'a> {
         };
         self.targets.sort_by_key(position);
         let image = &*self.image.insert(image);
-        for (index, (target, process)) in self.targets.iter_mut().zip(&image.processes).enumerate()
-        {
-            process::create_tasks(self.sandbox, &mut target.tracee, process)?;
+        let created =
+            self.targets.iter_mut().zip(&image.processes).try_for_each(|(target, process)| {
+                process::create_tasks(self.sandbox, &mut target.tracee, process)
+            });
+        self.sandbox.finish_choosing_pids();
+        created?;
+        for (index, (target, process)) in self.targets.iter().zip(&image.processes).enumerate() {
             let old = &target.identity().ok_or_else(malformed)?.vdso;
             crate::vdso::restore(&target.tracee, old, process, image.clocks(index))?;
         }

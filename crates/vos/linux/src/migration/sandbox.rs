@@ -1,7 +1,7 @@
 //! The container as the dumper and the restorer see it.
 
 use super::Migrations;
-use super::relocation::PidCounterGuard;
+use super::relocation::BorrowedCounter;
 use crate::Personality;
 use crate::files::Opener;
 use crate::image::Baseline;
@@ -26,8 +26,7 @@ pub(super) struct Container<'a> {
     user: (u32, u32),
     /// The mount points of the tmpfs mounts that a checkpoint holds.
     pub(super) archived: Vec<Vec<u8>>,
-    /// While the pid counter is borrowed: the guard, and the pid that was allocated last.
-    borrowed: Mutex<Option<(PidCounterGuard<'a>, u32)>>,
+    borrowed: Mutex<Option<BorrowedCounter<'a>>>,
 }
 
 impl<'a> Container<'a> {
@@ -235,17 +234,12 @@ impl Sandbox for Container<'_> {
     }
 
     fn choose_pid(&self, pid: Option<u32>) -> Result<()> {
-        let (launcher, mut borrowed) = (&self.personality.launcher, self.borrowed.lock().unwrap());
-        let done = match (pid, borrowed.take()) {
-            (Some(pid), _) => {
-                let guard = self.personality.migrations.pid_counter();
-                launcher.last_pid().and_then(|last| {
-                    launcher.aim_pids(pid).map(|()| *borrowed = Some((guard, last)))
-                })
-            }
-            (None, Some((_guard, last))) => launcher.aim_pids(last + 1),
-            (None, None) => Ok(()),
-        };
-        Ok(done.map_err(|errno| SysError::new("choosing a pid", errno))?)
+        let mut borrowed = self.borrowed.lock().unwrap();
+        let counter = borrowed.take().map_or_else(|| BorrowedCounter::new(self.personality), Ok)?;
+        borrowed.insert(counter).aim(pid)
+    }
+
+    fn finish_choosing_pids(&self) {
+        *self.borrowed.lock().unwrap() = None;
     }
 }

@@ -1,0 +1,61 @@
+//! Keeps unrelated processes from forking while a restore uses the sandbox's pid counter.
+
+use crate::error::{Result, failed};
+use crate::tracee::Tracee;
+use dvs_sys::task::TaskStatus;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::JoinHandle;
+
+/// Stopped processes. Dropping this resumes them.
+///
+/// A separate thread traces them, because only its exit releases a process that has not reached its stop.
+pub struct Pause {
+    requests: Option<Sender<u32>>,
+    results: Receiver<Result<()>>,
+    tracer: Option<JoinHandle<()>>,
+}
+
+impl Pause {
+    /// Starts with no process. `cookie` is that of [`Tracee::seize`].
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub fn new(cookie: u64) -> Result<Pause> {
+        let ((requests, processes), (answers, results)) = (channel(), channel());
+        let trace = move || {
+            let mut stopped = Vec::new();
+            for process in processes {
+                let result = Tracee::seize(process, cookie).map(|tracee| stopped.push(tracee));
+                let _ = answers.send(if cannot_fork(process) { Ok(()) } else { result });
+            }
+        };
+        let tracer = std::thread::Builder::new().name("pause".into()).spawn(trace);
+        let tracer = tracer.map_err(|error| failed(format!("cannot start a thread: {error}")))?;
+        Ok(Pause { requests: Some(requests), results, tracer: Some(tracer) })
+    }
+
+    /// Stops one more process.
+    ///
+    /// # Errors
+    /// The process keeps running.
+    pub fn add(&self, process: u32) -> Result<()> {
+        let sent = self.requests.as_ref().and_then(|requests| requests.send(process).ok());
+        sent.and_then(|()| self.results.recv().ok())
+            .ok_or_else(|| failed("its tracer has ended"))?
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.requests = None;
+        let _ = self.tracer.take().map(JoinHandle::join);
+    }
+}
+
+/// Whether a process has ended, is stopped, or will stop before its next system call.
+fn cannot_fork(process: u32) -> bool {
+    let Ok(status) = TaskStatus::read(process) else { return true };
+    let is_interrupted =
+        || TaskStatus::read(status.tracer).is_ok_and(|it| it.process == std::process::id());
+    status.state == b'T' || status.threads == 1 && (status.state == b'Z' || is_interrupted())
+}
