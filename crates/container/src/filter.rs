@@ -132,6 +132,8 @@ enum Rule {
     TrapRangeWaits,
     /// Of `tkill` (0) and `tgkill` (1), the stop signals of terminals.
     TrapStops(usize),
+    /// Of `splice` (0) and `sendfile` (1), those that read at the file's offset.
+    TrapFileOffset(usize),
     Ioctl,
     /// Denied unless limited to user-mode faults, which live migration needs to track writes.
     Userfaultfd,
@@ -142,6 +144,7 @@ enum Rule {
 /// # Errors
 /// `EINVAL`, `E2BIG` when it does not fit into BPF; not with as many traps as a spec may have.
 pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> {
+    let traps_seeks = traps.contains(&(libc::SYS_lseek as u32));
     let mut rules: Vec<(u32, Rule)> = traps
         .iter()
         .filter(|number| DENIALS.iter().all(|denial| denial.number != **number))
@@ -156,6 +159,8 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
                 libc::SYS_tkill => Rule::TrapStops(0),
                 libc::SYS_tgkill => Rule::TrapStops(1),
                 libc::SYS_socket => Rule::TrapSocketLists,
+                libc::SYS_splice if !traps_seeks => Rule::TrapFileOffset(0),
+                libc::SYS_sendfile if !traps_seeks => Rule::TrapFileOffset(1),
                 number => TRAPPED_FOR_OTHERS
                     .iter()
                     .position(|(other, _)| *other == number)
@@ -185,6 +190,7 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         prctl: program.label(),
         others: [program.label(), program.label(), program.label()],
         stops: [program.label(), program.label()],
+        file_offsets: [program.label(), program.label()],
         cpus: program.label(),
         socket: program.label(),
         ioctl: program.label(),
@@ -250,6 +256,12 @@ pub fn build(traps: &[u32], cookies: Cookies) -> dvs_sys::error::Result<Filter> 
         }
         program.answer(Action::Allow);
     }
+    for (argument, label) in (1..).zip(labels.file_offsets) {
+        program.place(label);
+        program.load(seccomp::argument_low(argument));
+        program.if_equal(0, labels.trap);
+        program.answer(Action::Allow);
+    }
     program.place(labels.socket);
     program.load(seccomp::argument_low(0));
     program.unless_equal(libc::AF_NETLINK as u32, labels.allow);
@@ -302,6 +314,7 @@ struct Labels {
     prctl: Label,
     others: [Label; TRAPPED_FOR_OTHERS.len()],
     stops: [Label; 2],
+    file_offsets: [Label; 2],
     cpus: Label,
     socket: Label,
     ioctl: Label,
@@ -323,6 +336,9 @@ impl Labels {
             Rule::TrapExecveat => self.execveat,
             Rule::TrapPrctl => self.prctl,
             Rule::TrapOthers(index) => self.others.get(index).copied().unwrap_or(self.trap),
+            Rule::TrapFileOffset(index) => {
+                self.file_offsets.get(index).copied().unwrap_or(self.trap)
+            }
             Rule::TrapOwnCpus => self.cpus,
             Rule::TrapSocketLists => self.socket,
             Rule::TrapNonBlocking => self.fcntl,

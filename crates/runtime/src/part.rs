@@ -337,6 +337,7 @@ impl Part {
             lasting: site.lasting.as_ref().map(|site| &*site.lasting),
         })?;
         let _ = later.set(Arc::downgrade(&personality));
+        personality.set_file_replacer(Box::new(move |file| passing.make_unseekable(file)));
         personality.block_leased(block, *node);
         personality.set_server_node(description.home);
         personality.set_cgroups(container.cgroups.clone());
@@ -425,7 +426,8 @@ impl Part {
     pub fn begin(&self, parts: &[(u16, PartAddresses)]) {
         let others = || parts.iter().filter(|(node, _)| *node != self.node);
         let linux: BTreeMap<_, _> = others().map(|(node, part)| (*node, part.linux)).collect();
-        let carry = others().map(|(node, part)| (*node, part.carry)).collect();
+        // This node also passes files to itself.
+        let carry = parts.iter().map(|(node, part)| (*node, part.carry)).collect();
         self.linux_directory.learn(linux);
         self.carry_directory.learn(carry);
         if let Some(network) = &self.network {

@@ -260,13 +260,22 @@ pub fn send(
             }
         }
     }
+    let (flags, cookie) = (flags | libc::MSG_NOSIGNAL, crate::untrapped::carried());
     loop {
         // SAFETY: message points to the parts above, which live through the call; the kernel only
         // reads them.
         let sent = unsafe {
-            libc::sendmsg(socket.as_raw_fd(), &raw const message, flags | libc::MSG_NOSIGNAL)
+            libc::syscall(
+                libc::SYS_sendmsg,
+                socket.as_raw_fd(),
+                &raw const message,
+                flags,
+                0_u64,
+                0_u64,
+                cookie,
+            )
         };
-        match check("sendmsg", sent as i64) {
+        match check("sendmsg", sent) {
             Ok(sent) => return Ok(sent as usize),
             Err(error) if error.errno == libc::EINTR => {}
             Err(error) => return Err(error),

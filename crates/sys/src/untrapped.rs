@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static CARRIED: AtomicU64 = AtomicU64::new(0);
 
-/// Says that this process carries a filter with this cookie itself: [`crate::ptrace`] then makes its
-/// calls with it.
+/// Says that this process carries a filter with this cookie itself: [`crate::ptrace`] and
+/// [`crate::descriptor::send`] then make their calls with it.
 pub fn carry(cookie: u64) {
     CARRIED.store(cookie, Ordering::Relaxed);
 }

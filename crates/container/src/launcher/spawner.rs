@@ -21,9 +21,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// The calls that use a file's offset without telling FUSE.
-pub(crate) const OFFSET_CALLS: [i64; 4] =
-    [libc::SYS_lseek, libc::SYS_sendfile, libc::SYS_splice, libc::SYS_copy_file_range];
+/// The calls that use a file's offset without telling FUSE, or pass the file to a process that does not trap those.
+pub(crate) const OFFSET_CALLS: [i64; 6] = [
+    libc::SYS_lseek,
+    libc::SYS_sendfile,
+    libc::SYS_splice,
+    libc::SYS_copy_file_range,
+    libc::SYS_sendmsg,
+    libc::SYS_sendmmsg,
+];
 
 type Failure = (LaunchStep, i32);
 

@@ -65,11 +65,7 @@ pub(crate) struct PartDoors {
 
 impl Doors for PartDoors {
     fn begin_passing(&self) {
-        // The container's tree answers its own users alone; which one it is does not matter, since all
-        // files are open already. Without the right to do it this node's user is the one that is mapped.
-        if let (Some(uid), Some(gid)) = (self.uids.any(), self.gids.any()) {
-            let _ = dvs_sys::fsids::set_thread_file_ids(uid, gid);
-        }
+        self.passing.take_file_ids();
     }
 
     fn pack(&self, to: u16, descriptors: Vec<OwnedFd>) -> Result<Vec<u8>, String> {

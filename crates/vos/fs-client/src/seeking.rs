@@ -6,9 +6,10 @@
 
 use crate::attach::{AttachToken, NAME_PREFIX, RemoteDescription, SHARED_PAGES, UNSEEKABLE};
 use crate::client::Client;
+use dvs_sys::descriptor::{set_status_flags, status_flags};
 use std::collections::HashMap;
 use std::fs::File;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Mutex, Weak};
 
 /// The arguments of an `lseek`, and the descriptor of this process on which it waits.
@@ -82,12 +83,22 @@ impl Client {
         let has_arrived = self.seeking.take(secret).is_none();
         let result = match result {
             Err(libc::ESPIPE) => {
-                self.seeking.unseekable(&link)?.0.upgrade()?.seek_shared(offset, whence)
+                let (description, _) = self.seeking.unseekable(&link)?;
+                // The program may have cleared the flag that keeps `splice` away from cached pages.
+                let _ = status_flags(file.as_fd())
+                    .and_then(|flags| set_status_flags(file.as_fd(), flags | libc::O_DIRECT));
+                description.upgrade()?.seek_shared(offset, whence)
             }
             _ if has_arrived => result,
             _ => return None,
         };
         (result != Err(NOT_SHARED)).then_some(result)
+    }
+
+    /// Whether the descriptor with this link in `/proc` was attached with [`UNSEEKABLE`].
+    #[must_use]
+    pub fn is_unseekable(&self, link: &[u8]) -> bool {
+        self.seeking.unseekable(link).is_some()
     }
 
     /// Whether the descriptor with this link in `/proc` was attached with [`SHARED_PAGES`].

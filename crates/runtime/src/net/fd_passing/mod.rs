@@ -237,6 +237,42 @@ impl Passing {
         Ok(content)
     }
 
+    /// Passes a seekable proxy file to this node itself, which makes it unseekable. `None` for any other file.
+    pub(crate) fn make_unseekable(&self, fd: OwnedFd) -> Result<Option<OwnedFd>, i32> {
+        let client = self.files.get().and_then(Weak::upgrade).ok_or(libc::ESHUTDOWN)?;
+        let file = std::fs::File::from(fd);
+        let pass = || {
+            self.take_file_ids();
+            if client.is_unseekable(&task::target(&file).map_err(|error| error.errno)?)
+                || client.seek_shared(&file, 0, libc::SEEK_CUR).is_none()
+            {
+                return Ok(None);
+            }
+            // Replacing the sender's descriptor would release its record locks.
+            if inode_number(&file).is_ok_and(|number| client.has_record_locks(number)) {
+                return Err(libc::EOPNOTSUPP);
+            }
+            let content =
+                self.pack(self.node, vec![file.into()]).map_err(|_| libc::ETOOMANYREFS)?;
+            let unpacked = self
+                .unpack(self.node, &content)
+                .inspect_err(|_| self.returned(self.node, &content));
+            Ok(unpacked?.pop())
+        };
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().spawn_scoped(scope, pass);
+            thread.map_err(|_| libc::ENOBUFS)?.join().unwrap_or(Err(libc::EIO))
+        })
+    }
+
+    /// Gives the calling thread the ids of any user of the container, because its tree serves nobody else.
+    /// A rootless daemon cannot change its ids, and is such a user already.
+    pub(crate) fn take_file_ids(&self) {
+        if let (Some(uid), Some(gid)) = (self.ids.0.any(), self.ids.1.any()) {
+            let _ = dvs_sys::fsids::set_thread_file_ids(uid, gid);
+        }
+    }
+
     /// [`OffsetCheck::flags`] of each descriptor that is a regular file. Older receivers ignore these flags.
     fn offset_flags(&self, files: &[InheritedDescriptor]) -> Vec<u32> {
         let client = self.files.get().and_then(Weak::upgrade);

@@ -327,6 +327,9 @@ impl Session {
         let memory = waiting.like.inode.filter(|_| waiting.like.flags & SHARED_PAGES != 0);
         let shared = memory.and_then(|inode| nodes.enter_unnamed(inode, Place::SharedMemory));
         let node = shared.unwrap_or_else(|| nodes.enter_attached(waiting.like.inode));
+        if let Some(node) = shared.and_then(|node| nodes.get(node)) {
+            node.always_revalidates = !dvs_sys::features::direct_mmap();
+        }
         drop(nodes);
         for over in self.attached.look_up((node, h.pid), waiting, attributes) {
             over.description.closed();
@@ -578,6 +581,11 @@ impl Session {
         if last {
             file.description.closed();
         }
+    }
+
+    /// Whether a handle is that of a file that can only be mapped.
+    pub(super) fn refuses_reads(&self, handle: u64) -> bool {
+        self.attached.get(handle).is_some_and(|file| file.is_for_mapping_only())
     }
 
     /// Refuses `sendfile` and `splice` from an unseekable file, which would read pages at the kernel's offset.

@@ -49,6 +49,8 @@ pub(super) struct Node {
     pub(super) inode: Option<InodeId>,
     /// Whether it stands for an attached description.
     pub(super) attached: bool,
+    /// The kernel may not cache its attributes, so every cached `read` begins with a request that can be refused.
+    pub(super) always_revalidates: bool,
     /// Whether it is the writers' end of a FIFO.
     pub(super) writers: bool,
     /// Whether it only stands for something while a change is repeated: for a directory?
@@ -317,6 +319,7 @@ impl Node {
         Node {
             inode,
             attached: false,
+            always_revalidates: false,
             writers: false,
             stand_in: None,
             room: None,

@@ -221,7 +221,7 @@ impl Session {
             let lease = if is_true { valid.as_millis() as u64 } else { 0 };
             let shown = Attributes { size: attr.size, ..*attributes };
             let is_settled = self.alone || node.shown.answer_state(&shown, now, (lease, is_ours));
-            node.shown.answer(attributes, now, lease > 0 && is_settled)
+            node.shown.answer(attributes, now, lease > 0 && is_settled) && !node.always_revalidates
         });
         // Now a recall is told to the kernel; one that came before this was not.
         if self.client.attributes_changed(mark, attributes.inode) {
@@ -288,6 +288,9 @@ impl Session {
                 Some(Ok(Answer::Body))
             }
             Operation::Lookup { name } => self.lookup_at_once(h, name, body),
+            Operation::GetAttr { handle: Some(handle) } if self.refuses_reads(*handle) => {
+                Some(Err(libc::EINVAL))
+            }
             Operation::GetAttr { .. } => self.get_attr_at_once(h, body).map(Ok),
             Operation::GetXattr { name, .. } if is_acl(name) && self.has_no_acl(h) => {
                 Some(Err(libc::ENODATA))
@@ -347,6 +350,9 @@ impl Session {
                 Ok(Answer::Nothing)
             }
             Operation::Lookup { name } => self.lookup(h, name, body),
+            Operation::GetAttr { handle: Some(handle) } if self.refuses_reads(handle) => {
+                Err(libc::EINVAL)
+            }
             Operation::GetAttr { .. } => self.get_attr(device, h, body),
             Operation::SetAttr(changes) => self.set_attr(h, &changes, body),
             Operation::ReadLink => {

@@ -26,6 +26,7 @@ pub(crate) mod loss;
 pub(crate) mod objects;
 pub(crate) mod openings;
 mod own_signals;
+mod passed_files;
 pub(crate) mod peers;
 pub(crate) mod pids;
 pub(crate) mod programs;
@@ -161,6 +162,7 @@ pub struct Personality {
     pub(crate) programs: Mutex<programs::Programs>,
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
     ranks: OnceLock<ranks::Ranks>,
+    make_unseekable: OnceLock<passed_files::MakeUnseekable>,
     pub(crate) blocks: Mutex<dvs_pm::blocks::PidBlocks>,
     /// With `blocks`: a block is leased, or the personality stops.
     blocks_changed: Condvar,
@@ -269,6 +271,7 @@ impl Personality {
             blocks: Mutex::default(),
             blocks_changed: Condvar::new(),
             ranks: OnceLock::new(),
+            make_unseekable: OnceLock::new(),
             uses_dev_shm: AtomicBool::new(false),
             objects: Mutex::default(),
             pinned: Mutex::default(),

@@ -203,6 +203,7 @@ impl Personality {
             libc::SYS_lseek | libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range => {
                 return self.seek_at_once(call);
             }
+            libc::SYS_sendmsg | libc::SYS_sendmmsg => return self.send_at_once(call),
             libc::SYS_ioctl | libc::SYS_fcntl => return self.terminal_at_once(call),
             _ => return self.shared_at_once(call),
         }
@@ -244,6 +245,7 @@ impl Personality {
             libc::SYS_lseek | libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range => {
                 self.seek(call);
             }
+            libc::SYS_sendmsg | libc::SYS_sendmmsg => self.send_proxies(call),
             libc::SYS_socket => self.socket_for_lists(call),
             libc::SYS_sync | libc::SYS_syncfs | libc::SYS_sync_file_range => self.sync(call),
             libc::SYS_ioctl => self.terminal(call),

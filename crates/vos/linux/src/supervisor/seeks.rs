@@ -1,6 +1,7 @@
 //! `lseek` of programs that share a file offset with another node, and the calls that read at that offset in the kernel.
 //!
-//! Only those programs and their descendants trap them. Their filter has a listener of its own.
+//! Only those programs and their descendants trap all of them. Their filter has a listener of its own. Other programs
+//! trap `sendfile` and `splice` without an offset, because they may have received an unseekable proxy.
 
 use super::Personality;
 use dvs_carry::{Carried, CarriedDescriptor};
@@ -16,6 +17,11 @@ pub(crate) fn shares_offset(descriptors: &[CarriedDescriptor]) -> bool {
 /// The descriptor that a call seeks or reads.
 fn source(call: &Notification) -> i32 {
     call.arguments[usize::from(i64::from(call.number) == libc::SYS_sendfile)] as i32
+}
+
+pub(super) fn is_proxy(thread: u32, descriptor: i32) -> bool {
+    task::link(thread, &format!("fd/{descriptor}"))
+        .is_ok_and(|link| dvs_fs_client::is_attached_link(&link))
 }
 
 impl Personality {
@@ -34,8 +40,7 @@ impl Personality {
 
     /// Lets the call proceed unless its descriptor is a proxy file; false if it is.
     pub(super) fn seek_at_once(&self, call: &Notification) -> bool {
-        let link = task::link(call.pid, &format!("fd/{}", source(call)));
-        if link.is_ok_and(|link| dvs_fs_client::is_attached_link(&link)) {
+        if is_proxy(call.pid, source(call)) {
             return false;
         }
         let _ = self.listener.proceed(call.id);

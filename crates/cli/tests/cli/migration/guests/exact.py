@@ -336,6 +336,8 @@ def a_file_that_its_sender_keeps_has_one_offset():
             own, passed = (mmap.mmap(it, 10) for it in (os.open(path, os.O_RDWR), file))
             own[:1] = b'!'
             same(passed[:], b'!1234ab789')
+            fcntl.fcntl(file, fcntl.F_SETFL, 0)
+            same((os.splice(file, pipe[1], 1), os.read(pipe[0], 1)), (1, b'8'))
             passed[:1] = b'0'
             passed.flush()
         connection.send(b'.')
@@ -357,6 +359,8 @@ def shared_memory_that_its_sender_keeps_is_mapped_and_has_no_offset_of_its_own()
             pages[:1] = b'!'
             pages.flush()
             same(error_of(os.lseek, file, 0, os.SEEK_SET), errno.ESPIPE)
+            fcntl.fcntl(file, fcntl.F_SETFL, 0)
+            os.fstat(file)
             try:
                 same(os.read(file, 1), b'2')
             except OSError as error:
@@ -381,6 +385,43 @@ def a_file_that_its_sender_closes_can_seek():
     for path in '/tmp/closed', '/dev/shm/closed':
         exchange_file(path, send, receive)
         os.unlink(path)
+
+
+@check
+def an_inherited_file_that_is_passed_on_its_new_node_shows_no_stale_offset():
+    def receive():
+        move()
+        server = socket.socket(socket.AF_UNIX)
+        server.bind('/tmp/receiver')
+        server.listen()
+        os.mkdir('/tmp/receiving')
+        connection, _ = server.accept()
+        passed = take(connection)
+        await_file('/tmp/advanced')
+        same((error_of(os.lseek, passed, 0, os.SEEK_CUR), os.read(passed, 1)), (errno.ESPIPE, b'2'))
+        connection.send(b'.')
+
+    def send():
+        move()
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect('/tmp/receiver')
+        fcntl.lockf(locked, fcntl.LOCK_EX)
+        same(error_of(socket.send_fds, connection, [b'.'], [locked]), errno.EOPNOTSUPP)
+        socket.send_fds(connection, [b'.'], [file])
+        os.mkdir('/tmp/passed')
+        connection.recv(1)
+        same((os.lseek(file, 1, os.SEEK_CUR), os.read(file, 1), os.get_inheritable(file)), (4, b'4', False))
+    _, wait_for_receiver = spawn(receive)
+    await_file('/tmp/receiving')
+    file, locked = (os.open(f'/tmp/inherited-{name}', os.O_CREAT | os.O_RDWR) for name in 'ab')
+    os.pwrite(file, b'0123456789', 0)
+    _, wait = spawn(send)
+    await_file('/tmp/passed')
+    same(os.read(file, 2), b'01')
+    os.mkdir('/tmp/advanced')
+    wait_for_receiver()
+    wait()
+    same(os.lseek(file, 0, os.SEEK_CUR), 5)
 
 
 @check
@@ -493,6 +534,35 @@ def a_shared_offset_and_a_lock_of_a_deleted_file_survive():
     same(os.read(shared, 1), b'7')
     os.mkdir('/tmp/read')
     wait()
+
+
+@check
+def forks_on_the_origin_do_not_take_the_ids_of_returning_threads():
+    def fork_until_told():
+        last = 0
+        # Fewer forks than make the pid counter wrap.
+        for _ in range(2000):
+            if os.path.exists('/tmp/returned'):
+                break
+            pid = os.fork() or os._exit(0)
+            os.waitpid(pid, 0)
+            assert pid > last, f'pid {pid} follows {last}'
+            last = pid
+
+    def travel():
+        for _ in range(20):
+            threading.Thread(target=time.sleep, args=[1000], daemon=True).start()
+        move('n2')
+        os.mkdir('/tmp/left')
+        move('n1')
+    _, wait = spawn(travel)
+    await_file('/tmp/left')
+    _, wait_for_forks = spawn(fork_until_told)
+    try:
+        wait()
+    finally:
+        os.mkdir('/tmp/returned')
+    wait_for_forks()
 
 
 @check
