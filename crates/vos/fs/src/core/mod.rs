@@ -44,6 +44,8 @@ mod simulation;
 mod state;
 pub mod subject;
 mod telling;
+#[cfg(test)]
+mod tests;
 mod tokens;
 pub mod watching;
 
@@ -552,20 +554,31 @@ impl Core {
     /// Whether an operation's answer may grant a lease of this: nothing has changed since what it says
     /// was true, and nothing is being recalled.
     fn may_grant(&self, waiting: &Waiting, key: &Stale) -> bool {
+        let mut pending = self.pending.contains_key(key);
+        if let Stale::Attributes(inode) = key {
+            pending |= self.pending.contains_key(&Stale::Content(*inode));
+        }
+        !pending && self.is_current(waiting, key)
+    }
+
+    /// As [`Core::may_grant`], for a directory's attributes. Every path lookup needs them, so a client that has confirmed
+    /// its recall does not wait for slower ones.
+    fn may_grant_directory(&self, waiting: &Waiting, inode: InodeId) -> bool {
+        let (key, client) = (Stale::Attributes(inode), waiting.running.client);
+        let is_recalled =
+            || self.recalls.values().any(|it| it.client == client && it.items.contains(&key));
+        !(self.pending.contains_key(&key) && is_recalled()) && self.is_current(waiting, &key)
+    }
+
+    /// Whether an operation's answer about this is still true, and its client can hold one more lease.
+    fn is_current(&self, waiting: &Waiting, key: &Stale) -> bool {
         if let Stale::Attributes(inode) | Stale::Content(inode) = key
             && self.is_elsewhere(waiting.running.client, *inode)
         {
             return false;
         }
         let changed = self.changed.get(key).is_some_and(|number| *number > waiting.running.stamp);
-        let mut pending = self.pending.contains_key(key);
-        if let Stale::Attributes(inode) = key {
-            pending |= self.pending.contains_key(&Stale::Content(*inode));
-        }
-        !changed
-            && !pending
-            && !waiting.dirty.contains(key)
-            && self.interests.has_room(waiting.running.client)
+        !changed && !waiting.dirty.contains(key) && self.interests.has_room(waiting.running.client)
     }
 
     fn lease(&self, life: Life) -> (Lease, Option<Instant>) {
@@ -590,7 +603,12 @@ impl Core {
         own: bool,
     ) -> Lease {
         let inode = found.attributes.inode;
-        if !self.may_grant(waiting, &Stale::Attributes(inode)) {
+        let may_grant = if found.attributes.mode & libc::S_IFMT == libc::S_IFDIR {
+            self.may_grant_directory(waiting, inode)
+        } else {
+            self.may_grant(waiting, &Stale::Attributes(inode))
+        };
+        if !may_grant {
             return Lease::NONE;
         }
         let (lease, length) = self.lease(found.life);
