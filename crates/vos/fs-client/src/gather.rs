@@ -6,7 +6,8 @@
 //!
 //! - when a descriptor of the file is closed, whose `close` then [tells of errors](crate::losses), as `fsync` does;
 //! - before anything else is asked about the file, here or (by a recall) anywhere;
-//! - when there is as much as [`MAX_GATHERED`], or after [`LONGEST`]; in the latter case the program writes on meanwhile.
+//! - when there is as much as [`MAX_GATHERED`], or after [`LONGEST`] (for a large file, [`LARGE_FILE_DELAY`]); in the
+//!   latter case the program writes on meanwhile.
 //!
 //! A compiler's driver makes an empty file and closes it, for the next pass to open and fill. So the server's
 //! open file of one that is closed while it is new and empty is kept for a moment, and whoever opens it for
@@ -43,6 +44,9 @@ const MAX_OFFSET: u64 = 1 << 30;
 const MAX_RANGES: usize = 64;
 /// How long something is held back.
 const LONGEST: Duration = Duration::from_millis(10);
+/// How long writes are held back once a file has [`LARGE_FILE`] bytes, as a compiler's output soon has.
+const LARGE_FILE_DELAY: Duration = Duration::from_millis(100);
+const LARGE_FILE: u64 = 32 << 10;
 /// Most empty files that are kept open.
 const MAX_KEPT: usize = 16;
 /// How often it is looked for files that nobody opened again.
@@ -593,6 +597,11 @@ impl State {
         !self.over && self.since.is_none() && self.known.as_ref().is_some_and(Vec::is_empty)
     }
 
+    /// Whether it is a new file that is being filled. A log that is appended to is not.
+    fn is_large(&self, file: &File) -> bool {
+        file.place.is_some() && !file.appends && self.attributes.size >= LARGE_FILE
+    }
+
     /// What is held back, as the operation that writes it.
     fn take_held(&mut self, file: &File) -> Option<Operation> {
         self.since.take()?;
@@ -668,13 +677,14 @@ fn start(client: Weak<Client>, gathering: Arc<Gathering>) -> std::io::Result<()>
 }
 
 fn run(client: &Weak<Client>, gathering: &Gathering) {
-    let mut keeps = false;
+    let (mut keeps, mut next_due) = (false, None);
     loop {
         let recalls = {
             let calm = |work: &mut Work| !work.ended && work.recalls.is_empty() && !work.looks;
             let work = gathering.work.lock().unwrap();
-            let mut work = if keeps {
-                gathering.changed.wait_timeout_while(work, LOOK_FOR_KEPT, calm).unwrap().0
+            let mut work = if let Some(timeout) = next_due.take().or(keeps.then_some(LOOK_FOR_KEPT))
+            {
+                gathering.changed.wait_timeout_while(work, timeout, calm).unwrap().0
             } else {
                 gathering.changed.wait_while(work, calm).unwrap()
             };
@@ -706,6 +716,11 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
                 found = true;
                 continue;
             };
+            let rest = state.since.and_then(|since| LARGE_FILE_DELAY.checked_sub(since.elapsed()));
+            if let Some(rest) = rest.filter(|_| state.is_large(&file)) {
+                next_due = Some(next_due.map_or(rest, |other| rest.min(other)));
+                continue;
+            }
             found |= state.since.is_some();
             if state.since.is_some_and(|since| since.elapsed() >= LONGEST / 2) {
                 client.write_behind(&file, state);

@@ -9,6 +9,8 @@ use dvs_sys::fuse::request::{FileLock, Header, SetAttr};
 
 /// Preferred block size that `stat` shows.
 const BLOCK_SIZE: u32 = 4096;
+/// The same for regular files. Programs size their buffers by it, and each write is a request.
+const FILE_BLOCK_SIZE: u32 = 32 << 10;
 
 pub(super) fn credentials(header: &Header) -> Credentials {
     Credentials { uid: header.uid, gid: header.gid, pid: header.pid, umask: header.umask }
@@ -28,7 +30,11 @@ pub(super) fn attr(a: &Attributes) -> Attr {
         uid: a.uid,
         gid: a.gid,
         rdev: a.rdev,
-        block_size: BLOCK_SIZE,
+        block_size: if a.mode & libc::S_IFMT == libc::S_IFREG {
+            FILE_BLOCK_SIZE
+        } else {
+            BLOCK_SIZE
+        },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::convert;
 use super::fifos::is_fifo;
-use super::nodes::Place;
+use super::nodes::{Node, Place};
 use super::serve::{Answer, Served, Session, is_special};
 use crate::ahead::PAGE;
 use crate::cache::{Mark, Until};
@@ -25,6 +25,11 @@ const PLAIN_RECORD: u32 = 24 + 16;
 /// With so many kept names a directory is first listed without attributes, since its kernel may have them all: `git
 /// status` looks up each file before it lists.
 const LOOKED_UP: usize = 8;
+/// One in so many lookups of names that the kernel may not cache goes to the server, which allows that again once the
+/// directory is no longer contended.
+const ASK_AGAIN_EVERY: u32 = 64;
+/// Only lookups count whose lease has less than this left, because a new lease would get the same answer.
+const ASK_AGAIN_BELOW: Duration = Duration::from_millis(dvs_fs::core::PRIVATE_LEASE as u64 - 1000);
 
 impl Session {
     pub(super) fn lookup(&self, h: &Header, name: &[u8], body: &mut Body) -> Served {
@@ -81,6 +86,14 @@ impl Session {
     ) -> Option<Served> {
         let (parent, place) = self.directory(h.node).ok()?;
         let mut found = self.client.kept_name(parent, name)?;
+        let count = |node: &mut Node| {
+            node.uncached_lookups = (node.uncached_lookups + 1) % ASK_AGAIN_EVERY;
+            node.uncached_lookups
+        };
+        let is_old = || self.client.remaining(found.name) < ASK_AGAIN_BELOW;
+        if !found.in_kernel && is_old() && self.node(h.node, count) == Ok(0) {
+            return None;
+        }
         found.counted = found.attributes.is_some_and(|it| self.client.take_spare(it.inode));
         // The kernel may have forgotten the object meanwhile.
         let entry = self.entry(h, place.below(name), found)?;

@@ -73,6 +73,8 @@ pub(super) struct Node {
     pub(super) locked: bool,
     /// A program of this node has called `flock` on it.
     pub(super) was_ever_flocked: bool,
+    /// Lookups in this directory that were answered from names which the kernel may not cache.
+    pub(super) uncached_lookups: u32,
     /// Until when the kernel may keep names of this directory.
     pub(super) keeps_names: Until,
     /// Until when all names of the last listing with attributes are kept, here or by the kernel.
@@ -320,6 +322,7 @@ impl Node {
             inode,
             attached: false,
             always_revalidates: false,
+            uncached_lookups: 0,
             writers: false,
             stand_in: None,
             room: None,

@@ -563,6 +563,22 @@ fn a_writer_goes_on_while_the_server_is_slow_to_take_what_it_wrote() {
 }
 
 #[test]
+fn a_large_file_is_written_back_while_it_stays_open() {
+    let script = Script::new();
+    let client = connect(&script);
+    script.then(created(9));
+    client.perform(WHO, create(b"new")).unwrap();
+    for length in [40_000, 80_000] {
+        client.perform(WHO, write(9, length - 40_000, &[1; 40_000])).unwrap();
+        let end = std::time::Instant::now() + WAIT;
+        while written_back(&script).0.len() < length as usize {
+            assert!(std::time::Instant::now() < end, "it is never written back");
+            std::thread::yield_now();
+        }
+    }
+}
+
+#[test]
 fn the_size_of_what_is_held_back_takes_one_round_trip() {
     let script = Script::new();
     let client = connect(&script);
