@@ -1,7 +1,7 @@
 //! Nodes take the content of large files from their own host or their cache, and never a stale one.
 
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually, finish};
+use crate::world::{World, eventually};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -121,10 +121,7 @@ fn small_files_are_fetched_once() {
 fn the_content_cache_example_runs() {
     needs_containers!();
     let world = World::new();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/content-cache/run");
-    let mut example = Command::new(path);
-    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
-    let ran = finish(example);
+    let ran = crate::world::run_example("content-cache");
     let kilobytes = |line: &str| line.split(' ').nth(2).unwrap().parse::<u64>().unwrap();
     let sent = Vec::from_iter(ran.good().lines().take(2).map(kilobytes));
     assert!(sent[0] > 10 * sent[1], "{ran:?}");

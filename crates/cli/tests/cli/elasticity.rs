@@ -6,7 +6,7 @@ use crate::world::net::{self, Net};
 use crate::world::{REBUILD, World, eventually, finish, serving_shims, wait};
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// The programs that the tests run in containers.
 const GUEST: &str = include_str!("elasticity.py");
@@ -345,10 +345,7 @@ fn hosts_join_and_are_drained_from_any_host() {
 fn the_example_runs() {
     needs_python!();
     let world = World::new();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/elasticity/run");
-    let mut example = Command::new(path);
-    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
-    let ran = finish(example);
+    let ran = crate::world::run_example("elasticity");
     assert!(ran.code == 0 && ran.out.ends_with("3 workers finished\n"), "{ran:?}");
     world.nothing_left();
 }

@@ -2,7 +2,7 @@
 
 use super::{Guest, ROUTE};
 use crate::world::cluster::Cluster;
-use crate::world::{World, eventually, finish};
+use crate::world::{World, eventually};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -185,10 +185,7 @@ fn a_node_that_is_short_of_memory_gives_a_process_away() {
 fn the_balancing_example_runs() {
     needs_python!();
     let world = World::new();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/balancing/run");
-    let mut example = Command::new(path);
-    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
-    let ran = finish(example);
+    let ran = crate::world::run_example("balancing");
     assert!(ran.code == 0 && ran.err.contains("migrated from"), "{ran:?}");
     world.nothing_left();
 }

@@ -214,12 +214,7 @@ fn an_ordinary_user_migrates_and_checkpoints() {
 fn the_example_runs() {
     needs_python!();
     let world = World::new();
-    let mut example = std::process::Command::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../examples/migration/run"
-    ));
-    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(crate::world::without_toolchains());
-    let ran = finish(example);
+    let ran = crate::world::run_example("migration");
     assert!(ran.code == 0 && ran.out.contains("from n2 to n3"), "{ran:?}");
     assert_eq!(ran.out.matches(" counts ").count(), 2, "{ran:?}");
     world.nothing_left();

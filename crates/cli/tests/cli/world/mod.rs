@@ -230,6 +230,14 @@ pub fn without_toolchains() -> [(&'static str, String); 5] {
     variables
 }
 
+/// Runs `examples/NAME/run` with the binary under test.
+pub fn run_example(name: &str) -> Ran {
+    let mut example =
+        Command::new(format!("{}/../../examples/{name}/run", env!("CARGO_MANIFEST_DIR")));
+    example.env("DVS", env!("CARGO_BIN_EXE_dvs")).envs(without_toolchains());
+    finish(example)
+}
+
 fn mounts() -> BTreeSet<String> {
     fs::read_to_string("/proc/self/mountinfo").unwrap().lines().map(str::to_owned).collect()
 }
