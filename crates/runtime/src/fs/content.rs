@@ -54,7 +54,7 @@ impl ContentSource for NodeContent {
         self.cache.as_ref()?.get(digest)
     }
 
-    fn seems_to_have(&self, path: &[u8], size: u64, first: &Digest) -> bool {
+    fn has_local_copy(&self, path: &[u8], size: u64, first: &Digest) -> bool {
         let local = self.translate(Path::new(OsStr::from_bytes(path)));
         local.is_some_and(|it| it.metadata().is_ok_and(|it| it.len() == size))
             || self.cache.as_ref().is_some_and(|cache| cache.contains(first))
@@ -81,7 +81,7 @@ mod tests {
         let path = b"/var/lib/elsewhere/images/layers/abc/bin/cc";
         assert_eq!(std::io::read_to_string(source.open(path).unwrap()).unwrap(), "compiler");
         assert!(
-            source.seems_to_have(path, 8, &[0; 32]) && !source.seems_to_have(path, 9, &[0; 32])
+            source.has_local_copy(path, 8, &[0; 32]) && !source.has_local_copy(path, 9, &[0; 32])
         );
         assert!(source.open(b"/var/lib/elsewhere/images/layers/abc/bin").is_none());
     }

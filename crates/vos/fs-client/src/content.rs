@@ -25,7 +25,7 @@ pub trait ContentSource: Send + Sync {
     /// Stores a block, if there is room, in place of whatever has its digest.
     fn put(&self, digest: &Digest, block: &[u8]);
     /// Whether the file at `path` has this size here, or its first block is stored. Only a hint.
-    fn seems_to_have(&self, path: &[u8], size: u64, first: &Digest) -> bool;
+    fn has_local_copy(&self, path: &[u8], size: u64, first: &Digest) -> bool;
 }
 
 /// One read.
@@ -72,7 +72,7 @@ impl Client {
             known()
         })??;
         source
-            .seems_to_have(&digests.path, file.size, digests.blocks.first()?)
+            .has_local_copy(&digests.path, file.size, digests.blocks.first()?)
             .then(|| self.cache().learn_content(mark, inode))
     }
 

@@ -196,10 +196,11 @@ impl Tracked {
 
     /// Whether running at the speed `after` saves more than a move costs.
     ///
-    /// A process tends to run as long again as it has run. CPU time up to `usual` does not count: jobs end at that age.
-    fn move_pays(&self, (before, after): (u64, u64), usual: u64) -> bool {
+    /// A process tends to run as long again as it has run. CPU time up to `job_length` does not count: jobs end at that age.
+    fn move_pays(&self, (before, after): (u64, u64), job_length: u64) -> bool {
         let Process { user_time, bytes, .. } = self.latest();
-        let saved = user_time.saturating_sub(usual) * after.saturating_sub(before) / after.max(1);
+        let saved =
+            user_time.saturating_sub(job_length) * after.saturating_sub(before) / after.max(1);
         self.span() >= OVERLOAD_DELAY && saved >= MOVE_COST + bytes / COPY_RATE
     }
 
@@ -420,7 +421,7 @@ impl Balancer {
     /// The move that gains most speed; of equal ones, that of the smallest process.
     fn for_cpu(&self, now: u64, from: u16, nodes: &BTreeMap<u16, Node>) -> Option<Move> {
         let source = nodes[&from];
-        let usual = 2 * self.ended.iter().map(|(_, user_time)| *user_time).max().unwrap_or(0);
+        let job_length = 2 * self.ended.iter().map(|(_, user_time)| *user_time).max().unwrap_or(0);
         let busy = self.candidates(now, from).filter(|(_, it)| it.latest().running > 0);
         let options = busy.filter_map(|(pid, process)| {
             let (demand, bytes) = (process.demand(), process.latest().bytes);
@@ -429,7 +430,8 @@ impl Balancer {
             let (speed, Reverse(to)) = speeds.max()?;
             let speed = process.speed_with_traffic(speed, source.speed(0));
             let step = Move { pid, from, to, cause: Cause::Cpu };
-            let pays = source.gains(speed) && process.move_pays((source.speed(0), speed), usual);
+            let pays =
+                source.gains(speed) && process.move_pays((source.speed(0), speed), job_length);
             (to != from && pays).then_some((speed * demand.min(1000), bytes, step))
         });
         options.max_by_key(|(gain, bytes, _)| (*gain, Reverse(*bytes))).map(|it| it.2)

@@ -56,8 +56,9 @@ impl Client {
     ) -> Option<()> {
         let mark = self.mark();
         let (attributes, Until::Always) = self.kept_attributes(inode)? else { return None };
-        (attributes.size <= SMALL_DIRECTORY && self.ahead()?.walks.is_new(self.now(), inode))
-            .then_some(())?;
+        (attributes.size <= SMALL_DIRECTORY
+            && self.ahead()?.walks.begin_listing(self.now(), inode))
+        .then_some(())?;
         let mut all = Vec::new();
         self.read_pages(credentials, (inode, true), 1, |page| all.extend_from_slice(page));
         self.spare(all.iter().filter_map(|it| it.entry));

@@ -80,8 +80,8 @@ impl Walks {
         lists.then(|| MAX_LISTED.min(misses as usize * NAMES_PER_MISS))
     }
 
-    /// Whether nothing was looked up in a directory lately. It counts as listed from now on.
-    pub(super) fn is_new(&mut self, now: u64, directory: InodeId) -> bool {
+    /// Marks a directory as listed. False if it was listed or searched lately.
+    pub(super) fn begin_listing(&mut self, now: u64, directory: InodeId) -> bool {
         let is_new = self.misses.get(&(directory, true)).is_none();
         if is_new {
             self.misses.put(now, (directory, true), (now, None));

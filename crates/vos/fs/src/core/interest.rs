@@ -227,9 +227,9 @@ impl Interests {
         if let Some(held) = list.iter_mut().find(|held| held.client == client) {
             let unbroken = held.opens > 0 || now < held.until;
             // An earlier opening may have been told to drop old pages, and this answer may overtake that one.
-            let has_dropped = held.cached || held.opens == 0 || life == Life::Image;
+            let has_no_old_pages = held.cached || held.opens == 0 || life == Life::Image;
             let keep = unbroken
-                && has_dropped
+                && has_no_old_pages
                 && held.recall == 0
                 && (!check_version || held.version == version);
             held.opens += 1;
