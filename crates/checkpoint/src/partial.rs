@@ -27,6 +27,26 @@ pub(crate) fn complete_transfers(tracee: &mut Tracee) -> Result<()> {
     Ok(())
 }
 
+/// Whether a thread was stopped after a part of its transfer.
+pub(crate) fn has_partial_transfer(tracee: &Tracee) -> bool {
+    tracee.threads.iter().any(|thread| remainder(tracee, &thread.registers).is_some())
+}
+
+/// Whether a thread of a running process waits in a call that a stop could cut short.
+pub(crate) fn is_transferring(process: u32) -> bool {
+    const CALLS: [i64; 4] =
+        [libc::SYS_write, libc::SYS_writev, libc::SYS_sendto, libc::SYS_sendmsg];
+    dvs_sys::task::threads(process).any(|thread| {
+        let call = proc::text(thread, "syscall").unwrap_or_default();
+        let mut words = call.split(' ');
+        let number = words.next().and_then(|it| it.parse().ok()).unwrap_or(-1);
+        let flags =
+            words.nth(3).and_then(|it| u64::from_str_radix(it.strip_prefix("0x")?, 16).ok());
+        let waits_for_all = flags.is_some_and(|it| it as i32 & libc::MSG_WAITALL != 0);
+        CALLS.contains(&number) || number == libc::SYS_recvfrom && waits_for_all
+    })
+}
+
 /// The buffers that a blocking call has left, as addresses and lengths.
 fn remainder(tracee: &Tracee, call: &Registers) -> Option<Vec<[u64; 2]>> {
     let done = u64::try_from(call.rax.cast_signed()).ok().filter(|done| *done > 0)?;

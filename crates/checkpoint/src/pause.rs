@@ -1,6 +1,7 @@
 //! Keeps unrelated processes from forking while a restore uses the sandbox's pid counter.
 
-use crate::error::{Result, failed};
+use crate::error::{Result, busy, failed};
+use crate::partial::{has_partial_transfer, is_transferring};
 use crate::tracee::Tracee;
 use dvs_sys::task::TaskStatus;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -10,7 +11,7 @@ use std::thread::JoinHandle;
 ///
 /// A separate thread traces them, because only its exit releases a process that has not reached its stop.
 pub struct Pause {
-    requests: Option<Sender<u32>>,
+    requests: Option<Sender<(u32, bool)>>,
     results: Receiver<Result<()>>,
     tracer: Option<JoinHandle<()>>,
 }
@@ -21,11 +22,16 @@ impl Pause {
     /// # Errors
     /// No thread can be started.
     pub fn new(cookie: u64) -> Result<Pause> {
-        let ((requests, processes), (answers, results)) = (channel(), channel());
+        let ((requests, processes), (answers, results)) = (channel::<(u32, bool)>(), channel());
         let trace = move || {
             let mut stopped = Vec::new();
-            for process in processes {
-                let result = Tracee::seize(process, cookie).map(|tracee| stopped.push(tracee));
+            for (process, has_own_filter) in processes {
+                let result = Tracee::stop(process, cookie).map(|mut tracee| {
+                    if !has_own_filter && has_partial_transfer(&tracee) {
+                        let _ = tracee.prepare_calls();
+                    }
+                    stopped.push(tracee);
+                });
                 let _ = answers.send(if cannot_fork(process) { Ok(()) } else { result });
             }
         };
@@ -34,12 +40,18 @@ impl Pause {
         Ok(Pause { requests: Some(requests), results, tracer: Some(tracer) })
     }
 
-    /// Stops one more process.
+    /// Stops one more process. No call is injected if it has a seccomp filter of its own, which might kill it for that.
     ///
     /// # Errors
     /// The process keeps running.
-    pub fn add(&self, process: u32) -> Result<()> {
-        let sent = self.requests.as_ref().and_then(|requests| requests.send(process).ok());
+    pub fn add(&self, process: u32, has_own_filter: bool) -> Result<()> {
+        if has_own_filter && is_transferring(process) {
+            return busy("it has a seccomp filter of its own, and waits in a transfer");
+        }
+        let sent = self
+            .requests
+            .as_ref()
+            .and_then(|requests| requests.send((process, has_own_filter)).ok());
         sent.and_then(|()| self.results.recv().ok())
             .ok_or_else(|| failed("its tracer has ended"))?
     }

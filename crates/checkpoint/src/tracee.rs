@@ -111,6 +111,13 @@ impl Tracee {
     /// # Errors
     /// The process is gone, stopped or traced, or a thread does not stop within three seconds.
     pub fn seize(pid: u32, cookie: u64) -> Result<Tracee> {
+        let mut tracee = Tracee::stop(pid, cookie)?;
+        tracee.prepare_calls()?;
+        Ok(tracee)
+    }
+
+    /// Stops all threads of a process that will resume in place. It makes no system call for the tracer.
+    pub(crate) fn stop(pid: u32, cookie: u64) -> Result<Tracee> {
         let mut tracee = Tracee::new(pid, cookie)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         loop {
@@ -145,14 +152,19 @@ impl Tracee {
         }
         // The process may have executed another program before it stopped.
         tracee.memory = open_memory(pid)?;
-        for index in 0..tracee.threads.len() {
-            tracee.abort_restartable_sequence(index)?;
-            ptrace::set_options(tracee.threads[index].id, OPTIONS)?;
-            ptrace::set_signal_mask(tracee.threads[index].id, u64::MAX)?;
-        }
-        tracee.map_scratch()?;
-        crate::partial::complete_transfers(&mut tracee)?;
         Ok(tracee)
+    }
+
+    /// Makes a stopped process ready for injected calls, and completes its partial transfers.
+    pub(crate) fn prepare_calls(&mut self) -> Result<()> {
+        for index in 0..self.threads.len() {
+            make_restartable(&mut self.threads[index].registers);
+            self.abort_restartable_sequence(index)?;
+            ptrace::set_options(self.threads[index].id, OPTIONS)?;
+            ptrace::set_signal_mask(self.threads[index].id, u64::MAX)?;
+        }
+        self.map_scratch()?;
+        crate::partial::complete_transfers(self)
     }
 
     fn new(pid: u32, cookie: u64) -> Result<Tracee> {
@@ -178,7 +190,10 @@ impl Tracee {
                 Ok(WaitState::Stopped(signal, ptrace::EVENT_STOP)) => {
                     let (mut registers, blocked) =
                         (ptrace::registers(id)?, ptrace::signal_mask(id)?);
-                    make_restartable(&mut registers);
+                    // In place, the kernel continues such a call with its remaining time.
+                    if registers.rax as i64 != RESTART_FROM_BLOCK {
+                        make_restartable(&mut registers);
+                    }
                     self.threads.push(Thread { id, registers, blocked });
                     return match signal {
                         libc::SIGTRAP => Ok(()),

@@ -75,6 +75,12 @@ impl<'a> BorrowedCounter<'a> {
                 && TaskStatus::read(process)
                     .is_ok_and(|it| it.tracer == 0 || !is_held_by(it.tracer))
         };
+        let has_own_filter = |process| {
+            let both = personality.baseline().zip(TaskStatus::read(process).ok());
+            both.is_none_or(|(baseline, status)| {
+                baseline.admits_migration(process, &status) == Err(crate::Reason::Filter)
+            })
+        };
         loop {
             let mut new = personality.launcher.processes_for_listing();
             new.retain(|&(process, pid)| {
@@ -85,7 +91,7 @@ impl<'a> BorrowedCounter<'a> {
             }
             for (process, pid) in new {
                 self.paused.insert(process);
-                self.pause.add(process).map_err(|error| {
+                self.pause.add(process, has_own_filter(process)).map_err(|error| {
                     Error::Unsupported(format!(
                         "process {pid} on the destination cannot be paused while pids are assigned: {error}"
                     ))

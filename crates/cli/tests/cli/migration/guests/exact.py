@@ -411,6 +411,12 @@ def an_inherited_file_that_is_passed_on_its_new_node_shows_no_stale_offset():
         os.mkdir('/tmp/passed')
         connection.recv(1)
         same((os.lseek(file, 1, os.SEEK_CUR), os.read(file, 1), os.get_inheritable(file)), (4, b'4', False))
+        os.close(locked)
+        connection.close()
+        answer = request_move(os.getpid(), 'n1')()
+        assert f'descriptor {file} leads to another process' in answer, answer
+        os.close(file)
+        move('n1')
     _, wait_for_receiver = spawn(receive)
     await_file('/tmp/receiving')
     file, locked = (os.open(f'/tmp/inherited-{name}', os.O_CREAT | os.O_RDWR) for name in 'ab')
@@ -563,6 +569,42 @@ def forks_on_the_origin_do_not_take_the_ids_of_returning_threads():
     finally:
         os.mkdir('/tmp/returned')
     wait_for_forks()
+
+
+@check
+def a_return_does_not_disturb_the_processes_that_it_pauses():
+    (reader, writer), (data, sink) = os.pipe(), os.pipe()
+
+    def confined():
+        # A filter that kills for an executable mapping: load the number, mmap?, load the protection, PROT_EXEC?
+        steps = [(0x20, 0, 0, 0), (0x15, 0, 3, 9), (0x20, 0, 0, 32), (0x45, 0, 1, 4), (6, 0, 0, 1 << 31),
+                 (6, 0, 0, 0x7fff0000)]
+        code = ctypes.create_string_buffer(b''.join(struct.pack('HBBI', *it) for it in steps))
+        same(libc.prctl(38, 1, 0, 0, 0), 0)
+        same(libc.prctl(22, 2, struct.pack('HP', len(steps), ctypes.addressof(code))), 0)
+        os.mkdir('/tmp/confined')
+        same(libc.read(reader, ctypes.create_string_buffer(1), 1), 1)
+
+    def polling():
+        with select.epoll() as epoll:
+            epoll.register(reader, select.EPOLLIN)
+            same(libc.epoll_wait(epoll.fileno(), ctypes.create_string_buffer(12), 1, -1), 1)
+
+    def travel():
+        for it in reader, writer, data, sink:
+            os.close(it)
+        threading.Thread(target=time.sleep, args=[1000], daemon=True).start()
+        move('n2')
+        move('n1')
+    waits = [spawn(it)[1] for it in (confined, polling, lambda: same(os.write(sink, bytes(200000)), 200000))]
+    await_file('/tmp/confined')
+    spawn(travel)[1]()
+    os.write(writer, b'..')
+    for wait in waits[:2]:
+        wait()
+    os.close(sink)
+    same(len(open(data, 'rb').read()), 200000)
+    waits[2]()
 
 
 @check
