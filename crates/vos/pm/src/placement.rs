@@ -9,6 +9,9 @@
 //! A process that looks for a program along `PATH` asks again and again; it is one program. One that has started
 //! others (a shell, make, a compiler's driver) is taken to wait for them, and is no load meanwhile. An only child
 //! stays on a node that has just been chosen for its parent, with the files that this has left there.
+//!
+//! With more tasks than CPUs, busy nodes with old programs are avoided. A job that has outlived its peers is likely to end last, and
+//! so to decide when a build ends.
 
 use crate::messages::Load;
 use serde::{Deserialize, Serialize};
@@ -26,6 +29,13 @@ const MAX_ANCESTORS: usize = 3;
 
 /// The tasks that the container's servers count for on a home whose CPUs are all busy. Other nodes wait for them.
 const SERVER_TASKS: u64 = 2;
+
+/// On a node whose CPUs are all busy, a program of the mean age counts for this many more tasks.
+const AGE_TASKS: u64 = 3;
+/// No program counts as older than this multiple of the mean age.
+const MAX_RELATIVE_AGE: u64 = 2;
+/// The mean age counts as at least this, in milliseconds, so that a burst is spread evenly.
+const MIN_MEAN_AGE: u64 = 100;
 
 /// How programs are spread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -138,6 +148,24 @@ impl View {
         let come = working().filter(|it| !it.reported).count();
         let rivals = if self.shares_kernel { 0 } else { self.load.rivals };
         (runnable.saturating_sub(gone) + come).max(working().count()) as u64 + u64::from(rivals)
+    }
+
+    /// The ages of the running programs, which are taken to be the youngest ones.
+    fn ages(&self, now: u64) -> impl Iterator<Item = u64> {
+        let working = self.started.iter().rev().filter(|it| !it.waits);
+        working.take(self.tasks(now, 0) as usize).map(move |it| now.saturating_sub(it.time))
+    }
+
+    /// What the age of its programs adds to its pressure. Tasks that were not started from here have the mean age.
+    fn age_pressure(&self, now: u64, mean_age: u64) -> u64 {
+        let (tasks, millicpus) = (self.tasks(now, 0), u64::from(self.load.millicpus));
+        if tasks * 1000 < millicpus {
+            return 0;
+        }
+        let ages = self.ages(now).chain(std::iter::repeat(mean_age)).take(tasks as usize);
+        let unit = mean_age.max(MIN_MEAN_AGE);
+        let total: u64 = ages.map(|age| age.min(MAX_RELATIVE_AGE * unit)).sum();
+        AGE_TASKS * total * 1000 / unit * 1000 / millicpus.max(1)
     }
 
     /// Tasks per CPU with one more, in thousandths.
@@ -303,6 +331,15 @@ impl Placement {
         self.turn
     }
 
+    /// The mean age of the running programs, if there are more tasks than CPUs.
+    fn mean_age(&self, now: u64) -> Option<u64> {
+        let total = |of: &dyn Fn(&View) -> u64| self.nodes.values().map(of).sum::<u64>();
+        let mean =
+            total(&|it| it.ages(now).sum()) / total(&|it| it.ages(now).count() as u64).max(1);
+        (total(&|it| it.tasks(now, 0)) * 1000 > total(&|it| it.load.millicpus.into()))
+            .then_some(mean)
+    }
+
     fn least_loaded(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
         let (here, turn) = (self.here, self.turn);
         let Some(home) = self.nodes.get(&here) else { return here };
@@ -313,11 +350,14 @@ impl Placement {
         let others =
             self.nodes.iter().filter(|(node, view)| **node != here && view.load.millicpus > 0);
         let serves = |node: u16| self.server == Some(node);
-        let ranked =
-            others.map(|(node, view)| (view.pressure(now, 0, serves(*node)), *node <= turn, *node));
-        // An only child takes its parent's place, and so adds nothing for the servers to compete with.
+        // An only child takes its parent's place, and so adds nothing for servers or old programs to compete with.
         let is_only_child = processes.parent(process).is_some_and(|it| processes.has_one_child(it));
-        let own = home.pressure(now, 0, serves(here) && !is_only_child);
+        let mean_age = self.mean_age(now).filter(|_| !is_only_child);
+        let age = |view: &View| mean_age.map_or(0, |mean| view.age_pressure(now, mean));
+        let ranked = others.map(|(node, view)| {
+            (view.pressure(now, 0, serves(*node)) + age(view), *node <= turn, *node)
+        });
+        let own = home.pressure(now, 0, serves(here) && !is_only_child) + age(home);
         let Some((there, _, node)) = ranked.min().filter(|best| best.0 < own) else { return here };
         let keeps = |parent| {
             match home.started.iter().find(|it| it.process == parent) {
@@ -410,6 +450,18 @@ mod tests {
                 assert!(process != 2 || counts == [1; 3], "idle CPUs come first: {counts:?}");
             }
             assert_eq!(counts, if server == 1 { [1, 3, 3] } else { [3, 1, 3] });
+        }
+    }
+
+    #[test]
+    fn an_old_program_keeps_a_busy_node_to_itself_but_no_cpu_idle() {
+        for (millicpus, wanted) in [(1000, 2), (2000, 1)] {
+            let (mut placement, tree) = (Placement::new(1, Policy::Load), Tree::default());
+            placement.report(1, load(0, millicpus), 0, &tree);
+            placement.report(2, load(0, 1000), 0, &tree);
+            placement.count(1, 10, 0, Cause::Chosen);
+            (11..14).for_each(|process| placement.count(2, process, 1000, Cause::Chosen));
+            assert_eq!(placement.choose(1000, 14, &tree), wanted);
         }
     }
 
