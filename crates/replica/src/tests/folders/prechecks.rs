@@ -30,10 +30,13 @@ fn run_unverified(
     let (stream, (ours, theirs)) = (home.stream.clone(), UnixStream::pair().unwrap());
     stream.update(|state| state.queues.attach(1, None));
     stream.begin_resync(1);
+    let (resynced, has_resynced) = std::sync::mpsc::channel();
+    let done = move || resynced.send(()).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| receive_folder(&theirs, copy, &copy.with_file_name("staging")).unwrap());
-        scope.spawn(|| stream.send_with_resync(1, &ours, &AtomicU64::new(0), || {}).unwrap());
-        stream.wait_until(|it| it.queues.in_sync().len() == 1).unwrap();
+        scope.spawn(|| stream.send_with_resync(1, &ours, &AtomicU64::new(0), done).unwrap());
+        has_resynced.recv().unwrap();
+        assert_eq!(stream.state().queues.in_sync().len(), 1);
         stream.state().precheck = Some(Precheck::default());
         let writer = scope.spawn(|| change(home));
         let found = || stream.state().precheck.as_ref().and_then(|it| it.found.clone());

@@ -390,6 +390,9 @@ def a_file_that_its_sender_closes_can_seek():
 @check
 def an_inherited_file_that_is_passed_on_its_new_node_shows_no_stale_offset():
     def receive():
+        # With a regular file as its output, it would trap lseek.
+        for output in 1, 2:
+            os.dup2(os.open('/dev/null', os.O_WRONLY), output)
         move()
         server = socket.socket(socket.AF_UNIX)
         server.bind('/tmp/receiver')
