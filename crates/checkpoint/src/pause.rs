@@ -3,7 +3,7 @@
 use crate::error::{Result, busy, failed};
 use crate::partial::{has_partial_transfer, is_transferring};
 use crate::tracee::Tracee;
-use dvs_sys::task::TaskStatus;
+use dvs_sys::task::{self, TaskStat, TaskStatus};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
@@ -64,10 +64,40 @@ impl Drop for Pause {
     }
 }
 
-/// Whether a process has ended, is stopped, or will stop before its next system call.
+/// Whether a process is ending, is stopped, or will stop before its next system call.
 fn cannot_fork(process: u32) -> bool {
     let Ok(status) = TaskStatus::read(process) else { return true };
     let is_interrupted =
         || TaskStatus::read(status.tracer).is_ok_and(|it| it.process == std::process::id());
-    status.state == b'T' || status.threads == 1 && (status.state == b'Z' || is_interrupted())
+    // An exiting task loses its memory, and with it the ability to be stopped, well before it is a zombie.
+    let is_ending = |thread| {
+        TaskStatus::read(thread).map_or(true, |it| it.pending & 1 << (libc::SIGKILL - 1) != 0)
+            || TaskStat::read(thread).map_or(true, |it| it.exiting)
+    };
+    status.state == b'T'
+        || status.threads == 1 && is_interrupted()
+        || task::threads(process).all(is_ending)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn a_process_that_is_freeing_its_memory_counts_as_paused() {
+        // Freeing 200 MB takes long enough to be seen in most runs.
+        let script = "$| = 1; $text = 'x' x 1e8; $text .= 'y'; print 1; kill 9, $$";
+        for _ in 0..3 {
+            let mut child =
+                Command::new("perl").args(["-e", script]).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            while !TaskStat::read(child.id()).unwrap().exiting {
+                std::thread::yield_now();
+            }
+            Pause::new(0).unwrap().add(child.id(), false).unwrap();
+            child.wait().unwrap();
+        }
+    }
 }
