@@ -19,6 +19,7 @@
 //! | `checkpoints`, `stored_files` | The same dump and restore, through a file |
 //! | `sandbox` | The container, as `dvs_checkpoint` sees it |
 //! | `resources` | CPU features and free memory of this node |
+//! | `pid_counter` | Exclusive use of the pid counter during a restore |
 //! | `relocation` | Routing for the pids of descendants that moved |
 
 mod checkpoints;
@@ -31,6 +32,7 @@ mod imports;
 mod ipc;
 mod jobs;
 mod messages;
+mod pid_counter;
 mod pins;
 mod placeholder;
 mod queues;
@@ -71,7 +73,7 @@ pub(crate) struct Migrations {
     arriving: Mutex<HashMap<(u16, u64), destination::Transfer>>,
     /// The node that each relocated pid belongs to.
     relocated: Mutex<HashMap<u32, u16>>,
-    pid_counter: relocation::PidCounter,
+    pid_counter: pid_counter::PidCounter,
     /// Processes, by their pids outside, whose locks are being listed or restored.
     transferring_locks: Mutex<HashSet<u32>>,
     /// Directories that a process of this node has locked. Their locks cannot be listed.

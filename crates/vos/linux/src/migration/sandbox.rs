@@ -1,7 +1,7 @@
 //! The container as the dumper and the restorer see it.
 
 use super::Migrations;
-use super::relocation::BorrowedCounter;
+use super::pid_counter::BorrowedCounter;
 use crate::Personality;
 use crate::files::Opener;
 use crate::image::Baseline;
