@@ -108,12 +108,19 @@ fn the_second_lua_build_gets_under_15_mb_from_the_home() {
 fn small_files_are_fetched_once() {
     needs_containers!();
     let cluster = different_hosts(World::new());
-    let script = "cksum /usr/include/linux/*.h | sha256sum";
-    let native = Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output();
-    let [(first, cold), (second, warm)] =
-        [(); 2].map(|()| run(&cluster, &["-e", "LC_ALL=C"], script));
-    assert_eq!([first.as_bytes(), second.as_bytes()], [&native.unwrap().stdout; 2]);
-    assert!(cold > 3 * MB && warm < MB, "{cold}, then {warm}");
+    let walk = "find /usr/include/linux -type f | sort | xargs cat";
+    let native = |script: &str| {
+        Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output().unwrap().stdout
+    };
+    let [(_, cold), (errors, warm)] =
+        [(); 2].map(|()| run(&cluster, &[], &format!("{walk} >/dev/null")));
+    assert!(errors.is_empty() && cold > 3 * MB && warm < MB, "{cold}, then {warm}: {errors}");
+
+    // A pipe between two other nodes is relayed by the node that made it, which is the home.
+    let script = format!("{walk} | sha256sum");
+    let (sum, sent) = run(&cluster, &["-e", "LC_ALL=C"], &script);
+    assert_eq!(sum.as_bytes(), native(&script));
+    assert!(sent < native(walk).len() as u64 + MB, "{sent}");
     end_with_cache(cluster);
 }
 
