@@ -10,6 +10,9 @@
 //! others (a shell, make, a compiler's driver) is taken to wait for them, and is no load meanwhile. An only child
 //! stays on a node that has just been chosen for its parent, with the files that this has left there.
 //!
+//! A report counts tasks without naming them, and they are attributed to the youngest programs. An older program remains
+//! load for a moment after that, so its node does not look idle when a job that was waiting for a file ends.
+//!
 //! With more tasks than CPUs, busy nodes with old programs are avoided. A job that has outlived its peers is likely to end last, and
 //! so to decide when a build ends.
 
@@ -22,6 +25,8 @@ pub const MAX_STARTED: usize = 4096;
 /// How long a started program is counted by its process, in milliseconds; what it does is in the reports
 /// then, and a program that only waits is no load.
 pub const LATELY: u64 = 2_000;
+/// How long a program counts as running after the last report that had a task for it, in milliseconds.
+const RUNNING_GRACE: u64 = 500;
 /// Older programs whose end is looked for, beyond two (a job and its shell) for each task that their node reports.
 const SPARE_OLD: usize = 8;
 /// Ancestors among which the program is looked for that starts another; those between are forks, such as subshells.
@@ -105,11 +110,17 @@ struct Started {
     waits: bool,
     /// It is taken to be one of the tasks of its node's last report.
     reported: bool,
+    /// The last report had enough tasks for it and for all younger programs.
+    runs: bool,
+    /// It counts as running until this time, whatever the reports say.
+    counts_until: u64,
 }
 
 impl Started {
     fn new(process: u32, time: u64, cause: Cause, starter: Option<u32>) -> Self {
-        Started { process, time, cause, starter, waits: false, reported: false }
+        let counts_until = time + LATELY;
+        let (waits, reported, runs) = (false, false, false);
+        Started { process, time, cause, starter, waits, reported, runs, counts_until }
     }
 }
 
@@ -138,9 +149,24 @@ impl View {
         });
     }
 
+    /// Attributes the tasks of a new report to the youngest programs.
+    fn attribute(&mut self, mut runnable: u32, now: u64) {
+        let is_busy = runnable > 0;
+        for it in self.started.iter_mut().rev() {
+            it.reported = !it.waits;
+            let runs = it.reported && runnable > 0;
+            runnable -= u32::from(runs);
+            // Nodes report only changes, so the previous report was true until now.
+            let ran = std::mem::replace(&mut it.runs, runs);
+            if runs || ran && is_busy {
+                it.counts_until = it.counts_until.max(now + RUNNING_GRACE);
+            }
+        }
+    }
+
     /// Counts the tasks that run or want to, if so many of the reported forks wait by now.
     fn tasks(&self, now: u64, waiting_forks: usize) -> u64 {
-        let working = || self.lately(now).filter(|it| !it.waits);
+        let working = || self.started.iter().filter(|it| !it.waits && it.counts_until > now);
         let reported = || self.started.iter().filter(|it| it.reported);
         let runnable = self.load.runnable as usize;
         let forks = runnable.saturating_sub(self.ended + reported().count());
@@ -220,7 +246,7 @@ impl Placement {
         }
         let view = self.nodes.entry(node).or_default();
         view.drop_ended(now, processes);
-        view.started.iter_mut().for_each(|it| it.reported = !it.waits);
+        view.attribute(load.runnable, now);
         (view.load, view.ended, view.shares_kernel) = (load, 0, shares_kernel);
     }
 
@@ -462,6 +488,20 @@ mod tests {
             placement.count(1, 10, 0, Cause::Chosen);
             (11..14).for_each(|process| placement.count(2, process, 1000, Cause::Chosen));
             assert_eq!(placement.choose(1000, 14, &tree), wanted);
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_blocked_job_does_not_hide_an_old_one() {
+        for (end, wanted) in [(3 * LATELY + 50, 2), (3 * LATELY + RUNNING_GRACE, 1)] {
+            let (mut placement, mut tree) = (cluster(Policy::Load), Tree::default());
+            placement.remove(3);
+            placement.count(1, 10, 0, Cause::Chosen);
+            placement.count(1, 11, 2 * LATELY, Cause::Chosen);
+            placement.report(1, load(2, 1000), 2 * LATELY, &tree);
+            placement.report(1, load(1, 1000), 3 * LATELY, &tree);
+            tree.ended.insert(11);
+            assert_eq!(placement.choose(end, 12, &tree), wanted);
         }
     }
 
