@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// Time between two looks while something changes. (What was started since is counted by who starts it.)
 const SHORTEST: Duration = Duration::from_millis(100);
+/// The same while no CPU is idle, because sampling then takes its time from programs.
+const SHORTEST_WHILE_BUSY: Duration = Duration::from_millis(300);
 /// Time between two looks while nothing does.
 const LONGEST: Duration = Duration::from_millis(800);
 /// So many looks of the longest pause a container without a running task is only asked whether programs
@@ -104,11 +106,11 @@ impl LoadMeter {
         personality: &Weak<Personality>,
         manager: &ManagerClient,
     ) {
-        let mut pause = SHORTEST;
+        let (mut shortest, mut pause) = (SHORTEST, SHORTEST);
         let (mut seen, mut told_rivals) = (None, 0);
         let mut rests = 0;
         loop {
-            let kicked = match self.pause(pause) {
+            let kicked = match self.pause(shortest, pause) {
                 Pause::Stopped => return,
                 Pause::Kicked => true,
                 Pause::Over => false,
@@ -132,8 +134,10 @@ impl LoadMeter {
             // Who hears of an end takes it out of the last report, even of one that was without it: so another follows.
             let now = (!kicked).then_some((load.runnable, millicpus, activity));
             let changed = std::mem::replace(&mut seen, now) != now || kicked;
+            let is_busy = load.runnable > 0 && load.runnable >= millicpus.div_ceil(1000);
+            shortest = if is_busy { SHORTEST_WHILE_BUSY } else { SHORTEST };
             // Rivals are no reason to look often: an idle container stays cheap on a busy host.
-            pause = if changed { SHORTEST } else { (pause * 2).min(LONGEST) };
+            pause = if changed { shortest } else { (pause * 2).min(LONGEST) };
             if std::mem::replace(&mut told_rivals, load.rivals) != load.rivals || changed {
                 manager.report(load);
             }
@@ -142,7 +146,7 @@ impl LoadMeter {
 
     /// Waits. A kick shortens a long wait to the shortest, but no further, so that a thousand ends in a
     /// moment are one look.
-    fn pause(&self, time: Duration) -> Pause {
+    fn pause(&self, shortest: Duration, time: Duration) -> Pause {
         let begun = Instant::now();
         let wait = |state, time: Duration, wanted: fn(&mut State) -> bool| {
             let waited = self.changed.wait_timeout_while(state, time, wanted);
@@ -150,7 +154,7 @@ impl LoadMeter {
         };
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = wait(state, time, |state| !state.stopped && !state.kicked);
-        let rest = SHORTEST.min(time).saturating_sub(begun.elapsed());
+        let rest = shortest.min(time).saturating_sub(begun.elapsed());
         let mut state = wait(state, rest, |state| !state.stopped);
         let kicked = std::mem::take(&mut state.kicked);
         match state.stopped {
@@ -261,7 +265,7 @@ mod tests {
     fn a_stopped_meter_ends() {
         let meter = LoadMeter { state: Mutex::default(), changed: Condvar::new() };
         std::thread::scope(|scope| {
-            scope.spawn(|| while meter.pause(LONGEST) != Pause::Stopped {});
+            scope.spawn(|| while meter.pause(SHORTEST, LONGEST) != Pause::Stopped {});
             meter.kick();
             meter.stop();
         });
@@ -272,7 +276,7 @@ mod tests {
         let meter = LoadMeter { state: Mutex::default(), changed: Condvar::new() };
         meter.kick();
         meter.kick();
-        assert_eq!(meter.pause(Duration::from_secs(600)), Pause::Kicked);
-        assert_eq!(meter.pause(Duration::from_millis(1)), Pause::Over);
+        assert_eq!(meter.pause(SHORTEST, Duration::from_secs(600)), Pause::Kicked);
+        assert_eq!(meter.pause(SHORTEST, Duration::from_millis(1)), Pause::Over);
     }
 }

@@ -19,6 +19,8 @@ const ALERT_INTERVAL: u64 = 150;
 const BUSY_INTERVAL: u64 = 1000;
 /// The same for an idle container.
 const IDLE_INTERVAL: u64 = 30_000;
+/// While loads stay uneven and nothing moves, the interval is at least that time divided by this.
+const UNEVEN_DIVISOR: u64 = 16;
 /// An interval has at least one millisecond for each process of the node that has most.
 const PROCESS_INTERVAL: u64 = 1;
 /// A node that takes longer to answer is left out of one decision.
@@ -76,14 +78,18 @@ impl Personality {
 
     fn balance(self: &Arc<Self>, owner: &Arc<dyn Owner>) {
         let (mut sampled, mut shortest, mut has_run) = (self.now(), 0, false);
-        let host_millicpus = sample::host_millicpus();
+        let (host_millicpus, mut uneven_since) = (sample::host_millicpus(), None);
         while !self.is_stopped() {
             let (now, loads) = (self.now(), self.placement.lock().unwrap().loads());
             has_run |= loads.values().any(|load| load.runnable > 0);
             let core = self.balancing.core.lock().unwrap();
             let may_move = !core.has_turnover() && is_uneven(&loads, host_millicpus);
-            let interval = if core.is_alert(now) || may_move {
+            let is_alert = core.is_alert(now);
+            uneven_since = (may_move && !is_alert).then(|| uneven_since.unwrap_or(now));
+            let interval = if is_alert {
                 ALERT_INTERVAL
+            } else if let Some(since) = uneven_since {
+                ((now - since) / UNEVEN_DIVISOR).clamp(ALERT_INTERVAL, BUSY_INTERVAL)
             } else if has_run || core.watches_moves() {
                 BUSY_INTERVAL
             } else {
