@@ -598,7 +598,7 @@ impl State {
     }
 
     /// Whether it is a new file that is being filled. A log that is appended to is not.
-    fn is_large(&self, file: &File) -> bool {
+    fn is_large_and_new(&self, file: &File) -> bool {
         file.place.is_some() && !file.appends && self.attributes.size >= LARGE_FILE
     }
 
@@ -717,7 +717,7 @@ fn run(client: &Weak<Client>, gathering: &Gathering) {
                 continue;
             };
             let rest = state.since.and_then(|since| LARGE_FILE_DELAY.checked_sub(since.elapsed()));
-            if let Some(rest) = rest.filter(|_| state.is_large(&file)) {
+            if let Some(rest) = rest.filter(|_| state.is_large_and_new(&file)) {
                 next_due = Some(next_due.map_or(rest, |other| rest.min(other)));
                 continue;
             }
