@@ -27,8 +27,9 @@ fn run(cluster: &Cluster, options: &[&str], script: &str) -> (String, u64) {
     let script = format!("{{ {script}; }} >result 2>&1; : >done; exec sleep 1000");
     cluster.good(&[&start, options, &["--", "bash", "-c", &script]].concat());
     eventually("the script has ended", || fs::remove_file(cluster.0.work().join("done")).is_ok());
-    let bytes = sent() - before;
+    // The counters lag while a container runs.
     cluster.good(&["rm", "-f", "it"]);
+    let bytes = sent() - before;
     (fs::read_to_string(cluster.0.work().join("result")).unwrap(), bytes)
 }
 
@@ -108,19 +109,24 @@ fn the_second_lua_build_gets_under_15_mb_from_the_home() {
 fn small_files_are_fetched_once() {
     needs_containers!();
     let cluster = different_hosts(World::new());
-    let walk = "find /usr/include/linux -type f | sort | xargs cat";
+    let list = "find /usr/include/linux -type f | sort";
     let native = |script: &str| {
         Command::new("bash").args(["-c", script]).env("LC_ALL", "C").output().unwrap().stdout
     };
+    // A child of the first shell never runs on the home.
+    let walk = format!("cat $({list})");
     let [(_, cold), (errors, warm)] =
         [(); 2].map(|()| run(&cluster, &[], &format!("{walk} >/dev/null")));
     assert!(errors.is_empty() && cold > 3 * MB && warm < MB, "{cold}, then {warm}: {errors}");
 
-    // A pipe between two other nodes is relayed by the node that made it, which is the home.
-    let script = format!("{walk} | sha256sum");
-    let (sum, sent) = run(&cluster, &["-e", "LC_ALL=C"], &script);
-    assert_eq!(sum.as_bytes(), native(&script));
-    assert!(sent < native(walk).len() as u64 + MB, "{sent}");
+    // The home relays the pipe. `xargs` may place `cat` on the home, which then sends its output to `xargs` first.
+    let size = native(&walk).len() as u64;
+    for (walk, relays) in [(walk, 1), (format!("{list} | xargs cat"), 2)] {
+        let script = format!("{walk} | sha256sum");
+        let (sum, sent) = run(&cluster, &["-e", "LC_ALL=C"], &script);
+        assert_eq!(sum.as_bytes(), native(&script));
+        assert!(sent < relays * size + MB, "{script}: {sent}");
+    }
     end_with_cache(cluster);
 }
 
