@@ -250,7 +250,7 @@ impl Dialer {
                     return;
                 }
             }
-            self.pause(shared);
+            self.peer.wait_before_redial(shared, self.address.again());
         }
     }
 
@@ -259,14 +259,6 @@ impl Dialer {
         let has_session = self.peer.incarnation().is_some();
         self.had_session.fetch_or(has_session, Ordering::SeqCst);
         has_session
-    }
-
-    /// Waits before the next attempt; not longer than the node lives.
-    fn pause(&self, shared: &Shared) {
-        let until = Instant::now() + self.address.again();
-        while !shared.is_closed() && !self.peer.is_suspended() && Instant::now() < until {
-            std::thread::sleep(AGAIN);
-        }
     }
 
     /// One connection from its beginning to its end.

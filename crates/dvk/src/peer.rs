@@ -272,6 +272,12 @@ impl Peer {
         }
     }
 
+    /// Sleeps for `time`, or until the node closes or the session is suspended.
+    pub(crate) fn wait_before_redial(&self, shared: &Shared, time: Duration) {
+        let is_active = |state: &mut State| !shared.is_closed() && !state.link.is_suspended();
+        drop(self.changed.wait_timeout_while(self.lock(), time, is_active).unwrap());
+    }
+
     /// Gives the peer up if it has proved to be itself by a certificate that is revoked now.
     pub(crate) fn check_revoked(&self, shared: &Arc<Shared>) {
         let state = self.lock();
