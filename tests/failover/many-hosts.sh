@@ -15,8 +15,10 @@ spans() { # HOST COUNT: a container with the default nodes has so many, and plac
 }
 
 eventually is_idle $count
-spans $count $count
+on $count run --nodes 2 -- true
 says 1 dvk- is_idle $count
+eventually is_idle $count
+spans $count $count
 holds '.warnings == []' on 2 cluster status --json
 
 # A host that stops says goodbye over its suspended links.
