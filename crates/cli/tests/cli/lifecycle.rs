@@ -398,12 +398,7 @@ fn containers_are_listed_that_do_not_fit_one_message_together() {
 #[test]
 fn a_container_that_opens_all_it_can_leaves_descriptors_to_the_others() {
     needs_containers!();
-    let cluster = Cluster(crate::world::World::new());
-    let start = cluster.0.dvs(&[]);
-    let mut limited = std::process::Command::new("prlimit");
-    limited.envs(start.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    limited.arg("--nofile=2048").arg(start.get_program()).args(["node", "start"]);
-    crate::world::finish(limited).good();
+    let cluster = Cluster::with_descriptor_limit("1", 2048);
     let hog = "mkfifo /tmp/never; exec 3<>/tmp/never; while exec {fd}>/tmp/f$((n++)); do :; done 2>&-; echo up; read <&3";
     cluster.good(&["run", "-d", "--name", "other", "--", "sleep", "1000"]);
     cluster.keep_it(&[], &format!("exec bash -c '{hog}'"));

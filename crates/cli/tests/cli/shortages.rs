@@ -81,7 +81,8 @@ fn idle_clients_of_a_published_port_leave_descriptors_for_commands() {
     if let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/net/tun") {
         return println!("SKIPPED: /dev/net/tun: {error}");
     }
-    let cluster = Cluster::new("2");
+    // The file server caches descriptors up to half of its initial limit, so they fit into the lower one too.
+    let cluster = Cluster::with_descriptor_limit("2", 800);
     let script = "import select, socket
 server, clients = socket.create_server(('', 80), backlog=999), []
 print('up')

@@ -97,11 +97,9 @@ fn nodes_with_few_descriptors_serve_files_and_let_no_connection_wait() {
             println!("SKIPPED: the outside, since this machine has no address but its loopback's");
         }
     }
-    let dvs = world.dvs(&["run", "--nodes=2", "--place=spread", "/usr/bin/python3"]);
-    let mut limited = Command::new("prlimit");
-    limited.arg("--nofile=300").arg(dvs.get_program()).args(dvs.get_args()).args(words);
-    limited.envs(dvs.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    limited.current_dir(world.work()).stdin(Stdio::null());
+    let run = ["run", "--nodes=2", "--place=spread", "/usr/bin/python3"];
+    let mut limited = world.dvs_with_descriptor_limit(300, &run);
+    limited.args(words);
     wait(spawn(limited)).good();
     world.nothing_left();
 }

@@ -22,6 +22,14 @@ impl Cluster {
         Cluster(world)
     }
 
+    /// Starts nodes whose processes may each have `limit` descriptors.
+    pub fn with_descriptor_limit(count: &str, limit: u64) -> Cluster {
+        let world = World::new();
+        super::finish(world.dvs_with_descriptor_limit(limit, &["node", "start", "--count", count]))
+            .good();
+        Cluster(world)
+    }
+
     pub fn good(&self, words: &[&str]) -> String {
         self.0.output(words).good().to_owned()
     }

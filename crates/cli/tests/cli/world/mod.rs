@@ -99,6 +99,15 @@ impl World {
         command
     }
 
+    /// Like [`World::dvs`], with a soft and hard limit on open descriptors.
+    pub fn dvs_with_descriptor_limit(&self, limit: u64, words: &[&str]) -> Command {
+        let (dvs, mut limited) = (self.dvs(words), Command::new("prlimit"));
+        limited.arg(format!("--nofile={limit}")).arg(dvs.get_program()).args(dvs.get_args());
+        limited.envs(dvs.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        limited.current_dir(self.work()).stdin(Stdio::null());
+        limited
+    }
+
     /// Runs to the end.
     pub fn output(&self, words: &[&str]) -> Ran {
         finish(self.dvs(words))
