@@ -119,13 +119,13 @@ fn small_files_are_fetched_once() {
         [(); 2].map(|()| run(&cluster, &[], &format!("{walk} >/dev/null")));
     assert!(errors.is_empty() && cold > 3 * MB && warm < MB, "{cold}, then {warm}: {errors}");
 
-    // The home relays the pipe. `xargs` may place `cat` on the home, which then sends its output to `xargs` first.
+    // The home relays the output of `cat`. The children of `xargs` alternate between the home and another node.
     let size = native(&walk).len() as u64;
-    for (walk, relays) in [(walk, 1), (format!("{list} | xargs cat"), 2)] {
+    for (walk, relayed) in [(walk, size), (format!("{list} | xargs -n 200 sha256sum"), 0)] {
         let script = format!("{walk} | sha256sum");
         let (sum, sent) = run(&cluster, &["-e", "LC_ALL=C"], &script);
         assert_eq!(sum.as_bytes(), native(&script));
-        assert!(sent < relays * size + MB, "{script}: {sent}");
+        assert!(sent < relayed + MB, "{script}: {sent}");
     }
     end_with_cache(cluster);
 }
