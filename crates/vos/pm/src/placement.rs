@@ -10,8 +10,8 @@
 //! others (a shell, make, a compiler's driver) is taken to wait for them, and is no load meanwhile. An only child
 //! stays on a node that has just been chosen for its parent, with the files that this has left there.
 //!
-//! A report counts tasks without naming them, and they are attributed to the youngest programs. An older program remains
-//! load for a moment after that, so its node does not look idle when a job that was waiting for a file ends.
+//! A report counts tasks without naming them, and they are attributed to the youngest programs. An older program still
+//! counts as running for a moment after that, so its node does not look idle when a job that was waiting for a file ends.
 //!
 //! With more tasks than CPUs, busy nodes with old programs are avoided. A job that has outlived its peers is likely to end last, and
 //! so to decide when a build ends.
@@ -108,10 +108,10 @@ struct Started {
     starter: Option<u32>,
     /// What it has started lives.
     waits: bool,
-    /// It is taken to be one of the tasks of its node's last report.
+    /// It had started, and was not waiting for children, at its node's last report.
     reported: bool,
     /// The last report had enough tasks for it and for all younger programs.
-    runs: bool,
+    has_task: bool,
     /// It counts as running until this time, whatever the reports say.
     counts_until: u64,
 }
@@ -119,8 +119,8 @@ struct Started {
 impl Started {
     fn new(process: u32, time: u64, cause: Cause, starter: Option<u32>) -> Self {
         let counts_until = time + LATELY;
-        let (waits, reported, runs) = (false, false, false);
-        Started { process, time, cause, starter, waits, reported, runs, counts_until }
+        let (waits, reported, has_task) = (false, false, false);
+        Started { process, time, cause, starter, waits, reported, has_task, counts_until }
     }
 }
 
@@ -154,11 +154,11 @@ impl View {
         let is_busy = runnable > 0;
         for it in self.started.iter_mut().rev() {
             it.reported = !it.waits;
-            let runs = it.reported && runnable > 0;
-            runnable -= u32::from(runs);
+            let has_task = it.reported && runnable > 0;
+            runnable -= u32::from(has_task);
             // Nodes report only changes, so the previous report was true until now.
-            let ran = std::mem::replace(&mut it.runs, runs);
-            if runs || ran && is_busy {
+            let had_task = std::mem::replace(&mut it.has_task, has_task);
+            if has_task || had_task && is_busy {
                 it.counts_until = it.counts_until.max(now + RUNNING_GRACE);
             }
         }

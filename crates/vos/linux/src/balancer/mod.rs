@@ -19,8 +19,8 @@ const ALERT_INTERVAL: u64 = 150;
 const BUSY_INTERVAL: u64 = 1000;
 /// The same for an idle container.
 const IDLE_INTERVAL: u64 = 30_000;
-/// While loads stay uneven and nothing moves, the interval is at least that time divided by this.
-const UNEVEN_DIVISOR: u64 = 16;
+/// While loads stay uneven and nothing moves, the interval grows by a millisecond in so many.
+const BACKOFF_PERIOD: u64 = 16;
 /// An interval has at least one millisecond for each process of the node that has most.
 const PROCESS_INTERVAL: u64 = 1;
 /// A node that takes longer to answer is left out of one decision.
@@ -89,7 +89,7 @@ impl Personality {
             let interval = if is_alert {
                 ALERT_INTERVAL
             } else if let Some(since) = uneven_since {
-                ((now - since) / UNEVEN_DIVISOR).clamp(ALERT_INTERVAL, BUSY_INTERVAL)
+                ((now - since) / BACKOFF_PERIOD).clamp(ALERT_INTERVAL, BUSY_INTERVAL)
             } else if has_run || core.watches_moves() {
                 BUSY_INTERVAL
             } else {
