@@ -3,6 +3,7 @@
 use crate::error::{Result, busy, failed};
 use crate::partial::{has_partial_transfer, is_transferring};
 use crate::tracee::Tracee;
+use dvs_sys::error::SysError;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
@@ -66,17 +67,26 @@ impl Drop for Pause {
 
 /// Whether a process is ending, is stopped, or will stop before its next system call.
 fn cannot_fork(process: u32) -> bool {
-    let Ok(status) = TaskStatus::read(process) else { return true };
+    // The files of a task that is being reaped do not parse, which gives `EIO`.
+    let is_gone = |error: SysError| [libc::ESRCH, libc::EIO].contains(&error.errno);
+    let status = match TaskStatus::read(process) {
+        Ok(status) => status,
+        Err(error) => return is_gone(error),
+    };
     let is_interrupted =
         || TaskStatus::read(status.tracer).is_ok_and(|it| it.process == std::process::id());
     // An exiting task loses its memory, and with it the ability to be stopped, well before it is a zombie.
     let is_ending = |thread| {
-        TaskStatus::read(thread).map_or(true, |it| it.pending & 1 << (libc::SIGKILL - 1) != 0)
-            || TaskStat::read(thread).map_or(true, |it| it.exiting)
+        let is_killed = |it: TaskStatus| it.pending & 1 << (libc::SIGKILL - 1) != 0;
+        TaskStatus::read(thread).map_or_else(is_gone, is_killed)
+            || TaskStat::read(thread).map_or_else(is_gone, |it| it.exiting)
     };
-    status.state == b'T'
-        || status.threads == 1 && is_interrupted()
-        || task::threads(process).all(is_ending)
+    // The list of threads is also empty if it cannot be read.
+    let all_end = || match Vec::from_iter(task::threads(process)) {
+        threads if threads.is_empty() => TaskStatus::read(process).is_err_and(is_gone),
+        threads => threads.into_iter().all(is_ending),
+    };
+    status.state == b'T' || status.threads == 1 && is_interrupted() || all_end()
 }
 
 #[cfg(test)]
