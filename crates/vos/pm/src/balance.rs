@@ -26,10 +26,12 @@ const MIN_GAIN: u64 = 125;
 const UNDO_BELOW: u64 = 70;
 /// Calls per second above which a slow process is waiting for others, rather than idle.
 const ACTIVE_CALLS: u64 = 20;
-/// For this long after a move, a process whose memory grows is taken to be loading code into cold caches.
-const WARM_UP: u64 = 8000;
-/// The least growth that counts for that, in bytes per second.
+/// For at most this long after a move, a process whose memory grows is taken to be loading code into cold caches.
+const WARM_UP: u64 = 60_000;
+/// It must grow by this many bytes in a second, or in [`WARM_UP_CPU`].
 const WARM_UP_GROWTH: u64 = 128 << 10;
+/// CPU time, because loading through a busy file server can take any amount of real time.
+const WARM_UP_CPU: u64 = 50;
 /// The assumed cost of one call after a move, in microseconds of the CPU of the node that the process has left.
 const CALL_COST: u64 = 500;
 /// The assumed CPU time of moving an empty process.
@@ -145,7 +147,14 @@ struct Tracked {
     moving: Option<(Move, u64)>,
     /// The node that it left for CPU, and its work rate there.
     before: Option<(u16, u64)>,
-    moved_at: u64,
+    /// The end of its [`WARM_UP`].
+    warm_at: u64,
+    /// Its sample when it had last grown by [`WARM_UP_GROWTH`], or had arrived.
+    grown: Process,
+    /// Since when it has been slower than before its last move.
+    slow_since: Option<u64>,
+    /// After a refused return, it is not judged before this time.
+    judged_from: u64,
     /// Its demand before its last move, for as long as it waits for cold caches and so shows less.
     reserved: u64,
     stays_until: u64,
@@ -158,15 +167,26 @@ impl Tracked {
         if self.node != node || process.user_time < self.latest().user_time {
             self.history.clear();
         }
+        if self.history.is_empty() || process.bytes >= self.grown.bytes + WARM_UP_GROWTH {
+            self.grown = process;
+        }
+        // Growth after an exec counts from its lower size.
+        self.grown.bytes = self.grown.bytes.min(process.bytes);
         (self.node, self.misses) = (node, 0);
         self.history.push_back((now, process));
         while self.history.get(1).is_some_and(|(time, _)| time + WINDOW <= now) {
             self.history.pop_front();
         }
         let is_quiet = self.span() >= OVERLOAD_DELAY && self.rate(|it| it.calls) < ACTIVE_CALLS;
-        if is_quiet || now >= self.moved_at + WARM_UP {
+        if is_quiet || self.is_warm(now) {
             self.reserved = 0;
         }
+        self.slow_since = self.is_slower(now).then(|| self.slow_since.unwrap_or(now));
+    }
+
+    fn is_warm(&self, now: u64) -> bool {
+        let has_worked = self.latest().user_time >= self.grown.user_time + WARM_UP_CPU;
+        now >= self.warm_at || has_worked && self.rate(|it| it.bytes) < WARM_UP_GROWTH
     }
 
     fn latest(&self) -> Process {
@@ -198,10 +218,15 @@ impl Tracked {
     ///
     /// A process tends to run as long again as it has run. CPU time up to `job_length` does not count: jobs end at that age.
     fn move_pays(&self, (before, after): (u64, u64), job_length: u64) -> bool {
-        let Process { user_time, bytes, .. } = self.latest();
+        let user_time = self.latest().user_time;
         let saved =
             user_time.saturating_sub(job_length) * after.saturating_sub(before) / after.max(1);
-        self.span() >= OVERLOAD_DELAY && saved >= MOVE_COST + bytes / COPY_RATE
+        self.span() >= OVERLOAD_DELAY && saved >= self.move_cost()
+    }
+
+    /// The CPU time that its move takes.
+    fn move_cost(&self) -> u64 {
+        MOVE_COST + self.latest().bytes / COPY_RATE
     }
 
     /// Its speed on a node where each thread gets `speed`, if its calls go back to a node with `source_speed`.
@@ -213,13 +238,20 @@ impl Tracked {
         1_000_000_000 / (1_000_000_000 / speed.max(1)).saturating_add(waiting)
     }
 
-    /// The node to go back to, if its last move has made it slower.
+    /// Whether it is active, and gets less done than on the node that it has left.
+    fn is_slower(&self, now: u64) -> bool {
+        let Some((_, before)) = self.before else { return false };
+        let is_measured = self.span() >= WINDOW * 3 / 4 && self.is_warm(now);
+        is_measured
+            && self.rate(|it| it.user_time) * 100 < before * UNDO_BELOW
+            && self.rate(|it| it.calls) >= ACTIVE_CALLS
+    }
+
+    /// The node to go back to, once it has lost as much work as the way back costs.
     fn regret(&self, now: u64) -> Option<u16> {
-        let (node, before) = self.before?;
-        let is_slower = self.rate(|it| it.user_time) * 100 < before * UNDO_BELOW;
-        let is_active = self.rate(|it| it.calls) >= ACTIVE_CALLS;
-        let is_warm = now >= self.moved_at + WARM_UP || self.rate(|it| it.bytes) < WARM_UP_GROWTH;
-        (self.span() >= WINDOW * 3 / 4 && is_slower && is_active && is_warm).then_some(node)
+        let ((node, before), since) = self.before.zip(self.slow_since)?;
+        let lost = before.saturating_sub(self.rate(|it| it.user_time)) * (now - since) / 1000;
+        (lost >= self.move_cost() && now >= self.judged_from).then_some(node)
     }
 
     fn back_off(&mut self, now: u64) {
@@ -344,12 +376,13 @@ impl Balancer {
             process.back_off(now);
         }
         if has_moved {
-            (process.node, process.moved_at) = (step.to, now);
+            (process.node, process.warm_at) = (step.to, now + WARM_UP);
             process.reserved = process.demand();
             process.history.clear();
-        }
-        if has_moved || step.cause == Cause::Undo {
+            process.slow_since = None;
             process.before = (step.cause == Cause::Cpu).then_some((step.from, rate));
+        } else if step.cause == Cause::Undo {
+            process.judged_from = process.stays_until;
         }
     }
 

@@ -102,6 +102,12 @@ impl World {
         }
     }
 
+    /// Tells the balancer that all jobs have come from a node where each had a sixth of a CPU.
+    fn assume_moved_from(&mut self, node: u16) {
+        let moved = |pid| (pid, Tracked { before: Some((node, 1000 / 6)), ..Tracked::default() });
+        self.balancer.processes.extend((0..self.jobs.len() as u32).map(moved));
+    }
+
     fn causes(&self) -> Vec<Cause> {
         self.started.iter().map(|(_, step)| step.cause).collect()
     }
@@ -186,12 +192,36 @@ fn a_harmful_move_is_undone_and_retried_ever_more_rarely() {
 }
 
 #[test]
+fn a_refused_return_is_tried_again_later() {
+    let worker = Job { node: 1, suffers: true, is_pinned: true, ..Job::default() };
+    let mut world = World::new(&[500; 2], vec![worker]);
+    world.assume_moved_from(0);
+    world.run(BACKOFF / 1000);
+    assert_eq!(world.causes(), [Cause::Undo]);
+    world.jobs[0].is_pinned = false;
+    world.run(BACKOFF / 1000);
+    assert_eq!(world.jobs[0].node, 0);
+}
+
+#[test]
+fn a_large_process_returns_only_after_a_loss_as_large_as_its_move() {
+    let worker = |node, bytes| Job { node, bytes, suffers: true, ..Job::default() };
+    let mut world = World::new(&[500; 3], vec![worker(1, MIB), worker(2, 200 * MIB)]);
+    world.assume_moved_from(0);
+    world.run(5);
+    assert_eq!([world.jobs[0].node, world.jobs[1].node], [0, 2]);
+    world.run(10);
+    assert_eq!(world.jobs[1].node, 0);
+}
+
+#[test]
 fn a_process_that_still_loads_its_code_gets_more_time() {
     let loading = Job { suffers: true, growth: MIB / 16, ..Job::default() };
     let mut world = World::new(&[500; 2], vec![loading; 3]);
     world.run(WARM_UP / 1000);
     assert_eq!(world.causes(), [Cause::Cpu], "it stays, and its node does not count as free");
-    world.run(2);
+    // It has grown, so it must lose more before the way back pays.
+    world.run(4);
     assert!(world.causes().contains(&Cause::Undo));
 }
 
