@@ -2,8 +2,7 @@
 # A cluster that is large enough to suspend its idle links: containers span it, and it notices hosts that leave.
 # shellcheck source=tests/failover/hosts.sh
 . "$here/../failover/hosts.sh"
-count=10
-[ -z "$DVS_TEST_FULL" ] || count=50
+count=$((${DVS_TEST_HOSTS:-10}))
 make_cluster $count
 
 is_idle() { ! pids "$1" "^dvs-n$1$" | xargs -I{} sh -c 'cat /proc/{}/task/*/comm' | grep -E '^dvk-(dial|read)'; }
