@@ -20,11 +20,13 @@ impl Level {
     pub const BASE: Level = Level(1);
     /// Adds the level to the consensus log, and named fields to a container's description.
     pub const NEGOTIATED: Level = Level(2);
-    /// Adds verified copies, incremental resynchronisation, volume backups, and page tokens for writes.
+    /// Adds verified copies, incremental resynchronisation and volume backups.
     pub const VERIFIED: Level = Level(3);
     /// Adds the digests by which nodes cache the content of files.
     pub const CACHED: Level = Level(4);
-    const LATEST: Level = Level::CACHED;
+    /// Adds the recall of clean pages before a node gets a mapped file's token.
+    pub const COHERENT: Level = Level(5);
+    const LATEST: Level = Level::COHERENT;
 
     /// The highest level of this binary. Tests lower it with `DVS_TEST_LEVEL`.
     pub fn supported() -> Level {

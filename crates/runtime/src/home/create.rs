@@ -113,7 +113,7 @@ impl Home {
         };
         let fs = dc.bind("fs").map_err(|error| failed(&error))?;
         let level = host.container_level();
-        if level < dvs_api::level::Level::VERIFIED {
+        if level < dvs_api::level::Level::COHERENT {
             files.serve_old_clients();
         }
         files.serve(&fs);

@@ -321,6 +321,11 @@ impl Client {
         all.iter().find(|(other, _)| *other == number).map(|(_, it)| Arc::clone(it))
     }
 
+    /// All invalidators, with their numbers.
+    pub(crate) fn numbered_invalidators(&self) -> Vec<(u64, Arc<dyn Invalidator>)> {
+        self.invalidators.read().unwrap().clone()
+    }
+
     /// All who keep things.
     pub(crate) fn invalidators(&self) -> Vec<Arc<dyn Invalidator>> {
         let all = self.invalidators.read().unwrap();

@@ -8,6 +8,7 @@ use crate::client::requests::MAX_TOGETHER;
 use crate::client::{Client, OWN};
 use dvs_fs::messages::{Handle, InodeId, Notice, Operation};
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,16 @@ pub trait Invalidator: Send + Sync {
     fn attributes(&self, inode: InodeId);
     /// Drop content and attributes.
     fn content(&self, inode: InodeId);
+    /// The ids of a file's page caches.
+    fn page_caches(&self, _inode: InodeId) -> Vec<u64> {
+        Vec::new()
+    }
+    /// Write back and drop a range of one of these caches. Waits for locked pages in that range.
+    fn drop_pages(&self, _inode: InodeId, _cache: u64, _range: Range<u64>) {}
+    /// Those caches are empty: drop the attributes, and any other copy of the content.
+    fn all_pages_dropped(&self, inode: InodeId) {
+        self.content(inode);
+    }
     /// Write back the stores to a mapping, and wait for that.
     ///
     /// # Errors

@@ -26,10 +26,6 @@ pub const MAX_DIRECTORY_ENTRIES: usize = 4096;
 /// Most objects that a client names in [`Watched::These`].
 pub const MAX_WATCHED: usize = 65_536;
 
-/// The errno for a write while another client has the file's page token, and for the holder's read while an earlier
-/// write is under way. Nothing was done. The writer takes the token, and the reader asks again.
-pub const TOKEN_CONFLICT: i32 = libc::EREMOTE;
-
 /// The tree's root.
 pub const ROOT: InodeId = InodeId { number: 1, generation: 0 };
 
@@ -839,7 +835,8 @@ pub enum Notice {
     },
     /// Whether another client is told of changes, and so wants to hear of every closing soon.
     Watched(bool),
-    /// Another client waits for this file's token: see [`Operation::TakeToken`].
+    /// Another client waits for this file's token: drop its pages, then send [`Operation::ReturnToken`]. From level 5 on,
+    /// clients with clean pages get this too.
     TokenWanted(InodeId),
     /// Release the files that programs have closed, then send `RecallDone`: see [`Operation::SettleLocks`].
     SettleLocks {

@@ -23,8 +23,9 @@ impl Client {
         if let Some(answer) = self.gathered(&operation)? {
             return Ok(answer);
         }
-        if let Some(data) =
-            self.read_ahead(&operation).or_else(|| self.read_by_digest(credentials, &operation))
+        if matches!(operation, Operation::Read { inode, .. } if !self.mapped.uses_token(inode))
+            && let Some(data) =
+                self.read_ahead(&operation).or_else(|| self.read_by_digest(credentials, &operation))
         {
             return Ok(self.answer_here(Outcome::Data(data)));
         }
@@ -40,16 +41,8 @@ impl Client {
         if let Some(answer) = self.open_and_read(credentials, &operation) {
             return Ok(answer);
         }
-        let send = |operation| self.perform_as(self.open_number(), credentials, operation);
-        match operation {
-            Operation::Write { inode, .. }
-            | Operation::Allocate { inode, .. }
-            | Operation::CopyRange { to: (inode, ..), .. } => {
-                self.write_with_token(inode, || send(operation.clone()))
-            }
-            Operation::Read { .. } => crate::mapped::read_after_writes(|| send(operation.clone())),
-            _ => send(operation).inspect(|it| self.found(&it.outcome)),
-        }
+        self.perform_as(self.open_number(), credentials, operation)
+            .inspect(|it| self.found(&it.outcome))
     }
 
     /// As [`Client::perform`], for an operation that may wait long: [`Client::cancel`] takes the

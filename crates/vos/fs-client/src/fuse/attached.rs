@@ -391,8 +391,13 @@ impl Session {
     }
 
     pub(super) fn opened_attached(&self, handle: u64, body: &mut Body) -> Served {
-        let flags = self.attached.get(handle).ok_or(libc::EIO)?.open_flags();
-        body.open(handle, flags);
+        let file = self.attached.get(handle).ok_or(libc::EIO)?;
+        if let Ok(inode) = self.inode(file.node)
+            && !file.description.is_stream()
+        {
+            self.note_mappable(inode, Handle(handle), file.flags);
+        }
+        body.open(handle, file.open_flags());
         Ok(Answer::Body)
     }
 
@@ -574,9 +579,11 @@ impl Session {
         let Some((file, last)) = removed else { return };
         file.end_borrowing();
         let side = file.side.lock().unwrap().take();
-        if let (Some(handle), Ok(inode)) = (side, self.inode(h.node)) {
-            self.client.unmapped(inode, handle);
-            let _ = self.done(h, Ask::Release { inode, handle, owner: None });
+        if let Ok(inode) = self.inode(h.node) {
+            self.client.unmapped(inode, Handle(handle));
+            if let Some(handle) = side {
+                let _ = self.done(h, Ask::Release { inode, handle, owner: None });
+            }
         }
         if last {
             file.description.closed();

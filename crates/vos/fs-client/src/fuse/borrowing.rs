@@ -153,7 +153,9 @@ impl Session {
         // Watchers hear of a description's writes and of its one closing from the home.
         let is_watched =
             self.client.is_watching() || self.client.watching.elsewhere.load(Ordering::Relaxed);
-        if is_watched || matches!(position, Position::Apart(_)) {
+        // The server lacks the stores of this node's mappings.
+        let is_mapped = self.inode(h.node).is_ok_and(|it| self.client.mapped.uses_token(it));
+        if is_watched || is_mapped || matches!(position, Position::Apart(_)) {
             file.end_borrowing();
             return None;
         }

@@ -10,6 +10,7 @@ use super::tail::MAX_READS;
 use crate::cache::Until;
 use crate::client::Client;
 use crate::deferred::{is_deferred, only_reads};
+use crate::mapped::Fill;
 use dvs_fs::bytes::SharedBytes;
 use dvs_fs::messages::{
     AttributeChanges, Handle, InodeId, Lease, LockOwner, MAX_IO, MAX_NAME, Operation as Ask,
@@ -198,7 +199,10 @@ impl Session {
                 let quiet = if self.alone { open::NOFLUSH } else { quiet };
                 body.open_backed(number, way | quiet, backing)
             }
-            None => body.open(number, self.cache_mode((inode, handle), flags, content) | quiet),
+            None => {
+                self.note_mappable(inode, handle, flags);
+                body.open(number, self.cache_mode(flags, content) | quiet)
+            }
         };
         Ok(Answer::Body)
     }
@@ -387,11 +391,9 @@ impl Session {
     /// wait for each other's page. For reading: pages of earlier opens are kept if the server says
     /// that they are still right. (If it recalls them meanwhile, they are dropped before or after
     /// this, and read anew.)
-    fn cache_mode(&self, (inode, handle): (InodeId, Handle), flags: u32, content: Lease) -> u32 {
+    fn cache_mode(&self, flags: u32, content: Lease) -> u32 {
         let through_pages = self.writes_through_pages(flags);
         if through_pages && self.has_tokens() {
-            // Nobody will tell whether it is mapped, so it counts as that; and pages from before have no token.
-            self.client.count_as_mapped(inode, handle);
             0
         } else if writes(flags) && !through_pages {
             open::DIRECT_IO
@@ -433,16 +435,13 @@ impl Session {
         let (handle, offset) = (used.handle, arguments.offset);
         let operation = Ask::Read { inode, handle, offset, length };
         if arguments.direct {
+            let _access = self.bypass_pages(h.node, inode);
             return self.data(h, operation, length as usize);
         }
         // Else the pages are a mapping's.
         let by_read = !writes(arguments.flags) || self.writes_through_pages(arguments.flags);
         let read = || self.read_pages(h, &operation, (offset, length as usize), by_read);
-        if !self.has_tokens() {
-            return read();
-        }
-        // A file that is open for writing bypasses the page cache, unless it is mapped.
-        self.client.fill_pages(inode, writes(arguments.flags).then_some(handle), read)
+        self.fill_pages((h.node, inode), (part(offset, length as usize), Fill::Read), read)
     }
 
     /// Reads for the page cache: see [`super::bypass`] and [`super::tail`].
@@ -535,6 +534,8 @@ impl Session {
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
         let bypasses = !from_pages && self.unopened.is_none() && !self.writes_through_pages(flags);
+        let access = bypasses.then(|| self.bypass_pages(h.node, inode));
+        let filled = (part(offset, data.len()), Fill::Store);
         // Pages are written back up to the old end only.
         let under_way = if from_pages {
             Some(self.writes.write_back(h.node, offset, &mut shared))
@@ -555,7 +556,9 @@ impl Session {
         let write = if from_pages { Client::write_whole } else { Client::perform };
         let write = || write(&self.client, convert::credentials(h), operation);
         let fills_pages = !from_pages && self.writes_through_pages(flags) && self.has_tokens();
-        let answer = if fills_pages { self.client.fill_pages(inode, None, write) } else { write() };
+        let answer =
+            if fills_pages { self.fill_pages((h.node, inode), filled, write) } else { write() };
+        drop(access);
         if let (true, Err(errno)) = (from_pages, &answer) {
             // The kernel tells `msync`, but does not know that `syncfs` waits for this.
             self.client.keep_error(*errno);
@@ -601,8 +604,10 @@ impl Session {
                         offset,
                     );
                 }
-                if bypasses && self.node(h.node, |node| node.paged.meets(&written))? {
-                    return self.drop_bypassed(device, h, (offset, length), under_way, synced);
+                let caches = if bypasses { self.caches_with(inode, &written) } else { Vec::new() };
+                if !caches.is_empty() {
+                    let stale = (caches, offset, length);
+                    return self.drop_bypassed(device, h, stale, under_way, synced);
                 }
                 self.node(h.node, |node| node.tail.forget())?;
                 body.size(length);
@@ -624,7 +629,7 @@ impl Session {
         self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
-        (offset, length): (u64, u32),
+        (caches, offset, length): (Vec<u64>, u64, u32),
         under_way: Option<UnderWay>,
         synced: Result<(), i32>,
     ) -> Served {
@@ -632,7 +637,9 @@ impl Session {
         let (node, unique) = (h.node, h.unique);
         let began = self.node(node, |node| node.tail.begin())?;
         let job = move || {
-            let _ = device.invalidate_inode(node, offset.cast_signed(), length.into());
+            for cache in caches {
+                let _ = device.invalidate_inode(cache, offset.cast_signed(), length.into());
+            }
             let _ = session.node(node, |node| node.tail.dropped(began));
             drop(under_way);
             let mut body = Body::default();
@@ -754,6 +761,8 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, false)?;
+        // The kernel does not write its dirty pages back first, so even its own cache counts as another.
+        let _access = self.bypass_pages(0, inode);
         let operation = Ask::Seek { inode, handle: used.handle, offset, whence };
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Offset(offset) => {
@@ -786,6 +795,7 @@ impl Session {
         let (from_inode, to_inode) = (self.inode(h.node)?, self.inode(to_node)?);
         let from = self.used(h, (h.node, from_inode), from, false)?;
         let to = self.used(h, (to_node, to_inode), to, true)?;
+        let _access = [self.bypass_pages(h.node, from_inode), self.bypass_pages(to_node, to_inode)];
         let operation = Ask::CopyRange {
             from: (from_inode, from.handle, from_offset),
             to: (to_inode, to.handle, to_offset),

@@ -6,6 +6,7 @@ use crate::notices::Invalidator;
 use dvs_fs::messages::InodeId;
 use dvs_sys::fuse::Device;
 use dvs_sys::fuse::abi::ROOT_ID;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -39,28 +40,31 @@ impl Kernel {
     /// made with what is stale; so this waits until it is there, or known to be dropped. (Only for the
     /// object's own id, which comes first: under the others the kernel keeps no attributes.)
     fn inode(&self, inode: InodeId, offset: i64) {
+        self.ids(inode).into_iter().for_each(|id| self.invalidate(inode, id, (offset, 0)));
+    }
+
+    /// As [`Kernel::inode`], for one id and `length` bytes. Zero means up to the end.
+    fn invalidate(&self, inode: InodeId, id: u64, (offset, length): (i64, i64)) {
         let end = Instant::now() + INODE_WAIT;
         let Some(session) = self.session.upgrade() else { return };
-        for id in self.ids(inode) {
-            let now = session.client.now();
-            let telling = session.node(id, |node| {
-                if offset >= 0 { Some(node.shown.tell(now)) } else { node.shown.change(now) }
-            });
-            let Ok(Some(telling)) = telling else { continue };
-            if id == ROOT_ID {
-                let _ = self.device.invalidate_inode(SECOND_ROOT_ID, offset, 0);
-            }
-            while self
-                .device
-                .invalidate_inode(id, offset, 0)
-                .is_err_and(|error| error.errno == libc::ENOENT)
-                && self.ids(inode).first() == Some(&id)
-                && Instant::now() < end
-            {
-                std::thread::sleep(INODE_PAUSE);
-            }
-            let _ = session.node(id, |node| node.shown.heard(telling));
+        let now = session.client.now();
+        let telling = session.node(id, |node| {
+            if offset >= 0 { Some(node.shown.tell(now)) } else { node.shown.change(now) }
+        });
+        let Ok(Some(telling)) = telling else { return };
+        if id == ROOT_ID {
+            let _ = self.device.invalidate_inode(SECOND_ROOT_ID, offset, length);
         }
+        while self
+            .device
+            .invalidate_inode(id, offset, length)
+            .is_err_and(|error| error.errno == libc::ENOENT)
+            && self.ids(inode).first() == Some(&id)
+            && Instant::now() < end
+        {
+            std::thread::sleep(INODE_PAUSE);
+        }
+        let _ = session.node(id, |node| node.shown.heard(telling));
     }
 }
 
@@ -124,6 +128,26 @@ impl Invalidator for Kernel {
         if let (Some(began), Some(node)) = (began, session.nodes.lock().unwrap().of(inode)) {
             node.tail.dropped_all(began, session.client.now());
         }
+    }
+
+    fn page_caches(&self, inode: InodeId) -> Vec<u64> {
+        self.ids(inode)
+    }
+
+    fn drop_pages(&self, inode: InodeId, cache: u64, range: Range<u64>) {
+        let Ok(start) = i64::try_from(range.start) else { return };
+        let length = i64::try_from(range.end).map_or(0, |end| end - start);
+        self.invalidate(inode, cache, (start, length));
+    }
+
+    fn all_pages_dropped(&self, inode: InodeId) {
+        let Some(session) = self.session.upgrade() else { return };
+        let now = session.client.now();
+        if let Some(node) = session.nodes.lock().unwrap().of(inode) {
+            let began = node.tail.begin();
+            node.tail.dropped_all(began, now);
+        }
+        self.attributes(inode);
     }
 
     fn write_back(&self, inode: InodeId) -> Result<(), i32> {

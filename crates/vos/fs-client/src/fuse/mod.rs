@@ -19,6 +19,7 @@ mod interrupts;
 mod kernel;
 mod lasting;
 mod locks;
+mod mappings;
 mod names;
 mod nodes;
 mod orphans;

@@ -4,6 +4,7 @@
 //! when it is met: every question wakes another core, which takes longer than copying the part.
 
 use super::serve::Session;
+use crate::mapped::Fill;
 use dvs_fs::messages::{Credentials, Handle, InodeId, MAX_IO, Operation as Ask, Outcome};
 use dvs_sys::fuse::Device;
 use std::collections::HashSet;
@@ -62,17 +63,22 @@ impl Session {
             return;
         }
         let before = self.client.mark();
-        let mut offset = 0;
-        while offset < attributes.size {
-            let length = u32::try_from((attributes.size - offset).min(MAX_IO as u64)).unwrap_or(0);
-            let read = Ask::Read { inode, handle, offset, length };
-            let Ok(answer) = self.client.perform(credentials, read) else { break };
-            let Outcome::Data(data) = answer.outcome else { break };
-            if data.len() != length as usize || device.store(node, offset, &data).is_err() {
-                break;
+        let _ = self.fill_pages((node, inode), (0..attributes.size, Fill::Store), || {
+            self.node(node, |node| node.paged.add(0..attributes.size))?;
+            let mut offset = 0;
+            while offset < attributes.size {
+                let length = (attributes.size - offset).min(MAX_IO as u64) as u32;
+                let read = Ask::Read { inode, handle, offset, length };
+                let Outcome::Data(data) = self.client.perform(credentials, read)?.outcome else {
+                    break;
+                };
+                if data.len() != length as usize || device.store(node, offset, &data).is_err() {
+                    break;
+                }
+                offset += u64::from(length);
             }
-            offset += u64::from(length);
-        }
+            Ok(())
+        });
         // Changed meanwhile: the kernel was told before it had these pages.
         if self.client.has_changed_since(before, inode) {
             let _ = device.invalidate_inode(node, 0, 0);

@@ -23,12 +23,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// Most files delegated to one client at a time, but for those that it has made in leased directories.
 pub(super) const MAX_DELEGATIONS: usize = 256;
 
-/// An operation that waits for delegations before the tree does it.
+/// An operation that waits for delegations or a page token before the tree does it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Held {
     pub(super) running: Running,
     credentials: Credentials,
-    operation: Operation,
+    pub(super) operation: Operation,
     files: [Option<FileToken>; 2],
     recalls: BTreeSet<u64>,
 }
@@ -144,27 +144,30 @@ impl Core {
         &mut self,
         now: Instant,
         running: Running,
-        asked: (Credentials, Operation),
-        files: [Option<FileToken>; 2],
-        out: &mut Vec<Command>,
-    ) {
-        self.next_ticket += 1;
-        self.hold_or_begin(now, (self.next_ticket, running), asked, files, out);
-    }
-
-    fn hold_or_begin(
-        &mut self,
-        now: Instant,
-        (ticket, running): (Ticket, Running),
         (credentials, operation): (Credentials, Operation),
         files: [Option<FileToken>; 2],
         out: &mut Vec<Command>,
     ) {
-        let recalls = self.recall_delegations(now, ticket, &running, &operation, out);
-        if recalls.is_empty() {
-            self.begin(ticket, running, (credentials, operation), files, out);
+        self.next_ticket += 1;
+        let held = Held { running, credentials, operation, files, recalls: BTreeSet::new() };
+        self.resume(now, (self.next_ticket, held), None, out);
+    }
+
+    /// Starts an operation, unless a token or a delegation is in its way. `passed`: see [`Core::block_on_token`].
+    pub(super) fn resume(
+        &mut self,
+        now: Instant,
+        (ticket, held): (Ticket, Held),
+        passed: Option<InodeId>,
+        out: &mut Vec<Command>,
+    ) {
+        let Some(mut held) = self.block_on_token(now, (ticket, held), passed) else { return };
+        // What it will say was not true before now.
+        held.running.stamp = self.changes;
+        held.recalls = self.recall_delegations(now, ticket, &held.running, &held.operation, out);
+        if held.recalls.is_empty() {
+            self.begin(ticket, held.running, (held.credentials, held.operation), held.files, out);
         } else {
-            let held = Held { running, credentials, operation, files, recalls };
             self.held.insert(ticket, held);
         }
     }
@@ -224,13 +227,10 @@ impl Core {
         let Some(held) = self.held.get_mut(&ticket) else { return };
         held.recalls.remove(&number);
         if held.recalls.is_empty()
-            && let Some(mut held) = self.held.remove(&ticket)
+            && let Some(held) = self.held.remove(&ticket)
         {
-            // What it will say was not true before now.
-            held.running.stamp = self.changes;
-            let asked = (held.credentials, held.operation);
             // A file that came with a leased directory is delegated only now.
-            self.hold_or_begin(now, (ticket, held.running), asked, held.files, out);
+            self.resume(now, (ticket, held), None, out);
         }
     }
 

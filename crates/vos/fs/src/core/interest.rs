@@ -46,6 +46,12 @@ struct Content {
     own: bool,
 }
 
+impl Content {
+    fn has_pages(&self, now: Instant) -> bool {
+        self.cached && (self.opens > 0 || now < self.until)
+    }
+}
+
 /// The part of an object's attributes that tells whether they were changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Shown {
@@ -269,6 +275,23 @@ impl Interests {
         }
     }
 
+    /// The client has dropped all pages of a file.
+    pub(super) fn pages_dropped(&mut self, client: ClientId, inode: InodeId) {
+        if let Some(held) = self.content_of(client, inode) {
+            held.cached = false;
+        }
+    }
+
+    /// The clients that may use cached pages of a file.
+    pub(super) fn with_pages(
+        &self,
+        inode: InodeId,
+        now: Instant,
+    ) -> impl Iterator<Item = ClientId> {
+        let all = self.content.get(&inode).into_iter().flatten();
+        all.filter(move |held| held.has_pages(now)).map(|held| held.client)
+    }
+
     /// The client itself has changed the content.
     pub fn own_change(&mut self, client: ClientId, inode: InodeId, version: Version) {
         if let Some(held) = self.content_of(client, inode) {
@@ -326,8 +349,7 @@ impl Interests {
             Stale::Content(inode) => {
                 held(self.attributes.get(inode), Stale::Attributes(*inode), &mut found);
                 for held in self.content.get(inode).into_iter().flatten() {
-                    let kept = held.opens > 0 || now < held.until;
-                    if held.client == but || !held.cached || !kept {
+                    if held.client == but || !held.has_pages(now) {
                         continue;
                     }
                     // A closed file's pages are reached only through an opening that asks here.

@@ -236,8 +236,7 @@ pub struct Core {
     interests: Interests,
     locks: Locks,
     tokens: Tokens,
-    /// Some clients may not know [`crate::messages::TOKEN_CONFLICT`].
-    #[serde(skip)]
+    /// Some clients ignore [`Notice::TokenWanted`] unless they hold the token.
     pub(crate) has_old_clients: bool,
     next_ticket: Ticket,
     running: BTreeMap<Ticket, Running>,
@@ -370,6 +369,7 @@ impl Core {
             Event::Tick => self.tick(now, &mut out),
         }
         self.go_on_committing(now, &mut out);
+        self.advance_tokens(now, &mut out);
         // Also when nobody watches any more: what still waits would be due for ever.
         let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
         out.extend(told.into_iter().map(|(client, notice)| Command::Notify(client, notice)));
@@ -395,7 +395,10 @@ impl Core {
             objects: self.tree_references.len(),
             interests: self.interests.load(),
             locks: self.locks.load(),
-            operations: (self.running.len(), self.waiting.len() + self.held.len()),
+            operations: (
+                self.running.len(),
+                self.waiting.len() + self.held.len() + self.tokens.blocked_count(),
+            ),
         }
     }
 
@@ -761,6 +764,7 @@ impl Core {
         self.commits.retain(|(owner, _), _| *owner != client);
         self.held.retain(|_, held| held.running.client != client);
         self.blocked.retain(|_, (owner, _)| *owner != client);
+        self.tokens.cancel_blocked(client);
         self.pass_on(now, client, out);
         let mut objects: Vec<InodeId> = session.references.into_keys().collect();
         objects.sort();
@@ -796,8 +800,7 @@ impl Core {
         if !self.is_at_work(client) {
             let granted = self.locks.release_client(client);
             self.grant_locks(granted, out);
-            let effects = self.tokens.end_client(client);
-            self.pass_tokens(now, effects, out);
+            self.return_all_tokens(now, client, out);
         }
     }
 

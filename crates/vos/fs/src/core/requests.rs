@@ -8,7 +8,7 @@ use crate::core::interest::{Instant, NEVER};
 use crate::core::locks::Answer;
 use crate::messages::{
     Change, ClientId, Credentials, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily,
-    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, TOKEN_CONFLICT, Touch,
+    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
 };
 use crate::tree::{Found, Life, Looked, Opened};
 use std::collections::BTreeSet;
@@ -130,13 +130,9 @@ impl Core {
                     },
                 );
             }
-            Operation::TakeToken { inode } => {
-                let effect = self.tokens.take(inode, (client, sequence));
-                self.pass_tokens(now, effect, out);
-            }
+            Operation::TakeToken { inode } => self.take_token((client, sequence), inode, out),
             Operation::ReturnToken { inode } => {
-                let effects = self.tokens.give(inode, client);
-                self.pass_tokens(now, effects, out);
+                self.return_token(now, client, inode, out);
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);
             }
             Operation::TestLock { inode, handle, owner, lock } => {
@@ -195,9 +191,6 @@ impl Core {
                     }
                 }
                 let subject = Subject::of(&operation);
-                if self.conflicts_with_token(client, &subject) {
-                    return self.reply(client, sequence, Err(TOKEN_CONFLICT), true, out);
-                }
                 // From now on, since others' changes of the new name must not be missed.
                 self.note_move(now, client, &subject);
                 let running = Running { client, sequence, subject, stamp: self.changes };
@@ -295,7 +288,7 @@ impl Core {
         if has_ended {
             self.pass_on(now, client, out);
         }
-        self.tokens.be_patient(now, client);
+        self.tokens.extend_deadlines(now, client);
         let result = std::mem::replace(&mut waiting.result, Err(libc::EIO));
         let done = match result {
             Ok(done) => done,

@@ -90,6 +90,8 @@ struct Counts {
     recalled: usize,
     /// Of the mapped file, written back.
     pages: usize,
+    /// Of the mapped file, without its token.
+    clean_reads: usize,
 }
 
 struct World {
@@ -647,6 +649,7 @@ fn run_with_mapping(name: &str, faults: bool) {
         world.mapped = Some(inode);
     });
     assert!(counts.pages > 20, "the token hardly moved");
+    assert!(counts.clean_reads > 0, "nobody read without the token");
 }
 
 #[test]

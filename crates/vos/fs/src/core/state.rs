@@ -46,7 +46,7 @@ impl Core {
         require(self.directories.is_sound(), "leased directories")?;
         require(self.commits.values().all(super::Commit::is_sound), "commits")?;
         require(self.locks.is_sound(), "locks")?;
-        require(self.tokens.is_sound(), "tokens")?;
+        require(self.tokens.is_sound(self.next_ticket), "tokens")?;
         require(self.watching.is_sound(), "watchers")
     }
 }

@@ -1,260 +1,270 @@
-//! The page token of a file that programs have mapped for writing: one client at a time may have its pages.
+//! The page token of a file that programs may have mapped for writing.
 //!
-//! Clients get it in the order in which they asked, and keep it until another one asks. This is the central manager
-//! of Li and Hudak's shared virtual memory, with a file for a page and without copies for readers.
+//! Either one client holds the token and may have dirty pages, or any number of clients have clean pages. This is the
+//! central manager of Li and Hudak's shared virtual memory, with a whole file as the unit.
 //!
-//! A holder that is asked for it and then does nothing at all for [`FENCE_AFTER`] is fenced.
+//! - Clients get the token in the order of their requests, once all other clients have dropped their pages.
+//! - Other clients' operations on the content are blocked until the holder has returned the token. They then run
+//!   together, before the next grant.
+//! - A client that has yet to drop its pages is not blocked, because a blocked read keeps its pages locked.
+//! - A client that is asked for the token or its pages, and then does nothing for [`FENCE_AFTER`], is fenced.
 
+use super::delegations::Held;
 use super::interest::Instant;
-use super::{Command, Core, FENCE_AFTER, Running, Subject};
-use crate::messages::{ClientId, InodeId, Notice, Outcome};
+use super::{Command, Core, FENCE_AFTER, Subject, Ticket};
+use crate::messages::{ClientId, InodeId, Notice, Operation, Outcome, Stale};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+#[cfg(test)]
+mod tests;
 
 /// Most files with a token; more are refused with `ENOMEM`.
-pub(super) const MAX_TOKENS: usize = 65_536;
+const MAX_TOKENS: usize = 65_536;
 
-/// A client and the sequence number of its request.
-type Asker = (ClientId, u64);
-
-/// What follows from a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effect {
-    /// Answer that it has the token.
-    Grant(Asker),
-    /// Answer with this errno.
-    Refuse(Asker, i32),
-    /// Ask the holder to return it.
-    Recall(ClientId, InodeId),
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Token {
+    /// Clients that asked for it, with the sequence numbers of their requests. Never empty.
+    queue: VecDeque<(ClientId, u64)>,
+    /// Whether the first of them holds it.
+    is_granted: bool,
+    /// Clients that were sent [`Notice::TokenWanted`], and when they are fenced.
+    recalled: BTreeMap<ClientId, Instant>,
+    blocked: Vec<(Ticket, Held)>,
 }
 
-/// Who has which token.
+impl Token {
+    fn position(&self, client: ClientId) -> Option<usize> {
+        self.queue.iter().position(|(queued, _)| *queued == client)
+    }
+}
+
+/// The tokens of all files.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tokens {
-    /// For each file the holder, and behind it those that wait.
-    queues: BTreeMap<InodeId, VecDeque<Asker>>,
-    /// Holders that were asked for theirs, and until when they may be silent.
-    wanted: BTreeMap<InodeId, (ClientId, Instant)>,
+    files: BTreeMap<InodeId, Token>,
+    /// Files for whose token a request or an operation waits.
+    contended: BTreeSet<InodeId>,
 }
 
 impl Tokens {
-    pub(super) fn take(&mut self, inode: InodeId, asker: Asker) -> Option<Effect> {
-        if self.queues.len() >= MAX_TOKENS && !self.queues.contains_key(&inode) {
-            return Some(Effect::Refuse(asker, libc::ENOMEM));
-        }
-        let queue = self.queues.entry(inode).or_default();
-        if queue.iter().any(|other| other.0 == asker.0) {
-            return Some(Effect::Refuse(asker, libc::EALREADY));
-        }
-        queue.push_back(asker);
-        match queue.make_contiguous() {
-            [_] => Some(Effect::Grant(asker)),
-            [holder, _] => Some(Effect::Recall(holder.0, inode)),
-            _ => None,
-        }
-    }
-
-    /// The client returns the token, or no longer waits for it.
-    pub(super) fn give(&mut self, inode: InodeId, client: ClientId) -> Vec<Effect> {
-        let Some(queue) = self.queues.get_mut(&inode) else { return Vec::new() };
-        let place = queue.iter().position(|asker| asker.0 == client);
-        let Some(left) = place.and_then(|place| queue.remove(place)) else { return Vec::new() };
-        if place == Some(0) || queue.len() == 1 {
-            self.wanted.remove(&inode);
-        }
-        match *queue.make_contiguous() {
-            _ if place != Some(0) => vec![Effect::Refuse(left, libc::EINTR)],
-            [next] => vec![Effect::Grant(next)],
-            [next, ..] => vec![Effect::Grant(next), Effect::Recall(next.0, inode)],
-            [] => {
-                self.queues.remove(&inode);
-                Vec::new()
+    /// Restarts the fencing timeouts of a client that is active, for example with a write-back.
+    pub(super) fn extend_deadlines(&mut self, now: Instant, client: ClientId) {
+        for inode in &self.contended {
+            if let Some(due) = self.files.get_mut(inode).and_then(|it| it.recalled.get_mut(&client))
+            {
+                *due = now + FENCE_AFTER;
             }
         }
     }
 
-    pub(super) fn end_client(&mut self, client: ClientId) -> Vec<Effect> {
-        let files: Vec<InodeId> = self.queues.keys().copied().collect();
-        files.into_iter().flat_map(|inode| self.give(inode, client)).collect()
-    }
-
-    /// A client is at work, maybe writing pages back: its time begins anew.
-    pub(super) fn be_patient(&mut self, now: Instant, client: ClientId) {
-        for (_, due) in self.wanted.values_mut().filter(|(holder, _)| *holder == client) {
-            *due = now + FENCE_AFTER;
+    /// Discards the blocked operations of a client that has ended.
+    pub(super) fn cancel_blocked(&mut self, client: ClientId) {
+        for token in self.files.values_mut() {
+            token.blocked.retain(|(_, held)| held.running.client != client);
         }
     }
 
-    fn holder(&self, inode: InodeId) -> Option<ClientId> {
-        Some(self.queues.get(&inode)?.front()?.0)
+    pub(super) fn blocked_count(&self) -> usize {
+        self.contended().map(|token| token.blocked.len()).sum()
+    }
+
+    fn contended(&self) -> impl Iterator<Item = &Token> {
+        self.contended.iter().filter_map(|inode| self.files.get(inode))
+    }
+
+    fn first_deadline(&self) -> Option<(Instant, ClientId)> {
+        let recalled = self.contended().flat_map(|token| &token.recalled);
+        recalled.map(|(client, due)| (*due, *client)).min()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.wanted.values().map(|(_, due)| *due).min()
+        self.first_deadline().map(|(due, _)| due)
+    }
+
+    /// For a state from elsewhere, see [`crate::state`].
+    pub(super) fn is_sound(&self, last_ticket: Ticket) -> bool {
+        self.files.len() <= MAX_TOKENS
+            && self.files.values().all(|token| {
+                (1..=super::MAX_CLIENTS).contains(&token.queue.len())
+                    && token.blocked.iter().all(|it| it.0 <= last_ticket && it.1.is_sound())
+            })
+    }
+}
+
+/// The file whose content an operation changes, other than by writing back a delegation.
+fn changed_file(subject: &Subject) -> Option<InodeId> {
+    match *subject {
+        Subject::Write(inode) | Subject::Change(inode, true) => Some(inode),
+        Subject::Open(inode, flags) if flags & libc::O_TRUNC.cast_unsigned() != 0 => Some(inode),
+        _ => None,
+    }
+}
+
+/// The file whose stores an operation must see.
+fn observed_file(operation: &Operation) -> Option<InodeId> {
+    match *operation {
+        Operation::Read { inode, .. }
+        | Operation::Digests { inode, .. }
+        | Operation::Seek { inode, .. }
+        | Operation::Fsync { inode, .. }
+        | Operation::CopyRange { from: (inode, ..), .. } => Some(inode),
+        _ => None,
     }
 }
 
 impl Core {
-    /// Whether an operation would leave the token's holder with a page that lacks a write. Writing that page back would
-    /// undo the write.
-    pub(super) fn conflicts_with_token(&self, client: ClientId, subject: &Subject) -> bool {
-        match *subject {
-            _ if self.has_old_clients => false,
-            Subject::Write(inode) => self.tokens.holder(inode).is_some_and(|it| it != client),
-            Subject::Read(inode) if self.tokens.holder(inode) == Some(client) => {
-                let is_foreign_write = |it: &Running| {
-                    it.client != client && matches!(it.subject, Subject::Write(of) if of == inode)
-                };
-                let held = self.held.values().map(|it| &it.running);
-                self.running.values().chain(held).any(is_foreign_write)
-            }
-            _ => false,
-        }
-    }
-
-    pub(super) fn pass_tokens(
+    pub(super) fn take_token(
         &mut self,
-        now: Instant,
-        effects: impl IntoIterator<Item = Effect>,
+        (client, sequence): (ClientId, u64),
+        inode: InodeId,
         out: &mut Vec<Command>,
     ) {
-        for effect in effects {
-            match effect {
-                Effect::Grant((client, sequence)) => {
-                    self.reply(client, sequence, Ok(Outcome::Done), true, out);
-                }
-                Effect::Refuse((client, sequence), errno) => {
-                    self.reply(client, sequence, Err(errno), true, out);
-                }
-                Effect::Recall(client, inode) => {
-                    self.tokens.wanted.insert(inode, (client, now + FENCE_AFTER));
-                    out.push(Command::Notify(client, Notice::TokenWanted(inode)));
-                }
-            }
+        let Tokens { files, contended } = &mut self.tokens;
+        if files.len() >= MAX_TOKENS && !files.contains_key(&inode) {
+            return self.reply(client, sequence, Err(libc::ENOMEM), true, out);
+        }
+        let token = files.entry(inode).or_default();
+        if token.position(client).is_some() {
+            return self.reply(client, sequence, Err(libc::EALREADY), true, out);
+        }
+        token.queue.push_back((client, sequence));
+        contended.insert(inode);
+    }
+
+    /// The client has no pages of the file. It loses the token, or its place in the queue.
+    pub(super) fn return_token(
+        &mut self,
+        now: Instant,
+        client: ClientId,
+        inode: InodeId,
+        out: &mut Vec<Command>,
+    ) {
+        if !self.has_old_clients {
+            self.interests.pages_dropped(client, inode);
+        }
+        let Some(token) = self.tokens.files.get_mut(&inode) else { return };
+        token.recalled.remove(&client);
+        let Some(position) = token.position(client) else { return };
+        let request = token.queue.remove(position);
+        let (mut was_granted, mut unblocked) = (false, Vec::new());
+        if position == 0 {
+            was_granted = std::mem::take(&mut token.is_granted);
+            unblocked = std::mem::take(&mut token.blocked);
+        }
+        if token.queue.is_empty() {
+            self.tokens.files.remove(&inode);
+            self.tokens.contended.remove(&inode);
+        }
+        if let Some((_, sequence)) = request.filter(|_| !was_granted) {
+            self.reply(client, sequence, Err(libc::EINTR), true, out);
+        }
+        for (ticket, held) in unblocked {
+            self.resume(now, (ticket, held), Some(inode), out);
         }
     }
 
-    /// Fences the holders whose time is over, but for those that wait for the server themselves.
+    pub(super) fn return_all_tokens(
+        &mut self,
+        now: Instant,
+        client: ClientId,
+        out: &mut Vec<Command>,
+    ) {
+        for inode in self.tokens.files.keys().copied().collect::<Vec<_>>() {
+            self.return_token(now, client, inode, out);
+        }
+    }
+
+    /// Blocks an operation that must wait for a token, or returns it. `passed`: the file whose token it has waited for.
+    pub(super) fn block_on_token(
+        &mut self,
+        now: Instant,
+        (ticket, held): (Ticket, Held),
+        passed: Option<InodeId>,
+    ) -> Option<Held> {
+        let client = held.running.client;
+        if self.tokens.files.is_empty() || matches!(held.operation, Operation::WriteBack { .. }) {
+            return Some(held);
+        }
+        // An old client keeps its clean pages, so the holder's write-back would wait for its blocked read.
+        let observed = observed_file(&held.operation).filter(|_| !self.has_old_clients);
+        let files = [observed, changed_file(&held.running.subject)];
+        let first =
+            files.iter().rposition(|it| it.is_some() && *it == passed).map_or(0, |it| it + 1);
+        let must_wait = |inode: &InodeId| {
+            self.tokens.files.get(inode).is_some_and(|token| {
+                token.position(client) != Some(0)
+                    && (token.is_granted || !self.pending_readers(now, *inode).contains(&client))
+            })
+        };
+        let inode = files[first..].iter().flatten().copied().find(must_wait);
+        let Some((inode, token)) = inode.and_then(|it| Some((it, self.tokens.files.get_mut(&it)?)))
+        else {
+            return Some(held);
+        };
+        token.blocked.push((ticket, held));
+        self.tokens.contended.insert(inode);
+        None
+    }
+
+    /// Clients outside the queue that may have pages of a file, or are still dropping them for a recall. A client in the
+    /// queue has no pages.
+    fn pending_readers(&self, now: Instant, inode: InodeId) -> BTreeSet<ClientId> {
+        let Some(token) = self.tokens.files.get(&inode).filter(|_| !self.has_old_clients) else {
+            return BTreeSet::new();
+        };
+        let recalls = self.recalls.values().filter(|it| it.items.contains(&Stale::Content(inode)));
+        let readers = self.interests.with_pages(inode, now).chain(recalls.map(|it| it.client));
+        readers.filter(|client| token.position(*client).is_none()).collect()
+    }
+
+    /// Grants the tokens that are free, and recalls the pages and tokens that somebody waits for.
+    pub(super) fn advance_tokens(&mut self, now: Instant, out: &mut Vec<Command>) {
+        for inode in self.tokens.contended.clone() {
+            self.advance_token(now, inode, out);
+        }
+    }
+
+    fn advance_token(&mut self, now: Instant, inode: InodeId, out: &mut Vec<Command>) {
+        let Some(token) = self.tokens.files.get(&inode) else { return };
+        let Some(&(first, sequence)) = token.queue.front() else { return };
+        let (mut is_granted, mut wanted) = (token.is_granted, BTreeSet::new());
+        let has_waiters = token.queue.len() > 1 || !token.blocked.is_empty();
+        if !is_granted {
+            let readers = self.pending_readers(now, inode);
+            wanted.extend(self.interests.with_pages(inode, now).filter(|it| readers.contains(it)));
+            // The holder's pages would lack such a change, and undo it at their write-back.
+            let mut foreign = self.running.values().filter(|it| it.client != first);
+            is_granted =
+                readers.is_empty() && !foreign.any(|it| changed_file(&it.subject) == Some(inode));
+            if is_granted {
+                self.reply(first, sequence, Ok(Outcome::Done), true, out);
+            }
+        }
+        if is_granted && has_waiters {
+            wanted.insert(first);
+        } else if is_granted {
+            self.tokens.contended.remove(&inode);
+        }
+        let Some(token) = self.tokens.files.get_mut(&inode) else { return };
+        token.is_granted = is_granted;
+        token.recalled.retain(|client, _| wanted.remove(client));
+        for client in wanted {
+            token.recalled.insert(client, now + FENCE_AFTER);
+            out.push(Command::Notify(client, Notice::TokenWanted(inode)));
+        }
+    }
+
+    /// Fences the clients whose timeout has expired, unless they wait for the server themselves.
     pub(super) fn fence_holders(&mut self, now: Instant, out: &mut Vec<Command>) {
-        while let Some((&inode, &(client, _))) = self.tokens.wanted.iter().find(|it| it.1.1 <= now)
-        {
-            if self.is_at_work(client) {
-                self.tokens.be_patient(now, client);
-            } else {
-                self.tokens.wanted.remove(&inode);
+        // The pages of a closed file expire with their lease.
+        self.advance_tokens(now, out);
+        while let Some((_, client)) = self.tokens.first_deadline().filter(|(due, _)| *due <= now) {
+            self.tokens.extend_deadlines(now, client);
+            if !self.is_at_work(client) {
                 out.push(Command::Fenced(client));
                 self.end_client(now, client, out);
             }
         }
-    }
-}
-
-impl Tokens {
-    /// For a state from elsewhere, see [`crate::state`].
-    pub(super) fn is_sound(&self) -> bool {
-        self.queues.len() <= MAX_TOKENS
-            && self.wanted.keys().all(|inode| self.queues.contains_key(inode))
-            && self.queues.values().all(|queue| queue.len() <= super::MAX_CLIENTS)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::core::{Event, Session};
-    use crate::messages::Reply;
-    use crate::test_random::Random;
-    use std::collections::BTreeSet;
-
-    fn file(number: u64) -> InodeId {
-        InodeId { number, generation: 0 }
-    }
-
-    #[test]
-    fn one_client_has_the_token_and_is_asked_for_it_whenever_others_wait() {
-        let mut random = Random::from_environment("tokens");
-        let mut tokens = Tokens::default();
-        let (mut holder, mut recalled, mut waiting) = (None, false, BTreeSet::new());
-        for sequence in 0..20_000 {
-            let client = ClientId { node: random.below(4) as u16, incarnation: 1 };
-            let effects = if random.percent(50) {
-                waiting.insert((client, sequence));
-                Vec::from_iter(tokens.take(file(1), (client, sequence)))
-            } else {
-                holder = holder.filter(|holder| *holder != client);
-                if random.percent(20) {
-                    tokens.end_client(client)
-                } else {
-                    tokens.give(file(1), client)
-                }
-            };
-            for effect in effects {
-                match effect {
-                    Effect::Grant(asker) => {
-                        assert_eq!(waiting.iter().min_by_key(|it| it.1), Some(&asker));
-                        assert_eq!(holder.replace(asker.0), None);
-                        waiting.remove(&asker);
-                        recalled = false;
-                    }
-                    Effect::Refuse(asker, _) => assert!(waiting.remove(&asker)),
-                    Effect::Recall(client, _) => recalled = holder == Some(client),
-                }
-            }
-            assert!(waiting.is_empty() || holder.is_some() && recalled);
-        }
-    }
-
-    #[test]
-    fn a_holder_is_fenced_when_it_is_silent_and_not_while_it_writes_back() {
-        let (mut core, mut out) = (Core::new(1, None), Vec::new());
-        let [holder, other] = [1, 2].map(|node| ClientId { node, incarnation: 1 });
-        for client in [holder, other] {
-            core.sessions.insert(client, Session::default());
-            let effect = core.tokens.take(file(1), (client, 1));
-            core.pass_tokens(0, effect, &mut out);
-        }
-        let subject = Subject::Write(file(1));
-        core.running.insert(1, Running { client: holder, sequence: 2, subject, stamp: 0 });
-        assert_eq!(core.step(FENCE_AFTER, Event::Tick), []);
-        let (result, directories, changes) = (Err(libc::EIO), Vec::new(), Vec::new());
-        core.step(
-            FENCE_AFTER + 7,
-            Event::Executed { ticket: 1, result, directories, changes, orphan: None },
-        );
-        assert_eq!(core.next_deadline(), Some(2 * FENCE_AFTER + 7));
-        let granted = Command::Reply(other, Reply::new(1, Ok(Outcome::Done)));
-        assert_eq!(core.step(2 * FENCE_AFTER + 7, Event::Tick), [Command::Fenced(holder), granted]);
-        assert_eq!(core.next_deadline(), None);
-    }
-
-    #[test]
-    fn the_holder_gets_no_page_that_lacks_a_write() {
-        let mut core = Core::new(1, None);
-        let [holder, other] = [1, 2].map(|node| ClientId { node, incarnation: 1 });
-        let (read, write) = (Subject::Read(file(1)), Subject::Write(file(1)));
-        let conflicts = |core: &Core| {
-            [(holder, &read), (holder, &write), (other, &read), (other, &write)]
-                .map(|(client, subject)| core.conflicts_with_token(client, subject))
-        };
-        let subject = Subject::Write(file(1));
-        core.running.insert(1, Running { client: other, sequence: 1, subject, stamp: 0 });
-        assert_eq!(conflicts(&core), [false; 4]);
-        core.tokens.take(file(1), (holder, 1));
-        assert_eq!(conflicts(&core), [true, false, false, true]);
-        core.running.clear();
-        assert_eq!(conflicts(&core), [false, false, false, true]);
-        core.has_old_clients = true;
-        assert_eq!(conflicts(&core), [false; 4]);
-    }
-
-    #[test]
-    fn tokens_are_bounded_and_end_with_their_client() {
-        let (mut tokens, asker) = (Tokens::default(), (ClientId { node: 1, incarnation: 1 }, 1));
-        for number in 1..=MAX_TOKENS as u64 {
-            assert_eq!(tokens.take(file(number), asker), Some(Effect::Grant(asker)));
-        }
-        assert_eq!(tokens.take(file(0), asker), Some(Effect::Refuse(asker, libc::ENOMEM)));
-        tokens.end_client(asker.0);
-        assert!(tokens.queues.is_empty());
     }
 }

@@ -150,7 +150,7 @@ impl FileServer {
         self.shared.tree.inode_numbers(open)
     }
 
-    /// Never answers with [`crate::messages::TOKEN_CONFLICT`], which clients of release 0.2 and before do not know.
+    /// Serves clients below level 5, which keep their clean pages while another client holds a file's token.
     pub fn serve_old_clients(&self) {
         lock(&self.shared.core).has_old_clients = true;
     }

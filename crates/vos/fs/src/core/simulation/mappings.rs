@@ -1,6 +1,7 @@
-//! Clients of the simulation that count in a file which all have mapped.
+//! Clients of the simulation that count in a file which all have mapped, or only read it.
 //!
-//! - *One copy*: no two living clients have its page.
+//! - *One copy*: while a living client has the token's page, no other one has a page.
+//! - *No stale read*: a clean page has the value that the tree has.
 //! - *No store lost*: what is written back was counted on from what the tree has.
 
 use super::{World, value_of};
@@ -10,6 +11,10 @@ use crate::messages::{Handle, InodeId, Operation, Outcome};
 enum Token {
     #[default]
     Away,
+    /// The page is being read without the token.
+    Reading,
+    /// The page was read without the token.
+    Clean(u64),
     /// With its page still to come.
     Asked,
     /// The page as it was read, and as it is.
@@ -23,7 +28,7 @@ enum Token {
 pub(super) struct Mapping {
     handle: Option<Handle>,
     token: Token,
-    /// The wish for the token has overtaken it, or its page.
+    /// The recall came while the page or the token was in transit.
     wanted: bool,
 }
 
@@ -31,30 +36,41 @@ impl World {
     /// A program touches the page, or now and then unmaps it.
     pub(super) fn touch(&mut self, at: usize, inode: InodeId) {
         let mapping = &mut self.clients[at].mapping;
-        match mapping.token {
-            Token::Away => {
-                (mapping.token, mapping.wanted) = (Token::Asked, false);
-                let open = Operation::Open { inode, flags: libc::O_RDWR as u32 };
-                let next = mapping.handle.map_or(open, |_| Operation::TakeToken { inode });
-                self.ask(at, next);
+        match (mapping.token, mapping.handle) {
+            (Token::Away, Some(handle)) if self.random.percent(40) => {
+                mapping.token = Token::Reading;
+                self.ask(at, Operation::Read { inode, handle, offset: 0, length: 8 });
             }
-            Token::Here(..) if self.random.percent(10) => self.give_token_up(at, inode),
-            Token::Here(read, count) => mapping.token = Token::Here(read, count + 1),
-            Token::Asked | Token::Leaving => {}
+            (Token::Away | Token::Clean(_), handle) if self.random.percent(50) => {
+                mapping.token = Token::Asked;
+                let open = Operation::Open { inode, flags: libc::O_RDWR as u32 };
+                self.ask(at, handle.map_or(open, |_| Operation::TakeToken { inode }));
+            }
+            (Token::Clean(value), _) => {
+                assert_eq!(value, self.count, "a clean page is stale");
+                self.counts.clean_reads += 1;
+            }
+            (Token::Here(..), _) if self.random.percent(10) => self.give_token_up(at, inode),
+            (Token::Here(read, count), _) => mapping.token = Token::Here(read, count + 1),
+            _ => {}
         }
     }
 
     pub(super) fn give_token_up(&mut self, at: usize, inode: InodeId) {
         let mapping = &mut self.clients[at].mapping;
-        mapping.wanted = true;
-        let (Token::Here(read, count), Some(handle)) = (mapping.token, mapping.handle) else {
+        mapping.wanted = matches!(mapping.token, Token::Reading | Token::Asked | Token::Leaving);
+        if mapping.wanted {
             return;
+        }
+        let next = match (std::mem::replace(&mut mapping.token, Token::Leaving), mapping.handle) {
+            (Token::Here(read, count), Some(handle)) => {
+                let data = [count, read].map(u64::to_le_bytes).concat().into();
+                let (offset, append, kill_privileges) = (0, false, false);
+                Operation::Write { inode, handle, offset, append, kill_privileges, data }
+            }
+            _ => Operation::ReturnToken { inode },
         };
-        mapping.token = Token::Leaving;
-        let data = [count, read].map(u64::to_le_bytes).concat().into();
-        let (offset, append, kill_privileges) = (0, false, false);
-        let write = Operation::Write { inode, handle, offset, append, kill_privileges, data };
-        self.ask(at, if count == read { Operation::ReturnToken { inode } } else { write });
+        self.ask(at, next);
     }
 
     pub(super) fn is_mapped(&self, operation: &Operation) -> bool {
@@ -73,7 +89,9 @@ impl World {
         let Some(inode) = self.mapped.filter(|_| is_token || self.is_mapped(operation)) else {
             return false;
         };
-        let has_page = self.clients.iter().any(|it| matches!(it.mapping.token, Token::Here(..)));
+        let tokens: Vec<Token> = self.clients.iter().map(|it| it.mapping.token).collect();
+        let has_dirty_page = tokens.iter().any(|it| matches!(it, Token::Here(..)));
+        let has_page = has_dirty_page || tokens.iter().any(|it| matches!(it, Token::Clean(_)));
         let mapping = &mut self.clients[at].mapping;
         match (operation, result.as_ref().expect("nothing about the mapped file fails")) {
             (_, Outcome::Opened { handle, .. }) => {
@@ -81,20 +99,24 @@ impl World {
                 self.ask(at, Operation::TakeToken { inode });
             }
             (Operation::TakeToken { .. }, _) => {
-                assert!(!has_page, "two clients have the token");
+                assert!(!has_page, "the token is granted while another client has the page");
                 let handle = mapping.handle.unwrap();
                 self.ask(at, Operation::Read { inode, handle, offset: 0, length: 8 });
+            }
+            (_, Outcome::Data(data)) if mapping.token == Token::Reading => {
+                assert!(!has_dirty_page, "a read misses the holder's stores");
+                mapping.token = Token::Clean(value_of(data));
             }
             (_, Outcome::Data(data)) => {
                 assert!(!has_page, "two clients have the page");
                 // The fault that has fetched it counts at once.
                 mapping.token = Token::Here(value_of(data), value_of(data) + 1);
-                if mapping.wanted {
-                    self.give_token_up(at, inode);
-                }
             }
             (Operation::Write { .. }, _) => self.ask(at, Operation::ReturnToken { inode }),
             _ => mapping.token = Token::Away,
+        }
+        if self.clients[at].mapping.wanted {
+            self.give_token_up(at, inode);
         }
         true
     }

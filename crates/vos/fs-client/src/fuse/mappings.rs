@@ -1,0 +1,46 @@
+//! Passes a mount's reads and writes through the page tokens of [`crate::mapped`].
+
+use super::serve::Session;
+use crate::mapped::{AccessGuard, Fill, PageCache, Pages};
+use dvs_fs::messages::{Handle, InodeId};
+use std::ops::Range;
+
+impl Session {
+    fn page_cache(&self, node: u64) -> PageCache {
+        PageCache { mount: self.keeps.get().copied().unwrap_or(0), node }
+    }
+
+    /// The kernel's ids of a file under which it may have cached a part of this range.
+    pub(super) fn caches_with(&self, inode: InodeId, range: &Range<u64>) -> Vec<u64> {
+        let mut nodes = self.nodes.lock().unwrap();
+        let mut ids = nodes.ids(inode);
+        ids.retain(|id| nodes.get(*id).is_some_and(|node| node.paged.meets(range)));
+        ids
+    }
+
+    /// The kernel is about to get an open file. If its flags allow a writable mapping, it counts as mapped.
+    pub(super) fn note_mappable(&self, inode: InodeId, handle: Handle, flags: u32) {
+        if self.has_tokens() && flags.cast_signed() & libc::O_ACCMODE == libc::O_RDWR {
+            let has_pages = || !self.caches_with(inode, &(0..u64::MAX)).is_empty();
+            self.client.count_as_mapped(inode, handle, has_pages);
+        }
+    }
+
+    /// See [`crate::Client::fill_pages`].
+    pub(super) fn fill_pages<T>(
+        &self,
+        (node, inode): (u64, InodeId),
+        (range, kind): (Range<u64>, Fill),
+        fill: impl FnOnce() -> Result<T, i32>,
+    ) -> Result<T, i32> {
+        if self.alone {
+            return fill();
+        }
+        self.client.fill_pages(inode, (Pages { cache: self.page_cache(node), range }, kind), fill)
+    }
+
+    /// See [`crate::Client::bypass_pages`].
+    pub(super) fn bypass_pages(&self, node: u64, inode: InodeId) -> Option<AccessGuard<'_>> {
+        self.has_tokens().then(|| self.client.bypass_pages(inode, self.page_cache(node)))
+    }
+}
