@@ -23,6 +23,31 @@ impl Paged {
     }
 }
 
+/// Detects a page that was dropped and read again while a buffered write to it was on its way to the server. Like a
+/// page that was bypassed, it lacks the write.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Refills {
+    /// What was read since the last buffered write.
+    read: Paged,
+    /// The kernel's number of the last read request.
+    last_read: u64,
+    /// The kernel was told to drop pages since that write.
+    pub(super) was_dropped: bool,
+}
+
+impl Refills {
+    pub(super) fn note_read(&mut self, request: u64, part: Range<u64>) {
+        self.read.add(part);
+        self.last_read = self.last_read.max(request);
+    }
+
+    /// The server has done a buffered write. Whether a page may lack it.
+    pub(super) fn end_write(&mut self, request: u64, part: &Range<u64>) -> bool {
+        let Refills { read, last_read, was_dropped } = std::mem::take(self);
+        read.meets(part) && (was_dropped || last_read > request)
+    }
+}
+
 /// So many bytes from an offset on.
 pub(super) fn part(offset: u64, length: usize) -> Range<u64> {
     offset..offset.saturating_add(length as u64)
@@ -168,6 +193,17 @@ mod tests {
             }
             drop(pages);
         });
+    }
+
+    #[test]
+    fn a_buffered_write_is_suspect_after_a_drop_or_a_later_read() {
+        let is_suspect = |was_dropped, read_request, written| {
+            let mut refills = Refills { was_dropped, ..Refills::default() };
+            refills.note_read(read_request, 0..10);
+            refills.end_write(5, &written)
+        };
+        assert!(is_suspect(true, 4, 0..1) && is_suspect(false, 6, 0..1));
+        assert!(!is_suspect(false, 4, 0..1) && !is_suspect(true, 6, 10..11));
     }
 
     #[test]

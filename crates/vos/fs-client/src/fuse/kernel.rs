@@ -49,6 +49,7 @@ impl Kernel {
         let Some(session) = self.session.upgrade() else { return };
         let now = session.client.now();
         let telling = session.node(id, |node| {
+            node.refills.was_dropped |= offset >= 0;
             if offset >= 0 { Some(node.shown.tell(now)) } else { node.shown.change(now) }
         });
         let Ok(Some(telling)) = telling else { return };
@@ -64,7 +65,10 @@ impl Kernel {
         {
             std::thread::sleep(INODE_PAUSE);
         }
-        let _ = session.node(id, |node| node.shown.heard(telling));
+        let _ = session.node(id, |node| {
+            node.refills.was_dropped |= offset >= 0;
+            node.shown.heard(telling);
+        });
     }
 }
 

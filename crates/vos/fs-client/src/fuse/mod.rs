@@ -41,6 +41,7 @@ mod synchronous;
 mod tail;
 mod turns;
 mod unopened;
+mod writing;
 
 use crate::client::Client;
 use crate::hooks::Hooks;

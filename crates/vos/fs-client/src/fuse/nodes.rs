@@ -5,7 +5,7 @@
 
 use super::appends::Remainder;
 use super::borrowing::Lent;
-use super::bypass::Paged;
+use super::bypass::{Paged, Refills};
 use super::dentries::Dentries;
 use super::lasting::NODE;
 use super::pieces::Pieces;
@@ -85,6 +85,7 @@ pub(super) struct Node {
     pub(super) had_set_id: bool,
     /// Where it may have pages.
     pub(super) paged: Paged,
+    pub(super) refills: Refills,
     /// Reasons to drop these at the next opening, see [`super::ahead`].
     pub(super) doubts: u32,
     /// What it has of the file's end.
@@ -333,6 +334,7 @@ impl Node {
             place,
             directory: None,
             paged: Paged::default(),
+            refills: Refills::default(),
             doubts: 0,
             tail: Tail::default(),
             pieces: Pieces::default(),
