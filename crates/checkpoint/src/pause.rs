@@ -82,11 +82,11 @@ fn cannot_fork(process: u32) -> bool {
             || TaskStat::read(thread).map_or_else(is_gone, |it| it.exiting)
     };
     // The list of threads is also empty if it cannot be read.
-    let all_end = || match Vec::from_iter(task::threads(process)) {
+    let are_all_threads_exiting = || match Vec::from_iter(task::threads(process)) {
         threads if threads.is_empty() => TaskStatus::read(process).is_err_and(is_gone),
         threads => threads.into_iter().all(is_ending),
     };
-    status.state == b'T' || status.threads == 1 && is_interrupted() || all_end()
+    status.state == b'T' || status.threads == 1 && is_interrupted() || are_all_threads_exiting()
 }
 
 #[cfg(test)]

@@ -212,6 +212,8 @@ pub enum Request {
     },
     /// The sender has taken back the ports of its transfer with this number. Answer: `Backlogs`.
     ReturnQueues(u64),
+    /// The sender wants to place the process with this pid on trial. Answer: `Done`; `ENOSYS` without a balancer.
+    BeginTrial(u32),
 }
 
 /// How a node answers a [`Request::Look`].

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`Cause::Cpu`] | A node has been overloaded for a while, and the process would run clearly faster elsewhere |
 //! | [`Cause::Memory`] | A node has been short of memory for a while, and another one has room to spare |
-//! | [`Cause::Undo`] | A process that was moved for CPU is still active, but gets less done than before |
+//! | [`Cause::Undo`] | A process that was moved for CPU or placed on trial is active, but gets less done than on the node that it left |
 
 use crate::messages::Load;
 use serde::{Deserialize, Serialize};
@@ -28,9 +28,9 @@ const UNDO_BELOW: u64 = 70;
 const ACTIVE_CALLS: u64 = 20;
 /// For at most this long after a move, a process whose memory grows is taken to be loading code into cold caches.
 const WARM_UP: u64 = 60_000;
-/// It must grow by this many bytes in a second, or in [`WARM_UP_CPU`].
+/// Growth by this many bytes within a second, or within [`WARM_UP_CPU`], counts as loading code.
 const WARM_UP_GROWTH: u64 = 128 << 10;
-/// CPU time, because loading through a busy file server can take any amount of real time.
+/// The CPU time without growth that ends the warm-up. Real time would not do: a busy file server can delay loading.
 const WARM_UP_CPU: u64 = 50;
 /// The assumed cost of one call after a move, in microseconds of the CPU of the node that the process has left.
 const CALL_COST: u64 = 500;
@@ -148,13 +148,13 @@ struct Tracked {
     /// The node that it left for CPU, and its work rate there.
     before: Option<(u16, u64)>,
     /// The end of its [`WARM_UP`].
-    warm_at: u64,
+    warm_up_end: u64,
     /// Its sample when it had last grown by [`WARM_UP_GROWTH`], or had arrived.
-    grown: Process,
+    last_growth: Process,
     /// Since when it has been slower than before its last move.
     slow_since: Option<u64>,
-    /// After a refused return, it is not judged before this time.
-    judged_from: u64,
+    /// After a refused return, the earliest time of the next attempt.
+    next_undo_at: u64,
     /// Its demand before its last move, for as long as it waits for cold caches and so shows less.
     reserved: u64,
     stays_until: u64,
@@ -167,11 +167,11 @@ impl Tracked {
         if self.node != node || process.user_time < self.latest().user_time {
             self.history.clear();
         }
-        if self.history.is_empty() || process.bytes >= self.grown.bytes + WARM_UP_GROWTH {
-            self.grown = process;
+        if self.history.is_empty() || process.bytes >= self.last_growth.bytes + WARM_UP_GROWTH {
+            self.last_growth = process;
         }
         // Growth after an exec counts from its lower size.
-        self.grown.bytes = self.grown.bytes.min(process.bytes);
+        self.last_growth.bytes = self.last_growth.bytes.min(process.bytes);
         (self.node, self.misses) = (node, 0);
         self.history.push_back((now, process));
         while self.history.get(1).is_some_and(|(time, _)| time + WINDOW <= now) {
@@ -185,8 +185,8 @@ impl Tracked {
     }
 
     fn is_warm(&self, now: u64) -> bool {
-        let has_worked = self.latest().user_time >= self.grown.user_time + WARM_UP_CPU;
-        now >= self.warm_at || has_worked && self.rate(|it| it.bytes) < WARM_UP_GROWTH
+        let has_worked = self.latest().user_time >= self.last_growth.user_time + WARM_UP_CPU;
+        now >= self.warm_up_end || has_worked && self.rate(|it| it.bytes) < WARM_UP_GROWTH
     }
 
     fn latest(&self) -> Process {
@@ -240,8 +240,8 @@ impl Tracked {
 
     /// Whether it is active, and gets less done than on the node that it has left.
     fn is_slower(&self, now: u64) -> bool {
-        let Some((_, before)) = self.before else { return false };
-        let is_measured = self.span() >= WINDOW * 3 / 4 && self.is_warm(now);
+        let Some((node, before)) = self.before else { return false };
+        let is_measured = node != self.node && self.span() >= WINDOW * 3 / 4 && self.is_warm(now);
         is_measured
             && self.rate(|it| it.user_time) * 100 < before * UNDO_BELOW
             && self.rate(|it| it.calls) >= ACTIVE_CALLS
@@ -251,7 +251,7 @@ impl Tracked {
     fn regret(&self, now: u64) -> Option<u16> {
         let ((node, before), since) = self.before.zip(self.slow_since)?;
         let lost = before.saturating_sub(self.rate(|it| it.user_time)) * (now - since) / 1000;
-        (lost >= self.move_cost() && now >= self.judged_from).then_some(node)
+        (lost >= self.move_cost() && now >= self.next_undo_at).then_some(node)
     }
 
     fn back_off(&mut self, now: u64) {
@@ -376,14 +376,26 @@ impl Balancer {
             process.back_off(now);
         }
         if has_moved {
-            (process.node, process.warm_at) = (step.to, now + WARM_UP);
+            (process.node, process.warm_up_end) = (step.to, now + WARM_UP);
             process.reserved = process.demand();
             process.history.clear();
             process.slow_since = None;
             process.before = (step.cause == Cause::Cpu).then_some((step.from, rate));
         } else if step.cause == Cause::Undo {
-            process.judged_from = process.stays_until;
+            process.next_undo_at = process.stays_until;
         }
+    }
+
+    /// Judges a worker that `origin` places like one that has moved from there.
+    ///
+    /// Its earlier speed is taken to be its share of the origin, had that kept one worker for each CPU of all nodes.
+    pub fn begin_trial(&mut self, now: u64, pid: u32, origin: u16, loads: &BTreeMap<u16, Load>) {
+        let workers: u64 = loads.values().map(|it| u64::from(it.millicpus.div_ceil(1000))).sum();
+        let speed = loads.get(&origin).map_or(0, |it| u64::from(it.millicpus)) / workers.max(1);
+        let (before, warm_up_end) = (Some((origin, speed)), now + WARM_UP);
+        let worker =
+            Tracked { node: origin, before, warm_up_end, reserved: 1000, ..Tracked::default() };
+        self.processes.insert(pid, worker);
     }
 
     /// Leaves a process where the user has put it, for the rest of its life.

@@ -172,8 +172,12 @@ impl View {
         let forks = runnable.saturating_sub(self.ended + reported().count());
         let gone = self.ended + reported().filter(|it| it.waits).count() + forks.min(waiting_forks);
         let come = working().filter(|it| !it.reported).count();
-        let rivals = if self.shares_kernel { 0 } else { self.load.rivals };
-        (runnable.saturating_sub(gone) + come).max(working().count()) as u64 + u64::from(rivals)
+        (runnable.saturating_sub(gone) + come).max(working().count()) as u64
+            + u64::from(self.rivals())
+    }
+
+    fn rivals(&self) -> u32 {
+        if self.shares_kernel { 0 } else { self.load.rivals }
     }
 
     /// The ages of the running programs, which are taken to be the youngest ones.
@@ -226,6 +230,12 @@ impl Placement {
         self.server = Some(node);
     }
 
+    /// The node of the container's servers, once it is known.
+    #[must_use]
+    pub fn server(&self) -> Option<u16> {
+        self.server
+    }
+
     /// The policy in force.
     #[must_use]
     pub fn policy(&self) -> Policy {
@@ -265,10 +275,9 @@ impl Placement {
     /// The last report of each node. Nodes on one kernel are not counted as each other's rivals.
     #[must_use]
     pub fn loads(&self) -> BTreeMap<u16, Load> {
-        let rivals = |view: &View| if view.shares_kernel { 0 } else { view.load.rivals };
         self.nodes
             .iter()
-            .map(|(node, it)| (*node, Load { rivals: rivals(it), ..it.load }))
+            .map(|(node, it)| (*node, Load { rivals: it.rivals(), ..it.load }))
             .collect()
     }
 
@@ -295,6 +304,24 @@ impl Placement {
             }
         };
         self.start(node, Started::new(process, now, Cause::Chosen, starter));
+        node
+    }
+
+    /// Chooses anew for a worker of a pool: the node with the fewest of its siblings for each CPU, in turn.
+    ///
+    /// Present loads would mislead, because workers wait for their modules at first and compute later.
+    pub fn choose_for_worker(&mut self, now: u64, process: u32, processes: &impl Processes) -> u16 {
+        let parent = processes.parent(process);
+        let is_sibling =
+            |it: &&Started| it.process != process && processes.parent(it.process) == parent;
+        let rank = |view: &View| {
+            let times = Vec::from_iter(view.started.iter().filter(is_sibling).map(|it| it.time));
+            let tasks = times.len() as u64 + u64::from(view.rivals()) + 1;
+            (tasks * 1_000_000 / u64::from(view.load.millicpus), times.last().copied())
+        };
+        let open = self.nodes.iter().filter(|(_, view)| view.load.millicpus > 0);
+        let node = open.min_by_key(|(_, view)| rank(view)).map_or(self.here, |(node, _)| *node);
+        self.count(node, process, now, Cause::Chosen);
         node
     }
 
@@ -464,6 +491,17 @@ mod tests {
             *counts.entry(placement.choose(1, process, &tree)).or_insert(0) += 1;
         }
         assert_eq!(counts, BTreeMap::from([(1, 3), (2, 3), (3, 3)]));
+    }
+
+    #[test]
+    fn the_workers_of_a_pool_are_spread_by_cpus_whatever_the_loads() {
+        let mut placement = cluster(Policy::Load);
+        let tree = Tree { parents: (10..20).map(|it| (it, 9)).collect(), ..Tree::default() };
+        placement.report(1, load(5, 1000), 0, &tree);
+        placement.report(3, load(0, 2000), 0, &tree);
+        placement.count(2, 10, 0, Cause::Chosen);
+        let chosen = (11..18).map(|it| placement.choose_for_worker(it.into(), it, &tree));
+        assert_eq!(Vec::from_iter(chosen), [3, 1, 3, 3, 2, 1, 3]);
     }
 
     #[test]

@@ -95,12 +95,51 @@ fn a_process_pool_executor_spreads() {
     spreads("python3 pools.py executor 0.1");
 }
 
+/// Runs a pool whose workers are new programs, until `check` returns. It must print `ok`.
+fn with_spawned_pool(options: &[&str], pool: &str, check: impl FnOnce(&Cluster)) {
+    let cluster = Cluster::new("3");
+    let options = [&BALANCED[..], options].concat();
+    let mut guest = Guest::start(&cluster, &options, &format!("python3 pools.py {pool}"));
+    check(&cluster);
+    guest.await_progress();
+    let ran = guest.finish();
+    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{ran:?}");
+    cluster.end();
+}
+
+/// The nodes of the processes whose command line contains `word`.
+fn nodes_of(cluster: &Cluster, word: &str) -> BTreeSet<String> {
+    let rows = cluster.0.output(&["ps", "it", "--json"]).json();
+    let rows = rows.as_array().unwrap().iter().filter(|it| it.to_string().contains(word));
+    rows.map(|it| it["node"].to_string()).collect()
+}
+
 #[test]
 fn joblib_spreads() {
     needs_python!();
     if has_module("joblib") {
-        spreads("python3 pools.py joblib 0.1");
+        with_spawned_pool(&[], "joblib 0.1", |cluster| {
+            patiently("workers run on two nodes", || nodes_of(cluster, "LokyProcess").len() > 1);
+        });
     }
+}
+
+#[test]
+fn a_spawned_pool_spreads_and_returns_if_its_tasks_are_short() {
+    needs_python!();
+    with_spawned_pool(&[], "spawn-executor 0", |cluster| {
+        patiently("a worker has moved", || !migrations(cluster).is_empty());
+        assert_eq!(migrations(cluster)[0]["reason"], "slower after its last move");
+    });
+}
+
+#[test]
+fn spawned_workers_stay_with_their_parent_without_a_balancer() {
+    needs_python!();
+    with_spawned_pool(&["--no-balance"], "spawn-executor 0", |cluster| {
+        let nodes = nodes_of(cluster, "spawn_main");
+        assert_eq!((nodes.len(), nodes), (1, nodes_of(cluster, "pools.py")));
+    });
 }
 
 #[test]

@@ -9,7 +9,9 @@ use crate::Personality;
 use crate::messages::{Answer, Request};
 use crate::migration::{MigrationRequest, Refusal};
 use dvs_pm::balance::{Balancer, Move, is_uneven};
+use dvs_pm::placement::Policy;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ const ALERT_INTERVAL: u64 = 150;
 const BUSY_INTERVAL: u64 = 1000;
 /// The same for an idle container.
 const IDLE_INTERVAL: u64 = 30_000;
-/// While loads stay uneven and nothing moves, the interval grows by a millisecond in so many.
+/// While loads stay uneven and nothing moves, the interval grows by the elapsed time divided by this.
 const BACKOFF_PERIOD: u64 = 16;
 /// An interval has at least one millisecond for each process of the node that has most.
 const PROCESS_INTERVAL: u64 = 1;
@@ -42,6 +44,7 @@ pub trait Owner: Send + Sync {
 #[derive(Default)]
 pub(crate) struct Balancing {
     core: Mutex<Balancer>,
+    is_running: AtomicBool,
     /// Set when a load has changed or the personality stops.
     is_woken: Mutex<bool>,
     woken: Condvar,
@@ -68,12 +71,37 @@ impl Personality {
     pub fn start_balancer(self: &Arc<Self>, owner: Arc<dyn Owner>) -> std::io::Result<()> {
         let this = Arc::clone(self);
         std::thread::Builder::new().name("balancer".into()).spawn(move || this.balance(&owner))?;
+        self.balancing.is_running.store(true, Relaxed);
         Ok(())
     }
 
     /// Keeps the balancer from moving a process.
     pub fn exempt_from_balancing(&self, pid: u32) {
         self.balancing.core.lock().unwrap().exempt(pid);
+    }
+
+    /// Asks the balancer to return a process that is about to be placed if it runs slowly. False if it could not.
+    pub(crate) fn begin_trial(&self, process: u32, pid: u32) -> bool {
+        let Some(home) = self.placement.lock().unwrap().server() else { return false };
+        if self.config.policy != Policy::Load || self.check_tmpfs(process, true).is_err() {
+            false
+        } else if home == self.config.node {
+            self.accept_trial(home, pid)
+        } else {
+            let answers = self.ask_each(&[home], &Request::BeginTrial(pid), SAMPLE_TIMEOUT);
+            matches!(answers[..], [(_, Ok(Answer::Done(0)))])
+        }
+    }
+
+    /// The home's side of [`Personality::begin_trial`].
+    pub(crate) fn accept_trial(&self, origin: u16, pid: u32) -> bool {
+        let is_running = self.balancing.is_running.load(Relaxed);
+        if is_running {
+            let (now, loads) = (self.now(), self.placement.lock().unwrap().loads());
+            self.balancing.core.lock().unwrap().begin_trial(now, pid, origin, &loads);
+            self.balancing.wake();
+        }
+        is_running
     }
 
     fn balance(self: &Arc<Self>, owner: &Arc<dyn Owner>) {

@@ -35,7 +35,7 @@ fn unescape(path: &[u8]) -> Vec<u8> {
 
 impl Personality {
     /// Refuses a process whose node has files in a tmpfs. With `even_if_empty`, any tmpfs is a reason.
-    pub(super) fn check_tmpfs(&self, process: u32, even_if_empty: bool) -> Result<(), Refusal> {
+    pub(crate) fn check_tmpfs(&self, process: u32, even_if_empty: bool) -> Result<(), Refusal> {
         let is_empty = |path: &[u8]| {
             let root = self.launcher.open(path, libc::O_PATH).ok();
             let usage = root.and_then(|root| hostfile::file_system(root.as_fd()).ok());

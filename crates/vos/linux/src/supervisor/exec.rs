@@ -16,7 +16,8 @@ use crate::output_sync::shares_output_lock;
 use crate::ports::PeerError;
 use crate::quirks::Quirk;
 use crate::reason::Reason;
-use crate::shared_memory;
+use crate::shared_memory::{self, Shared};
+use dvs_carry::{CarriedDescriptor, InheritedDescriptor, Refusal};
 use dvs_container::launch::SessionSpec;
 use dvs_pm::placement::{Cause, Policy};
 use dvs_sys::seccomp::Notification;
@@ -39,6 +40,7 @@ struct Chosen {
     lowest_open: Placement,
     group: u32,
     session: u32,
+    shared: Shared,
 }
 
 /// Whether a thread is being killed or gone.
@@ -108,6 +110,14 @@ impl Personality {
                 return;
             }
         };
+        let shared = self.shared_with_caller(call.pid, &image);
+        let node =
+            if shared == Shared::Semaphores { self.node_for_worker(call, node) } else { node };
+        if node == self.config.node {
+            self.counters.stayed(call.pid, Reason::Policy);
+            let _ = self.listener.proceed(call.id);
+            return;
+        }
         let event = Event::Exec { pid: image.pid, thread: call.pid, call: Call(call.id), node };
         let commands = self.home.lock().unwrap().step(event);
         let mut prepare = None;
@@ -121,7 +131,7 @@ impl Personality {
         }
         // None: another thread of the caller was first, and this one waits for its fate.
         if let Some((placement, lowest_open)) = prepare {
-            let chosen = Chosen { node, placement, lowest_open, group, session };
+            let chosen = Chosen { node, placement, lowest_open, group, session, shared };
             self.place(call, image, chosen);
         }
     }
@@ -159,7 +169,7 @@ impl Personality {
         self: &Arc<Self>,
         call: &Notification,
         image: Image,
-        Chosen { node, placement, lowest_open, group, session }: Chosen,
+        Chosen { node, placement, lowest_open, group, session, shared }: Chosen,
     ) {
         let stays = |reason: Reason, event: Event| {
             self.counters.stayed(call.pid, reason);
@@ -188,9 +198,8 @@ impl Personality {
             stays(Reason::Observer, Event::Withdrawn(placement));
             return;
         }
-        if arguments.iter().any(|word| Quirk::ForkServer.applies_to(word))
-            || self.uses_dev_shm.load(Relaxed)
-                && shared_memory::is_related(call.pid, &image.descriptors)
+        if shared == Shared::Memory
+            || shared == Shared::Semaphores && !self.begin_trial(image.process, pid)
         {
             stays(Reason::Sharing, Event::Withdrawn(placement));
             return;
@@ -204,6 +213,8 @@ impl Personality {
         let (mut spec, mut inherited) = (image.spec, image.descriptors);
         let jobserver = match both_ends::look(&spec.path.0, &inherited, &spec.environment) {
             BothEnds::Carried => None,
+            // The workers of a pool get both ends of its queues.
+            BothEnds::Stay if shared == Shared::Semaphores => None,
             BothEnds::OwnJobserver(ends) => {
                 inherited.retain(|descriptor| !ends.contains(&descriptor.number));
                 Some(ends)
@@ -213,8 +224,7 @@ impl Personality {
                 return;
             }
         };
-        let key = self.key_of(placement);
-        let exported = self.carry.export(node, key, image.process, inherited);
+        let exported = self.export(node, (placement, image.process), inherited, shared);
         let descriptors = match exported {
             Ok(descriptors) => descriptors,
             Err(refusal) => {
@@ -257,6 +267,43 @@ impl Personality {
                 stays(Reason::NodeLost, Event::NotPrepared(placement));
             }
         }
+    }
+
+    fn shared_with_caller(&self, thread: u32, image: &Image) -> Shared {
+        if image.spec.arguments.iter().any(|word| Quirk::ForkServer.applies_to(word)) {
+            Shared::Memory
+        } else if self.uses_dev_shm.load(Relaxed) {
+            shared_memory::shared_with(thread, &image.descriptors)
+        } else {
+            Shared::Nothing
+        }
+    }
+
+    /// Replaces the load policy's choice for a worker of a pool, unless that is bound to `chosen`.
+    fn node_for_worker(&self, call: &Notification, chosen: u16) -> u16 {
+        let is_bound =
+            self.node_of_rank(call).is_some() || self.sharing.lock().unwrap().together().is_some();
+        if is_bound || self.config.policy != Policy::Load {
+            return chosen;
+        }
+        self.placement.lock().unwrap().choose_for_worker(self.now(), call.pid, &Family)
+    }
+
+    /// Exports a program's descriptors. Pipes that semaphores may guard become proxy files, which buffer nothing.
+    fn export(
+        &self,
+        node: u16,
+        (placement, process): (Placement, u32),
+        descriptors: Vec<InheritedDescriptor>,
+        shared: Shared,
+    ) -> Result<Vec<CarriedDescriptor>, Refusal> {
+        let key = self.key_of(placement);
+        let Some(carrier) = self.carry.carrier().filter(|_| shared == Shared::Semaphores) else {
+            return self.carry.export(node, key, process, descriptors);
+        };
+        let numbers = descriptors.iter().map(|it| it.number).filter(|it| *it > libc::STDERR_FILENO);
+        let exporter = carrier.exporter().with_shared_pipes(numbers.collect());
+        exporter.export_of(node, key, process, descriptors)
     }
 
     /// Waits until what was placed before looks like the programs that it stands for.

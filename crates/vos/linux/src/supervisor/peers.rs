@@ -81,6 +81,9 @@ impl Personality {
                 Answer::Done(self.enqueue(from, (pid, number), backlog))
             }
             Request::ReturnQueues(transfer) => self.return_queues(from, transfer),
+            Request::BeginTrial(pid) => {
+                Answer::Done(if self.accept_trial(from, pid) { 0 } else { libc::ENOSYS })
+            }
             Request::Roots => Answer::Roots(self.roots()),
             Request::Sample { memory_limit } => Answer::Sample(self.sample(memory_limit)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),

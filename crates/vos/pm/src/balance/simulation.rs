@@ -102,12 +102,6 @@ impl World {
         }
     }
 
-    /// Tells the balancer that all jobs have come from a node where each had a sixth of a CPU.
-    fn assume_moved_from(&mut self, node: u16) {
-        let moved = |pid| (pid, Tracked { before: Some((node, 1000 / 6)), ..Tracked::default() });
-        self.balancer.processes.extend((0..self.jobs.len() as u32).map(moved));
-    }
-
     fn causes(&self) -> Vec<Cause> {
         self.started.iter().map(|(_, step)| step.cause).collect()
     }
@@ -192,10 +186,22 @@ fn a_harmful_move_is_undone_and_retried_ever_more_rarely() {
 }
 
 #[test]
+fn of_the_workers_on_trial_only_the_slow_one_returns() {
+    let job = |node, suffers| Job { node, suffers, calls: 1000, ..Job::default() };
+    let idle = Job { is_idle: true, ..job(3, true) };
+    let mut world = World::new(&[1000; 4], vec![job(0, true), job(1, true), job(2, false), idle]);
+    let loads = (0..).zip(world.loads.iter().copied()).collect();
+    (0..4).for_each(|pid| world.balancer.begin_trial(0, pid, 0, &loads));
+    world.run(3);
+    let undone = world.started.iter().map(|it| it.1).filter(|it| it.cause == Cause::Undo);
+    assert_eq!(Vec::from_iter(undone), [Move { pid: 1, from: 1, to: 0, cause: Cause::Undo }]);
+}
+
+#[test]
 fn a_refused_return_is_tried_again_later() {
     let worker = Job { node: 1, suffers: true, is_pinned: true, ..Job::default() };
     let mut world = World::new(&[500; 2], vec![worker]);
-    world.assume_moved_from(0);
+    world.balancer.begin_trial(0, 0, 0, &(0..).zip(world.loads.iter().copied()).collect());
     world.run(BACKOFF / 1000);
     assert_eq!(world.causes(), [Cause::Undo]);
     world.jobs[0].is_pinned = false;
@@ -207,7 +213,8 @@ fn a_refused_return_is_tried_again_later() {
 fn a_large_process_returns_only_after_a_loss_as_large_as_its_move() {
     let worker = |node, bytes| Job { node, bytes, suffers: true, ..Job::default() };
     let mut world = World::new(&[500; 3], vec![worker(1, MIB), worker(2, 200 * MIB)]);
-    world.assume_moved_from(0);
+    let loads = (0..).zip(world.loads.iter().copied()).collect();
+    (0..2).for_each(|pid| world.balancer.begin_trial(0, pid, 0, &loads));
     world.run(5);
     assert_eq!([world.jobs[0].node, world.jobs[1].node], [0, 2]);
     world.run(10);

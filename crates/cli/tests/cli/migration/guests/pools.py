@@ -50,8 +50,9 @@ if __name__ == '__main__':
         import joblib
         with joblib.Parallel(WORKERS, batch_size=1) as parallel:
             check(lambda batch: parallel(joblib.delayed(task)(*it) for it in batch))
-    elif kind == 'executor':
-        with concurrent.futures.ProcessPoolExecutor(WORKERS) as executor:
+    elif kind.endswith('executor'):
+        context = multiprocessing.get_context('spawn' if kind == 'spawn-executor' else 'fork')
+        with concurrent.futures.ProcessPoolExecutor(WORKERS, context) as executor:
             check(lambda batch: executor.map(task, *zip(*batch)))
     else:
         context = multiprocessing.get_context(kind)
