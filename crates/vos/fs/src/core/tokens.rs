@@ -101,10 +101,12 @@ fn changed_file(subject: &Subject) -> Option<InodeId> {
     }
 }
 
-/// The file whose stores an operation must see.
+/// The file whose stores an operation must see. Opening counts, or their write-back would change the timestamps of a
+/// file that is being read.
 fn observed_file(operation: &Operation) -> Option<InodeId> {
     match *operation {
-        Operation::Read { inode, .. }
+        Operation::Open { inode, .. }
+        | Operation::Read { inode, .. }
         | Operation::Digests { inode, .. }
         | Operation::Seek { inode, .. }
         | Operation::Fsync { inode, .. }

@@ -46,10 +46,7 @@ impl World {
                 let open = Operation::Open { inode, flags: libc::O_RDWR as u32 };
                 self.ask(at, handle.map_or(open, |_| Operation::TakeToken { inode }));
             }
-            (Token::Clean(value), _) => {
-                assert_eq!(value, self.count, "a clean page is stale");
-                self.counts.clean_reads += 1;
-            }
+            (Token::Clean(value), _) => assert_eq!(value, self.count, "a clean page is stale"),
             (Token::Here(..), _) if self.random.percent(10) => self.give_token_up(at, inode),
             (Token::Here(read, count), _) => mapping.token = Token::Here(read, count + 1),
             _ => {}
@@ -105,6 +102,8 @@ impl World {
             }
             (_, Outcome::Data(data)) if mapping.token == Token::Reading => {
                 assert!(!has_dirty_page, "a read misses the holder's stores");
+                assert_eq!(value_of(data), self.count, "a read is stale");
+                self.counts.clean_reads += 1;
                 mapping.token = Token::Clean(value_of(data));
             }
             (_, Outcome::Data(data)) => {
