@@ -580,7 +580,7 @@ impl Session {
         file.end_borrowing();
         let side = file.side.lock().unwrap().take();
         if let Ok(inode) = self.inode(h.node) {
-            self.client.unmapped(inode, Handle(handle));
+            self.note_unmapped(inode, Handle(handle));
             if let Some(handle) = side {
                 let _ = self.done(h, Ask::Release { inode, handle, owner: None });
             }

@@ -92,6 +92,7 @@ impl Session {
             self.refuse_running(h, inode)?;
         }
         self.before_attributes_change(h);
+        let _access = convert::changes(given).size.map(|_| self.bypass_pages(h.node, inode));
         let operation = Ask::SetAttributes { inode, handle, changes: convert::changes(given) };
         let answer = self.client.perform(convert::credentials(h), operation)?;
         let Outcome::Attributes(attributes, _) = answer.outcome else { return Err(libc::EIO) };
@@ -140,11 +141,13 @@ impl Session {
         if only_reads(flags) {
             self.fetch_ahead(h, (h.node, inode));
         }
+        let access = has(flags, libc::O_TRUNC).then(|| self.bypass_pages(h.node, inode));
         let (handle, content) = if self.lasting.is_none() && self.unopened.is_none() {
             self.client.open_to_park(credentials, inode, flags)?
         } else {
             self.client.open(credentials, inode, flags)?
         };
+        drop(access);
         if open_flags & open::KILL_SUIDGID != 0 && has(flags, libc::O_TRUNC) && !plain {
             let changes = AttributeChanges { kill_privileges: true, ..AttributeChanges::default() };
             let operation = Ask::SetAttributes { inode, handle: Some(handle), changes };
@@ -502,7 +505,7 @@ impl Session {
         }
         let inode = self.inode(h.node)?;
         self.node(h.node, |node| node.tail.forget())?;
-        self.client.unmapped(inode, Handle(handle));
+        self.note_unmapped(inode, Handle(handle));
         self.synchronous.released(Handle(handle));
         let owner = (release_flags & flag::RELEASE_FLOCK_UNLOCK != 0).then_some(LockOwner(owner));
         let locked = owner.is_some() || self.node(h.node, |node| node.locked)?;
@@ -538,6 +541,7 @@ impl Session {
         }
         let inode = self.inode(h.node)?;
         let used = self.used(h, (h.node, inode), handle, false)?;
+        let _access = self.bypass_pages(h.node, inode);
         self.done(h, Ask::Fsync { inode, handle: used.handle, data_only })
     }
 
@@ -551,6 +555,7 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, true)?;
+        let _access = self.bypass_pages(h.node, inode);
         let done = self.done(h, Ask::Allocate { inode, handle: used.handle, offset, length, mode });
         self.may_have_lost_set_id(h.node, inode);
         let extends = done.is_ok() && !has(mode, libc::FALLOC_FL_KEEP_SIZE);
@@ -578,8 +583,7 @@ impl Session {
         let inode = self.inode(h.node)?;
         let handle = self.tree_handle(h, inode, handle)?;
         let used = self.used(h, (h.node, inode), handle.0, false)?;
-        // The kernel does not write its dirty pages back first, so even its own cache counts as another.
-        let _access = self.bypass_pages(0, inode);
+        self.flush_stores(inode);
         let operation = Ask::Seek { inode, handle: used.handle, offset, whence };
         match self.client.perform(convert::credentials(h), operation)?.outcome {
             Outcome::Offset(offset) => {

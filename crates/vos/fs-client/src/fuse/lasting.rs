@@ -159,6 +159,10 @@ impl Estate {
         }
         let nodes = Nodes::lasting(Arc::clone(&journal), nodes.into_iter());
         let session = Session::new(client, hooks, options.alone, Some(lasting), nodes);
+        for (handle, file) in &self.files {
+            let inode = InodeId { number: file.inode, generation: 0 };
+            session.note_mappable(inode, dvs_fs::messages::Handle(*handle), file.flags);
+        }
         session.agree(self.agreed);
         session.adopt_passed(self.files.iter().map(|(_, file)| file.inode), self.passed);
         let session = Arc::new(session);

@@ -20,9 +20,30 @@ impl Session {
 
     /// The kernel is about to get an open file. If its flags allow a writable mapping, it counts as mapped.
     pub(super) fn note_mappable(&self, inode: InodeId, handle: Handle, flags: u32) {
-        if self.has_tokens() && flags.cast_signed() & libc::O_ACCMODE == libc::O_RDWR {
+        if flags.cast_signed() & libc::O_ACCMODE != libc::O_RDWR {
+            return;
+        }
+        self.mappable.lock().unwrap().insert(handle, inode);
+        if self.has_tokens() {
             let has_pages = || !self.caches_with(inode, &(0..u64::MAX)).is_empty();
             self.client.count_as_mapped(inode, handle, has_pages);
+        }
+    }
+
+    /// The kernel has released an open file, and with it all of its mappings.
+    pub(super) fn note_unmapped(&self, inode: InodeId, handle: Handle) {
+        if self.mappable.lock().unwrap().remove(&handle).is_some() {
+            self.client.unmapped(inode, handle);
+        }
+    }
+
+    /// Writes back the stores of this node's mappings, before a request for which the kernel does not.
+    pub(super) fn flush_stores(&self, inode: InodeId) {
+        if self.has_tokens() {
+            // No page cache has this id, so the token's owner is swept.
+            drop(self.bypass_pages(0, inode));
+        } else if self.mappable.lock().unwrap().values().any(|it| *it == inode) {
+            self.client.write_back_mapped(inode);
         }
     }
 

@@ -86,6 +86,8 @@ pub(super) struct Session {
     pub(super) listed: Mutex<HashMap<u64, Listing>>,
     /// See [`super::MountOptions`].
     pub(super) alone: bool,
+    /// The open files that can be mapped for writing.
+    pub(super) mappable: Mutex<rustc_hash::FxHashMap<Handle, InodeId>>,
     /// It outlives this process.
     pub(super) lasting: Option<Lasting>,
     /// The server's open files, where the kernel opens files without telling.
@@ -123,6 +125,7 @@ impl Session {
             writes: Arc::default(),
             listed: Mutex::default(),
             alone,
+            mappable: Mutex::default(),
             lasting,
             unopened: None,
             socket_folder: AtomicU64::new(0),
