@@ -31,6 +31,8 @@ def run(*words):
 def crash(power):
     if power:
         disk = os.open(DISK, os.O_RDONLY)
+        # An fsync that races with the shutdown can succeed without having synced, so nobody may acknowledge it.
+        os.kill(-1, signal.SIGSTOP)
         fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
         os.close(disk)
     os.kill(-1, signal.SIGKILL)
