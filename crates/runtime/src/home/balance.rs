@@ -1,6 +1,7 @@
 //! Starts the load balancer of a container and reports its moves.
 
 use super::{Home, lock};
+use dvs_api::level::Level;
 use dvs_api::settings::Settings;
 use dvs_linux::balancer::Owner;
 use dvs_pm::balance::Move;
@@ -37,6 +38,13 @@ impl Home {
         let is_off = Settings::of(&lock(&self.options)).is_ok_and(|it| it.no_balance);
         if is_off || self.description.policy != Policy::Load || !self.description.spans_nodes() {
             return;
+        }
+        // A moved process could miss stores to a file that it shares with the others.
+        if self.description.extensions.level < Level::COHERENT {
+            return log::warn!(
+                "container {}: its load is not balanced: upgrade dvs on all hosts, then restart it",
+                self.name()
+            );
         }
         let owner = Arc::new(WeakHome(Arc::downgrade(self)));
         if let Err(error) = self.part.personality.start_balancer(owner) {

@@ -96,8 +96,7 @@ fn a_process_pool_executor_spreads() {
 }
 
 /// Runs a pool whose workers are new programs, until `check` returns. It must print `ok`.
-fn with_spawned_pool(options: &[&str], pool: &str, check: impl FnOnce(&Cluster)) {
-    let cluster = Cluster::new("3");
+fn with_spawned_pool(cluster: Cluster, options: &[&str], pool: &str, check: impl FnOnce(&Cluster)) {
     let options = [&BALANCED[..], options].concat();
     let mut guest = Guest::start(&cluster, &options, &format!("python3 pools.py {pool}"));
     check(&cluster);
@@ -118,7 +117,7 @@ fn nodes_of(cluster: &Cluster, word: &str) -> BTreeSet<String> {
 fn joblib_spreads() {
     needs_python!();
     if has_module("joblib") {
-        with_spawned_pool(&[], "joblib 0.1", |cluster| {
+        with_spawned_pool(Cluster::new("3"), &[], "joblib 0.1", |cluster| {
             patiently("workers run on two nodes", || nodes_of(cluster, "LokyProcess").len() > 1);
         });
     }
@@ -127,7 +126,7 @@ fn joblib_spreads() {
 #[test]
 fn a_spawned_pool_spreads_and_returns_if_its_tasks_are_short() {
     needs_python!();
-    with_spawned_pool(&[], "spawn-executor 0", |cluster| {
+    with_spawned_pool(Cluster::new("3"), &[], "spawn-executor 0", |cluster| {
         patiently("a worker has moved", || !migrations(cluster).is_empty());
         assert_eq!(migrations(cluster)[0]["reason"], "slower after its last move");
     });
@@ -136,10 +135,24 @@ fn a_spawned_pool_spreads_and_returns_if_its_tasks_are_short() {
 #[test]
 fn spawned_workers_stay_with_their_parent_without_a_balancer() {
     needs_python!();
-    with_spawned_pool(&["--no-balance"], "spawn-executor 0", |cluster| {
-        let nodes = nodes_of(cluster, "spawn_main");
-        assert_eq!((nodes.len(), nodes), (1, nodes_of(cluster, "pools.py")));
-    });
+    with_spawned_pool(
+        Cluster::new("3"),
+        &["--no-balance"],
+        "spawn-executor 0",
+        workers_have_stayed,
+    );
+}
+
+#[test]
+fn a_container_whose_nodes_could_miss_stores_is_not_balanced() {
+    needs_python!();
+    let cluster = Cluster::with_variable("DVS_TEST_LEVEL", "4", World::new());
+    with_spawned_pool(cluster, &[], "spawn-executor 0.1", workers_have_stayed);
+}
+
+fn workers_have_stayed(cluster: &Cluster) {
+    let nodes = nodes_of(cluster, "spawn_main");
+    assert_eq!((nodes.len(), nodes), (1, nodes_of(cluster, "pools.py")));
 }
 
 #[test]

@@ -16,8 +16,13 @@ impl Cluster {
 
     /// Starts three nodes that act as if their hosts lacked a feature (`DVS_WITHOUT`).
     pub fn without(feature: &str, world: World) -> Cluster {
+        Cluster::with_variable("DVS_WITHOUT", feature, world)
+    }
+
+    /// Starts three nodes with a variable in their environment.
+    pub fn with_variable(name: &str, value: &str, world: World) -> Cluster {
         let mut start = world.dvs(&["node", "start", "--count", "3"]);
-        start.env("DVS_WITHOUT", feature);
+        start.env(name, value);
         super::finish(start).good();
         Cluster(world)
     }
