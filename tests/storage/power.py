@@ -28,13 +28,17 @@ def run(*words):
     return ran.stdout
 
 
+def shut_down_disk():
+    disk = os.open(DISK, os.O_RDONLY)
+    fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
+    os.close(disk)
+
+
 def crash(power):
     if power:
-        disk = os.open(DISK, os.O_RDONLY)
         # An fsync that races with the shutdown can succeed without having synced, so nobody may acknowledge it.
         os.kill(-1, signal.SIGSTOP)
-        fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
-        os.close(disk)
+        shut_down_disk()
     os.kill(-1, signal.SIGKILL)
     try:
         while True:
@@ -133,6 +137,26 @@ def whole_tree():
         shutil.rmtree(shared)
 
 
+def failed_disk():
+    """No way to sync reports success for a change that a failed disk has lost."""
+    shared = DISK / 'shared'
+    pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    for place in ['--isolated'], ['-v', f'{shared}:/srv'], ['--nodes=2', '--place=spread']:
+        shared.mkdir()
+        run(DVS, 'node', 'start')
+        run(DVS, 'run', '-d', '--name=box', *place, 'sleep', 'infinity')
+        program = ['sh', '-c', '"$@"; exit', '-', sys.executable, '-c', Path('unsynced.py').read_text()]
+        with subprocess.Popen([DVS, 'exec', '-i', '-w', '/srv', 'box', *program], **pipes) as inside:
+            assert inside.stdout.readline() == 'changed\n'
+            shut_down_disk()
+            acknowledged = inside.communicate('\n', timeout=120)[0]
+        assert acknowledged == '[]\n', (place, acknowledged)
+        crash(power=True)
+        run(DVS, 'node', 'start')
+        run(DVS, 'rm', '-f', 'box')
+        shutil.rmtree(shared, ignore_errors=True)
+
+
 def main():
     assert os.getpid() == 1, 'it kills all processes that it sees'
     print(f'DVS_SEED={SEED}', flush=True)
@@ -149,6 +173,7 @@ def main():
     done = sum(map(one_container, range(0, int(CRASHES), CRASHES_OF_A_CONTAINER)))
     checksums()
     whole_tree()
+    failed_disk()
     run(DVS, 'node', 'stop', '--all')
     print(f'{CRASHES} kills, half with a power cut: all of {done} acknowledged changes are there')
 
