@@ -362,6 +362,10 @@ impl Hooks for TreeHooks {
         self.personality().is_some_and(|personality| personality.runs_here(inode.number))
     }
 
+    fn mapped_for_writing(&self) -> std::collections::BTreeSet<u64> {
+        self.personality().map(|personality| personality.mapped_for_writing()).unwrap_or_default()
+    }
+
     fn pages_taken(&self) {
         if let Some(personality) = self.personality() {
             personality.pages_taken();

@@ -20,9 +20,15 @@ pub fn real() -> i64 {
     read(libc::CLOCK_REALTIME)
 }
 
+/// The CPU time that the calling thread has used.
+#[must_use]
+pub fn thread_cpu_time() -> std::time::Duration {
+    std::time::Duration::from_nanos(read(libc::CLOCK_THREAD_CPUTIME_ID).cast_unsigned())
+}
+
 fn read(clock: libc::clockid_t) -> i64 {
     let mut time = MaybeUninit::<libc::timespec>::zeroed();
-    // SAFETY: the buffer is valid; the three clocks exist on every Linux, and zeroes are a valid
+    // SAFETY: the buffer is valid; these clocks exist on every Linux, and zeroes are a valid
     // timespec should the call fail nevertheless.
     let time = unsafe {
         libc::clock_gettime(clock, time.as_mut_ptr());

@@ -742,15 +742,21 @@ pub struct MappedFile {
     pub inode: u64,
     /// Stores go to the file.
     pub is_shared: bool,
+    /// It has `PROT_WRITE`.
+    pub is_writable: bool,
 }
 
 /// The file mappings of a task; none if it is gone.
 pub fn mapped_files(task: u32) -> impl Iterator<Item = MappedFile> {
     let parse = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        let is_shared = fields.nth(1)?.ends_with('s');
+        let rights = fields.nth(1)?;
         let inode = fields.nth(2)?.parse().ok().filter(|inode| *inode != 0)?;
-        Some(MappedFile { inode, is_shared })
+        Some(MappedFile {
+            inode,
+            is_shared: rights.ends_with('s'),
+            is_writable: rights.contains('w'),
+        })
     };
     let maps = text(task, "maps").unwrap_or_default();
     String::from_utf8_lossy(&maps).lines().filter_map(parse).collect::<Vec<_>>().into_iter()

@@ -384,7 +384,7 @@ impl Client {
                     client.tell(&Operation::RecallDone { notice: number });
                 });
             }
-            Notice::TokenWanted(inode) => self.give_token_up(inode),
+            Notice::TokenWanted(inode) => self.release_token(inode),
             Notice::Orphans(orphans) => {
                 // Without a thread they are told of again.
                 self.in_background(move |client| {

@@ -5,6 +5,7 @@ use crate::attach::RemoteDescription;
 use crate::sockets::SocketFile;
 use crate::write_call::WriteCall;
 use dvs_fs::messages::{Attributes, InodeId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What a thread is opening, seen while it waits for the file system.
@@ -95,6 +96,11 @@ pub trait Hooks: Send + Sync {
     fn runs_here(&self, inode: InodeId) -> bool {
         let _ = inode;
         false
+    }
+
+    /// The inode numbers of the files to which programs of this node have writable shared mappings. May wait.
+    fn mapped_for_writing(&self) -> BTreeSet<u64> {
+        BTreeSet::new()
     }
 
     /// Whether there are programs on other nodes; only then are the next two called.

@@ -28,10 +28,15 @@ impl Session {
         self: &Arc<Self>,
         device: &Arc<Device>,
         h: &Header,
+        handle: Option<u64>,
         body: &mut Body,
     ) -> Served {
         let (inode, attached, writers) =
             self.node(h.node, |node| (node.inode, node.attached, node.writers))?;
+        // The kernel names a handle when it needs the size for a read or a seek.
+        if let (Some(inode), None) = (inode, handle) {
+            self.write_back_for_stat(inode);
+        }
         let (Some(inode), false) = (inode, attached) else {
             if self.room(h.node).is_some() {
                 return self.look_at_room(h.node, body);
@@ -59,7 +64,7 @@ impl Session {
     /// Answers attributes that are kept here. `None`: they are not, or it is no ordinary object.
     pub(super) fn get_attr_at_once(&self, h: &Header, body: &mut Body) -> Option<Answer> {
         let ordinary = |node: &mut Node| node.inode.filter(|_| !node.attached && !node.writers);
-        let inode = self.node(h.node, ordinary).ok()??;
+        let inode = self.node(h.node, ordinary).ok()?.filter(|it| !self.may_be_dirty(*it))?;
         let mark = self.client.mark();
         let (attributes, until) = self.client.kept_attributes(inode)?;
         if is_special(attributes.mode) {
@@ -173,6 +178,9 @@ impl Session {
         let content = if doubts == 0 { content } else { Lease::NONE };
         let opened =
             self.answer_open(device, (h.node, inode), (handle, flags), (content, quiet), body);
+        if writes(flags) {
+            self.expect_stores(inode);
+        }
         if writes(flags) && self.passes_writes() {
             // From now on, and without a word.
             self.may_have_lost_set_id(h.node, inode);
@@ -439,7 +447,12 @@ impl Session {
         // Else the pages are a mapping's.
         let by_read = !writes(arguments.flags) || self.writes_through_pages(arguments.flags);
         let read = || self.read_pages(h, &operation, (offset, length as usize), by_read);
-        self.fill_pages((h.node, inode), (part(offset, length as usize), Fill::Read), read)
+        let pages =
+            self.fill_pages((h.node, inode), (part(offset, length as usize), Fill::Read), read);
+        if !self.writes_through_pages(libc::O_RDWR.cast_unsigned()) {
+            self.expect_stores(inode);
+        }
+        pages
     }
 
     /// Reads for the page cache: see [`super::bypass`] and [`super::tail`].

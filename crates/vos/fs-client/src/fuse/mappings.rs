@@ -23,26 +23,35 @@ impl Session {
         if flags.cast_signed() & libc::O_ACCMODE != libc::O_RDWR {
             return;
         }
-        self.mappable.lock().unwrap().insert(handle, inode);
-        if self.has_tokens() {
+        let is_new = self.mappable.lock().unwrap().entry(inode).or_default().insert(handle);
+        if is_new && self.has_tokens() {
             let has_pages = || !self.caches_with(inode, &(0..u64::MAX)).is_empty();
-            self.client.count_as_mapped(inode, handle, has_pages);
+            self.client.count_as_mapped(inode, has_pages);
         }
     }
 
     /// The kernel has released an open file, and with it all of its mappings.
     pub(super) fn note_unmapped(&self, inode: InodeId, handle: Handle) {
-        if self.mappable.lock().unwrap().remove(&handle).is_some() {
-            self.client.unmapped(inode, handle);
+        let mut mappable = self.mappable.lock().unwrap();
+        let Some(handles) = mappable.get_mut(&inode) else { return };
+        let was_mappable = handles.remove(&handle);
+        if handles.is_empty() {
+            mappable.remove(&inode);
         }
+        drop(mappable);
+        if was_mappable && self.has_tokens() {
+            self.client.unmapped(inode);
+        }
+    }
+
+    /// Whether a file is open so that it can be mapped for writing.
+    pub(super) fn is_mappable(&self, inode: InodeId) -> bool {
+        self.mappable.lock().unwrap().contains_key(&inode)
     }
 
     /// Writes back the stores of this node's mappings, before a request for which the kernel does not.
     pub(super) fn flush_stores(&self, inode: InodeId) {
-        if self.has_tokens() {
-            // No page cache has this id, so the token's owner is swept.
-            drop(self.bypass_pages(0, inode));
-        } else if self.mappable.lock().unwrap().values().any(|it| *it == inode) {
+        if self.may_be_dirty(inode) {
             self.client.write_back_mapped(inode);
         }
     }

@@ -39,6 +39,7 @@ mod sockets;
 mod streams;
 mod synchronous;
 mod tail;
+mod timestamps;
 mod turns;
 mod unopened;
 mod writing;

@@ -14,6 +14,7 @@ use super::quota::Quota;
 use super::releases::Releases;
 use super::second_root;
 use super::synchronous::Synchronous;
+use super::timestamps::Scans;
 use super::unopened::Unopened;
 use crate::cache::{Mark, Until};
 use crate::client::Client;
@@ -26,6 +27,7 @@ use dvs_pool::Pool;
 use dvs_sys::fuse::abi::init;
 use dvs_sys::fuse::reply::{Attr, Body, StatFs};
 use dvs_sys::fuse::{Device, Header, Operation, Request};
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -87,7 +89,8 @@ pub(super) struct Session {
     /// See [`super::MountOptions`].
     pub(super) alone: bool,
     /// The open files that can be mapped for writing.
-    pub(super) mappable: Mutex<rustc_hash::FxHashMap<Handle, InodeId>>,
+    pub(super) mappable: Mutex<FxHashMap<InodeId, FxHashSet<Handle>>>,
+    pub(super) scans: Mutex<Scans>,
     /// It outlives this process.
     pub(super) lasting: Option<Lasting>,
     /// The server's open files, where the kernel opens files without telling.
@@ -126,6 +129,7 @@ impl Session {
             listed: Mutex::default(),
             alone,
             mappable: Mutex::default(),
+            scans: Mutex::default(),
             lasting,
             unopened: None,
             socket_folder: AtomicU64::new(0),
@@ -231,7 +235,8 @@ impl Session {
             let _ = self.node(id, |node| node.shown.lose_lease());
             return (Duration::ZERO, attr);
         }
-        (if keeps == Ok(true) { valid } else { Duration::ZERO }, attr)
+        let valid = if keeps == Ok(true) { valid } else { Duration::ZERO };
+        (self.limit_attribute_timeout(attributes.inode, valid), attr)
     }
 
     /// As [`Session::attr_shown`], for answers to changes, as CREATE and SETATTR. The kernel takes these without a
@@ -255,7 +260,7 @@ impl Session {
             node.had_set_id |= attributes.mode & (libc::S_ISUID | libc::S_ISGID) != 0;
             node.shown.answer_change(attributes, keeps);
         });
-        valid
+        self.limit_attribute_timeout(attributes.inode, valid)
     }
 
     /// Whether a request is answered without waiting for anything.
@@ -356,7 +361,7 @@ impl Session {
             Operation::GetAttr { handle: Some(handle) } if self.refuses_reads(handle) => {
                 Err(libc::EINVAL)
             }
-            Operation::GetAttr { .. } => self.get_attr(device, h, body),
+            Operation::GetAttr { handle } => self.get_attr(device, h, handle, body),
             Operation::SetAttr(changes) => self.set_attr(h, &changes, body),
             Operation::ReadLink => {
                 self.data(h, Ask::ReadLink { inode: self.inode(h.node)? }, usize::MAX)

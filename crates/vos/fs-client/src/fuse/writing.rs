@@ -138,7 +138,7 @@ impl Session {
                 {
                     // Another node was faster: the kernel's page has it where it is not.
                     if fills_pages {
-                        self.client.give_token_up(inode);
+                        self.client.release_token(inode);
                     } else {
                         self.drop_pages(inode, || ());
                     }

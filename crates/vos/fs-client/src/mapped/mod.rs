@@ -17,19 +17,19 @@ mod tests;
 
 use crate::client::{Client, OWN};
 use crate::growth::Growth;
-use dvs_fs::messages::{Handle, InodeId, Operation, Stale};
-use std::collections::{HashMap, HashSet};
+use dvs_fs::messages::{InodeId, Operation, Stale};
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use sweep::{Sweep, Verdict};
 
-/// How long the token stays after its first page has come, so that programs get something done with it: at least,
-/// and at most.
-const STAY: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(200)];
-/// Between these it stays so many times as long as that page took. Programs need several pages for one step, and on a
+/// How long the token is held at least after its first page has arrived, so that programs make progress.
+const MIN_HOLD: Duration = Duration::from_millis(2);
+const MAX_HOLD: Duration = Duration::from_millis(200);
+/// Between these limits it is held so many times as long as that page took. Programs need several pages for one step, and on a
 /// slow node or link a fixed time would be over before they had them.
-const PAGES_PER_STAY: u32 = 8;
+const PAGES_PER_HOLD: u32 = 8;
 
 /// One page cache of a file: an invalidator's number, and its kernel's id of the inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,10 +57,10 @@ pub(crate) enum Fill {
 #[derive(Debug, Default)]
 enum Token {
     #[default]
-    Away,
-    Asked,
+    Absent,
+    Requested,
     /// Until then at least; `None`: its first page is still on its way.
-    Here(Option<Instant>),
+    Held(Option<Instant>),
     /// The pages are being dropped, whether the token is here or not.
     Sweeping(Sweep),
     Returning,
@@ -73,8 +73,8 @@ struct File {
     owner: Option<PageCache>,
     /// Another cache of this node has requested a sweep of the owner.
     is_wanted: bool,
-    /// The open files through which it can be mapped for writing.
-    handles: HashSet<Handle>,
+    /// The number of open files through which it can be mapped for writing.
+    opens: usize,
 }
 
 /// A request that reads or writes a file's content.
@@ -102,7 +102,7 @@ struct State {
 
 impl State {
     fn token(&self, inode: InodeId) -> &Token {
-        self.files.get(&inode).map_or(&Token::Away, |file| &file.token)
+        self.files.get(&inode).map_or(&Token::Absent, |file| &file.token)
     }
 
     fn running(&self, inode: InodeId) -> impl Iterator<Item = &Access> {
@@ -171,11 +171,11 @@ impl Mapped {
 
     fn set(&self, state: &mut State, inode: InodeId, token: Token) {
         let file = state.files.entry(inode).or_default();
-        if matches!(token, Token::Away | Token::Returning) {
+        if matches!(token, Token::Absent | Token::Returning) {
             (file.owner, file.is_wanted) = (None, false);
         }
         file.token = token;
-        if matches!(file.token, Token::Away) && file.handles.is_empty() {
+        if matches!(file.token, Token::Absent) && file.opens == 0 {
             state.files.remove(&inode);
         }
         self.notify(state);
@@ -202,17 +202,17 @@ impl Mapped {
         let [inode] = stale.iter().filter_map(pages).collect::<Vec<_>>()[..] else { return true };
         let mut state = self.lock();
         state.recalls.insert(number, (inode, growth));
-        !matches!(state.token(inode), Token::Asked)
+        !matches!(state.token(inode), Token::Requested)
     }
 
     /// Whether a fault waits for the file's token, with its page locked.
     pub(crate) fn is_asked(&self, inode: InodeId) -> bool {
-        matches!(self.lock().token(inode), Token::Asked)
+        matches!(self.lock().token(inode), Token::Requested)
     }
 
     /// Whether the file's token is here or in transit. Prefetched data may then lack stores.
     pub(crate) fn uses_token(&self, inode: InodeId) -> bool {
-        !matches!(self.lock().token(inode), Token::Away)
+        !matches!(self.lock().token(inode), Token::Absent)
     }
 
     pub(crate) fn end_recall(&self, number: u64) {
@@ -221,18 +221,13 @@ impl Mapped {
 }
 
 impl Client {
-    /// Makes the file's pages need the token until this open file is released. Returns when no cache has pages from
+    /// Makes the file's pages need the token until [`Client::unmapped`]. Returns when no cache has pages from
     /// before, to which a mapping could store unnoticed. `has_pages`: whether one may have such pages.
-    pub(crate) fn count_as_mapped(
-        &self,
-        inode: InodeId,
-        handle: Handle,
-        has_pages: impl FnOnce() -> bool,
-    ) {
+    pub(crate) fn count_as_mapped(&self, inode: InodeId, has_pages: impl FnOnce() -> bool) {
         let mut state = self.mapped.lock();
         let file = state.files.entry(inode).or_default();
-        let is_first = file.handles.is_empty() && matches!(file.token, Token::Away);
-        file.handles.insert(handle);
+        let is_first = file.opens == 0 && matches!(file.token, Token::Absent);
+        file.opens += 1;
         if is_first && (state.fills(inode).next().is_some() || has_pages()) {
             return self.sweep(state, inode);
         }
@@ -244,13 +239,14 @@ impl Client {
     }
 
     /// An open file is released: with the last one that was mapped the token goes.
-    pub(crate) fn unmapped(&self, inode: InodeId, handle: Handle) {
+    pub(crate) fn unmapped(&self, inode: InodeId) {
         let mut state = self.mapped.lock();
         let Some(file) = state.files.get_mut(&inode) else { return };
-        if file.handles.remove(&handle) && file.handles.is_empty() {
+        file.opens -= 1;
+        if file.opens == 0 {
             match file.token {
-                Token::Away => self.mapped.set(&mut state, inode, Token::Away),
-                Token::Asked | Token::Here(_) => self.give_token_up(inode),
+                Token::Absent => self.mapped.set(&mut state, inode, Token::Absent),
+                Token::Requested | Token::Held(_) => self.release_token(inode),
                 Token::Sweeping(_) | Token::Returning => {}
             }
         }
@@ -260,7 +256,7 @@ impl Client {
     fn recall_from_other_cache(&self, inode: InodeId, file: &mut File, cache: PageCache) -> bool {
         let is_foreign = file.owner.is_some_and(|owner| owner != cache);
         if is_foreign && !std::mem::replace(&mut file.is_wanted, true) {
-            self.give_token_up(inode);
+            self.release_token(inode);
         }
         is_foreign
     }
@@ -297,8 +293,8 @@ impl Client {
             let is_foreign = self.recall_from_other_cache(inode, file, cache);
             let timeout = match &mut file.token {
                 _ if is_foreign => None,
-                Token::Asked | Token::Returning => None,
-                Token::Here(_) => break,
+                Token::Requested | Token::Returning => None,
+                Token::Held(_) => break,
                 Token::Sweeping(sweep) => {
                     match sweep.admit(&pages, paused_at.get_or_insert_with(Instant::now).elapsed())
                     {
@@ -307,7 +303,7 @@ impl Client {
                         Verdict::Fail => return Err(libc::EIO),
                     }
                 }
-                Token::Away => {
+                Token::Absent => {
                     if state.running(inode).all(|it| it.pages.cache == cache) {
                         state.unpause(&access);
                         return self.take_token(state, (inode, cache), fill);
@@ -329,7 +325,7 @@ impl Client {
         fill: impl FnOnce() -> Result<T, i32>,
     ) -> Result<T, i32> {
         state.files.entry(inode).or_default().owner = Some(cache);
-        self.mapped.set(&mut state, inode, Token::Asked);
+        self.mapped.set(&mut state, inode, Token::Requested);
         let blocked: Vec<_> = state.recalls.extract_if(|_, (of, _)| *of == inode).collect();
         drop(state);
         for (notice, (_, growth)) in blocked {
@@ -343,16 +339,16 @@ impl Client {
             self.return_token(inode);
             return Err(errno);
         }
-        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(None));
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Held(None));
         let asked = Instant::now();
         let pages = fill();
-        let stay = (asked.elapsed() * PAGES_PER_STAY).clamp(STAY[0], STAY[1]);
-        self.mapped.set(&mut self.mapped.lock(), inode, Token::Here(Some(Instant::now() + stay)));
+        let hold = (asked.elapsed() * PAGES_PER_HOLD).clamp(MIN_HOLD, MAX_HOLD);
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Held(Some(Instant::now() + hold)));
         pages
     }
 
     /// Sweeps and returns the token, on a thread of its own.
-    pub(crate) fn give_token_up(&self, inode: InodeId) {
+    pub(crate) fn release_token(&self, inode: InodeId) {
         if !self.in_background(move |client| client.release_pages(inode)) {
             log::error!("no thread to give up the pages of {inode:?}: other nodes wait for them");
         }
@@ -364,24 +360,24 @@ impl Client {
         if !state.files.contains_key(&inode) {
             let last = state.last_access;
             drop(mapped.wait_while(state, |it| it.fills(inode).any(|fill| fill.number <= last)));
-            std::thread::sleep(STAY[0]);
+            std::thread::sleep(MIN_HOLD);
             state = mapped.lock();
         }
         loop {
             state = match state.token(inode) {
                 // The recall has overtaken the token, or the reply to its return.
-                Token::Asked | Token::Here(None) | Token::Returning => mapped.wait(state, None),
-                Token::Here(Some(until)) => match until.checked_duration_since(Instant::now()) {
+                Token::Requested | Token::Held(None) | Token::Returning => mapped.wait(state, None),
+                Token::Held(Some(until)) => match until.checked_duration_since(Instant::now()) {
                     Some(rest) => mapped.wait(state, Some(rest)),
                     None => return self.sweep(state, inode),
                 },
                 // Its pages need the token, so there are none.
-                Token::Away if state.files.contains_key(&inode) => {
+                Token::Absent if state.files.contains_key(&inode) => {
                     mapped.set(&mut state, inode, Token::Returning);
                     drop(state);
                     return self.return_token(inode);
                 }
-                Token::Away => return self.sweep(state, inode),
+                Token::Absent => return self.sweep(state, inode),
                 Token::Sweeping(_) => return,
             };
         }
@@ -394,6 +390,6 @@ impl Client {
         cache.stale(Stale::Content(inode));
         cache.digests.remove(inode);
         drop(cache);
-        self.mapped.set(&mut self.mapped.lock(), inode, Token::Away);
+        self.mapped.set(&mut self.mapped.lock(), inode, Token::Absent);
     }
 }

@@ -105,7 +105,7 @@ impl Client {
             state = mapped.lock();
         }
         mapped.set(&mut state, inode, Token::Returning);
-        let is_mapped = state.files.get(&inode).is_some_and(|file| !file.handles.is_empty());
+        let is_mapped = state.files.get(&inode).is_some_and(|file| file.opens > 0);
         drop(state);
         self.invalidators().iter().for_each(|kernel| kernel.all_pages_dropped(inode));
         self.return_token(inode);

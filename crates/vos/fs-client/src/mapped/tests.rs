@@ -81,7 +81,7 @@ fn fault(client: &Client, node: u64) -> Result<(), i32> {
 #[test]
 fn faults_that_spoil_every_sweep_fail_in_the_end_and_the_token_goes() {
     let (client, mock) = connect();
-    client.count_as_mapped(FILE, Handle(1), || false);
+    client.count_as_mapped(FILE, || false);
     fault(&client, 1).unwrap();
     mock.is_restless.store(true, Ordering::Relaxed);
     client.release_pages(FILE);
@@ -95,7 +95,7 @@ fn clean_pages_need_no_token_and_are_dropped_before_a_writable_mapping() {
     let (client, mock) = connect();
     fault(&client, 1).unwrap();
     assert_eq!(*mock.requests.lock().unwrap(), []);
-    client.count_as_mapped(FILE, Handle(1), || true);
+    client.count_as_mapped(FILE, || true);
     assert_eq!(*mock.dropped.lock().unwrap(), [1, 2]);
     fault(&client, 1).unwrap();
     assert_eq!(*mock.requests.lock().unwrap(), [GIVE, TAKE]);
@@ -104,7 +104,7 @@ fn clean_pages_need_no_token_and_are_dropped_before_a_writable_mapping() {
 #[test]
 fn two_page_caches_of_one_node_take_turns() {
     let (client, mock) = connect();
-    client.count_as_mapped(FILE, Handle(1), || false);
+    client.count_as_mapped(FILE, || false);
     fault(&client, 1).unwrap();
     fault(&client, 2).unwrap();
     drop(client.bypass_pages(FILE, PageCache { mount: 0, node: 2 }));

@@ -153,15 +153,15 @@ impl Core {
         self.resume(now, (self.next_ticket, held), None, out);
     }
 
-    /// Starts an operation, unless a token or a delegation is in its way. `passed`: see [`Core::block_on_token`].
+    /// Starts an operation, unless a token or a delegation is in its way. `waited_for`: see [`Core::block_on_token`].
     pub(super) fn resume(
         &mut self,
         now: Instant,
         (ticket, held): (Ticket, Held),
-        passed: Option<InodeId>,
+        waited_for: Option<InodeId>,
         out: &mut Vec<Command>,
     ) {
-        let Some(mut held) = self.block_on_token(now, (ticket, held), passed) else { return };
+        let Some(mut held) = self.block_on_token(now, (ticket, held), waited_for) else { return };
         // What it will say was not true before now.
         held.running.stamp = self.changes;
         held.recalls = self.recall_delegations(now, ticket, &held.running, &held.operation, out);

@@ -610,6 +610,7 @@ impl Core {
             self.may_grant_directory(waiting, inode)
         } else {
             self.may_grant(waiting, &Stale::Attributes(inode))
+                && !self.is_mapped_elsewhere(waiting.running.client, inode)
         };
         if !may_grant {
             return Lease::NONE;

@@ -130,7 +130,7 @@ impl Core {
                     },
                 );
             }
-            Operation::TakeToken { inode } => self.take_token((client, sequence), inode, out),
+            Operation::TakeToken { inode } => self.take_token(now, (client, sequence), inode, out),
             Operation::ReturnToken { inode } => {
                 self.return_token(now, client, inode, out);
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);

@@ -6,6 +6,7 @@
 //! - Clients get the token in the order of their requests, once all other clients have dropped their pages.
 //! - Other clients' operations on the content are blocked until the holder has returned the token. They then run
 //!   together, before the next grant.
+//! - A store changes the timestamps. So other clients have no lease on the attributes meanwhile, and `stat` is blocked too.
 //! - A client that has yet to drop its pages is not blocked, because a blocked read keeps its pages locked.
 //! - A client that is asked for the token or its pages, and then does nothing for [`FENCE_AFTER`], is fenced.
 
@@ -106,6 +107,7 @@ fn changed_file(subject: &Subject) -> Option<InodeId> {
 fn observed_file(operation: &Operation) -> Option<InodeId> {
     match *operation {
         Operation::Open { inode, .. }
+        | Operation::GetAttributes { inode }
         | Operation::Read { inode, .. }
         | Operation::Digests { inode, .. }
         | Operation::Seek { inode, .. }
@@ -118,6 +120,7 @@ fn observed_file(operation: &Operation) -> Option<InodeId> {
 impl Core {
     pub(super) fn take_token(
         &mut self,
+        now: Instant,
         (client, sequence): (ClientId, u64),
         inode: InodeId,
         out: &mut Vec<Command>,
@@ -132,6 +135,16 @@ impl Core {
         }
         token.queue.push_back((client, sequence));
         contended.insert(inode);
+        if !self.has_old_clients {
+            // No operation has ticket 0: only the grant waits for these recalls.
+            self.recall(now, 0, client, (&[Stale::Attributes(inode)], None), out);
+        }
+    }
+
+    /// Whether another client than this one holds a file's token or has asked for it.
+    pub(super) fn is_mapped_elsewhere(&self, client: ClientId, inode: InodeId) -> bool {
+        let token = self.tokens.files.get(&inode).filter(|_| !self.has_old_clients);
+        token.is_some_and(|token| token.queue.iter().any(|(queued, _)| *queued != client))
     }
 
     /// The client has no pages of the file. It loses the token, or its place in the queue.
@@ -177,12 +190,12 @@ impl Core {
         }
     }
 
-    /// Blocks an operation that must wait for a token, or returns it. `passed`: the file whose token it has waited for.
+    /// Blocks an operation that must wait for a token, or returns it. `waited_for`: the file whose token it has waited for.
     pub(super) fn block_on_token(
         &mut self,
         now: Instant,
         (ticket, held): (Ticket, Held),
-        passed: Option<InodeId>,
+        waited_for: Option<InodeId>,
     ) -> Option<Held> {
         let client = held.running.client;
         if self.tokens.files.is_empty() || matches!(held.operation, Operation::WriteBack { .. }) {
@@ -192,7 +205,7 @@ impl Core {
         let observed = observed_file(&held.operation).filter(|_| !self.has_old_clients);
         let files = [observed, changed_file(&held.running.subject)];
         let first =
-            files.iter().rposition(|it| it.is_some() && *it == passed).map_or(0, |it| it + 1);
+            files.iter().rposition(|it| it.is_some() && *it == waited_for).map_or(0, |it| it + 1);
         let must_wait = |inode: &InodeId| {
             self.tokens.files.get(inode).is_some_and(|token| {
                 token.position(client) != Some(0)
@@ -237,8 +250,9 @@ impl Core {
             wanted.extend(self.interests.with_pages(inode, now).filter(|it| readers.contains(it)));
             // The holder's pages would lack such a change, and undo it at their write-back.
             let mut foreign = self.running.values().filter(|it| it.client != first);
-            is_granted =
-                readers.is_empty() && !foreign.any(|it| changed_file(&it.subject) == Some(inode));
+            is_granted = readers.is_empty()
+                && !self.pending.contains_key(&Stale::Attributes(inode))
+                && !foreign.any(|it| changed_file(&it.subject) == Some(inode));
             if is_granted {
                 self.reply(first, sequence, Ok(Outcome::Done), true, out);
             }

@@ -43,11 +43,20 @@ impl Personality {
 
     /// Gives the server all that this node's programs have written, also through shared mappings.
     pub(super) fn flush_files(&self) -> Result<(), i32> {
-        let processes = task::descendants(vec![self.init, self.launcher.process()]);
-        let mapped = processes.flat_map(task::mapped_files).filter(|file| file.is_shared);
-        for inode in mapped.map(|file| file.inode).collect::<BTreeSet<_>>() {
+        for inode in self.shared_mappings().map(|file| file.inode).collect::<BTreeSet<_>>() {
             self.files.write_back_mapped(inode);
         }
         self.files.flush()
+    }
+
+    /// The inode numbers of the files to which this node's programs have writable shared mappings.
+    #[must_use]
+    pub fn mapped_for_writing(&self) -> BTreeSet<u64> {
+        self.shared_mappings().filter(|file| file.is_writable).map(|file| file.inode).collect()
+    }
+
+    fn shared_mappings(&self) -> impl Iterator<Item = task::MappedFile> {
+        let processes = task::descendants(vec![self.init, self.launcher.process()]);
+        processes.flat_map(task::mapped_files).filter(|file| file.is_shared)
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::core::{Event, Running, Session};
-use crate::messages::{Credentials, Handle, Reply, Request, Time};
-use crate::tree::{Life, Version};
+use crate::messages::{Credentials, Handle, ROOT, Reply, Request, Time};
+use crate::tree::{Life, Tree, Version, memory::MemoryTree};
 
 const FILE: InodeId = InodeId { number: 1, generation: 0 };
 const OTHER_FILE: InodeId = InodeId { number: 2, generation: 0 };
@@ -99,6 +99,22 @@ fn the_token_is_granted_when_all_readers_have_dropped_their_pages() {
 }
 
 #[test]
+fn other_clients_lose_their_attributes_before_the_grant_and_their_stat_waits() {
+    let mut core = core();
+    let mut attributes = MemoryTree::new(Life::Private).attributes(ROOT).unwrap().attributes;
+    attributes.inode = FILE;
+    core.interests.hold_attributes(B, &attributes, (0, FENCE_AFTER), false);
+    let [Command::Notify(B, Notice::Recall { number, .. })] = take(&mut core, A)[..] else {
+        panic!("no recall, or a grant");
+    };
+    assert_eq!([A, B].map(|client| core.is_mapped_elsewhere(client, FILE)), [false, true]);
+    core.settle(0, number, &mut Vec::new());
+    assert_eq!(core.step(0, Event::Tick), [granted(A)]);
+    assert_eq!(execute(&mut core, B, Operation::GetAttributes { inode: FILE }), [wanted(A)]);
+    assert_eq!(executed(&give(&mut core, A, FILE)), 1);
+}
+
+#[test]
 fn the_token_is_not_granted_during_a_foreign_write() {
     let mut core = core();
     execute(&mut core, B, ALLOCATE);
@@ -112,7 +128,7 @@ fn the_token_is_not_granted_during_a_foreign_write() {
 fn a_copy_waits_once_for_its_source_and_once_for_its_target() {
     let mut core = core();
     let hold = |core: &mut Core, inode| {
-        core.take_token((A, 1), inode, &mut Vec::new());
+        core.take_token(0, (A, 1), inode, &mut Vec::new());
         core.advance_tokens(0, &mut Vec::new());
     };
     hold(&mut core, FILE);
@@ -162,7 +178,7 @@ fn a_silent_reader_is_fenced_only_while_it_has_the_file_open() {
 fn tokens_are_bounded_and_end_with_their_client() {
     let (mut core, mut out) = (core(), Vec::new());
     for number in 0..=MAX_TOKENS as u64 {
-        core.take_token((A, 1), InodeId { number, generation: 0 }, &mut out);
+        core.take_token(0, (A, 1), InodeId { number, generation: 0 }, &mut out);
     }
     assert_eq!(out, [Command::Reply(A, Reply::new(1, Err(libc::ENOMEM)))]);
     core.step(0, Event::ClientGone(A));
