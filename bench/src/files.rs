@@ -21,9 +21,10 @@ const REPOSITORY_FILES: u32 = 20_000;
 pub(crate) const LARGE: u64 = 1 << 30;
 
 /// Where a command runs.
-const SIDES: [(&str, &[&str]); 4] = [
+const SIDES: [(&str, &[&str]); 5] = [
     ("native", &[]),
     ("on the only node", &["--nodes", "1"]),
+    ("on the only node with --file-server", &["--nodes", "1", "--file-server"]),
     ("at the home of three", &["--nodes", "3", "--place", "home"]),
     ("on another node of three", &["--nodes", "3", "--place", "spread"]),
 ];
@@ -46,7 +47,7 @@ const UNPACK: &str = "exec tar -xf tree.tar -C unpacked";
 const CARGO: &str = "cargo build with three libraries, the first in its container";
 const FLOOR: &str = "a FUSE server that stores nothing";
 
-const LOADS: [Load; 8] = [
+const LOADS: [Load; 10] = [
     Load {
         title: "tar xf of 2,000 small files",
         prepare: "rm -rf unpacked; mkdir unpacked",
@@ -75,6 +76,22 @@ const LOADS: [Load; 8] = [
         title: "git status of 20,000 files, the first in its container",
         prepare: ":",
         command: "exec git --no-optional-locks -C repository status --porcelain",
+        warming: 0,
+        goals: [None, None],
+        floor: None,
+    },
+    Load {
+        title: "grep -r of 20,000 files, the first in its container",
+        prepare: ":",
+        command: "exec grep -rc --exclude-dir=.git file repository >/dev/null",
+        warming: 0,
+        goals: [None, None],
+        floor: None,
+    },
+    Load {
+        title: "import numpy, the first in its container",
+        prepare: ":",
+        command: "exec /usr/bin/python3 -c 'import numpy'",
         warming: 0,
         goals: [None, None],
         floor: None,
@@ -168,6 +185,11 @@ pub(crate) fn measure(
         furnish(&folder)?;
     }
     let mut loads: Vec<&Load> = LOADS.iter().filter(|load| wanted(load.title)).collect();
+    let numpy = Command::new("/usr/bin/python3").args(["-c", "import numpy"]).output();
+    if !numpy.is_ok_and(|it| it.status.success()) {
+        loads.retain(|load| !load.command.contains("numpy"));
+        report.note("no figure for import numpy: install python3-numpy".to_owned());
+    }
     for (fetch, load) in PROJECTS.iter().filter(|(_, load)| wanted(load.title)) {
         let fetched = Command::new("sh").args(["-c", fetch]).current_dir(&folder).output()?;
         if fetched.status.success() {
@@ -247,7 +269,7 @@ fn lines(
     series: [Series; SIDES.len()],
     goals: [Option<&str>; 2],
 ) -> Vec<(String, Series, Option<&str>)> {
-    let goals = [None, goals[0], goals[0], goals[1]];
+    let goals = [None, Some("×1.1"), goals[0], goals[0], goals[1]];
     let lines = SIDES.iter().zip(series).zip(goals);
     lines.map(|(((name, _), series), goal)| ((*name).to_owned(), series, goal)).collect()
 }

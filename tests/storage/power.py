@@ -141,7 +141,7 @@ def failed_disk():
     """No way to sync reports success for a change that a failed disk has lost."""
     shared = DISK / 'shared'
     pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    for place in ['--isolated'], ['-v', f'{shared}:/srv'], ['--nodes=2', '--place=spread']:
+    for place in ['--isolated'], ['--file-server', '-v', f'{shared}:/srv'], ['--nodes=2', '--place=spread']:
         shared.mkdir()
         run(DVS, 'node', 'start')
         run(DVS, 'run', '-d', '--name=box', *place, 'sleep', 'infinity')

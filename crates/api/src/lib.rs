@@ -12,6 +12,7 @@ pub mod image;
 pub mod level;
 pub mod manage;
 pub mod migration;
+pub mod mounts;
 pub mod names;
 pub mod network;
 pub mod path_bytes;

@@ -419,6 +419,8 @@ pub enum ManageRequest {
     Resize(String, NewSize),
     /// Move all containers off this drained node of the cluster. Answer: `Warnings`, which name what stays.
     Evacuate(u16),
+    /// How a running container reaches its mounts. Answer: `Mounts`.
+    Mounts(String),
 }
 
 impl ManageRequest {
@@ -439,6 +441,7 @@ impl ManageRequest {
             | Self::Freeze { name, .. }
             | Self::Update { name, .. }
             | Self::CheckFiles(name)
+            | Self::Mounts(name)
             | Self::Checkpoint { container: name, .. }
             | Self::Restore { container: name, .. }
             | Self::Snapshot { container: name, .. } => Some(name),
@@ -478,6 +481,8 @@ pub enum ManageResponse {
     Files(FilesReport),
     /// The progress of a migration.
     Migration(crate::migration::Migration),
+    /// To `Mounts`.
+    Mounts(Vec<crate::mounts::MountWay>),
 }
 
 /// What is kept of a detached container's files.

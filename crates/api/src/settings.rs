@@ -72,6 +72,8 @@ pub struct Settings {
     pub replicated_volumes: std::collections::BTreeMap<PathBuf, u64>,
     /// Its id, if it is a replica of a service.
     pub service_replica: Option<u64>,
+    /// The file server serves all mounts, also those that could be bind mounts.
+    pub file_server: bool,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

@@ -93,6 +93,14 @@ pub trait Sandbox: Sync {
     fn is_remote_listener(&self, socket: &std::os::fd::OwnedFd) -> bool;
     /// The path of a directory of the shared file system.
     fn directory_path(&self, inode: u64) -> Option<Vec<u8>>;
+    /// Whether a file of [`Origin::Shared`] is in a bind mount of a host folder.
+    fn is_in_host_folder(&self, _path: &[u8], _file_system: &str) -> bool {
+        false
+    }
+    /// The path of a directory in such a mount.
+    fn host_directory_path(&self, _device: u64, _inode: u64) -> Option<Vec<u8>> {
+        None
+    }
     /// While `active`, a process's `F_GETLK` lists its own locks, and its lock requests always
     /// succeed. A write probe lists record locks; a read probe returns the `flock`.
     fn transfer_locks(&self, process: u32, active: bool);

@@ -9,7 +9,7 @@ use crate::frame;
 use crate::handle::{EventSink, Launcher};
 use crate::keeper::BuildError;
 use crate::launch::{Bytes, LaunchId};
-use crate::messages::{Bind, Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
+use crate::messages::{Bind, Finish, Finished, FromKeeper, HostMount, ToKeeper, ToPrepared};
 use crate::network::Handles;
 use crate::options::SandboxOptions;
 use crate::spec::{ContainerSpec, Network};
@@ -46,6 +46,7 @@ pub struct Prepared {
     shares_memory: bool,
     binds: Vec<Bind>,
     options: SandboxOptions,
+    host_mounts: Vec<(HostMount, OwnedFd)>,
     init: u32,
     launcher_pid: u32,
     warnings: Vec<String>,
@@ -94,6 +95,7 @@ impl Prepared {
             shares_memory: true,
             binds: Vec::new(),
             options: SandboxOptions::default(),
+            host_mounts: Vec::new(),
             init,
             launcher_pid,
             warnings,
@@ -174,6 +176,19 @@ impl Prepared {
         self.binds = binds;
     }
 
+    /// Has a detached mount attached when it is finished, after those that were added before.
+    pub fn add_host_mount(&mut self, place: HostMount, mount: OwnedFd) {
+        self.host_mounts.push((place, mount));
+    }
+
+    /// Its user namespace.
+    ///
+    /// # Errors
+    /// No descriptor is free.
+    pub fn user_namespace(&self) -> std::io::Result<std::fs::File> {
+        dvs_sys::guest_file::owner_of(self.mounts.as_fd())
+    }
+
     /// Sets the options that are applied when it is finished.
     pub fn set_options(&mut self, options: SandboxOptions) {
         self.options = options;
@@ -220,10 +235,14 @@ impl Prepared {
             binds: std::mem::take(&mut self.binds),
         };
         let options = (self.options != SandboxOptions::default()).then_some(self.options);
-        let mut messages =
+        let mounts = std::mem::take(&mut self.host_mounts).into_iter();
+        let mounts = mounts.map(|(place, mount)| (ToPrepared::HostMount(place), Some(mount)));
+        let others =
             options.map(ToPrepared::Options).into_iter().chain([ToPrepared::Finish(finish)]);
-        let finished =
-            messages.try_for_each(|it| frame::send(self.launcher.as_fd(), &it, &[])).map_err(lost);
+        let send = |(message, fd): (ToPrepared, Option<OwnedFd>)| {
+            frame::send(self.launcher.as_fd(), &message, fd.as_ref().map(AsFd::as_fd).as_slice())
+        };
+        let finished = mounts.chain(others.map(|it| (it, None))).try_for_each(send).map_err(lost);
         // Served while the launcher works: its looks into the file system wait for that.
         if let Some(fuse) = self.fuse.take() {
             serve_fuse(fuse);

@@ -66,6 +66,7 @@ fn build(
         programs: Arc::new(Programs::open(host, description, None)),
         client,
         ready: None,
+        mounts: None,
         manager: Arc::new(ManagerClient::new(node, incarnation, way)),
         net_service: None,
         millicpus: host.millicpus(),

@@ -19,6 +19,7 @@ use crate::clock_offset::Clocks;
 use crate::context::NodeContext;
 use crate::counter::Counter;
 use crate::dvk_socket::Programs;
+use crate::fs::bind_mounts::{MountPlan, bound_paths};
 use crate::fs::server::FileService;
 use crate::limits::share::Share;
 use crate::load::external::Rivals;
@@ -38,6 +39,7 @@ use crate::takeover::Lasting;
 use crate::transport::{CarryLinks, Directory};
 use crate::usage;
 use dvs_api::manage::{NewLimits, Usage};
+use dvs_api::mounts::MountWay;
 use dvs_api::protocol::{Failure, ProcessInfo};
 use dvs_carry::{Carrier, CarrierConfig, CarryMessage, IdMap};
 use dvs_container::{Container, ContainerEvent, Network, Prepared};
@@ -74,6 +76,8 @@ pub(crate) struct Site {
     pub(crate) client: Arc<Client>,
     /// The prepared container, where that client serves its tree already.
     pub(crate) ready: Option<Ready>,
+    /// Which mounts the kernel can serve; only at the home.
+    pub(crate) mounts: Option<MountPlan>,
     /// The way to the process manager.
     pub(crate) manager: Arc<ManagerClient>,
     /// The net server, at home.
@@ -161,6 +165,8 @@ pub struct Part {
     pub addresses: PartAddresses,
     /// Warnings for the user from building the part.
     pub warnings: Vec<String>,
+    /// How the container reaches its mounts; only at the home.
+    pub(crate) mounts: Vec<MountWay>,
     /// Its share of the container's totals.
     pub share: Share,
     pub(crate) personality: Arc<Personality>,
@@ -206,7 +212,7 @@ impl Part {
     /// # Errors
     /// A sentence about the step that failed.
     pub(crate) fn build(mut site: Site) -> Result<Part, Failure> {
-        let ready = site.ready.take();
+        let (ready, plan) = (site.ready.take(), site.mounts.take());
         let Site { node, description, dc, client, manager, .. } = &site;
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             Failure::new(format!("container {}: {what}: {error}", description.name))
@@ -225,7 +231,8 @@ impl Part {
         let (linux, carry, member) = (bind("linux")?, bind("carry")?, bind("member")?);
         let hooks = ready.as_ref().map_or_else(Arc::default, |ready| Arc::clone(&ready.hooks));
         let late: Arc<LateEvents> = Arc::default();
-        let (mut container, mount, spec) = sandbox(&site, block.first, ready, &hooks, &late)?;
+        let (mut container, mount, spec, mounts) =
+            sandbox(&site, block.first, (ready, plan), &hooks, &late)?;
         let mut tree_note = None;
         // A killed daemon can wait for its own tree: to close a file that a placed program inherited, or for a page that
         // a program is reading. The tree of a container that outlives its daemon must not be cut off.
@@ -340,6 +347,7 @@ impl Part {
         personality.set_file_replacer(Box::new(move |file| passing.make_unseekable(file)));
         personality.block_leased(block, *node);
         personality.set_server_node(description.home);
+        personality.set_host_folders(bound_paths(&mounts));
         personality.set_cgroups(container.cgroups.clone());
         let launcher = container.launcher.clone();
         client.watch_for(Arc::new(WatchPort {
@@ -390,6 +398,7 @@ impl Part {
         Ok(Part {
             addresses,
             warnings: container.warnings.clone(),
+            mounts,
             share: Share::new(description, &container.cgroups, site.millicpus, &personality),
             personality,
             ids,

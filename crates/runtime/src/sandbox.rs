@@ -1,12 +1,14 @@
 //! The making of a [part](crate::part)'s sandbox: at once, or prepared before it is known for whom.
 
 use crate::adapters::TreeHooks;
+use crate::fs::bind_mounts::{MountPlan, pin_mount_points};
 use crate::fs::server::part_usr;
 use crate::net::endpoints::network_of;
 use crate::part::{LastingSite, LateEvents, Ready, Site};
 use crate::prewarm::Guess;
 use crate::prewarm::tree::Ahead;
 use crate::takeover;
+use dvs_api::mounts::MountWay;
 use dvs_api::protocol::Failure;
 use dvs_carry::{IdMap, IdRange};
 use dvs_container::{
@@ -32,10 +34,10 @@ const ID_RANGES: u64 = 4000;
 pub(super) fn sandbox(
     site: &Site,
     first_pid: u32,
-    ready: Option<Ready>,
+    (ready, mounts): (Option<Ready>, Option<MountPlan>),
     hooks: &Arc<TreeHooks>,
     events: &Arc<LateEvents>,
-) -> Result<(Container, MountHandle, ContainerSpec), Failure> {
+) -> Result<(Container, MountHandle, ContainerSpec, Vec<MountWay>), Failure> {
     let Site { description, client, .. } = site;
     let failed = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(format!("container {}: {what}: {error}", description.name))
@@ -51,8 +53,15 @@ pub(super) fn sandbox(
         let (container, estate) = takeover::adopt(orphan, seats, &lasting.journal, events)
             .map_err(|error| failed("taking it over", &error))?;
         let known = files.adopt(client.id(), &estate.objects(), estate.last_handle());
+        let ways = lasting.saved_mounts();
+        pin_mount_points(files, &client, &ways);
         let mount = estate.resume(&known, client, tree, options, lasting.mount());
-        return Ok((container, mount.map_err(|error| failed("its file tree", &error))?, spec));
+        return Ok((
+            container,
+            mount.map_err(|error| failed("its file tree", &error))?,
+            spec,
+            ways,
+        ));
     }
     let maps =
         (description.subordinate_ids && process::effective_ids().0 != 0).then(subordinate::maps);
@@ -102,6 +111,9 @@ pub(super) fn sandbox(
     }
     prepared.bind(description.binds.clone());
     prepared.set_options(description.sandbox.clone());
+    let ways = mounts.map(|plan| plan.apply(&mut prepared, &client)).transpose();
+    let ways = ways.map_err(|error| failed("its mounts", &error))?.unwrap_or_default();
+    site.lasting.iter().for_each(|site| site.lasting.save_mounts(&ways));
     let events = Arc::clone(events);
     let finished = prepared.finish(
         &spec,
@@ -124,7 +136,9 @@ pub(super) fn sandbox(
         site.lasting.keeping.keep_network(network);
     }
     match mounted {
-        Some(Ok(mount)) => Ok((container, usr.into_iter().fold(mount, MountHandle::with), spec)),
+        Some(Ok(mount)) => {
+            Ok((container, usr.into_iter().fold(mount, MountHandle::with), spec, ways))
+        }
         Some(Err(error)) => Err(failed("its file tree", &error)),
         None => Err(failed("its file tree", &"it was not mounted")),
     }

@@ -14,6 +14,7 @@ use dvs_api::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Version of the folder's layout and of its description.
@@ -31,6 +32,8 @@ const ANY_CPU: &str = "any-cpu";
 /// Paths and inode numbers of files: a format version, then a postcard list.
 const INODE_NUMBERS: &str = "inode-numbers";
 const INODE_NUMBERS_VERSION: u8 = 1;
+/// The paths that were bind mounts of host folders, each followed by NUL.
+const BIND_MOUNTS: &str = "bind-mounts";
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -180,6 +183,19 @@ impl Draft {
             .map_err(|error| failed(&self.name, &error))
     }
 
+    /// Stores the paths that are bind mounts. Their files show the host's inode numbers, and must do so again.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn store_bind_mounts(&self, paths: &[PathBuf]) -> Result<(), Error> {
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let bytes = Vec::from_iter(paths.iter().flat_map(|it| [it.as_os_str().as_bytes(), b"\0"]));
+        durable::replace(&self.folder, BIND_MOUNTS, &bytes.concat())
+            .map_err(|error| failed(&self.name, &error))
+    }
+
     /// The size of the process images of all trees.
     #[must_use]
     pub fn image_bytes(&self) -> u64 {
@@ -282,6 +298,14 @@ pub fn ignore_cpu(state: &Path, name: &str) -> Result<(), Error> {
 #[must_use]
 pub fn ignores_cpu(folder: &Path) -> bool {
     folder.join(ANY_CPU).exists()
+}
+
+/// What [`Draft::store_bind_mounts`] stored in a checkpoint's folder.
+#[must_use]
+pub fn bind_mounts(folder: &Path) -> Vec<PathBuf> {
+    let bytes = fs::read(folder.join(BIND_MOUNTS)).unwrap_or_default();
+    let paths = bytes.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+    paths.map(|path| std::ffi::OsStr::from_bytes(path).into()).collect()
 }
 
 /// What [`Draft::store_inode_numbers`] stored in a checkpoint's folder. Older checkpoints have none.

@@ -234,10 +234,10 @@ pub fn whole_view() -> bool {
     *PRESENT.get_or_init(|| version() >= (6, 6) && !is_left_out("whole-view"))
 }
 
-/// Whether `DVS_WITHOUT` names this: tests have a machine do without what it has.
+/// Whether `DVS_WITHOUT` lists this: tests have a machine do without what it has.
 #[must_use]
 pub fn is_left_out(feature: &str) -> bool {
-    std::env::var_os("DVS_WITHOUT").is_some_and(|name| name == feature)
+    std::env::var("DVS_WITHOUT").is_ok_and(|names| names.split(',').any(|name| name == feature))
 }
 
 /// One above the largest pid of a new pid namespace. Before Linux 6.14 all have the host's `pid_max`.

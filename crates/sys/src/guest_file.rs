@@ -157,8 +157,8 @@ extern "C" fn child(job: *mut c_void) -> c_int {
     0
 }
 
-/// Makes one raw system call inside a user namespace. `call` must not allocate, lock or panic.
-fn call_in(namespace: &File, call: &dyn Fn() -> i64) -> Result<i64> {
+/// Makes raw system calls inside a user namespace. `call` must not allocate, lock or panic.
+pub(crate) fn call_in(namespace: &File, call: &dyn Fn() -> i64) -> Result<i64> {
     let killed = Err(SysError::new("clone", libc::EINTR));
     let mut job = Job { namespace: namespace.as_raw_fd(), call, result: killed };
     let mut stack = Box::<[u128]>::new_uninit_slice(STACK / size_of::<u128>());

@@ -4,6 +4,7 @@
 //! invariant that makes it sound. Nothing here knows what a DC is.
 
 pub mod appending;
+pub mod bind_mount;
 pub mod birth;
 pub mod busy_poll;
 pub mod capability;

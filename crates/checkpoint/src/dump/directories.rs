@@ -3,6 +3,7 @@
 //! A position in a directory counts the entries of one listing, which the destination does not have. So a directory
 //! moves only before its first entry or after its last.
 
+use super::Dumper;
 use super::survey::{Class, Open};
 use crate::error::{Result, busy, shown};
 use crate::tracee::{DATA, Tracee, syscall};
@@ -11,7 +12,7 @@ use crate::tracee::{DATA, Tracee, syscall};
 const END: u64 = i32::MAX as u64;
 
 /// Refuses a directory that is partly read, and lets one that is read whole stay at its end.
-pub(super) fn settle(tracees: &[Tracee], opens: &mut [Open]) -> Result<()> {
+pub(super) fn settle(dumper: &Dumper<'_>, tracees: &[Tracee], opens: &mut [Open]) -> Result<()> {
     let may_be_listed = |it: &&mut Open| {
         it.position != 0
             && it.path.starts_with(b"/")
@@ -28,7 +29,10 @@ pub(super) fn settle(tracees: &[Tracee], opens: &mut [Open]) -> Result<()> {
                 shown(&open.path)
             ));
         }
-        open.position = END;
+        // A host folder is the same one at the restore, and has positions beyond `END`.
+        if !dumper.sandbox.is_in_host_folder(&open.path, dumper.mounts.by_device(open.device)) {
+            open.position = END;
+        }
     }
     Ok(())
 }

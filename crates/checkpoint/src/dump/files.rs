@@ -215,10 +215,15 @@ impl<'a> Dump<'a> {
         };
         let open = self.frozen.opens.iter().find(is_it).map(|open| open.path.clone());
         let device = proc::number(line, "sdev:", 16)? as u32;
-        let is_in_tree = self.dumper.mounts.by_device((device >> 20, device & 0xf_ffff)) == "fuse";
-        let Some(path) =
-            open.or_else(|| self.dumper.sandbox.directory_path(inode)).filter(|_| is_in_tree)
-        else {
+        let (device, sandbox) = ((device >> 20, device & 0xf_ffff), self.dumper.sandbox);
+        let file_system = self.dumper.mounts.by_device(device);
+        let path = if file_system == "fuse" {
+            open.or_else(|| sandbox.directory_path(inode))
+        } else {
+            open.filter(|path| sandbox.is_in_host_folder(path, file_system))
+                .or_else(|| sandbox.host_directory_path(libc::makedev(device.0, device.1), inode))
+        };
+        let Some(path) = path else {
             return inotify.refuse(
                 "an inotify that watches a tmpfs, or a file that the process does not have open",
             );

@@ -238,7 +238,7 @@ impl<'a> Dumper<'a> {
         frozen.members = self.members(Some(&mut (&mut frozen.tracees, clients)))?;
         frozen.tracees.iter_mut().try_for_each(Tracee::leave_vdso)?;
         frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
-        directories::settle(&frozen.tracees, &mut frozen.opens)?;
+        directories::settle(self, &frozen.tracees, &mut frozen.opens)?;
         sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
         frozen.spaces = self.spaces(&frozen.members)?;
         frozen.segments = self.segments_in(&frozen.spaces)?;

@@ -292,7 +292,7 @@ fn classify(
         return open.refuse("a deleted file that was opened with O_PATH");
     }
     if is_deleted
-        && file_system == "fuse"
+        && (file_system == "fuse" || dumper.sandbox.is_in_host_folder(&open.path, file_system))
         && pipe::capacity(&open.fd).is_err()
         && open.is_directory()
     {

@@ -7,7 +7,11 @@ use crate::copies::{self, status::Overview};
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use crate::run::ports;
-use dvs_api::manage::{ContainerDetails, ContainerState, Health, OUT_OF_MEMORY};
+use dvs_api::client::Client;
+use dvs_api::manage::{
+    ContainerDetails, ContainerState, Health, ManageRequest, ManageResponse, OUT_OF_MEMORY,
+};
+use dvs_api::mounts::MountWay;
 use dvs_api::protocol::{NetworkOption, ShareMode, Text};
 use dvs_api::settings::Settings;
 
@@ -164,14 +168,31 @@ fn labels(container: &ContainerDetails) -> serde_json::Value {
 pub(crate) fn inspect(arguments: &NamesArguments) -> Result<u8, Failure> {
     let mut all = Vec::new();
     for name in &arguments.containers {
-        let (_, container) = containers::find(name)?;
-        all.push(
-            Overview::of(std::slice::from_ref(&container))
-                .annotate(everything(&container), &container),
-        );
+        let (client, container) = containers::find(name)?;
+        let mut value = everything(&container);
+        value["file_server"] =
+            Settings::of(&container.options).is_ok_and(|it| it.file_server).into();
+        value["mounts"] = mounts(&client, &container.info.name);
+        all.push(Overview::of(std::slice::from_ref(&container)).annotate(value, &container));
     }
     output::print_json(&all.into())?;
     Ok(0)
+}
+
+/// Who serves each mount. Empty unless the container runs on a release that can tell.
+fn mounts(client: &Client, name: &str) -> serde_json::Value {
+    let ways = match containers::ask(client, ManageRequest::Mounts(name.into())) {
+        Ok(Some(ManageResponse::Mounts(ways))) => ways,
+        _ => Vec::new(),
+    };
+    let json = |way: MountWay| {
+        serde_json::json!({
+            "path": way.path.to_string_lossy(),
+            "served_by": if way.obstacle.is_some() { "file-server" } else { "kernel" },
+            "reason": way.obstacle.as_deref().unwrap_or("only one node can see it"),
+        })
+    };
+    ways.into_iter().map(json).collect()
 }
 
 fn everything(container: &ContainerDetails) -> serde_json::Value {

@@ -32,6 +32,9 @@ pub(crate) struct SandboxArguments {
     /// Make the root file system read-only. Shared folders, volumes and tmpfs mounts stay writable.
     #[arg(long)]
     read_only: bool,
+    /// Serve all mounts through the file server, also where a bind mount would be faster.
+    #[arg(long)]
+    file_server: bool,
     /// Add a line to /etc/hosts. The address host-gateway means this host.
     #[arg(long, value_name = "NAME:IP")]
     add_host: Vec<String>,
@@ -83,6 +86,7 @@ impl SandboxArguments {
             union(&self.cap_drop) & !union(&self.cap_add) & DEFAULT_CAPABILITIES;
         settings.sandbox.shm_size = self.shm_size.filter(|size| *size > 0);
         settings.read_only = self.read_only;
+        settings.file_server = self.file_server;
         for word in &self.add_host {
             settings.extra_hosts.extend(host_entries(word)?);
         }

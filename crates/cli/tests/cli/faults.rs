@@ -44,7 +44,7 @@ const LOADED: &str = "python3 -c 'import time; print(\"up\", flush=True); time.s
 #[test]
 fn the_command_is_killed() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     for nodes in ["1", "3"] {
         let (child, output) =
             start(&world, &["--nodes", nodes, "--place", "spread", "--", "sh", "-c", LONG]);
@@ -57,7 +57,7 @@ fn the_command_is_killed() {
 #[test]
 fn the_command_is_killed_on_a_cluster() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start", "--count", "2"]).good();
     let (child, output) = start(&world, &["--place", "spread", "--", "sh", "-c", LONG]);
     kill(child.id().try_into().unwrap());
@@ -74,7 +74,7 @@ fn the_command_is_killed_on_a_cluster() {
 #[test]
 fn the_daemon_is_killed() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let (child, output) = start(&world, &["--", "sh", "-c", LOADED]);
     kill(daemon(&world, "n1"));
     ended(child, output).complains(125, &["node n1", "ended unexpectedly"]);
@@ -84,7 +84,7 @@ fn the_daemon_is_killed() {
 #[test]
 fn the_next_command_removes_the_cgroups_of_a_keeper_that_was_killed_with_its_daemon() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let (child, output) = start(&world, &["--pids", "100", "--", "sh", "-c", LOADED]);
     let daemon = daemon(&world, "n1");
     let keeper = children(daemon, "dvs-keeper")[0];
@@ -102,7 +102,7 @@ fn the_next_command_frees_a_daemon_that_was_killed_with_its_keeper_and_has_files
     if process::effective_ids().0 != 0 {
         return println!("SKIPPED: only root can cut a FUSE connection wherever it is");
     }
-    let world = World::new();
+    let world = World::with_file_server();
     let script = format!("{LOADED} 3>file 4</usr/bin/env; exit");
     let (child, output) =
         start(&world, &["--nodes", "2", "--place", "spread", "--", "sh", "-c", &script]);
@@ -124,7 +124,7 @@ fn the_next_command_frees_a_daemon_that_was_killed_with_its_keeper_and_has_files
 #[test]
 fn the_home_of_three_is_killed() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let (child, output) =
         start(&world, &["--nodes", "3", "--place", "spread", "--", "sh", "-c", LOADED]);
     kill(daemon(&world, "n1"));
@@ -135,7 +135,7 @@ fn the_home_of_three_is_killed() {
 #[test]
 fn a_home_that_has_a_programs_file_open_is_killed() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     // The inner shell runs on n2, and its output file is written to at home.
     let script = "sh -c 'echo up; while :; do sleep 0.05; done' >out";
     let words = ["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", script];
@@ -151,7 +151,7 @@ fn a_home_that_has_a_programs_file_open_is_killed() {
 fn a_node_is_killed_while_the_offset_of_an_output_file_is_lent() {
     needs_containers!();
     for node in ["n1", "n2"] {
-        let world = World::new();
+        let world = World::with_file_server();
         let script = "{ dd if=/dev/zero bs=1k count=1M; echo $?; } >out";
         let words = ["run", "--nodes", "2", "--place", "spread", "--", "sh", "-c", script];
         let child =
@@ -172,7 +172,7 @@ fn a_node_is_killed_while_the_offset_of_an_output_file_is_lent() {
 #[test]
 fn another_node_is_killed() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     // With two nodes everything that is placed goes to n2.
     let script = "echo up; sleep 1000; echo $?; /bin/echo goes on; exit 3";
     let (child, mut output) =
@@ -198,7 +198,7 @@ fn another_node_is_killed() {
 #[test]
 fn interrupted_while_it_starts() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     for delay in [0, 1, 3, 6, 10, 20, 40] {
         let mut command = world.dvs(&["run", "--nodes", "2", "--", "sleep", "1000"]);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -212,7 +212,7 @@ fn interrupted_while_it_starts() {
 #[test]
 fn killed_while_it_starts() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     for delay in [0, 1, 3, 6, 10, 20, 40] {
         let mut command = world.dvs(&["run", "--nodes", "2", "--", "sleep", "1000"]);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -230,7 +230,7 @@ fn killed_while_it_starts() {
 #[test]
 fn stopping_a_node_by_force_ends_its_containers() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start"]).good();
     let (child, output) = start(&world, &["--", "sh", "-c", LONG]);
     assert_eq!(world.output(&["node", "stop", "--force", "n1"]).good(), "n1\n");
@@ -242,7 +242,7 @@ fn stopping_a_node_by_force_ends_its_containers() {
 #[test]
 fn a_daemon_that_is_told_to_end_does() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start"]).good();
     let (child, output) = start(&world, &["--", "sh", "-c", LONG]);
     process::kill(daemon(&world, "n1"), libc::SIGTERM).unwrap();
@@ -258,7 +258,7 @@ fn a_full_disk_is_the_programs_error() {
         println!("SKIPPED: a small disk needs root to be mounted");
         return;
     }
-    let world = World::new();
+    let world = World::with_file_server();
     // Mounted in a mount namespace of its own, which ends with the command.
     let script = format!(
         "mount -t tmpfs -o size=4m,mode=700 none {state} && exec {dvs} run -- sh -c 'dd if=/dev/zero of=/tmp/big bs=1M count=16; echo status $?; df /tmp | tail -1'",
@@ -281,7 +281,7 @@ fn no_fuse_is_said() {
         println!("SKIPPED: hiding /dev/fuse needs root");
         return;
     }
-    let world = World::new();
+    let world = World::with_file_server();
     let script = format!(
         "mount --bind /dev/null /dev/fuse && exec {} run -- true",
         env!("CARGO_BIN_EXE_dvs")
@@ -297,7 +297,7 @@ fn no_fuse_is_said() {
 #[test]
 fn an_end_is_quick() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let start = Instant::now();
     world.run(&["--nodes", "3", "--", "sh", "-c", "sleep 1000 & sleep 1000 & exit 0"]).good();
     // A bound, not a measurement: an end that runs into a time-out takes longer.
@@ -308,7 +308,7 @@ fn an_end_is_quick() {
 #[test]
 fn a_command_that_is_killed_while_its_container_is_made_leaves_nothing() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     for nodes in ["1", "3"] {
         for pause in [0, 5, 15, 30, 45, 60, 90] {
             let mut command = world.dvs(&["run", "--nodes", nodes, "--", "sleep", "1000"]);
@@ -340,7 +340,7 @@ fn children(pid: i32, name: &str) -> Vec<i32> {
 #[test]
 fn prepared_containers_that_are_killed_are_made_anew() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start"]).good();
     let daemon = daemon(&world, "n1");
     for _ in 0..3 {
@@ -366,7 +366,7 @@ fn prepared_containers_that_are_killed_are_made_anew() {
 #[test]
 fn a_node_keeps_nothing_of_containers_that_ended() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start", "--count", "2"]).good();
     let daemons = ["n1", "n2"].map(|node| daemon(&world, node));
     // Of a daemon with its shims, which serve one container after the other.
@@ -404,7 +404,7 @@ fn a_node_keeps_nothing_of_containers_that_ended() {
 #[test]
 fn a_node_that_hangs_holds_nobody_up_for_ever_and_does_not_come_back() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     // The reader has the file in its node's cache, and waits without a file or a pipe of the container.
     let script = "echo old >/tmp/f\n\
         sh -c 'trap \"read now </tmp/f; echo now \\$now >seen; exit\" USR1; read x </tmp/f; : >has; while :; do :; done' 2>/dev/null &\n\

@@ -8,7 +8,7 @@ const SPREAD: [&str; 4] = ["--nodes", "3", "--place", "spread"];
 #[test]
 fn changes_of_the_root_directory_are_seen_on_every_node() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let script = "for mode in 751 755 751; do
             touch /tmp/f; ls /f; mv /tmp/f /f; ls /f; rm /f; chmod $mode /; stat -c %a /
         done 2>/dev/null; test -e /.dvs-root || echo hidden";
@@ -26,7 +26,7 @@ done 2>/dev/null; touch $2/w 2>/dev/null && rm $1/w || echo read-only"#;
 #[test]
 fn a_folder_that_is_shared_twice_is_one() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let above = world.work().with_file_name("above");
     let project = above.join("project");
     std::fs::create_dir_all(project.join("inner")).unwrap();
@@ -55,7 +55,7 @@ fn a_folder_that_is_shared_twice_is_one() {
 #[test]
 fn a_file_and_a_volume_keep_their_places_in_what_is_shared_twice() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     std::fs::write(world.work().join("f"), "old\n").unwrap();
     let volumes = ["-v", ".:/src", "-v", "cache:/src/cache", "-v", "./f:/etc/f:ro"];
     let script =
@@ -72,7 +72,7 @@ fn a_share_within_one_that_cannot_be_entered_is_shown_with_a_warning() {
     if dvs_sys::process::effective_ids().0 != 0 {
         return println!("SKIPPED: giving a folder away needs root");
     }
-    let world = World::new();
+    let world = World::with_file_server();
     let closed = world.work().with_file_name("closed");
     std::fs::create_dir_all(closed.join("inner/there")).unwrap();
     // Its owner has no id in the container.
@@ -86,7 +86,7 @@ fn a_share_within_one_that_cannot_be_entered_is_shown_with_a_warning() {
 #[test]
 fn what_the_host_adds_is_soon_listed_however_often_the_folder_was_before() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     std::fs::write(world.work().join("old"), "").unwrap();
     for (round, sharing) in ["--isolated", "--place=home"].into_iter().enumerate() {
         // Leases of names are over after a second, unless they are recalled.
@@ -107,7 +107,7 @@ fn what_the_host_adds_is_soon_listed_however_often_the_folder_was_before() {
 #[test]
 fn an_unlock_gets_through_however_many_wait() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let script = r#"ulimit -n 2048; python3 -c 'import errno, fcntl, queue, threading
 held, ends = open("lock", "w"), queue.Queue()
 fcntl.flock(held, fcntl.LOCK_EX)

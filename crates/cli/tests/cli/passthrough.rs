@@ -39,7 +39,7 @@ fn begin(world: &World, options: &[&str], check: &str, line: &str) -> Child {
 }
 
 fn holds(check: &str) {
-    let world = World::new();
+    let world = World::with_file_server();
     assert_eq!(world.run(&["--", "python3", "-c", GUEST, check]).good(), "good\n");
     world.nothing_left();
 }
@@ -47,7 +47,7 @@ fn holds(check: &str) {
 #[test]
 fn a_mapping_has_the_pages_of_the_host() {
     needs_passthrough!();
-    let world = World::new();
+    let world = World::with_file_server();
     let large = furnish(&world);
     let guest = begin(&world, &[], "shares_pages", "mapped\n");
     for turn in (1..200).step_by(2) {
@@ -105,7 +105,7 @@ fn a_write_takes_the_set_id_bits_away() {
 #[test]
 fn the_host_runs_a_program_that_a_guest_has_written_and_still_reads() {
     needs_passthrough!();
-    let world = World::new();
+    let world = World::with_file_server();
     furnish(&world);
     let guest = begin(&world, &[], "keeps_reading", "written\n");
     // The server hears of a closing a moment later.
@@ -122,7 +122,7 @@ fn who_watches_its_folder_hears_that_the_host_has_closed_a_passed_file() {
     if let Err(error) = dvs_sys::fanotify::Fanotify::new() {
         return println!("SKIPPED: {error}");
     }
-    let world = World::new();
+    let world = World::with_file_server();
     let large = furnish(&world);
     let guest = begin(&world, &[], "watches", "watching\n");
     drop(large);
@@ -133,7 +133,7 @@ fn who_watches_its_folder_hears_that_the_host_has_closed_a_passed_file() {
 #[test]
 fn a_read_only_volume_is_passed_through_at_the_home_of_several_nodes() {
     needs_passthrough!();
-    let world = World::new();
+    let world = World::with_file_server();
     furnish(&world);
     let data = world.work().with_file_name("data");
     fs::create_dir(&data).unwrap();
@@ -152,7 +152,7 @@ fn a_read_only_volume_is_passed_through_at_the_home_of_several_nodes() {
 #[test]
 fn the_next_daemon_opens_each_file_the_way_that_it_is_open() {
     needs_passthrough!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     furnish(&cluster.0);
     let data = cluster.0.work().with_file_name("data");
     fs::create_dir(&data).unwrap();

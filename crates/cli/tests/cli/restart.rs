@@ -36,7 +36,7 @@ exit 7"#;
 #[test]
 fn programs_go_on_when_their_daemon_is_killed() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("work", WORK);
     // Commands that wait for it go on, too.
     let [follow, await_end] = [&["logs", "-f", "work"][..], &["wait", "work"]].map(|words| {
@@ -64,7 +64,7 @@ fn programs_go_on_when_their_daemon_is_killed() {
 #[test]
 fn what_a_killed_daemon_was_trying_costs_no_files() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("own", "echo mine >>/var/tmp/file; echo up; exec sleep 1000");
     let kept = fs::read_dir(cluster.0.state_folder().join("kept/n1")).unwrap().next();
     // What the look for a file system's abilities makes, and removes if it comes to its end.
@@ -87,7 +87,7 @@ fn programs_that_watch_files_hear_of_the_host_from_the_next_daemon_too() {
     if let Err(error) = dvs_sys::fanotify::Fanotify::new() {
         return println!("SKIPPED: {error}");
     }
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     fs::write(cluster.0.work().join("watcher.py"), WATCHER).unwrap();
     cluster.good(&["run", "-d", "--name", "watcher", "--", "python3", "watcher.py"]);
     let told = |what: &str| eventually(what, || cluster.good(&["logs", "watcher"]).ends_with(what));
@@ -107,7 +107,7 @@ fn programs_that_watch_files_hear_of_the_host_from_the_next_daemon_too() {
 #[test]
 fn a_node_is_restarted_under_its_containers() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     let script = "exec 3>gone 4<gone; rm gone; echo kept >&3; echo up\n\
                   trap 'cat <&4; exit 4' TERM; while :; do sleep 0.02; done";
     cluster.keep_until_up("open", script);
@@ -136,7 +136,7 @@ fn a_node_is_restarted_under_its_containers() {
 #[test]
 fn events_and_stats_go_on_with_the_next_daemon() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("first", "echo up; exec sleep 1000");
     let mut events = cluster.begin(&["events", "--since", "1h", "-f", "type=container"]);
     let mut stats = cluster.begin(&["stats", "--json"]);
@@ -160,7 +160,7 @@ fn events_and_stats_go_on_with_the_next_daemon() {
 #[test]
 fn a_change_that_its_daemon_died_over_is_asked_for_once() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     let script = "trap 'echo asked >>asked' TERM; echo up; while :; do sleep 0.02; done";
     cluster.keep_until_up("stays", script);
     let mut command = cluster.0.dvs(&["stop", "--time", "50", "stays"]);
@@ -178,7 +178,7 @@ fn a_change_that_its_daemon_died_over_is_asked_for_once() {
 #[test]
 fn programs_of_exec_go_on_with_their_commands() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let mut copies = cluster.begin(&["exec", "-i", "stays", "--", "sh", "-c", "cat; exit 5"]);
     let (mut input, mut copied) = (copies.stdin.take().unwrap(), copies.stdout.take().unwrap());
@@ -211,7 +211,7 @@ fn programs_of_exec_go_on_with_their_commands() {
 #[test]
 fn a_program_that_its_daemon_died_over_runs_once() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     for round in 0..4 {
         let daemon = cluster.0.daemon().unwrap();
@@ -239,7 +239,7 @@ fn a_program_that_its_daemon_died_over_runs_once() {
 fn a_terminal_of_exec_stays_when_the_daemon_is_killed() {
     needs_containers!();
     use dvs_sys::terminal::{self, WindowSize};
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let (ours, theirs) = terminal::open_pair(Path::new(terminal::PTMX)).unwrap();
     let before = terminal::attributes(theirs.as_fd()).unwrap();
@@ -271,7 +271,7 @@ fn a_terminal_of_exec_stays_when_the_daemon_is_killed() {
 #[test]
 fn attach_goes_on_with_the_next_daemon() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     let script = "echo up; while read line; do echo \"got $line\"; [ $line = 9 ] && exit 4; done";
     cluster.good(&["run", "-di", "--name", "reads", "--", "sh", "-c", script]);
     eventually("it is up", || cluster.good(&["logs", "reads"]) == "up\n");
@@ -296,7 +296,7 @@ fn attach_goes_on_with_the_next_daemon() {
 #[test]
 fn files_are_copied_though_the_daemon_is_killed() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("stays", "echo up; exec sleep 1000");
     let text: Vec<u8> = (0..400_000).flat_map(|n: u32| format!("{n}\n").into_bytes()).collect();
     let work = cluster.0.work();
@@ -328,7 +328,7 @@ fn files_are_copied_though_the_daemon_is_killed() {
 #[test]
 fn what_ends_while_there_is_no_daemon_is_heard_of() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     // Told from all other programs of this machine.
     let seconds = |number: u32| format!("{}{number}", std::process::id());
     let sleep = |number| format!("echo up; exec sleep {}", seconds(number));
@@ -362,7 +362,7 @@ fn what_ends_while_there_is_no_daemon_is_heard_of() {
 #[test]
 fn listings_and_files_without_names_outlast_their_daemon() {
     needs_containers!();
-    let cluster = Cluster::new("1");
+    let cluster = Cluster::with_file_server("1");
     cluster.keep_until_up("it", "echo up; exec sleep 1000");
     let mut holder = cluster.begin(&["exec", "-i", "it", "python3", "-c", include_str!("held.py")]);
     read_until(holder.stdout.as_mut().unwrap(), "held\n");

@@ -38,7 +38,7 @@ const A_WHILE: Duration = Duration::from_secs(1);
 #[test]
 fn a_command_waits_for_a_shim_that_has_no_descriptor() {
     needs_containers!();
-    let cluster = Cluster::new("2");
+    let cluster = Cluster::with_file_server("2");
     let mut running = start(&cluster, &[], "print('up'); input()");
     let exec = with_limit(&cluster, NONE_FREE, || {
         let exec = cluster.begin(&["exec", "it", "echo", "here"]);
@@ -54,7 +54,7 @@ fn a_command_waits_for_a_shim_that_has_no_descriptor() {
 #[test]
 fn files_that_were_closed_are_there_afterwards() {
     needs_containers!();
-    let cluster = Cluster::new("2");
+    let cluster = Cluster::with_file_server("2");
     let script = "import contextlib, os, select
 os.mkdir('/tmp/new'); os.chdir('/tmp/new'); made = 0
 while not select.select([0], [], [], 0.001)[0]:
@@ -109,7 +109,7 @@ while 0 not in select.select([0, server], [], [])[0]: clients.append(server.acce
 #[test]
 fn a_group_is_killed_on_a_node_that_has_no_room_for_a_process() {
     needs_cgroups!();
-    let cluster = Cluster::new("2");
+    let cluster = Cluster::with_file_server("2");
     let script = r#"import os, subprocess, time
 hog = '$| = 1; print $/; select $a, $a, $a, 0.001 while fork // 1; sleep 999'
 for _ in range(2):
@@ -123,7 +123,7 @@ for _ in range(2):
 #[test]
 fn a_unix_datagram_waits_for_a_descriptor() {
     needs_containers!();
-    let cluster = Cluster::new("2");
+    let cluster = Cluster::with_file_server("2");
     let script = r#"from socket import *; import subprocess, sys
 it = socket(AF_UNIX, SOCK_DGRAM); it.bind('/tmp/it'); it.settimeout(30)
 sender = "from socket import *; it = socket(AF_UNIX, SOCK_DGRAM); it.connect('/tmp/it'); print('up'); input(); it.send(b'x'); input()"

@@ -32,7 +32,7 @@ fn stall(pids: &[i32]) {
 }
 
 fn with_two_nodes(test: impl FnOnce(&World)) {
-    let world = World::new();
+    let world = World::with_file_server();
     world.output(&["node", "start", "--count", "2"]).good();
     test(&world);
     world.output(&["node", "stop", "--all"]).good();
@@ -77,7 +77,7 @@ fn a_stopped_command_gets_its_programs_status() {
 #[test]
 fn programs_stay_in_a_directory_that_the_host_has_replaced() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     let folder = world.work().join("above/d");
     let make = |text| fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join("f"), text));
     make("old").unwrap();
@@ -93,7 +93,7 @@ fn programs_stay_in_a_directory_that_the_host_has_replaced() {
 #[test]
 fn a_mapping_shows_what_the_host_writes() {
     needs_containers!();
-    let world = World::new();
+    let world = World::with_file_server();
     fs::create_dir(world.work().join("d")).unwrap();
     fs::write(world.work().join("d/f"), "old").unwrap();
     let script = r#"python3 -uc 'import mmap, os, time

@@ -4,9 +4,9 @@
 //! the cgroups, and maps its ids. The launcher enters a cgroup namespace, makes the stage (see
 //! [`root`]), mounts the root there without looking into it, and makes pid 1 in a new pid namespace,
 //! which mounts what stands on the stage: a procfs belongs to the pid namespace of who mounts it.
-//! Then the launcher drops capabilities, installs the filter, and waits for [`Finish`].
+//! Then the launcher drops capabilities, installs the filter, and waits for [`ToPrepared::Finish`].
 
-use super::finish::Unfinished;
+use super::finish::{Order, Unfinished};
 use super::root;
 use super::{BuildError, Prepared, Step};
 use crate::cgroup::Cgroups;
@@ -16,7 +16,7 @@ use crate::fuse::{Connection, minor_of};
 use crate::launch::LAUNCHER_NAME;
 use crate::launcher::script::Base;
 use crate::launcher::spawner::{OFFSET_CALLS, Spawner};
-use crate::messages::{Finish, Finished, ToPrepared};
+use crate::messages::{Finished, ToPrepared};
 use crate::network::{self, Handles};
 use crate::options::SandboxOptions;
 use crate::spec::{ContainerSpec, IdMapping, Network, RootSpec};
@@ -204,19 +204,18 @@ impl Context<'_> {
             }
         };
         // Without a daemon that asks for it there is nothing to be done: the keeper ends all.
-        let Some((wanted, options, has_own_usr)) = next_finish(requests, prepared.from_tree) else {
+        let Some(order) = next_finish(requests, prepared.from_tree) else {
             return 1;
         };
-        let finished =
-            prepared.finish(self.alone, &wanted, &options, has_own_usr).and_then(|warnings| {
-                let done = Finished::Done(warnings);
-                frame::send(requests.as_fd(), &done, &[prepared.attach.as_fd()]).step("report")?;
-                // The stage goes before any program can be started, and while the daemon does its own
-                // part: the kernel waits for all processors here.
-                root::drop_stage()?;
-                let socket = requests.try_clone().step("take the socket")?;
-                prepared.launcher(self.alone, socket)
-            });
+        let finished = prepared.finish(self.alone, order).and_then(|warnings| {
+            let done = Finished::Done(warnings);
+            frame::send(requests.as_fd(), &done, &[prepared.attach.as_fd()]).step("report")?;
+            // The stage goes before any program can be started, and while the daemon does its own
+            // part: the kernel waits for all processors here.
+            root::drop_stage()?;
+            let socket = requests.try_clone().step("take the socket")?;
+            prepared.launcher(self.alone, socket)
+        });
         match finished {
             Ok(mut launcher) => {
                 launcher.run();
@@ -447,13 +446,13 @@ fn init(
     }
 }
 
-/// Looks into the root as often as the daemon wants that, until it wants the container; whether `/usr` has its own
-/// file system then. `is_fuse`: the root is, and is served from the first message on.
-fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, SandboxOptions, bool)> {
-    let mut options = SandboxOptions::default();
+/// Looks into the root as often as the daemon wants that, until it wants the container.
+/// `is_fuse`: the root is, and is served from the first message on.
+fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
+    let (mut options, mut host_mounts) = (SandboxOptions::default(), Vec::new());
     let mut has_own_usr = false;
     loop {
-        let (message, _) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
+        let (message, mut descriptors) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
         if std::mem::take(&mut is_fuse) {
             root::take_second_root(root::ROOT);
         }
@@ -467,7 +466,10 @@ fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<(Finish, Sandbox
                 root::look(&paths, &wanted);
             }
             ToPrepared::Options(wanted) => options = wanted,
-            ToPrepared::Finish(wanted) => return Some((wanted, options, has_own_usr)),
+            ToPrepared::HostMount(place) => host_mounts.push((place, descriptors.pop()?)),
+            ToPrepared::Finish(wanted) => {
+                return Some(Order { wanted, options, host_mounts, has_own_usr });
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::launcher::script::Base;
 use crate::launcher::spawner::Spawner;
 use crate::launcher::view::View;
 use crate::launcher::{Launcher, inside};
-use crate::messages::Finish;
+use crate::messages::{Finish, HostMount};
 use crate::options::SandboxOptions;
 use dvs_sys::error::SysError;
 use dvs_sys::namespace::{self, TimeOffsets};
@@ -37,18 +37,24 @@ pub(super) struct Unfinished {
     pub(super) spawner: Option<Spawner>,
 }
 
+/// All that the daemon has asked of a prepared container.
+pub(super) struct Order {
+    pub(super) wanted: Finish,
+    pub(super) options: SandboxOptions,
+    pub(super) host_mounts: Vec<(HostMount, OwnedFd)>,
+    /// `/usr` has its file system already.
+    pub(super) has_own_usr: bool,
+}
+
 impl Unfinished {
-    /// Makes it a container, up to [`root::drop_stage`]; warnings. `has_own_usr`: `/usr` has its file system
-    /// already.
+    /// Makes it a container, up to [`root::drop_stage`]; warnings.
     pub(super) fn finish(
         &mut self,
         alone: SingleThreaded,
-        wanted: &Finish,
-        options: &SandboxOptions,
-        has_own_usr: bool,
+        Order { wanted, options, host_mounts, has_own_usr }: Order,
     ) -> Result<Vec<String>, BuildError> {
         let mut warnings = Vec::new();
-        if let Err(error) = self.set_clocks(wanted) {
+        if let Err(error) = self.set_clocks(&wanted) {
             warnings.push(format!("the container has the clocks of the host: {error}"));
         }
         namespace::set_host_name(wanted.hostname.as_bytes()).step("set the host name")?;
@@ -62,10 +68,11 @@ impl Unfinished {
             Some(_) if self.from_tree && wanted.shares_memory => warnings.push(
                 "--shm-size sets no limit on several nodes, where /dev/shm is part of the shared file tree; use --nodes 1".into(),
             ),
-            Some(size) => super::tmpfs::resize_shm(size)?,
+            Some(size) => super::mounts::resize_shm(size)?,
             None => {}
         }
-        options.tmpfs.iter().try_for_each(super::tmpfs::mount)?;
+        host_mounts.iter().try_for_each(|(place, mount)| super::mounts::attach(place, mount))?;
+        options.tmpfs.iter().try_for_each(super::mounts::tmpfs)?;
         if options.dropped_capabilities != 0 {
             self.base.capabilities &= !options.dropped_capabilities;
             dvs_sys::capability::limit_bounding_set(self.base.capabilities)

@@ -123,6 +123,10 @@ pub(crate) fn manage(
         ManageRequest::Migrate(name, request) => {
             answer(host.migrate(&name, &request).map(|it| told(ManageResponse::Migration(it))))
         }
+        ManageRequest::Mounts(name) => {
+            let ways = host.home(&name).map(|home| home.mounts()).unwrap_or_default();
+            answer(Ok(told(ManageResponse::Mounts(ways))))
+        }
         ManageRequest::Usage(of) => {
             answer(host.usage(of.as_deref()).map(|list| told(ManageResponse::Usage(list))))
         }

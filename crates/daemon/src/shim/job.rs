@@ -5,8 +5,8 @@
 use super::assignment::Duty;
 use super::channel::{Line, Reply};
 use super::messages::{
-    Action, Assignment, First, Greeting, LEVEL, Layout, MOVABLE, Question, RESIZABLE, Report, Role,
-    TAPPED,
+    Action, Assignment, First, Greeting, LEVEL, Layout, MOUNTS, MOVABLE, Question, RESIZABLE,
+    Report, Role, TAPPED,
 };
 use super::process::{Busy, Shim};
 use super::spawn;
@@ -76,7 +76,7 @@ pub(super) fn begin(
     )?;
     let mark = container_folder(&shim.config.folder, &format!("{id:x}"));
     if let Err(error) =
-        std::fs::write(&mark, format!("{RESIZABLE}{MOVABLE}{TAPPED}{LEVEL}{level}\n"))
+        std::fs::write(&mark, format!("{RESIZABLE}{MOVABLE}{TAPPED}{MOUNTS}{LEVEL}{level}\n"))
     {
         log::warn!("cannot write {}: {}", mark.display(), reason(&error));
     }
@@ -303,6 +303,7 @@ impl Job {
 
 fn answer(home: &Arc<Home>, question: Question, reply: Reply) {
     match question {
+        Question::Mounts => reply.send(&home.mounts(), None),
         Question::Facts => reply.send(&home.facts(), None),
         Question::SignalFirst { signal, group } => {
             reply.send(&home.signal_first(signal, group), None);

@@ -22,6 +22,8 @@ pub(super) const VERSION: u32 = dvs_api::protocol::PROTOCOL;
 pub(super) const RESIZABLE: &str = "resizable\n";
 /// The same for [`Question::Suspend`].
 pub(super) const MOVABLE: &str = "movable\n";
+/// The same for [`Question::Mounts`].
+pub(super) const MOUNTS: &str = "mounts\n";
 /// The same if it reports the changes of volumes to their backups.
 pub(super) const TAPPED: &str = "tapped\n";
 /// Starts the line of the mark that holds the container's level, at its home.
@@ -147,6 +149,7 @@ pub(super) enum Question {
     Resize(NewSize),
     Vacate(u16),
     Suspend(PathBuf),
+    Mounts,
 }
 
 /// Shim to daemon.

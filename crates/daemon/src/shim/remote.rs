@@ -2,7 +2,8 @@
 
 use super::child::Child;
 use super::messages::{
-    Action, Assignment, LEVEL, Layout, MOVABLE, Member, Order, Question, RESIZABLE, Role, TAPPED,
+    Action, Assignment, LEVEL, Layout, MOUNTS, MOVABLE, Member, Order, Question, RESIZABLE, Role,
+    TAPPED,
 };
 use crate::resizing::RESIZE_TIMEOUT;
 use crate::state::Host;
@@ -256,6 +257,11 @@ impl Remote {
         Err(Failure::new(format!(
             "container {name} was started by an older dvs and keeps its nodes; start it again"
         )))
+    }
+
+    /// Empty for the shim of an older release.
+    pub(crate) fn mounts(&self) -> Vec<dvs_api::mounts::MountWay> {
+        self.check_knows(MOUNTS).and_then(|()| self.ask(Question::Mounts)).unwrap_or_default()
     }
 
     pub(crate) fn usage(&self) -> Vec<Usage> {

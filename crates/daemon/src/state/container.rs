@@ -99,6 +99,10 @@ impl Served {
         either!(self.connect_for(dial, client))
     }
 
+    pub(crate) fn mounts(&self) -> Vec<dvs_api::mounts::MountWay> {
+        either!(self.mounts())
+    }
+
     pub(crate) fn usage(&self) -> Vec<Usage> {
         either!(self.usage())
     }

@@ -1,5 +1,6 @@
 //! A container's file server and its clients.
 
+pub(crate) mod bind_mounts;
 pub(crate) mod content;
 pub mod movable;
 pub(crate) mod pending_calls;

@@ -31,7 +31,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// The server of one container.
 pub(crate) struct FileService {
@@ -43,6 +43,8 @@ pub(crate) struct FileService {
     is_kept: bool,
     /// It outlives this process, by a journal.
     is_lasting: bool,
+    /// The host's folder that covers the tree's `/tmp`, if one does.
+    pub(crate) tmp: OnceLock<Arc<OwnedFd>>,
 }
 
 /// What a container's files are made from.
@@ -110,6 +112,7 @@ impl FileService {
                         upper: kept,
                         is_kept: true,
                         is_lasting,
+                        tmp: OnceLock::new(),
                     });
                 }
             }
@@ -118,7 +121,7 @@ impl FileService {
         let upper = output.clone().unwrap_or_else(|| folder.join("upper"));
         let has_marks = prepare(&upper, false)? || output.is_some();
         let server = Mutex::new(Some(Arc::new(open(&upper, has_marks).map_err(failed)?)));
-        Ok(FileService { server, clients, upper, is_kept: false, is_lasting })
+        Ok(FileService { server, clients, upper, is_kept: false, is_lasting, tmp: OnceLock::new() })
     }
 
     /// Where what programs write stays when the container ends.
@@ -161,7 +164,7 @@ impl FileService {
     /// The mounts that each node makes, so that what is shared twice is one.
     pub(crate) fn binds(&self, files: &Files<'_>) -> Vec<Bind> {
         let server = self.server();
-        let tree = server.as_ref().and_then(|server| server.host_tree());
+        let tree = server.as_ref().and_then(|server| server.any_host_tree());
         let binds = tree
             .map(|tree| tree.binds(&files.shares(&Folders::of_process().state)))
             .unwrap_or_default();
@@ -325,6 +328,11 @@ impl FsTransport for LocalFiles {
     }
 }
 
+pub(super) fn is_volume(state: &Path, share: &ShareOption) -> bool {
+    let folders = [dvs_store::volumes::folder(state, ""), state.join("volumes")];
+    folders.iter().any(|it| share.host.parent() == Some(it))
+}
+
 impl Files<'_> {
     fn shares(&self, state: &std::path::Path) -> Vec<Share> {
         // A tree follows no links. Those on the way to a volume are the user's own.
@@ -363,11 +371,9 @@ impl Files<'_> {
 
     /// A tap for each volume that the container can change.
     fn taps(&self, state: &Path, passes_writes: bool) -> Taps {
-        let (all, mut taps) = (dvs_store::volumes::folder(state, ""), Taps::default());
+        let mut taps = Taps::default();
         for (named, real) in self.options.shares.iter().zip(self.shares(state)) {
-            let is_volume =
-                [&all, &state.join("volumes")].iter().any(|it| named.host.parent() == Some(it));
-            if is_volume && named.mode == ShareMode::ReadWrite {
+            if is_volume(state, named) && named.mode == ShareMode::ReadWrite {
                 let name = named.host.file_name().unwrap_or_default().to_string_lossy();
                 let socket = dvs_store::volumes::backup_socket(state, &name);
                 let tap = VolumeTap::new(&real.host, socket, passes_writes);

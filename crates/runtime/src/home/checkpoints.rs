@@ -1,6 +1,7 @@
 //! Creates a checkpoint of a container, and starts a container from one.
 
 use super::Home;
+use crate::fs::bind_mounts::bound_paths;
 use dvs_api::protocol::Failure;
 use dvs_api::{Error, ErrorKind};
 use dvs_checkpoint::Error as DumpError;
@@ -76,6 +77,7 @@ impl Home {
                 draft.store_inode_numbers(
                     &self.files.inode_numbers(&self.part.personality.open_inodes()),
                 )?;
+                draft.store_bind_mounts(&bound_paths(&self.part.mounts))?;
                 let bytes = bytes.unwrap_or(0) + draft.image_bytes();
                 draft.commit(&Checkpoint {
                     version: checkpoints::VERSION,

@@ -3,6 +3,7 @@
 use super::{Home, JOIN_PATIENCE, LEAVE_PATIENCE, Plan, checkpoints, members, oom, pool, size};
 use crate::context::NodeContext;
 use crate::dvk_socket::Programs;
+use crate::fs::bind_mounts::MountPlan;
 use crate::fs::server::{FileService, Files, connect};
 use crate::guest::{self, DiskLocks};
 use crate::messages::{Answer, Call, Description, Extensions, PartAddresses};
@@ -95,7 +96,7 @@ impl Home {
                 let files = FileService::start(
                     (&wanted, host.mirrors(), !spans_nodes),
                     &folder.path,
-                    kept,
+                    kept.clone(),
                     told,
                     lasts,
                 )?;
@@ -131,6 +132,7 @@ impl Home {
         };
         // Without a word about openings there is nothing that a successor of this daemon could go on with.
         let own_usr = lasting.is_none() && files.can_part_usr();
+        let is_new = !lasting.as_ref().is_some_and(|it| it.has_predecessor());
         let description = Arc::new(Description {
             id,
             name: name.clone(),
@@ -164,7 +166,7 @@ impl Home {
             subordinate_ids: settings.subordinate_ids,
             own_usr,
             clock_lead,
-            binds: files.binds(&wanted),
+            binds: if is_new { files.binds(&wanted) } else { Vec::new() },
             resources: settings.resources(),
             sandbox: settings.sandbox,
             files: fs.address(),
@@ -196,6 +198,8 @@ impl Home {
             })
         });
         let site = site.transpose()?;
+        let folders = (&*folder.path, kept.as_deref());
+        let mounts = is_new.then(|| MountPlan::new((&files, &wanted), folders, spans_nodes));
         let (client, ready) = match ready {
             Some((client, ready)) => (Ok(client), Some(ready)),
             None => (connect(&files, &clients, client_id), None),
@@ -208,6 +212,7 @@ impl Home {
                 programs: Arc::new(Programs::open(&**host, &description, Some(space))),
                 client,
                 ready,
+                mounts,
                 manager: own_client,
                 net_service: net_server.clone(),
                 millicpus: host.millicpus(),

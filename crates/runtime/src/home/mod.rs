@@ -274,6 +274,11 @@ impl Home {
         result
     }
 
+    /// How it reaches its shared folders, volumes and `/tmp`.
+    pub fn mounts(&self) -> Vec<dvs_api::mounts::MountWay> {
+        self.part.mounts.clone()
+    }
+
     /// What it uses on each node that answers.
     pub fn usage(&self) -> Vec<Usage> {
         let name = self.name();

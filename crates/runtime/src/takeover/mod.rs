@@ -16,6 +16,7 @@ pub(crate) mod exec;
 
 use crate::part::LateEvents;
 use crate::program::Defaults;
+use dvs_api::mounts::MountWay;
 use dvs_api::protocol::ContainerOptions;
 use dvs_container::launch::{LaunchId, LauncherEvent};
 use dvs_container::succession::{DescriptorStore, Orphan};
@@ -63,6 +64,8 @@ const PORTS: u32 = 34;
 pub(super) const PROGRAM: u32 = 35;
 /// Kind of the journal's word about whether the container is paused.
 const PAUSED: u32 = 36;
+/// The journal's kind for the ways of the container's mounts.
+const MOUNTS: u32 = 37;
 
 /// What a container was made with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -374,6 +377,20 @@ impl Lasting {
     /// What a daemon before has noted so; once.
     pub(crate) fn was_paused(&self) -> bool {
         self.journal.take(PAUSED).pop().is_some_and(|(_, paused)| paused)
+    }
+
+    /// Whether a running container waits to be taken over.
+    pub(crate) fn has_predecessor(&self) -> bool {
+        dvs_api::sync::lock(&self.left).container.is_some()
+    }
+
+    pub(crate) fn save_mounts(&self, ways: &Vec<MountWay>) {
+        self.journal.put(Key::new(MOUNTS, 0), ways);
+    }
+
+    /// What a predecessor has saved. An older release saved none, and had no bind mounts.
+    pub(crate) fn saved_mounts(&self) -> Vec<MountWay> {
+        self.journal.take(MOUNTS).pop().map(|(_, ways)| ways).unwrap_or_default()
     }
 
     /// Notes what the container is made with now.

@@ -172,6 +172,8 @@ pub struct Client {
     pub(crate) watching: Arc<Watching>,
     pub(crate) mapped: Mapped,
     pub(crate) folder_locks: FolderLocks,
+    /// See [`Client::pin_names`].
+    pinned: OnceLock<Vec<(InodeId, Vec<u8>)>>,
     pub(crate) announced: Announced,
     /// How many changes its kernel waits for.
     pub(crate) changing: AtomicUsize,
@@ -223,6 +225,7 @@ impl Client {
             lending: Lending::default(),
             content: OnceLock::new(),
             seeking: crate::seeking::Seeking::default(),
+            pinned: OnceLock::new(),
             watching: Arc::default(),
             mapped: Mapped::default(),
             folder_locks: FolderLocks::default(),
@@ -455,6 +458,16 @@ impl Client {
             self.cache.lock().unwrap().stale(Stale::Name(*parent, name.clone()));
             self.invalidators().iter().for_each(|it| it.name(*parent, name));
         }
+    }
+
+    /// Lets the kernel keep these names for ever, because it unmounts what is below a name that it drops. Before
+    /// Linux 6.6 it also does so if a program is killed while it revalidates one. Only the first call counts.
+    pub fn pin_names(&self, names: Vec<(InodeId, Vec<u8>)>) {
+        let _ = self.pinned.set(names);
+    }
+
+    pub(crate) fn is_pinned(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.pinned.get().into_iter().flatten().any(|it| it.0 == parent && it.1 == name)
     }
 
     /// Tells the server that this client's life is over: handles, locks and leases end.

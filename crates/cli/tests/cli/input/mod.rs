@@ -1,5 +1,6 @@
 //! What a new user types: compose files, their own tools, docker's flags, and the systems around a container.
 
+mod bind_mounts;
 mod compose;
 mod home;
 mod outside;

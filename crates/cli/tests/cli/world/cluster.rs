@@ -9,7 +9,15 @@ pub struct Cluster(pub World);
 
 impl Cluster {
     pub fn new(count: &str) -> Cluster {
-        let world = World::new();
+        Cluster::start(count, World::new())
+    }
+
+    /// See [`World::with_file_server`].
+    pub fn with_file_server(count: &str) -> Cluster {
+        Cluster::start(count, World::with_file_server())
+    }
+
+    fn start(count: &str, world: World) -> Cluster {
         world.output(&["node", "start", "--count", count]).good();
         Cluster(world)
     }
@@ -29,7 +37,7 @@ impl Cluster {
 
     /// Starts nodes whose processes may each have `limit` descriptors.
     pub fn with_descriptor_limit(count: &str, limit: u64) -> Cluster {
-        let world = World::new();
+        let world = World::with_file_server();
         super::finish(world.dvs_with_descriptor_limit(limit, &["node", "start", "--count", count]))
             .good();
         Cluster(world)

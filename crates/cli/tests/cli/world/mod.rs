@@ -36,6 +36,8 @@ pub struct World {
     root: tempfile::TempDir,
     mounts: BTreeSet<String>,
     cgroups: BTreeSet<PathBuf>,
+    /// The value of `DVS_WITHOUT` for its commands.
+    without: Option<&'static str>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -68,7 +70,14 @@ impl World {
             fs::create_dir(root.path().join(name)).unwrap();
         }
         fs::set_permissions(root.path().join("state"), fs::Permissions::from_mode(0o700)).unwrap();
-        World { root, mounts: mounts(), cgroups: cgroups(), _turn: turn }
+        World { root, mounts: mounts(), cgroups: cgroups(), without: None, _turn: turn }
+    }
+
+    /// For tests of the file server, which would otherwise not serve the working directory of a one-node container.
+    pub fn with_file_server() -> World {
+        let mut world = World::new();
+        world.without = Some("bind-mounts");
+        world
     }
 
     /// The folder that is shared with containers.
@@ -93,6 +102,7 @@ impl World {
             .env("DVS_RUN_DIR", self.run_folder())
             .env("DVS_STATE_DIR", self.state_folder())
             .envs(without_toolchains())
+            .envs(self.without.map(|it| ("DVS_WITHOUT", it)))
             .env_remove("NO_COLOR")
             .env_remove("LD_LIBRARY_PATH")
             .stdin(Stdio::null());

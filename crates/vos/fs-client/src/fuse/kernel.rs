@@ -188,7 +188,8 @@ impl Invalidator for Kernel {
 
     fn name(&self, parent: InodeId, name: &[u8]) {
         // Where the kernel keeps no names any more there is nothing to drop.
-        let Some(session) = self.session.upgrade() else { return };
+        let session = self.session.upgrade().filter(|it| !it.client.is_pinned(parent, name));
+        let Some(session) = session else { return };
         let until = session.nodes.lock().unwrap().of(parent).map(|directory| directory.keeps_names);
         if until.is_some_and(|until| !session.client.remaining(until).is_zero()) {
             for id in self.ids(parent) {

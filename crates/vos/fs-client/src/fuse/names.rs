@@ -116,6 +116,9 @@ impl Session {
         if self.client.name_changed(found.mark, parent, name) || self.is_proc(h.node, name) {
             entry.name_valid = Duration::ZERO;
         }
+        if entry.node != 0 && self.client.is_pinned(parent, name) {
+            entry.name_valid = self.client.remaining(Until::Always);
+        }
         if entry.node == 0 && entry.name_valid.is_zero() {
             return Err(libc::ENOENT);
         }
@@ -444,7 +447,9 @@ impl Session {
         // The kernel holds the directory's lock until it has taken the listing.
         let changed = self.client.name_changed(mark, directory, &listed.name)
             || self.client.attributes_changed(mark, attributes.inode);
-        let name_valid = if is_special(attributes.mode) || changed {
+        let name_valid = if self.client.is_pinned(directory, &listed.name) {
+            self.client.remaining(Until::Always)
+        } else if is_special(attributes.mode) || changed {
             Duration::ZERO
         } else {
             self.name_valid(Until::from_lease(entry.name_lease, sent), entry.in_kernel)

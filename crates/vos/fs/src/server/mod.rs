@@ -97,6 +97,8 @@ pub struct FileServer {
     shared: Arc<Shared>,
     /// The tree, where it is one of the host.
     host: Option<Arc<HostTree>>,
+    /// The tree, if a journal follows it.
+    journaled: Option<Arc<HostTree>>,
     /// Of a kept tree.
     checksums: Option<Arc<Checksums>>,
     pool: Pool,
@@ -130,7 +132,7 @@ impl FileServer {
         let is_journaled = succession.is_some();
         let tree = Arc::new(HostTree::open_with(config, options, succession)?);
         let mut server = Self::with_host_tree(&tree, clock, notifier);
-        server.host = (!is_journaled).then_some(tree);
+        *if is_journaled { &mut server.journaled } else { &mut server.host } = Some(tree);
         Ok(server)
     }
 
@@ -172,6 +174,13 @@ impl FileServer {
     #[must_use]
     pub fn host_tree(&self) -> Option<&HostTree> {
         self.host.as_deref()
+    }
+
+    /// Like [`FileServer::host_tree`], but also a journaled one. A successor must [adopt](FileServer::adopt) its client
+    /// before it looks into that.
+    #[must_use]
+    pub fn any_host_tree(&self) -> Option<&HostTree> {
+        self.host_tree().or(self.journaled.as_deref())
     }
 
     /// Serves any tree.
@@ -216,7 +225,14 @@ impl FileServer {
                 .spawn(move || keep_time(&shared, &pool))
                 .expect("a thread can be started")
         };
-        FileServer { shared, host: None, checksums: None, pool, timer: Some(timer) }
+        FileServer {
+            shared,
+            host: None,
+            journaled: None,
+            checksums: None,
+            pool,
+            timer: Some(timer),
+        }
     }
 
     /// Serves a tree that can outlive this server, or goes on with that of one that has died.

@@ -28,6 +28,7 @@ mod evacuation;
 mod exports;
 mod fifos;
 pub(crate) mod history;
+mod host_folders;
 mod imports;
 mod ipc;
 mod jobs;
@@ -83,6 +84,7 @@ pub(crate) struct Migrations {
     /// Orphans that have moved here.
     adopted: Mutex<Vec<Incarnation>>,
     cgroups: OnceLock<Vec<String>>,
+    host_folders: OnceLock<Vec<std::path::PathBuf>>,
     room: room::Room,
     /// `None` unless the container has a total.
     memory_ceiling: Mutex<Option<u64>>,

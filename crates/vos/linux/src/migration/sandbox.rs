@@ -13,7 +13,7 @@ use dvs_sys::descriptor::set_status_flags;
 use dvs_sys::error::SysError;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 /// Most locked directories that are remembered. Beyond that, every directory counts as locked.
 const MAX_LOCKED_DIRECTORIES: usize = 1 << 16;
@@ -27,6 +27,7 @@ pub(super) struct Container<'a> {
     /// The mount points of the tmpfs mounts that a checkpoint holds.
     pub(super) archived: Vec<Vec<u8>>,
     borrowed: Mutex<Option<BorrowedCounter<'a>>>,
+    host_directories: OnceLock<super::host_folders::Directories>,
 }
 
 impl<'a> Container<'a> {
@@ -41,6 +42,7 @@ impl<'a> Container<'a> {
             user: (0, 0),
             archived: Vec::new(),
             borrowed: Mutex::default(),
+            host_directories: OnceLock::new(),
         })
     }
 
@@ -148,7 +150,9 @@ impl Sandbox for Container<'_> {
         let is_below = |top: &Vec<u8>| {
             path.strip_prefix(&top[..]).is_some_and(|it| it.is_empty() || it[0] == b'/')
         };
-        if file_system == "tmpfs" && self.archived.iter().any(is_below) {
+        if file_system == "tmpfs" && self.archived.iter().any(is_below)
+            || self.is_in_host_folder(path, file_system)
+        {
             if name.ends_with(b" (deleted)") { Origin::Deleted } else { Origin::Shared }
         } else if file_system != "fuse"
             || name.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes())
@@ -174,7 +178,9 @@ impl Sandbox for Container<'_> {
     fn open_as_root(&self, path: &[u8], flags: i32, inode: u64) -> Option<OwnedFd> {
         let fd = self.personality.launcher.open(path, flags | OPEN_FLAGS).ok()?;
         // The launcher can open anything. Only the tree refuses `fstat` from outside the container.
-        let is_it = dvs_sys::stat::fstat(&fd).is_err() && dvs_carry::inode_number(&fd) == Ok(inode);
+        let is_shared =
+            dvs_sys::stat::fstat(&fd).is_err() || self.personality.is_of_host_folder(&fd);
+        let is_it = is_shared && dvs_carry::inode_number(&fd) == Ok(inode);
         (is_it && (flags & libc::O_PATH != 0 || set_status_flags(fd.as_fd(), flags).is_ok()))
             .then_some(fd)
     }
@@ -200,6 +206,15 @@ impl Sandbox for Container<'_> {
             .files
             .path_of(inode)
             .map(|path| if path.is_empty() { b"/".to_vec() } else { path })
+    }
+
+    fn is_in_host_folder(&self, path: &[u8], file_system: &str) -> bool {
+        !["", "fuse", "tmpfs"].contains(&file_system) && self.personality.is_in_host_folder(path)
+    }
+
+    fn host_directory_path(&self, device: u64, inode: u64) -> Option<Vec<u8>> {
+        let directories = self.host_directories.get_or_init(|| self.personality.host_directories());
+        directories.get(&(device, inode)).cloned()
     }
 
     fn transfer_locks(&self, process: u32, active: bool) {

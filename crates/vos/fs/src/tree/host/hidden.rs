@@ -59,16 +59,16 @@ impl HostTree {
     #[must_use]
     pub fn missed_host_paths(&self) -> Vec<PathBuf> {
         let lookups = lock(&self.hidden_lookups).clone();
-        let can_be_shared = |path: &Path| {
-            path.metadata().is_ok_and(|it| {
-                (it.is_dir() || it.is_file()) && !self.hidden.contains(&(it.dev(), it.ino()))
-            })
-        };
-        lookups
-            .into_iter()
-            .rev()
-            .filter(|path| can_be_shared(path) && self.record_at(path).is_none())
-            .collect()
+        lookups.into_iter().rev().filter(|path| self.hides(path)).collect()
+    }
+
+    /// Whether the host has a file or folder that could be shared, where the tree has nothing.
+    #[must_use]
+    pub fn hides(&self, path: &Path) -> bool {
+        let can_be_shared = path.metadata().is_ok_and(|it| {
+            (it.is_dir() || it.is_file()) && !self.hidden.contains(&(it.dev(), it.ino()))
+        });
+        can_be_shared && self.record_at(path).is_none()
     }
 
     /// The folder (`O_PATH`) with the container's private writes below a directory, if there is one.

@@ -59,7 +59,7 @@ const SUDOERS: &[u8] = b"root ALL=(ALL:ALL) ALL\n#includedir /etc/sudoers.d\n";
 const DIRECTORY: u32 = libc::S_IFDIR | 0o755;
 
 /// The layout acts as the DC's root.
-const ROOT_CALLER: Caller = Caller {
+pub(super) const ROOT_CALLER: Caller = Caller {
     credentials: Credentials { uid: 0, gid: 0, pid: 0, umask: 0 },
     now: Time { seconds: 0, nanoseconds: 0 },
     number: None,
