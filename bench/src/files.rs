@@ -308,7 +308,7 @@ fn run(
         command
     } else {
         let mut command = bench.dvs.dvs();
-        command.arg("run").args(options).arg("--");
+        command.env_remove("TMPDIR").arg("run").args(options).arg("--");
         if placed {
             // The first program of a command stays at home; its child does not.
             command.args(["sh", "-c", "./measure \"$@\"; exit $?", "sh"]);

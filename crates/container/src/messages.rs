@@ -128,17 +128,8 @@ pub enum ToPrepared {
     Finish(Finish),
     /// Apply these when the container is finished. No answer.
     Options(crate::options::SandboxOptions),
-    /// Attach the detached mount that comes with this when the container is finished. No answer.
-    HostMount(HostMount),
-}
-
-/// Where a bind mount of a host folder goes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostMount {
-    /// An existing directory of the root.
-    pub path: Bytes,
-    /// The outermost shares below it, which stay visible.
-    pub shares: Vec<Bytes>,
+    /// Attach the detached mount that comes with this at a directory when the container is finished. No answer.
+    HostMount(Bytes),
 }
 
 /// What makes the prepared parts a container. A FUSE root is served from here on at the latest.

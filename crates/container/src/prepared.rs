@@ -9,7 +9,7 @@ use crate::frame;
 use crate::handle::{EventSink, Launcher};
 use crate::keeper::BuildError;
 use crate::launch::{Bytes, LaunchId};
-use crate::messages::{Bind, Finish, Finished, FromKeeper, HostMount, ToKeeper, ToPrepared};
+use crate::messages::{Bind, Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
 use crate::network::Handles;
 use crate::options::SandboxOptions;
 use crate::spec::{ContainerSpec, Network};
@@ -46,7 +46,7 @@ pub struct Prepared {
     shares_memory: bool,
     binds: Vec<Bind>,
     options: SandboxOptions,
-    host_mounts: Vec<(HostMount, OwnedFd)>,
+    host_mounts: Vec<(Bytes, OwnedFd)>,
     init: u32,
     launcher_pid: u32,
     warnings: Vec<String>,
@@ -176,9 +176,9 @@ impl Prepared {
         self.binds = binds;
     }
 
-    /// Has a detached mount attached when it is finished, after those that were added before.
-    pub fn add_host_mount(&mut self, place: HostMount, mount: OwnedFd) {
-        self.host_mounts.push((place, mount));
+    /// Has a detached mount attached at a directory when it is finished.
+    pub fn add_host_mount(&mut self, path: Bytes, mount: OwnedFd) {
+        self.host_mounts.push((path, mount));
     }
 
     /// Its user namespace.
@@ -236,7 +236,7 @@ impl Prepared {
         };
         let options = (self.options != SandboxOptions::default()).then_some(self.options);
         let mounts = std::mem::take(&mut self.host_mounts).into_iter();
-        let mounts = mounts.map(|(place, mount)| (ToPrepared::HostMount(place), Some(mount)));
+        let mounts = mounts.map(|(path, mount)| (ToPrepared::HostMount(path), Some(mount)));
         let others =
             options.map(ToPrepared::Options).into_iter().chain([ToPrepared::Finish(finish)]);
         let send = |(message, fd): (ToPrepared, Option<OwnedFd>)| {

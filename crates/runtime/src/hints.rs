@@ -5,12 +5,8 @@ use crate::fs::server::FileService;
 use dvs_api::protocol::{ContainerOptions, EXIT_NOT_FOUND, Failure, ProgramOptions};
 use dvs_api::settings::{HostView, Settings};
 use dvs_fs::tree::host::{HostTree, is_hidden_on_host};
-use dvs_sys::hostfile;
-use std::ffi::CString;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Most words of a command that are checked.
 const MAX_WORDS: usize = 256;
@@ -91,7 +87,7 @@ impl Hints {
         let has_failed = matches!(exit, 1..=128 | 255);
         let hidden =
             has_failed.then(|| self.hidden_path(&self.missed(files, tree), exit)).flatten();
-        let discarded = self.discarded_file(files, tree).map(|file| {
+        let discarded = self.discarded_file(tree).map(|file| {
             let folder = file.ancestors().skip(1).find(|it| it.is_dir()).unwrap_or(&file);
             format!(
                 "writes outside the working directory were discarded, such as {}; keep them with -v {}",
@@ -104,13 +100,15 @@ impl Hints {
 
     /// Hidden paths that programs looked for. Of a bound `/tmp`, only those that the command names are known.
     fn missed(&self, files: &FileService, tree: &HostTree) -> Vec<PathBuf> {
-        let is_missing = |path: &&Path| matches!(in_bound_tmp(files, path), Some(None));
-        let programs = self.words.first().and_then(|word| self.on_host(word, true));
-        let named = self.words.iter().filter_map(|word| self.on_host(word, false)).chain(programs);
+        let is_missing = |path: &&Path| {
+            let bound = files.tmp.get().zip(path.strip_prefix(TMP).ok());
+            bound.is_some_and(|(folder, below)| folder.join(below).symlink_metadata().is_err())
+        };
+        let program = self.words.first().and_then(|word| self.on_host(word, true));
+        let named = self.words.iter().filter_map(|word| self.on_host(word, false)).chain(program);
         let in_tmp = named
-            .filter(|path| tree.hides(path))
             .filter_map(|path| path.ancestors().take_while(is_missing).last().map(Path::to_owned));
-        tree.missed_host_paths().into_iter().chain(in_tmp).collect()
+        tree.missed_host_paths().into_iter().chain(in_tmp.filter(|it| tree.hides(it))).collect()
     }
 
     fn is_shared(&self, path: &Path) -> bool {
@@ -163,15 +161,10 @@ impl Hints {
     }
 
     /// A file that the run wrote beside the project, to `/usr/local` or into a toolchain's packages.
-    fn discarded_file(&self, files: &FileService, tree: &HostTree) -> Option<PathBuf> {
+    fn discarded_file(&self, tree: &HostTree) -> Option<PathBuf> {
         let project = self.view.project.as_ref()?;
         let search = |folder: &Path, counts: &dyn Fn(&Path) -> bool| {
-            let upper = || match in_bound_tmp(files, folder) {
-                Some(found) => found.map(Arc::new),
-                None => tree.private_writes(folder),
-            };
-            let counts = |file: &Path| counts(file) && !self.is_shared(file);
-            find_private_file(&*(!self.is_shared(folder)).then(upper)??, folder, &counts)
+            (!self.is_shared(folder)).then(|| find_private_file(tree, folder, counts))?
         };
         let beside = |folder: &Path| {
             // Directories such as /tmp and /var are full of scratch files. There, only `../NAME` in the command counts.
@@ -193,23 +186,17 @@ impl Hints {
     }
 }
 
-/// `None` unless the path is in a `/tmp` that is a bind mount. Then the file there, if it exists.
-fn in_bound_tmp(files: &FileService, path: &Path) -> Option<Option<OwnedFd>> {
-    let (tmp, below) = (files.tmp.get()?, Path::new(".").join(path.strip_prefix(TMP).ok()?));
-    let below = CString::new(below.as_os_str().as_bytes()).ok()?;
-    Some(hostfile::path_beneath(tmp.as_fd(), &below).ok())
-}
-
 fn is_dot_file(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 /// Searches the container's private writes below `top`. Dot files and caches are skipped, but not git's branches.
 fn find_private_file(
-    upper: &OwnedFd,
+    tree: &HostTree,
     top: &Path,
     counts: &dyn Fn(&Path) -> bool,
 ) -> Option<PathBuf> {
+    let upper = tree.private_writes(top)?;
     let upper = PathBuf::from(format!("/proc/self/fd/{}", upper.as_raw_fd()));
     let (mut folders, mut budget) = (vec![PathBuf::new()], MAX_ENTRIES);
     while let Some(folder) = folders.pop() {

@@ -451,7 +451,7 @@ pub(crate) struct RunArguments {
     pub(crate) pids: Option<i64>,
     #[command(flatten)]
     pub(crate) resources: ResourceArguments,
-    /// Keep all writes in the container: the current folder becomes copy-on-write.
+    /// Keep writes to the current folder in the container: it becomes copy-on-write.
     #[arg(long)]
     pub(crate) isolated: bool,
     /// At the end, tell on standard error what ran where.

@@ -189,7 +189,7 @@ fn mounts(client: &Client, name: &str) -> serde_json::Value {
         serde_json::json!({
             "path": way.path.to_string_lossy(),
             "served_by": if way.obstacle.is_some() { "file-server" } else { "kernel" },
-            "reason": way.obstacle.as_deref().unwrap_or("only one node can see it"),
+            "reason": way.obstacle.as_deref().unwrap_or("the container has one node, so it gets a bind mount"),
         })
     };
     ways.into_iter().map(json).collect()

@@ -1,6 +1,7 @@
-//! Parts of the root that are shown at a second place of it.
+//! Bind mounts: parts of the root that are shown at a second place of it, and folders of the host.
 
 use super::{BuildError, Step};
+use crate::launch::Bytes;
 use crate::messages::Bind;
 use dvs_sys::{hostfile, mount};
 use std::ffi::CString;
@@ -23,6 +24,14 @@ fn copy(bind: &Bind) -> Result<OwnedFd, BuildError> {
         return Err(BuildError::new(STEP, libc::EXDEV));
     }
     Ok(copy)
+}
+
+/// Attaches the mount of a host folder. This runs after `pivot_root`, so symbolic links resolve in the container.
+pub(super) fn attach(path: &Bytes, mount: &OwnedFd) -> Result<(), BuildError> {
+    mount::attach(mount.as_fd(), &relative(&path.0)?).map_err(|error| {
+        let path = String::from_utf8_lossy(&path.0);
+        BuildError::new(format!("mount {path}; --file-server avoids that"), error.errno)
+    })
 }
 
 /// Makes the mounts; the root is the working directory. Where one cannot be had none is made, and this is a warning.

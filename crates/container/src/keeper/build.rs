@@ -466,7 +466,7 @@ fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
                 root::look(&paths, &wanted);
             }
             ToPrepared::Options(wanted) => options = wanted,
-            ToPrepared::HostMount(place) => host_mounts.push((place, descriptors.pop()?)),
+            ToPrepared::HostMount(path) => host_mounts.push((path, descriptors.pop()?)),
             ToPrepared::Finish(wanted) => {
                 return Some(Order { wanted, options, host_mounts, has_own_usr });
             }

@@ -5,11 +5,12 @@
 
 use super::root;
 use super::{BuildError, Step};
+use crate::launch::Bytes;
 use crate::launcher::script::Base;
 use crate::launcher::spawner::Spawner;
 use crate::launcher::view::View;
 use crate::launcher::{Launcher, inside};
-use crate::messages::{Finish, HostMount};
+use crate::messages::Finish;
 use crate::options::SandboxOptions;
 use dvs_sys::error::SysError;
 use dvs_sys::namespace::{self, TimeOffsets};
@@ -41,7 +42,7 @@ pub(super) struct Unfinished {
 pub(super) struct Order {
     pub(super) wanted: Finish,
     pub(super) options: SandboxOptions,
-    pub(super) host_mounts: Vec<(HostMount, OwnedFd)>,
+    pub(super) host_mounts: Vec<(Bytes, OwnedFd)>,
     /// `/usr` has its file system already.
     pub(super) has_own_usr: bool,
 }
@@ -68,11 +69,11 @@ impl Unfinished {
             Some(_) if self.from_tree && wanted.shares_memory => warnings.push(
                 "--shm-size sets no limit on several nodes, where /dev/shm is part of the shared file tree; use --nodes 1".into(),
             ),
-            Some(size) => super::mounts::resize_shm(size)?,
+            Some(size) => super::tmpfs::resize_shm(size)?,
             None => {}
         }
-        host_mounts.iter().try_for_each(|(place, mount)| super::mounts::attach(place, mount))?;
-        options.tmpfs.iter().try_for_each(super::mounts::tmpfs)?;
+        host_mounts.iter().try_for_each(|(path, mount)| super::binds::attach(path, mount))?;
+        options.tmpfs.iter().try_for_each(super::tmpfs::mount)?;
         if options.dropped_capabilities != 0 {
             self.base.capabilities &= !options.dropped_capabilities;
             dvs_sys::capability::limit_bounding_set(self.base.capabilities)

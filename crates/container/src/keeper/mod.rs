@@ -22,9 +22,9 @@ mod binds;
 mod build;
 mod cgroupfs;
 mod finish;
-mod mounts;
 mod root;
 mod succession;
+mod tmpfs;
 
 use self::succession::Succession;
 use crate::cgroup::{self, Cgroups};

@@ -44,7 +44,7 @@ pub(crate) struct FileService {
     /// It outlives this process, by a journal.
     is_lasting: bool,
     /// The host's folder that covers the tree's `/tmp`, if one does.
-    pub(crate) tmp: OnceLock<Arc<OwnedFd>>,
+    pub(crate) tmp: OnceLock<PathBuf>,
 }
 
 /// What a container's files are made from.

@@ -11,6 +11,10 @@ fn is_root() -> bool {
 /// The scenarios need a file system that has id-mapped mounts and is no tmpfs.
 fn user() -> Option<User> {
     let user = User::new();
+    if !user.path("").starts_with("/tmp") {
+        println!("SKIPPED: the scenarios expect TMPDIR=/tmp");
+        return None;
+    }
     let kind = user.ok("stat -fc %T .");
     if !["ext2/ext3", "xfs", "btrfs"].contains(&kind.as_str()) {
         println!("SKIPPED: bind mounts are not tested on {kind}");
@@ -62,11 +66,15 @@ fn an_ordinary_user_gets_bind_mounts() {
     }
     let Some(user) = user() else { return };
     // The user gets the folders, a copy of dvs and a /dev/fuse in a private mount namespace.
-    let ran = user.sh(r#"cp --remove-destination "$(readlink ../programs/dvs)" ../programs/dvs; chown -R 1234:1234 ..
-        unshare --mount sh -ec 'mount -t tmpfs -o mode=755,dev none /mnt; mknod -m 666 /mnt/fuse c 10 229
-            mount --bind /mnt/fuse /dev/fuse
-            exec setpriv --reuid 1234 --regid 1234 --clear-groups ../scenarios ways confinement checkpoints'"#);
-    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{}", ran.err);
+    user.ok(r#"cp --remove-destination "$(readlink ../programs/dvs)" ../programs/dvs; chown -R 1234:1234 .."#);
+    for scenario in ["ways", "confinement", "checkpoints"] {
+        let ran = user.sh(&format!(
+            "unshare --mount sh -ec 'mount -t tmpfs -o mode=755,dev none /mnt; mknod -m 666 /mnt/fuse c 10 229
+             mount --bind /mnt/fuse /dev/fuse
+             exec setpriv --reuid 1234 --regid 1234 --clear-groups ../scenarios {scenario}'"
+        ));
+        assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{scenario}: {}", ran.err);
+    }
     user.0.nothing_left();
 }
 

@@ -17,7 +17,7 @@ for mount in json.load(sys.stdin)[0]["mounts"]:
     stat = ["dvs", "exec", sys.argv[1], "stat", "-fc%T", mount["path"]]
     kind = subprocess.check_output(stat, stdin=subprocess.DEVNULL, text=True)
     assert kind.startswith("fuse") == (mount["served_by"] == "file-server"), (mount, kind)
-    print(mount["path"].replace(sys.argv[2], "."), "kernel" if mount["served_by"] == "kernel" else mount["reason"])
+    print("." if mount["path"] == sys.argv[2] else mount["path"], "kernel" if mount["served_by"] == "kernel" else mount["reason"])
 ' "$1" "$PWD" | sort
 }
 foreground() { # OPTION...: the reasons of a foreground container
@@ -39,35 +39,45 @@ $common
 /file it is a single file
 /old kernel
 /ro a read-only bind mount would not block sockets and FIFOs
-/tmp kernel"
+/tmp it does not start empty"
+    same "$(cd /; foreground --home none -w /tmp)" '/tmp kernel'
     same "$(detached -v data:/data -v old:/old:ro)" '. kernel
 /data backups follow its changes without a pause
 /old kernel
 /tmp the container keeps its files'
     same "$(foreground --file-server)" $'. --file-server is set\n/tmp --file-server is set'
     same "$(foreground --nodes 1:2 | head -n1)" '. the container has several nodes, or can grow'
-    same "$(foreground --read-only)" $'. kernel\n/tmp --read-only is set'
+    same "$(cd /; foreground --home none -w /tmp --read-only)" '/tmp --read-only is set'
+    touch ../hidden
+    same "$(cd /; dvs run --home none -w /tmp cat "$top/hidden" 2>&1 | grep -c 'hidden in the container')" 1
 
     # Either way reads what the other wrote, with the same owner and mode, and /tmp starts empty each time.
     local owner=0:0 show='stat -c "%n %u:%g %a" f /data/f /tmp; cat f /data/f; ls /tmp/f || true'
     [ "$(id -u)" != 0 ] || owner=12:34
+    local here=$PWD
+    cd /
+    mounts=(-v data:/data -v "$here:/work" -w /work --home none)
     for way in --file-server --nodes=1; do
-        dvs run $way -v data:/data sh -ec "for f in f /data/f /tmp/f; do echo $way >\$f; chown $owner \$f; chmod 640 \$f; done"
+        dvs run $way "${mounts[@]}" sh -ec "for f in f /data/f /tmp/f; do echo $way >\$f; chown $owner \$f; chmod 640 \$f; done"
         for reader in --file-server --nodes=1; do
-            same "$(dvs run $reader -v data:/data sh -c "$show" 2>/dev/null | xargs)" \
+            same "$(dvs run $reader "${mounts[@]}" sh -c "$show" 2>/dev/null | xargs)" \
                 "f $owner 640 /data/f $owner 640 /tmp 0:0 1777 $way $way"
         done
     done
-    [ "$owner" = 0:0 ] || same "$(stat -c %u:%g f)" $owner
-    dvs run sh -c 'mkdir -p /tmp/closed/inner; chmod 0 /tmp/closed'
+    [ "$owner" = 0:0 ] || same "$(stat -c %u:%g "$here/f")" $owner
+    dvs run --home none -w /tmp sh -c 'mkdir -p /tmp/closed/inner; chmod 0 /tmp/closed'
 }
 
 confinement() {
-    mkdir -p guarded/inner ../served; echo secret >../outside
-    python3 -c 'import socket, sys, time; s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen(); time.sleep(300)' \
-        "$top/served/socket" &
-    local server=$! connect='import socket; socket.socket(socket.AF_UNIX).connect("/served/socket")'
-    await test -S ../served/socket
+    mkdir -p guarded/inner; echo secret >../outside
+    mkdir -p ../served/deep ../relative/deep ../renamed
+    python3 -c 'import os, socket, sys, time
+os.chdir("../relative")
+sockets = {name: socket.socket(socket.AF_UNIX) for name in (sys.argv[1], "deep/socket", "../early")}
+for name, it in sockets.items(): it.bind(name); it.listen()
+os.rename("../early", "../renamed/socket"); time.sleep(300)' "$top/served/deep/socket" &
+    local server=$! connect='import socket, sys; socket.socket(socket.AF_UNIX).connect(sys.argv[1])'
+    await test -S ../renamed/socket
     [ "$(id -u)" != 0 ] || mknod zero c 1 5
     for way in --file-server --nodes=1; do
         refused() { if dvs run "$way" "$@" >/dev/null 2>&1; then echo "allowed with $way: $*" >&2; exit 1; else same $? 1; fi; }
@@ -79,8 +89,10 @@ confinement() {
         refused -v old:/old:ro unshare -rm sh -c 'mount -o remount,bind,rw /old; touch /old/file'
         refused -v "$PWD/guarded/inner:ro" touch guarded/inner/file
         refused -v "$PWD/guarded/inner:ro" mv guarded moved
-        refused -v "$top/served:/served" python3 -c "$connect"
-        refused -v "$top/served:/served:ro" python3 -c "$connect"
+        refused -v "$top/served:/served" python3 -c "$connect" /served/deep/socket
+        refused -v "$top/relative:/served" python3 -c "$connect" /served/deep/socket
+        refused -v "$top/renamed:/served" python3 -c "$connect" /served/socket
+        refused -v "$top/served:/served:ro" python3 -c "$connect" /served/deep/socket
         refused -v "$(dirname "$DVS_STATE_DIR"):/above" test -e "/above/$(basename "$DVS_STATE_DIR")/volumes"
     done
     kill $server
@@ -107,6 +119,12 @@ nesting() {
         same "$(dvs exec it sh -c "$locks")" locked
         dvs rm -f it >/dev/null
     done
+    # The host saves a file that a share covers.
+    echo secret >.env; touch ../empty
+    dvs run -d --name it -v "$top/empty:$PWD/.env:ro" sleep 300 >/dev/null
+    sed -i s/secret/new/ .env
+    same "$(dvs exec it cat .env)" ''
+    dvs rm -f it >/dev/null
     mkdir part
     same "$(detached -v "$PWD/part:/part:ro" | head -n1)" '. it overlaps the share of '"$PWD/part"
 }
@@ -122,9 +140,9 @@ checkpoints() {
         same "$(reasons it)" "$before"
         dvs checkpoint create it saved >/dev/null
         if [ $way != --file-server ]; then
-            python3 -c 'import os, socket, sys; s = socket.socket(socket.AF_UNIX); s.bind(os.getcwd() + "/s"); os.system(sys.argv[1])' \
-                'dvs start --checkpoint saved it >said 2>&1'
-            grep -q 'needs .* as a bind mount, but .* sockets' said
+            dvs node stop --all >/dev/null; DVS_WITHOUT=bind-mounts dvs node start >/dev/null
+            same "$(dvs start --checkpoint saved it 2>&1 | grep -c 'needs .* as a bind mount')" 1
+            dvs node stop --all >/dev/null; dvs node start >/dev/null
         fi
         dvs start --checkpoint saved it >/dev/null
         same "$(reasons it)" "$before"
@@ -144,7 +162,7 @@ host_changes() {
     dvs exec it sh -c 'for _ in 1 2 3; do ls -l .. ../..; sleep .6; done' >/dev/null
     (cd ../..; mv above away; sleep .2; mv away above; seq 20000 | xargs touch)
     await dvs exec it test -e ../../20000
-    same "$(reasons it)" $'. kernel\n/tmp kernel'
+    same "$(reasons it | head -n1)" '. kernel'
     dvs rm -f it >/dev/null
     wait
 }

@@ -38,9 +38,10 @@ pub(super) struct Folder {
     pub(super) has_protected_parts: bool,
     pub(super) has_host_mounts: bool,
     pub(super) has_host_sockets: bool,
-    /// The container has a mount or a directory of its own below it.
-    pub(super) has_inner_mounts: bool,
-    /// The daemon is rootless, and the folder has another user or group.
+    pub(super) has_inner_shares: bool,
+    /// The container needs a directory or link below it, which the host may lack.
+    pub(super) has_additions: bool,
+    /// The daemon is rootless, and the folder or one of its entries has another user or group.
     pub(super) has_foreign_owner: bool,
     /// The daemon is rootless, and the host's mount forbids execution.
     pub(super) is_noexec: bool,
@@ -93,13 +94,18 @@ fn share_obstacle(folder: &Folder, is_detached: bool) -> Option<&'static str> {
         (!folder.is_directory, "it is a single file"),
         (is_detached && is_volume && is_writable, "backups follow its changes without a pause"),
         (!is_writable && !is_volume, "a read-only bind mount would not block sockets and FIFOs"),
-        (!is_writable && folder.has_inner_mounts, "it is read-only and has mount points"),
+        // The host would unmount an inner share by replacing its mount point.
+        (folder.has_inner_shares, "another share is mounted below it"),
+        (!is_writable && folder.has_additions, "it is read-only and has mount points"),
         (folder.has_protected_parts, "it overlaps a hidden or read-only folder"),
-        (is_for_services || folder.has_host_sockets, "the host's programs have sockets there"),
+        (
+            is_for_services || folder.has_host_sockets,
+            "the host's programs have sockets or FIFOs there",
+        ),
         (folder.has_host_mounts, "the host has mounts below it"),
         (!folder.is_local, "its file system is remote or special"),
         (is_detached && folder.is_tmpfs, "a checkpoint would take it for the container's tmpfs"),
-        (folder.has_foreign_owner, "it belongs to another user or group"),
+        (folder.has_foreign_owner, "it has files of another user or group"),
         (folder.is_noexec, "the host's mount forbids execution"),
     ])
 }
@@ -131,7 +137,8 @@ mod tests {
             has_protected_parts: false,
             has_host_mounts: false,
             has_host_sockets: false,
-            has_inner_mounts: false,
+            has_inner_shares: false,
+            has_additions: false,
             has_foreign_owner: false,
             is_noexec: false,
         }

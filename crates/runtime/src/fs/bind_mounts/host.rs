@@ -3,8 +3,12 @@
 use dvs_sys::mount::{MountEntry, parse_mountinfo};
 use std::cell::OnceCell;
 use std::ffi::OsStr;
+use std::fs::DirEntry;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+
+const MAX_SAMPLE: usize = 256;
 
 /// The kernel's tables, each read at its first use. If one cannot be read, the answers forbid a bind mount.
 #[derive(Default)]
@@ -42,21 +46,37 @@ impl Tables {
             .is_none_or(|(outer, inner)| outer.0 == inner.0 && inner.1.starts_with(outer.1))
     }
 
-    /// Whether a Unix socket of this network namespace is bound below a folder.
+    /// Whether a Unix socket of this network namespace was bound to a path that leads below a folder.
     pub(super) fn has_sockets(&self, folder: &Path) -> bool {
         let read = || std::fs::read("/proc/net/unix").ok().map(|table| socket_paths(&table));
         let sockets = self.sockets.get_or_init(read).as_ref();
-        sockets.is_none_or(|all| all.iter().any(|it| it.starts_with(folder)))
+        sockets.is_none_or(|all| all.iter().any(|it| is_below(it, folder)))
     }
 }
 
-/// The absolute paths in `/proc/net/unix`.
-fn socket_paths(table: &[u8]) -> Vec<PathBuf> {
-    let path = |line: &[u8]| {
-        let start = line.iter().position(|byte| b"/@".contains(byte))?;
-        line[start..].starts_with(b"/").then(|| OsStr::from_bytes(&line[start..]).into())
+/// A relative name is tried from the folder itself.
+fn is_below(socket: &Path, folder: &Path) -> bool {
+    socket.starts_with(folder)
+        || socket.is_relative()
+            && folder.join(socket).symlink_metadata().is_ok_and(|it| it.file_type().is_socket())
+}
+
+/// The first entries of a folder. Reading all of a tree would delay every start.
+pub(super) fn sample(folder: &Path) -> Vec<DirEntry> {
+    std::fs::read_dir(folder).into_iter().flatten().flatten().take(MAX_SAMPLE).collect()
+}
+
+/// The paths in `/proc/net/unix`.
+fn socket_paths<'a>(table: &'a [u8]) -> Vec<PathBuf> {
+    let path = |line: &'a [u8]| {
+        let after_field = |rest: &'a [u8], _| {
+            let rest = rest.trim_ascii_start();
+            rest.get(rest.iter().position(|byte| *byte == b' ')? + 1..)
+        };
+        let name = (0..7).try_fold(line, after_field)?;
+        (!name.starts_with(b"@")).then(|| OsStr::from_bytes(name).into())
     };
-    table.split(|byte| *byte == b'\n').filter_map(path).collect()
+    table.split(|byte| *byte == b'\n').skip(1).filter_map(path).collect()
 }
 
 #[cfg(test)]
@@ -78,7 +98,8 @@ mod tests {
     #[test]
     fn abstract_and_unnamed_sockets_have_no_path() {
         let table = b"Num RefCount Protocol Flags Type St Inode Path\n\
-                      0: 2 0 10000 0001 01 7 /srv/a b.sock\n0: 2 0 0 0001 01 8 @/tmp/x\n0: 3 0 0 0001 03 9\n";
-        assert_eq!(socket_paths(table), [Path::new("/srv/a b.sock")]);
+                      0: 2 0 10000 0001 01 7 /srv/a b.sock\n0: 2 0 0 0001 01 8 @/tmp/x\n0: 3 0 0 0001 03 9\n\
+                      0: 2 0 0 0001 01   10 near\n";
+        assert_eq!(socket_paths(table), ["/srv/a b.sock", "near"].map(Path::new));
     }
 }

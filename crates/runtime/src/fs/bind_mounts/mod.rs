@@ -11,16 +11,16 @@ use dvs_api::guest::Vos;
 use dvs_api::mounts::MountWay;
 use dvs_api::settings::Settings;
 use dvs_container::Prepared;
-use dvs_container::messages::HostMount;
 use dvs_fs::tree::host::HostTree;
 use dvs_fs::{Share, ShareMode};
 use dvs_fs_client::Client;
 use dvs_store::folders::Folders;
 use dvs_sys::{bind_mount, features, hostfile, process};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirEntry, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,8 +40,8 @@ struct Candidate {
 pub(crate) struct MountPlan {
     files: Arc<FileService>,
     candidates: Vec<Candidate>,
-    /// The mount points of all shares, also of those that the user did not name.
-    shares: Vec<PathBuf>,
+    /// The host's folder for `/tmp`.
+    tmp: PathBuf,
     /// The bind mounts of the checkpoint that it starts from.
     required: Vec<PathBuf>,
 }
@@ -52,7 +52,7 @@ struct Survey<'a> {
     settings: Settings,
     container: Container,
     tables: host::Tables,
-    /// The mount points of all shares.
+    /// The mount points of all shares, also of those that the user did not name.
     shares: Vec<PathBuf>,
     /// Directories and links that the tree adds to the image.
     additions: Vec<PathBuf>,
@@ -78,8 +78,8 @@ impl Survey<'_> {
             has_protected_parts: shared.has_protected_parts,
             has_host_mounts: false,
             has_host_sockets: false,
-            has_inner_mounts: (self.shares.iter().chain(&self.additions))
-                .any(|it| is_below(it, path)),
+            has_inner_shares: self.shares.iter().any(|it| is_below(it, path)),
+            has_additions: self.additions.iter().any(|it| is_below(it, path)),
             has_foreign_owner: ids.0 != 0 && (status.uid, status.gid) != ids,
             is_noexec: false,
         };
@@ -90,27 +90,35 @@ impl Survey<'_> {
         folder.is_noexec = ids.0 != 0 && mount.options.split(',').any(|it| it == "noexec");
         folder.has_host_mounts = self.tables.has_mounts_below(&share.host);
         folder.has_protected_parts = !is_volume && [run, state].iter().any(overlaps);
-        folder.has_host_sockets = !is_volume && self.tables.has_sockets(&share.host);
+        // A restored container finds its own sockets there.
+        let is_restored = self.container.restored_mounts.is_some();
+        let entries = if is_restored { Vec::new() } else { host::sample(&share.host) };
+        let is_channel =
+            |it: &DirEntry| it.file_type().is_ok_and(|it| it.is_socket() || it.is_fifo());
+        let is_foreign = |it: &DirEntry| it.metadata().is_ok_and(|it| (it.uid(), it.gid()) != ids);
+        folder.has_host_sockets = !is_volume
+            && !is_restored
+            && (entries.iter().any(is_channel) || self.tables.has_sockets(&share.host));
+        folder.has_foreign_owner = ids.0 != 0 && entries.iter().any(is_foreign);
         self.check(path, &Source::Share(folder)).map(|()| shared.fd)
     }
 
-    /// Creates the folder for `/tmp` in the container's own one.
+    /// Creates the folder for `/tmp`, if that can be a bind mount.
     fn tmp(&self, folder: &Path) -> Way {
-        let is_shared = |path: &PathBuf| self.shares.iter().any(|it| path.starts_with(it));
         let has_additions =
-            self.additions.iter().any(|it| is_below(it, TMP.as_ref()) && !is_shared(it));
+            self.shares.iter().chain(&self.additions).any(|it| is_below(it, TMP.as_ref()));
         let source = Source::Tmp {
             is_kept: self.container.is_detached || self.settings.output_layer.is_some(),
             is_read_only: self.settings.read_only,
             is_empty: !has_additions && self.tree.is_empty_scratch_folder(TMP.as_ref()),
         };
         self.check(TMP.as_ref(), &source)?;
-        let create = |path: PathBuf| {
-            fs::create_dir(&path)?;
-            fs::set_permissions(&path, Permissions::from_mode(0o1777))?;
+        let create = |path: &Path| {
+            fs::create_dir(path)?;
+            fs::set_permissions(path, Permissions::from_mode(0o1777))?;
             File::open(path)
         };
-        let created = create(folder.join("tmp")).map(|it| Arc::new(it.into()));
+        let created = create(folder).map(|it| Arc::new(it.into()));
         created.map_err(|error: io::Error| format!("its folder cannot be created: {error}"))
     }
 
@@ -130,14 +138,9 @@ impl MountPlan {
         (folder, kept): (&Path, Option<&Path>),
         spans_nodes: bool,
     ) -> MountPlan {
-        let (server, files) = (files.server(), Arc::clone(files));
+        let (server, files, tmp) = (files.server(), Arc::clone(files), folder.join("tmp"));
         let Some(tree) = server.as_ref().and_then(|it| it.any_host_tree()) else {
-            return MountPlan {
-                files,
-                candidates: Vec::new(),
-                shares: Vec::new(),
-                required: Vec::new(),
-            };
+            return MountPlan { files, candidates: Vec::new(), tmp, required: Vec::new() };
         };
         let settings = Settings::of(wanted.options).unwrap_or_default();
         let restored = kept.and_then(dvs_store::checkpoints::being_restored);
@@ -176,10 +179,10 @@ impl MountPlan {
         }
         let tmpfs = survey.settings.sandbox.tmpfs.iter().map(|it| &it.path);
         if !survey.shares.iter().chain(tmpfs).any(|it| it == Path::new(TMP)) {
-            candidates.push(Candidate { path: TMP.into(), share: None, way: survey.tmp(folder) });
+            candidates.push(Candidate { path: TMP.into(), share: None, way: survey.tmp(&tmp) });
         }
         let required = survey.container.restored_mounts.unwrap_or_default();
-        MountPlan { files, candidates, shares: survey.shares, required }
+        MountPlan { files, candidates, tmp, required }
     }
 
     /// Makes the bind mounts that the kernel allows, for a container that is about to be finished.
@@ -191,7 +194,6 @@ impl MountPlan {
         container: &mut Prepared,
         client: &Client,
     ) -> Result<Vec<MountWay>, String> {
-        let tmp = self.candidates.iter().find(|it| it.share.is_none()).map(|it| it.way.clone());
         if self.candidates.iter().any(|it| it.way.is_ok()) {
             let namespace = container.user_namespace().map_err(|error| error.to_string())?;
             self.candidates.iter_mut().for_each(|it| it.clone_mount(&namespace));
@@ -212,19 +214,12 @@ impl MountPlan {
             ));
         }
         pin_mount_points(&self.files, client, &ways);
-        // Inner ones first: each outer mount takes along those below it.
-        self.candidates.sort_by(|one, other| other.path.cmp(&one.path));
         for Candidate { path, share, way } in self.candidates {
             let Some(mount) = way.ok().and_then(Arc::into_inner) else { continue };
-            if let (None, Some(Ok(folder))) = (share, &tmp) {
-                let _ = self.files.tmp.set(Arc::clone(folder));
+            if share.is_none() {
+                let _ = self.files.tmp.set(self.tmp.clone());
             }
-            let below = self.shares.iter().filter(|it| is_below(it, &path));
-            let outermost =
-                below.clone().filter(|it| !below.clone().any(|outer| is_below(it, outer)));
-            let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec().into();
-            let shares = outermost.map(|it| bytes(it)).collect();
-            container.add_host_mount(HostMount { path: bytes(&path), shares }, mount);
+            container.add_host_mount(path.into_os_string().into_vec().into(), mount);
         }
         Ok(ways)
     }
