@@ -87,6 +87,7 @@ os.rename("../early", "../renamed/socket"); time.sleep(300)' "$top/served/deep/s
         [ "$(id -u)" != 0 ] || same "$(dvs run $way sh -c 'head -c1 zero 2>/dev/null | wc -c')" 0
         refused -v old:/old:ro touch /old/file
         refused -v old:/old:ro unshare -rm sh -c 'mount -o remount,bind,rw /old; touch /old/file'
+        refused -v data:/run/both -v old:/var/run/both:ro touch /run/both/file
         refused -v "$PWD/guarded/inner:ro" touch guarded/inner/file
         refused -v "$PWD/guarded/inner:ro" mv guarded moved
         refused -v "$top/served:/served" python3 -c "$connect" /served/deep/socket

@@ -95,7 +95,7 @@ fn share_obstacle(folder: &Folder, is_detached: bool) -> Option<&'static str> {
         (is_detached && is_volume && is_writable, "backups follow its changes without a pause"),
         (!is_writable && !is_volume, "a read-only bind mount would not block sockets and FIFOs"),
         // The host would unmount an inner share by replacing its mount point.
-        (folder.has_inner_shares, "another share is mounted below it"),
+        (folder.has_inner_shares, "another share is mounted at or below it"),
         (!is_writable && folder.has_additions, "it is read-only and has mount points"),
         (folder.has_protected_parts, "it overlaps a hidden or read-only folder"),
         (

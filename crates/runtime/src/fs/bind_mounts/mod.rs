@@ -78,16 +78,23 @@ impl Survey<'_> {
             has_protected_parts: shared.has_protected_parts,
             has_host_mounts: false,
             has_host_sockets: false,
-            has_inner_shares: self.shares.iter().any(|it| is_below(it, path)),
+            has_inner_shares: self.shares.iter().filter(|it| it.starts_with(path)).count() > 1,
             has_additions: self.additions.iter().any(|it| is_below(it, path)),
             has_foreign_owner: ids.0 != 0 && (status.uid, status.gid) != ids,
             is_noexec: false,
         };
         // The host's tables are read only if they can change the answer.
         self.check(path, &Source::Share(folder.clone()))?;
+        if !share
+            .host
+            .metadata()
+            .is_ok_and(|it| (it.dev(), it.ino()) == (status.device, status.inode))
+        {
+            return Err("another share covers it".into());
+        }
         let mount = self.tables.mount_of(&share.host).ok_or("the host's mounts cannot be read")?;
         folder.is_tmpfs = mount.kind == "tmpfs";
-        folder.is_noexec = ids.0 != 0 && mount.options.split(',').any(|it| it == "noexec");
+        folder.is_noexec = self.is_noexec(&share.host);
         folder.has_host_mounts = self.tables.has_mounts_below(&share.host);
         folder.has_protected_parts = !is_volume && [run, state].iter().any(overlaps);
         // A restored container finds its own sockets there.
@@ -113,13 +120,27 @@ impl Survey<'_> {
             is_empty: !has_additions && self.tree.is_empty_scratch_folder(TMP.as_ref()),
         };
         self.check(TMP.as_ref(), &source)?;
+        if folder.parent().is_some_and(|it| self.is_noexec(it)) {
+            return Err("the state folder's mount forbids execution".into());
+        }
         let create = |path: &Path| {
             fs::create_dir(path)?;
-            fs::set_permissions(path, Permissions::from_mode(0o1777))?;
-            File::open(path)
+            let created = File::open(path)?;
+            // It has these only if the state folder passes them on.
+            for acl in [c"system.posix_acl_default", c"system.posix_acl_access"] {
+                let _ = hostfile::remove_xattr(created.as_fd(), acl);
+            }
+            created.set_permissions(Permissions::from_mode(0o1777)).map(|()| created)
         };
         let created = create(folder).map(|it| Arc::new(it.into()));
         created.map_err(|error: io::Error| format!("its folder cannot be created: {error}"))
+    }
+
+    /// Whether a bind mount of a folder would forbid execution. Only root can allow it there.
+    fn is_noexec(&self, folder: &Path) -> bool {
+        let mount = || self.tables.mount_of(&folder.canonicalize().ok()?);
+        process::effective_ids().0 != 0
+            && mount().is_none_or(|it| it.options.split(',').any(|option| option == "noexec"))
     }
 
     fn check(&self, path: &Path, source: &Source) -> Result<(), String> {
