@@ -5,7 +5,8 @@
 echo '== from zero, by connections, and back'
 service create --name web --replicas 0:3 --scale-connections 1:3 --scale-down-after 2s -p 8080:80 --network shop --image web
 prints 0 containers
-for _ in 1 2 3 4 5 6; do
+# Two replicas would be enough for six, if the first sample has seen only some of them.
+for _ in {1..7}; do
     exec {socket}<>/dev/tcp/10.77.0.2/8080
     sockets+=("$socket")
 done

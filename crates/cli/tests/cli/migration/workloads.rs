@@ -38,7 +38,9 @@ fn moves(workload: &str, probe: &str) {
     let tree = |to| vec!["migrate", "it", pid.trim(), "--tree", "--to", to];
     let checkpoint = ["checkpoint", "create", "it", "now"].into();
     for command in [checkpoint, vec!["migrate", "it", "--to", "n2"], tree("n3"), tree("n1")] {
-        println!("{}", cluster.good(&command));
+        let moved = cluster.0.output(&command);
+        assert_eq!((moved.code, &*moved.err), (0, ""), "{command:?} failed; logs: {:?}", logs());
+        println!("{}", moved.out);
         if command[0] == "checkpoint" {
             cluster.good(&["start", "--checkpoint", "now", "it"]);
             cluster.good(&["checkpoint", "rm", "now"]);

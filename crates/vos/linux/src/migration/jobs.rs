@@ -2,7 +2,7 @@
 //!
 //! A node that does not have the process passes the request on and mirrors the progress.
 
-use super::source::Route;
+use super::source::{AFTER_COMMIT, Route};
 use super::{MigrationRequest, MigrationStatus, Refusal};
 use crate::Personality;
 use crate::core::Placement;
@@ -207,6 +207,10 @@ impl Personality {
             }
             let refusal = match on_own_thread(|| self.run_leg(job, process, route, to, tree)) {
                 Ok(()) => return Ok(()),
+                // The process has ended here by then in any case.
+                Err(Error::Failed(reason)) if reason.starts_with(AFTER_COMMIT) => {
+                    Refusal::Failed(reason)
+                }
                 Err(_)
                     if !TaskStat::read(process)
                         .is_ok_and(|it| it.state != b'Z' || it.threads > 1) =>

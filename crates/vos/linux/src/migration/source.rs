@@ -36,6 +36,8 @@ const FREEZE_WINDOW: Duration = Duration::from_millis(500);
 const DRAIN_WINDOW: Duration = Duration::from_millis(100);
 /// Time for connections that were already on their way to reach the old listener.
 pub(super) const PORT_SETTLING: Duration = Duration::from_millis(2);
+/// Begins the text of an error after which the process no longer runs on the source.
+pub(super) const AFTER_COMMIT: &str = "after the commit";
 
 /// How a leg changes the place of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -218,7 +220,7 @@ impl Leg<'_> {
         let rest = self
             .link
             .step(if self.route == Route::Orphan { Step::Commit } else { Step::Confirm })
-            .map_err(|error| Error::Failed(format!("after the commit, {error}")))?;
+            .map_err(|error| Error::Failed(format!("{AFTER_COMMIT}, {error}")))?;
         self.forwarding.deliver();
         self.link.job.update(|status| {
             status.processes = processes;
@@ -400,7 +402,7 @@ impl Leg<'_> {
         self.exports.commit();
         self.forwarding.take(prepared.queues);
         personality.migrations.relocate(&prepared.descendants, self.link.to, false);
-        let ended = |error: Error| Error::Failed(format!("after the commit, {error}"));
+        let ended = |error: Error| Error::Failed(format!("{AFTER_COMMIT}, {error}"));
         if let Route::Return(key) = self.route {
             // The origin waits until the stand-ins are closed. Freeing the memory can come later.
             drop(prepared.kept_files);
