@@ -84,6 +84,15 @@ await_writer 3
 check 1m 1 2 3
 dvs rm -f w3
 
+echo '== a detached writer with a bind mount'
+write 4 -d -v big:/data --nodes 1 --bind-volumes >/dev/null
+await_writer 4
+# A rootless file server stores the owners of an image's users.
+[ "$rootless" ] || holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
+says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
+check 1m 1 2 4
+dvs rm -f w4
+
 echo '== a writer that has a part of the volume by its path'
 dvs run -d --name part --pull never --image base -v "$DVS_STATE_DIR/volumes/big/m:/m" -- sleep 1000
 says 125 'the writes of container part cannot be followed' dvs volume backup big -o big.tar --max-pause 0s

@@ -74,6 +74,8 @@ pub struct Settings {
     pub service_replica: Option<u64>,
     /// The file server serves all mounts, also those that could be bind mounts.
     pub file_server: bool,
+    /// A detached container's named volumes may be writable bind mounts, so backups pause it.
+    pub bind_volumes: bool,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

@@ -338,6 +338,10 @@ impl Hooks for TreeHooks {
         }
     }
 
+    fn mapping_refused(&self, thread: u32) {
+        self.personality().inspect(|personality| personality.mapping_refused(thread));
+    }
+
     fn is_spread(&self) -> bool {
         self.personality().is_some_and(|personality| personality.is_spread())
     }

@@ -207,7 +207,7 @@ pub(crate) fn prepare(
         return Ok((prepared, None));
     }
     let folder = state.join(format!("dc-{number:x}"));
-    match Ahead::begin(&mut prepared, (client, &folder), guess.program.as_deref()) {
+    match Ahead::begin(&mut prepared, (client, &folder), guess) {
         Ok(tree) => Ok((prepared, Some(tree))),
         Err(error) => {
             // What is left of the folder has no owner.

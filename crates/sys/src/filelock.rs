@@ -4,6 +4,7 @@
 //! taken. The file must be open for writing for an exclusive lock, for reading for a shared one.
 
 use crate::error::{Result, SysError};
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, AsRawFd};
 
 /// Takes the shared lock if nobody holds the exclusive one. False: somebody does.
@@ -77,6 +78,35 @@ pub fn is_byte_held(file: impl AsFd, offset: u8) -> Result<bool> {
     Ok(call_on(file, libc::F_OFD_GETLK, libc::F_WRLCK, (offset.into(), 1))? != libc::F_UNLCK)
 }
 
+/// Sets `F_RDLCK`, `F_WRLCK` or `F_UNLCK` on a range, without waiting. A range that reaches `i64::MAX` has no end.
+///
+/// # Errors
+/// `EAGAIN` or `EACCES` for a conflict.
+pub fn set_range(file: impl AsFd, kind: libc::c_int, range: RangeInclusive<u64>) -> Result<()> {
+    call_on(file, libc::F_OFD_SETLK, kind, start_and_length(&range)).map(drop)
+}
+
+/// The kind and range of a lock that conflicts with this one.
+///
+/// # Errors
+/// What `fcntl` says.
+pub fn test_range(
+    file: impl AsFd,
+    kind: libc::c_int,
+    range: RangeInclusive<u64>,
+) -> Result<Option<(libc::c_int, RangeInclusive<u64>)>> {
+    let found = exchange(file, libc::F_OFD_GETLK, kind, start_and_length(&range))?;
+    let last = if found.l_len == 0 { i64::MAX } else { found.l_start + (found.l_len - 1) };
+    let (kind, range) = (found.l_type.into(), found.l_start as u64..=last as u64);
+    Ok((kind != libc::F_UNLCK).then_some((kind, range)))
+}
+
+fn start_and_length(range: &RangeInclusive<u64>) -> (i64, i64) {
+    let [start, end] =
+        [range.start(), range.end()].map(|it| i64::try_from(*it).unwrap_or(i64::MAX));
+    (start, if end == i64::MAX { 0 } else { end - start + 1 })
+}
+
 fn try_lock(file: impl AsFd, kind: libc::c_int) -> Result<bool> {
     match call(file, libc::F_OFD_SETLK, kind) {
         Ok(_) => Ok(true),
@@ -94,8 +124,17 @@ fn call_on(
     file: impl AsFd,
     command: libc::c_int,
     kind: libc::c_int,
-    (l_start, l_len): (i64, i64),
+    range: (i64, i64),
 ) -> Result<libc::c_int> {
+    exchange(file, command, kind, range).map(|lock| lock.l_type.into())
+}
+
+fn exchange(
+    file: impl AsFd,
+    command: libc::c_int,
+    kind: libc::c_int,
+    (l_start, l_len): (i64, i64),
+) -> Result<libc::flock> {
     let mut lock = libc::flock {
         l_type: kind as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
@@ -109,7 +148,7 @@ fn call_on(
         // reading and writing.
         let result = unsafe { libc::fcntl(file.as_fd().as_raw_fd(), command, &raw mut lock) };
         if result == 0 {
-            return Ok(libc::c_int::from(lock.l_type));
+            return Ok(lock);
         }
         let error = SysError::last("fcntl");
         if error.errno != libc::EINTR {

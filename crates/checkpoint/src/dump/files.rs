@@ -6,7 +6,7 @@ use super::{Dumper, Frozen, sockets, terminals};
 use crate::Sink;
 use crate::error::{Result, busy, failed};
 use crate::image::{Channel, Descriptor, FileKind, Image, Lock, LockKind, NamedFile, OpenFile};
-use crate::proc;
+use crate::proc::{self, Mounts};
 use crate::supplement::Supplement;
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::{pipe, socket_options};
@@ -29,7 +29,7 @@ pub(super) fn dump(
     dump.objects.mappings(dump.image)?;
     for (index, tracee) in frozen.tracees.iter().enumerate() {
         sandbox.transfer_locks(tracee.pid, true);
-        let locks = locks(tracee, index, &frozen.opens);
+        let locks = locks(tracee, index, &frozen.opens, &dumper.mounts);
         sandbox.transfer_locks(tracee.pid, false);
         image.processes[index].locks = locks?;
     }
@@ -238,7 +238,7 @@ fn named(open: &Open, verify: bool) -> NamedFile {
 }
 
 /// Lists a process's locks on reopened files, through [`Sandbox::transfer_locks`].
-fn locks(tracee: &Tracee, index: usize, opens: &[Open]) -> Result<Vec<Lock>> {
+fn locks(tracee: &Tracee, index: usize, opens: &[Open], mounts: &Mounts) -> Result<Vec<Lock>> {
     const MAX_LOCKS: usize = 4096;
     let probes = [
         (LockKind::Process, libc::F_GETLK, libc::F_WRLCK),
@@ -249,6 +249,8 @@ fn locks(tracee: &Tracee, index: usize, opens: &[Open]) -> Result<Vec<Lock>> {
     for open in opens
         .iter()
         .filter(|it| it.class == Class::Named { verify: true } && it.flags & libc::O_PATH == 0)
+        // Any other file system would answer with the locks of other processes.
+        .filter(|it| mounts.by_device(it.device) == "fuse")
     {
         let Some(&(_, number, _)) = open.holders.iter().find(|holder| holder.0 == index) else {
             continue;

@@ -170,8 +170,9 @@ pub(crate) fn inspect(arguments: &NamesArguments) -> Result<u8, Failure> {
     for name in &arguments.containers {
         let (client, container) = containers::find(name)?;
         let mut value = everything(&container);
-        value["file_server"] =
-            Settings::of(&container.options).is_ok_and(|it| it.file_server).into();
+        let settings = Settings::of(&container.options).unwrap_or_default();
+        value["file_server"] = settings.file_server.into();
+        value["bind_volumes"] = settings.bind_volumes.into();
         value["mounts"] = mounts(&client, &container.info.name);
         all.push(Overview::of(std::slice::from_ref(&container)).annotate(value, &container));
     }

@@ -35,6 +35,9 @@ pub(crate) struct SandboxArguments {
     /// Serve all mounts through the file server, also where a bind mount would be faster.
     #[arg(long)]
     file_server: bool,
+    /// With -d on one node: bind-mount writable named volumes, for native speed. Backups then pause the container.
+    #[arg(long, conflicts_with = "file_server")]
+    bind_volumes: bool,
     /// Add a line to /etc/hosts. The address host-gateway means this host.
     #[arg(long, value_name = "NAME:IP")]
     add_host: Vec<String>,
@@ -87,6 +90,7 @@ impl SandboxArguments {
         settings.sandbox.shm_size = self.shm_size.filter(|size| *size > 0);
         settings.read_only = self.read_only;
         settings.file_server = self.file_server;
+        settings.bind_volumes = self.bind_volumes;
         for word in &self.add_host {
             settings.extra_hosts.extend(host_entries(word)?);
         }

@@ -48,7 +48,7 @@ pub(crate) struct BackupArguments {
     /// Keep the temporary copy in this folder of the volume's host [default: the state folder].
     #[arg(long, value_name = "FOLDER")]
     temp_dir: Option<PathBuf>,
-    /// How long containers may be paused if their writes cannot be followed, as in the foreground with passthrough.
+    /// How long containers may be paused if their writes cannot be followed, as with a bind mount.
     #[arg(long, value_name = "DURATION", default_value = "900ms")]
     max_pause: String,
     /// Show no progress.
@@ -273,9 +273,10 @@ impl Backup<'_> {
     ) -> io::Result<Coverage> {
         let too_slow = || {
             let (who, remedy) = match unreported {
-                Some(name) => {
-                    (format!("container {name}"), "restart it, with the volume mounted by name")
-                }
+                Some(name) => (
+                    format!("container {name}"),
+                    "restart it, with the volume mounted by name and without --bind-volumes",
+                ),
                 None => ("a foreground container".into(), "run it with -d"),
             };
             Error::other(format!(

@@ -71,8 +71,9 @@ impl FileService {
         lasting: Option<&Lasting>,
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
-        let (is_lasting, mut layout) =
-            (lasting.is_some(), files.layout(is_alone && lasting.is_none()));
+        let is_lasting = lasting.is_some();
+        let binds_volumes = Settings::of(files.options)?.bind_volumes;
+        let mut layout = files.layout(is_alone && (!is_lasting || binds_volumes));
         layout.mirrors = mirrors;
         if let Some(checkpoint) = kept.as_deref().and_then(dvs_store::checkpoints::being_restored) {
             layout.inode_numbers = dvs_store::checkpoints::inode_numbers(&checkpoint);

@@ -89,6 +89,7 @@ impl Home {
         let single = if settings.subordinate_ids { (0, 0) } else { (identity.uid, identity.gid) };
         let hostname = options.hostname.as_deref().unwrap_or(&name);
         let wanted = Files { options: &options, single, hostname };
+        let (folder, mounts) = folder.complete(&wanted, &**host, id)?;
         let (folder, clients, files, ready) = match folder {
             PlannedFolder::New(folder) => {
                 let clients = Arc::new(Clients::default());
@@ -107,7 +108,6 @@ impl Home {
             }
             PlannedFolder::Ahead(ready) => {
                 let (container, tree) = *ready;
-                tree.complete(&wanted)?;
                 let Ahead { folder, files, clients, client, hooks, mount, .. } = tree;
                 (folder, clients, files, Some((client, Ready { container, hooks, mount })))
             }
@@ -199,7 +199,8 @@ impl Home {
         });
         let site = site.transpose()?;
         let folders = (&*folder.path, kept.as_deref());
-        let mounts = is_new.then(|| MountPlan::new((&files, &wanted), folders, spans_nodes));
+        let mounts = mounts
+            .or_else(|| is_new.then(|| MountPlan::new((&files, &wanted), folders, spans_nodes)));
         let (client, ready) = match ready {
             Some((client, ready)) => (Ok(client), Some(ready)),
             None => (connect(&files, &clients, client_id), None),

@@ -42,11 +42,20 @@ pub struct Guess {
     pub(crate) tree: bool,
     /// The word that its first program is called by.
     pub(crate) program: Option<Vec<u8>>,
+    /// Its mount passes locks to the file server.
+    #[serde(skip)]
+    pub(crate) forwards_locks: bool,
 }
 
 impl Default for Guess {
     fn default() -> Self {
-        Guess { first_pid: None, network: NetworkOption::default(), tree: true, program: None }
+        Guess {
+            first_pid: None,
+            network: NetworkOption::default(),
+            tree: true,
+            program: None,
+            forwards_locks: false,
+        }
     }
 }
 
@@ -197,6 +206,14 @@ impl Warm {
     /// The next container will have no tree ahead.
     pub fn expect_bare(&self) {
         self.state().guess.tree = false;
+    }
+
+    /// Takes back a prepared container whose mount treats locks in the wrong way. The next ones get the other way.
+    pub(crate) fn reject(&self, prepared: Prepared, tree: Ahead) {
+        let mut state = self.state();
+        state.guess.forwards_locks = !tree.client.forwards_locks();
+        let others = std::mem::take(&mut state.ready);
+        state.useless.extend(others.into_iter().chain([(prepared, Some(tree))]));
     }
 
     /// Takes the prepared one with its tree, if that is as it would be now and has this network; `program` is to

@@ -7,14 +7,17 @@
 //!
 //! Only for containers of one node: in these a kernel may keep all names.
 
+use super::Guess;
 use crate::adapters::TreeHooks;
+use crate::context::NodeContext;
+use crate::fs::bind_mounts::MountPlan;
 use crate::fs::server::{FileService, Files, connect, part_usr};
 use crate::transport::Clients;
 use dvs_api::protocol::{ContainerOptions, Failure, ImageOption, NetworkOption};
 use dvs_container::{Prepared, StartError};
 use dvs_fs::messages::ClientId;
 use dvs_fs_client::{Client, Mount, MountHandle, MountOptions};
-use dvs_store::folders::OwnedFolder;
+use dvs_store::folders::{OwnedFolder, container_folder};
 use dvs_sys::clock;
 use std::path::Path;
 use std::sync::Arc;
@@ -51,15 +54,40 @@ pub enum PlannedFolder {
     Ahead(Box<(Prepared, Ahead)>),
 }
 
+impl PlannedFolder {
+    /// Completes a prepared tree and plans its mounts, or replaces it by an empty folder if it does not fit.
+    ///
+    /// # Errors
+    /// When a folder cannot be used.
+    pub(crate) fn complete(
+        self,
+        files: &Files<'_>,
+        host: &dyn NodeContext,
+        id: u64,
+    ) -> Result<(PlannedFolder, Option<MountPlan>), Failure> {
+        let PlannedFolder::Ahead(mut ready) = self else { return Ok((self, None)) };
+        if let Some(plan) = ready.1.complete(files, &mut ready.0)? {
+            return Ok((PlannedFolder::Ahead(ready), Some(plan)));
+        }
+        let (container, tree) = *ready;
+        let path = container_folder(&host.config().state, &format!("{id:x}"));
+        if let Some(warm) = host.warm() {
+            warm.reject(container, tree);
+        }
+        let in_use = || Failure::new(format!("{} is in use", path.display()));
+        Ok((PlannedFolder::New(OwnedFolder::make(&path)?.ok_or_else(in_use)?), None))
+    }
+}
+
 impl Ahead {
-    /// Serves a tree in a prepared container. `program`: what will probably run in it.
+    /// Serves a tree in a prepared container.
     ///
     /// # Errors
     /// A sentence, or that the container is lost.
     pub(crate) fn begin(
         container: &mut Prepared,
         (id, folder): (ClientId, &Path),
-        program: Option<&[u8]>,
+        guess: &Guess,
     ) -> Result<Ahead, StartError> {
         let failed = |error: &dyn std::fmt::Display| StartError::Lost(error.to_string());
         let folder = OwnedFolder::make(folder).map_err(|error| failed(&error))?;
@@ -79,6 +107,7 @@ impl Ahead {
         .map_err(|error| failed(&error))?;
         files.one_client();
         let client = connect(&files, &clients, id).map_err(|error| failed(&error))?;
+        client.forward_locks(guess.forwards_locks);
         let hooks = Arc::new(TreeHooks::default());
         let mut mount = None;
         let (mounted, seen) = (Arc::clone(&client), Arc::clone(&hooks));
@@ -91,7 +120,7 @@ impl Ahead {
         } else {
             None
         };
-        container.look_ahead(serve, paths(program))?;
+        container.look_ahead(serve, paths(guess.program.as_deref()))?;
         let mount = mount.ok_or_else(|| failed(&"it has no file tree"))?;
         let mount = mount.map_err(|error| failed(&error))?;
         let mount = usr.into_iter().fold(mount, MountHandle::with);
@@ -112,14 +141,20 @@ impl Ahead {
         self.files.is_unchanged_since(self.begun - TICK)
     }
 
-    /// Gives the tree to a container.
+    /// Gives the tree to a container, and plans its mounts. `None`: the mount treats locks in the wrong way for them.
     ///
     /// # Errors
     /// When a folder cannot be used.
-    pub(crate) fn complete(&self, files: &Files<'_>) -> Result<(), Failure> {
+    fn complete(
+        &self,
+        files: &Files<'_>,
+        container: &mut Prepared,
+    ) -> Result<Option<MountPlan>, Failure> {
         let changed = self.files.complete(files, &self.folder.path)?;
         self.client.names_changed(&changed);
-        Ok(())
+        let mut plan = MountPlan::new((&self.files, files), (&self.folder.path, None), false);
+        plan.settle(container).map_err(Failure::new)?;
+        Ok((plan.needs_host_locks() == self.client.forwards_locks()).then_some(plan))
     }
 }
 

@@ -3,7 +3,7 @@
 //! | what | where |
 //! |---|---|
 //! | programs, their memory, pipes, locks, network | the kernel |
-//! | `/dev/fuse`, the network's device, trapped calls, requests under way, output under way, files without names, terminals | its keeper, see [`Keeping`] |
+//! | `/dev/fuse`, the network's device, trapped calls, requests under way, output under way, files without names, locks on the host, terminals | its keeper, see [`Keeping`] |
 //! | known objects, open files, how the tree's layers meet, how far output was kept, whose program is which | the journal |
 //! | what the container was made with | the journal, see [`Saved`] |
 //! | connections of commands, links to other nodes | made anew |
@@ -22,6 +22,7 @@ use dvs_container::launch::{LaunchId, LauncherEvent};
 use dvs_container::succession::{DescriptorStore, Orphan};
 use dvs_container::{Container, NetworkHandles, StartError};
 use dvs_fs::KeepFiles;
+use dvs_fs::messages::LockFamily;
 use dvs_fs_client::{Estate, KeepSeats};
 use dvs_journal::Journal;
 use dvs_journal::seat::Seat;
@@ -53,6 +54,10 @@ const ATTACH: u32 = 7;
 const PORT: u32 = 8;
 /// The terminal of a program that a command follows, by its ticket.
 pub(super) const TERMINAL: u32 = 9;
+/// The file server's record locks on a file of the host, by inode number.
+const RECORD_LOCKS: u32 = 10;
+/// Likewise its `flock`.
+const FLOCK: u32 = 11;
 
 /// Kind of the journal's word about the container itself.
 const SAVED: u32 = 32;
@@ -82,7 +87,9 @@ pub(crate) struct Saved {
 
 /// Keeps descriptors at the container's keeper, as soon as there is one.
 #[derive(Debug, Default)]
-pub(crate) struct Keeping(OnceLock<DescriptorStore>);
+pub(crate) struct Keeping(OnceLock<DescriptorStore>, Mutex<InheritedLocks>);
+
+type InheritedLocks = Vec<(u64, LockFamily, OwnedFd)>;
 
 impl Keeping {
     pub(crate) fn keep(&self, kind: u32, number: u64, descriptors: &[BorrowedFd<'_>]) {
@@ -112,6 +119,18 @@ impl KeepFiles for Keeping {
 
     fn release(&self, number: u64) {
         Keeping::release(self, NAMELESS, number);
+    }
+
+    fn keep_lock(&self, number: u64, family: LockFamily, file: Option<BorrowedFd<'_>>) {
+        let kind = if family == LockFamily::Flock { FLOCK } else { RECORD_LOCKS };
+        match file {
+            Some(file) => Keeping::keep(self, kind, number, &[file]),
+            None => Keeping::release(self, kind, number),
+        }
+    }
+
+    fn inherited_locks(&self) -> InheritedLocks {
+        std::mem::take(&mut self.1.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -191,7 +210,7 @@ impl Lasting {
     pub(crate) fn find(mut orphan: Orphan) -> Result<Found, String> {
         let mut left = Left { nameless: Some(Vec::new()), ..Left::default() };
         let (mut lock, mut journal, mut streams) = (None, None, Vec::new());
-        let mut terminals = BTreeMap::new();
+        let (mut terminals, mut locks) = (BTreeMap::new(), Vec::new());
         for (kind, number, descriptors) in std::mem::take(&mut orphan.kept) {
             let mut descriptors = descriptors.into_iter();
             match kind {
@@ -204,6 +223,10 @@ impl Lasting {
                     let files = left.nameless.get_or_insert_default();
                     files.extend(descriptors.next().map(|file| (number, file)));
                 }
+                RECORD_LOCKS => {
+                    locks.extend(descriptors.map(|it| (number, LockFamily::Record, it)));
+                }
+                FLOCK => locks.extend(descriptors.map(|it| (number, LockFamily::Flock, it))),
                 STREAM => streams.push((number, descriptors.collect())),
                 ATTACH => left.attach = descriptors.next(),
                 PORT => left.ports.extend(descriptors.next()),
@@ -236,7 +259,7 @@ impl Lasting {
         let with_terminal =
             |(ticket, known, command)| (ticket, known, command, terminals.remove(&ticket));
         left.followed = followed.into_iter().map(with_terminal).collect();
-        let keeping = Keeping::default();
+        let keeping = Keeping(OnceLock::new(), Mutex::new(locks));
         let store = orphan.store().map_err(|error| error.to_string())?;
         let _ = keeping.0.set(store);
         left.container = Some(orphan);

@@ -144,22 +144,46 @@ impl Device {
     /// As `clone(2)`.
     pub fn drop_pages_in_child(&self, node: u64) -> Result<()> {
         let head = header(0, -notify::INVAL_INODE, 24);
-        let message = [&head[..], &node.to_ne_bytes(), &[0; 16]].concat();
-        // SAFETY: the child has a copy of the memory and makes only raw system calls before it exits. It keeps no
-        // descriptor but the device, and its exit sends no signal.
-        unsafe {
-            let pid = check("clone", libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0))? as i32;
-            if pid == 0 {
-                libc::dup2(self.0.as_raw_fd(), 0);
+        self.send_in_child(&[&head[..], &node.to_ne_bytes(), &[0; 16]].concat())
+    }
+
+    /// As [`Device::invalidate_entry`], but a child process waits for the directory's lock.
+    ///
+    /// # Errors
+    /// As `clone(2)`.
+    pub fn invalidate_entry_in_child(&self, parent: u64, name: &[u8]) -> Result<()> {
+        let body = entry_name(parent, name);
+        self.send_in_child(&[&header(0, -notify::INVAL_ENTRY, body.len())[..], &body].concat())
+    }
+
+    fn send_in_child(&self, message: &[u8]) -> Result<()> {
+        extern "C" fn child(argument: *mut libc::c_void) -> libc::c_int {
+            // SAFETY: the argument is the pair below, which outlives the child. These are raw system calls.
+            unsafe {
+                let (device, message) = *argument.cast::<(libc::c_int, &[u8])>();
+                libc::syscall(libc::SYS_dup2, device, 0);
                 libc::syscall(libc::SYS_close_range, 1, u32::MAX, 0);
-                libc::write(0, message.as_ptr().cast(), message.len());
-                libc::_exit(0);
+                libc::syscall(libc::SYS_write, 0, message.as_ptr(), message.len());
             }
-            while check("waitpid", libc::waitpid(pid, std::ptr::null_mut(), libc::__WCLONE).into())
-                .is_err_and(|error| error.errno == libc::EINTR)
-            {}
+            0
         }
-        Ok(())
+        let (mut argument, mut stack) = ((self.0.as_raw_fd(), message), [0_u128; 1024]);
+        // SAFETY: the child shares the memory, and this thread is suspended until the child has exited. If this process
+        // is killed, the memory stays. The child has its own stack and descriptors, blocks all signals, and its exit
+        // sends none.
+        unsafe {
+            let (mut all, mut old) = (std::mem::zeroed(), std::mem::zeroed());
+            libc::sigfillset(&raw mut all);
+            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut old);
+            let (top, flags) = (stack.as_mut_ptr_range().end, libc::CLONE_VM | libc::CLONE_VFORK);
+            let pid = libc::clone(child, top.cast(), flags, (&raw mut argument).cast());
+            let cloned = check("clone", pid.into());
+            if cloned.is_ok() {
+                libc::waitpid(pid, std::ptr::null_mut(), libc::__WCLONE);
+            }
+            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const old, std::ptr::null_mut());
+            cloned.map(drop)
+        }
     }
 
     /// Gives the kernel a part of a file's content for its page cache. Waits for reads of these pages that
@@ -197,12 +221,7 @@ impl Device {
     /// # Errors
     /// `ENOENT`: the kernel does not know the directory or the name.
     pub fn invalidate_entry(&self, parent: u64, name: &[u8]) -> Result<()> {
-        let mut body = Vec::with_capacity(17 + name.len());
-        body.extend(parent.to_ne_bytes());
-        body.extend(u32::try_from(name.len()).unwrap_or(u32::MAX).to_ne_bytes());
-        body.extend(0u32.to_ne_bytes());
-        body.extend(name);
-        body.push(0);
+        let body = entry_name(parent, name);
         self.send(&header(0, -notify::INVAL_ENTRY, body.len()), &body, &[])
     }
 
@@ -245,6 +264,12 @@ fn part(bytes: &[u8]) -> libc::iovec {
 
 /// Bytes of `fuse_notify_store_out`.
 const STORE: usize = 24;
+
+/// The body of `INVAL_ENTRY`.
+fn entry_name(parent: u64, name: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(name.len()).unwrap_or(u32::MAX);
+    [&parent.to_ne_bytes()[..], &length.to_ne_bytes(), &[0; 4], name, &[0]].concat()
+}
 
 fn store(node: u64, offset: u64, length: u32) -> [u8; STORE] {
     let mut body = [0; STORE];

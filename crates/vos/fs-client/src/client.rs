@@ -189,6 +189,7 @@ pub struct Client {
     server: AtomicU64,
     /// There are files that were open when an earlier process died.
     adopts: AtomicBool,
+    forwards_locks: AtomicBool,
     /// Where what is held back outlives this process.
     pub(crate) journal: OnceLock<Arc<Journal>>,
 }
@@ -240,6 +241,7 @@ impl Client {
             root: Mutex::default(),
             server: AtomicU64::new(0),
             adopts: AtomicBool::new(false),
+            forwards_locks: AtomicBool::new(false),
             journal: OnceLock::new(),
         });
         notices::start(Arc::downgrade(&client), Arc::clone(&client.queue))?;
@@ -460,6 +462,17 @@ impl Client {
         }
     }
 
+    /// Makes a mount of a one-node container pass locks to the server, for files that outsiders can lock too. Call it
+    /// before the mount is served.
+    pub fn forward_locks(&self, forwards: bool) {
+        self.forwards_locks.store(forwards, Ordering::Relaxed);
+    }
+
+    /// Whether the server decides on locks.
+    pub fn forwards_locks(&self) -> bool {
+        self.forwards_locks.load(Ordering::Relaxed)
+    }
+
     /// Lets the kernel keep these names for ever, because it unmounts what is below a name that it drops. Before
     /// Linux 6.6 it also does so if a program is killed while it revalidates one. Only the first call counts.
     pub fn pin_names(&self, names: Vec<(InodeId, Vec<u8>)>) {
@@ -591,11 +604,12 @@ impl Client {
     }
 
     /// Takes over files that were open when an earlier process died: the number that the kernel has for
-    /// each, its object and flags. Those that the server had open are opened there again.
+    /// each, its object and flags. Those that the server had open are opened there again. If it has the locks, all
+    /// are, because a lock ends only with a file that is open there.
     pub(crate) fn adopt_files(&self, files: impl Iterator<Item = (u64, InodeId, u32)>) {
         for (number, inode, flags) in files {
             let mut opened = None;
-            if !deferred::is_deferred(Handle(number)) {
+            if self.forwards_locks() || !deferred::is_deferred(Handle(number)) {
                 match self.perform(OWN, Operation::Open { inode, flags }) {
                     Ok(Answer { outcome: Outcome::Opened { handle, .. }, .. }) => {
                         opened = Some(handle);

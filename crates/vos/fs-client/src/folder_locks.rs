@@ -27,6 +27,11 @@ impl FolderLocks {
         asking.get_mut(&thread).map(|found| *found = Some(OpenFolder(inode, handle))).is_some()
     }
 
+    /// An open directory of a predecessor, which may have a lock.
+    pub(crate) fn adopt(&self, handle: Handle) {
+        self.locked.lock().unwrap().insert(handle);
+    }
+
     /// An open directory is released: whose lock ends with it.
     pub(crate) fn released(&self, handle: Handle) -> Option<LockOwner> {
         self.locked.lock().unwrap().remove(&handle).then_some(LockOwner(handle.0))

@@ -117,6 +117,9 @@ pub trait Hooks: Send + Sync {
     /// Another node has taken the pages of a file that programs here have mapped, and may change them.
     fn pages_taken(&self) {}
 
+    /// A thread's page fault fails, because an outsider has locks on the file.
+    fn mapping_refused(&self, _thread: u32) {}
+
     /// A thread has written to a proxy of a pipe that has no reader, and must get `SIGPIPE`.
     fn broken_pipe(&self, _thread: u32) {}
 

@@ -13,6 +13,7 @@ pub mod bytes;
 mod change;
 pub mod config;
 pub mod core;
+pub mod coverage;
 pub mod decode;
 pub mod digests;
 pub mod messages;

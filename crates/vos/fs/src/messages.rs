@@ -218,7 +218,7 @@ pub enum LockKind {
 }
 
 /// Which of Linux's lock families.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LockFamily {
     /// POSIX and OFD record locks (`fcntl`).
     Record,

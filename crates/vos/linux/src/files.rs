@@ -67,6 +67,11 @@ pub trait Files: Send + Sync {
         None
     }
 
+    /// See [`dvs_fs_client::Client::forwards_locks`].
+    fn forwards_locks(&self) -> bool {
+        true
+    }
+
     /// See [`dvs_fs_client::Client::open_folder`].
     fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {
         let _ = directory;

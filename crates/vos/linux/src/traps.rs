@@ -60,14 +60,15 @@ pub const TRAPS: [(i64, &str); 44] = [
 ];
 
 /// What is trapped also where a container has one node and gets no other: of what the host's programs change in
-/// shared folders the mount's kernel does not tell, nor does it pass a sync or append flags on. Everything else is
-/// the kernel's own there.
-const ALONE: [i64; 6] = [
+/// shared folders the mount's kernel does not tell, nor does it pass on a sync, append flags or the lock of a directory.
+/// Everything else is the kernel's own there.
+const ALONE: [i64; 7] = [
     libc::SYS_sync,
     libc::SYS_syncfs,
     libc::SYS_sync_file_range,
     libc::SYS_pwritev2,
     libc::SYS_io_setup,
+    libc::SYS_flock,
     libc::SYS_inotify_add_watch,
 ];
 

@@ -230,6 +230,10 @@ impl Files for TreeFiles {
         self.client.reuse_tmpfile(thread, inode.map(|number| InodeId { number, generation: 0 }));
     }
 
+    fn forwards_locks(&self) -> bool {
+        self.client.forwards_locks()
+    }
+
     fn open_folder(&self, directory: &std::fs::File) -> Option<OpenFolder> {
         self.client.open_folder(directory)
     }

@@ -5,6 +5,7 @@ mod compose;
 mod home;
 mod outside;
 mod sandbox;
+mod shared_locks;
 
 use crate::world::{Ran, World};
 use std::os::unix::fs::PermissionsExt;

@@ -21,6 +21,8 @@ pub(super) struct Container {
     pub(super) has_stored_owners: bool,
     /// It keeps its files, and can be checkpointed.
     pub(super) is_detached: bool,
+    /// Backups may pause it.
+    pub(super) binds_volumes: bool,
     /// It starts from a checkpoint that had these bind mounts.
     pub(super) restored_mounts: Option<Vec<PathBuf>>,
 }
@@ -32,6 +34,7 @@ pub(super) struct Folder {
     pub(super) mode: ShareMode,
     pub(super) is_volume: bool,
     pub(super) is_replicated: bool,
+    pub(super) is_anonymous: bool,
     pub(super) is_directory: bool,
     pub(super) is_local: bool,
     pub(super) is_tmpfs: bool,
@@ -75,7 +78,7 @@ pub(super) fn obstacle(
         (SYSTEM_FOLDERS.iter().any(|it| path.starts_with(it)), "it is in /dev, /proc or /sys"),
     ];
     let own = match *source {
-        Source::Share(ref folder) => share_obstacle(folder, container.is_detached),
+        Source::Share(ref folder) => share_obstacle(folder, container),
         Source::Tmp { is_kept, is_read_only, is_empty } => first([
             (is_kept, "the container keeps its files"),
             (is_read_only, "--read-only is set"),
@@ -85,14 +88,19 @@ pub(super) fn obstacle(
     first(general).or(own).or(had_file_server.then_some("the checkpoint was made without it"))
 }
 
-fn share_obstacle(folder: &Folder, is_detached: bool) -> Option<&'static str> {
+fn share_obstacle(folder: &Folder, container: &Container) -> Option<&'static str> {
+    let Container { is_detached, binds_volumes, .. } = *container;
     let (is_writable, is_volume) = (folder.mode == ShareMode::ReadWrite, folder.is_volume);
     let is_for_services = !is_volume && is_service_folder(&folder.host);
     first([
         (folder.mode == ShareMode::CopyOnWrite, "it is copy-on-write"),
         (folder.is_replicated, "it is replicated"),
         (!folder.is_directory, "it is a single file"),
-        (is_detached && is_volume && is_writable, "backups follow its changes without a pause"),
+        (is_detached && is_writable && folder.is_anonymous, "it moves with the container's home"),
+        (
+            is_detached && is_volume && is_writable && !binds_volumes,
+            "backups follow its changes without a pause; see --bind-volumes",
+        ),
         (!is_writable && !is_volume, "a read-only bind mount would not block sockets and FIFOs"),
         // The host would unmount an inner share by replacing its mount point.
         (folder.has_inner_shares, "another share is mounted at or below it"),
@@ -131,6 +139,7 @@ mod tests {
             mode: ShareMode::ReadWrite,
             is_volume: false,
             is_replicated: false,
+            is_anonymous: false,
             is_directory: true,
             is_local: true,
             is_tmpfs: false,
@@ -161,12 +170,15 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_bound_unless_a_detached_container_writes_them() {
+    fn a_detached_container_binds_writable_volumes_only_on_request() {
         let detached = Container { is_detached: true, ..Container::default() };
         let volume = |mode| Folder { is_volume: true, mode, ..project() };
         assert!(is_bound(&Container::default(), volume(ShareMode::ReadWrite)));
         assert!(is_bound(&detached, volume(ShareMode::ReadOnly)));
         assert!(!is_bound(&detached, volume(ShareMode::ReadWrite)));
+        let asking = Container { binds_volumes: true, ..detached };
+        assert!(is_bound(&asking, volume(ShareMode::ReadWrite)));
+        assert!(!is_bound(&asking, Folder { is_anonymous: true, ..volume(ShareMode::ReadWrite) }));
     }
 
     #[test]

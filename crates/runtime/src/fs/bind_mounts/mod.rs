@@ -9,6 +9,7 @@ use super::server::{FileService, Files};
 use decision::{Container, Folder, Source};
 use dvs_api::guest::Vos;
 use dvs_api::mounts::MountWay;
+use dvs_api::protocol::ShareOption;
 use dvs_api::settings::Settings;
 use dvs_container::Prepared;
 use dvs_fs::tree::host::HostTree;
@@ -44,6 +45,8 @@ pub(crate) struct MountPlan {
     tmp: PathBuf,
     /// The bind mounts of the checkpoint that it starts from.
     required: Vec<PathBuf>,
+    /// [`MountPlan::settle`] has run.
+    is_settled: bool,
 }
 
 /// What [`MountPlan::new`] looks at.
@@ -59,10 +62,12 @@ struct Survey<'a> {
 }
 
 impl Survey<'_> {
-    fn share(&self, share: &Share, path: &Path, (is_volume, is_replicated): (bool, bool)) -> Way {
+    fn share(&self, share: &Share, path: &Path, named: &ShareOption) -> Way {
         let shared = self.tree.shared_at(path).ok_or("another share covers it")?;
         let status = hostfile::status(shared.fd.as_fd()).map_err(|error| error.to_string())?;
         let (ids, Folders { run, state }) = (process::effective_ids(), Folders::of_process());
+        let is_volume = super::server::is_volume(&state, named);
+        let mut anonymous = self.settings.image.iter().flat_map(|it| &it.anonymous_volumes);
         let overlaps = |hidden: &PathBuf| {
             let hidden = hidden.canonicalize().unwrap_or_else(|_| hidden.clone());
             self.tables.contains(&share.host, &hidden) || self.tables.contains(&hidden, &share.host)
@@ -71,7 +76,8 @@ impl Survey<'_> {
             host: share.host.clone(),
             mode: share.mode,
             is_volume,
-            is_replicated,
+            is_replicated: self.settings.replicated_volumes.contains_key(&named.host),
+            is_anonymous: is_volume && anonymous.any(|it| named.host.ends_with(it)),
             is_directory: status.mode & libc::S_IFMT == libc::S_IFDIR,
             is_local: shared.is_local,
             is_tmpfs: false,
@@ -161,7 +167,13 @@ impl MountPlan {
     ) -> MountPlan {
         let (server, files, tmp) = (files.server(), Arc::clone(files), folder.join("tmp"));
         let Some(tree) = server.as_ref().and_then(|it| it.any_host_tree()) else {
-            return MountPlan { files, candidates: Vec::new(), tmp, required: Vec::new() };
+            return MountPlan {
+                files,
+                candidates: Vec::new(),
+                tmp,
+                required: Vec::new(),
+                is_settled: false,
+            };
         };
         let settings = Settings::of(wanted.options).unwrap_or_default();
         let restored = kept.and_then(dvs_store::checkpoints::being_restored);
@@ -172,6 +184,7 @@ impl MountPlan {
             has_stored_owners: process::effective_ids().0 != 0
                 && (settings.subordinate_ids || settings.needs_fence()),
             is_detached: kept.is_some(),
+            binds_volumes: settings.bind_volumes,
             restored_mounts: restored.map(|it| dvs_store::checkpoints::bind_mounts(&it)),
         };
         let all = wanted.config(PathBuf::new(), kept.is_some()).shares;
@@ -187,15 +200,10 @@ impl MountPlan {
             shares,
             additions,
         };
-        let (state, mut candidates) = (Folders::of_process().state, Vec::new());
+        let mut candidates = Vec::new();
         // The tree's shares begin with those that the user named.
         for ((named, share), path) in wanted.options.shares.iter().zip(all).zip(&survey.shares) {
-            let is_replicated = survey.settings.replicated_volumes.contains_key(&named.host);
-            let way = survey.share(
-                &share,
-                path,
-                (super::server::is_volume(&state, named), is_replicated),
-            );
+            let way = survey.share(&share, path, named);
             candidates.push(Candidate { path: path.clone(), share: Some(share), way });
         }
         let tmpfs = survey.settings.sandbox.tmpfs.iter().map(|it| &it.path);
@@ -203,10 +211,34 @@ impl MountPlan {
             candidates.push(Candidate { path: TMP.into(), share: None, way: survey.tmp(&tmp) });
         }
         let required = survey.container.restored_mounts.unwrap_or_default();
-        MountPlan { files, candidates, tmp, required }
+        MountPlan { files, candidates, tmp, required, is_settled: false }
     }
 
-    /// Makes the bind mounts that the kernel allows, for a container that is about to be finished.
+    /// Makes the detached mounts that the kernel allows, once.
+    ///
+    /// # Errors
+    /// The container is gone.
+    pub(crate) fn settle(&mut self, container: &mut Prepared) -> Result<(), String> {
+        if std::mem::replace(&mut self.is_settled, true) {
+            return Ok(());
+        }
+        if self.candidates.iter().any(|it| it.way.is_ok()) {
+            let namespace = container.user_namespace().map_err(|error| error.to_string())?;
+            self.candidates.iter_mut().for_each(|it| it.clone_mount(&namespace));
+        }
+        self.separate_overlaps();
+        self.announce_writes();
+        self.separate_overlaps();
+        Ok(())
+    }
+
+    /// Whether the file server serves files that outsiders can lock too.
+    pub(crate) fn needs_host_locks(&self) -> bool {
+        let mut served = self.candidates.iter().filter(|it| it.way.is_err());
+        served.any(|it| it.share.as_ref().is_some_and(|it| it.mode != ShareMode::CopyOnWrite))
+    }
+
+    /// Gives the bind mounts to a container that is about to be finished.
     ///
     /// # Errors
     /// A checkpoint's processes would see other inode numbers.
@@ -215,13 +247,10 @@ impl MountPlan {
         container: &mut Prepared,
         client: &Client,
     ) -> Result<Vec<MountWay>, String> {
-        if self.candidates.iter().any(|it| it.way.is_ok()) {
-            let namespace = container.user_namespace().map_err(|error| error.to_string())?;
-            self.candidates.iter_mut().for_each(|it| it.clone_mount(&namespace));
+        self.settle(container)?;
+        if self.needs_host_locks() {
+            client.forward_locks(true);
         }
-        self.separate_overlaps();
-        self.announce_writes();
-        self.separate_overlaps();
         let ways = self.candidates.iter().map(|it| MountWay {
             path: it.path.clone().into(),
             obstacle: it.way.as_ref().err().cloned(),

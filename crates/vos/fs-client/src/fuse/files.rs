@@ -202,7 +202,7 @@ impl Session {
         match self.pass_through(device, (node, inode), (handle, flags)) {
             Some((backing, way)) => {
                 // Nothing is held back that a closing would have to write.
-                let quiet = if self.alone { open::NOFLUSH } else { quiet };
+                let quiet = if self.forwards_locks() { quiet } else { open::NOFLUSH };
                 body.open_backed(number, way | quiet, backing)
             }
             None => {
@@ -389,7 +389,11 @@ impl Session {
     /// Whether the kernel may close a descriptor without a word. That word ends record locks, unless the kernel keeps
     /// them itself or nobody takes any (`lockless`), and has what was written reach the server.
     fn flush_mode(&self, flags: u32, lockless: bool) -> u32 {
-        if (self.alone || lockless) && !writes(flags) { open::NOFLUSH } else { 0 }
+        if (self.alone && !self.forwards_locks() || lockless) && !writes(flags) {
+            open::NOFLUSH
+        } else {
+            0
+        }
     }
 
     /// How the kernel caches a file that is being opened. For writing: not at all, since a buffered
@@ -446,11 +450,19 @@ impl Session {
         }
         // Else the pages are a mapping's.
         let by_read = !writes(arguments.flags) || self.writes_through_pages(arguments.flags);
-        let read = || self.read_pages(h, &operation, (offset, length as usize), by_read);
+        let read = || {
+            if writes(arguments.flags) {
+                self.declare_mapped(inode)?;
+            }
+            self.read_pages(h, &operation, (offset, length as usize), by_read)
+        };
         let pages =
             self.fill_pages((h.node, inode), (part(offset, length as usize), Fill::Read), read);
         if !self.writes_through_pages(libc::O_RDWR.cast_unsigned()) {
             self.expect_stores(inode);
+        }
+        if matches!(pages, Err(libc::EBUSY)) {
+            self.hooks.mapping_refused(h.pid);
         }
         pages
     }
@@ -495,8 +507,9 @@ impl Session {
         // Record locks end also with a closing that fails.
         if locked {
             self.owners.flushed(handle, LockOwner(owner));
-            let handle = self.tree_handle(h, inode, handle)?;
-            self.done(h, Ask::Flush { inode, handle, owner: LockOwner(owner) })?;
+            let at_server = self.tree_handle(h, inode, handle)?;
+            self.done(h, Ask::Flush { inode, handle: at_server, owner: LockOwner(owner) })?;
+            self.note_lock_owners(handle, Some(h.node));
         }
         closed.map(|()| Answer::Body)
     }
@@ -512,6 +525,7 @@ impl Session {
             // The file is released whatever becomes of this.
             let _ = self.flush(h, handle, owner.0);
         }
+        self.note_lock_owners(handle, None);
         if attached::is_attached(handle) {
             self.release_attached(h, handle);
             return Ok(Answer::Body);

@@ -56,9 +56,16 @@ impl Kernel {
         if id == ROOT_ID {
             let _ = self.device.invalidate_inode(SECOND_ROOT_ID, offset, length);
         }
+        // A thread that waits for a page could not be killed.
+        if offset >= 0 && session.lasting.is_some() {
+            let _ = self.device.drop_pages_in_child(id).inspect_err(|error| {
+                log::error!("stale pages of {inode:?} stay cached: {error}");
+            });
+        }
+        let offset_here = if session.lasting.is_some() { -1 } else { offset };
         while self
             .device
-            .invalidate_inode(id, offset, length)
+            .invalidate_inode(id, offset_here, length)
             .is_err_and(|error| error.errno == libc::ENOENT)
             && self.ids(inode).first() == Some(&id)
             && Instant::now() < end
@@ -193,9 +200,13 @@ impl Invalidator for Kernel {
         let until = session.nodes.lock().unwrap().of(parent).map(|directory| directory.keeps_names);
         if until.is_some_and(|until| !session.client.remaining(until).is_zero()) {
             for id in self.ids(parent) {
-                let _ = self.device.invalidate_entry(id, name);
+                let invalidate = match session.lasting {
+                    Some(_) => Device::invalidate_entry_in_child,
+                    None => Device::invalidate_entry,
+                };
+                let _ = invalidate(&self.device, id, name);
                 if id == ROOT_ID {
-                    let _ = self.device.invalidate_entry(SECOND_ROOT_ID, name);
+                    let _ = invalidate(&self.device, SECOND_ROOT_ID, name);
                 }
             }
         }

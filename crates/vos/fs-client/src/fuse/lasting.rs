@@ -4,8 +4,9 @@
 //! Each thread reads requests into a seat of its own ([`dvs_journal::seat`]) from a descriptor of its own,
 //! both of which somebody else keeps, too. What the kernel knows by numbers (objects, open files) is in
 //! the journal; an object's number is that of the tree. The successor answers what was left in the seats,
-//! then serves on. Locks are the kernel's own, since no other node can ask for them.
+//! then serves on. Locks are the kernel's own, unless the mount has [shared files](super::lock_journal).
 
+use super::lock_journal::LeftRequests;
 use super::nodes::Nodes;
 use super::readers::Readers;
 use super::serve::{Answer, Served, Session};
@@ -17,6 +18,7 @@ use dvs_fs::messages::InodeId;
 use dvs_journal::Journal;
 use dvs_journal::seat::{self, Seat};
 use dvs_journal::store::Key;
+use dvs_sys::fuse::abi::init;
 use dvs_sys::fuse::reply::Body;
 use dvs_sys::fuse::{Device, Operation, Request};
 use serde::{Deserialize, Serialize};
@@ -69,11 +71,13 @@ pub struct Estate {
     /// A program has used append flags, and may be in such a call now.
     is_announced: bool,
     held: Left,
+    lock_requests: LeftRequests,
     desks: Vec<Desk>,
 }
 
 /// What one thread works with.
 pub(super) struct Desk {
+    number: usize,
     device: Arc<Device>,
     seat: Seat,
 }
@@ -87,9 +91,9 @@ impl Estate {
     pub fn take(journal: &Journal, seats: Vec<(OwnedFd, OwnedFd)>) -> std::io::Result<Estate> {
         let numbered = |(key, value): (Key, u64)| (key.first, value);
         let mut desks = Vec::new();
-        for (device, memory) in seats {
+        for (number, (device, memory)) in seats.into_iter().enumerate() {
             let seat = Seat::open(memory)?;
-            desks.push(Desk { device: Arc::new(Device::from(device)), seat });
+            desks.push(Desk { number, device: Arc::new(Device::from(device)), seat });
         }
         let agreed = journal.take::<u64>(AGREED).first().map(|(_, flags)| *flags);
         let (Some(agreed), false) = (agreed, desks.is_empty()) else {
@@ -103,7 +107,11 @@ impl Estate {
         for (handle, _) in again {
             journal.remove(Key::new(FILE, handle));
         }
+        let lock_requests = LeftRequests::take(journal);
         for desk in &mut desks {
+            if desk.unanswered().is_some_and(|unique| lock_requests.contains(unique)) {
+                desk.seat.leave();
+            }
             // A closing that was done is not done again: its handle may be given to another file before that.
             if desk.closing().is_some_and(|closed| files.iter().all(|(open, _)| *open != closed)) {
                 desk.seat.keep_answer(0, &[]);
@@ -113,7 +121,7 @@ impl Estate {
         let held = Left::take(journal, &begun);
         let passed = journal.take(PASSED).into_iter().map(numbered).collect();
         let is_announced = !journal.take::<()>(crate::write_call::ANNOUNCED).is_empty();
-        Ok(Estate { nodes, files, passed, agreed, is_announced, held, desks })
+        Ok(Estate { nodes, files, passed, agreed, is_announced, held, lock_requests, desks })
     }
 
     /// The objects that the kernel knows, by their numbers in the tree.
@@ -144,6 +152,7 @@ impl Estate {
         let files = self.files.iter().map(|(handle, file)| {
             (*handle, InodeId { number: file.inode, generation: 0 }, file.flags)
         });
+        client.forward_locks(self.agreed & init::POSIX_LOCKS != 0);
         client.adopt_files(files);
         let journal = Arc::clone(&lasting.journal);
         let held = client.write_back_left(&journal, self.held);
@@ -159,11 +168,15 @@ impl Estate {
         }
         let nodes = Nodes::lasting(Arc::clone(&journal), nodes.into_iter());
         let session = Session::new(client, hooks, options.alone, Some(lasting), nodes);
+        session.agree(self.agreed);
+        session.adopt_lock_owners(&journal);
         for (handle, file) in &self.files {
+            if session.forwards_locks() && file.flags.cast_signed() & libc::O_DIRECTORY != 0 {
+                session.client.folder_locks.adopt(dvs_fs::messages::Handle(*handle));
+            }
             let inode = InodeId { number: file.inode, generation: 0 };
             session.note_mappable(inode, dvs_fs::messages::Handle(*handle), file.flags);
         }
-        session.agree(self.agreed);
         session.adopt_passed(self.files.iter().map(|(_, file)| file.inode), self.passed);
         let session = Arc::new(session);
         let mut desks = self.desks;
@@ -173,6 +186,8 @@ impl Estate {
         // A file below a folder that was being renamed is found only now.
         session.client.write_back_left(&journal, held).give_up(&session.client, &journal);
         journal.all_answered();
+        let devices = Vec::from_iter(desks.iter().map(|desk| Arc::clone(&desk.device)));
+        self.lock_requests.resume(&session, &devices);
         let readers = Readers::resume(session, desks, options.readers)?;
         Ok(MountHandle::new(readers))
     }
@@ -187,7 +202,7 @@ impl Desk {
     ) -> std::io::Result<Desk> {
         let seat = Seat::new(MAX_WRITE + 4096)?;
         lasting.seats.keep(number as u64, device.as_fd(), seat.memory().as_fd());
-        Ok(Desk { device, seat })
+        Ok(Desk { number, device, seat })
     }
 
     pub(super) fn device(&self) -> &Arc<Device> {
@@ -240,8 +255,19 @@ impl Desk {
         match Request::decode(bytes, session.setxattr_extended()) {
             // A bug in one operation must not take the whole tree away.
             Some(request) => Journal::serve(unique, || {
+                let is_lock = matches!(
+                    request.operation,
+                    Some(Operation::SetLock(_) | Operation::SetLockWait(_))
+                );
+                if is_lock {
+                    session.note_lock_request(unique, self.number, bytes);
+                }
                 let serve = || session.serve(&self.device, (request, None), body, before);
-                catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO))
+                let served = catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO));
+                if is_lock && !matches!(served, Ok(Answer::Later)) {
+                    session.forget_lock_request(unique);
+                }
+                served
             }),
             None => Ok(Answer::Nothing),
         }

@@ -2,7 +2,9 @@
 
 use super::convert;
 use super::serve::{Answer, Served, Session};
-use dvs_fs::messages::{LockFamily, LockKind, LockOwner, LockRange, Operation as Ask, Outcome};
+use dvs_fs::messages::{
+    Credentials, InodeId, LockFamily, LockKind, LockOwner, LockRange, Operation as Ask, Outcome,
+};
 use dvs_sys::fuse::abi::flag;
 use dvs_sys::fuse::reply::Body;
 use dvs_sys::fuse::request::LockArguments;
@@ -60,6 +62,7 @@ impl Session {
         } else {
             self.node(h.node, |node| node.locked = true)?;
             self.owners.locks(given.handle, inode.number, LockOwner(given.owner))?;
+            self.note_lock_owners(given.handle, Some(h.node));
         }
         let family = if flock { LockFamily::Flock } else { LockFamily::Record };
         let lock = match lock.kind {
@@ -71,44 +74,64 @@ impl Session {
         let wait = wait && lock.kind != LockKind::Unlock;
         let owner = LockOwner(given.owner);
         let operation = Ask::SetLock { inode, handle, owner, family, lock, wait };
-        if !wait {
-            return match self.done(h, operation.clone()) {
-                Err(libc::EAGAIN) => {
-                    self.client.tell(&Ask::SettleLocks { inode });
-                    self.done(h, operation)
-                }
-                other => other,
-            };
+        let (credentials, unique) = (convert::credentials(h), h.unique);
+        // A journaled mount has few seats, and the reply can wait for requests that need one.
+        if !wait && self.lasting.is_none() {
+            return self.try_lock(credentials, inode, operation).map(|()| Answer::Body);
         }
         let session = Arc::clone(self);
-        let credentials = convert::credentials(h);
-        let unique = h.unique;
         self.later(device, h, libc::ENOLCK, move || {
-            let _place = loop {
-                if let Some(place) = session.waiting_locks.take() {
-                    break place;
-                }
-                let attempt = Ask::SetLock { inode, handle, owner, family, lock, wait: false };
-                match session.client.perform(credentials, attempt) {
-                    Err(libc::EAGAIN) => session.pause(unique)?,
-                    done => return done.map(|_| Vec::new()),
-                }
-            };
-            let sequence = session.client.open_number();
-            let cancellation = Arc::new(Cancellation::default());
-            let cancel = {
-                let (session, cancellation) = (Arc::clone(&session), Arc::clone(&cancellation));
-                Arc::new(move || cancellation.start(&session, sequence))
-            };
-            let result = if session.interrupts.wait(unique, cancel) {
-                session.client.perform_as(sequence, credentials, operation)
+            let attempt = Ask::SetLock { inode, handle, owner, family, lock, wait: false };
+            let result = if wait {
+                session.await_lock((credentials, unique), operation, &attempt)
             } else {
-                session.client.close_number(sequence);
-                Err(libc::EINTR)
+                session.try_lock(credentials, inode, attempt)
             };
-            cancellation.answered();
-            result.map(|_| Vec::new())
+            session.note_lock_result(unique, result.err().unwrap_or(0));
+            result.map(|()| Vec::new())
         })
+    }
+
+    fn try_lock(&self, credentials: Credentials, inode: InodeId, attempt: Ask) -> Result<(), i32> {
+        match self.client.perform(credentials, attempt.clone()) {
+            Err(libc::EAGAIN) => {
+                self.client.tell(&Ask::SettleLocks { inode });
+                self.client.perform(credentials, attempt).map(drop)
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// Waits at the server with `operation`, or repeats `attempt` while too many requests wait there.
+    fn await_lock(
+        self: &Arc<Self>,
+        (credentials, unique): (Credentials, u64),
+        operation: Ask,
+        attempt: &Ask,
+    ) -> Result<(), i32> {
+        let _place = loop {
+            if let Some(place) = self.waiting_locks.take() {
+                break place;
+            }
+            match self.client.perform(credentials, attempt.clone()) {
+                Err(libc::EAGAIN) => self.pause(unique)?,
+                done => return done.map(drop),
+            }
+        };
+        let sequence = self.client.open_number();
+        let cancellation = Arc::new(Cancellation::default());
+        let cancel = {
+            let (session, cancellation) = (Arc::clone(self), Arc::clone(&cancellation));
+            Arc::new(move || cancellation.start(&session, sequence))
+        };
+        let result = if self.interrupts.wait(unique, cancel) {
+            self.client.perform_as(sequence, credentials, operation)
+        } else {
+            self.client.close_number(sequence);
+            Err(libc::EINTR)
+        };
+        cancellation.answered();
+        result.map(drop)
     }
 
     fn migration_mark(&self, h: &Header) -> u32 {
@@ -153,6 +176,7 @@ impl Session {
                 Ok(data) => device.reply(unique, 0, &data),
                 Err(errno) => device.reply(unique, errno, &[]),
             };
+            session.forget_lock_request(unique);
         });
         if taken.is_err() {
             self.interrupts.leave(unique);

@@ -1,8 +1,9 @@
 //! Passes a mount's reads and writes through the page tokens of [`crate::mapped`].
 
 use super::serve::Session;
+use crate::client::OWN;
 use crate::mapped::{AccessGuard, Fill, PageCache, Pages};
-use dvs_fs::messages::{Handle, InodeId};
+use dvs_fs::messages::{Handle, InodeId, Operation};
 use std::ops::Range;
 
 impl Session {
@@ -28,6 +29,29 @@ impl Session {
             let has_pages = || !self.caches_with(inode, &(0..u64::MAX)).is_empty();
             self.client.count_as_mapped(inode, has_pages);
         }
+        if self.writes_through_pages(flags) {
+            // The next read of a page tries again, and fails.
+            let _ = self.declare_mapped(inode);
+        }
+    }
+
+    /// Tells the server that a file may be mapped for writing, if this mount takes no tokens but forwards locks.
+    ///
+    /// # Errors
+    /// `EBUSY`: an outsider has locks on it, and so does this container.
+    pub(super) fn declare_mapped(&self, inode: InodeId) -> Result<(), i32> {
+        let is_needed = self.alone && self.forwards_locks() && self.is_mappable(inode);
+        if !is_needed || self.declared_mapped.lock().unwrap().contains(&inode) {
+            return Ok(());
+        }
+        match self.client.perform(OWN, Operation::TakeToken { inode }) {
+            Ok(_) => self.client.tell(&Operation::ReturnToken { inode }),
+            // Another thread is at it.
+            Err(libc::EALREADY) => return Ok(()),
+            Err(errno) => return Err(errno),
+        }
+        self.declared_mapped.lock().unwrap().insert(inode);
+        Ok(())
     }
 
     /// The kernel has released an open file, and with it all of its mappings.
@@ -37,6 +61,7 @@ impl Session {
         let was_mappable = handles.remove(&handle);
         if handles.is_empty() {
             mappable.remove(&inode);
+            self.declared_mapped.lock().unwrap().remove(&inode);
         }
         drop(mappable);
         if was_mappable && self.has_tokens() {

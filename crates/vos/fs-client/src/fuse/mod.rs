@@ -18,6 +18,7 @@ mod files;
 mod interrupts;
 mod kernel;
 mod lasting;
+mod lock_journal;
 mod locks;
 mod mappings;
 mod names;

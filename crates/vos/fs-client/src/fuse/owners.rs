@@ -42,6 +42,11 @@ impl Owners {
         }
     }
 
+    /// The owners with locks through an open file. They do not change during the call.
+    pub(super) fn with(&self, handle: u64, call: impl FnOnce(&[LockOwner])) {
+        call(self.0.lock().unwrap().get(&handle).map_or(&[], |(_, owners)| owners));
+    }
+
     /// The open file is released: who has locks that end with it.
     pub(super) fn take(&self, handle: u64) -> Vec<LockOwner> {
         self.0.lock().unwrap().remove(&handle).unwrap_or_default().1

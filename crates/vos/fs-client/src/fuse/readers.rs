@@ -242,8 +242,9 @@ impl Readers {
                 return false;
             }
             let mut flags = self.session.with_passthrough(flags & wanted(), flags);
-            if self.session.alone || self.session.lasting.is_some() {
-                // The kernel keeps them itself: no other node can ask for one.
+            let is_alone = self.session.alone || self.session.lasting.is_some();
+            if is_alone && !self.session.client.forwards_locks() {
+                // The kernel keeps them itself: nobody else can ask for one.
                 flags &= !(init::POSIX_LOCKS | init::FLOCK_LOCKS);
             }
             if self.session.unopened.is_some() {

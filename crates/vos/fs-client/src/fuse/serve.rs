@@ -90,6 +90,8 @@ pub(super) struct Session {
     pub(super) alone: bool,
     /// The open files that can be mapped for writing.
     pub(super) mappable: Mutex<FxHashMap<InodeId, FxHashSet<Handle>>>,
+    /// Those of these files that the server knows as mapped, in a mount without tokens.
+    pub(super) declared_mapped: Mutex<FxHashSet<InodeId>>,
     pub(super) scans: Mutex<Scans>,
     /// It outlives this process.
     pub(super) lasting: Option<Lasting>,
@@ -129,6 +131,7 @@ impl Session {
             listed: Mutex::default(),
             alone,
             mappable: Mutex::default(),
+            declared_mapped: Mutex::default(),
             scans: Mutex::default(),
             lasting,
             unopened: None,
@@ -150,6 +153,14 @@ impl Session {
     pub(super) fn agree(&self, flags: u64) {
         self.note_agreed(flags);
         let _ = self.agreed.set(flags);
+        if self.unopened.is_none() {
+            self.client.forward_locks(self.forwards_locks());
+        }
+    }
+
+    /// Whether the kernel passes locks on, rather than keeping them itself.
+    pub(super) fn forwards_locks(&self) -> bool {
+        self.has(init::POSIX_LOCKS)
     }
 
     pub(super) fn has(&self, flag: u64) -> bool {
@@ -292,6 +303,7 @@ impl Session {
             {
                 // Without an open file at the server there are no locks.
                 self.owners.take(*handle);
+                self.note_lock_owners(*handle, None);
                 self.note_closed(*handle);
                 Some(Ok(Answer::Body))
             }

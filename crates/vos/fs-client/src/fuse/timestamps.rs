@@ -4,13 +4,12 @@
 //! it may not cache the attributes of a file that could have dirty pages. When it asks for them, the processes'
 //! mappings are scanned, and a file that is mapped for writing is written back first.
 //!
-//! Scans are rate-limited, because a database calls `fstat` in every transaction. Above the limit the last scan's
-//! result is used, so a new mapping is noticed only at the next one.
+//! Scans are rate-limited, because a database calls `fstat` in every transaction. Above the limit, the file is written
+//! back without a scan.
 
 use super::serve::Session;
 use dvs_fs::messages::InodeId;
 use dvs_sys::clock::thread_cpu_time;
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Scans use at most one part in so many of a core.
@@ -18,29 +17,20 @@ const SHARE: u32 = 20;
 /// The CPU time that scans can use at once after a pause.
 const BURST: Duration = Duration::from_millis(50);
 
-/// The result of the last scan, and the rate limit. Pure.
+/// The rate limit of scans. Pure.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    mapped: BTreeSet<u64>,
     /// When the whole burst is available again.
     refilled_at: Option<Instant>,
 }
 
 impl Scans {
-    /// The time until the next scan is allowed.
-    fn delay(&self, now: Instant) -> Duration {
-        let debt = self.refilled_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        debt.saturating_sub(BURST * SHARE)
+    fn is_allowed(&self, now: Instant) -> bool {
+        self.refilled_at.is_none_or(|at| at <= now + BURST * SHARE)
     }
 
-    fn record(&mut self, now: Instant, cost: Duration, mapped: BTreeSet<u64>) {
+    fn record(&mut self, now: Instant, cost: Duration) {
         self.refilled_at = Some(self.refilled_at.map_or(now, |at| at.max(now)) + cost * SHARE);
-        self.mapped = mapped;
-    }
-
-    /// How long the kernel may cache the attributes of a file that could have dirty pages.
-    fn timeout(&self, now: Instant, inode: u64) -> Duration {
-        if self.mapped.contains(&inode) { Duration::ZERO } else { self.delay(now) }
     }
 }
 
@@ -54,10 +44,7 @@ impl Session {
 
     /// Shortens the time for which the kernel may cache a file's attributes.
     pub(super) fn limit_attribute_timeout(&self, inode: InodeId, timeout: Duration) -> Duration {
-        if timeout.is_zero() || !self.may_be_dirty(inode) {
-            return timeout;
-        }
-        timeout.min(self.scans.lock().unwrap().timeout(Instant::now(), inode.number))
+        if timeout.is_zero() || self.may_be_dirty(inode) { Duration::ZERO } else { timeout }
     }
 
     /// Invalidates the kernel's attributes of a file that it knows, if it can have dirty pages from now on.
@@ -69,23 +56,19 @@ impl Session {
 
     /// Updates a file's timestamps for the stores of this node.
     pub(super) fn write_back_for_stat(&self, inode: InodeId) {
-        if self.may_be_dirty(inode) && self.is_mapped_for_writing(inode) {
+        if self.may_be_dirty(inode) && self.may_be_mapped_for_writing(inode) {
             self.client.write_back_mapped(inode);
         }
     }
 
-    fn is_mapped_for_writing(&self, inode: InodeId) -> bool {
-        let scans = self.scans.lock().unwrap();
-        if !scans.delay(Instant::now()).is_zero() {
-            return scans.mapped.contains(&inode.number);
+    fn may_be_mapped_for_writing(&self, inode: InodeId) -> bool {
+        if !self.scans.lock().unwrap().is_allowed(Instant::now()) {
+            return true;
         }
-        // The scan can wait for a page fault, which another thread serves.
-        drop(scans);
         let began = thread_cpu_time();
-        let mapped = self.hooks.mapped_for_writing();
-        let is_mapped = mapped.contains(&inode.number);
+        let is_mapped = self.hooks.mapped_for_writing().contains(&inode.number);
         let cost = thread_cpu_time().saturating_sub(began);
-        self.scans.lock().unwrap().record(Instant::now(), cost, mapped);
+        self.scans.lock().unwrap().record(Instant::now(), cost);
         is_mapped
     }
 }
@@ -95,16 +78,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scans_are_delayed_after_a_burst_and_mapped_files_are_never_cached() {
+    fn scans_are_delayed_after_a_burst() {
         let (mut scans, now, cost) = (Scans::default(), Instant::now(), Duration::from_millis(1));
-        scans.record(now, BURST, BTreeSet::new());
-        assert_eq!(scans.timeout(now, 1), Duration::ZERO);
-        scans.record(now, cost, BTreeSet::from([2]));
-        assert_eq!([1, 2].map(|inode| scans.timeout(now, inode)), [cost * SHARE, Duration::ZERO]);
-        assert_eq!(scans.delay(now + cost * SHARE), Duration::ZERO);
+        scans.record(now, BURST);
+        assert!(scans.is_allowed(now));
+        scans.record(now, cost);
+        assert!(!scans.is_allowed(now) && scans.is_allowed(now + cost * SHARE));
 
         let later = now + Duration::from_secs(60);
-        scans.record(later, BURST + cost, BTreeSet::new());
-        assert_eq!(scans.delay(later), cost * SHARE, "a long pause earns one burst");
+        scans.record(later, BURST + cost);
+        assert!(!scans.is_allowed(later), "a long pause earns one burst");
     }
 }

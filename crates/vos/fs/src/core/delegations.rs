@@ -15,7 +15,7 @@
 use super::interest::Instant;
 use super::subject::Subject;
 use super::{Command, Core, FENCE_AFTER, Recall, Running, Ticket, Waiting};
-use crate::messages::{Attributes, ClientId, Credentials, InodeId, Notice, Operation, Stale};
+use crate::messages::{ClientId, Credentials, InodeId, Notice, Operation, Stale};
 use crate::tree::{FileToken, Found, Life, Opened};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -40,6 +40,8 @@ pub(super) struct Delegations {
     counts: BTreeMap<ClientId, usize>,
     /// Those that are not new. The holder's own programs can reach these before it has heard that it has them.
     old: BTreeSet<InodeId>,
+    /// Those in the host's folders.
+    shared: BTreeSet<InodeId>,
 }
 
 impl Delegations {
@@ -48,6 +50,7 @@ impl Delegations {
         if self.holders.get(&inode) == Some(&client) {
             self.holders.remove(&inode);
             self.old.remove(&inode);
+            self.shared.remove(&inode);
             if let Some(count) = self.counts.get_mut(&client) {
                 *count -= 1;
             }
@@ -57,6 +60,7 @@ impl Delegations {
     pub(super) fn end_client(&mut self, client: ClientId) {
         self.holders.retain(|_, holder| *holder != client);
         self.old.retain(|inode| self.holders.contains_key(inode));
+        self.shared.retain(|inode| self.holders.contains_key(inode));
         self.counts.remove(&client);
     }
 
@@ -91,7 +95,7 @@ impl Core {
             && !shares_end
             && flags & libc::O_ACCMODE as u32 != libc::O_RDONLY as u32
             && flags & direct as u32 == 0
-            && self.try_delegation(now, client, attributes.inode)
+            && self.try_delegation(now, client, attributes.inode, life)
     }
 
     /// As [`Core::delegate`], of a file that it has asked for.
@@ -99,7 +103,7 @@ impl Core {
         &mut self,
         now: Instant,
         waiting: &Waiting,
-        attributes: &Attributes,
+        Found { attributes, life }: &Found,
     ) -> bool {
         let (client, inode) = (waiting.running.client, attributes.inode);
         let concerns = |subject: &Subject| {
@@ -110,14 +114,20 @@ impl Core {
             && self.may_grant(waiting, &Stale::Attributes(inode))
             && !self.pending.contains_key(&Stale::Delegation(inode))
             && !self.under_way().any(|running| concerns(&running.subject))
-            && self.try_delegation(now, client, inode);
+            && self.try_delegation(now, client, inode, *life);
         if delegated {
             self.delegations.old.insert(inode);
         }
         delegated
     }
 
-    fn try_delegation(&mut self, now: Instant, client: ClientId, inode: InodeId) -> bool {
+    fn try_delegation(
+        &mut self,
+        now: Instant,
+        client: ClientId,
+        inode: InodeId,
+        life: Life,
+    ) -> bool {
         let delegated = self.delegations.counts.get(&client).is_none_or(|count| *count < MAX_DELEGATIONS)
             // Somebody may have been quick enough to find it, also on the same node.
             && self.interests.opens(client, inode) == 1
@@ -126,6 +136,7 @@ impl Core {
             && self.interests.conflicts(&Stale::Content(inode), client, now).is_empty();
         if delegated {
             self.note_delegation(client, inode);
+            self.delegations.shared.extend(life.is_shared().then_some(inode));
         }
         delegated
     }
@@ -180,11 +191,11 @@ impl Core {
         operation: &Operation,
         out: &mut Vec<Command>,
     ) -> BTreeSet<u64> {
-        let (mut numbers, by) = (BTreeSet::new(), running.client);
+        let by = running.client;
         if self.delegations.holders.is_empty() && self.directories.is_empty()
             || self.commits.contains_key(&(by, running.sequence))
         {
-            return numbers;
+            return BTreeSet::new();
         }
         let holder = |inode| Some((inode, *self.delegations.holders.get(&inode)?));
         let files = operation.objects().into_iter().flatten().filter_map(holder);
@@ -200,20 +211,37 @@ impl Core {
         };
         let mut wanted: Vec<_> = files.filter(is_in_the_way).collect();
         wanted.extend(self.leases_in_the_way(by, operation));
-        for (inode, client) in wanted {
-            self.next_recall += 1;
-            let items = vec![Stale::Delegation(inode)];
-            let needs_lock = vec![false];
-            let (number, stale, locked) = (self.next_recall, items.clone(), needs_lock.clone());
-            let notice = Notice::Recall { number, stale, locked, grown: None };
-            *self.pending.entry(Stale::Delegation(inode)).or_default() += 1;
-            let due = now + FENCE_AFTER;
-            let recall = Recall { client, items, needs_lock, due, fence: true, ticket };
-            self.recalls.insert(self.next_recall, recall);
-            numbers.insert(self.next_recall);
-            out.push(Command::Notify(client, notice));
-        }
-        numbers
+        wanted.into_iter().map(|it| self.recall_delegation(now, ticket, it, out)).collect()
+    }
+
+    /// Recalls the delegations of files that outsiders can see.
+    pub(super) fn recall_shared_delegations(
+        &mut self,
+        now: Instant,
+        out: &mut Vec<Command>,
+    ) -> BTreeSet<u64> {
+        let holder = |inode: &InodeId| Some((*inode, *self.delegations.holders.get(inode)?));
+        let all = Vec::from_iter(self.delegations.shared.iter().filter_map(holder));
+        // No operation has ticket 0.
+        all.into_iter().map(|it| self.recall_delegation(now, 0, it, out)).collect()
+    }
+
+    fn recall_delegation(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        (inode, client): (InodeId, ClientId),
+        out: &mut Vec<Command>,
+    ) -> u64 {
+        self.next_recall += 1;
+        let items = vec![Stale::Delegation(inode)];
+        let needs_lock = vec![false];
+        let (number, stale, locked) = (self.next_recall, items.clone(), needs_lock.clone());
+        *self.pending.entry(Stale::Delegation(inode)).or_default() += 1;
+        let due = now + FENCE_AFTER;
+        self.recalls.insert(number, Recall { client, items, needs_lock, due, fence: true, ticket });
+        out.push(Command::Notify(client, Notice::Recall { number, stale, locked, grown: None }));
+        number
     }
 
     /// A delegation has been given back: what waited only for it goes on.

@@ -5,6 +5,7 @@
 //! its other locks; a waiting owner that would close a circle of waiting owners is refused with
 //! `EDEADLK`. The two families do not see each other.
 
+use crate::coverage::Coverage;
 use crate::messages::{ClientId, InodeId, LockFamily, LockKind, LockOwner, LockRange};
 use crate::state::MANY;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,18 @@ pub const MIGRATING: u32 = 1 << 31;
 /// An owner of locks, unique in the DC.
 pub type Owner = (ClientId, LockOwner);
 
+/// One family of locks on one file.
+pub(crate) type Key = (InodeId, LockFamily);
+
+/// The locks of a server's only client, as a journal has them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SavedLocks {
+    pub(crate) key: Key,
+    pub(crate) locks: Vec<(LockOwner, LockRange)>,
+    pub(super) is_shared: bool,
+    pub(super) is_mapped: bool,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Lock {
     owner: Owner,
@@ -38,6 +51,10 @@ struct Waiter {
     family: LockFamily,
     owner: Owner,
     range: LockRange,
+    /// It waits for other holders. Otherwise it waits only for the host's answer.
+    blocks: bool,
+    /// See [`MIGRATING`].
+    is_migrating: bool,
 }
 
 /// Answer to a wish.
@@ -58,6 +75,10 @@ pub struct Locks {
     /// By ticket, which rises: first come, first served.
     waiting: BTreeMap<u64, Waiter>,
     counts: HashMap<ClientId, usize>,
+    /// What may be granted on shared files: see [`super::host_locks`].
+    permitted: HashMap<Key, Coverage>,
+    /// Files whose locks or waiters have changed.
+    changed: BTreeSet<Key>,
 }
 
 fn conflict(lock: &Lock, owner: Owner, wish: &LockRange) -> bool {
@@ -115,7 +136,11 @@ impl Locks {
         }
         let migrating = wish.pid & MIGRATING != 0;
         let wish = LockRange { pid: wish.pid & !MIGRATING, ..wish };
-        if !migrating && !self.is_free(inode, family, owner, &wish) {
+        let is_free = migrating || self.is_free(inode, family, owner, &wish);
+        if is_free && self.count(owner.0) + 2 > MAX_LOCKS {
+            return (Answer::Refused(libc::ENOLCK), Vec::new());
+        }
+        if !is_free || !self.is_permitted((inode, family), wish) {
             // flock(2): a conversion first gives up the lock that is held.
             let granted = if family == LockFamily::Flock {
                 self.replace(inode, family, owner, LockRange { kind: LockKind::Unlock, ..wish });
@@ -123,21 +148,21 @@ impl Locks {
             } else {
                 Vec::new()
             };
-            if !wait {
+            if !is_free && !wait {
                 return (Answer::Refused(libc::EAGAIN), granted);
             }
             // What was given up may have let others in, never this one.
-            if family == LockFamily::Record && self.closes_circle(inode, owner, &wish) {
+            if !is_free && family == LockFamily::Record && self.closes_circle(inode, owner, &wish) {
                 return (Answer::Refused(libc::EDEADLK), granted);
             }
             if self.waiting.values().filter(|w| w.owner.0 == owner.0).count() >= MAX_WAITING {
                 return (Answer::Refused(libc::ENOLCK), granted);
             }
-            self.waiting.insert(ticket, Waiter { inode, family, owner, range: wish });
+            let waiter =
+                Waiter { inode, family, owner, range: wish, blocks: wait, is_migrating: migrating };
+            self.waiting.insert(ticket, waiter);
+            self.changed.insert((inode, family));
             return (Answer::Waits, granted);
-        }
-        if self.count(owner.0) + 2 > MAX_LOCKS {
-            return (Answer::Refused(libc::ENOLCK), Vec::new());
         }
         self.replace(inode, family, owner, wish);
         // A change from exclusive to shared can let others in.
@@ -146,7 +171,9 @@ impl Locks {
 
     /// Ends waiting. `false`: it did not wait.
     pub fn cancel(&mut self, ticket: u64) -> bool {
-        self.waiting.remove(&ticket).is_some()
+        let waiter = self.waiting.remove(&ticket);
+        self.changed.extend(waiter.map(|it| (it.inode, it.family)));
+        waiter.is_some()
     }
 
     /// Releases what an owner holds on an object; answers the tickets that are granted by it.
@@ -168,6 +195,7 @@ impl Locks {
             }
             if removed > 0 {
                 self.uncount(client, removed);
+                self.changed.insert((inode, family));
                 granted.extend(self.grant(inode, family));
             }
         }
@@ -176,7 +204,8 @@ impl Locks {
 
     /// Releases everything of a client and ends its waiting.
     pub fn release_client(&mut self, client: ClientId) -> Vec<u64> {
-        self.waiting.retain(|_, waiter| waiter.owner.0 != client);
+        let waiters = self.waiting.extract_if(.., |_, waiter| waiter.owner.0 == client);
+        self.changed.extend(waiters.map(|(_, it)| (it.inode, it.family)));
         let mut touched: Vec<_> = Vec::new();
         for (key, held) in &mut self.held {
             let before = held.len();
@@ -186,8 +215,9 @@ impl Locks {
             }
         }
         self.counts.remove(&client);
+        self.changed.extend(&touched);
         // In a fixed order, so that the same events give the same answers.
-        touched.sort_by_key(|(inode, family)| (*inode, *family == LockFamily::Flock));
+        touched.sort();
         touched.into_iter().flat_map(|(inode, family)| self.grant(inode, family)).collect()
     }
 
@@ -262,6 +292,7 @@ impl Locks {
         }
         rest.sort_by_key(|lock| (lock.range.start, lock.owner));
         let after = rest.iter().filter(|lock| lock.owner == owner).count();
+        self.changed.extend((before + after > 0).then_some((inode, family)));
         if rest.is_empty() {
             self.held.remove(&(inode, family));
         } else {
@@ -275,7 +306,7 @@ impl Locks {
     }
 
     /// Grants what can be granted on an object, oldest first.
-    fn grant(&mut self, inode: InodeId, family: LockFamily) -> Vec<u64> {
+    pub(super) fn grant(&mut self, inode: InodeId, family: LockFamily) -> Vec<u64> {
         let candidates: Vec<u64> = self
             .waiting
             .iter()
@@ -285,7 +316,7 @@ impl Locks {
         let mut granted = Vec::new();
         for ticket in candidates {
             let Some(waiter) = self.waiting.get(&ticket).copied() else { continue };
-            if self.is_free(inode, family, waiter.owner, &waiter.range) {
+            if self.has_turn(&waiter) && self.is_permitted((inode, family), waiter.range) {
                 self.waiting.remove(&ticket);
                 self.replace(inode, family, waiter.owner, waiter.range);
                 granted.push(ticket);
@@ -314,7 +345,7 @@ impl Locks {
                 continue;
             }
             for waiter in self.waiting.values() {
-                if waiter.owner == next && waiter.family == LockFamily::Record {
+                if waiter.blocks && waiter.owner == next && waiter.family == LockFamily::Record {
                     stack.extend(blockers(
                         waiter.inode,
                         LockFamily::Record,
@@ -325,6 +356,79 @@ impl Locks {
             }
         }
         false
+    }
+}
+
+/// The table's side of [`super::host_locks`].
+impl Locks {
+    /// Limits what is granted on a file from now on, or with `None` lifts the limit.
+    pub(super) fn permit(&mut self, key: Key, coverage: Option<Coverage>) {
+        match coverage {
+            Some(coverage) => self.permitted.insert(key, coverage),
+            None => self.permitted.remove(&key),
+        };
+    }
+
+    fn is_permitted(&self, key: Key, wish: LockRange) -> bool {
+        self.permitted.get(&key).is_none_or(|it| it.covers(&Coverage::of([wish])))
+    }
+
+    /// Whether no lock in the table is in a waiter's way.
+    fn has_turn(&self, it: &Waiter) -> bool {
+        it.is_migrating || self.is_free(it.inode, it.family, it.owner, &it.range)
+    }
+
+    fn waiters(&self, key: Key) -> impl Iterator<Item = (u64, &Waiter)> {
+        let on_file = self.waiting.iter().filter(move |(_, it)| (it.inode, it.family) == key);
+        on_file.map(|(ticket, waiter)| (*ticket, waiter))
+    }
+
+    /// The oldest request that needs only the host's lock. Blocking ones that the host has `refused` are skipped.
+    pub(super) fn next_for_host(
+        &self,
+        key: Key,
+        refused: &[LockRange],
+    ) -> Option<(u64, LockRange)> {
+        let span = |it: &LockRange| (it.start, it.end, it.kind);
+        let is_refused =
+            |it: &Waiter| it.blocks && refused.iter().any(|r| span(r) == span(&it.range));
+        let next = self.waiters(key).find(|(_, it)| !is_refused(it) && self.has_turn(it));
+        next.map(|(ticket, waiter)| (ticket, waiter.range))
+    }
+
+    /// The non-blocking requests in whose way a lock has been granted.
+    pub(super) fn overtaken(&self, key: Key) -> Vec<u64> {
+        self.waiters(key)
+            .filter(|(_, it)| !it.blocks && !self.has_turn(it))
+            .map(|it| it.0)
+            .collect()
+    }
+
+    pub(super) fn blocks(&self, ticket: u64) -> bool {
+        self.waiting.get(&ticket).is_some_and(|it| it.blocks)
+    }
+
+    pub(super) fn ranges(&self, key: Key) -> impl Iterator<Item = LockRange> {
+        self.held.get(&key).into_iter().flatten().map(|lock| lock.range)
+    }
+
+    pub(super) fn is_unused(&self, key: Key) -> bool {
+        self.ranges(key).next().is_none() && self.waiters(key).next().is_none()
+    }
+
+    pub(super) fn take_changed(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub(super) fn by_owner(&self, key: Key) -> Vec<(LockOwner, LockRange)> {
+        self.held.get(&key).into_iter().flatten().map(|lock| (lock.owner.1, lock.range)).collect()
+    }
+
+    /// The reverse of [`Locks::by_owner`].
+    pub(super) fn adopt(&mut self, key: Key, client: ClientId, all: Vec<(LockOwner, LockRange)>) {
+        *self.counts.entry(client).or_default() += all.len();
+        let lock = |(owner, range)| Lock { owner: (client, owner), range };
+        self.held.insert(key, all.into_iter().map(lock).collect());
     }
 }
 

@@ -33,11 +33,13 @@ pub mod contention;
 mod delegations;
 mod directories;
 mod growth;
+mod host_locks;
 pub mod interest;
 pub mod locks;
 mod orphans;
 mod outside;
 mod requests;
+mod revalidation;
 pub mod session;
 #[cfg(test)]
 mod simulation;
@@ -49,9 +51,10 @@ mod tests;
 mod tokens;
 pub mod watching;
 
+use crate::coverage::Coverage;
 use crate::messages::{
-    Change, ClientId, Credentials, DirectoryEntry, Handle, InodeId, Lease, Notice, Operation,
-    Reply, Request, Stale, Watched,
+    Change, ClientId, Credentials, DirectoryEntry, Handle, InodeId, Lease, LockFamily, LockRange,
+    Notice, Operation, Reply, Request, Stale, Watched,
 };
 use crate::tree::{Capacity, FileToken, Found, Life, Looked, Opened, Outside, Renamed, Wrote};
 use commits::Commit;
@@ -59,9 +62,11 @@ use contention::Contention;
 use delegations::{Delegations, Held};
 use directories::Directories;
 use growth::Readers;
+use host_locks::HostLocks;
 use interest::{Instant, Interests, NEVER};
 use locks::Locks;
 use orphans::Orphans;
+use revalidation::ShortLeases;
 use serde::{Deserialize, Serialize};
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -117,6 +122,15 @@ pub enum Event {
     Outside(Outside),
     /// Time has passed.
     Tick,
+    /// The tree has run [`Command::LockHost`].
+    HostLocked {
+        /// The file.
+        inode: InodeId,
+        /// Which of its locks.
+        family: LockFamily,
+        /// What has changed outside, if something was acquired; or an errno, `EAGAIN` for a conflict.
+        result: Result<Outside, i32>,
+    },
 }
 
 /// What the tree has done.
@@ -150,6 +164,8 @@ pub enum Done {
     Digests(crate::digests::Digests),
     /// Small files of an image, and their digests.
     ImageDigests(Vec<(Found, crate::digests::Digests)>),
+    /// An outsider's lock that conflicts with a request.
+    Lock(Option<LockRange>),
 }
 
 /// What the core wants done.
@@ -182,6 +198,18 @@ pub enum Command {
     Forget(InodeId, u64),
     /// The client did not answer: its session has ended, its programs must end.
     Fenced(ClientId),
+    /// Run [`crate::tree::Tree::lock_host`], and report [`Event::HostLocked`]. If it acquires something, revalidate the
+    /// leases of [`Core::begin_revalidation`] first.
+    LockHost {
+        /// The file.
+        inode: InodeId,
+        /// Which of its locks.
+        family: LockFamily,
+        /// What stays locked in any case.
+        keep: Coverage,
+        /// What is locked after a success.
+        wanted: Coverage,
+    },
 }
 
 /// An operation that the tree is doing.
@@ -235,6 +263,10 @@ pub struct Core {
     ended: VecDeque<ClientId>,
     interests: Interests,
     locks: Locks,
+    host_locks: HostLocks,
+    short_leases: ShortLeases,
+    /// The outstanding recalls for outside changes.
+    outside_recalls: BTreeSet<u64>,
     tokens: Tokens,
     /// Some clients ignore [`Notice::TokenWanted`] unless they hold the token.
     pub(crate) has_old_clients: bool,
@@ -250,7 +282,7 @@ pub struct Core {
     /// Operations that wait until a delegation is given back, before the tree does them.
     held: BTreeMap<Ticket, Held>,
     /// Requests that wait for a lock.
-    blocked: BTreeMap<Ticket, (ClientId, u64)>,
+    blocked: BTreeMap<Ticket, ((ClientId, u64), locks::Key)>,
     next_recall: u64,
     recalls: BTreeMap<u64, Recall>,
     /// What outstanding recalls are about.
@@ -300,6 +332,9 @@ impl Core {
             ended: VecDeque::new(),
             interests: Interests::default(),
             locks: Locks::default(),
+            host_locks: HostLocks::default(),
+            short_leases: ShortLeases::default(),
+            outside_recalls: BTreeSet::new(),
             tokens: Tokens::default(),
             next_ticket: 0,
             running: BTreeMap::new(),
@@ -367,8 +402,12 @@ impl Core {
             Event::ClientGone(client) => self.end_client(now, client, &mut out),
             Event::Outside(outside) => self.changed_outside(now, outside, &mut out),
             Event::Tick => self.tick(now, &mut out),
+            Event::HostLocked { inode, family, result } => {
+                self.host_locked(now, (inode, family), result, &mut out);
+            }
         }
         self.go_on_committing(now, &mut out);
+        self.advance_host_locks(now, &mut out);
         self.advance_tokens(now, &mut out);
         // Also when nobody watches any more: what still waits would be due for ever.
         let told = self.watching.take(now, |number| !self.recalls.contains_key(&number));
@@ -382,7 +421,12 @@ impl Core {
         let recalls = self.recalls.values().map(|recall| recall.due);
         let circles = self.waiting.values().filter_map(|waiting| self.next_look(waiting));
         let told = self.watching.next_deadline(|number| !self.recalls.contains_key(&number));
-        let others = [told, self.tokens.next_deadline(), self.orphans.next_deadline()];
+        let others = [
+            told,
+            self.tokens.next_deadline(),
+            self.orphans.next_deadline(),
+            self.host_locks.next_deadline(),
+        ];
         recalls.chain(circles).chain(others.into_iter().flatten()).min()
     }
 
@@ -524,6 +568,7 @@ impl Core {
 
     /// A recall is over: answered, or what it was about has ended.
     fn settle(&mut self, now: Instant, number: u64, out: &mut Vec<Command>) {
+        self.outside_recalls.remove(&number);
         let Some(recall) = self.recalls.remove(&number) else { return };
         for item in &recall.items {
             self.interests.given_up(recall.client, item, number);
@@ -584,6 +629,17 @@ impl Core {
         !changed && !waiting.dirty.contains(key) && self.interests.has_room(waiting.running.client)
     }
 
+    /// Records a lease that a lock will have to revalidate. False: it has missed a revalidation already.
+    fn may_lease_shared(
+        &mut self,
+        now: Instant,
+        waiting: &Waiting,
+        life: Life,
+        key: impl FnOnce() -> Stale,
+    ) -> bool {
+        life != Life::Shared || self.short_leases.grant(now, key(), waiting.running.stamp)
+    }
+
     fn lease(&self, life: Life) -> (Lease, Option<Instant>) {
         let epoch = self.next_recall;
         match life {
@@ -612,7 +668,9 @@ impl Core {
             self.may_grant(waiting, &Stale::Attributes(inode))
                 && !self.is_mapped_elsewhere(waiting.running.client, inode)
         };
-        if !may_grant {
+        if !may_grant
+            || !self.may_lease_shared(now, waiting, found.life, || Stale::Attributes(inode))
+        {
             return Lease::NONE;
         }
         let (lease, length) = self.lease(found.life);
@@ -636,7 +694,8 @@ impl Core {
         let means = inode.filter(|it| {
             is_own || self.interests.mistaken(parent, name, *it, now).all(|other| other != client)
         });
-        if !self.may_grant(waiting, &Stale::Name(parent, name.to_vec())) {
+        let key = Stale::Name(parent, name.to_vec());
+        if !self.may_grant(waiting, &key) || !self.may_lease_shared(now, waiting, life, || key) {
             self.interests.name_means(client, parent, name, means);
             return (Lease::NONE, false);
         }
@@ -739,6 +798,7 @@ impl Core {
             self.swept = now;
             self.interests.expire(now);
             self.contention.expire(now);
+            self.short_leases.prune(now);
         }
     }
 
@@ -764,7 +824,7 @@ impl Core {
         self.directories.end_client(client);
         self.commits.retain(|(owner, _), _| *owner != client);
         self.held.retain(|_, held| held.running.client != client);
-        self.blocked.retain(|_, (owner, _)| *owner != client);
+        self.blocked.retain(|_, ((owner, _), _)| *owner != client);
         self.tokens.cancel_blocked(client);
         self.pass_on(now, client, out);
         let mut objects: Vec<InodeId> = session.references.into_keys().collect();
@@ -821,6 +881,7 @@ impl Core {
             if writers.is_empty() {
                 self.writers.remove(&open.inode);
                 self.watching.forget(open.inode);
+                self.set_mapped(open.inode, false);
             }
         }
         out.push(Command::Close(open.file));
@@ -838,9 +899,17 @@ impl Core {
     /// Answers requests whose locks have been granted.
     fn grant_locks(&mut self, tickets: Vec<Ticket>, out: &mut Vec<Command>) {
         for ticket in tickets {
-            if let Some((client, sequence)) = self.blocked.remove(&ticket) {
-                self.reply(client, sequence, Ok(crate::messages::Outcome::Done), true, out);
+            if let Some((request, key)) = self.blocked.remove(&ticket) {
+                self.confirm_lock(key, request, out);
             }
+        }
+    }
+
+    /// Fails a request that waits for a lock.
+    fn refuse_lock(&mut self, ticket: Ticket, errno: i32, out: &mut Vec<Command>) {
+        self.locks.cancel(ticket);
+        if let Some(((client, sequence), _)) = self.blocked.remove(&ticket) {
+            self.reply(client, sequence, Err(errno), true, out);
         }
     }
 }

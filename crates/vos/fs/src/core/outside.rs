@@ -8,7 +8,7 @@ use crate::messages::{InodeId, Stale};
 use crate::tree::Outside;
 
 impl Core {
-    /// Nobody waits for these recalls: who made the changes does not know of this server.
+    /// Only new holders of a lock wait for these recalls. Whoever made the changes does not know of this server.
     pub(super) fn changed_outside(
         &mut self,
         now: Instant,
@@ -48,6 +48,7 @@ impl Core {
         self.next_ticket += 1;
         // No size is told: it could be from before a truncation that a client has made since.
         let recalls = self.recall(now, self.next_ticket, OUTSIDE, (&stale, None), out);
+        self.outside_recalls.extend(&recalls);
         self.tell(now, (self.next_ticket, false), OUTSIDE, outside.changes, &recalls);
     }
 

@@ -5,10 +5,10 @@ use super::{
     Command, Core, Done, MAX_CLIENTS, PRIVATE_LEASE, Running, SHARED_LEASE, Subject, Waiting,
 };
 use crate::core::interest::{Instant, NEVER};
-use crate::core::locks::Answer;
+use crate::core::locks::{Answer, MIGRATING};
 use crate::messages::{
     Change, ClientId, Credentials, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily,
-    LockOwner, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
+    LockKind, LockOwner, LockRange, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
 };
 use crate::tree::{Found, Life, Looked, Opened};
 use std::collections::BTreeSet;
@@ -104,12 +104,10 @@ impl Core {
                 let blocked = self
                     .blocked
                     .iter()
-                    .find(|(_, blocked)| **blocked == (client, other))
+                    .find(|(_, blocked)| blocked.0 == (client, other))
                     .map(|(ticket, _)| *ticket);
                 if let Some(ticket) = blocked {
-                    self.blocked.remove(&ticket);
-                    self.locks.cancel(ticket);
-                    self.reply(client, other, Err(libc::EINTR), true, out);
+                    self.refuse_lock(ticket, libc::EINTR, out);
                 }
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);
             }
@@ -135,29 +133,31 @@ impl Core {
                 self.return_token(now, client, inode, out);
                 self.reply(client, sequence, Ok(Outcome::Done), true, out);
             }
-            Operation::TestLock { inode, handle, owner, lock } => {
+            Operation::TestLock { inode, handle, owner, lock }
+                if !self.must_test_host(client, (inode, handle), owner, &lock) =>
+            {
                 let result = self
                     .check_open(client, handle, inode)
                     .map(|_| Outcome::Lock(self.locks.test(inode, (client, owner), &lock)));
                 self.reply(client, sequence, result, false, out);
             }
             Operation::SetLock { inode, handle, owner, family, lock, wait } => {
-                if let Err(errno) = self.check_open(client, handle, inode) {
-                    return self.reply(client, sequence, Err(errno), true, out);
+                match self.check_open(client, handle, inode) {
+                    Ok(open) if open.life.is_shared() => self.share_locks((inode, family)),
+                    Ok(_) => {}
+                    Err(errno) => return self.reply(client, sequence, Err(errno), true, out),
                 }
                 self.next_ticket += 1;
                 let ticket = self.next_ticket;
                 let owner = (client, owner);
                 let (answer, granted) = self.locks.set(ticket, inode, family, owner, lock, wait);
                 match answer {
-                    Answer::Granted => {
-                        self.reply(client, sequence, Ok(Outcome::Done), true, out);
-                    }
+                    Answer::Granted => self.confirm_lock((inode, family), (client, sequence), out),
                     Answer::Refused(errno) => {
                         self.reply(client, sequence, Err(errno), true, out);
                     }
                     Answer::Waits => {
-                        self.blocked.insert(ticket, (client, sequence));
+                        self.blocked.insert(ticket, ((client, sequence), (inode, family)));
                     }
                 }
                 self.grant_locks(granted, out);
@@ -207,6 +207,21 @@ impl Core {
         let least = now + Instant::from(PRIVATE_LEASE);
         self.interests.move_name(client, from, to, least);
         self.interests.move_name(client, to, from, least);
+        self.short_leases.rename([from, to]);
+    }
+
+    /// Whether only an outsider's lock can conflict with a tested one.
+    fn must_test_host(
+        &self,
+        client: ClientId,
+        (inode, handle): (InodeId, Handle),
+        owner: LockOwner,
+        lock: &LockRange,
+    ) -> bool {
+        self.check_open(client, handle, inode).is_ok_and(|open| open.life.is_shared())
+            && lock.kind != LockKind::Unlock
+            && lock.pid & MIGRATING == 0
+            && self.locks.test(inode, (client, owner), lock).is_none()
     }
 
     fn check_open(&self, client: ClientId, handle: Handle, inode: InodeId) -> Result<Open, i32> {
@@ -367,7 +382,7 @@ impl Core {
             }
             (Subject::Delegate(inode, handle), Done::Found(found)) => {
                 let open = self.check_open(client, *handle, *inode)?;
-                if !open.writes || !self.delegate_old(now, waiting, &found.attributes) {
+                if !open.writes || !self.delegate_old(now, waiting, &found) {
                     return Err(libc::EAGAIN);
                 }
                 Outcome::Attributes(found.attributes, Lease::NONE)
@@ -434,6 +449,7 @@ impl Core {
                 let by_inode = |(found, digests): (Found, _)| (found.attributes.inode, digests);
                 Outcome::ImageDigests(files.into_iter().map(by_inode).collect())
             }
+            (_, Done::Lock(lock)) => Outcome::Lock(lock),
             (_, Done::Offset(offset)) => Outcome::Offset(offset),
             (_, Done::Capacity(c)) => Outcome::FileSystem {
                 block_size: c.block_size,

@@ -236,6 +236,7 @@ impl World {
                     self.work.push(work);
                 }
                 Command::Watch(_) => {}
+                Command::LockHost { .. } => unreachable!("no client locks a shared file"),
                 Command::Close(file) => self.close(file),
                 Command::Forget(inode, count) => self.tree.forget(inode, count),
                 Command::Fenced(client) => {

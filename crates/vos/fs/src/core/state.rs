@@ -36,6 +36,7 @@ impl Core {
         let given = tickets.chain(self.blocked.keys()).all(|ticket| *ticket <= self.next_ticket);
         require(given && self.held.values().all(Held::is_sound), "operations")?;
         require(self.recalls.keys().all(|number| *number <= self.next_recall), "recalls")?;
+        require(self.outside_recalls.iter().all(|it| self.recalls.contains_key(it)), "recalls")?;
         let writers = self.writers.values().flat_map(|writers| writers.values());
         let mut counts = self.pending.values().chain(writers);
         require(counts.all(|count| (1..MANY).contains(count)), "counts")?;

@@ -135,6 +135,14 @@ impl Core {
         }
         token.queue.push_back((client, sequence));
         contended.insert(inode);
+        let mut opens = self.sessions.get(&client).into_iter().flat_map(|it| it.open.values());
+        if opens.any(|it| it.inode == inode && it.writes && it.life.is_shared()) {
+            self.set_mapped(inode, true);
+        }
+        if self.one_client {
+            // The only client returns the token at once, and keeps its pages.
+            self.interests.touch_content(client, inode);
+        }
         if !self.has_old_clients {
             // No operation has ticket 0: only the grant waits for these recalls.
             self.recall(now, 0, client, (&[Stale::Attributes(inode)], None), out);
@@ -155,9 +163,37 @@ impl Core {
         inode: InodeId,
         out: &mut Vec<Command>,
     ) {
-        if !self.has_old_clients {
+        if !self.has_old_clients && !self.one_client {
             self.interests.pages_dropped(client, inode);
         }
+        self.leave_queue(now, (client, inode), libc::EINTR, out);
+    }
+
+    /// Fails the requests for a token, because an outsider has locks on its file. False: a client holds it, or none
+    /// wants it.
+    pub(super) fn refuse_token(
+        &mut self,
+        now: Instant,
+        inode: InodeId,
+        out: &mut Vec<Command>,
+    ) -> bool {
+        let Some(token) = self.tokens.files.get(&inode).filter(|it| !it.is_granted) else {
+            return false;
+        };
+        for (client, _) in token.queue.clone().into_iter().rev() {
+            self.leave_queue(now, (client, inode), libc::EBUSY, out);
+        }
+        true
+    }
+
+    /// A request that was not granted yet fails with `errno`.
+    fn leave_queue(
+        &mut self,
+        now: Instant,
+        (client, inode): (ClientId, InodeId),
+        errno: i32,
+        out: &mut Vec<Command>,
+    ) {
         let Some(token) = self.tokens.files.get_mut(&inode) else { return };
         token.recalled.remove(&client);
         let Some(position) = token.position(client) else { return };
@@ -172,7 +208,7 @@ impl Core {
             self.tokens.contended.remove(&inode);
         }
         if let Some((_, sequence)) = request.filter(|_| !was_granted) {
-            self.reply(client, sequence, Err(libc::EINTR), true, out);
+            self.reply(client, sequence, Err(errno), true, out);
         }
         for (ticket, held) in unblocked {
             self.resume(now, (ticket, held), Some(inode), out);
@@ -251,6 +287,7 @@ impl Core {
             // The holder's pages would lack such a change, and undo it at their write-back.
             let mut foreign = self.running.values().filter(|it| it.client != first);
             is_granted = readers.is_empty()
+                && self.may_map(inode)
                 && !self.pending.contains_key(&Stale::Attributes(inode))
                 && !foreign.any(|it| changed_file(&it.subject) == Some(inode));
             if is_granted {

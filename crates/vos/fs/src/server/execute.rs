@@ -229,12 +229,12 @@ pub(crate) fn run(
             Done::Found(tree.attributes(*inode)?)
         }
         Operation::Delegate { .. } => return Err(libc::EOPNOTSUPP),
+        Operation::TestLock { inode, lock, .. } => Done::Lock(tree.test_host_lock(*inode, lock)?),
         // The core answers these itself.
         Operation::Goodbye
         | Operation::Forget { .. }
         | Operation::Flush { .. }
         | Operation::Release { .. }
-        | Operation::TestLock { .. }
         | Operation::SetLock { .. }
         | Operation::Cancel { .. }
         | Operation::RecallDone { .. }

@@ -6,6 +6,7 @@
 
 mod changes;
 pub(crate) mod execute;
+mod locking;
 mod moving;
 mod promises;
 #[cfg(test)]
@@ -18,12 +19,12 @@ use crate::core::{CIRCLE_PATIENCE, Command, Core, Event, Load};
 use crate::messages::{ClientId, Handle, InodeId, Notice, Operation, Reply, Request, Time};
 use crate::tree::host::checksums::Checksums;
 use crate::tree::host::{HostTree, Succession};
-use crate::tree::{Caller, HostFile, Tree};
+use crate::tree::{Caller, HostFile, Outside, Tree};
 use dvs_journal::Journal;
 use dvs_pool::{Limits, Pool};
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 /// Threads for what may take long; further jobs run on their callers' threads.
@@ -79,6 +80,10 @@ struct Shared {
     timer_changed: Condvar,
     /// A thread takes the tree's outside changes.
     watching: AtomicBool,
+    /// Held from taking outside changes until the core has them, so that none is in transit when a lock is granted.
+    outside_changes: Mutex<()>,
+    /// Where a server that can be taken over saves its locks.
+    journal: OnceLock<Arc<Journal>>,
     /// A client is told of changes.
     watched: AtomicBool,
     promises: promises::Promises,
@@ -129,10 +134,14 @@ impl FileServer {
         notifier: Arc<dyn Notifier>,
         succession: Option<Succession>,
     ) -> Result<Self, ConfigError> {
-        let is_journaled = succession.is_some();
+        let journal = succession.as_ref().map(|it| Arc::clone(&it.journal));
         let tree = Arc::new(HostTree::open_with(config, options, succession)?);
         let mut server = Self::with_host_tree(&tree, clock, notifier);
-        *if is_journaled { &mut server.journaled } else { &mut server.host } = Some(tree);
+        *if journal.is_some() { &mut server.journaled } else { &mut server.host } = Some(tree);
+        if let Some(journal) = journal {
+            lock(&server.shared.core).journal_locks();
+            let _ = server.shared.journal.set(journal);
+        }
         Ok(server)
     }
 
@@ -213,6 +222,8 @@ impl FileServer {
             timer: Mutex::default(),
             timer_changed: Condvar::new(),
             watching: AtomicBool::new(false),
+            outside_changes: Mutex::default(),
+            journal: OnceLock::new(),
             watched: AtomicBool::new(false),
             promises: promises::Promises::default(),
             departed: RwLock::default(),
@@ -258,6 +269,7 @@ impl FileServer {
             objects.iter().filter(|number| tree.hold(inode(number)).is_ok()).copied().collect();
         tree.sweep();
         lock(&self.shared.core).adopt(client, known.iter().map(inode), last_handle);
+        self.adopt_locks(client);
         known
     }
 
@@ -327,7 +339,11 @@ fn step_unasked(shared: &Arc<Shared>, pool: &Pool, event: Event) {
 
 /// Lets the core take an event and does what it wants, and what comes of that.
 fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
-    let mut commands = VecDeque::from(decide(shared, event));
+    run(shared, pool, decide(shared, event));
+}
+
+fn run(shared: &Arc<Shared>, pool: &Pool, commands: Vec<Command>) {
+    let mut commands = VecDeque::from(commands);
     while let Some(command) = commands.pop_front() {
         match command {
             Command::Reply(client, reply) => {
@@ -343,6 +359,10 @@ fn step(shared: &Arc<Shared>, pool: &Pool, event: Event) {
             }
             Command::Watch(watched) => {
                 shared.tree.watch_for(&watched);
+                watch(shared, pool);
+            }
+            Command::LockHost { inode, family, keep, wanted } => {
+                commands.extend(locking::lock_host(shared, (inode, family), &keep, &wanted));
                 watch(shared, pool);
             }
             Command::Close(file) => {
@@ -439,6 +459,7 @@ fn waits_for_copies(
 fn decide(shared: &Shared, event: Event) -> Vec<Command> {
     let mut core = lock(&shared.core);
     let commands = core.step(shared.clock.monotonic(), event);
+    shared.journal.get().inspect(|journal| locking::save(&mut core, journal));
     let due = core.next_deadline();
     shared.watched.store(core.is_watched(), SeqCst);
     // Before others can decide: what is due must be that of the last decision.
@@ -461,9 +482,18 @@ fn watch(shared: &Arc<Shared>, pool: &Pool) {
     }
     let (weak, tree, pool) = (Arc::downgrade(shared), Arc::clone(&shared.tree), pool.clone());
     let started = std::thread::Builder::new().name("fs-watch".into()).spawn(move || {
-        while let Some(outside) = tree.outside_changes() {
+        while let Some(taken) = tree.await_outside_changes() {
             let Some(shared) = weak.upgrade() else { return };
-            step_unasked(&shared, &pool, Event::Outside(outside));
+            let departed = shared.departed.read().unwrap_or_else(PoisonError::into_inner);
+            if *departed {
+                return;
+            }
+            let order = lock(&shared.outside_changes);
+            let all =
+                [taken, tree.revalidate(&[])].into_iter().filter(|it| *it != Outside::default());
+            let commands = all.flat_map(|it| decide(&shared, Event::Outside(it))).collect();
+            drop(order);
+            run(&shared, &pool, commands);
         }
     });
     if started.is_err() {

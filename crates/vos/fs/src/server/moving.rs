@@ -68,6 +68,7 @@ impl Still<'_> {
     pub fn depart(mut self) {
         *self.departed = true;
         lock(&self.server.shared.timer).ended = true;
+        self.server.host.iter().for_each(|tree| tree.release_host_locks(|_, _| true));
     }
 }
 
@@ -115,7 +116,8 @@ impl Arriving {
         notifier: Arc<dyn Notifier>,
         sinks: impl IntoIterator<Item = ((ClientId, u64), ReplySink)>,
     ) -> FileServer {
-        let Arriving { core, now, tree, host, missed } = self;
+        let Arriving { mut core, now, tree, host, missed } = self;
+        core.lose_host_locks();
         tree.watch_for(&core.watched());
         let clock = Arc::new(Continued { ahead: now.wrapping_sub(clock.monotonic()), clock });
         let mut server = FileServer::with_core(core, tree, clock, notifier);

@@ -9,9 +9,10 @@
 pub mod host;
 pub mod memory;
 
+use crate::coverage::Coverage;
 use crate::messages::{
-    AttributeChanges, Attributes, Change, Credentials, DirectoryEntry, InodeId, MAX_NAME, Stale,
-    Time, Watched,
+    AttributeChanges, Attributes, Change, Credentials, DirectoryEntry, InodeId, LockFamily,
+    LockRange, MAX_NAME, Stale, Time, Watched,
 };
 use crate::state::{PackedTree, StateError};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,14 @@ pub enum Life {
     Watched,
     /// Also behind the server's back: a folder that the host shares.
     Shared,
+}
+
+impl Life {
+    /// Whether programs outside the container can change and lock the object.
+    #[must_use]
+    pub fn is_shared(self) -> bool {
+        matches!(self, Life::Watched | Life::Shared)
+    }
 }
 
 /// An object that was found or made.
@@ -396,6 +405,35 @@ pub trait Tree: Send + Sync {
     /// Waits for what changes in [`Life::Watched`] parts. `None`: there is no more.
     fn outside_changes(&self) -> Option<Outside> {
         None
+    }
+    /// As [`Tree::outside_changes`], but may leave the changes for [`Tree::revalidate`] to return.
+    fn await_outside_changes(&self) -> Option<Outside> {
+        self.outside_changes()
+    }
+    /// The outside changes that nobody has taken yet, and the current state of these leases. Does not wait.
+    fn revalidate(&self, _leases: &[Stale]) -> Outside {
+        Outside::default()
+    }
+    /// Changes the server's own locks on a file of the host to `wanted`, without waiting.
+    ///
+    /// # Errors
+    /// `EAGAIN` for an outsider's lock, or another errno. The locks are then `keep`, which is a part of both the old
+    /// and the wanted ones.
+    fn lock_host(
+        &self,
+        _inode: InodeId,
+        _family: LockFamily,
+        _keep: &Coverage,
+        _wanted: &Coverage,
+    ) -> Result<()> {
+        Ok(())
+    }
+    /// An outsider's record lock that conflicts with a request.
+    ///
+    /// # Errors
+    /// Errno.
+    fn test_host_lock(&self, _inode: InodeId, _wish: &LockRange) -> Result<Option<LockRange>> {
+        Ok(None)
     }
     /// Lets [`Tree::outside_changes`] return.
     fn end_watching(&self) {}

@@ -1,4 +1,4 @@
-//! `flock` on a directory, between nodes. The kernel asks a file system for the locks of its files only.
+//! `flock` on a directory, between nodes and with outsiders. The kernel asks a file system for the locks of its files only.
 
 use super::Personality;
 use super::interruption::ERESTARTSYS;
@@ -46,7 +46,7 @@ impl Personality {
             _ => None,
         };
         // No file is duplicated: closing that would wait for the file system, and be told to watchers.
-        let kind = kind.filter(|_| is_directory(call.pid, number));
+        let kind = kind.filter(|_| self.files.forwards_locks() && is_directory(call.pid, number));
         let fd = kind.and_then(|_| self.last_caller.duplicate(call.pid, number));
         let (Some(kind), Some(fd)) = (kind, fd) else {
             let _ = self.listener.proceed(call.id);
@@ -54,6 +54,11 @@ impl Personality {
         };
         let (personality, call) = (Arc::clone(self), *call);
         let waits = operation & libc::LOCK_NB == 0;
+        self.lasting.iter().for_each(|calls| calls.lock().unwrap().note_folder_lock(call.id, true));
+        let finished = move |personality: &Personality| {
+            let journal = personality.lasting.iter();
+            journal.for_each(|calls| calls.lock().unwrap().note_folder_lock(call.id, false));
+        };
         let job = move || {
             let directory = File::from(fd);
             personality.migrations.note_directory_lock(&directory);
@@ -64,12 +69,17 @@ impl Personality {
             let _ = match done {
                 None => personality.listener.proceed(call.id),
                 Some(Ok(())) => personality.listener.answer(call.id, 0),
-                Some(Err(libc::EINTR)) => return personality.interrupt(&call),
+                Some(Err(libc::EINTR)) => {
+                    personality.interrupt(&call);
+                    Ok(())
+                }
                 Some(Err(errno)) => personality.listener.fail(call.id, errno),
             };
+            finished(&personality);
         };
         if self.lockers.run(job).is_err() {
             let _ = self.listener.fail(call.id, libc::ENOLCK);
+            finished(self);
         }
     }
 

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Kind of calls in the journal.
 const CALL: u32 = 24;
+/// Kind of the `flock` calls on directories that the file server decides.
+const FOLDER_LOCK: u32 = 25;
 
 /// See the module.
 #[derive(Debug)]
@@ -33,6 +35,11 @@ impl LastingCalls {
 
     /// Lets the calls go on that a predecessor had taken.
     pub(super) fn proceed_with_left(&mut self, listener: &Listener, files: &dyn Files) {
+        // The kernel would grant these, whoever holds the lock.
+        for (key, ()) in self.journal.take::<()>(FOLDER_LOCK) {
+            let _ = listener.fail(key.first, libc::EINTR);
+            self.journal.remove(key);
+        }
         let mut calls: Vec<u64> =
             self.journal.take::<()>(CALL).into_iter().map(|(key, ())| key.first).collect();
         if self.seat.left() != Left::Nothing {
@@ -68,6 +75,12 @@ impl LastingCalls {
             self.journal.put(Key::new(CALL, call), &());
         }
         self.seat.leave();
+    }
+
+    /// A `flock` on a directory begins or ends.
+    pub(super) fn note_folder_lock(&self, call: u64, is_running: bool) {
+        let key = Key::new(FOLDER_LOCK, call);
+        if is_running { self.journal.put(key, &()) } else { self.journal.remove(key) }
     }
 
     /// A call that was carried through is answered.

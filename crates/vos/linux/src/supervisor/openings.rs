@@ -214,6 +214,16 @@ impl Personality {
         );
         tell(&status, line);
     }
+
+    /// Explains the `SIGBUS` or `EIO` of a thread whose file is locked by an outsider.
+    pub fn mapping_refused(&self, thread: u32) {
+        let Ok(status) = TaskStatus::read(thread) else { return };
+        let name = String::from_utf8_lossy(&status.name);
+        let line = format!(
+            "dvs: {name}: cannot map a file that the host or another container has locked too; stop the other program, or use a container of one node with a bind mount\n"
+        );
+        tell(&status, line);
+    }
 }
 
 #[cfg(test)]

@@ -277,6 +277,7 @@ impl HostTree {
             mounts: RwLock::default(),
             room: Mutex::default(),
             watches: super::watch::Watches::default(),
+            host_locks: Mutex::default(),
             news: super::news::News::default(),
             files: RwLock::new(HashMap::new()),
             next_file: AtomicU64::new(0),

@@ -34,6 +34,7 @@ mod kept;
 mod layers;
 mod layout;
 pub mod listing;
+mod locking;
 mod marks;
 pub mod mirror;
 mod moving;
@@ -70,7 +71,10 @@ use super::{
     Wrote,
 };
 use crate::config::IdMap;
-use crate::messages::{AttributeChanges, DirectoryEntry, InodeId, Watched};
+use crate::coverage::Coverage;
+use crate::messages::{
+    AttributeChanges, DirectoryEntry, InodeId, LockFamily, LockRange, Stale, Watched,
+};
 use crate::state::{PackedTree, StateError};
 use attributes::Override;
 use checksums::Checksums;
@@ -162,6 +166,7 @@ pub struct HostTree {
     room: Mutex<HashMap<usize, (std::time::Instant, bool)>>,
     /// Folders of the host that are watched.
     watches: watch::Watches,
+    host_locks: locking::HostLocks,
     /// What is told of them to those who watch them, too.
     news: news::News,
     files: RwLock<HashMap<u64, Arc<OpenFile>>>,
@@ -463,7 +468,31 @@ impl Tree for HostTree {
     }
 
     fn outside_changes(&self) -> Option<Outside> {
-        self.next_changes()
+        self.await_changes().map(|()| self.take_changes())
+    }
+
+    fn await_outside_changes(&self) -> Option<Outside> {
+        self.await_changes().map(|()| Outside::default())
+    }
+
+    fn revalidate(&self, leases: &[Stale]) -> Outside {
+        let mut outside = self.take_changes();
+        self.look_again(leases, &mut outside);
+        outside
+    }
+
+    fn lock_host(
+        &self,
+        inode: InodeId,
+        family: LockFamily,
+        keep: &Coverage,
+        wanted: &Coverage,
+    ) -> Result<()> {
+        self.change_host_locks((inode, family), keep, wanted)
+    }
+
+    fn test_host_lock(&self, inode: InodeId, wish: &LockRange) -> Result<Option<LockRange>> {
+        self.find_host_lock(inode, wish)
     }
 
     fn end_watching(&self) {

@@ -10,11 +10,12 @@
 //! either written before the change (masks, copies) or found by the next look at the name.
 
 use super::listing::Listed;
+use super::locking::HostLock;
 use super::nodes::{Key, Lower, Place, Record, Side, Table};
 use super::places::SavedPlaces;
 use super::union::Held;
 use super::{HostTree, Override, write};
-use crate::messages::InodeId;
+use crate::messages::{InodeId, LockFamily};
 use crate::tree::{Caller, Found, Renamed, Result};
 use dvs_journal::Journal;
 use dvs_journal::store;
@@ -43,6 +44,12 @@ pub trait KeepFiles: Send + Sync {
     fn keep(&self, number: u64, file: BorrowedFd<'_>);
     /// The object is gone.
     fn release(&self, number: u64);
+    /// Keeps the descriptor that holds an object's locks on the host, or with `None` releases it.
+    fn keep_lock(&self, _number: u64, _family: LockFamily, _file: Option<BorrowedFd<'_>>) {}
+    /// Takes those that a predecessor had.
+    fn inherited_locks(&self) -> Vec<(u64, LockFamily, OwnedFd)> {
+        Vec::new()
+    }
 }
 
 /// What a tree needs to outlive its server.
@@ -163,6 +170,9 @@ impl HostTree {
     pub(super) fn set_succession(&mut self, succession: Succession) -> Option<Vec<(u64, OwnedFd)>> {
         let Succession { journal, files, predecessor } = succession;
         self.table().keep_account();
+        for (number, family, fd) in files.inherited_locks() {
+            lock(&self.host_locks).insert((number, family), HostLock::inherit(fd, family));
+        }
         let (nameless, listings, next_reader, listed) = Default::default();
         self.heritage = Some(Heritage { journal, files, nameless, listings, next_reader, listed });
         predecessor
@@ -287,6 +297,15 @@ impl HostTree {
         {
             heritage.files.keep(number, file);
         }
+    }
+
+    /// See [`KeepFiles::keep_lock`].
+    pub(super) fn keep_lock(
+        &self,
+        (number, family): (u64, LockFamily),
+        fd: Option<BorrowedFd<'_>>,
+    ) {
+        self.heritage.iter().for_each(|it| it.files.keep_lock(number, family, fd));
     }
 
     /// See [`Begun`].

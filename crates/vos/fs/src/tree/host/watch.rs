@@ -140,13 +140,13 @@ impl Watches {
         self.kernel.get_or_init(|| Kernel::new().ok()).as_ref()
     }
 
-    /// Has [`HostTree::next_changes`] wait for this queue, too.
+    /// Has [`HostTree::await_changes`] wait for this queue, too.
     pub(super) fn hear(&self, fanotify: Fanotify) -> Option<Fanotify> {
         self.kernel()?.both.add(&fanotify, libc::EPOLLIN as u32, 2).ok()?;
         Some(fanotify)
     }
 
-    /// Ends [`HostTree::next_changes`].
+    /// Ends [`HostTree::await_changes`].
     pub(super) fn end(&self) {
         if let Some(Some(kernel)) = self.kernel.get() {
             let _ = kernel.end.signal();
@@ -261,7 +261,7 @@ impl HostTree {
 
     /// Waits for changes that the host has made (or this server: the core tells these apart by what they led to).
     /// `None`: the server ends.
-    pub(super) fn next_changes(&self) -> Option<Outside> {
+    pub(super) fn await_changes(&self) -> Option<()> {
         let Some(Some(kernel)) = self.watches.kernel.get() else { return None };
         let mut events = Vec::new();
         kernel.both.wait(&mut events, None).ok()?;
@@ -269,10 +269,16 @@ impl HostTree {
             return None;
         }
         std::thread::sleep(GATHER);
+        Some(())
+    }
+
+    /// The changes that are queued now.
+    pub(super) fn take_changes(&self) -> Outside {
         let mut outside = Outside::default();
+        let Some(Some(kernel)) = self.watches.kernel.get() else { return outside };
         let mut touched = BTreeSet::new();
         loop {
-            let mut changes = kernel.inotify.read().ok()?;
+            let mut changes = kernel.inotify.read().unwrap_or_default();
             if changes.is_empty() {
                 self.take_news(&mut outside, &mut touched);
                 // After all events, so that this is at least as new as the last of them.
@@ -284,7 +290,7 @@ impl HostTree {
                 }
                 outside.stale.sort();
                 outside.stale.dedup();
-                return Some(outside);
+                return outside;
             }
             changes.dedup_by(join);
             // What is not found is gone, which was told, too.

@@ -1,0 +1,75 @@
+//! Brings clients' caches up to date when a lock passes from an outsider to the container.
+//!
+//! The host reports the changes in watched folders. Everything else has a short lease, and is looked up again.
+
+use super::interest::Instant;
+use super::{Command, Core, SHARED_LEASE};
+use crate::messages::{InodeId, Stale};
+use crate::tree::Outside;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+
+/// The leases on shared files and names that are not watched.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct ShortLeases {
+    expiry: HashMap<Stale, Instant>,
+    /// Expired ones are dropped at this count.
+    prune_at: usize,
+    /// Operations with an older stamp may have missed the last revalidation.
+    stamp: u64,
+}
+
+impl ShortLeases {
+    /// Records a lease from an operation with this stamp. False: it must not be granted.
+    pub(super) fn grant(&mut self, now: Instant, key: Stale, stamp: u64) -> bool {
+        if self.expiry.len() >= self.prune_at {
+            self.prune(now);
+        }
+        if stamp >= self.stamp {
+            self.expiry.insert(key, now + Instant::from(SHARED_LEASE));
+        }
+        stamp >= self.stamp
+    }
+
+    /// A kernel that renames keeps its entry under the other name.
+    pub(super) fn rename(&mut self, names: [(InodeId, &[u8]); 2]) {
+        let names = names.map(|(parent, name)| Stale::Name(parent, name.to_vec()));
+        if let Some(expiry) = names.iter().filter_map(|it| self.expiry.get(it)).max().copied() {
+            self.expiry.extend(names.map(|it| (it, expiry)));
+        }
+    }
+
+    pub(super) fn prune(&mut self, now: Instant) {
+        self.expiry.retain(|_, expiry| now < *expiry);
+        self.prune_at = 2 * self.expiry.len() + 1024;
+        self.expiry.shrink_to(self.prune_at);
+    }
+}
+
+impl Core {
+    /// The leases for [`crate::tree::Tree::revalidate`], once the host has granted a lock.
+    pub fn begin_revalidation(&mut self, now: Instant) -> Vec<Stale> {
+        self.changes += 1;
+        self.short_leases.stamp = self.changes;
+        self.short_leases.prune(now);
+        self.short_leases.expiry.keys().cloned().collect()
+    }
+
+    /// Recalls what has changed. The pages of a `newly_locked` file are dropped in any case, because two writes
+    /// within one clock tick leave the same timestamps.
+    pub(super) fn revalidated(
+        &mut self,
+        now: Instant,
+        mut outside: Outside,
+        newly_locked: Option<InodeId>,
+        out: &mut Vec<Command>,
+    ) {
+        let files = outside.touched.iter().filter(|it| it.mode & libc::S_IFMT == libc::S_IFREG);
+        let changed = files.filter(|it| !self.interests.is_as_shown(it));
+        outside.written.extend(changed.map(|it| (it.inode, it.into())));
+        outside.stale.extend(newly_locked.map(Stale::Content));
+        let delegations = self.recall_shared_delegations(now, out);
+        self.outside_recalls.extend(delegations);
+        self.changed_outside(now, outside, out);
+    }
+}
