@@ -5,6 +5,7 @@
 use crate::Bench;
 use crate::figures::{Compare, Report, Series};
 use crate::programs::measurer;
+use crate::scenario::{self, Figure};
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -159,6 +160,17 @@ const PROJECTS: [(&str, Load); 2] = [
     ),
 ];
 
+/// The figures of `volumes.sh`.
+const VOLUMES: [Figure; 7] = [
+    ("git", "volume of a detached container: first git status", "ms", Some("×1.1")),
+    ("grep", "the same: first grep -r", "ms", Some("×1.1")),
+    ("tar", "the same: tar xf", "ms", Some("×1.1")),
+    ("sqlite delete", "the same: 2,000 SQLite inserts and reads, rollback journal", "ms", None),
+    ("sqlite wal", "the same with a write-ahead log", "ms", None),
+    ("pgbench", "the same: time per pgbench transaction, 4 clients", "µs", Some("×1.1")),
+    ("replicas", "proportional memory of 20 Redis containers of one image", "MB", None),
+];
+
 /// Goals of the calls that [`crate::inner::Inner::Files`] times, at home and on another node.
 fn goals_of_call(name: &str) -> [Option<&'static str>; 2] {
     match name {
@@ -181,8 +193,13 @@ pub(crate) fn measure(
     if wanted("calls") {
         calls(bench, &folder, rounds, report)?;
     }
-    if LOADS.iter().any(|load| wanted(load.title)) {
+    if wanted("volumes") || LOADS.iter().any(|load| wanted(load.title)) {
         furnish(&folder)?;
+    }
+    if wanted("volumes") {
+        let arguments = [rounds.to_string(), folder.display().to_string()];
+        let rows = scenario::run(bench, "volumes", &arguments, report)?;
+        scenario::tabulate(&rows, &VOLUMES, "dvs --bind-volumes", Compare::Ratio, report)?;
     }
     let mut loads: Vec<&Load> = LOADS.iter().filter(|load| wanted(load.title)).collect();
     let numpy = Command::new("/usr/bin/python3").args(["-c", "import numpy"]).output();
