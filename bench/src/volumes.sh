@@ -22,6 +22,7 @@ take tools /usr/bin/{bash,git,grep,tar,sqlite3,redis-server} "$pg"/{postgres,ini
 add_layer base tools tools
 umoci config --image oci:tools --config.env "PATH=$pg:/usr/bin:/bin"
 load tools
+rm -r tools
 "${podman[@]}" load -q <tools.tar >/dev/null
 dvs node start >/dev/null
 dvs volume create data >/dev/null

@@ -10,6 +10,7 @@ use crate::absent::Absent;
 use crate::known_digests::KnownDigests;
 use crate::listings::Listings;
 use dvs_fs::messages::{Attributes, InodeId, Lease, Stale};
+use rustc_hash::FxHashMap;
 use std::collections::{HashMap, HashSet, VecDeque};
 
 /// Most names kept.
@@ -97,9 +98,9 @@ struct KeptAttributes {
 /// The cache.
 #[derive(Debug, Default)]
 pub struct Cache {
-    names: HashMap<InodeId, HashMap<Vec<u8>, KeptName>>,
+    names: FxHashMap<InodeId, HashMap<Vec<u8>, KeptName>>,
     name_count: usize,
-    attributes: HashMap<InodeId, KeptAttributes>,
+    attributes: FxHashMap<InodeId, KeptAttributes>,
     contents: HashSet<InodeId>,
     /// Open files that are written past this client.
     written_past: HashSet<InodeId>,

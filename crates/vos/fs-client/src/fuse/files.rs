@@ -35,7 +35,7 @@ impl Session {
             self.node(h.node, |node| (node.inode, node.attached, node.writers))?;
         // The kernel names a handle when it needs the size for a read or a seek.
         if let (Some(inode), None) = (inode, handle) {
-            self.write_back_for_stat(inode);
+            self.write_back_for_stat(h.pid, inode);
         }
         let (Some(inode), false) = (inode, attached) else {
             if self.room(h.node).is_some() {

@@ -18,7 +18,7 @@ use dvs_fs::messages::InodeId;
 use dvs_journal::Journal;
 use dvs_journal::seat::{self, Seat};
 use dvs_journal::store::Key;
-use dvs_sys::fuse::abi::init;
+use dvs_sys::fuse::abi::{init, opcode};
 use dvs_sys::fuse::reply::Body;
 use dvs_sys::fuse::{Device, Operation, Request};
 use serde::{Deserialize, Serialize};
@@ -227,6 +227,11 @@ impl Desk {
         (bytes, unique.map_or(0, u64::from_ne_bytes))
     }
 
+    fn has_lock_request(&self) -> bool {
+        let opcode = self.request().0.get(4..8).and_then(|it| it.try_into().ok());
+        matches!(opcode.map(u32::from_ne_bytes), Some(opcode::SETLK | opcode::SETLKW))
+    }
+
     /// The number of a request that was not served to its end.
     fn unanswered(&self) -> Option<u64> {
         (self.seat.left() == seat::Left::Request).then(|| self.request().1)
@@ -255,17 +260,14 @@ impl Desk {
         match Request::decode(bytes, session.setxattr_extended()) {
             // A bug in one operation must not take the whole tree away.
             Some(request) => Journal::serve(unique, || {
-                let is_lock = matches!(
-                    request.operation,
-                    Some(Operation::SetLock(_) | Operation::SetLockWait(_))
-                );
+                let is_lock = self.has_lock_request();
                 if is_lock {
                     session.note_lock_request(unique, self.number, bytes);
                 }
                 let serve = || session.serve(&self.device, (request, None), body, before);
                 let served = catch_unwind(AssertUnwindSafe(serve)).unwrap_or(Err(libc::EIO));
                 if is_lock && !matches!(served, Ok(Answer::Later)) {
-                    session.forget_lock_request(unique);
+                    session.note_lock_result(unique, served.as_ref().err().map_or(0, |it| *it));
                 }
                 served
             }),
@@ -276,8 +278,12 @@ impl Desk {
     /// Answers what was served, and leaves the seat.
     pub(super) fn finish(&mut self, session: &Session, served: Served, body: &Body) {
         let unique = self.request().1;
+        let is_answered_lock = self.has_lock_request() && !matches!(served, Ok(Answer::Later));
         self.reply(unique, served, body);
         self.seat.leave();
+        if is_answered_lock {
+            session.forget_lock_request(unique);
+        }
         if let Some(lasting) = &session.lasting {
             lasting.journal.answered(unique);
         }

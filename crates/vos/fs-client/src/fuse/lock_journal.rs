@@ -1,6 +1,6 @@
 //! The lock state of a journaled mount that passes locks to the server. The server journals the locks themselves.
 //!
-//! A lock request leaves its seat, because it can wait without bound. The successor runs it again, unless its
+//! A lock request may leave its seat, because it can wait without bound. The successor runs it again, unless its
 //! result is known: the program may have released that lock since.
 
 use super::serve::{Answer, Session};

@@ -75,8 +75,9 @@ impl Session {
         let owner = LockOwner(given.owner);
         let operation = Ask::SetLock { inode, handle, owner, family, lock, wait };
         let (credentials, unique) = (convert::credentials(h), h.unique);
-        // A journaled mount has few seats, and the reply can wait for requests that need one.
-        if !wait && self.lasting.is_none() {
+        // A journaled mount has few seats, and none while it is taken over. The reply can wait for requests that need one.
+        let seat = self.keeps.get().and_then(|_| self.seated_locks.take());
+        if !wait && (self.lasting.is_none() || seat.is_some()) {
             return self.try_lock(credentials, inode, operation).map(|()| Answer::Body);
         }
         let session = Arc::clone(self);

@@ -76,6 +76,8 @@ pub(super) struct Session {
     pub(super) waiters: Pool,
     pub(super) waiting: Quota<{ crate::MAX_WAITING }>,
     pub(super) waiting_locks: Quota<{ crate::MAX_WAITING_LOCKS }>,
+    /// Lock requests that a journaled mount serves in their seats.
+    pub(super) seated_locks: Quota<{ super::MAX_SEATS / 4 }>,
     pub(super) attached: AttachedTable,
     pub(super) loans: Loans,
     pub(super) releases: Releases,
@@ -120,6 +122,7 @@ impl Session {
             waiters: Pool::new(crate::WAITERS),
             waiting: Quota::default(),
             waiting_locks: Quota::default(),
+            seated_locks: Quota::default(),
             attached: AttachedTable::default(),
             loans: Loans::default(),
             releases: Releases::default(),

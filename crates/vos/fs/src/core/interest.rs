@@ -8,6 +8,7 @@
 use crate::messages::{Attributes, ClientId, InodeId, Stale, Time};
 use crate::state::MANY;
 use crate::tree::{Life, Version};
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -87,12 +88,12 @@ pub struct Conflict {
 /// All interests of a DC's clients.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Interests {
-    attributes: HashMap<InodeId, Vec<Held>>,
+    attributes: FxHashMap<InodeId, Vec<Held>>,
     /// What all who hold an object's attributes have; nothing where they may have different ones.
-    shown: HashMap<InodeId, Shown>,
-    names: HashMap<InodeId, HashMap<Vec<u8>, Vec<Held>>>,
-    content: HashMap<InodeId, Vec<Content>>,
-    counts: HashMap<ClientId, usize>,
+    shown: FxHashMap<InodeId, Shown>,
+    names: FxHashMap<InodeId, HashMap<Vec<u8>, Vec<Held>>>,
+    content: FxHashMap<InodeId, Vec<Content>>,
+    counts: FxHashMap<ClientId, usize>,
 }
 
 fn hold(list: &mut Vec<Held>, client: ClientId, until: Instant, in_kernel: bool) -> bool {
@@ -453,7 +454,7 @@ impl Interests {
     /// Drops what is over.
     pub fn expire(&mut self, now: Instant) {
         self.retain(|held| now < held.until, |held| held.opens > 0 || now < held.until);
-        let mut counts: HashMap<ClientId, usize> = HashMap::new();
+        let mut counts: FxHashMap<ClientId, usize> = FxHashMap::default();
         for held in self.attributes.values().flatten() {
             *counts.entry(held.client).or_default() += 1;
         }
@@ -503,7 +504,7 @@ fn mark(list: Option<&mut Vec<Held>>, client: ClientId, number: u64) {
 }
 
 fn drop_from<K: std::hash::Hash + Eq + Clone>(
-    map: &mut HashMap<K, Vec<Held>>,
+    map: &mut HashMap<K, Vec<Held>, impl std::hash::BuildHasher>,
     key: &K,
     client: ClientId,
     number: u64,

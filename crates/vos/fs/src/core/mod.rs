@@ -67,6 +67,7 @@ use interest::{Instant, Interests, NEVER};
 use locks::Locks;
 use orphans::Orphans;
 use revalidation::ShortLeases;
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use session::Session;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -297,7 +298,7 @@ pub struct Core {
     /// Clients that have a file open for writing.
     writers: HashMap<InodeId, BTreeMap<ClientId, u32>>,
     /// References that the tree has given for each object.
-    tree_references: HashMap<InodeId, u64>,
+    tree_references: FxHashMap<InodeId, u64>,
     swept: Instant,
 }
 
@@ -355,7 +356,7 @@ impl Core {
             resized_meanwhile: BTreeMap::new(),
             has_old_clients: false,
             writers: HashMap::new(),
-            tree_references: HashMap::new(),
+            tree_references: FxHashMap::default(),
             swept: 0,
         }
     }
@@ -698,6 +699,9 @@ impl Core {
         if !self.may_grant(waiting, &key) || !self.may_lease_shared(now, waiting, life, || key) {
             self.interests.name_means(client, parent, name, means);
             return (Lease::NONE, false);
+        }
+        if life == Life::Shared && inode.is_some() {
+            self.short_leases.set_present(Stale::Name(parent, name.to_vec()), true);
         }
         let (lease, length) = self.lease(life);
         let until = length.map_or(NEVER, |length| now + length);

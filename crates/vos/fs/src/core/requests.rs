@@ -8,7 +8,8 @@ use crate::core::interest::{Instant, NEVER};
 use crate::core::locks::{Answer, MIGRATING};
 use crate::messages::{
     Change, ClientId, Credentials, DirectoryEntry, Entry, Handle, InodeId, Lease, LockFamily,
-    LockKind, LockOwner, LockRange, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Touch,
+    LockKind, LockOwner, LockRange, Notice, Operation, Outcome, PROTOCOL, Reply, Request, Stale,
+    Touch,
 };
 use crate::tree::{Found, Life, Looked, Opened};
 use std::collections::BTreeSet;
@@ -434,6 +435,13 @@ impl Core {
                 // Once more: an answer about the old name may have gone out meanwhile.
                 self.note_move(now, client, subject);
                 self.interests.name_means(client, *parent, name, renamed.moved);
+                Outcome::Done
+            }
+            (Subject::Remove(parent, name), Done::Removed(_)) => {
+                let name = Stale::Name(*parent, name.clone());
+                if self.may_grant(waiting, &name) {
+                    self.short_leases.set_present(name, false);
+                }
                 Outcome::Done
             }
             (Subject::Read(inode), Done::Data(data)) => {

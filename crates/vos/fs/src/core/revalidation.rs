@@ -7,12 +7,16 @@ use super::{Command, Core, SHARED_LEASE};
 use crate::messages::{InodeId, Stale};
 use crate::tree::Outside;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// The leases on shared files and names that are not watched.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ShortLeases {
     expiry: HashMap<Stale, Instant>,
+    /// The names among them that a client may take for existing.
+    present: HashSet<Stale>,
+    /// The other names, at the start of the last revalidation.
+    checked_absent: HashSet<Stale>,
     /// Expired ones are dropped at this count.
     prune_at: usize,
     /// Operations with an older stamp may have missed the last revalidation.
@@ -31,16 +35,27 @@ impl ShortLeases {
         stamp >= self.stamp
     }
 
+    /// A client has been told that a name exists, or the server has removed it and recalled it from all.
+    pub(super) fn set_present(&mut self, name: Stale, is_present: bool) {
+        if !is_present {
+            self.present.remove(&name);
+        } else if self.expiry.contains_key(&name) {
+            self.present.insert(name);
+        }
+    }
+
     /// A kernel that renames keeps its entry under the other name.
     pub(super) fn rename(&mut self, names: [(InodeId, &[u8]); 2]) {
         let names = names.map(|(parent, name)| Stale::Name(parent, name.to_vec()));
         if let Some(expiry) = names.iter().filter_map(|it| self.expiry.get(it)).max().copied() {
+            self.present.extend(names.clone());
             self.expiry.extend(names.map(|it| (it, expiry)));
         }
     }
 
     pub(super) fn prune(&mut self, now: Instant) {
         self.expiry.retain(|_, expiry| now < *expiry);
+        self.present.retain(|name| self.expiry.contains_key(name));
         self.prune_at = 2 * self.expiry.len() + 1024;
         self.expiry.shrink_to(self.prune_at);
     }
@@ -52,7 +67,10 @@ impl Core {
         self.changes += 1;
         self.short_leases.stamp = self.changes;
         self.short_leases.prune(now);
-        self.short_leases.expiry.keys().cloned().collect()
+        let ShortLeases { expiry, present, checked_absent, .. } = &mut self.short_leases;
+        let is_absent = |it: &&Stale| matches!(it, Stale::Name(..)) && !present.contains(it);
+        *checked_absent = expiry.keys().filter(is_absent).cloned().collect();
+        expiry.keys().cloned().collect()
     }
 
     /// Recalls what has changed. The pages of a `newly_locked` file are dropped in any case, because two writes
@@ -67,6 +85,9 @@ impl Core {
         let files = outside.touched.iter().filter(|it| it.mode & libc::S_IFMT == libc::S_IFREG);
         let changed = files.filter(|it| !self.interests.is_as_shown(it));
         outside.written.extend(changed.map(|it| (it.inode, it.into())));
+        // A name that was leased as absent and exists now is in `found` too.
+        let ShortLeases { checked_absent, present, .. } = &self.short_leases;
+        outside.stale.retain(|it| !checked_absent.contains(it) || present.contains(it));
         outside.stale.extend(newly_locked.map(Stale::Content));
         let delegations = self.recall_shared_delegations(now, out);
         self.outside_recalls.extend(delegations);

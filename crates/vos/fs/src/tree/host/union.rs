@@ -4,6 +4,7 @@ use super::layers::Visible;
 use super::listing::{Listed, MAX_LISTING};
 use super::nodes::{Key, Lower, New, Record, Side};
 use super::resolve::{c_name, errno};
+use super::watch::for_long;
 use super::{HostTree, Upper, marks, places, read, write};
 use crate::messages::InodeId;
 use crate::tree::{Life, Looked, Result, check_name};
@@ -19,6 +20,8 @@ pub(super) struct Held<'a> {
     tree: &'a HostTree,
     record: Record,
     kept: bool,
+    /// Its upper file, as it was when its name was looked up.
+    upper: Option<(Arc<OwnedFd>, Status)>,
 }
 
 impl Held<'_> {
@@ -98,7 +101,14 @@ impl HostTree {
             }
             life => life,
         };
-        let found = self.found_for_long(&held)?;
+        let found = match held.upper.as_ref().filter(|_| held.kind == libc::S_IFREG) {
+            // The folder's watch is older than this status.
+            Some((fd, status)) => for_long(
+                self.found_with(&held, fd.as_fd(), status),
+                watched && self.is_watched(&held),
+            ),
+            None => self.found_for_long(&held)?,
+        };
         // The reference is the client's from here on.
         held.keep();
         Ok(Looked { found: Some(found), name_life })
@@ -125,7 +135,7 @@ impl HostTree {
 
     fn hold(&self, record: &mut Record) -> Result<Held<'_>> {
         record.references += 1;
-        Ok(Held { tree: self, record: record.clone(), kept: false })
+        Ok(Held { tree: self, record: record.clone(), kept: false, upper: None })
     }
 
     fn hold_new(&self, mut new: New) -> Result<Held<'_>> {
@@ -161,10 +171,12 @@ impl HostTree {
                     region: directory.region,
                     kind,
                     place,
-                    upper: Some((key, fd)),
+                    upper: Some((key, Arc::clone(&fd))),
                     lower: partner.map(|lower| (lower, None)),
                 };
-                return self.hold_new(new).map(Some);
+                let mut held = self.hold_new(new)?;
+                held.upper = Some((fd, status));
+                return Ok(Some(held));
             }
         }
         let Some(visible) = self.visible_lower(directory, name)? else { return Ok(None) };
