@@ -15,6 +15,7 @@ use crate::coverage::Coverage;
 use crate::messages::{ClientId, InodeId, LockFamily, LockRange, Outcome, Stale};
 use crate::tree::Outside;
 use serde::{Deserialize, Serialize};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
@@ -75,8 +76,10 @@ impl HostLocks {
 impl Core {
     /// From now on, the locks of a shared file need the host's.
     pub(super) fn share_locks(&mut self, key: Key) {
-        self.host_locks.files.entry(key).or_default();
-        self.permit(key);
+        if let Entry::Vacant(entry) = self.host_locks.files.entry(key) {
+            entry.insert(HostLock::default());
+            self.permit(key);
+        }
     }
 
     /// Lets the lock table grant what the host lock covers.

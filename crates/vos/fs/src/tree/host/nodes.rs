@@ -11,7 +11,7 @@ use super::shortage::Shortage;
 use super::succession::SavedLower;
 use crate::messages::{InodeId, ROOT, Stale};
 use crate::state::{FAR, MANY};
-use rustc_hash::FxHashMap;
+use rustc_hash::FxHashMap as HashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashSet, VecDeque};
 use std::ffi::CString;
@@ -169,10 +169,10 @@ impl New {
 /// All known objects.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(super) struct Table {
-    records: FxHashMap<u64, Record>,
-    by_key: FxHashMap<(usize, Key), u64>,
+    records: HashMap<u64, Record>,
+    by_key: HashMap<(usize, Key), u64>,
     /// Numbers of objects, also of those that have been forgotten.
-    numbers: FxHashMap<(usize, Key), u64>,
+    numbers: HashMap<(usize, Key), u64>,
     /// Numbers that came from another tree. No other file may derive one of them.
     #[serde(skip)]
     reserved: HashSet<u64>,
