@@ -4,7 +4,7 @@ use super::objects::Object;
 use super::terminals::Terminals;
 use super::{Supplied, malformed, open};
 use crate::Sandbox;
-use crate::error::{Result, busy, shown};
+use crate::error::{Result, busy, failed, shown};
 use crate::image::{
     Channel, FileKind, Image, LockKind, NamedFile, OpenFile, Process, SocketOptions, UnixSocket,
 };
@@ -339,6 +339,12 @@ fn take_locks(tracee: &Tracee, process: &Process) -> Result<()> {
         // A process's lock is listed for each descriptor of the file, also one with the wrong access mode.
         let is_listed_again =
             || process.locks.iter().any(|it| it.range == lock.range && it.number != lock.number);
+        if done.is_err_and(|error| error.errno == libc::EAGAIN) {
+            return Err(failed(format!(
+                "the host or another container has locked the file of descriptor {}; try again later",
+                lock.number
+            )));
+        }
         if !done.is_err_and(|error| error.errno == libc::EBADF && is_listed_again()) {
             done?;
         }

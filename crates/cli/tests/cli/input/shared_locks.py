@@ -52,18 +52,21 @@ def start_together(name: str, count: str) -> None:
 def count(name: str, writers: str) -> None:
     """Increments a counter in a database, and one in a file that is replaced under a lock."""
     start_together(name, writers)
-    database = sqlite3.connect("db", timeout=200, isolation_level=None)
-    database.execute("pragma synchronous=off")
     for _ in range(40):
+        database = sqlite3.connect("db", timeout=200, isolation_level=None)
+        database.execute("pragma synchronous=off")
         database.execute("begin immediate")
         database.execute("insert into t select count(*), randomblob(3000) from t")
+        # Others see the journal meanwhile, and must not take it for a crashed writer's later.
+        time.sleep(0.005)
         database.execute("commit")
+        database.close()
         fd = take("flock", fcntl.LOCK_EX)
         with open("counter") as old, open("next", "w") as new:
             new.write(str(int(old.read()) + 1))
         os.rename("next", "counter")
         os.close(fd)
-        time.sleep(0.002)
+        time.sleep(0.02)
 
 
 def create(mode: str) -> None:

@@ -4,6 +4,8 @@ set -euo pipefail
 trap 'dvs node stop --all --force >/dev/null; rm -rf "$DVS_STATE_DIR"/*' EXIT
 dvs node start --count 2 >/dev/null
 mv ../locks.py .
+# The server must open the folder with its own ids.
+chmod 700 .
 
 same() { [ "$1" = "$2" ] || { printf 'line %s, %s: expected\n%s\nbut got\n%s\n' "${BASH_LINENO[0]}" "${side:-}" "$2" "$1" >&2; exit 1; }; }
 await() { until "$@" >/dev/null 2>&1; do sleep .02; done; }

@@ -700,7 +700,7 @@ impl Core {
             self.interests.name_means(client, parent, name, means);
             return (Lease::NONE, false);
         }
-        if life == Life::Shared && inode.is_some() {
+        if life.is_shared() && inode.is_some() {
             self.short_leases.set_present(Stale::Name(parent, name.to_vec()), true);
         }
         let (lease, length) = self.lease(life);

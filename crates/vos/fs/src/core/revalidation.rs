@@ -85,9 +85,9 @@ impl Core {
         let files = outside.touched.iter().filter(|it| it.mode & libc::S_IFMT == libc::S_IFREG);
         let changed = files.filter(|it| !self.interests.is_as_shown(it));
         outside.written.extend(changed.map(|it| (it.inode, it.into())));
-        // A name that was leased as absent and exists now is in `found` too.
-        let ShortLeases { checked_absent, present, .. } = &self.short_leases;
-        outside.stale.retain(|it| !checked_absent.contains(it) || present.contains(it));
+        // The lookup of a name that was leased as absent is no reason for a recall, but the host's event for it is.
+        let ShortLeases { checked_absent, present, .. } = &mut self.short_leases;
+        outside.stale.retain(|it| !checked_absent.remove(it) || present.contains(it));
         outside.stale.extend(newly_locked.map(Stale::Content));
         let delegations = self.recall_shared_delegations(now, out);
         self.outside_recalls.extend(delegations);

@@ -85,9 +85,11 @@ impl Personality {
 
     fn folder_of(&self, call: &Notification, directory: &File) -> Option<OpenFolder> {
         let status = TaskStatus::read(call.pid).ok().filter(|_| self.listener.is_valid(call.id))?;
-        // Without the right to do it this node's user is the one that is mapped.
-        let _ = dvs_sys::fsids::set_thread_file_ids(status.uids[3], status.gids[3]);
-        self.files.open_folder(directory)
+        // The file server runs on this thread afterwards, and needs its own ids.
+        let open = || self.files.open_folder(directory);
+        let opened = dvs_sys::fsids::with_file_ids(status.uids[3], status.gids[3], || Ok(open()));
+        // A rootless daemon cannot take other ids, and its own are mapped.
+        opened.unwrap_or_else(|_| open())
     }
 
     fn lock_folder(
