@@ -86,7 +86,7 @@ impl Call {
     fn delay(&self) -> Duration {
         match self {
             Call::Keys(_, Request::Watch { wait, .. }) => *wait,
-            Call::Members(MemberChange::Remove(_)) => Duration::from_secs(2),
+            Call::Members(MemberChange::Remove(_)) => Duration::from_secs(4),
             Call::Catalog(Some(_)) | Call::Services(ServiceCall::Watch(_)) => {
                 super::placements::WATCH_TIMEOUT
             }

@@ -16,8 +16,9 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// How long a removal waits for the other replicas to report and catch up, as after a change of leader.
-const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(1500);
+/// How long a removal waits for the other replicas to report and catch up, as after a change of leader. A heartbeat
+/// to the former leader takes up to two seconds to time out, and the next one follows within a second.
+const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(3500);
 
 impl Coordinator {
     /// Makes a token valid for `uses` hosts and `life` seconds.

@@ -89,7 +89,13 @@ impl HostTree {
         let mut own = all.remove(&key);
         let mut result = own.as_mut().map_or(Ok(()), |own| own.change(keep));
         if result.is_ok() && wanted != keep {
-            result = self.acquire((inode, family), &mut own, wanted);
+            let is_writable = family == LockFamily::Record && wanted.strongest() == LockKind::Write;
+            result = self.acquire((inode, family), &mut own, wanted, is_writable);
+            // NFS and SMB implement `flock` with record locks.
+            if let (Err(libc::EBADF), Some(old)) = (result, &mut own) {
+                old.held = keep.clone();
+                result = self.acquire((inode, family), &mut own, wanted, true);
+            }
             if let (Err(_), Some(own)) = (result, &mut own) {
                 // Releasing does not conflict.
                 let _ = own.change(keep);
@@ -108,12 +114,12 @@ impl HostTree {
         (inode, family): (InodeId, LockFamily),
         own: &mut Option<HostLock>,
         wanted: &Coverage,
+        is_writable: bool,
     ) -> Result<()> {
         let record = self.record(inode)?;
         if !self.is_on_host(&record) {
             return Ok(());
         }
-        let is_writable = family == LockFamily::Record && wanted.strongest() == LockKind::Write;
         if own.as_ref().is_none_or(|own| is_writable && !own.is_writable) {
             let fd = self.open_for_locks(&record, is_writable)?;
             let mut new = HostLock { fd, family, held: Coverage::default(), is_writable };
