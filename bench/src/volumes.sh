@@ -89,3 +89,4 @@ for _ in $(seq "$rounds"); do
     done
 done
 for way in podman dvs; do replicas $way; done
+! mountpoint -q "$top/containers/overlay" || umount -R "$top/containers/overlay"
