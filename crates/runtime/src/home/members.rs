@@ -84,6 +84,8 @@ impl Home {
     ) -> Result<(), Failure> {
         // The links to an earlier incarnation must be gone first.
         self.publish_members(cluster);
+        // The periodic check may not have seen the latest exits yet.
+        self.part.personality.forget_ended_relocations();
         self.manager.free_blocks(|block| self.part.personality.has_pids_of(block));
         let mut members = self.members();
         members.push((node, name.clone()));

@@ -69,7 +69,7 @@ impl Personality {
     }
 
     /// Returns the pids of ended processes to their blocks. True if this node still has relocated ones.
-    pub(crate) fn forget_ended_relocations(&self) -> bool {
+    pub fn forget_ended_relocations(&self) -> bool {
         let relocated = self.migrations.relocated.lock().unwrap().clone();
         let own =
             relocated.into_iter().filter(|(_, node)| *node == self.config.node).map(|(pid, _)| pid);
