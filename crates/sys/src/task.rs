@@ -686,9 +686,10 @@ fn read_small(path: &str) -> Result<Vec<u8>> {
 
 fn read_opened(file: std::io::Result<File>) -> Result<Vec<u8>> {
     let mut file = file.map_err(|error| gone("/proc/PID", &error))?;
-    let mut buffer = vec![0; PAGE];
-    let mut length = 0;
+    let (mut buffer, mut length) = (Vec::new(), 0);
     while length < 16 * PAGE {
+        // A short read means the end only if there was room for a whole page.
+        buffer.resize(length + PAGE, 0);
         match file.read(&mut buffer[length..]) {
             Ok(0) => break,
             Ok(count) => {
@@ -701,11 +702,8 @@ fn read_opened(file: std::io::Result<File>) -> Result<Vec<u8>> {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             Err(error) => return Err(gone("/proc/PID", &error)),
         }
-        if length == buffer.len() {
-            buffer.resize(length * 2, 0);
-        }
     }
-    buffer.truncate(length);
+    buffer.truncate(length.min(16 * PAGE));
     Ok(buffer)
 }
 
@@ -758,7 +756,7 @@ pub fn mapped_files(task: u32) -> impl Iterator<Item = MappedFile> {
             is_writable: rights.contains('w'),
         })
     };
-    let maps = text(task, "maps").unwrap_or_default();
+    let maps = crate::guest_file::read(task, "maps").unwrap_or_default();
     String::from_utf8_lossy(&maps).lines().filter_map(parse).collect::<Vec<_>>().into_iter()
 }
 
@@ -806,6 +804,33 @@ mod tests {
         assert_eq!(memory.words(0, 100).unwrap(), Words::default());
         assert_eq!(memory.string(8, 100).unwrap_err().errno, libc::EFAULT);
         assert_eq!(memory.words(u64::MAX - 3, 100).unwrap_err().errno, libc::EFAULT);
+    }
+
+    #[test]
+    fn long_files_of_a_task_are_not_cut_short() {
+        use std::os::fd::AsRawFd;
+        use std::os::unix::fs::MetadataExt;
+        const COUNT: usize = 2000;
+        let file = File::open("/bin/sh").unwrap();
+        // SAFETY: each call makes a new mapping, which nothing uses.
+        let map = |_| unsafe {
+            libc::mmap(
+                std::ptr::null_mut(),
+                PAGE,
+                libc::PROT_READ,
+                libc::MAP_SHARED,
+                file.as_raw_fd(),
+                0,
+            )
+        };
+        let mappings: Vec<_> = (0..COUNT).map(map).collect();
+        let (process, inode) = (std::process::id(), file.metadata().unwrap().ino());
+        assert_eq!(mapped_files(process).filter(|it| it.inode == inode).count(), COUNT);
+        assert_eq!(text(process, "maps").unwrap().len(), 16 * PAGE);
+        for address in mappings {
+            // SAFETY: as above.
+            assert_eq!(unsafe { libc::munmap(address, PAGE) }, 0);
+        }
     }
 
     #[test]

@@ -194,7 +194,9 @@ impl Personality {
     ) -> Result<()> {
         let mut container =
             Container::new(self)?.with_new_inodes().with_user_of(&TaskStatus::read(roots[0])?);
-        container.archived = tmpfs::mount_points(&task::text(roots[0], "mountinfo")?);
+        let mounts = dvs_sys::guest_file::read(roots[0], "mountinfo");
+        let mounts = mounts.map_err(|_| Error::Busy("the process has ended".into()))?;
+        container.archived = tmpfs::mount_points(&mounts);
         if container.archived.iter().all(|path| path != SHARED_MEMORY) {
             container.archived.push(SHARED_MEMORY.into());
         }

@@ -2,7 +2,7 @@
 
 use super::Refusal;
 use crate::Personality;
-use dvs_sys::{hostfile, task};
+use dvs_sys::{guest_file, hostfile};
 use std::os::fd::AsFd;
 
 /// The mount points of the writable tmpfs mounts that the user has asked for.
@@ -41,7 +41,7 @@ impl Personality {
             let usage = root.and_then(|root| hostfile::file_system(root.as_fd()).ok());
             usage.is_some_and(|it| it.files.saturating_sub(it.files_free) == 1)
         };
-        let mounts = mount_points(&task::text(process, "mountinfo").unwrap_or_default());
+        let mounts = mount_points(&guest_file::read(process, "mountinfo").unwrap_or_default());
         let Some(path) = mounts.iter().find(|path| even_if_empty || !is_empty(path)) else {
             return Ok(());
         };
