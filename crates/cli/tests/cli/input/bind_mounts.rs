@@ -27,10 +27,9 @@ fn user() -> Option<User> {
 
 fn passes(scenario: &str) {
     needs_containers!();
-    let Some(user) = user() else { return };
-    let ran = user.sh(&format!("../scenarios {scenario}"));
-    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{}", ran.err);
-    user.0.nothing_left();
+    if let Some(user) = user() {
+        user.passes(scenario);
+    }
 }
 
 #[test]

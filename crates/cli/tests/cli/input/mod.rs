@@ -66,6 +66,13 @@ impl User {
         Vec::from_iter(ran.out.split_whitespace()).join(" ")
     }
 
+    /// Runs a scenario of the script `../scenarios`, which must print `ok` and leave nothing behind.
+    fn passes(&self, scenario: &str) {
+        let ran = self.sh(&format!("../scenarios {scenario}"));
+        assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{}", ran.err);
+        self.0.nothing_left();
+    }
+
     fn inspect(&self, container: &str) -> serde_json::Value {
         self.0.output(&["inspect", container]).json()[0].clone()
     }

@@ -1,11 +1,13 @@
 """Usage: shared_locks.py ACTION ARGUMENT..., in the shared folder. Runs in containers and on the host."""
 import fcntl
+import mmap
 import os
 import sqlite3
 import sys
 import time
 
 KINDS = ("flock", "record", "folder")
+TURNS = (1, 2, 3)
 
 
 def take(kind: str, mode: int) -> int:
@@ -67,6 +69,27 @@ def count(name: str, writers: str) -> None:
         os.rename("next", "counter")
         os.close(fd)
         time.sleep(0.02)
+
+
+def store_in_turns() -> None:
+    """Counts in a mapping that stays open, whenever the reader asks."""
+    with open("shared", "r+b") as file, mmap.mmap(file.fileno(), 0) as page:
+        for turn in TURNS:
+            await_file(f"store-{turn}")
+            page[0] = turn
+            open(f"stored-{turn}", "w").close()
+        await_file("read")
+
+
+def read_in_turns() -> None:
+    """Reads after its first lock, after a lock on a new range, and after one on a range that it holds."""
+    with open("shared", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as page:
+        for turn in TURNS:
+            open(f"store-{turn}", "w").close()
+            await_file(f"stored-{turn}")
+            fcntl.lockf(file, fcntl.LOCK_SH, 1, min(turn, 2))
+            print(page[0], end="")
+    open("read", "w").close()
 
 
 def create(mode: str) -> None:

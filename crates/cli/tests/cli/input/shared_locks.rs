@@ -7,9 +7,7 @@ fn passes(scenario: &str) {
     let user = User::new();
     user.write("../scenarios", include_str!("shared_locks.sh"));
     user.write("../locks.py", include_str!("shared_locks.py"));
-    let ran = user.sh(&format!("../scenarios {scenario}"));
-    assert_eq!((ran.code, ran.out.as_str()), (0, "ok\n"), "{}", ran.err);
-    user.0.nothing_left();
+    user.passes(scenario);
 }
 
 #[test]
@@ -25,6 +23,11 @@ fn the_host_and_three_containers_lose_no_update() {
 #[test]
 fn a_mapped_database_has_one_user_at_a_time() {
     passes("mappings");
+}
+
+#[test]
+fn every_lock_shows_the_hosts_stores_to_the_locked_file() {
+    passes("stores");
 }
 
 #[test]

@@ -62,6 +62,20 @@ mappings() {
     same "$(host total)" 'ok 5 0'
 }
 
+stores() {
+    for side in "${served[@]}"; do
+        mkdir "$side"
+        cp locks.py "$side"
+        (
+            cd "$side"
+            head -c 4096 /dev/zero >shared
+            host store_in_turns &
+            same "$("$side" read_in_turns)" 123
+            wait $!
+        )
+    done
+}
+
 takeover() {
     hold detached hold
     dvs node restart n1 >/dev/null

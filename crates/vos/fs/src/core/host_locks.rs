@@ -220,6 +220,11 @@ impl Core {
         };
         let replies = std::mem::take(&mut file.replies);
         if wanted == file.held && keep == file.held {
+            if !replies.is_empty() && !wanted.is_empty() && wanted != Coverage::exclusive() {
+                // The host lock covers the new lock, but has not kept outsiders from storing to the file.
+                let stale = vec![Stale::Content(key.0)];
+                self.changed_outside(now, Outside { stale, ..Outside::default() }, out);
+            }
             return self.reply_after_recalls(replies);
         }
         file.held = keep.clone();
@@ -246,7 +251,12 @@ impl Core {
         match result {
             Ok(outside) if file.held != wanted => {
                 let is_first = std::mem::replace(&mut file.held, wanted).is_empty();
-                self.revalidated(now, outside, is_first.then_some(key.0), out);
+                self.revalidated(
+                    now,
+                    outside,
+                    (is_first || waiter.is_some()).then_some(key.0),
+                    out,
+                );
             }
             Ok(_) => {}
             Err(libc::EAGAIN) if waiter.is_some_and(|it| self.locks.blocks(it.0)) => {

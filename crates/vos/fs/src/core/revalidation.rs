@@ -73,8 +73,8 @@ impl Core {
         expiry.keys().cloned().collect()
     }
 
-    /// Recalls what has changed. The pages of a `newly_locked` file are dropped in any case, because two writes
-    /// within one clock tick leave the same timestamps.
+    /// Recalls what has changed. The pages of a `newly_locked` file are dropped in any case, because stores to a
+    /// mapping and two writes within one clock tick can leave the same timestamps.
     pub(super) fn revalidated(
         &mut self,
         now: Instant,
