@@ -8,6 +8,7 @@ use crate::part::{LastingSite, LateEvents, Ready, Site};
 use crate::prewarm::Guess;
 use crate::prewarm::tree::Ahead;
 use crate::takeover;
+use dvs_api::level::Level;
 use dvs_api::mounts::MountWay;
 use dvs_api::protocol::Failure;
 use dvs_carry::{IdMap, IdRange};
@@ -131,6 +132,12 @@ pub(super) fn sandbox(
         .extend(crate::limits::share::prepare(&description.resources, &container.cgroups));
     if !alone && description.policy != Policy::Home && !description.sandbox.tmpfs.is_empty() {
         container.warnings.push("each node has its own tmpfs; if programs share files there, use --place home or a volume".into());
+    }
+    if !alone
+        && description.policy != Policy::Home
+        && description.extensions.level < Level::COHERENT
+    {
+        container.warnings.push("a host has an older dvs, so programs can miss each other's stores to a mapped file; if they share one, use --place home until all hosts are upgraded".into());
     }
     if let (Some(site), Some(network)) = (&site.lasting, &container.network) {
         site.lasting.keeping.keep_network(network);

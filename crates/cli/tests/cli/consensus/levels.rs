@@ -107,7 +107,8 @@ fn a_container_keeps_the_level_that_its_nodes_shared_at_its_start() {
         });
     };
     await_links(3);
-    net.ok(1, "run -d --name mixed --nodes 2 -- sleep 600");
+    let mixed = net.run(1, "run -d --name mixed --nodes 2 -- sleep 600");
+    assert!(mixed.code == 0 && mixed.err.contains("a host has an older dvs"), "{mixed:?}");
     net.ok(1, "update --nodes 3 mixed");
     net.ok(1, "rm -f mixed");
 
