@@ -227,9 +227,16 @@ impl Desk {
         (bytes, unique.map_or(0, u64::from_ne_bytes))
     }
 
+    fn opcode(&self) -> Option<u32> {
+        self.request().0.get(4..8)?.try_into().ok().map(u32::from_ne_bytes)
+    }
+
     fn has_lock_request(&self) -> bool {
-        let opcode = self.request().0.get(4..8).and_then(|it| it.try_into().ok());
-        matches!(opcode.map(u32::from_ne_bytes), Some(opcode::SETLK | opcode::SETLKW))
+        matches!(self.opcode(), Some(opcode::SETLK | opcode::SETLKW))
+    }
+
+    pub(super) fn has_release(&self) -> bool {
+        matches!(self.opcode(), Some(opcode::RELEASE | opcode::RELEASEDIR))
     }
 
     /// The number of a request that was not served to its end.

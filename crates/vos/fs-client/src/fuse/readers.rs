@@ -364,9 +364,12 @@ impl Readers {
 
     /// As `read`, at a desk that outlives this process.
     fn read_at(self: &Arc<Self>, mut desk: Desk) {
+        let reader = self.session.releases.reader();
         let mut body = Body::new();
         loop {
+            reader.enter(Phase::Reading);
             let read = desk.read();
+            reader.enter(if desk.has_release() { Phase::Holding } else { Phase::Other });
             let Some(last) = self.taken(read.as_ref().map(|_| desk.request().0)) else { break };
             let before = |request: &Request<'_>| self.before(request, last);
             let served = read.ok().map(|_| desk.serve(&self.session, &mut body, before));
@@ -374,6 +377,7 @@ impl Readers {
             if let Some(served) = served {
                 desk.finish(&self.session, served, &body);
             }
+            self.session.releases.answered(&reader);
             if !self.go_on(next, desk.device()) {
                 break;
             }
