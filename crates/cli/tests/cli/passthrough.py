@@ -1,5 +1,5 @@
 """The guest's side of passthrough.rs: `passthrough.py CHECK`, in a shared folder."""
-import concurrent.futures, ctypes, fcntl, mmap, os, subprocess, sys, time
+import concurrent.futures, ctypes, errno, fcntl, mmap, os, subprocess, sys, time
 
 IN_CLOSE_WRITE = 8
 libc = ctypes.CDLL(None, use_errno=True)
@@ -180,6 +180,48 @@ def restarts():
         for file in (unpassed, passed):
             open(file.name).close()
         assert page[:5] == word.encode()
+
+
+def counts_pages():
+    with open("/opt/0", "rb") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ) as pages:
+        pages.read()
+        step("mapped")
+        words = open("/proc/self/smaps").read().split("/opt/0")[1].split()
+        print(*(f"{key} {words[words.index(key + ':') + 1]}" for key in ("Rss", "Pss")))
+        step("counted")
+
+
+def is_busy(name):
+    errors = []
+    for change in (lambda: os.truncate(name, 64 << 10), lambda: open(name, "r+b").close()):
+        try:
+            change()
+        except OSError as error:
+            errors.append(error.errno)
+    assert errors in ([], [errno.ETXTBSY] * 2), errors
+    return bool(errors)
+
+
+def overwrite(name):
+    mapped(name)[0] = b"!"
+    assert open(name, "rb").read(2) in (b"!E", b"!\1")
+
+
+def changes_binaries():
+    names = [f"/opt/{number}" for number in range(20)]
+    reader, shared, text = open(names[0], "rb"), mapped(names[1], os.O_RDONLY), open("/opt/text", "rb")
+    # The copy has the same content, so the image's file stays in use.
+    os.chmod(names[0], 0o755)
+    assert all(map(is_busy, names[:2]))
+    step("in use")
+    assert all(map(is_busy, names[:2])) and reader.read(4) == shared[:4] == b"\x7fELF"
+    reader.close()
+    libc.munmap(shared, 4096)
+    overwrite("/opt/text")
+    assert text.read(1) == b"!"
+    for name in names:
+        open(name, "rb").close()
+        overwrite(name)
 
 
 globals()[sys.argv[1]]()

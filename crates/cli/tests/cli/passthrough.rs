@@ -172,3 +172,55 @@ fn the_next_daemon_opens_each_file_the_way_that_it_is_open() {
     cluster.good(&["rm", "files"]);
     cluster.end();
 }
+
+/// A cluster with the layer `../layer`. Its `/opt` has the ELF files `0` to `19`, and `text`.
+fn with_binaries() -> (Cluster, Vec<u8>) {
+    let cluster = Cluster::with_file_server("1");
+    furnish(&cluster.0);
+    let folder = cluster.0.work().with_file_name("layer").join("opt");
+    fs::create_dir_all(&folder).unwrap();
+    let content = [&b"\x7fELF"[..], &[1; (64 << 10) - 4]].concat();
+    (0..20).for_each(|number| fs::write(folder.join(number.to_string()), &content).unwrap());
+    fs::write(folder.join("text"), [1; 64 << 10]).unwrap();
+    (cluster, content)
+}
+
+fn start_replica(cluster: &Cluster, name: &str, check: &str, word: &str) {
+    cluster
+        .good(&["run", "-d", "--name", name, "--layer", "../layer", "python3", "-c", GUEST, check]);
+    await_word(cluster, name, word);
+}
+
+fn await_word(cluster: &Cluster, name: &str, word: &str) {
+    eventually(word, || cluster.good(&["logs", name]).contains(word));
+}
+
+#[test]
+fn containers_of_one_image_share_the_pages_of_its_binaries() {
+    needs_passthrough!();
+    let (cluster, _) = with_binaries();
+    ["a", "b"].into_iter().for_each(|name| start_replica(&cluster, name, "counts_pages", "mapped"));
+    say(&cluster.0, "mapped");
+    for name in ["a", "b"] {
+        await_word(&cluster, name, "counted");
+        assert_eq!(cluster.good(&["logs", name]), "mapped\nRss 64 Pss 32\ncounted\n");
+    }
+    cluster.good(&["rm", "-f", "a", "b"]);
+    cluster.end();
+}
+
+#[test]
+fn a_change_to_a_shared_binary_reaches_all_readers_or_is_refused_and_never_reaches_the_image() {
+    needs_passthrough!();
+    let (cluster, content) = with_binaries();
+    start_replica(&cluster, "it", "changes_binaries", "in use");
+    cluster.0.kill_daemon();
+    say(&cluster.0, "in use");
+    assert_eq!(cluster.good(&["wait", "it"]), "0\n", "{:?}", cluster.0.output(&["logs", "it"]));
+    for number in 0..20 {
+        let path = cluster.0.work().with_file_name("layer").join(format!("opt/{number}"));
+        assert!(fs::read(path).unwrap() == content, "file {number} of the image has changed");
+    }
+    cluster.good(&["rm", "it"]);
+    cluster.end();
+}

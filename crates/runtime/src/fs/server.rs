@@ -327,6 +327,10 @@ impl FsTransport for LocalFiles {
     fn host_file(&self, client: ClientId, handle: Handle) -> Option<HostFile> {
         self.0.as_ref()?.host_file(client, handle)
     }
+
+    fn image_binary(&self, client: ClientId, handle: Handle) -> Option<Arc<std::os::fd::OwnedFd>> {
+        self.0.as_ref()?.image_binary(client, handle)
+    }
 }
 
 pub(super) fn is_volume(state: &Path, share: &ShareOption) -> bool {

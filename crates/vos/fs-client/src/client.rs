@@ -499,6 +499,10 @@ impl Client {
         self.transport.host_file(self.id, handle)
     }
 
+    pub(crate) fn image_binary(&self, handle: Handle) -> Option<Arc<std::os::fd::OwnedFd>> {
+        self.transport.image_binary(self.id, handle)
+    }
+
     pub(crate) fn itself(&self) -> Weak<Client> {
         Weak::clone(&self.itself)
     }

@@ -103,6 +103,11 @@ pub trait Hooks: Send + Sync {
         BTreeSet::new()
     }
 
+    /// Whether a program of this node has a shared mapping of a file. May wait.
+    fn has_shared_mapping(&self, _inode: InodeId) -> bool {
+        false
+    }
+
     /// Whether there are programs on other nodes; only then are the next two called.
     fn is_spread(&self) -> bool {
         false

@@ -2,6 +2,8 @@
 
 use dvs_fs::messages::{ClientId, Handle, Reply, Request};
 use dvs_fs::tree::HostFile;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 /// Why a request got no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +37,11 @@ pub trait FsTransport: Send + Sync {
 
     /// The file of the host behind an open one, where the server is in this process and gives it out.
     fn host_file(&self, _client: ClientId, _handle: Handle) -> Option<HostFile> {
+        None
+    }
+
+    /// The same for an unchanged program or library of the image, which must only be read.
+    fn image_binary(&self, _client: ClientId, _handle: Handle) -> Option<Arc<OwnedFd>> {
         None
     }
 }

@@ -35,7 +35,7 @@ impl Session {
             self.node(h.node, |node| (node.inode, node.attached, node.writers))?;
         // The kernel names a handle when it needs the size for a read or a seek.
         if let (Some(inode), None) = (inode, handle) {
-            self.write_back_for_stat(h.pid, inode);
+            self.write_back_for_stat(inode);
         }
         let (Some(inode), false) = (inode, attached) else {
             if self.room(h.node).is_some() {
@@ -75,7 +75,13 @@ impl Session {
         Some(Answer::Body)
     }
 
-    pub(super) fn set_attr(&self, h: &Header, given: &SetAttr, body: &mut Body) -> Served {
+    pub(super) fn set_attr(
+        &self,
+        device: &Device,
+        h: &Header,
+        given: &SetAttr,
+        body: &mut Body,
+    ) -> Served {
         let handle = (given.valid & dvs_sys::fuse::abi::setattr::FH != 0).then_some(given.handle);
         let attached = handle.and_then(|handle| self.attached.get(handle));
         let Some(inode) = self.node(h.node, |node| node.inode)? else {
@@ -95,6 +101,7 @@ impl Session {
         };
         if handle.is_none() && convert::changes(given).size.is_some() {
             self.refuse_running(h, inode)?;
+            self.detach_from_image(device, (h.node, inode))?;
         }
         self.before_attributes_change(h);
         let _access = convert::changes(given).size.map(|_| self.bypass_pages(h.node, inode));
@@ -131,6 +138,7 @@ impl Session {
         };
         if writes(flags) || has(flags, libc::O_TRUNC) {
             self.refuse_running(h, inode)?;
+            self.detach_from_image(device, (h.node, inode))?;
         }
         let credentials = convert::credentials(h);
         if !writes(flags) && has(flags, libc::O_TRUNC) {
@@ -239,8 +247,12 @@ impl Session {
             (node.inode.filter(|_| plain), node.locked)
         };
         let (inode, locked) = self.node(h.node, plain).ok()?;
-        let inode = inode.filter(|_| only_reads(flags) && self.open_unpassed(h.node))?;
-        if let Some(handle) = self.client.open_parked(inode, flags) {
+        let inode = inode.filter(|_| only_reads(flags))?;
+        let backing = self.open_from_image(h.node);
+        (backing.is_some() || self.open_unpassed(h.node)).then_some(())?;
+        if backing.is_none()
+            && let Some(handle) = self.client.open_parked(inode, flags)
+        {
             body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, false));
             return Some(Answer::Body);
         }
@@ -249,7 +261,11 @@ impl Session {
             return None;
         };
         self.note_open(handle.0, inode, flags);
-        body.open(handle.0, open::KEEP_CACHE | self.flush_mode(flags, !locked));
+        let quiet = self.flush_mode(flags, !locked);
+        match backing {
+            Some(backing) => body.open_backed(handle.0, quiet, backing),
+            None => body.open(handle.0, open::KEEP_CACHE | quiet),
+        };
         Some(Answer::Body)
     }
 

@@ -366,8 +366,8 @@ impl Session {
         match operation {
             Operation::Init { .. } => Err(libc::EIO),
             Operation::Destroy => Ok(Answer::Body),
-            Operation::Forget { lookups } => Ok(self.forget(&[(h.node, lookups)])),
-            Operation::BatchForget { nodes } => Ok(self.forget(&nodes)),
+            Operation::Forget { lookups } => Ok(self.forget(device, &[(h.node, lookups)])),
+            Operation::BatchForget { nodes } => Ok(self.forget(device, &nodes)),
             Operation::Interrupt { unique } => {
                 self.interrupts.interrupt(unique);
                 Ok(Answer::Nothing)
@@ -377,7 +377,7 @@ impl Session {
                 Err(libc::EINVAL)
             }
             Operation::GetAttr { handle } => self.get_attr(device, h, handle, body),
-            Operation::SetAttr(changes) => self.set_attr(h, &changes, body),
+            Operation::SetAttr(changes) => self.set_attr(device, h, &changes, body),
             Operation::ReadLink => {
                 self.data(h, Ask::ReadLink { inode: self.inode(h.node)? }, usize::MAX)
             }
@@ -528,13 +528,13 @@ impl Session {
         all.take(MAX_DESCRIPTORS).filter_map(Result::ok).any(|entry| is_same(&entry.path()))
     }
 
-    fn forget(&self, nodes: &[(u64, u64)]) -> Answer {
+    fn forget(&self, device: &Device, nodes: &[(u64, u64)]) -> Answer {
         let gone: Vec<_> = {
             let mut table = self.nodes.lock().unwrap();
             let gone = nodes.iter().filter_map(|(id, count)| table.forget(*id, *count)).collect();
             for (id, _) in nodes.iter().filter(|(id, _)| table.get(*id).is_none()) {
                 self.unopened.iter().for_each(|files| files.forget(*id));
-                self.forget_passed(*id);
+                self.forget_passed(device, *id);
             }
             gone
         };

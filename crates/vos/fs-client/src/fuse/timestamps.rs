@@ -5,12 +5,11 @@
 //! mappings are scanned, and a file that is mapped for writing is written back first.
 //!
 //! Scans are rate-limited, because a database calls `fstat` in every transaction. Above the limit, the file is written
-//! back without a scan, unless the same thread has asked for it since the last one. That scan's result is used then.
+//! back without a scan.
 
 use super::serve::Session;
 use dvs_fs::messages::InodeId;
 use dvs_sys::clock::thread_cpu_time;
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Scans use at most one part in so many of a core.
@@ -18,12 +17,9 @@ const SHARE: u32 = 20;
 /// The CPU time that scans can use at once after a pause.
 const BURST: Duration = Duration::from_millis(50);
 
-/// The result of the last scan, and the rate limit. Pure.
+/// The rate limit of scans. Pure.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    mapped: BTreeSet<u64>,
-    /// The threads and files of the `stat` calls since then.
-    asked: BTreeSet<(u32, u64)>,
     /// When the whole burst is available again.
     refilled_at: Option<Instant>,
 }
@@ -33,14 +29,7 @@ impl Scans {
         self.refilled_at.is_none_or(|at| at <= now + BURST * SHARE)
     }
 
-    /// Whether to write a file back for a thread, without a new scan.
-    fn may_be_mapped(&mut self, thread: u32, inode: u64) -> bool {
-        self.asked.insert((thread, inode)) || self.mapped.contains(&inode)
-    }
-
-    fn record(&mut self, now: Instant, cost: Duration, mapped: BTreeSet<u64>) {
-        self.mapped = mapped;
-        self.asked.clear();
+    fn record(&mut self, now: Instant, cost: Duration) {
         self.refilled_at = Some(self.refilled_at.map_or(now, |at| at.max(now)) + cost * SHARE);
     }
 }
@@ -66,25 +55,20 @@ impl Session {
     }
 
     /// Updates a file's timestamps for the stores of this node.
-    pub(super) fn write_back_for_stat(&self, thread: u32, inode: InodeId) {
-        if self.may_be_dirty(inode) && self.may_be_mapped_for_writing(thread, inode) {
+    pub(super) fn write_back_for_stat(&self, inode: InodeId) {
+        if self.may_be_dirty(inode) && self.may_be_mapped_for_writing(inode) {
             self.client.write_back_mapped(inode);
         }
     }
 
-    fn may_be_mapped_for_writing(&self, thread: u32, inode: InodeId) -> bool {
-        let mut scans = self.scans.lock().unwrap();
-        if !scans.is_allowed(Instant::now()) {
-            return scans.may_be_mapped(thread, inode.number);
+    fn may_be_mapped_for_writing(&self, inode: InodeId) -> bool {
+        if !self.scans.lock().unwrap().is_allowed(Instant::now()) {
+            return true;
         }
-        // The scan can wait for a page fault, which another thread serves.
-        drop(scans);
+        // Without the lock: the scan can wait for a page fault, which another thread serves.
         let began = thread_cpu_time();
-        let mapped = self.hooks.mapped_for_writing();
-        let is_mapped = mapped.contains(&inode.number);
-        let mut scans = self.scans.lock().unwrap();
-        scans.record(Instant::now(), thread_cpu_time().saturating_sub(began), mapped);
-        scans.asked.insert((thread, inode.number));
+        let is_mapped = self.hooks.mapped_for_writing().contains(&inode.number);
+        self.scans.lock().unwrap().record(Instant::now(), thread_cpu_time().saturating_sub(began));
         is_mapped
     }
 }
@@ -96,16 +80,13 @@ mod tests {
     #[test]
     fn scans_are_delayed_after_a_burst() {
         let (mut scans, now, cost) = (Scans::default(), Instant::now(), Duration::from_millis(1));
-        scans.record(now, BURST, BTreeSet::new());
+        scans.record(now, BURST);
         assert!(scans.is_allowed(now));
-        scans.record(now, cost, BTreeSet::from([2]));
-        let calls = [(7, 1), (7, 1), (8, 1), (7, 2), (7, 2)];
-        let written_back = calls.map(|(thread, inode)| scans.may_be_mapped(thread, inode));
-        assert_eq!(written_back, [true, false, true, true, true]);
+        scans.record(now, cost);
         assert!(!scans.is_allowed(now) && scans.is_allowed(now + cost * SHARE));
 
         let later = now + Duration::from_secs(60);
-        scans.record(later, BURST + cost, BTreeSet::new());
+        scans.record(later, BURST + cost);
         assert!(!scans.is_allowed(later), "a long pause earns one burst");
     }
 }

@@ -293,6 +293,17 @@ impl FileServer {
         self.shared.tree.host_file(file)
     }
 
+    /// See [`Tree::image_binary`].
+    #[must_use]
+    pub fn image_binary(
+        &self,
+        client: ClientId,
+        handle: Handle,
+    ) -> Option<Arc<std::os::fd::OwnedFd>> {
+        let file = lock(&self.shared.core).open_file(client, handle)?;
+        self.shared.tree.image_binary(file)
+    }
+
     /// The client will not be heard of again: its open files, locks and leases end.
     pub fn client_gone(&self, client: ClientId) {
         step_unasked(&self.shared, &self.pool, Event::ClientGone(client));

@@ -494,6 +494,10 @@ pub trait Tree: Send + Sync {
     fn host_file(&self, _file: FileToken) -> Option<HostFile> {
         None
     }
+    /// The host's file behind an unchanged program or library of the image. It must only be read.
+    fn image_binary(&self, _file: FileToken) -> Option<std::sync::Arc<std::os::fd::OwnedFd>> {
+        None
+    }
     /// Closes the files that the host has removed and nobody has open, so that their room is free.
     fn close_idle(&self) {}
     /// Whether an object has no name, and is there only for who refers to it.

@@ -543,6 +543,10 @@ impl Tree for HostTree {
         self.shared_file(file).filter(|_| self.may_bypass(file))
     }
 
+    fn image_binary(&self, file: FileToken) -> Option<Arc<std::os::fd::OwnedFd>> {
+        self.elf_file_of_image(file)
+    }
+
     fn waits_for_copies(&self, written: Option<FileToken>) -> bool {
         self.mirrors.0.iter().any(|(_, mirror)| mirror.is_congested())
             || written.is_some_and(|file| self.synchronous_writes(file).is_some())

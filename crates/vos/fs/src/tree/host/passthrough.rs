@@ -1,16 +1,29 @@
-//! Files of shared folders, for a kernel of this host that reads and writes them by itself.
+//! Files that a kernel of this host may use without the server.
 //!
-//! Only these: the host's programs change them past the server anyway, they are never copied up, and they have no
-//! checksums that a read would have to be compared with.
+//! It may read and write those of shared folders: the host's programs change them past the server anyway, they are never
+//! copied up, and they have no checksums. It may read an image's programs and libraries until they are changed.
 
+use super::files::read_range;
 use super::watch::LOCAL;
 use super::{HostTree, Upper};
 use crate::tree::{FileToken, HostFile};
 use dvs_sys::hostfile;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
+const ELF_MAGIC: &[u8] = b"\x7fELF";
+
 impl HostTree {
+    pub(super) fn elf_file_of_image(&self, file: FileToken) -> Option<Arc<OwnedFd>> {
+        let file = self.file(file).ok()?;
+        let fd = self.file_descriptor(&file).ok()?;
+        // Checked afterwards, so that the descriptor is not that of a copy.
+        let is_usable = self.is_of_image(&self.record(file.inode).ok()?)
+            && LOCAL.contains(&hostfile::file_system(fd.as_fd()).ok()?.magic)
+            && read_range(fd.as_fd(), 0, ELF_MAGIC.len()).ok()? == ELF_MAGIC;
+        is_usable.then_some(fd)
+    }
+
     pub(super) fn shared_file(&self, file: FileToken) -> Option<HostFile> {
         let file = self.file(file).ok()?;
         let region = &self.regions[self.table().get(file.inode).ok()?.region];

@@ -126,7 +126,7 @@ impl HostTree {
     }
 
     /// Whether an object is a lower layer's, of which the DC has no copy of its own.
-    fn is_of_image(&self, record: &Record) -> bool {
+    pub(super) fn is_of_image(&self, record: &Record) -> bool {
         self.regions[record.region].lower_life == Life::Image
             && record.upper.is_none()
             && record.lower.is_some()

@@ -11,6 +11,10 @@
 //!
 //! A kernel wants all open files of an object to go one way, and by one *backing* number; so they are counted. A mapping
 //! outlives its open file without a word, so an object that may have one is passed through until it is forgotten.
+//!
+//! [`images`] adds the programs and libraries of an image.
+
+mod images;
 
 use super::lasting::PASSED;
 use super::serve::Session;
@@ -28,6 +32,8 @@ use std::sync::{Mutex, MutexGuard};
 const MIN_READ: u64 = 256 << 10;
 /// New files are not passed through after so many, each within so many milliseconds of the last.
 const STREAK: (u32, u64) = (8, 10);
+/// Marks [`Passed::is_image`] in the journal, above the backing number. The kernel never gives the number 0.
+const IMAGE_BIT: u64 = 1 << 32;
 
 /// How an object is passed through.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,6 +43,21 @@ struct Passed {
     /// One of these open files can write, or could.
     is_written: bool,
     may_be_mapped: bool,
+    /// The backing is the image's file, and stays while nothing is open. Without one, mappings of it may be left.
+    is_image: bool,
+}
+
+impl Passed {
+    fn to_journal(self) -> Option<u64> {
+        let value =
+            u64::from(self.backing.unwrap_or(0)) | if self.is_image { IMAGE_BIT } else { 0 };
+        (value != 0).then_some(value)
+    }
+
+    fn from_journal(value: u64) -> Passed {
+        let backing = u32::try_from(value & !IMAGE_BIT).ok().filter(|number| *number != 0);
+        Passed { backing, is_image: value & IMAGE_BIT != 0, ..Passed::default() }
+    }
 }
 
 /// The open files of one object. Pure.
@@ -44,6 +65,8 @@ struct Passed {
 struct Opens {
     count: u32,
     passed: Passed,
+    /// A change was requested, so the image's file may be outdated.
+    may_differ_from_image: bool,
 }
 
 impl Opens {
@@ -64,7 +87,7 @@ impl Opens {
     /// Ends the passing through, if nothing is open. What it was before.
     fn end_if_unused(&mut self) -> Passed {
         let before = self.passed;
-        if self.count == 0 {
+        if self.count == 0 && !before.is_image {
             self.passed = Passed { may_be_mapped: before.may_be_mapped, ..Passed::default() };
         }
         before
@@ -140,6 +163,9 @@ impl Session {
             return None;
         }
         let access = flags.cast_signed() & libc::O_ACCMODE;
+        if access == libc::O_RDONLY {
+            self.back_with_image(device, (node, inode), handle);
+        }
         // The kernel leaves this flag in the requests that make a file, and in no others.
         let is_one_of_many = flags.cast_signed() & libc::O_CREAT != 0
             && self.passthrough.streak.lock().unwrap().add(self.client.now());
@@ -173,7 +199,8 @@ impl Session {
         let passed = opens.passed;
         self.note_passed((node, inode), before, passed);
         drop(table);
-        let backing = Backing(passed.backing?);
+        let backing =
+            Backing(passed.backing.filter(|_| !passed.is_image || access == libc::O_RDONLY)?);
         self.client.end_gathering_of(inode);
         // Pages that `posix_fadvise` fetches meanwhile are not kept up to date.
         let _ = self.node(node, |node| node.doubts = node.doubts.max(1));
@@ -209,7 +236,7 @@ impl Session {
         let Some(opens) = table.get_mut(&node) else { return };
         opens.count = opens.count.saturating_sub(1);
         let (before, passed) = (opens.end_if_unused(), opens.passed);
-        if opens.count == 0 && !passed.may_be_mapped {
+        if opens.count == 0 && passed == Passed::default() && !opens.may_differ_from_image {
             table.remove(&node);
         }
         if let Ok(inode) = inode {
@@ -223,10 +250,14 @@ impl Session {
     }
 
     /// The kernel has dropped an object, so nothing maps it.
-    pub(super) fn forget_passed(&self, node: u64) {
+    pub(super) fn forget_passed(&self, device: &Device, node: u64) {
         let gone = self.has(init::PASSTHROUGH).then(|| self.passthrough.table().remove(&node));
-        if let (Some(Some(_)), Some(lasting)) = (gone, &self.lasting) {
+        let Some(Opens { passed, .. }) = gone.flatten() else { return };
+        if let Some(lasting) = self.lasting.as_ref().filter(|_| passed != Passed::default()) {
             lasting.journal.remove(Key::new(PASSED, node));
+        }
+        if let Some(backing) = passed.backing {
+            let _ = device.close_backing(Backing(backing));
         }
     }
 
@@ -238,8 +269,8 @@ impl Session {
         }
         let mut table = self.passthrough.table();
         open.for_each(|node| table.entry(node).or_default().count += 1);
-        for (node, backing) in backings {
-            table.entry(node).or_default().passed.backing = u32::try_from(backing).ok();
+        for (node, value) in backings {
+            table.entry(node).or_default().passed = Passed::from_journal(value);
         }
     }
 
@@ -248,8 +279,8 @@ impl Session {
             self.client.cache().set_written_past(inode, passed.is_written);
         }
         if let Some(lasting) = self.lasting.as_ref().filter(|_| before != passed) {
-            match passed.backing {
-                Some(number) => lasting.journal.put(Key::new(PASSED, node), &u64::from(number)),
+            match passed.to_journal() {
+                Some(value) => lasting.journal.put(Key::new(PASSED, node), &value),
                 None => lasting.journal.remove(Key::new(PASSED, node)),
             }
         }
@@ -298,6 +329,16 @@ mod tests {
         assert!(opens.passed.is_written && opens.passed.backing.is_some());
         opens.release();
         assert_eq!(opens.passed, Passed::default(), "who only writes cannot map");
+    }
+
+    #[test]
+    fn the_journal_distinguishes_backings_of_images() {
+        for (backing, is_image) in [(Some(7), false), (Some(7), true), (None, true)] {
+            let passed = Passed { backing, is_image, ..Passed::default() };
+            assert_eq!(passed.to_journal().map(Passed::from_journal), Some(passed));
+        }
+        assert_eq!(Passed::default().to_journal(), None);
+        assert_eq!(Passed::from_journal(7), Passed { backing: Some(7), ..Passed::default() });
     }
 
     #[test]
