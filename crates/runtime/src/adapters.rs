@@ -370,8 +370,8 @@ impl Hooks for TreeHooks {
         self.personality().map(|personality| personality.mapped_for_writing()).unwrap_or_default()
     }
 
-    fn has_shared_mapping(&self, inode: InodeId) -> bool {
-        self.personality().is_some_and(|personality| personality.has_shared_mapping(inode.number))
+    fn has_mapping(&self, inode: InodeId) -> bool {
+        self.personality().is_some_and(|personality| personality.has_mapping(inode.number))
     }
 
     fn pages_taken(&self) {

@@ -32,7 +32,7 @@ pub(crate) struct SandboxArguments {
     /// Make the root file system read-only. Shared folders, volumes and tmpfs mounts stay writable.
     #[arg(long)]
     read_only: bool,
-    /// Serve all mounts through the file server, also where a bind mount would be faster.
+    /// Serve all mounts through the file server, also where a bind mount would be faster, and share no image pages.
     #[arg(long)]
     file_server: bool,
     /// With -d on one node: bind-mount writable named volumes, for native speed. Backups then pause the container.

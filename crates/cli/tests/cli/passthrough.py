@@ -7,11 +7,11 @@ libc.mmap.restype = ctypes.c_void_p
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t] + [ctypes.c_int] * 3 + [ctypes.c_long]
 
 
-def mapped(name, flags=os.O_RDWR):
+def mapped(name, flags=os.O_RDWR, sharing=mmap.MAP_SHARED):
     """A mapping whose file is closed; that of the module `mmap` would keep a descriptor."""
     fd = os.open(name, flags)
     protection = mmap.PROT_READ | (mmap.PROT_WRITE if flags == os.O_RDWR else 0)
-    address = libc.mmap(None, 4096, protection, mmap.MAP_SHARED, fd, 0)
+    address = libc.mmap(None, 4096, protection, sharing, fd, 0)
     os.close(fd)
     return (ctypes.c_char * 4096).from_address(address)
 
@@ -209,14 +209,16 @@ def overwrite(name):
 
 def changes_binaries():
     names = [f"/opt/{number}" for number in range(20)]
-    reader, shared, text = open(names[0], "rb"), mapped(names[1], os.O_RDONLY), open("/opt/text", "rb")
+    reader, text = open(names[0], "rb"), open("/opt/text", "rb")
+    pages = [mapped(names[1], os.O_RDONLY), mapped(names[2], os.O_RDONLY, mmap.MAP_PRIVATE)]
     # The copy has the same content, so the image's file stays in use.
     os.chmod(names[0], 0o755)
-    assert all(map(is_busy, names[:2]))
+    assert all(map(is_busy, names[:3]))
     step("in use")
-    assert all(map(is_busy, names[:2])) and reader.read(4) == shared[:4] == b"\x7fELF"
+    assert all(map(is_busy, names[:3])) and reader.read(4) == pages[0][:4] == b"\x7fELF"
     reader.close()
-    libc.munmap(shared, 4096)
+    for page in pages:
+        libc.munmap(page, 4096)
     overwrite("/opt/text")
     assert text.read(1) == b"!"
     for name in names:

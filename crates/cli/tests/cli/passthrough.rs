@@ -185,9 +185,9 @@ fn with_binaries() -> (Cluster, Vec<u8>) {
     (cluster, content)
 }
 
-fn start_replica(cluster: &Cluster, name: &str, check: &str, word: &str) {
-    cluster
-        .good(&["run", "-d", "--name", name, "--layer", "../layer", "python3", "-c", GUEST, check]);
+fn start_replica(cluster: &Cluster, name: &str, options: &[&str], check: &str, word: &str) {
+    let run = ["run", "-d", "--name", name, "--layer", "../layer"];
+    cluster.good(&[&run, options, &["python3", "-c", GUEST, check]].concat());
     await_word(cluster, name, word);
 }
 
@@ -199,13 +199,17 @@ fn await_word(cluster: &Cluster, name: &str, word: &str) {
 fn containers_of_one_image_share_the_pages_of_its_binaries() {
     needs_passthrough!();
     let (cluster, _) = with_binaries();
-    ["a", "b"].into_iter().for_each(|name| start_replica(&cluster, name, "counts_pages", "mapped"));
-    say(&cluster.0, "mapped");
-    for name in ["a", "b"] {
-        await_word(&cluster, name, "counted");
-        assert_eq!(cluster.good(&["logs", name]), "mapped\nRss 64 Pss 32\ncounted\n");
+    let replicas: [(_, &[&str], _); 3] =
+        [("a", &[], 32), ("b", &[], 32), ("c", &["--file-server"], 64)];
+    for (name, options, _) in replicas {
+        start_replica(&cluster, name, options, "counts_pages", "mapped");
     }
-    cluster.good(&["rm", "-f", "a", "b"]);
+    say(&cluster.0, "mapped");
+    for (name, _, share) in replicas {
+        await_word(&cluster, name, "counted");
+        assert_eq!(cluster.good(&["logs", name]), format!("mapped\nRss 64 Pss {share}\ncounted\n"));
+    }
+    cluster.good(&["rm", "-f", "a", "b", "c"]);
     cluster.end();
 }
 
@@ -213,7 +217,7 @@ fn containers_of_one_image_share_the_pages_of_its_binaries() {
 fn a_change_to_a_shared_binary_reaches_all_readers_or_is_refused_and_never_reaches_the_image() {
     needs_passthrough!();
     let (cluster, content) = with_binaries();
-    start_replica(&cluster, "it", "changes_binaries", "in use");
+    start_replica(&cluster, "it", &[], "changes_binaries", "in use");
     cluster.0.kill_daemon();
     say(&cluster.0, "in use");
     assert_eq!(cluster.good(&["wait", "it"]), "0\n", "{:?}", cluster.0.output(&["logs", "it"]));

@@ -43,6 +43,8 @@ pub(crate) struct FileService {
     is_kept: bool,
     /// It outlives this process, by a journal.
     is_lasting: bool,
+    /// The home's kernel may read the image's binaries directly.
+    shares_image_pages: bool,
     /// The host's folder that covers the tree's `/tmp`, if one does.
     pub(crate) tmp: OnceLock<PathBuf>,
 }
@@ -72,8 +74,9 @@ impl FileService {
     ) -> Result<Self, Failure> {
         let failed = |error| Failure::new(format!("the container's files: {error}"));
         let is_lasting = lasting.is_some();
-        let binds_volumes = Settings::of(files.options)?.bind_volumes;
-        let mut layout = files.layout(is_alone && (!is_lasting || binds_volumes));
+        let settings = Settings::of(files.options)?;
+        let shares_image_pages = !settings.file_server;
+        let mut layout = files.layout(is_alone && (!is_lasting || settings.bind_volumes));
         layout.mirrors = mirrors;
         if let Some(checkpoint) = kept.as_deref().and_then(dvs_store::checkpoints::being_restored) {
             layout.inode_numbers = dvs_store::checkpoints::inode_numbers(&checkpoint);
@@ -113,16 +116,25 @@ impl FileService {
                         upper: kept,
                         is_kept: true,
                         is_lasting,
+                        shares_image_pages,
                         tmp: OnceLock::new(),
                     });
                 }
             }
         }
-        let output = Settings::of(files.options)?.output_layer;
+        let output = settings.output_layer;
         let upper = output.clone().unwrap_or_else(|| folder.join("upper"));
         let has_marks = prepare(&upper, false)? || output.is_some();
         let server = Mutex::new(Some(Arc::new(open(&upper, has_marks).map_err(failed)?)));
-        Ok(FileService { server, clients, upper, is_kept: false, is_lasting, tmp: OnceLock::new() })
+        Ok(FileService {
+            server,
+            clients,
+            upper,
+            is_kept: false,
+            is_lasting,
+            shares_image_pages,
+            tmp: OnceLock::new(),
+        })
     }
 
     /// Where what programs write stays when the container ends.
@@ -221,7 +233,7 @@ impl FileService {
 
     /// The way of this node's client: no message, no copy.
     pub(crate) fn local(&self) -> Arc<dyn FsTransport> {
-        Arc::new(LocalFiles(self.server()))
+        Arc::new(LocalFiles { server: self.server(), shares_image_pages: self.shares_image_pages })
     }
 
     /// A client's node is gone.
@@ -301,11 +313,14 @@ pub(crate) fn part_usr(
 }
 
 /// To the server in the same process.
-struct LocalFiles(Option<Arc<FileServer>>);
+struct LocalFiles {
+    server: Option<Arc<FileServer>>,
+    shares_image_pages: bool,
+}
 
 impl FsTransport for LocalFiles {
     fn call(&self, request: Request) -> Result<Reply, TransportError> {
-        let server = self.0.as_ref().ok_or(TransportError::Gone)?;
+        let server = self.server.as_ref().ok_or(TransportError::Gone)?;
         let (sender, receiver) = sync_channel(1);
         server.handle(
             request,
@@ -319,17 +334,17 @@ impl FsTransport for LocalFiles {
     }
 
     fn post(&self, request: Request) {
-        if let Some(server) = &self.0 {
+        if let Some(server) = &self.server {
             server.handle(request, Box::new(|_| {}));
         }
     }
 
     fn host_file(&self, client: ClientId, handle: Handle) -> Option<HostFile> {
-        self.0.as_ref()?.host_file(client, handle)
+        self.server.as_ref()?.host_file(client, handle)
     }
 
     fn image_binary(&self, client: ClientId, handle: Handle) -> Option<Arc<std::os::fd::OwnedFd>> {
-        self.0.as_ref()?.image_binary(client, handle)
+        self.server.as_ref().filter(|_| self.shares_image_pages)?.image_binary(client, handle)
     }
 }
 

@@ -103,8 +103,8 @@ pub trait Hooks: Send + Sync {
         BTreeSet::new()
     }
 
-    /// Whether a program of this node has a shared mapping of a file. May wait.
-    fn has_shared_mapping(&self, _inode: InodeId) -> bool {
+    /// Whether a program of this node has a mapping of a file. May wait.
+    fn has_mapping(&self, _inode: InodeId) -> bool {
         false
     }
 

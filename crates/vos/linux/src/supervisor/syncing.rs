@@ -55,14 +55,17 @@ impl Personality {
         self.shared_mappings().filter(|file| file.is_writable).map(|file| file.inode).collect()
     }
 
-    /// Whether a program of this node has a shared mapping of the file with this inode number.
+    /// Whether a program of this node has a mapping of the file with this inode number.
     #[must_use]
-    pub fn has_shared_mapping(&self, inode: u64) -> bool {
-        self.shared_mappings().any(|file| file.inode == inode)
+    pub fn has_mapping(&self, inode: u64) -> bool {
+        self.mappings().any(|file| file.inode == inode)
     }
 
     fn shared_mappings(&self) -> impl Iterator<Item = task::MappedFile> {
-        let processes = task::descendants(vec![self.init, self.launcher.process()]);
-        processes.flat_map(task::mapped_files).filter(|file| file.is_shared)
+        self.mappings().filter(|file| file.is_shared)
+    }
+
+    fn mappings(&self) -> impl Iterator<Item = task::MappedFile> {
+        task::descendants(vec![self.init, self.launcher.process()]).flat_map(task::mapped_files)
     }
 }

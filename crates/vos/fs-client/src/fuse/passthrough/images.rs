@@ -1,8 +1,9 @@
 //! Passes an image's programs and libraries through, so that all containers of the image share the host's pages.
 //!
 //! The kernel cannot move an open file or a mapping from the image's file to the container's copy. A change is
-//! therefore refused with `ETXTBSY` while such a file is open or has a shared mapping. Private mappings keep the old
-//! content, as on overlayfs. Only ELF files are passed through, because programs do write other files that are in use.
+//! therefore refused with `ETXTBSY` while such a file is open or mapped. That includes private mappings, which a
+//! checkpoint restores from the file. Only ELF files are passed through, because programs do write other files that are
+//! in use.
 
 use super::{Opens, Passed};
 use crate::fuse::serve::Session;
@@ -80,7 +81,7 @@ impl Session {
         if !before.is_image {
             return Ok(());
         }
-        if self.hooks.has_shared_mapping(inode) {
+        if self.hooks.has_mapping(inode) {
             return Err(libc::ETXTBSY);
         }
         let mut table = self.passthrough.table();
