@@ -260,6 +260,8 @@ pub(crate) struct TreeHooks {
     pub(crate) carrier: OnceLock<Weak<Carrier>>,
     pub(crate) datagrams: OnceLock<Weak<Datagrams>>,
     user: OnceLock<Option<(u32, u32)>>,
+    /// Pid 1 and the launcher. After a takeover, requests arrive before there is a personality.
+    roots: OnceLock<[u32; 2]>,
 }
 
 impl TreeHooks {
@@ -267,6 +269,16 @@ impl TreeHooks {
     pub(super) fn serve(&self, spec: &dvs_container::ContainerSpec) {
         let any = |ranges| crate::sandbox::id_map(ranges).any();
         let _ = self.user.set(any(&spec.users).zip(any(&spec.groups)));
+    }
+
+    /// The programs of this container use the tree.
+    pub(super) fn set_container(&self, container: &dvs_container::Container) {
+        let _ = self.roots.set([container.init, container.launcher_pid]);
+    }
+
+    fn mappings(&self) -> impl Iterator<Item = dvs_sys::task::MappedFile> {
+        let roots = self.roots.get().map(Vec::from).unwrap_or_default();
+        dvs_sys::task::descendants(roots).flat_map(dvs_sys::task::mapped_files)
     }
 
     fn personality(&self) -> Option<Arc<Personality>> {
@@ -367,11 +379,11 @@ impl Hooks for TreeHooks {
     }
 
     fn mapped_for_writing(&self) -> std::collections::BTreeSet<u64> {
-        self.personality().map(|personality| personality.mapped_for_writing()).unwrap_or_default()
+        self.mappings().filter(|it| it.is_shared && it.is_writable).map(|it| it.inode).collect()
     }
 
     fn has_mapping(&self, inode: InodeId) -> bool {
-        self.personality().is_some_and(|personality| personality.has_mapping(inode.number))
+        self.mappings().any(|it| it.inode == inode.number)
     }
 
     fn pages_taken(&self) {

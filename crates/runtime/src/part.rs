@@ -358,6 +358,7 @@ impl Part {
         let fifos = FifoPort { client: Arc::clone(client), launcher };
         carrier.bridge_fifos(description.home, Arc::new(fifos));
         carrier.watch_terminals(Arc::new(TerminalPort(Arc::downgrade(&personality))));
+        hooks.set_container(&container);
         let _ = hooks.carrier.set(Arc::downgrade(&carrier));
         let _ = hooks.personality.set(Arc::downgrade(&personality));
         if let Some(part) = &streams {

@@ -53,6 +53,7 @@ pub(super) fn sandbox(
         hooks.serve(&spec);
         let (container, estate) = takeover::adopt(orphan, seats, &lasting.journal, events)
             .map_err(|error| failed("taking it over", &error))?;
+        hooks.set_container(&container);
         let known = files.adopt(client.id(), &estate.objects(), estate.last_handle());
         let ways = lasting.saved_mounts();
         pin_mount_points(files, &client, &ways);

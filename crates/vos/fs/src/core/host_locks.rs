@@ -251,12 +251,8 @@ impl Core {
         match result {
             Ok(outside) if file.held != wanted => {
                 let is_first = std::mem::replace(&mut file.held, wanted).is_empty();
-                self.revalidated(
-                    now,
-                    outside,
-                    (is_first || waiter.is_some()).then_some(key.0),
-                    out,
-                );
+                let newly_locked = (is_first || waiter.is_some()).then_some(key.0);
+                self.revalidated(now, outside, newly_locked, out);
             }
             Ok(_) => {}
             Err(libc::EAGAIN) if waiter.is_some_and(|it| self.locks.blocks(it.0)) => {

@@ -49,23 +49,8 @@ impl Personality {
         self.files.flush()
     }
 
-    /// The inode numbers of the files to which this node's programs have writable shared mappings.
-    #[must_use]
-    pub fn mapped_for_writing(&self) -> BTreeSet<u64> {
-        self.shared_mappings().filter(|file| file.is_writable).map(|file| file.inode).collect()
-    }
-
-    /// Whether a program of this node has a mapping of the file with this inode number.
-    #[must_use]
-    pub fn has_mapping(&self, inode: u64) -> bool {
-        self.mappings().any(|file| file.inode == inode)
-    }
-
     fn shared_mappings(&self) -> impl Iterator<Item = task::MappedFile> {
-        self.mappings().filter(|file| file.is_shared)
-    }
-
-    fn mappings(&self) -> impl Iterator<Item = task::MappedFile> {
-        task::descendants(vec![self.init, self.launcher.process()]).flat_map(task::mapped_files)
+        let processes = task::descendants(vec![self.init, self.launcher.process()]);
+        processes.flat_map(task::mapped_files).filter(|file| file.is_shared)
     }
 }
