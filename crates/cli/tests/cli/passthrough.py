@@ -2,6 +2,7 @@
 import concurrent.futures, ctypes, errno, fcntl, mmap, os, subprocess, sys, time
 
 IN_CLOSE_WRITE = 8
+MAP_LOCKED = 0x2000
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_void_p
 libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t] + [ctypes.c_int] * 3 + [ctypes.c_long]
@@ -183,8 +184,8 @@ def restarts():
 
 
 def counts_pages():
-    with open("/opt/0", "rb") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ) as pages:
-        pages.read()
+    # Locked, because the host may reclaim idle pages at any time.
+    with open("/opt/0", "rb") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE | MAP_LOCKED, mmap.PROT_READ):
         step("mapped")
         words = open("/proc/self/smaps").read().split("/opt/0")[1].split()
         print(*(f"{key} {words[words.index(key + ':') + 1]}" for key in ("Rss", "Pss")))
