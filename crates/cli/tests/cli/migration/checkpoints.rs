@@ -52,7 +52,8 @@ fn a_container_of_one_node_returns_to_an_earlier_state_with_its_files() {
     cluster.good(&["checkpoint", "create", "it", "late"]);
     assert_eq!(cluster.inspect("it")["state"], "exited");
     for (name, has_file) in [("late", true), ("early", false)] {
-        cluster.good(&["stop", "-t", "0", "it"]);
+        // TERM would end the shell first, and the guest would rightly report a new parent.
+        cluster.good(&["stop", "--signal", "KILL", "it"]);
         cluster.good(&["start", "--checkpoint", name, "it"]);
         await_progress(&cluster);
         assert_eq!(
