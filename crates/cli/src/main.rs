@@ -13,14 +13,18 @@ mod guests;
 mod images;
 mod monitor;
 mod output;
+#[path = "../../compose/src/lib.rs"]
 mod project;
 mod run;
 mod services;
 mod streams;
 mod system;
+#[path = "../../engine/src/text_file.rs"]
 mod text_file;
+#[path = "../../engine/src/users.rs"]
 mod users;
 mod volume_archives;
+#[path = "../../web/src/lib.rs"]
 mod web;
 
 use arguments::verbs::{ContainerCommand, Verb};

@@ -2,12 +2,17 @@
 
 pub(crate) mod containers;
 pub(crate) mod man;
+#[path = "../../../engine/src/syntax/mounts.rs"]
 pub(crate) mod mounts;
+#[path = "../../../engine/src/syntax/named_signals.rs"]
 pub(crate) mod named_signals;
 pub(crate) mod networks;
+#[path = "../../../engine/src/syntax/node_range.rs"]
 pub(crate) mod node_range;
+#[path = "../../../engine/src/syntax/quantities.rs"]
 pub(crate) mod quantities;
 pub(crate) mod resources;
+#[path = "../../../engine/src/syntax/times.rs"]
 pub(crate) mod times;
 pub(crate) mod verbs;
 pub(crate) mod volumes;

@@ -2,6 +2,7 @@
 
 pub(crate) mod counts;
 pub(crate) mod status;
+#[path = "../../../engine/src/volumes.rs"]
 pub(crate) mod volumes;
 
 use crate::arguments::ListArguments;

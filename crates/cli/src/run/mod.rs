@@ -1,13 +1,20 @@
 //! `dvs run` and `dvs exec`.
 
 pub(crate) mod detached;
+#[path = "../../../engine/src/resolve/environment.rs"]
 pub(crate) mod environment;
+#[path = "../../../engine/src/resolve/host_view.rs"]
 pub(crate) mod host_view;
+#[path = "../../../engine/src/resolve/image.rs"]
 pub(crate) mod image;
 pub(crate) mod ports;
+#[path = "../../../engine/src/resolve/sandbox.rs"]
 pub(crate) mod sandbox;
+#[path = "../../../engine/src/resolve/shares.rs"]
 pub(crate) mod shares;
+#[path = "../../../engine/src/resolve/stored.rs"]
 mod stored;
+#[path = "../../../engine/src/resolve/toolchains.rs"]
 mod toolchains;
 
 use crate::arguments::mounts::Mount;

@@ -6,6 +6,7 @@ pub(crate) mod lists;
 mod logs;
 pub(crate) mod node_labels;
 pub(crate) mod progress;
+#[path = "../../../engine/src/services/template.rs"]
 pub(crate) mod template;
 
 use crate::arguments::ListArguments;

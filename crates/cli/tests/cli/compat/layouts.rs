@@ -13,6 +13,9 @@ use syn::{Attribute, Fields, Item};
 /// Prefixes of the types that no other release decodes by position.
 const EXEMPT: &[&str] = &[
     "cli/",
+    "compose/",
+    "engine/",
+    "web/",
     "image/",
     "sim/",
     "vos/uml/",
