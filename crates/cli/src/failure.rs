@@ -3,13 +3,7 @@
 use std::io::{IsTerminal, Write};
 
 pub(crate) use dvs_api::protocol::{EXIT_DVS, Failure};
-
-/// Turns an I/O error into a failure that names its file.
-pub(crate) fn of_file(path: impl AsRef<std::path::Path>) -> impl Fn(std::io::Error) -> Failure {
-    move |error| {
-        Failure::new(format!("{}: {}", path.as_ref().display(), dvs_api::error::reason(&error)))
-    }
-}
+pub(crate) use dvs_engine::text_file::of_file;
 
 /// Prints a failure.
 pub(crate) fn print_error(message: &str) {

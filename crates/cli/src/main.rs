@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
+mod caller;
 mod cluster;
 mod containers;
 mod coordination;
@@ -13,18 +14,12 @@ mod guests;
 mod images;
 mod monitor;
 mod output;
-#[path = "../../compose/src/lib.rs"]
 mod project;
 mod run;
 mod services;
 mod streams;
 mod system;
-#[path = "../../engine/src/text_file.rs"]
-mod text_file;
-#[path = "../../engine/src/users.rs"]
-mod users;
 mod volume_archives;
-#[path = "../../web/src/lib.rs"]
 mod web;
 
 use arguments::verbs::{ContainerCommand, Verb};
@@ -36,7 +31,6 @@ use dvs_api::level::Level;
 use failure::{EXIT_DVS, Failure};
 use images::ImageCommand;
 use monitor::{events, metrics, stats, top};
-use project::up;
 use run::ports;
 use std::process::ExitCode;
 use streams::attached;
@@ -101,11 +95,11 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Login(arguments) => images::login::login(arguments),
         Command::Logout(arguments) => images::login::logout(&arguments),
         Command::Metrics(arguments) => metrics::metrics(&arguments),
-        Command::Web(arguments) => web::web(&arguments),
+        Command::Web(arguments) => web::web(arguments),
         Command::Events(arguments) => events::events(&arguments),
-        Command::Up(arguments) => up::up(&arguments),
-        Command::Down(arguments) => up::down(&arguments),
-        Command::Diff(arguments) => up::diff(&arguments),
+        Command::Up(arguments) => project::up(&arguments),
+        Command::Down(arguments) => project::down(&arguments),
+        Command::Diff(arguments) => project::diff(&arguments),
         Command::Man { folder } => arguments::man::man(folder.as_deref()),
         Command::Fs(FsCommand::Check(arguments)) => containers::check::check(&arguments),
         Command::Dc(command) => lists::dc(command),
@@ -136,7 +130,6 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Internal(InternalCommand::CleanUp { folder }) => {
             volume_archives::workspace::clean_up(&folder)
         }
-        Command::Internal(InternalCommand::FromInput) => execute(web::command::read()?),
         Command::Internal(InternalCommand::BuildStep) => images::step::child(),
         Command::Internal(InternalCommand::ServeCommand) => cluster::forward::server::main(),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),

@@ -132,6 +132,14 @@ pub(crate) fn unless_unheard(error: &std::io::Error) -> Result<(), Failure> {
     }
 }
 
+/// Splits a `"container"` of the form `NODE/NAME` into `"home"` and `"container"`.
+pub(crate) fn with_home(mut row: serde_json::Value) -> serde_json::Value {
+    if let Some((home, name)) = row["container"].as_str().and_then(|name| name.split_once('/')) {
+        (row["home"], row["container"]) = (home.into(), name.into());
+    }
+    row
+}
+
 /// `2`, `0.5`.
 pub(crate) fn cpus(millicpus: u32) -> String {
     let text = format!("{:.2}", f64::from(millicpus) / 1000.0);

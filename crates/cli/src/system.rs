@@ -1,6 +1,7 @@
 //! `dvs system`: the caches of this host.
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::output::{self, Table};
 use clap::Subcommand;
@@ -45,7 +46,7 @@ fn disk_usage(path: &Path) -> u64 {
 type Usage = (&'static str, u64, Option<u64>);
 
 fn usage(state: &Path) -> Result<[Usage; 3], Failure> {
-    let build = crate::images::store().build_cache_paths()?;
+    let build = engine().images().build_cache_paths()?;
     let [content, modules] = folders(state).map(|it| disk_usage(&it));
     Ok([
         ("content", content, Some(dvs_store::content_cache::MAX_BYTES)),
@@ -98,7 +99,7 @@ pub(crate) fn execute(command: &SystemCommand) -> Result<u8, Failure> {
         }
         SystemCommand::Prune { list, .. } => {
             folders(&state).iter().try_for_each(|it| empty(it))?;
-            if !crate::images::store().prune_build_cache()? {
+            if !engine().images().prune_build_cache()? {
                 return Err(Failure::new(
                     "the build cache is in use by a pull or build; try again when that has ended",
                 ));

@@ -1,7 +1,7 @@
 //! Turns compose files into a project. Pure: text in, services out.
 //!
-//! A service becomes the words of a `dvs run -d`, so that every option means and checks the same in both
-//! places. What compose knows and we do not have is warned about where the services still make sense
+//! A service becomes a list of the engine's named options, so that each means what the flag of `dvs run` does.
+//! What compose knows and we do not have is warned about where the services still make sense
 //! without it, and refused where they do not.
 
 mod dependencies;
@@ -15,8 +15,9 @@ mod volumes;
 use super::field::Field;
 use super::interpolation::{Variable, filled, interpolate};
 use super::{merge, yaml};
-use crate::failure::Failure;
 pub(super) use dependencies::{Condition, Dependency};
+use dvs_api::Failure;
+pub use images::Build;
 pub(super) use images::ServiceImage;
 pub(super) use resources::Resource;
 use resources::Resources;
@@ -64,10 +65,8 @@ pub(super) struct Service {
     pub(super) name: String,
     /// Its container's name.
     pub(super) container: String,
-    /// Arguments of `dvs run -d`, name and labels included.
+    /// Its options as `--name=value`, with its name and labels, and its command after `--`.
     pub(super) words: Vec<String>,
-    /// Variables that are its own, as `NAME`.
-    pub(super) variables: Vec<String>,
     /// Shared folders of the host that are made if nothing is there.
     pub(super) folders: Vec<String>,
     /// The named volumes that it mounts.
@@ -78,8 +77,8 @@ pub(super) struct Service {
     pub(super) mark: String,
     pub(super) dependencies: Vec<Dependency>,
     pub(super) image: Option<ServiceImage>,
-    /// Its `deploy` as flags of `dvs service create`, or the mistake in it. It is not part of the mark.
-    pub(super) deployment: Vec<String>,
+    /// Its `deploy` as options of a service, or the mistake in it. It is not part of the mark.
+    pub(super) deployment: Vec<(&'static str, String)>,
     pub(super) deployment_error: Option<Failure>,
     /// Its secrets and configs. The first release ignored them, so they are not part of the mark.
     pub(super) secrets: Vec<Secret>,

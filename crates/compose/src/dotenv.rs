@@ -1,7 +1,7 @@
 //! `.env` and `env_file` as compose reads them. `dvs run --env-file` takes lines as they are, as docker's does.
 
-use crate::failure::Failure;
-use crate::project::interpolation::{Variable, check_size, filled};
+use crate::interpolation::{Variable, check_size, filled};
+use dvs_api::Failure;
 use std::collections::HashMap;
 
 /// The assignments of one or more files.

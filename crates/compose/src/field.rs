@@ -1,6 +1,6 @@
 //! Typed access to a compose file's values, with errors that name their place.
 
-use crate::failure::Failure;
+use dvs_api::Failure;
 use serde_norway::Value;
 use std::fmt::Display;
 

@@ -1,7 +1,7 @@
 //! Variables in files of containers, as compose files have them.
 
 use super::yaml::MAX_EXPANDED;
-use crate::failure::Failure;
+use dvs_api::Failure;
 use serde_norway::Value;
 
 /// Most braces within each other.

@@ -1,7 +1,9 @@
 //! Containers declared in a file: `dvs up`, `down` and `diff`.
 //!
-//! [`files`] finds and reads the files, [`yaml`] parses each, [`merge`] combines them, and [`compose`] turns the result
-//! into arguments of `dvs run`. [`request`] checks those against the host, and [`up`] carries them out.
+//! `files` finds and reads the files, `yaml` parses each, `merge` combines them, and `compose` turns the result into
+//! services. `request` resolves those with the engine, and `up` carries them out.
+
+#![forbid(unsafe_code)]
 
 mod compose;
 mod deployed;
@@ -14,7 +16,61 @@ mod merge;
 mod ownership;
 mod request;
 mod secrets;
-pub(crate) mod up;
+mod up;
 mod yaml;
 
-pub(crate) use files::local_file;
+pub use compose::Build;
+pub use files::Files;
+pub use up::{Step, Todo};
+
+use dvs_api::Failure;
+use dvs_engine::images::PullPolicy;
+use dvs_engine::{Caller, Engine};
+use std::path::Path;
+
+/// Runs the commands about one project.
+pub struct Compose<'a> {
+    /// Reaches the nodes.
+    pub engine: &'a Engine,
+    /// Its directory becomes the project's when the files are read.
+    pub caller: Caller,
+    /// Shows progress and builds images.
+    pub frontend: &'a dyn Frontend,
+}
+
+/// What compose leaves to the program that uses it.
+pub trait Frontend {
+    /// A step is complete.
+    fn step_done(&self, step: &Todo) -> Result<(), Failure>;
+    /// Waits until a changed service has settled, and returns what went wrong.
+    fn await_service(&self, service: &dvs_api::service::Service)
+    -> Result<Option<String>, Failure>;
+    /// Finds the mistakes in a build whose paths are relative to `directory`.
+    fn check_build(&self, build: &Build, directory: &Path) -> Result<(), Failure>;
+    /// Builds an image, on so many nodes.
+    fn build(&self, build: &Build, directory: &Path, nodes: Option<u16>) -> Result<(), Failure>;
+}
+
+/// How containers are ended.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Ending {
+    /// Containers that have left the file are removed.
+    pub remove_orphans: bool,
+    /// Seconds until a stopped container is killed. `None` is its own setting.
+    pub timeout: Option<u32>,
+}
+
+/// The options of [`Compose::up`].
+#[derive(Debug, Clone, Default)]
+pub struct UpOptions {
+    /// Only these services, and those that they depend on. If empty, all.
+    pub services: Vec<String>,
+    /// Containers are replaced although they are as described.
+    pub force_recreate: bool,
+    /// `true` builds images that exist, and `false` pulls the missing ones instead of building them.
+    pub build: Option<bool>,
+    /// Overrides each service's policy.
+    pub pull: Option<PullPolicy>,
+    /// How replaced containers and orphans end.
+    pub ending: Ending,
+}

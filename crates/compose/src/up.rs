@@ -1,18 +1,15 @@
 //! `dvs up`, `dvs down` and `dvs diff`: detached containers as a file wants them.
 
 use super::compose::{Condition, DIRECTORY, MARK, Project, SECRETS, SERVICE, Service};
-use super::deployed::{self, Deployed};
-use super::files::{self, Loaded};
+use super::deployed::Deployed;
+use super::files::Loaded;
 use super::ownership::{self, label};
-use super::{images, request, secrets};
-use crate::arguments::ListArguments;
-use crate::arguments::containers::{DownArguments, ProjectArguments, UpArguments};
-use crate::containers;
-use crate::failure::{Failure, print_warning};
-use crate::output;
-use crate::run::{self, detached};
+use crate::Compose;
+use crate::{Ending, Files, UpOptions};
+use dvs_api::Failure;
 use dvs_api::manage::{ContainerDetails, ContainerState, Health, ManageRequest};
 use dvs_api::settings::Settings;
+use dvs_engine::{Plan, containers};
 use std::time::Duration;
 
 /// How often it is looked whether what a service waits for is so.
@@ -20,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What has to be done with one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+pub enum Step {
     /// There is none.
     Create,
     /// It is of another description.
@@ -38,7 +35,8 @@ enum Step {
 }
 
 impl Step {
-    fn word(self) -> &'static str {
+    /// Its name in the output.
+    pub fn word(self) -> &'static str {
         match self {
             Step::Create => "create",
             Step::Replace => "replace",
@@ -53,9 +51,11 @@ impl Step {
 
 /// A step and its container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Todo {
-    step: Step,
-    container: String,
+pub struct Todo {
+    /// What is done.
+    pub step: Step,
+    /// The name of the container or service.
+    pub container: String,
     service: Option<usize>,
 }
 
@@ -64,6 +64,7 @@ fn plan(
     project: &Project,
     (there, deployed): (&[ContainerDetails], &Deployed),
     is_forced: &dyn Fn(&Service) -> bool,
+    has_update: &dyn Fn(&Service, &dvs_api::service::Service) -> bool,
 ) -> Vec<Todo> {
     let ours = || ownership::containers_of(project, there);
     let (mut todo, mut replaced) = (Vec::new(), Vec::new());
@@ -75,9 +76,7 @@ fn plan(
             None => match running {
                 None => Step::Create,
                 Some(it) if !wants_replicas || it.name != service.container => Step::Replace,
-                Some(it) if is_forced(service) || deployed::has_changed(service, it) => {
-                    Step::Update
-                }
+                Some(it) if is_forced(service) || has_update(service, it) => Step::Update,
                 Some(_) => Step::Keep,
             },
             Some(_) if wants_replicas => Step::Replace,
@@ -123,193 +122,15 @@ fn has_changed(service: &Service, container: &ContainerDetails) -> bool {
         || knows_secrets && secrets != service.secrets_mark().as_deref()
 }
 
-/// Whether the name of a service's image now means another image than the one its container has.
-fn has_new_image(project: &Project, service: &Service, there: &[ContainerDetails]) -> bool {
-    let container = ownership::containers_of(project, there)
-        .find(|it| label(it, SERVICE) == Some(&service.name));
-    let used = container.and_then(|it| Settings::of(&it.options).ok()?.image);
-    used.zip(images::id(service)).is_some_and(|(used, id)| used.id != id)
-}
-
-/// The checked request of each service. `None`: it cannot be made any more, as when its snapshot is gone, and need not
-/// be, since its container is there.
-fn requests(
-    project: &Project,
-    todo: &[Todo],
-    there: &[ContainerDetails],
-) -> Result<Vec<Option<detached::Parts>>, Failure> {
-    let mut requests = Vec::new();
-    for (service, step) in project.services.iter().zip(todo) {
-        let is_new = matches!(step.step, Step::Create | Step::Replace | Step::Update);
-        let name = &service.container;
-        let is_freed = todo
-            .iter()
-            .any(|it| it.container == *name && matches!(it.step, Step::Replace | Step::Remove));
-        if is_new && !is_freed && there.iter().any(|it| it.info.name == *name) {
-            return Err(Failure::new(format!(
-                "services.{}: another container is called {name}; rename it, or set container_name",
-                service.name
-            )));
-        }
-        requests.push(if is_new {
-            Some(request::build(service)?)
-        } else {
-            request::build(service).ok()
-        });
-    }
-    request::check_together(project, &requests).map(|()| requests)
-}
-
 /// How many nodes must run.
-fn nodes_needed(project: &Project, requests: &[Option<detached::Parts>]) -> u16 {
+fn nodes_needed(project: &Project, requests: &[Option<Plan>]) -> u16 {
     requests
         .iter()
         .flatten()
-        .filter_map(|(options, ..)| options.nodes)
+        .filter_map(|plan| plan.options.nodes)
         .chain(project.nodes)
         .max()
         .unwrap_or(1)
-}
-
-fn warn_of_orphan(name: &str, project: &Project) {
-    print_warning(&format!(
-        "{name} belongs to {} and is not in the file any more; remove it with --remove-orphans",
-        project.name
-    ));
-}
-
-/// `dvs up`.
-///
-/// # Errors
-/// For a mistake in the file, before anything is done; or the first container that cannot be started.
-pub(crate) fn up(arguments: &UpArguments) -> Result<u8, Failure> {
-    let UpArguments { ending, services: names, .. } = arguments;
-    let list = &arguments.project.list;
-    let there = crate::copies::visible_containers(true);
-    let Loaded { mut project, directory } = files::load(&arguments.project, names, &there)?;
-    let is_forced =
-        |it: &Service| arguments.force_recreate && (names.is_empty() || names.contains(&it.name));
-    deployed::select(&mut project, &there, &is_forced)?;
-    let steps = |there: &[_]| {
-        plan(&project, (there, &deployed::of(&project)), &|it| {
-            is_forced(it) || has_new_image(&project, it, there)
-        })
-    };
-    for (service, step) in project.services.iter().zip(steps(&there)) {
-        if service.image.is_some() && matches!(step.step, Step::Create | Step::Replace) {
-            request::check(service, true)?;
-        }
-    }
-    images::provide(&project, arguments)?;
-    // All mistakes are found before a container is touched.
-    let mut requests = requests(&project, &steps(&there), &there)?;
-    let client = detached::staying_node(nodes_needed(&project, &requests), &[])?;
-    for (options, ..) in requests.iter().flatten() {
-        Settings::check_support(&client, options)?;
-        let shares = options.shares.iter().filter(|it| !secrets::is_generated(it));
-        run::shares::create_missing(&Vec::from_iter(shares.cloned()))?;
-    }
-    let words = project.services.iter().flat_map(|service| &service.words);
-    run::warn_of_lowered(&client, words.filter_map(|word| word.strip_prefix("--ulimit=")));
-    // A node that was started just now brings its containers.
-    let there = crate::copies::visible_containers(true);
-    if directory.is_some() {
-        ownership::adopt_volumes(&project, &there)?;
-    }
-    let (mut todo, deployed) = (steps(&there), deployed::of(&project));
-    // Orphans go first: a renamed service needs their ports and names.
-    todo.sort_by_key(|step| step.step != Step::Remove);
-    let mut done = Vec::new();
-    for step in &todo {
-        let name = step.container.clone();
-        if !matches!(step.step, Step::Keep | Step::Remove) {
-            await_others(&project, &todo, step)?;
-        }
-        match (step.step, step.service) {
-            (Step::Keep, _) => {}
-            (Step::Start | Step::Restart, _) => {
-                let home = containers::home_of(&name)?;
-                home.be_patient()?;
-                let request = match step.step {
-                    Step::Start => ManageRequest::Start(name),
-                    _ => ManageRequest::Stop {
-                        name,
-                        signal: None,
-                        seconds: ending.timeout,
-                        restart: true,
-                    },
-                };
-                containers::ask(&home, request)?;
-            }
-            (_, None) if !ending.remove_orphans => {
-                warn_of_orphan(&name, &project);
-                continue;
-            }
-            (_, None) => end(&name, &deployed, ending.timeout)?,
-            (_, Some(index)) => {
-                let service = &project.services[index];
-                let (mut options, program, detached) =
-                    requests[index].take().map_or_else(|| request::build(service), Ok)?;
-                options.labels.extend(
-                    directory.iter().map(|it| (DIRECTORY.to_owned(), it.display().to_string())),
-                );
-                let replaced =
-                    there.iter().find(|it| step.step == Step::Replace && it.info.name == name);
-                ownership::create_volumes(&project, service, &mut options, replaced)?;
-                if step.step == Step::Replace {
-                    end(&name, &deployed, ending.timeout)?;
-                }
-                secrets::create(service)?;
-                if service.deployment.is_empty() {
-                    detached::start(&client, options, program, detached)?;
-                } else {
-                    let existing =
-                        deployed.get(&service.name).filter(|_| step.step == Step::Update);
-                    deployed::apply(
-                        service,
-                        (options, program, detached),
-                        existing,
-                        is_forced(service),
-                    )?;
-                }
-            }
-        }
-        if !list.json {
-            output::print_line(&format!("{} {}", step.step.word(), step.container))?;
-        }
-        done.push(step.clone());
-    }
-    print(&done, list)?;
-    Ok(0)
-}
-
-/// Returns when what a service waits for is so.
-fn await_others(project: &Project, todo: &[Todo], step: &Todo) -> Result<(), Failure> {
-    let services = &project.services;
-    let Some(service) = step.service.and_then(|index| services.get(index)) else { return Ok(()) };
-    for dependency in service.dependencies.iter().filter(|it| it.condition != Condition::Started) {
-        let Some(index) = services.iter().position(|other| other.name == dependency.service) else {
-            continue;
-        };
-        let kept = todo.iter().find(|it| it.service == Some(index) && it.step != Step::Replace);
-        let container = kept.map_or(&services[index].container, |it| &it.container);
-        loop {
-            let state = if services[index].deployment.is_empty() {
-                is_so(&containers::find(container)?.1, dependency.condition)
-            } else {
-                deployed::wait(crate::services::overview()?.get(container)?).map(|()| true)
-            };
-            match state {
-                Ok(false) => std::thread::sleep(PAUSE),
-                Ok(true) => break,
-                Err(failure) if dependency.required => return Err(failure),
-                Err(failure) => {
-                    break print_warning(&format!("starting {} although {failure}", service.name));
-                }
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Whether a container is as somebody waits for it to be.
@@ -335,112 +156,288 @@ fn is_so(container: &ContainerDetails, condition: Condition) -> Result<bool, Fai
     }
 }
 
-/// Stops and removes one.
-fn end(name: &str, deployed: &Deployed, seconds: Option<u32>) -> Result<(), Failure> {
-    if deployed.values().any(|it| it.name == name) {
-        return crate::services::remove(name).and_then(|()| secrets::remove(name));
+impl Compose<'_> {
+    /// Whether the name of a service's image now means another image than the one its container has.
+    fn has_new_image(
+        &self,
+        project: &Project,
+        service: &Service,
+        there: &[ContainerDetails],
+    ) -> bool {
+        let container = ownership::containers_of(project, there)
+            .find(|it| label(it, SERVICE) == Some(&service.name));
+        let used = container.and_then(|it| Settings::of(&it.options).ok()?.image);
+        used.zip(self.image_id(service)).is_some_and(|(used, id)| used.id != id)
     }
-    let home = containers::home_of(name)?;
-    home.be_patient()?;
-    let stop = ManageRequest::Stop { name: name.to_owned(), signal: None, seconds, restart: false };
-    containers::ask(&home, stop)?;
-    // One with --rm is gone by now.
-    if containers::of_node(&home, true)?.iter().any(|found| found.info.name == name) {
-        containers::ask(&home, ManageRequest::Remove { name: name.to_owned(), force: true })?;
-    }
-    secrets::remove(name)
-}
 
-/// `dvs down`.
-///
-/// # Errors
-/// For a mistake in the file, or when a container cannot be ended.
-pub(crate) fn down(arguments: &DownArguments) -> Result<u8, Failure> {
-    let DownArguments { project: ProjectArguments { list, .. }, ending, .. } = arguments;
-    let there = crate::copies::visible_containers(true);
-    let Loaded { project, directory } = files::load(&arguments.project, &[], &there)?;
-    if directory.is_some() {
-        ownership::adopt_volumes(&project, &there)?;
-    } else if arguments.volumes {
-        return Err(Failure::new(format!(
-            "every folder that links this file shares the volumes of {}; run dvs down -v beside the file itself",
+    /// The checked request of each service. `None`: it cannot be made any more, as when its snapshot is gone, and need not
+    /// be, since its container is there.
+    fn requests(
+        &self,
+        project: &Project,
+        todo: &[Todo],
+        there: &[ContainerDetails],
+    ) -> Result<Vec<Option<Plan>>, Failure> {
+        let mut requests = Vec::new();
+        for (service, step) in project.services.iter().zip(todo) {
+            let is_new = matches!(step.step, Step::Create | Step::Replace | Step::Update);
+            let name = &service.container;
+            let is_freed = todo
+                .iter()
+                .any(|it| it.container == *name && matches!(it.step, Step::Replace | Step::Remove));
+            if is_new && !is_freed && there.iter().any(|it| it.info.name == *name) {
+                return Err(Failure::new(format!(
+                    "services.{}: another container is called {name}; rename it, or set container_name",
+                    service.name
+                )));
+            }
+            requests.push(if is_new {
+                Some(self.resolve(service)?)
+            } else {
+                self.resolve(service).ok()
+            });
+        }
+        self.check_together(project, &requests).map(|()| requests)
+    }
+
+    fn warn_of_orphan(&self, name: &str, project: &Project) {
+        self.engine.warn(&format!(
+            "{name} belongs to {} and is not in the file any more; remove it with --remove-orphans",
             project.name
-        )));
+        ));
     }
-    let (mut todo, deployed) = (Vec::new(), deployed::of(&project));
-    // Those that others depend on go last.
-    for step in plan(&project, (&there, &deployed), &|_| false).into_iter().rev() {
-        match step.step {
-            Step::Create => {}
-            Step::Remove if !ending.remove_orphans => warn_of_orphan(&step.container, &project),
-            _ => todo.push(Todo { step: Step::Remove, ..step }),
-        }
-    }
-    for step in &todo {
-        end(&step.container, &deployed, ending.timeout)?;
-        if !list.json {
-            output::print_line(&format!("remove {}", step.container))?;
-        }
-    }
-    project
-        .services
-        .iter()
-        .filter(|it| {
-            !it.secrets.is_empty() && there.iter().all(|other| other.info.name != it.container)
-        })
-        .try_for_each(|it| secrets::remove(&it.container))?;
-    if arguments.volumes {
-        let removed =
-            there.iter().filter(|it| todo.iter().any(|step| step.container == it.info.name));
-        ownership::remove_volumes(
-            &project,
-            &Vec::from_iter(removed.filter_map(|it| label(it, SERVICE))),
-        )?;
-    }
-    print(&todo, list)?;
-    Ok(0)
-}
 
-/// `dvs diff`: exit code 1 if something would be done.
-///
-/// # Errors
-/// For a mistake in the file.
-pub(crate) fn diff(arguments: &ProjectArguments) -> Result<u8, Failure> {
-    let there = crate::copies::visible_containers(true);
-    let Loaded { mut project, .. } = files::load(arguments, &[], &there)?;
-    deployed::select(&mut project, &there, &|_| false)?;
-    let mut todo = plan(&project, (&there, &deployed::of(&project)), &|it| {
-        has_new_image(&project, it, &there)
-    });
-    let needed = nodes_needed(&project, &requests(&project, &todo, &there)?);
-    if needed > 1 && !dvs_store::folders::Folders::of_process().live_nodes().is_empty() {
-        detached::staying_node(needed, &[])?;
-    }
-    todo.retain(|step| step.step != Step::Keep);
-    if !arguments.list.json {
+    /// `dvs up`.
+    ///
+    /// # Errors
+    /// For a mistake in the file, before anything is done; or the first container that cannot be started.
+    pub fn up(mut self, files: &Files, options: &UpOptions) -> Result<Vec<Todo>, Failure> {
+        let UpOptions { ending, services: names, .. } = options;
+        let there = self.engine.visible_containers(true);
+        let Loaded { mut project, directory } = self.load(files, names, &there)?;
+        let is_forced =
+            |it: &Service| options.force_recreate && (names.is_empty() || names.contains(&it.name));
+        self.select_services(&mut project, &there, &is_forced)?;
+        let steps = |there: &[_]| {
+            plan(
+                &project,
+                (there, &self.deployed(&project)),
+                &|it| is_forced(it) || self.has_new_image(&project, it, there),
+                &|entry, it| self.service_has_changed(entry, it),
+            )
+        };
+        for (service, step) in project.services.iter().zip(steps(&there)) {
+            if service.image.is_some() && matches!(step.step, Step::Create | Step::Replace) {
+                self.check(service, true)?;
+            }
+        }
+        self.provide_images(&project, options)?;
+        // All mistakes are found before a container is touched.
+        let mut requests = self.requests(&project, &steps(&there), &there)?;
+        let client = self.engine.ensure_nodes(nodes_needed(&project, &requests), &[])?;
+        for plan in requests.iter().flatten() {
+            self.engine.check_node(&client, plan)?;
+            let shares = plan.options.shares.iter().filter(|it| !self.is_generated(it));
+            self.engine.create_host_folders(&Vec::from_iter(shares.cloned()))?;
+        }
+        // A node that was started just now brings its containers.
+        let there = self.engine.visible_containers(true);
+        if directory.is_some() {
+            self.adopt_volumes(&project, &there)?;
+        }
+        let (mut todo, deployed) = (steps(&there), self.deployed(&project));
+        // Orphans go first: a renamed service needs their ports and names.
+        todo.sort_by_key(|step| step.step != Step::Remove);
+        let mut done = Vec::new();
         for step in &todo {
-            output::print_line(&format!("{} {}", step.step.word(), step.container))?;
+            let name = step.container.clone();
+            if !matches!(step.step, Step::Keep | Step::Remove) {
+                self.await_others(&project, &todo, step)?;
+            }
+            match (step.step, step.service) {
+                (Step::Keep, _) => {}
+                (Step::Start | Step::Restart, _) => {
+                    let home = self.engine.home_of(&name)?;
+                    home.be_patient()?;
+                    let request = match step.step {
+                        Step::Start => ManageRequest::Start(name),
+                        _ => ManageRequest::Stop {
+                            name,
+                            signal: None,
+                            seconds: ending.timeout,
+                            restart: true,
+                        },
+                    };
+                    containers::ask(&home, request)?;
+                }
+                (_, None) if !ending.remove_orphans => {
+                    self.warn_of_orphan(&name, &project);
+                    continue;
+                }
+                (_, None) => self.end(&name, &deployed, ending.timeout)?,
+                (_, Some(index)) => {
+                    let service = &project.services[index];
+                    let mut plan =
+                        requests[index].take().map_or_else(|| self.resolve(service), Ok)?;
+                    plan.options.labels.extend(
+                        directory.iter().map(|it| (DIRECTORY.to_owned(), it.display().to_string())),
+                    );
+                    let replaced =
+                        there.iter().find(|it| step.step == Step::Replace && it.info.name == name);
+                    self.create_volumes(&project, service, &mut plan.options, replaced)?;
+                    if step.step == Step::Replace {
+                        self.end(&name, &deployed, ending.timeout)?;
+                    }
+                    self.create_secrets(service)?;
+                    if service.deployment.is_empty() {
+                        self.engine.start(&client, plan)?;
+                    } else {
+                        let existing =
+                            deployed.get(&service.name).filter(|_| step.step == Step::Update);
+                        self.apply_service(service, plan, existing, is_forced(service))?;
+                    }
+                }
+            }
+            self.frontend.step_done(step)?;
+            done.push(step.clone());
         }
+        Ok(done)
     }
-    print(&todo, &arguments.list)?;
-    Ok(u8::from(!todo.is_empty()))
-}
 
-fn print(steps: &[Todo], list: &ListArguments) -> Result<(), Failure> {
-    if !list.json {
-        return Ok(());
+    /// Returns when what a service waits for is so.
+    fn await_others(&self, project: &Project, todo: &[Todo], step: &Todo) -> Result<(), Failure> {
+        let services = &project.services;
+        let Some(service) = step.service.and_then(|index| services.get(index)) else {
+            return Ok(());
+        };
+        for dependency in
+            service.dependencies.iter().filter(|it| it.condition != Condition::Started)
+        {
+            let Some(index) = services.iter().position(|other| other.name == dependency.service)
+            else {
+                continue;
+            };
+            let kept = todo.iter().find(|it| it.service == Some(index) && it.step != Step::Replace);
+            let container = kept.map_or(&services[index].container, |it| &it.container);
+            loop {
+                let state = if services[index].deployment.is_empty() {
+                    is_so(&self.engine.find(container)?.1, dependency.condition)
+                } else {
+                    self.await_service(self.engine.services()?.get(container)?).map(|()| true)
+                };
+                match state {
+                    Ok(false) => std::thread::sleep(PAUSE),
+                    Ok(true) => break,
+                    Err(failure) if dependency.required => return Err(failure),
+                    Err(failure) => {
+                        break self
+                            .engine
+                            .warn(&format!("starting {} although {failure}", service.name));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
-    let rows: Vec<serde_json::Value> = steps
-        .iter()
-        .map(|step| serde_json::json!({ "container": step.container, "step": step.step.word() }))
-        .collect();
-    output::print_json(&rows.into())
+
+    /// Stops and removes one.
+    fn end(&self, name: &str, deployed: &Deployed, seconds: Option<u32>) -> Result<(), Failure> {
+        if deployed.values().any(|it| it.name == name) {
+            return self.engine.remove_service(name).and_then(|()| self.remove_secrets(name));
+        }
+        let home = self.engine.home_of(name)?;
+        home.be_patient()?;
+        let stop =
+            ManageRequest::Stop { name: name.to_owned(), signal: None, seconds, restart: false };
+        containers::ask(&home, stop)?;
+        // One with --rm is gone by now.
+        if containers::of_node(&home, true)?.iter().any(|found| found.info.name == name) {
+            containers::ask(&home, ManageRequest::Remove { name: name.to_owned(), force: true })?;
+        }
+        self.remove_secrets(name)
+    }
+
+    /// `dvs down`.
+    ///
+    /// # Errors
+    /// For a mistake in the file, or when a container cannot be ended.
+    pub fn down(
+        mut self,
+        files: &Files,
+        ending: Ending,
+        volumes: bool,
+    ) -> Result<Vec<Todo>, Failure> {
+        let there = self.engine.visible_containers(true);
+        let Loaded { project, directory } = self.load(files, &[], &there)?;
+        if directory.is_some() {
+            self.adopt_volumes(&project, &there)?;
+        } else if volumes {
+            return Err(Failure::new(format!(
+                "every folder that links this file shares the volumes of {}; run dvs down -v beside the file itself",
+                project.name
+            )));
+        }
+        let (mut todo, deployed) = (Vec::new(), self.deployed(&project));
+        // Those that others depend on go last.
+        for step in plan(&project, (&there, &deployed), &|_| false, &|_, _| false).into_iter().rev()
+        {
+            match step.step {
+                Step::Create => {}
+                Step::Remove if !ending.remove_orphans => {
+                    self.warn_of_orphan(&step.container, &project);
+                }
+                _ => todo.push(Todo { step: Step::Remove, ..step }),
+            }
+        }
+        for step in &todo {
+            self.end(&step.container, &deployed, ending.timeout)?;
+            self.frontend.step_done(step)?;
+        }
+        project
+            .services
+            .iter()
+            .filter(|it| {
+                !it.secrets.is_empty() && there.iter().all(|other| other.info.name != it.container)
+            })
+            .try_for_each(|it| self.remove_secrets(&it.container))?;
+        if volumes {
+            let removed =
+                there.iter().filter(|it| todo.iter().any(|step| step.container == it.info.name));
+            self.remove_volumes(
+                &project,
+                &Vec::from_iter(removed.filter_map(|it| label(it, SERVICE))),
+            )?;
+        }
+        Ok(todo)
+    }
+
+    /// `dvs diff`: the steps that `up` would take.
+    ///
+    /// # Errors
+    /// For a mistake in the file.
+    pub fn diff(mut self, files: &Files) -> Result<Vec<Todo>, Failure> {
+        let there = self.engine.visible_containers(true);
+        let Loaded { mut project, .. } = self.load(files, &[], &there)?;
+        self.select_services(&mut project, &there, &|_| false)?;
+        let mut todo = plan(
+            &project,
+            (&there, &self.deployed(&project)),
+            &|it| self.has_new_image(&project, it, &there),
+            &|entry, it| self.service_has_changed(entry, it),
+        );
+        let needed = nodes_needed(&project, &self.requests(&project, &todo, &there)?);
+        if needed > 1 && !self.engine.folders.live_nodes().is_empty() {
+            self.engine.ensure_nodes(needed, &[])?;
+        }
+        todo.retain(|step| step.step != Step::Keep);
+        Ok(todo)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::project::compose::PROJECT;
+    use crate::compose::PROJECT;
     use dvs_api::manage::DetachedOptions;
     use dvs_api::protocol::{ContainerInfo, ContainerOptions};
 
@@ -523,10 +520,11 @@ mod tests {
             container("shop-orphan", "orphan", "m", ContainerState::Running),
             foreign,
         ];
-        let todo: Vec<(&str, String)> = plan(&project, (&there, &Deployed::new()), &|_| false)
-            .into_iter()
-            .map(|step| (step.step.word(), step.container))
-            .collect();
+        let todo: Vec<(&str, String)> =
+            plan(&project, (&there, &Deployed::new()), &|_| false, &|_, _| false)
+                .into_iter()
+                .map(|step| (step.step.word(), step.container))
+                .collect();
         let wanted = [
             ("create", "shop-new"),
             ("keep", "shop-same"),

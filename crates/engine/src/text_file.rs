@@ -7,13 +7,24 @@ use std::path::Path;
 /// Most bytes of a compose, env or label file.
 const MAX_SIZE: usize = 2 << 20;
 
+/// Turns an I/O error into a failure that names its file.
+pub fn of_file(path: impl AsRef<Path>) -> impl Fn(Error) -> dvs_api::Failure {
+    move |error| {
+        dvs_api::Failure::new(format!(
+            "{}: {}",
+            path.as_ref().display(),
+            dvs_api::error::reason(&error)
+        ))
+    }
+}
+
 /// The content without a byte order mark and with `\n` line ends. UTF-16 becomes UTF-8; other bytes are unchanged.
-pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>> {
+pub fn read_bytes(path: &Path) -> Result<Vec<u8>> {
     decode(File::open(path)?)
 }
 
 /// The same for formats that must be Unicode. Comment lines may have any encoding.
-pub(crate) fn read_text(source: impl Read) -> Result<String> {
+pub fn read_text(source: impl Read) -> Result<String> {
     let bytes = decode(source)?;
     let lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1..);
     lines

@@ -1,9 +1,9 @@
 //! Answers who uses a volume or an image. Every command that removes one asks here.
 
-use crate::cluster::hosts;
-use crate::cluster::members::{self, Daemon};
+use crate::Engine;
 use crate::containers;
-use crate::failure::Failure;
+use crate::daemons::Daemon;
+use dvs_api::Failure;
 use dvs_api::client::Client;
 use dvs_api::image::Digest;
 use dvs_api::protocol::{ContainerOptions, Request, Response, Text};
@@ -11,35 +11,36 @@ use dvs_api::replication::Kind;
 use dvs_api::service::{Overview, ServiceRequest};
 use dvs_api::settings::Settings;
 use dvs_api::volume::VolumeRequest;
-use dvs_cluster::membership::store::Store;
 use dvs_daemon::portable;
-use dvs_store::folders::Folders;
 use dvs_store::volumes;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 
 /// What a removal does if some users cannot be known.
-#[derive(Debug, Clone, Copy, Default, clap::Args)]
-pub(crate) struct Unreachable {
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Unreachable {
     /// Remove although a host or the cluster's leader cannot be asked for users. Known users still prevent it.
-    #[arg(long)]
-    pub(crate) ignore_unreachable: bool,
+    pub ignore_unreachable: bool,
 }
 
 /// What may be in use.
 #[derive(Clone, Copy)]
-pub(crate) enum Subject<'a> {
+pub enum Subject<'a> {
     /// An unreplicated volume of this host.
     LocalVolume(&'a str),
+    /// By its id.
     ReplicatedVolume(u64),
+    /// By its id.
     Image(&'a Digest),
 }
 
+/// What uses a subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum User {
+pub enum User {
     /// By a name that `dvs rm` accepts on this host.
     Container(String),
+    /// The current version of a service.
     Service(String),
     /// The previous version of a service.
     Rollback(String),
@@ -56,7 +57,7 @@ impl fmt::Display for User {
 }
 
 /// Lists users, and says how to end the use.
-pub(crate) fn describe(users: &[User]) -> String {
+pub fn describe(users: &[User]) -> String {
     let (mut containers, mut services) = (Vec::new(), BTreeSet::new());
     let mut names = Vec::new();
     for user in users {
@@ -88,7 +89,7 @@ struct Entry {
 }
 
 /// Everything in the cluster that can use a volume or an image.
-pub(crate) struct Census {
+pub struct Census {
     entries: Vec<Entry>,
     /// Why there may be more.
     gaps: Vec<Failure>,
@@ -96,18 +97,22 @@ pub(crate) struct Census {
 
 impl Census {
     /// With `is_local`, it serves only for [`Subject::LocalVolume`], and other hosts are not asked for containers.
-    pub(crate) fn take(is_local: bool, unreachable: Unreachable) -> Census {
+    pub fn take(engine: &Engine, is_local: bool, unreachable: Unreachable) -> Census {
         let (folders, mut census) =
-            (Folders::of_process(), Census { entries: Vec::new(), gaps: Vec::new() });
+            (&engine.folders, Census { entries: Vec::new(), gaps: Vec::new() });
         let own = volumes::folder(&folders.state, "");
         let live = Vec::from_iter(folders.live_nodes().into_iter().map(Daemon::Local));
         // Temporary nodes have no replicated volumes, and the image store knows their images by its locks.
-        census.add_containers(&if is_local { members::local() } else { live.clone() }, Some(&own));
+        census.add_containers(
+            engine,
+            &if is_local { engine.local_daemons() } else { live.clone() },
+            Some(&own),
+        );
         for daemon in &live {
-            let found = daemon.question(|client| services(client, &daemon.name()));
+            let found = engine.ask_daemon(daemon, |client| services(client, &daemon.name()));
             census.add(found.map(|(_, entries)| entries));
         }
-        let member = Store::below(&folders.state).identity().ok().flatten().map(|it| it.name);
+        let member = engine.member_name();
         let is_member = member.is_some();
         for node in dvs_daemon::nodes_with_services(&folders.state).into_iter().chain(member) {
             if live.iter().all(|it| it.name() != node) {
@@ -117,8 +122,8 @@ impl Census {
             }
         }
         if is_member && !is_local {
-            census.add_containers(&members::others(), None);
-            let found = census.other_replicated_containers();
+            census.add_containers(engine, &engine.other_members(), None);
+            let found = census.other_replicated_containers(engine);
             census.add(found);
         }
         if unreachable.ignore_unreachable {
@@ -128,7 +133,7 @@ impl Census {
     }
 
     /// The users of a subject. Fails if it finds none, but there may be some.
-    pub(crate) fn users(&self, subject: Subject<'_>) -> Result<Vec<User>, Failure> {
+    pub fn users(&self, subject: Subject<'_>) -> Result<Vec<User>, Failure> {
         let found = self.entries.iter().filter(|it| it.uses(subject)).map(|it| it.user.clone());
         let mut users = BTreeSet::from_iter(found);
         for user in users.clone() {
@@ -143,7 +148,7 @@ impl Census {
     }
 
     /// The container that removes this anonymous volume when it ends, without asking for other users.
-    pub(crate) fn temporary_owner(&self, volume: &str) -> Option<&User> {
+    pub fn temporary_owner(&self, volume: &str) -> Option<&User> {
         let owns = |it: &&Entry| {
             it.is_temporary && it.options.shares.iter().any(|share| share.host.ends_with(volume))
         };
@@ -158,8 +163,8 @@ impl Census {
     }
 
     /// `volumes` is given for the daemons of this host.
-    fn add_containers(&mut self, daemons: &[Daemon], volumes: Option<&PathBuf>) {
-        let (all, failures) = members::collect(daemons, |client| containers::of_node(client, true));
+    fn add_containers(&mut self, engine: &Engine, daemons: &[Daemon], volumes: Option<&PathBuf>) {
+        let (all, failures) = engine.collect(daemons, |client| containers::of_node(client, true));
         self.gaps.extend(failures);
         self.entries.extend(all.into_iter().map(|(node, container)| {
             let name = container.info.name;
@@ -173,8 +178,8 @@ impl Census {
     }
 
     /// The replicated containers that no host has listed, because they have lost their home or are changing it.
-    fn other_replicated_containers(&self) -> Result<Vec<Entry>, Failure> {
-        let (client, catalog) = (hosts::member()?, crate::copies::catalog());
+    fn other_replicated_containers(&self, engine: &Engine) -> Result<Vec<Entry>, Failure> {
+        let (client, catalog) = (engine.member()?, engine.catalog());
         let is_listed = |name: &str| {
             self.entries.iter().any(|entry| {
                 matches!(&entry.user, User::Container(it) if it.rsplit('/').next() == Some(name))

@@ -1,83 +1,153 @@
-//! Creates, attaches and removes replicated volumes.
+//! Creates, attaches and removes the volumes of this host and the replicated ones.
 
-use super::catalog;
-use crate::cluster::{hosts, members};
-use crate::containers;
-use crate::failure::Failure;
-use crate::run::shares::volume_name;
-use dvs_api::protocol::{ContainerOptions, ShareMode};
+use crate::Engine;
+use crate::containers::of_node;
+use crate::users::{self, Census, Subject, Unreachable};
+use dvs_api::protocol::{ContainerOptions, ShareMode, ShareOption};
 use dvs_api::replication::{Kind, ReplicationRequest};
 use dvs_api::settings::Settings;
-use dvs_store::folders::Folders;
+use dvs_api::{Error, ErrorKind};
+use dvs_store::volumes;
+use std::path::Path;
 
-/// The id of the replicated volume with this name.
-pub(crate) fn find(name: &str) -> Option<u64> {
-    catalog().named(Kind::Volume, name).map(|it| it.id)
+/// How the names of anonymous volumes begin.
+pub const ANONYMOUS_PREFIX: &str = "anonymous-";
+
+/// The name of the volume that a share shows, if it shows one.
+#[must_use]
+pub fn volume_name<'a>(share: &'a ShareOption, state: &Path) -> Option<&'a str> {
+    share.host.file_name()?.to_str().filter(|name| share.host == volumes::folder(state, name))
 }
 
-/// Creates a volume, unless it exists with this number of copies. Returns its id.
-pub(crate) fn create(name: &str, copies: u8) -> Result<u64, Failure> {
-    if let Some(existing) = catalog().named(Kind::Volume, name).filter(|it| it.copies == copies) {
-        return Ok(existing.id);
+impl Engine {
+    /// The id of the replicated volume with this name.
+    #[must_use]
+    pub fn replicated_volume(&self, name: &str) -> Option<u64> {
+        self.catalog().named(Kind::Volume, name).map(|it| it.id)
     }
-    super::check_room(Some(copies))?;
-    let client = hosts::member()?;
-    client.be_patient()?;
-    client.replication(ReplicationRequest::CreateVolume(name.into(), copies))
-}
 
-/// Records which of a new container's volumes are replicated. A replicated container's new volumes are.
-pub(crate) fn attach(options: &mut ContainerOptions) -> Result<(), Failure> {
-    let (state, mut settings) = (Folders::of_process().state, Settings::of(options)?);
-    for (share, name) in
-        options.shares.iter().filter_map(|share| Some((share, volume_name(share, &state)?)))
-    {
-        let id = match (find(name), settings.copies) {
-            (Some(_), _) if share.host.exists() => {
-                return Err(Failure::new(format!(
-                    "this host has a volume {name} besides the replicated one; save its files, then: dvs volume rm {name}"
-                )));
+    /// Whether a volume exists on this host, or as a replicated one.
+    #[must_use]
+    pub fn has_volume(&self, name: &str) -> bool {
+        volumes::folder(&self.folders.state, name).exists()
+            || self.replicated_volume(name).is_some()
+    }
+
+    /// Creates a volume, unless it exists.
+    pub fn create_volume(&self, name: &str, copies: Option<u8>) -> Result<(), Error> {
+        match copies {
+            Some(copies @ 2..) => self.create_replicated_volume(name, copies).map(drop),
+            _ if self.replicated_volume(name).is_some() => Ok(()),
+            _ => Ok(volumes::make(&self.folders.state, name)?),
+        }
+    }
+
+    /// Returns the id of the volume, which may exist already with this number of copies.
+    fn create_replicated_volume(&self, name: &str, copies: u8) -> Result<u64, Error> {
+        if let Some(existing) =
+            self.catalog().named(Kind::Volume, name).filter(|it| it.copies == copies)
+        {
+            return Ok(existing.id);
+        }
+        self.check_room(Some(copies))?;
+        self.ask_member(ReplicationRequest::CreateVolume(name.into(), copies))
+    }
+
+    /// Removes a volume, unless something uses it or may do so.
+    pub fn remove_volume(&self, name: &str, unreachable: Unreachable) -> Result<(), Error> {
+        dvs_api::names::check("volume", name).map_err(|it| ErrorKind::InvalidInput.wrap(it))?;
+        let state = &self.folders.state;
+        let is_local = volumes::folder(state, name).exists();
+        let replicated = self.replicated_volume(name).filter(|_| !is_local);
+        if is_local || replicated.is_some() {
+            let subject = replicated.map_or(Subject::LocalVolume(name), Subject::ReplicatedVolume);
+            let users = Census::take(self, is_local, unreachable).users(subject).map_err(|why| {
+                ErrorKind::Conflict.error(format!(
+                    "volume {name} may be in use: {why}; to remove it anyway: dvs volume rm --ignore-unreachable {name}"
+                ))
+            })?;
+            if !users.is_empty() {
+                let users = users::describe(&users);
+                return Err(
+                    ErrorKind::Conflict.error(format!("volume {name} is shared with {users}"))
+                );
             }
-            (Some(_), _)
-                if share.mode == ShareMode::CopyOnWrite
-                    || settings.replicated_volumes.contains_key(&share.host) =>
-            {
-                return Err(Failure::new(format!(
-                    "volume {name} is replicated; mount it once, as rw or ro"
+        }
+        let Some(id) = replicated else { return volumes::remove(state, name) };
+        self.ask_member::<()>(ReplicationRequest::Remove(id))?;
+        Ok(volumes::forget_owner(state, name)?)
+    }
+
+    /// Removes the anonymous volumes of a container that has ended in the foreground, or has failed to start.
+    pub fn remove_anonymous_volumes(&self, plan: &crate::Plan) {
+        let state = &self.folders.state;
+        for name in &plan.anonymous_volumes {
+            let removed = if volumes::folder(state, name).exists() {
+                volumes::remove(state, name)
+            } else {
+                self.replicated_volume(name)
+                    .map_or(Ok(()), |id| self.ask_member(ReplicationRequest::Remove(id)))
+            };
+            removed.unwrap_or_else(|error| self.warn(&error.failure.message));
+        }
+    }
+
+    fn ask_member<T: serde::de::DeserializeOwned>(
+        &self,
+        request: ReplicationRequest,
+    ) -> Result<T, Error> {
+        let client = self.member().map_err(|it| ErrorKind::Unavailable.wrap(it))?;
+        client.be_patient()?;
+        client.call_replication(request)
+    }
+
+    /// Records which of a new container's volumes are replicated. A replicated container's new volumes are.
+    pub fn attach_volumes(&self, options: &mut ContainerOptions) -> Result<(), Error> {
+        let (state, mut settings) = (&self.folders.state, Settings::of(options)?);
+        for (share, name) in
+            options.shares.iter().filter_map(|share| Some((share, volume_name(share, state)?)))
+        {
+            let id = match (self.replicated_volume(name), settings.copies) {
+                (Some(_), _) if share.host.exists() => {
+                    return Err(ErrorKind::Conflict.error(format!("this host has a volume {name} besides the replicated one; save its files, then: dvs volume rm {name}"
                 )));
-            }
-            (Some(id), _) => id,
-            (None, Some(copies)) => create(name, copies)?,
-            (None, None) => continue,
-        };
-        super::counts::raise_minimum(name, settings.min_copies)?;
-        settings.replicated_volumes.insert(share.host.clone(), id);
+                }
+                (Some(_), _)
+                    if share.mode == ShareMode::CopyOnWrite
+                        || settings.replicated_volumes.contains_key(&share.host) =>
+                {
+                    return Err(ErrorKind::InvalidInput.error(format!(
+                        "volume {name} is replicated; mount it once, as rw or ro"
+                    )));
+                }
+                (Some(id), _) => id,
+                (None, Some(copies)) => self.create_replicated_volume(name, copies)?,
+                (None, None) => continue,
+            };
+            self.raise_min_copies(name, settings.min_copies)?;
+            settings.replicated_volumes.insert(share.host.clone(), id);
+        }
+        if settings.replicated_volumes.is_empty() {
+            return Ok(());
+        }
+        Settings::update(options, |it| *it = settings)?;
+        dvs_runtime::preflight::check_replication(state, options)
+            .map_err(|it| ErrorKind::InvalidInput.wrap(it))
     }
-    if settings.replicated_volumes.is_empty() {
-        return Ok(());
+
+    /// For lists: the containers of all hosts with a lease, as `NODE/NAME`, each with a replicated volume that it mounts.
+    pub fn replicated_mounts(&self) -> Vec<(u64, String)> {
+        let catalog = self.catalog();
+        let daemons =
+            Vec::from_iter(catalog.live.iter().map(|node| self.daemon(&catalog.name_of(*node))));
+        let (all, _) = self.collect(&daemons, |client| of_node(client, true));
+        let mounts = all.iter().flat_map(|(node, container)| {
+            let ids = Settings::of(&container.options)
+                .unwrap_or_default()
+                .replicated_volumes
+                .into_values();
+            ids.map(move |id| (id, format!("{node}/{}", container.info.name)))
+        });
+        mounts.collect()
     }
-    Settings::update(options, |it| *it = settings)?;
-    dvs_runtime::preflight::check_replication(&state, options)
-}
-
-/// For lists: the containers of all hosts with a lease, as `NODE/NAME`, each with a replicated volume that it mounts.
-pub(crate) fn mounts() -> Vec<(u64, String)> {
-    let catalog = catalog();
-    let daemons = Vec::from_iter(
-        catalog.live.iter().map(|node| members::Daemon::named(&catalog.name_of(*node))),
-    );
-    let (all, _) = members::collect(&daemons, |client| containers::of_node(client, true));
-    let mounts = all.iter().flat_map(|(node, container)| {
-        let ids =
-            Settings::of(&container.options).unwrap_or_default().replicated_volumes.into_values();
-        ids.map(move |id| (id, format!("{node}/{}", container.info.name)))
-    });
-    mounts.collect()
-}
-
-/// Removes a volume that no container mounts.
-pub(crate) fn remove(id: u64) -> Result<(), Failure> {
-    let client = hosts::member()?;
-    client.be_patient()?;
-    client.replication(ReplicationRequest::Remove(id))
 }

@@ -3,15 +3,15 @@
 //! Each kind of question has its own connection. A question about processes waits for every node of a container, so a
 //! lost node delays it for many seconds; the list of containers must not wait behind it.
 
-use crate::cluster::members::{self, Daemon};
-use crate::containers::{self, lists};
-use crate::failure::Failure;
-use crate::monitor::stats::{self, Meter, Row};
+use dvs_api::Failure;
 use dvs_api::client::Client;
 use dvs_api::manage::ContainerDetails;
 use dvs_api::protocol::{NodeInfo, ProcessInfo};
 use dvs_api::replication::{Catalog, ReplicationRequest};
 use dvs_api::service::Overview;
+use dvs_engine::daemons::Daemon;
+use dvs_engine::monitor::usage::{self, Meter, Row};
+use dvs_engine::{Engine, containers};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -47,8 +47,8 @@ pub(super) struct Host {
 }
 
 /// The last answers of the whole cluster.
-#[derive(Default)]
 pub(super) struct Collector {
+    engine: Engine,
     pub(super) hosts: BTreeMap<Daemon, Host>,
     pub(super) shared: Source<(Catalog, Overview)>,
     pub(super) has_load: bool,
@@ -58,13 +58,20 @@ pub(super) struct Collector {
 
 impl<T: Send + 'static> Source<T> {
     /// Asks in the background, unless the last question is still open.
-    fn begin(&mut self, daemon: &Daemon, ask: fn(&mut Session) -> Result<T, Failure>) {
+    fn begin(
+        &mut self,
+        engine: &Engine,
+        daemon: &Daemon,
+        ask: fn(&mut Session) -> Result<T, Failure>,
+    ) {
         self.finish(Duration::ZERO);
         self.pending.get_or_insert_with(|| {
             let (daemon, session, (sender, answer)) =
                 (daemon.clone(), self.session.take(), channel());
+            let engine = engine.clone();
             std::thread::spawn(move || {
-                let session = session.map_or_else(|| daemon.question(|_| Ok(Meter::default())), Ok);
+                let session = session
+                    .map_or_else(|| engine.ask_daemon(&daemon, |_| Ok(Meter::default())), Ok);
                 drop(sender.send(
                     session.and_then(|mut session| ask(&mut session).map(|value| (session, value))),
                 ));
@@ -92,19 +99,20 @@ impl<T: Send + 'static> Source<T> {
 
 impl Collector {
     /// A first look, with or without usage and processes.
-    pub(super) fn new(has_load: bool) -> Collector {
-        let mut collector = Collector { has_load, ..Collector::default() };
+    pub(super) fn new(engine: &Engine, has_load: bool) -> Collector {
+        let (hosts, shared, debts) = Default::default();
+        let mut collector = Collector { engine: engine.clone(), hosts, shared, has_load, debts };
         collector.refresh(TIMEOUT);
         collector
     }
 
     /// Asks again, and waits at most `limit`. Later answers count at the next call.
     pub(super) fn refresh(&mut self, limit: Duration) {
-        let daemons = members::in_scope(true);
+        let daemons = self.engine.daemons(true);
         self.hosts.retain(|daemon, _| daemons.contains(daemon));
         for daemon in &daemons {
             let host = self.hosts.entry(daemon.clone()).or_default();
-            host.state.begin(daemon, |(client, _)| {
+            host.state.begin(&self.engine, daemon, |(client, _)| {
                 Ok((client.node()?, containers::of_node(client, true)?))
             });
         }
@@ -112,7 +120,7 @@ impl Collector {
             self.ask_for_loads();
         }
         match daemons.first() {
-            Some(daemon) => self.shared.begin(daemon, |(client, _)| {
+            Some(daemon) => self.shared.begin(&self.engine, daemon, |(client, _)| {
                 Ok((client.replication(ReplicationRequest::Catalog)?, client.services()?))
             }),
             None => self.shared = Source::default(),
@@ -137,10 +145,10 @@ impl Collector {
             if *debt <= now + BURST * PROCESS_COST {
                 *debt += host.load.value.1.len() as u32 * PROCESS_COST;
                 host.asked = Some(now);
-                host.load.begin(daemon, |(client, meter)| {
+                host.load.begin(&self.engine, daemon, |(client, meter)| {
                     Ok((
-                        meter.rows(stats::usage(client)?, dvs_sys::clock::monotonic()),
-                        lists::processes(client, None)?,
+                        meter.rows(usage::usage(client)?, dvs_sys::clock::monotonic()),
+                        containers::processes(client, None)?,
                     ))
                 });
             }

@@ -1,10 +1,10 @@
 //! Errors as HTTP statuses with a JSON body.
 
-use crate::failure::Failure;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dvs_api::ErrorKind;
+use dvs_api::Failure;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -33,6 +33,7 @@ pub(super) struct Guard {
     pub(super) certificate: Option<CertificateDer<'static>>,
     /// Further names.
     pub(super) hosts: Vec<String>,
+    pub(super) audit: fn(&str),
 }
 
 pub(super) async fn check(
@@ -83,14 +84,12 @@ impl Guard {
         };
         if let Some(mut entry) = entry {
             (entry["time"], entry["status"]) = (
-                crate::arguments::times::shown(dvs_sys::clock::real()).into(),
+                dvs_engine::syntax::times::shown(dvs_sys::clock::real()).into(),
                 response.status().as_u16().into(),
             );
             // A full pipe must hold up only this change.
-            let _ = tokio::task::spawn_blocking(move || {
-                crate::output::put(std::io::stderr().lock(), format!("{entry}\n").as_bytes())
-            })
-            .await;
+            let audit = self.audit;
+            let _ = tokio::task::spawn_blocking(move || audit(&entry.to_string())).await;
         }
         Ok(response)
     }

@@ -1,9 +1,9 @@
 //! What the API says about the cluster. The OpenAPI document and the page's types are generated from this.
 
-use crate::services::lists;
 use dvs_api::protocol::ProcessInfo;
 use dvs_api::replication::{Catalog, Placement};
 use dvs_api::service;
+use dvs_engine::services::status;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -208,9 +208,9 @@ impl Service {
             desired: service.desired,
             min: spec.scaling.min,
             max: spec.scaling.max,
-            ports: spec.ports.iter().map(lists::port).collect(),
+            ports: spec.ports.iter().map(status::port).collect(),
             converged: service.progress() == service::Progress::Converged,
-            status: lists::status(service),
+            status: status::status(service),
             replicas: service.replicas.iter().map(replica).collect(),
         }
     }

@@ -1,7 +1,7 @@
 //! Accepts connections, and limits what a slow or silent client can hold.
 
-use crate::failure::Failure;
 use axum::Router;
+use dvs_api::Failure;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -47,7 +47,9 @@ pub(super) fn load_tls(
             path.display()
         ))
     };
-    let read = |path| crate::text_file::read_bytes(path).map_err(crate::failure::of_file(path));
+    let read = |path| {
+        dvs_engine::text_file::read_bytes(path).map_err(dvs_engine::text_file::of_file(path))
+    };
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(&read(chain)?)
         .collect::<Result<_, _>>()
         .map_err(|error| failed(chain, &error))?;

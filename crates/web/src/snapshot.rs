@@ -97,7 +97,7 @@ impl Collector {
 
     fn container(&self, home: &str, host: &Host, details: &ContainerDetails) -> Container {
         let (catalog, info) = (&self.shared.value.0, &details.info);
-        let placements = crate::copies::placements_of(catalog, details);
+        let placements = dvs_engine::copies::placements_of(catalog, details);
         let has_successor =
             placements.iter().any(|it| it.kind == Kind::Container && catalog.available(it) > 0);
         Container {

@@ -1,7 +1,9 @@
 //! Bearer tokens, their file, and what each may use at a time.
 
-use crate::failure::{Failure, of_file, print_warning};
+use dvs_api::Failure;
 use dvs_api::sync::lock;
+use dvs_engine::Engine;
+use dvs_engine::text_file::of_file;
 use dvs_image::{Digest, digest_of};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -56,15 +58,14 @@ pub(super) fn generate() -> (Tokens, String) {
     ([(digest_of(secret.as_bytes()), Token::new("admin", true))].into(), secret)
 }
 
-pub(super) fn read(path: &Path) -> Result<Tokens, Failure> {
-    let text =
-        std::fs::File::open(path).and_then(crate::text_file::read_text).map_err(of_file(path))?;
+pub(super) fn read(engine: &Engine, path: &Path) -> Result<Tokens, Failure> {
+    let text = std::fs::File::open(path)
+        .and_then(dvs_engine::text_file::read_text)
+        .map_err(of_file(path))?;
     let tokens = parse(&text).map_err(|why| Failure::new(format!("{}: {why}", path.display())))?;
     if path.metadata().is_ok_and(|it| it.mode() & 0o006 != 0) {
-        print_warning(&format!(
-            "other users can access the tokens; run: chmod 600 {}",
-            path.display()
-        ));
+        engine
+            .warn(&format!("other users can access the tokens; run: chmod 600 {}", path.display()));
     }
     Ok(tokens)
 }

@@ -1,9 +1,10 @@
 //! The grammar of the commands about containers that are there; see [`crate::arguments`].
 
-use super::node_range::NodeRange;
 use crate::arguments::ListArguments;
 use clap::Args;
 use dvs_api::manage::NodeCount;
+use dvs_engine::images::PullPolicy;
+use dvs_engine::syntax::node_range::NodeRange;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -28,10 +29,10 @@ pub(crate) struct LifeArguments {
     #[arg(long, value_name = "POLICY", default_value = "no")]
     pub(crate) restart: String,
     /// With -d and --image: keep it on this many hosts. If its home is lost, another one applies --restart.
-    #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "detach")]
+    #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "detach")]
     pub(crate) copies: Option<u8>,
     /// With --copies: fsync waits while fewer copies are in sync, also on its volumes [default: 1].
-    #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "copies")]
+    #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "copies")]
     pub(crate) min_copies: Option<u8>,
     /// A label, for lists and filters.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
@@ -484,8 +485,8 @@ pub(crate) struct UpArguments {
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
     /// When to ask the registries [default: each service's pull_policy, or missing].
-    #[arg(long, value_enum)]
-    pub(crate) pull: Option<crate::images::pull::PullPolicy>,
+    #[arg(long, value_parser = super::choice::<PullPolicy>())]
+    pub(crate) pull: Option<PullPolicy>,
     /// Accepted as docker has it: services always run detached.
     #[arg(short, long)]
     pub(crate) detach: bool,

@@ -2,18 +2,10 @@
 
 pub(crate) mod containers;
 pub(crate) mod man;
-#[path = "../../../engine/src/syntax/mounts.rs"]
-pub(crate) mod mounts;
-#[path = "../../../engine/src/syntax/named_signals.rs"]
-pub(crate) mod named_signals;
 pub(crate) mod networks;
-#[path = "../../../engine/src/syntax/node_range.rs"]
-pub(crate) mod node_range;
-#[path = "../../../engine/src/syntax/quantities.rs"]
-pub(crate) mod quantities;
 pub(crate) mod resources;
-#[path = "../../../engine/src/syntax/times.rs"]
-pub(crate) mod times;
+pub(crate) mod sandbox;
+mod spec;
 pub(crate) mod verbs;
 pub(crate) mod volumes;
 
@@ -21,7 +13,6 @@ use crate::arguments::containers::{
     ContainersArguments, DownArguments, EventsArguments, LabelMatch, LifeArguments,
     MetricsArguments, NamesArguments, ProjectArguments, UpArguments,
 };
-use crate::arguments::node_range::NodeRange;
 use crate::arguments::resources::ResourceArguments;
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::arguments::volumes::VolumeCommand;
@@ -29,13 +20,26 @@ use crate::cluster::add::AddArguments;
 use crate::cluster::drain::{DrainArguments, NodesArguments};
 use crate::containers::snapshots::SnapshotCommand;
 use crate::guests::GuestArguments;
-use crate::images::{self, pull::PullPolicy};
-use crate::run::host_view::HomeMode;
-use crate::run::sandbox::SandboxArguments;
+use crate::images;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, FromArgMatches, Parser, Subcommand, ValueEnum};
+use dvs_engine::images::PullPolicy;
+use dvs_engine::spec::{HomeMode, Network};
+use dvs_engine::syntax::Choice;
+use dvs_engine::syntax::node_range::NodeRange;
 use dvs_pm::placement::Policy;
+use sandbox::SandboxArguments;
 use std::ffi::OsString;
 use std::path::PathBuf;
+
+/// Parses a value from a short list, which help and completions show.
+pub(crate) fn choice<T: Choice + Send + Sync>() -> impl TypedValueParser<Value = T> {
+    let value = |&(_, name, help): &(T, &'static str, &'static str)| {
+        let value = PossibleValue::new(name);
+        if help.is_empty() { value } else { value.help(help) }
+    };
+    PossibleValuesParser::new(T::ALL.iter().map(value)).try_map(|name| T::named(&name))
+}
 
 /// Run programs in one container that spans many machines.
 #[derive(Debug, Parser)]
@@ -258,56 +262,6 @@ pub(crate) enum FsCommand {
     Check(NamesArguments),
 }
 
-/// How placement is named on the command line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum PlaceArgument {
-    /// Everything stays on the first node.
-    Home,
-    /// Every program goes to another node, in turn.
-    Spread,
-    /// To the least loaded node; an idle node keeps its work.
-    Load,
-}
-
-impl From<PlaceArgument> for Policy {
-    fn from(argument: PlaceArgument) -> Self {
-        match argument {
-            PlaceArgument::Home => Policy::Home,
-            PlaceArgument::Spread => Policy::Spread,
-            PlaceArgument::Load => Policy::Load,
-        }
-    }
-}
-
-/// Which network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum NetworkArgument {
-    /// A loopback of the container's own.
-    None,
-    /// The host's network.
-    Host,
-    /// One address, one localhost and one port space over all nodes of the container.
-    Dc,
-    /// The same, and containers that are in this network, too, are found by their names.
-    Named(String),
-}
-
-impl std::str::FromStr for NetworkArgument {
-    type Err = String;
-
-    fn from_str(word: &str) -> Result<NetworkArgument, String> {
-        match word {
-            "none" => Ok(NetworkArgument::None),
-            "host" => Ok(NetworkArgument::Host),
-            "dc" => Ok(NetworkArgument::Dc),
-            name => match dvs_api::names::check("network", name) {
-                Ok(()) => Ok(NetworkArgument::Named(name.to_owned())),
-                Err(failure) => Err(failure.message),
-            },
-        }
-    }
-}
-
 /// Form of the statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum StatsArgument {
@@ -396,21 +350,18 @@ pub(crate) struct RunArguments {
     #[command(flatten)]
     pub(crate) guest: GuestArguments,
     /// How much of your home folder is shown [default: tools; none with -d or another image].
-    #[arg(long, value_enum)]
+    #[arg(long, value_parser = choice::<HomeMode>())]
     pub(crate) home: Option<HomeMode>,
     /// Files to start from: `host`, a folder with a root file system, `snapshot:NAME`, or else the name or id of
     /// an OCI image. `docker://NAME` is always an image.
     #[arg(long, value_name = "IMAGE", default_value = "host")]
     pub(crate) image: PathBuf,
     /// When to ask the image's registry [default: missing].
-    #[arg(long, value_enum)]
+    #[arg(long, value_parser = choice::<PullPolicy>())]
     pub(crate) pull: Option<PullPolicy>,
     /// Show no progress while the image is pulled.
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// The options are only checked, so an OCI image is not looked at.
-    #[arg(skip)]
-    pub(crate) assume_image: bool,
     /// Without root: give the container your subordinate ids instead of one user [default: with an OCI image or -u, if you
     /// have such ids].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
@@ -420,8 +371,8 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "FOLDER")]
     pub(crate) layer: Vec<PathBuf>,
     /// Where programs run [default: load].
-    #[arg(long, value_enum)]
-    pub(crate) place: Option<PlaceArgument>,
+    #[arg(long, value_parser = choice::<Policy>())]
+    pub(crate) place: Option<Policy>,
     /// With --place load, do not move running processes off overloaded nodes.
     #[arg(long)]
     pub(crate) no_balance: bool,
@@ -429,7 +380,7 @@ pub(crate) struct RunArguments {
     /// loopback of its own on each node; host is the host's network. Any other NAME is dc, and finds the
     /// containers that are in NAME, too, by their names; can be given several times [default: dc].
     #[arg(long, alias = "net", value_name = "dc|none|host|NAME")]
-    pub(crate) network: Vec<NetworkArgument>,
+    pub(crate) network: Vec<Network>,
     /// Another name by which those containers find this one.
     #[arg(long, value_name = "NAME")]
     pub(crate) network_alias: Vec<String>,
@@ -497,7 +448,6 @@ impl Default for RunArguments {
             image: "host".into(),
             pull: None,
             quiet: false,
-            assume_image: false,
             subordinate_ids: None,
             publish_all: false,
             layer: Vec::new(),
@@ -774,8 +724,6 @@ pub(crate) enum InternalCommand {
     Host,
     /// Runs the step of an image build that is described on standard input.
     BuildStep,
-    /// Runs the command whose arguments are on standard input, as a JSON array.
-    FromInput,
     /// Removes a scratch folder once standard input has closed and its process has ended.
     CleanUp {
         /// The folder.

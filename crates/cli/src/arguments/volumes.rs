@@ -3,6 +3,20 @@
 use super::ListArguments;
 use clap::Subcommand;
 
+/// What a removal does if some users cannot be known.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct UnreachableArguments {
+    /// Remove although a host or the cluster's leader cannot be asked for users. Known users still prevent it.
+    #[arg(long)]
+    ignore_unreachable: bool,
+}
+
+impl From<UnreachableArguments> for dvs_engine::users::Unreachable {
+    fn from(UnreachableArguments { ignore_unreachable }: UnreachableArguments) -> Self {
+        Self { ignore_unreachable }
+    }
+}
+
 /// `dvs volume ...`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
@@ -15,10 +29,10 @@ pub(crate) enum VolumeCommand {
     )]
     Create {
         /// Keep it on this many hosts of the cluster, for one container at a time on any host.
-        #[arg(long, value_name = "N", value_parser = crate::copies::count)]
+        #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies)]
         copies: Option<u8>,
         /// With --copies: fsync waits while fewer copies are in sync [default: 1].
-        #[arg(long, value_name = "N", value_parser = crate::copies::count, requires = "copies")]
+        #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "copies")]
         min_copies: Option<u8>,
         /// Their names.
         #[arg(required = true, value_name = "NAME")]
@@ -47,7 +61,7 @@ pub(crate) enum VolumeCommand {
     #[command(after_help = "Examples:\n  dvs volume rm data")]
     Rm {
         #[command(flatten)]
-        unreachable: crate::users::Unreachable,
+        unreachable: UnreachableArguments,
         /// Which.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,

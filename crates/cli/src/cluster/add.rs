@@ -90,7 +90,7 @@ fn ensure_cluster(seen_as: Option<IpAddr>) -> Result<(), Failure> {
     if !folders.live_nodes().is_empty() {
         return Ok(());
     }
-    nodes::check_machine()?;
+    dvs_engine::daemons::check_machine()?;
     let store = Store::below(&folders.state);
     let identity = match store.identity()? {
         Some(identity) => identity,
@@ -119,7 +119,7 @@ pub(crate) fn be_added() -> u8 {
 fn accept(invitation: &Invitation) -> Result<NodeInfo, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
-    nodes::check_machine()?;
+    dvs_engine::daemons::check_machine()?;
     check_lingering(&folders)?;
     let token = Token::parse(&invitation.token)?;
     let store = Store::below(&folders.state);
@@ -131,7 +131,7 @@ fn accept(invitation: &Invitation) -> Result<NodeInfo, Failure> {
             ));
         }
         None => {
-            hosts::check_no_node(&folders)?;
+            hosts::check_no_node()?;
             membership::join(&store, &token, None, Some(&invitation.name), None, None)?
         }
     };

@@ -1,12 +1,12 @@
 //! `dvs node drain` and `resume`: a node is taken out of service without ending anything.
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::cluster::nodes;
 use crate::failure::{Failure, print_error};
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::protocol::{EXIT_DVS, NodeInfo, Request, Response};
-use dvs_store::folders::Folders;
 use std::time::Duration;
 
 /// Between two looks whether nodes are empty.
@@ -84,7 +84,7 @@ pub(crate) fn resume(arguments: &NodesArguments) -> Result<u8, Failure> {
 }
 
 fn set(names: &[String], drained: bool) -> Result<Client, Failure> {
-    let (client, _) = nodes::home(nodes::staying(&Folders::of_process())?.nodes)?;
+    let (client, _) = dvs_engine::daemons::home(engine().permanent_nodes()?)?;
     for node in find(&client, names)? {
         client.ask(&Request::Drain { node: node.id, drained })?;
     }

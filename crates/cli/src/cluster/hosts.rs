@@ -1,19 +1,20 @@
 //! Clusters of hosts: made by the first node, joined by a token, left, and kept clean.
 
-use crate::arguments::times;
 use crate::arguments::{
     ListArguments, NodeJoinArguments, NodeStartArguments, NodeTokenArguments, PlaceArguments,
 };
-use crate::cluster::nodes::{check_machine, print_nodes, staying};
+use crate::caller::engine;
+use crate::cluster::nodes::print_nodes;
 use crate::failure::Failure;
 use crate::output;
-use dvs_api::client::Client;
 use dvs_api::error::reason;
 use dvs_api::protocol::{NodeInfo, Request, Response};
 use dvs_cluster::membership::store::{Identity, Store};
 use dvs_cluster::membership::token::Token;
 use dvs_cluster::membership::{self, DEFAULT_PORT};
 use dvs_daemon::spawn;
+use dvs_engine::daemons::check_machine;
+use dvs_engine::syntax::times;
 use dvs_store::folders::Folders;
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
@@ -97,28 +98,9 @@ fn moved(
     Ok(moved)
 }
 
-/// The running node of this host's place in a cluster.
-pub(crate) fn member() -> Result<Client, Failure> {
-    let folders = Folders::of_process();
-    let running = staying(&folders)?;
-    let member = running.nodes.into_iter().find(|(_, info)| info.address.is_some());
-    if let Some((client, _)) = member {
-        return Ok(client);
-    }
-    Err(match Store::below(&folders.state).identity()? {
-        Some(identity) => Failure::new(format!(
-            "node {} of this host does not run; start it: dvs node start",
-            identity.name
-        )),
-        None => Failure::new(
-            "this host belongs to no cluster of hosts; make one: dvs node start --listen IP:PORT, or join one: dvs node join",
-        ),
-    })
-}
-
 /// A token for so many seconds and hosts.
 pub(super) fn new_token(life: u64, uses: u32) -> Result<String, Failure> {
-    let client = member()?;
+    let client = engine().member()?;
     match client.ask(&Request::Token { life, uses })? {
         Response::Token(word) => Ok(word),
         other => Err(client.unexpected(&other)),
@@ -157,7 +139,7 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
             identity.name
         )));
     }
-    check_no_node(&folders)?;
+    check_no_node()?;
     let (listen, advertise) = place(&arguments.place)?;
     let at = arguments.address.as_ref().map(|word| membership::resolve(word, DEFAULT_PORT));
     let word = match (&arguments.token, &arguments.token_file) {
@@ -189,15 +171,16 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
 
 /// After a join: waits briefly, so that the cluster tolerates a failure by the time that the command returns.
 pub(super) fn await_voters() {
-    if let Err(failure) = member().and_then(|client| crate::coordination::cluster::settled(&client))
+    if let Err(failure) =
+        engine().member().and_then(|client| crate::coordination::cluster::settled(&client))
     {
         log::debug!("waiting for the voters: {failure}");
     }
 }
 
 /// A host that is to join a cluster runs no node.
-pub(super) fn check_no_node(folders: &Folders) -> Result<(), Failure> {
-    if let Some((_, other)) = staying(folders)?.nodes.first() {
+pub(super) fn check_no_node() -> Result<(), Failure> {
+    if let Some((_, other)) = engine().permanent_nodes()?.first() {
         return Err(Failure::new(format!(
             "node {} runs on this host already, and a host has one node in a cluster of hosts; stop it first: dvs node stop {}",
             other.name, other.name
@@ -227,7 +210,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// # Errors
 /// When one of them is no member, or the cluster has no majority.
 pub(crate) fn remove(names: &[String], list: &ListArguments) -> Result<u8, Failure> {
-    let client = member()?;
+    let client = engine().member()?;
     crate::copies::status::warn_of_set_aside(names);
     for name in names {
         client.ask(&Request::RemoveNode(name.clone()))?;
@@ -255,8 +238,8 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
         Err(_) if force => String::new(),
         Err(failure) => return Err(failure.clone()),
     };
-    let running = staying(&folders)?;
-    if running.nodes.iter().any(|(_, info)| info.address.is_some()) {
+    let running = engine().permanent_nodes()?;
+    if running.iter().any(|(_, info)| info.address.is_some()) {
         return Err(Failure::new(format!("node {name} runs; stop it first: dvs node stop {name}")));
     }
     if !force && dvs_cluster::coordinator::is_only_voter(&store) {
@@ -279,7 +262,7 @@ pub(crate) fn leave(force: bool, list: &ListArguments) -> Result<u8, Failure> {
 /// # Errors
 /// When the node that certifies cannot be reached.
 pub(crate) fn rotate(list: &ListArguments) -> Result<u8, Failure> {
-    let client = member()?;
+    let client = engine().member()?;
     client.ask(&Request::Rotate)?;
     if list.json {
         output::print_json(&serde_json::json!({ "rotated": true }))?;

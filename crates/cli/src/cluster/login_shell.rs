@@ -53,7 +53,7 @@ fn quoted(word: &OsStr) -> Vec<u8> {
 pub(super) fn skip_banner(output: &impl AsFd) -> Result<()> {
     let timeout = match std::env::var(TIMEOUT_VARIABLE) {
         Ok(word) => {
-            crate::arguments::times::duration(TIMEOUT_VARIABLE, &word).map_err(Error::other)?
+            dvs_engine::syntax::times::duration(TIMEOUT_VARIABLE, &word).map_err(Error::other)?
         }
         Err(_) if File::open("/dev/tty").is_ok() => LOGIN_TIMEOUTS.1,
         Err(_) => LOGIN_TIMEOUTS.0,

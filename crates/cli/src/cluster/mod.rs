@@ -6,8 +6,6 @@ pub(crate) mod drain;
 pub(crate) mod forward;
 pub(crate) mod hosts;
 mod login_shell;
-#[path = "../../../engine/src/daemons.rs"]
-pub(crate) mod members;
 pub(crate) mod nodes;
 mod obstacles;
 pub(crate) mod remote;

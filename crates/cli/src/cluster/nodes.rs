@@ -1,6 +1,7 @@
-//! `dvs node`, and finding the daemons that run.
+//! `dvs node`.
 
 use crate::arguments::{ListArguments, NodeCommand, NodeStartArguments, NodeStopArguments};
+use crate::caller::engine;
 use crate::cluster::obstacles::Obstacles;
 use crate::cluster::{add, drain, hosts};
 use crate::coordination::cluster::state;
@@ -10,42 +11,16 @@ use dvs_api::client::{Client, identify};
 use dvs_api::coordination::{ConsensusRequest, HostStatus, Role};
 use dvs_api::protocol::{LinkInfo, NodeInfo, Request};
 use dvs_daemon::spawn;
+use dvs_engine::daemons::check_machine;
 use dvs_store::folders::Folders;
 use dvs_sys::descriptor;
 use dvs_sys::features::Features;
 use dvs_sys::process;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// How long a stopped daemon may take to be gone, in milliseconds.
 const STOP_PATIENCE: u32 = 20_000;
-
-/// Daemons that answered, in the order of their numbers, and why others did not.
-pub(crate) struct Reached {
-    /// Connection and facts.
-    pub(crate) nodes: Vec<(Client, NodeInfo)>,
-    /// One for each that is alive and does not answer.
-    pub(crate) failures: Vec<Failure>,
-}
-
-/// The daemons that stay.
-///
-/// # Errors
-/// When one is alive and does not answer: the cluster is not whole.
-pub(crate) fn staying(folders: &Folders) -> Result<Reached, Failure> {
-    let (nodes, mut failures) = spawn::connect_folders(&folders.live_nodes());
-    if failures.is_empty() { Ok(Reached { nodes, failures }) } else { Err(failures.remove(0)) }
-}
-
-/// The node of this host that a new container has as its home: a drained one only if there is no other.
-///
-/// # Errors
-/// When there is none.
-pub(crate) fn home(nodes: Vec<(Client, NodeInfo)>) -> Result<(Client, NodeInfo), Failure> {
-    let first = nodes.into_iter().min_by_key(|(_, info)| info.drained);
-    first.ok_or_else(|| Failure::new("no node runs; start one: dvs node start"))
-}
 
 /// These daemons, and the nodes of other hosts that they know.
 pub(crate) fn with_other_hosts(nodes: &[(Client, NodeInfo)]) -> Vec<NodeInfo> {
@@ -59,40 +34,6 @@ pub(crate) fn with_other_hosts(nodes: &[(Client, NodeInfo)]) -> Vec<NodeInfo> {
         }
     }
     all
-}
-
-/// Those that stay and those of running commands.
-pub(crate) fn all(folders: &Folders) -> Reached {
-    let (nodes, failures) = spawn::connect_folders(&all_folders(folders));
-    Reached { nodes, failures }
-}
-
-/// Their folders.
-pub(crate) fn all_folders(folders: &Folders) -> Vec<PathBuf> {
-    let mut found = folders.live_nodes();
-    found.extend(folders.live_session_nodes());
-    found
-}
-
-/// Refuses early and clearly where no container can be made.
-///
-/// # Errors
-/// With the first need that is not met.
-pub(crate) fn check_machine() -> Result<(), Failure> {
-    // Cheap looks only; the whole probe, which starts children, is `dvs doctor`'s.
-    const FUSE: (u32, u32) = (10, 229);
-    let opened = std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse");
-    let wrong = match opened.and_then(|file| file.metadata()) {
-        Ok(found) if (libc::major(found.rdev()), libc::minor(found.rdev())) == FUSE => None,
-        Ok(_) => Some("it is another device".to_owned()),
-        Err(error) => Some(dvs_api::error::reason(&error)),
-    };
-    if let Some(why) = wrong {
-        return Err(Failure::new(format!(
-            "/dev/fuse cannot be opened: {why}; load it (modprobe fuse), let this user read and write it (chmod 666 /dev/fuse), and see: dvs doctor"
-        )));
-    }
-    Ok(())
 }
 
 /// `dvs node ...`.
@@ -120,7 +61,7 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
 fn ls(list: &ListArguments) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
-    let reached = all(&folders);
+    let reached = engine().all_nodes();
     let infos = with_other_hosts(&reached.nodes);
     let member = reached.nodes.iter().find(|(_, info)| info.address.is_some());
     // A daemon of an older release has no status.
@@ -247,8 +188,8 @@ fn start(arguments: &NodeStartArguments) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     check_machine()?;
-    let running = staying(&folders)?;
-    let infos: Vec<NodeInfo> = running.nodes.into_iter().map(|(_, info)| info).collect();
+    let running = engine().permanent_nodes()?;
+    let infos: Vec<NodeInfo> = running.into_iter().map(|(_, info)| info).collect();
     if let Some(info) = hosts::start(arguments, &folders, &infos)? {
         print_nodes(&[info], &arguments.list)?;
         return Ok(0);
@@ -356,7 +297,7 @@ pub(super) fn replace(names: Option<&[String]>, force: bool) -> Result<Vec<NodeI
     folders.clean_stale();
     let mut started = Vec::new();
     for (name, id, _) in &ending {
-        let others = staying(&folders)?.nodes;
+        let others = engine().permanent_nodes()?;
         let others: Vec<NodeInfo> = others.into_iter().map(|(_, info)| info).collect();
         started.extend(spawn::start_again(&folders, (name, *id), &others)?);
     }

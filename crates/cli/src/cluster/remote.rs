@@ -12,10 +12,10 @@ use crate::containers::copy;
 use crate::failure::{Failure, print_warning};
 use crate::images::{ImageCommand, ImageVerb};
 use crate::project::local_file;
-use crate::run::{detached, environment};
 use crate::streams::line::ticket;
 use crate::streams::relay::Relay;
 use dvs_api::error::reason;
+use dvs_engine::resolve::environment;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
@@ -141,7 +141,7 @@ impl Target {
     /// Brings variables there in a file, because every user can read a command line. Returns the beginning of a
     /// script that opens it as descriptor 3 and removes it.
     fn bring(&self, files: &[PathBuf]) -> Result<String, Failure> {
-        let text = environment::as_one_file(files)?;
+        let text = environment::as_one_file(files, &crate::caller::caller(true))?;
         let path = format!(r#""${{TMPDIR:-/tmp}}/dvs-env-{:x}""#, ticket().number);
         let script = format!("umask 077; set -C; cat >{path}");
         let (code, written) = copy::piped(
@@ -310,7 +310,7 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
     let (files, behind, terminal): (&[PathBuf], _, _) = match verb {
         Some(Verb::Cp(arguments)) => return copy::cp(arguments, Some(&target)),
         Some(Verb::Run(run)) => {
-            let labels = detached::labels(&run.life)?.into_iter();
+            let labels = run.life.labels()?.into_iter();
             let labels = labels.map(|(name, value)| format!("--label={name}={value}").into());
             replace(&mut words, run.command.len(), "--label-file", labels.collect());
             (&run.program.env_file, run.command.len(), run.program.tty && !run.life.detach)

@@ -4,15 +4,16 @@
 //! home's state folder are forwarded, and run there as a whole.
 
 use super::forward::{self, Invocation};
-use super::members::{self, Daemon};
 use crate::arguments::networks::NetworkCommand;
 use crate::arguments::verbs::{ContainerCommand, Verb};
 use crate::arguments::{Command, FsCommand, InternalCommand};
+use crate::caller::{caller, engine};
 use crate::containers::checkpoints::CheckpointCommand;
+use crate::containers::of_node;
 use crate::containers::snapshots::SnapshotCommand;
-use crate::containers::{self, of_node};
 use crate::failure::{Failure, print_warning};
-use crate::run::environment;
+use dvs_engine::daemons::Daemon;
+use dvs_engine::resolve::program;
 use std::io::IsTerminal;
 use std::slice::from_mut;
 
@@ -35,7 +36,10 @@ pub(crate) fn route(command: &mut Command) -> Result<Option<u8>, Failure> {
                     None => locate(&mut exec.container)?,
                 }
                 if remote_node(&exec.container).is_some() {
-                    invocation.environment = environment::explicit(&exec.program)?;
+                    let spec =
+                        dvs_engine::spec::ProgramSpec { workdir: None, ..exec.program.spec() };
+                    invocation.environment =
+                        program::exec(&spec, Vec::new(), &caller(true))?.environment;
                 }
                 invocation.input = exec.program.interactive;
                 invocation.terminal =
@@ -70,15 +74,15 @@ pub(crate) fn route(command: &mut Command) -> Result<Option<u8>, Failure> {
 /// The other member that a name refers to.
 pub(crate) fn remote_node(name: &str) -> Option<&str> {
     let (node, _) = name.split_once('/')?;
-    matches!(Daemon::named(node), Daemon::Member(_)).then_some(node)
+    matches!(engine().daemon(node), Daemon::Member(_)).then_some(node)
 }
 
 /// Checks that a `NODE/NAME` exists, and leaves only `NAME`. Returns the node if it is another member.
 pub(crate) fn split(name: &mut String) -> Result<Option<String>, Failure> {
-    if !name.contains('/') && crate::copies::home_of(name)?.is_none() {
+    if !name.contains('/') && engine().replicated_home(name)?.is_none() {
         return Ok(None);
     }
-    let (client, found) = containers::find(name)?;
+    let (client, found) = engine().find(name)?;
     *name = found.info.name;
     Ok(client.remote().map(str::to_owned))
 }
@@ -89,15 +93,15 @@ fn locate_all(names: &mut [String]) -> Result<Option<u8>, Failure> {
 
 /// Turns a bare name into `NODE/NAME` if this host has no such container and exactly one other member has.
 pub(crate) fn locate(name: &mut String) -> Result<(), Failure> {
-    let others = members::others();
-    if others.is_empty() || name.contains(['/', ':']) || !containers::is_absent(name) {
+    let others = engine().other_members();
+    if others.is_empty() || name.contains(['/', ':']) || !engine().is_absent(name) {
         return Ok(());
     }
-    if let Some(home) = crate::copies::home_of(name)? {
+    if let Some(home) = engine().replicated_home(name)? {
         name.insert_str(0, &format!("{home}/"));
         return Ok(());
     }
-    let (mut found, failures) = members::collect(&others, |client| of_node(client, true));
+    let (mut found, failures) = engine().collect(&others, |client| of_node(client, true));
     failures.iter().for_each(|failure| print_warning(&format!("not searched: {failure}")));
     found.retain(|(_, container)| container.info.name == *name || container.info.id == *name);
     let mut names: Vec<String> =

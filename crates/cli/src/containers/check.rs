@@ -1,7 +1,8 @@
 //! `dvs fs check`: verifies persistent files, after comparing and repairing their copies.
 
-use super::{ask, question};
+use super::ask;
 use crate::arguments::containers::NamesArguments;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::{copies, output};
 use dvs_api::manage::{FilesReport, ManageRequest, ManageResponse};
@@ -44,7 +45,9 @@ pub(crate) fn check(arguments: &NamesArguments) -> Result<u8, Failure> {
 
 fn verify(name: &str) -> Result<FilesReport, Failure> {
     let request = || ManageRequest::CheckFiles(name.into());
-    match question(name, |client| client.be_patient().and_then(|()| ask(client, request())))? {
+    match engine()
+        .ask_home(name, |client| client.be_patient().and_then(|()| ask(client, request())))?
+    {
         Some(ManageResponse::Files(report)) => Ok(report),
         _ => Err(Failure::new(format!("no report of the files of {name}"))),
     }

@@ -1,10 +1,11 @@
 //! `dvs checkpoint`: a container's processes and files, saved under a name.
 
-use crate::arguments::{ListArguments, times};
+use crate::arguments::ListArguments;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::manage::ManageRequest;
+use dvs_engine::syntax::times;
 use dvs_store::checkpoints;
 use dvs_store::folders::Folders;
 use std::path::Path;

@@ -5,6 +5,7 @@
 use super::archive::{self, Place};
 use super::beneath::Base;
 use crate::arguments::containers::CopyArguments;
+use crate::caller::engine;
 use crate::cluster::remote::Target;
 use crate::cluster::{forward, routing};
 use crate::failure::Failure;
@@ -187,7 +188,7 @@ impl Inside {
         input: OwnedFd,
         output: OwnedFd,
     ) -> Result<Inside, Failure> {
-        let (client, details) = super::find(container)?;
+        let (client, details) = engine().find(container)?;
         let (complaints, error) = std::io::pipe().map_err(|error| streams(&error))?;
         let mut program = ProgramOptions {
             arguments,

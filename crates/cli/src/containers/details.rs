@@ -1,9 +1,9 @@
 //! Lists of containers (`dvs dc ls`) and everything about one (`dvs inspect`).
 
 use crate::arguments::containers::{ContainersArguments, LabelMatch, NamesArguments};
-use crate::arguments::{named_signals, times};
+use crate::caller::engine;
 use crate::containers;
-use crate::copies::{self, status::Overview};
+use crate::copies::status;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use crate::run::ports;
@@ -14,6 +14,8 @@ use dvs_api::manage::{
 use dvs_api::mounts::MountWay;
 use dvs_api::protocol::{NetworkOption, ShareMode, Text};
 use dvs_api::settings::Settings;
+use dvs_engine::copies::status::Overview;
+use dvs_engine::syntax::{named_signals, times};
 
 /// `dvs dc ls`.
 ///
@@ -24,9 +26,9 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
     // A filter for ended ones looks at ended ones.
     let all = arguments.all || filters.asks_for_ended();
     let mut found = if arguments.cluster {
-        containers::of_cluster(all)
+        engine().cluster_containers(all)
     } else {
-        copies::visible_containers(all)
+        engine().visible_containers(all)
     };
     found.retain(|container| filters.fit(container));
     let labels = filters.0.iter().filter(|(kind, _)| kind == "label");
@@ -40,7 +42,7 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
         _ => {}
     }
     if all {
-        containers::warn_of_stopped_nodes();
+        engine().warn_of_stopped_nodes();
     }
     if arguments.quiet {
         for container in &found {
@@ -48,12 +50,12 @@ pub(crate) fn list(arguments: &ContainersArguments) -> Result<u8, Failure> {
         }
         return Ok(0);
     }
-    let overview = Overview::of(&found);
+    let overview = Overview::of(engine(), &found);
     if arguments.list.json {
         let rows: Vec<serde_json::Value> = found
             .iter()
-            .map(|it| overview.annotate(json(it), it))
-            .map(crate::cluster::members::with_home)
+            .map(|it| status::annotate(&overview, json(it), it))
+            .map(crate::output::with_home)
             .collect();
         output::print_json(&rows.into())?;
         return Ok(0);
@@ -85,7 +87,7 @@ fn table(found: &[ContainerDetails], now: u64, overview: &Overview) -> Table {
             info.id.clone(),
             status(container, now)
                 + if is_oom_killed(container) { " (out of memory)" } else { "" }
-                + &overview.note(container),
+                + &status::note(overview, container),
             info.nodes.join(","),
             vos(container).into(),
             info.image.clone(),
@@ -168,13 +170,17 @@ fn labels(container: &ContainerDetails) -> serde_json::Value {
 pub(crate) fn inspect(arguments: &NamesArguments) -> Result<u8, Failure> {
     let mut all = Vec::new();
     for name in &arguments.containers {
-        let (client, container) = containers::find(name)?;
+        let (client, container) = engine().find(name)?;
         let mut value = everything(&container);
         let settings = Settings::of(&container.options).unwrap_or_default();
         value["file_server"] = settings.file_server.into();
         value["bind_volumes"] = settings.bind_volumes.into();
         value["mounts"] = mounts(&client, &container.info.name);
-        all.push(Overview::of(std::slice::from_ref(&container)).annotate(value, &container));
+        all.push(status::annotate(
+            &Overview::of(engine(), std::slice::from_ref(&container)),
+            value,
+            &container,
+        ));
     }
     output::print_json(&all.into())?;
     Ok(0)
@@ -249,7 +255,8 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
     value["tmpfs"] = settings.sandbox.tmpfs.iter().map(|it| it.path.to_string_lossy()).collect();
     value["shm_size_bytes"] = settings.sandbox.shm_size.into();
     value["cap_drop"] =
-        crate::run::sandbox::capability_names(settings.sandbox.dropped_capabilities).collect();
+        dvs_engine::syntax::capabilities::capability_names(settings.sandbox.dropped_capabilities)
+            .collect();
     value["extra_hosts"] =
         settings.extra_hosts.iter().map(|(name, ip)| format!("{name}={ip}")).collect();
     value["toolchains"] =

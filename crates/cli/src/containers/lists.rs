@@ -2,13 +2,14 @@
 
 use crate::arguments::containers::ContainersArguments;
 use crate::arguments::{DcCommand, ListArguments, PsArguments};
-use crate::cluster::members;
+use crate::caller::engine;
 use crate::containers;
 use crate::containers::details;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::Client;
-use dvs_api::protocol::{ProcessInfo, Request, Response};
+use dvs_api::protocol::ProcessInfo;
+use dvs_engine::containers::processes;
 
 /// `dvs ps`.
 ///
@@ -28,9 +29,9 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
     let of = &arguments.container;
     let ask = |client: &Client| processes(client, of.clone());
     let mut processes: Vec<ProcessInfo> = if let Some(name) = of {
-        containers::question(name, ask)?
+        engine().ask_home(name, ask)?
     } else {
-        let (mut rows, failures) = members::collect(&members::in_scope(arguments.cluster), ask);
+        let (mut rows, failures) = engine().collect(&engine().daemons(arguments.cluster), ask);
         failures.iter().for_each(|failure| print_warning(&failure.message));
         for (node, process) in rows.iter_mut().filter(|_| arguments.cluster) {
             process.container.insert_str(0, &format!("{node}/"));
@@ -47,17 +48,6 @@ pub(crate) fn ps(arguments: &PsArguments) -> Result<u8, Failure> {
         process_table(&processes, arguments).print()?;
     }
     Ok(0)
-}
-
-/// The processes of the containers whose home a daemon is, or of one of them.
-///
-/// # Errors
-/// The daemon's failure.
-pub(crate) fn processes(client: &Client, of: Option<String>) -> Result<Vec<ProcessInfo>, Failure> {
-    match client.ask(&Request::Processes(of))? {
-        Response::Processes(list) => Ok(list),
-        other => Err(client.unexpected(&other)),
-    }
 }
 
 fn process_table(processes: &[ProcessInfo], arguments: &PsArguments) -> Table {
@@ -103,7 +93,7 @@ pub(crate) fn process_json(process: &ProcessInfo, why: bool) -> serde_json::Valu
     if why {
         value["why"] = process.why.clone().into();
     }
-    members::with_home(value)
+    crate::output::with_home(value)
 }
 
 /// `dvs dc ...`.

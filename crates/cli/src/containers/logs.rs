@@ -1,13 +1,13 @@
 //! `dvs logs`: what detached containers have written.
 
 use crate::arguments::containers::LogsArguments;
-use crate::arguments::times;
-use crate::containers;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::output::put;
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
 use dvs_api::protocol::{Request, Response};
+use dvs_engine::syntax::times;
 use dvs_sys::clock;
 
 /// `dvs logs`.
@@ -17,7 +17,7 @@ use dvs_sys::clock;
 pub(crate) fn logs(arguments: &LogsArguments) -> Result<u8, Failure> {
     let (mut form, range) =
         (Form::new(arguments.timestamps, arguments.list.json), range(arguments)?);
-    read(containers::find(&arguments.container)?, range, arguments.follow, &mut |piece| {
+    read(engine().find(&arguments.container)?, range, arguments.follow, &mut |piece| {
         form.write(piece)
     })?;
     form.finish().map(|()| 0)
@@ -60,7 +60,7 @@ pub(crate) fn read(
         let response = match client.receive() {
             Ok((response, _)) => response,
             Err(failure) => {
-                client = containers::home_again(&client, &mut found, failure)?;
+                client = engine().home_again(&client, &mut found, failure)?;
                 let asked = match told {
                     Some(time) => ask(&client, &found.info.name, Some(time + 1), None),
                     None => ask(&client, &found.info.name, since, tail),
@@ -83,35 +83,6 @@ pub(crate) fn read(
             Response::Done => return Ok(()),
             other => return Err(client.unexpected(&other)),
         }
-    }
-}
-
-/// Assembles the pieces of both streams into lines, without their line ends.
-#[derive(Default)]
-pub(crate) struct Lines([Option<OutputPiece>; 2]);
-
-impl Lines {
-    /// A line is split when it has reached this length.
-    const MAX: usize = 64 << 10;
-
-    /// The lines that a piece completes.
-    pub(crate) fn push(&mut self, piece: &OutputPiece) -> Vec<OutputPiece> {
-        let begun = &mut self.0[usize::from(piece.stream == 2)];
-        let add = |part| {
-            begun
-                .get_or_insert(OutputPiece { bytes: Vec::new(), ..*piece })
-                .bytes
-                .extend_from_slice(part);
-            begun.take_if(|line| {
-                line.bytes.pop_if(|byte| *byte == b'\n').is_some() || line.bytes.len() >= Self::MAX
-            })
-        };
-        piece.bytes.split_inclusive(|byte| *byte == b'\n').filter_map(add).collect()
-    }
-
-    /// The lines that have no end.
-    pub(crate) fn rest(self) -> impl Iterator<Item = OutputPiece> {
-        self.0.into_iter().flatten()
     }
 }
 

@@ -1,6 +1,7 @@
 //! `dvs migrate`: moves a running process, or a container's home, to another node.
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output;
@@ -41,7 +42,7 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
     let MigrateArguments { pid: Some(pid), tree, .. } = *arguments else {
         return migrate_home(arguments);
     };
-    let (client, found) = containers::find(&arguments.container)?;
+    let (client, found) = engine().find(&arguments.container)?;
     let ask = |request| match containers::ask(
         &client,
         ManageRequest::Migrate(found.info.name.clone(), request),
@@ -82,7 +83,7 @@ pub(crate) fn migrate(arguments: &MigrateArguments) -> Result<u8, Failure> {
 
 /// Moves a container's home. The move continues if this command ends.
 pub(crate) fn move_home(container: &str, to: &str, ignores_cpu: bool) -> Result<Moved, Failure> {
-    let (client, found) = containers::find(container)?;
+    let (client, found) = engine().find(container)?;
     let spinner = ProgressBar::new_spinner()
         .with_message(format!("moving {container} to {to}"))
         .with_finish(ProgressFinish::AndClear);

@@ -1,6 +1,7 @@
 //! `dvs network`.
 
 use crate::arguments::networks::NetworkCommand;
+use crate::caller::engine;
 use crate::containers;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -22,7 +23,7 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         NetworkCommand::Ls(arguments) => {
-            list(all(&state, containers::of_all(true)), arguments.json).map(|()| 0)
+            list(all(&state, engine().local_containers(true)), arguments.json).map(|()| 0)
         }
         NetworkCommand::Create { name, list } => {
             output::each(&[name], list.json, "created", |name| networks::create(&state, name))
@@ -31,7 +32,7 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
             output::each(&names, list.json, "removed", |name| remove(&state, name))
         }
         NetworkCommand::Connect { alias, network, container, list } => {
-            if !all(&state, containers::of_all(true)).contains_key(&network) {
+            if !all(&state, engine().local_containers(true)).contains_key(&network) {
                 return Err(Failure::new(format!(
                     "no network is called {network} on this host; make it: dvs network create {network}"
                 )));
@@ -72,7 +73,7 @@ fn list(networks: Networks, json: bool) -> Result<(), Failure> {
 }
 
 fn remove(state: &Path, name: &str) -> Result<(), Failure> {
-    let all = all(state, containers::of_every_daemon()?);
+    let all = all(state, engine().all_local_containers()?);
     if let Some(first) = all.get(name).and_then(|containers| containers.first()) {
         return Err(Failure::new(format!(
             "container {first} is in network {name}; take it out first: dvs network disconnect {name} {first}"
@@ -82,6 +83,6 @@ fn remove(state: &Path, name: &str) -> Result<(), Failure> {
 }
 
 fn change(container: &str, change: NetworkChange) -> Result<(), Failure> {
-    let (client, found) = containers::find(container)?;
+    let (client, found) = engine().find(container)?;
     containers::ask(&client, ManageRequest::Network(found.info.name, change)).map(drop)
 }

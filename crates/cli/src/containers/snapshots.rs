@@ -1,10 +1,12 @@
 //! `dvs snapshot`: what containers have written, kept under a name for others to start from.
 
-use crate::arguments::{ListArguments, times};
+use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
 use dvs_api::manage::ManageRequest;
+use dvs_engine::syntax::times;
 use dvs_store::folders::Folders;
 use dvs_store::snapshots;
 use std::path::Path;
@@ -55,7 +57,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<u8, Failure> {
 }
 
 pub(crate) fn create(container: &str, name: &str) -> Result<(), Failure> {
-    let (client, found) = containers::find(container)?;
+    let (client, found) = engine().find(container)?;
     client.be_patient()?;
     containers::ask(
         &client,

@@ -1,12 +1,14 @@
 //! `dvs cluster`.
 
-use crate::arguments::{ListArguments, times};
+use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::{Failure, of_file, print_warning};
 use crate::output::{self, Table};
 use dvs_api::client::Client;
 use dvs_api::coordination::{ConsensusRequest, HostStatus, Role, Status};
 use dvs_api::level::Levels;
 use dvs_cluster::coordinator::wanted_voters;
+use dvs_engine::syntax::times;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -72,7 +74,7 @@ Start every surviving host first. Changes that only the lost voters hold are los
 }
 
 pub(crate) fn execute(command: ClusterCommand) -> Result<u8, Failure> {
-    let client = Client::connect(&super::daemon_folder()?)?;
+    let client = Client::connect(&engine().daemon_folder()?)?;
     let reseed = |request, file| {
         client.be_patient()?;
         client.consensus(request, file).and_then(|_| settled(&client))

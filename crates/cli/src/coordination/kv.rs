@@ -1,12 +1,14 @@
 //! `dvs kv`.
 
-use crate::arguments::{ListArguments, times};
+use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::{Failure, of_file, one_line, print_warning};
 use crate::output::{self, Table};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dvs_api::coordination::operator_transport;
 use dvs_dvk::coordination::protocol::MAX_VALUE;
 use dvs_dvk::coordination::{Client, Entry, Error, EventKind, PutOptions};
+use dvs_engine::syntax::times;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::Read;
@@ -91,7 +93,7 @@ Exit code 1: the key does not exist.")]
 }
 
 pub(crate) fn execute(command: KvCommand) -> Result<u8, Failure> {
-    let client = Client::over(operator_transport(super::daemon_folder()?));
+    let client = Client::over(operator_transport(engine().daemon_folder()?));
     match command {
         KvCommand::Put { key, value, if_revision, ttl, list } => {
             let ttl = ttl.map(|ttl| times::duration("--ttl", &ttl)).transpose()?;

@@ -1,6 +1,6 @@
 //! `dvs lock`: runs a command while holding a cluster-wide lock, and ends it before the lock can expire.
 
-use crate::arguments::times;
+use crate::caller::engine;
 use crate::cluster::remote::exit_code;
 use crate::failure::Failure;
 use dvs_api::coordination::operator_transport;
@@ -8,6 +8,7 @@ use dvs_api::error::reason;
 use dvs_api::protocol::{EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND};
 use dvs_dvk::coordination::protocol::Request;
 use dvs_dvk::coordination::{Client, Error, Lock};
+use dvs_engine::syntax::times;
 use dvs_sys::descriptor::wait_readable;
 use dvs_sys::process;
 use dvs_sys::runner::{Session, end_with_parent, set_up_child};
@@ -92,7 +93,7 @@ fn take_signals() -> io::Result<SignalFd> {
 
 /// A client whose waits time out on a signal, so that an interrupted command leaves the queue at once.
 fn interruptible_client(signals: Arc<SignalFd>) -> Result<Client, Failure> {
-    let transport = operator_transport(super::daemon_folder()?);
+    let transport = operator_transport(engine().daemon_folder()?);
     Ok(Client::over(move |request| {
         let mut request = request.clone();
         if let Request::Watch { wait, .. } = &mut request {

@@ -5,6 +5,7 @@
 pub(crate) mod host;
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::cluster::nodes;
 use crate::failure::{Failure, colours};
 use crate::output;
@@ -129,7 +130,7 @@ fn look() -> Vec<Line> {
     lines.push(user(process::effective_ids().0));
     lines.extend(host::look(process::effective_ids().0));
     lines.extend(Vos::ALL.iter().map(|vos| guest(*vos)));
-    let reached = nodes::all(&folders);
+    let reached = engine().all_nodes();
     lines.push(daemons(&reached));
     lines.extend(cluster(&nodes::with_other_hosts(&reached.nodes)));
     lines
@@ -226,7 +227,7 @@ fn cluster(nodes: &[NodeInfo]) -> Vec<Line> {
     nodes.iter().filter(|node| node.address.is_some()).map(line).collect()
 }
 
-fn daemons(reached: &nodes::Reached) -> Line {
+fn daemons(reached: &dvs_engine::daemons::Reached) -> Line {
     let count = reached.nodes.len();
     let (verdict, sentence) = match (count, reached.failures.first()) {
         (_, Some(failure)) => (Verdict::Broken, format!("{failure}.")),

@@ -1,11 +1,12 @@
 //! `dvs build`: reads the Dockerfile and the options for [`dvs_image::build`].
 
-use super::pull::{PullPolicy, obtain};
 use super::step::{self, Placement};
-use super::{Report, print_result, store};
+use super::{Report, print_result};
+use crate::caller::engine;
 use crate::failure::{Failure, of_file};
-use crate::text_file;
 use dvs_api::protocol::{ImageOption, NetworkOption};
+use dvs_engine::images::PullPolicy;
+use dvs_engine::text_file;
 use dvs_image::Name;
 use dvs_image::build::{self, Container, Dockerfile, Ignore, Options};
 use dvs_image::manifest::Platform;
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 const MAX_SECRET: u64 = 1 << 20;
 
 /// Arguments of `dvs build`.
-#[derive(Debug, Default, clap::Parser)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = "Examples:
   dvs build -t app .                     RUN steps use all nodes of the cluster
   dvs build --hosts b,c -t app .         this host and two more, over your ssh
@@ -79,9 +80,44 @@ pub(super) fn command(arguments: &BuildArguments) -> Result<u8, Failure> {
 }
 
 impl BuildArguments {
+    /// The arguments for a compose service's `build`, on so many nodes.
+    pub(crate) fn of(build: &dvs_compose::Build, nodes: Option<u16>) -> BuildArguments {
+        let dvs_compose::Build {
+            context,
+            dockerfile,
+            inline,
+            tags,
+            arguments,
+            target,
+            labels,
+            secrets,
+            network,
+            no_cache,
+            pull,
+        } = build.clone();
+        let mut placement = Placement::default();
+        placement.nodes =
+            nodes.map(|min| dvs_engine::syntax::node_range::NodeRange { min, max: None });
+        BuildArguments {
+            tag: tags,
+            file: dockerfile,
+            inline,
+            build_arg: arguments,
+            target,
+            label: labels,
+            secret: secrets,
+            no_cache,
+            pull,
+            network,
+            placement,
+            context,
+            ..BuildArguments::default()
+        }
+    }
+
     pub(crate) fn build(&self) -> Result<Image, Failure> {
         let (file, options) = self.read()?;
-        build::build(&store().begin()?, &file, &options, self, &self.report.progress())
+        build::build(&engine().images().begin()?, &file, &options, self, &self.report.progress())
     }
 
     /// Reads and checks the files, and changes nothing.
@@ -144,11 +180,11 @@ impl BuildArguments {
 
 impl build::Host for BuildArguments {
     fn image(&self, name: &str) -> Result<Image, Failure> {
-        obtain(
+        Ok(engine().obtain_image(
             name,
             if self.pull { PullPolicy::Always } else { PullPolicy::Missing },
             &self.report.progress(),
-        )
+        )?)
     }
 
     fn run(&self, container: &Container) -> Result<(), Failure> {

@@ -1,7 +1,8 @@
 //! `dvs commit`: an image from a detached container, by way of a temporary snapshot.
 
-use super::{print_result, store};
+use super::print_result;
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::containers;
 use crate::failure::Failure;
 use dvs_api::protocol::{ImageOption, ProgramOptions, Text};
@@ -40,7 +41,7 @@ pub(crate) struct CommitArguments {
 
 pub(crate) fn commit(arguments: &CommitArguments) -> Result<u8, Failure> {
     let names = Vec::from_iter(arguments.name.as_deref().map(Name::parse_tag).transpose()?);
-    let (store, (_, container)) = (store(), containers::find(&arguments.container)?);
+    let (store, (_, container)) = (engine().images(), engine().find(&arguments.container)?);
     let base = Settings::of(&container.options)?
         .image
         .map(|it| store.get(&it.id.to_string()))

@@ -1,12 +1,13 @@
 //! `dvs images` and `dvs image inspect`.
 
-use super::store;
-use crate::arguments::{ListArguments, times};
+use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
+use dvs_engine::images::names;
+use dvs_engine::syntax::times;
+use dvs_image::Name;
 use dvs_image::store::Image;
-use dvs_image::{Digest, Name};
-use dvs_store::images::Index;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -38,11 +39,6 @@ pub(crate) struct ImagesArguments {
     list: ListArguments,
 }
 
-/// The names of an image: those with a tag, and those with a digest.
-pub(crate) fn names(index: &Index, id: &Digest) -> (Vec<Name>, Vec<Name>) {
-    index.names_of(id).flat_map(|it| Name::parse(it)).partition(|it| it.digest.is_none())
-}
-
 /// Whether a word selects a name. Without a tag, it selects the whole repository.
 pub(super) fn selects(word: &str, name: &Name) -> bool {
     let has_tag = word.rsplit('/').next().is_some_and(|last| last.contains(':'));
@@ -61,7 +57,7 @@ fn created(image: &Image) -> Option<jiff::Timestamp> {
 
 pub(crate) fn list(arguments: &ImagesArguments) -> Result<u8, Failure> {
     arguments.name.as_deref().map(Name::parse).transpose()?;
-    let store = store();
+    let store = engine().images();
     let index = store.layout.index()?;
     let manifests =
         BTreeMap::from_iter(index.manifests.iter().map(|(manifest, id)| (id, manifest)));
@@ -117,7 +113,7 @@ pub(crate) fn list(arguments: &ImagesArguments) -> Result<u8, Failure> {
 }
 
 pub(super) fn inspect(words: &[String]) -> Result<u8, Failure> {
-    let store = store();
+    let store = engine().images();
     let all = words.iter().map(|word| {
         let image = store.get(word)?;
         let ((tags, digests), configuration) =

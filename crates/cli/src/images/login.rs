@@ -60,7 +60,7 @@ pub(crate) fn login(arguments: LoginArguments) -> Result<u8, Failure> {
             print_warning("other users can see --password; use --password-stdin");
             Ok(password)
         }
-        None if arguments.password_stdin => crate::text_file::read_text(io::stdin()),
+        None if arguments.password_stdin => dvs_engine::text_file::read_text(io::stdin()),
         None if io::stdin().is_terminal() => rpassword::prompt_password("Password: "),
         None => Ok(String::new()),
     };

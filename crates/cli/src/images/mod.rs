@@ -9,13 +9,13 @@ pub(crate) mod step;
 mod transfer;
 
 use crate::arguments::ListArguments;
+use crate::arguments::volumes::UnreachableArguments;
+use crate::caller::engine;
 use crate::failure::{Failure, print_warning};
 use crate::output;
-use crate::users::{self, Census, Subject, Unreachable};
-use dvs_image::store::{Prune, Removed, Store};
-use dvs_image::{Digest, Name, Progress};
-use dvs_store::folders::Folders;
-pub(crate) use list::{ImagesArguments, list, names};
+use dvs_image::store::{Prune, Removed};
+use dvs_image::{Name, Progress};
+pub(crate) use list::{ImagesArguments, list};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -52,7 +52,7 @@ pub(crate) enum ImageCommand {
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]
-        unreachable: Unreachable,
+        unreachable: UnreachableArguments,
         #[command(flatten)]
         list: ListArguments,
     },
@@ -142,17 +142,12 @@ pub(crate) struct RemoveArguments {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
-    unreachable: Unreachable,
+    unreachable: UnreachableArguments,
     /// Names or ids.
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
     #[command(flatten)]
     list: ListArguments,
-}
-
-/// This user's image store.
-pub(crate) fn store() -> Store {
-    Store::new(&Folders::of_process().state)
 }
 
 pub(crate) fn execute(command: ImageCommand) -> Result<u8, Failure> {
@@ -167,15 +162,15 @@ pub(crate) fn execute(command: ImageCommand) -> Result<u8, Failure> {
             transfer::save(output.as_deref(), &images, json)
         }
         ImageCommand::Verb(ImageVerb::Tag { image, name, list }) => {
-            let (image, name) = (store().get(&image)?, Name::parse_tag(&name)?);
-            store().tag(&image, std::slice::from_ref(&name))?;
+            let (image, name) = (engine().images().get(&image)?, Name::parse_tag(&name)?);
+            engine().images().tag(&image, std::slice::from_ref(&name))?;
             output::done(list.json, &json!({ "image": name.short(), "id": image.id() }))
         }
         ImageCommand::Ls(arguments) => list(&arguments),
         ImageCommand::Inspect { images, .. } => list::inspect(&images),
         ImageCommand::Rm(RemoveArguments { force, unreachable, images, list }) => {
-            let other = other_user(unreachable);
-            let remove = |word: &String| store().remove_unused(word, force, &other);
+            let other = engine().image_user(unreachable.into());
+            let remove = |word: &String| engine().images().remove_unused(word, force, &other);
             print_removed(images.iter().map(remove), list.json)
         }
         ImageCommand::Prune { all, build_cache, force, unreachable, list } => {
@@ -187,28 +182,14 @@ pub(crate) fn execute(command: ImageCommand) -> Result<u8, Failure> {
             let agrees = answer.is_none_or(|it| it.starts_with(['y', 'Y']));
             print_removed(
                 agrees.then(|| {
-                    store()
-                        .prune_unused(Prune { tagged: all, build_cache }, &other_user(unreachable))
+                    engine().images().prune_unused(
+                        Prune { tagged: all, build_cache },
+                        &engine().image_user(unreachable.into()),
+                    )
                 }),
                 list.json,
             )
         }
-    }
-}
-
-/// Finds the users of images in the whole cluster. It is asked once, before the store is locked.
-pub(crate) fn other_user(
-    unreachable: Unreachable,
-) -> impl Fn(&Digest) -> Result<Option<String>, Failure> {
-    let census = Census::take(false, unreachable);
-    move |id| {
-        let users = census.users(Subject::Image(id)).map_err(|why| {
-            Failure::new(format!(
-                "image {} may be in use: {why}; to remove it anyway, add --ignore-unreachable",
-                id.short()
-            ))
-        })?;
-        Ok(users.first().map(users::User::to_string))
     }
 }
 

@@ -2,13 +2,15 @@
 //!
 //! The step travels on the child's standard input, so build arguments and secrets are in no argument list.
 
-use crate::arguments::node_range::NodeRange;
-use crate::arguments::{PlaceArgument, RunArguments, StatsArgument};
+use crate::arguments::{RunArguments, StatsArgument, choice};
 use crate::failure::{Failure, of_file};
-use crate::run::{self, shares};
+use crate::run;
 use dvs_api::protocol::{ContainerOptions, EndedHow, ProgramOptions, Text};
 use dvs_api::settings::Settings;
+use dvs_engine::resolve::{self, shares};
+use dvs_engine::syntax::node_range::NodeRange;
 use dvs_image::build::Container;
+use dvs_pm::placement::Policy;
 use dvs_sys::process;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -32,8 +34,8 @@ pub(crate) struct Placement {
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', conflicts_with = "nodes")]
     hosts: Vec<String>,
     /// Where programs run [default: load].
-    #[arg(long, value_enum)]
-    place: Option<PlaceArgument>,
+    #[arg(long, value_parser = choice::<Policy>())]
+    place: Option<Policy>,
     /// After each RUN step, tell what ran where.
     #[arg(long)]
     stats: bool,
@@ -55,7 +57,7 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let mut options = ContainerOptions {
         nodes: placement.nodes.map(|nodes| nodes.min),
-        placement: placement.place.map(Into::into).unwrap_or_default(),
+        placement: placement.place.unwrap_or_default(),
         image: container.image.clone(),
         shares: shares::ordered(container.shares.clone())?,
         hostname: Some("build".into()),
@@ -65,7 +67,7 @@ pub(super) fn run(
     Settings::update(&mut options, |settings| {
         settings.output_layer = Some(container.output.clone());
         settings.directories = vec![container.directory.clone()];
-        settings.subordinate_ids = run::has_subordinate_ids();
+        settings.subordinate_ids = resolve::has_subordinate_ids();
         settings.max_nodes = placement.nodes.and_then(|nodes| nodes.max);
         settings.on.clone_from(&placement.on);
     })?;
@@ -78,7 +80,7 @@ pub(super) fn run(
             .collect(),
         directory: Some(container.directory.clone()),
         user: Some(container.user.clone()).filter(|user| !user.is_empty()),
-        umask: run::IMAGE_UMASK,
+        umask: resolve::IMAGE_UMASK,
         ..ProgramOptions::default()
     };
     let job = Job {
@@ -139,5 +141,5 @@ pub(crate) fn child() -> Result<u8, Failure> {
         stats: stats.then_some(StatsArgument::Text),
         ..RunArguments::default()
     };
-    run::in_foreground(&arguments, options, program)
+    run::in_foreground(&arguments, &dvs_engine::Plan::of(options, program))
 }

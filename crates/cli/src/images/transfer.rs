@@ -1,6 +1,7 @@
 //! `dvs push`, `dvs load` and `dvs save`.
 
-use super::{Report, list, print_result, store};
+use super::{Report, list, print_result};
+use crate::caller::engine;
 use crate::failure::{Failure, of_file};
 use crate::output;
 use dvs_image::archive::{self, Tagged};
@@ -13,7 +14,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 pub(super) fn push(word: &str, report: &Report) -> Result<u8, Failure> {
-    let (name, store) = (Name::parse_tag(word)?, store());
+    let (name, store) = (Name::parse_tag(word)?, engine().images());
     let (image, shown) = (store.get(&name.short())?, name.short());
     registry::push(&store.begin()?, &image, &name, &report.progress())
         .map_err(|failure| Failure::new(format!("pushing {shown}: {failure}")))?;
@@ -31,7 +32,7 @@ pub(super) fn load(input: Option<&Path>, report: &Report) -> Result<u8, Failure>
     if input.is_none() && io::stdin().is_terminal() {
         return Err(Failure::new("no archive was given; add -i FILE, or pipe one in"));
     }
-    let store = store();
+    let store = engine().images();
     let pull = Pull {
         transaction: &store.begin()?,
         platform: Platform::default(),
@@ -54,7 +55,7 @@ pub(super) fn load(input: Option<&Path>, report: &Report) -> Result<u8, Failure>
 }
 
 pub(super) fn save(path: Option<&Path>, words: &[String], is_json: bool) -> Result<u8, Failure> {
-    let store = store();
+    let store = engine().images();
     let (transaction, mut images) = (store.begin()?, Vec::new());
     let all = Vec::from_iter(store.layout.index()?.names.keys().flat_map(|it| Name::parse_tag(it)));
     for word in words {

@@ -1,87 +1,18 @@
 //! `dvs stats`: what containers use on each node, looked at again and again.
 
 use crate::arguments::containers::StatsArguments;
-use crate::cluster::members;
+use crate::caller::engine;
 use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_api::client::Client;
-use dvs_api::manage::{ManageRequest, ManageResponse, Usage};
+use dvs_api::manage::{ManageRequest, Usage};
+use dvs_engine::monitor::usage::{Meter, Row, usage};
 use dvs_sys::clock;
-use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 /// First look and second one are so far apart where only one is wanted.
 const SHORT: Duration = Duration::from_millis(500);
-
-/// What is shown of a container on a node.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Row {
-    /// The second look.
-    pub(crate) usage: Usage,
-    /// CPU in hundredths of one, between the looks.
-    pub(crate) cpu_percent: f64,
-    /// Programs placed on the node each second, between the looks.
-    pub(crate) placements: f64,
-}
-
-/// Looks from time to time; keeps the last look.
-#[derive(Debug, Default)]
-pub(crate) struct Meter {
-    before: BTreeMap<(String, String), (u64, u64)>,
-    at: i64,
-}
-
-impl Meter {
-    /// What the containers used since the last look; after the first look CPU is 0. `now`:
-    /// nanoseconds.
-    pub(crate) fn rows(&mut self, looked: Vec<Usage>, now: i64) -> Vec<Row> {
-        let passed = now.saturating_sub(self.at).max(1);
-        let first = self.at == 0;
-        let mut next = BTreeMap::new();
-        let mut rows: Vec<Row> = looked
-            .into_iter()
-            .map(|usage| {
-                let key = (usage.container.clone(), usage.node.clone());
-                // A started container's first look shows all that it has used.
-                let counts = (usage.cpu_microseconds, usage.placed);
-                let before = self.before.get(&key).copied().unwrap_or(counts);
-                let used = usage.cpu_microseconds.saturating_sub(before.0);
-                let placements = usage.placed.saturating_sub(before.1) as f64 * 1e9 / passed as f64;
-                next.insert(key, counts);
-                // Exact enough: percents with one digit.
-                let cpu_percent = if first { 0.0 } else { used as f64 * 1e5 / passed as f64 };
-                Row { usage, cpu_percent, placements }
-            })
-            .collect();
-        self.before = next;
-        self.at = now;
-        rows.sort_by(|left, right| {
-            let key = |row: &Row| (row.usage.container.clone(), row.usage.node.clone());
-            key(left).cmp(&key(right))
-        });
-        rows
-    }
-}
-
-/// What the containers of a daemon use.
-///
-/// # Errors
-/// The daemon's failure.
-pub(crate) fn usage(client: &Client) -> Result<Vec<Usage>, Failure> {
-    match containers::ask(client, ManageRequest::Usage(None))? {
-        Some(ManageResponse::Usage(list)) => Ok(list),
-        _ => Ok(Vec::new()),
-    }
-}
-
-/// One look at these nodes.
-pub(crate) fn look(clients: &[Client]) -> Vec<Usage> {
-    let lists = clients.iter().map(usage);
-    let warn = |failure: &Failure| print_warning(&failure.message);
-    lists.flat_map(|list| list.inspect_err(warn).unwrap_or_default()).collect()
-}
 
 /// `dvs stats`.
 ///
@@ -90,24 +21,25 @@ pub(crate) fn look(clients: &[Client]) -> Vec<Usage> {
 pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
     let StatsArguments { containers: names, cluster, .. } = arguments;
     for name in names.iter().filter(|name| !cluster || name.contains('/')) {
-        containers::question(name, |client| {
+        engine().ask_home(name, |client| {
             containers::ask(client, ManageRequest::Usage(Some(name.clone())))
         })?;
     }
     let mut failed = Vec::new();
     // At the daemons that run at that moment. One that fails once is just being replaced.
     let mut look = || {
-        let mut daemons = members::in_scope(*cluster);
-        let local: Vec<String> = members::local().iter().map(members::Daemon::name).collect();
+        let mut daemons = engine().daemons(*cluster);
+        let local: Vec<String> =
+            engine().local_daemons().iter().map(dvs_engine::daemons::Daemon::name).collect();
         daemons.extend(
             names
                 .iter()
                 .filter_map(|name| name.split_once('/'))
-                .map(|(node, _)| members::Daemon::named(node)),
+                .map(|(node, _)| engine().daemon(node)),
         );
         daemons.sort();
         daemons.dedup();
-        let (rows, failures) = members::collect(&daemons, usage);
+        let (rows, failures) = engine().collect(&daemons, usage);
         let again = failures.iter().filter(|failure| failed.contains(*failure));
         again.for_each(|failure| print_warning(&failure.message));
         failed = failures;
@@ -130,7 +62,7 @@ pub(crate) fn stats(arguments: &StatsArguments) -> Result<u8, Failure> {
         std::thread::sleep(pause);
         let rows = meter.rows(look(), clock::monotonic());
         let text = if arguments.list.json {
-            rows.iter().map(|row| format!("{}\n", members::with_home(json(row)))).collect()
+            rows.iter().map(|row| format!("{}\n", crate::output::with_home(json(row)))).collect()
         } else {
             table(&rows).text()
         };

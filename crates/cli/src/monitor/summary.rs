@@ -1,7 +1,7 @@
 //! `dvs run --stats`: what ran where, printed when the container has ended.
 
 use crate::arguments::StatsArgument;
-use crate::monitor::events;
+use crate::caller::engine;
 use dvs_api::manage::Event;
 use dvs_api::protocol::Statistics;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(crate) struct Summary {
 impl Summary {
     /// Collects the migrations of a container that was created after `since`.
     pub(crate) fn collect(form: StatsArgument, container: Option<&str>, since: i64) -> Summary {
-        let mut own = events::past(since);
+        let mut own = dvs_engine::monitor::events::past(engine(), since);
         own.retain(|it| Some(it.container.as_str()) == container);
         let with_action = |action| own.iter().filter(|it| it.action == action).cloned().collect();
         Summary {

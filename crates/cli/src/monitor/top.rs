@@ -2,17 +2,18 @@
 //! where standard output is no terminal. A screen of tables needs no library for terminals: it is drawn whole.
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::cluster::nodes;
 use crate::containers::{self, AGAIN, lists};
 use crate::failure::{Failure, one_line};
-use crate::monitor::stats::{self, Meter, Row};
-use crate::monitor::{events, summary};
+use crate::monitor::stats;
+use crate::monitor::summary;
 use crate::output::{self, Table};
 use crate::streams::attach::Signals;
 use crate::streams::terminal::{self, Raw};
 use dvs_api::manage::{ContainerDetails, Event};
 use dvs_api::protocol::{LinkInfo, NodeInfo, ProcessInfo, WindowSize};
-use dvs_store::folders::Folders;
+use dvs_engine::monitor::usage::{self, Meter, Row};
 use dvs_sys::clock;
 use dvs_sys::descriptor::{self, Poll};
 use std::io::{IsTerminal, Read};
@@ -112,7 +113,7 @@ fn redraw(mut view: View, meter: &mut Meter, signals: &Signals) -> Result<u8, Fa
 }
 
 fn look(meter: &mut Meter) -> Result<View, Failure> {
-    let reached = nodes::all(&Folders::of_process());
+    let reached = engine().all_nodes();
     if reached.nodes.is_empty() {
         let failure = reached.failures.into_iter().next();
         return Err(
@@ -124,13 +125,13 @@ fn look(meter: &mut Meter) -> Result<View, Failure> {
     for (client, _) in &reached.nodes {
         // One that ends at this moment is gone at the next look.
         found.extend(containers::of_node(client, false).unwrap_or_default());
-        usage.extend(stats::usage(client).unwrap_or_default());
-        processes.extend(lists::processes(client, None).unwrap_or_default());
+        usage.extend(usage::usage(client).unwrap_or_default());
+        processes.extend(dvs_engine::containers::processes(client, None).unwrap_or_default());
     }
     processes.sort_by_key(|process| std::cmp::Reverse(process.cpu_microseconds));
     let mut rows = meter.rows(usage, clock::monotonic());
     rows.sort_by(|left, right| right.cpu_percent.total_cmp(&left.cpu_percent));
-    let mut migrations = events::past(clock::real() - MIGRATION_AGE);
+    let mut migrations = dvs_engine::monitor::events::past(engine(), clock::real() - MIGRATION_AGE);
     migrations.retain(|event| event.action == "migrate");
     migrations.sort_by_key(|event| std::cmp::Reverse(event.time));
     migrations.truncate(MIGRATIONS);

@@ -1,13 +1,13 @@
-//! Published ports: `--publish` as docker writes it, and `dvs port`.
+//! `dvs port`, and published ports in lists.
 
 use crate::arguments::ListArguments;
-use crate::containers;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::output;
 use clap::Args;
 use dvs_api::manage::ContainerDetails;
-use dvs_api::protocol::{Protocol, Publish, Published};
-use std::net::{IpAddr, SocketAddr};
+use dvs_api::protocol::Published;
+use std::net::SocketAddr;
 
 /// Arguments of `dvs port`.
 #[derive(Debug, Args)]
@@ -28,11 +28,10 @@ pub(crate) struct PortArguments {
 /// # Errors
 /// When there is no such container, or the port is not published.
 pub(crate) fn port(arguments: &PortArguments) -> Result<u8, Failure> {
-    let (_, container) = containers::find(&arguments.container)?;
+    let (_, container) = engine().find(&arguments.container)?;
     let mut ports = listed(&container);
     if let Some(word) = &arguments.port {
-        let (range, protocol) = protocol(word, word)?;
-        let wanted = number(range, word)?;
+        let (wanted, protocol) = dvs_engine::syntax::ports::port(word)?;
         ports.retain(|port| port.port == wanted && port.protocol == protocol);
         if ports.is_empty() {
             return Err(Failure::new(format!(
@@ -92,130 +91,4 @@ pub(crate) fn json(ports: &[Published]) -> serde_json::Value {
 pub(crate) fn text(ports: &[Published]) -> String {
     let one = |port: &Published| format!("{}->{}/{}", host_address(port), port.port, port.protocol);
     ports.iter().map(one).collect::<Vec<_>>().join(", ")
-}
-
-/// One `--publish`: `[IP:][HOSTPORT:]PORT[/PROTOCOL]`, where ports may be ranges.
-///
-/// # Errors
-/// What is wrong with it.
-pub(crate) fn publish(word: &str) -> Result<Vec<Publish>, Failure> {
-    let (ports, protocol) = protocol(word, word)?;
-    let (rest, inside) = match ports.rsplit_once(':') {
-        Some((rest, inside)) => (Some(rest), inside),
-        None => (None, ports),
-    };
-    let (address, host) = match rest {
-        None => (None, ""),
-        Some(rest) => match rest.rsplit_once(':') {
-            Some((address, host)) => (Some(address), host),
-            None => (None, rest),
-        },
-    };
-    let address = address.filter(|address| !address.is_empty()).map(|text| {
-        let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-        let parsed = bare.unwrap_or(text).parse::<IpAddr>();
-        parsed.map_err(|_| wrong(word, &format!("'{text}' is no IP address")))
-    });
-    let address = address.transpose()?;
-    let inside = range(inside, word)?;
-    if inside.0 == 0 {
-        return Err(wrong(word, "0 is no port in a container"));
-    }
-    let count = inside.1 - inside.0;
-    let one = |host: (u16, u16), port: u16| Publish { address, host, port, protocol };
-    if host.is_empty() || host == "0" {
-        return Ok((inside.0..=inside.1).map(|port| one((0, 0), port)).collect());
-    }
-    let host = range(host, word)?;
-    if count == 0 {
-        // Any free one of the range, as docker has it.
-        return Ok(vec![one(host, inside.0)]);
-    }
-    if host.1 - host.0 != count {
-        return Err(wrong(word, "both ranges must have the same length"));
-    }
-    let pairs = (host.0..=host.1).zip(inside.0..=inside.1);
-    Ok(pairs.map(|(host, port)| one((host, host), port)).collect())
-}
-
-fn wrong(word: &str, what: &str) -> Failure {
-    Failure::new(format!(
-        "--publish {word}: {what}; write [IP:]HOSTPORT:PORT[/udp], such as 8080:80, 127.0.0.1:8080:80 or 53:53/udp"
-    ))
-}
-
-fn protocol<'a>(text: &'a str, word: &str) -> Result<(&'a str, Protocol), Failure> {
-    match text.split_once('/') {
-        None => Ok((text, Protocol::Tcp)),
-        Some((text, name)) if name.eq_ignore_ascii_case("tcp") => Ok((text, Protocol::Tcp)),
-        Some((text, name)) if name.eq_ignore_ascii_case("udp") => Ok((text, Protocol::Udp)),
-        Some((_, name)) => Err(wrong(word, &format!("'{name}' is not tcp or udp"))),
-    }
-}
-
-fn range(text: &str, word: &str) -> Result<(u16, u16), Failure> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (number(first, word)?, number(last, word)?);
-    if first > last {
-        Err(wrong(word, "a range begins with its lower port"))
-    } else {
-        Ok((first, last))
-    }
-}
-
-fn number(text: &str, word: &str) -> Result<u16, Failure> {
-    text.parse().map_err(|_| wrong(word, &format!("'{text}' is no port")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Address, ports of the host, port inside, protocol.
-    fn shown(word: &str) -> Vec<String> {
-        let one = |publish: &Publish| {
-            let Publish { address, host, port, protocol } = publish;
-            let address = address.map_or_else(|| "*".to_owned(), |address| address.to_string());
-            format!("{address} {}-{} {port}/{protocol}", host.0, host.1)
-        };
-        publish(word).unwrap().iter().map(one).collect()
-    }
-
-    #[test]
-    fn dockers_forms_are_taken() {
-        for (word, expected) in [
-            ("80", "* 0-0 80/tcp"),
-            ("8080:80", "* 8080-8080 80/tcp"),
-            ("0:80", "* 0-0 80/tcp"),
-            ("53:53/udp", "* 53-53 53/udp"),
-            ("8080:80/TCP", "* 8080-8080 80/tcp"),
-            ("127.0.0.1:8080:80", "127.0.0.1 8080-8080 80/tcp"),
-            ("127.0.0.1::80", "127.0.0.1 0-0 80/tcp"),
-            ("0.0.0.0:8080:80", "0.0.0.0 8080-8080 80/tcp"),
-            ("[::1]:8080:80", "::1 8080-8080 80/tcp"),
-            ("8000-8010:80", "* 8000-8010 80/tcp"),
-        ] {
-            assert_eq!(shown(word), [expected], "{word}");
-        }
-        assert_eq!(shown("8000-8001:80-81"), ["* 8000-8000 80/tcp", "* 8001-8001 81/tcp"]);
-        assert_eq!(shown("80-81/udp"), ["* 0-0 80/udp", "* 0-0 81/udp"]);
-    }
-
-    #[test]
-    fn mistakes_are_named() {
-        for (word, expected) in [
-            ("", "'' is no port"),
-            ("x:80", "'x' is no port"),
-            ("80:", "'' is no port"),
-            ("80:0", "0 is no port in a container"),
-            ("70000:80", "'70000' is no port"),
-            ("80:80/sctp", "'sctp' is not tcp or udp"),
-            ("host:80:80", "'host' is no IP address"),
-            ("90-80:80", "a range begins with its lower port"),
-            ("8000-8002:80-81", "both ranges must have the same length"),
-        ] {
-            let message = publish(word).unwrap_err().message;
-            assert!(message.starts_with(&format!("--publish {word}: {expected}")), "{message}");
-        }
-    }
 }

@@ -1,165 +1,101 @@
-//! The flags for a service's replicas, placement and updates. Compose's `deploy` is translated to them too.
+//! The flags for a service's replicas, placement and updates.
 
-use crate::arguments::{quantities, times};
+use crate::arguments::choice;
 use crate::failure::Failure;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
-use dvs_api::service::{Constraint, FailureAction, MAX_REPLICAS, Metric, Order, Spec};
-use std::time::Duration;
+use clap::builder::TypedValueParser;
+use dvs_api::service::{FailureAction, Order, Spec};
+use dvs_engine::services::deployment::{replicas, set};
+use dvs_engine::syntax::Choice;
 
-pub(super) const ORDERS: [(&str, Order); 2] =
-    [("start-first", Order::StartFirst), ("stop-first", Order::StopFirst)];
-pub(super) const FAILURE_ACTIONS: [(&str, FailureAction); 3] = [
-    ("rollback", FailureAction::Rollback),
-    ("pause", FailureAction::Pause),
-    ("continue", FailureAction::Continue),
-];
-
-#[derive(Debug, clap::Parser)]
+#[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Replicas")]
 pub(crate) struct Deployment {
     /// How many; with MIN:MAX the number follows the load, and MIN may be 0 [default: 1].
-    #[arg(long, value_name = "N|MIN:MAX", value_parser = replicas)]
-    replicas: Option<(u32, u32)>,
+    #[arg(long, value_name = "N|MIN:MAX", value_parser = checked("replicas"))]
+    replicas: Option<String>,
     /// Keep each replica's CPU between these percentages of its reservation, else its limit, else one core
     /// [default: 30:70].
-    #[arg(long, value_name = "LOW:HIGH", value_parser = water_marks)]
-    scale_cpu: Option<(u32, u32)>,
+    #[arg(long, value_name = "LOW:HIGH", value_parser = checked("scale-cpu"))]
+    scale_cpu: Option<String>,
     /// Keep each replica's open connections between these numbers instead.
-    #[arg(long, value_name = "LOW:HIGH", value_parser = water_marks, conflicts_with = "scale_cpu")]
-    scale_connections: Option<(u32, u32)>,
+    #[arg(long, value_name = "LOW:HIGH", conflicts_with = "scale_cpu", value_parser = checked("scale-connections"))]
+    scale_connections: Option<String>,
     /// Remove replicas when the load has been low for this long [default: 1m].
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    scale_down_after: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = checked("scale-down-after"))]
+    scale_down_after: Option<String>,
     /// CPUs that each replica reserves on its node.
-    #[arg(long, value_name = "N", value_parser = cpus)]
-    reserve_cpu: Option<u64>,
+    #[arg(long, value_name = "N", value_parser = checked("reserve-cpu"))]
+    reserve_cpu: Option<String>,
     /// Memory that each replica reserves on its node.
-    #[arg(long, value_name = "SIZE", value_parser = memory)]
-    reserve_memory: Option<u64>,
+    #[arg(long, value_name = "SIZE", value_parser = checked("reserve-memory"))]
+    reserve_memory: Option<String>,
     /// Use only nodes with node.labels.NAME==VALUE or node.hostname==NODE; != works too.
-    #[arg(long, visible_alias = "constraint-add", value_name = "CONDITION")]
-    constraint: Vec<Constraint>,
+    #[arg(long, visible_alias = "constraint-add", value_name = "CONDITION", value_parser = checked("constraint"))]
+    constraint: Vec<String>,
     /// Spread replicas evenly over the values of a node label.
-    #[arg(long, visible_alias = "placement-pref-add", value_name = "spread=node.labels.NAME", value_parser = spread)]
+    #[arg(long, visible_alias = "placement-pref-add", value_name = "spread=node.labels.NAME", value_parser = checked("placement-pref"))]
     placement_pref: Vec<String>,
     /// Most replicas on one node [default: 0, no limit].
-    #[arg(long, value_name = "N")]
-    replicas_max_per_node: Option<u32>,
+    #[arg(long, value_name = "N", value_parser = checked("replicas-max-per-node"))]
+    replicas_max_per_node: Option<String>,
     /// Replace this many replicas at once; 0 is all [default: 1].
-    #[arg(long, value_name = "N")]
-    update_parallelism: Option<u32>,
+    #[arg(long, value_name = "N", value_parser = checked("update-parallelism"))]
+    update_parallelism: Option<String>,
     /// A new replica must stay ready for this long before the update goes on [default: 5s].
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    update_monitor: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = checked("update-monitor"))]
+    update_monitor: Option<String>,
     /// A further pause between the steps of an update [default: 0s].
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    update_delay: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = checked("update-delay"))]
+    update_delay: Option<String>,
     /// Whether old and new replicas overlap [default: start-first; stop-first with a writable named volume or
     /// --network host].
-    #[arg(long, value_name = "ORDER", value_parser = one_of(&ORDERS))]
-    update_order: Option<Order>,
+    #[arg(long, value_name = "ORDER", value_parser = choice::<Order>().map(|it| it.word().to_owned()))]
+    update_order: Option<String>,
     /// What happens when a new replica fails during an update [default: rollback].
-    #[arg(long, value_name = "ACTION", value_parser = one_of(&FAILURE_ACTIONS))]
-    update_failure_action: Option<FailureAction>,
+    #[arg(long, value_name = "ACTION", value_parser = choice::<FailureAction>().map(|it| it.word().to_owned()))]
+    update_failure_action: Option<String>,
     /// A replica fails unless it is ready after this long [default: 5m].
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    start_timeout: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = checked("start-timeout"))]
+    start_timeout: Option<String>,
     /// Before its stop signal, a replica's connections get this long to finish [default: 30s].
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    drain_timeout: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = checked("drain-timeout"))]
+    drain_timeout: Option<String>,
 }
 
 impl Deployment {
-    /// Parses flags. The error is the bare cause, for a caller that knows where they were written.
-    pub(crate) fn of(words: &[String]) -> Result<Deployment, String> {
-        clap::Parser::try_parse_from([&String::new()].into_iter().chain(words)).map_err(|error| {
-            let choices = || {
-                error
-                    .get(clap::error::ContextKind::ValidValue)
-                    .map(|it| format!("write one of {it}"))
-            };
-            std::error::Error::source(&error)
-                .map(ToString::to_string)
-                .or_else(choices)
-                .unwrap_or_else(|| error.kind().to_string())
-        })
-    }
-
     /// Changes what the flags name, and leaves the rest.
-    pub(crate) fn apply(self, spec: &mut Spec) {
-        fn set<T>(field: &mut T, value: Option<T>) {
-            value.into_iter().for_each(|value| *field = value);
+    pub(crate) fn apply(&self, spec: &mut Spec) -> Result<(), Failure> {
+        let options = [
+            ("replicas", self.replicas.as_slice()),
+            ("scale-cpu", self.scale_cpu.as_slice()),
+            ("scale-connections", self.scale_connections.as_slice()),
+            ("scale-down-after", self.scale_down_after.as_slice()),
+            ("reserve-cpu", self.reserve_cpu.as_slice()),
+            ("reserve-memory", self.reserve_memory.as_slice()),
+            ("constraint", self.constraint.as_slice()),
+            ("placement-pref", self.placement_pref.as_slice()),
+            ("replicas-max-per-node", self.replicas_max_per_node.as_slice()),
+            ("update-parallelism", self.update_parallelism.as_slice()),
+            ("update-monitor", self.update_monitor.as_slice()),
+            ("update-delay", self.update_delay.as_slice()),
+            ("update-order", self.update_order.as_slice()),
+            ("update-failure-action", self.update_failure_action.as_slice()),
+            ("start-timeout", self.start_timeout.as_slice()),
+            ("drain-timeout", self.drain_timeout.as_slice()),
+        ];
+        for (name, values) in options {
+            values.iter().try_for_each(|value| set(spec, name, value)).map_err(Failure::new)?;
         }
-        let Spec { scaling, update, reservation, .. } = spec;
-        (scaling.min, scaling.max) = self.replicas.unwrap_or((scaling.min, scaling.max));
-        for (metric, marks) in
-            [(Metric::Cpu, self.scale_cpu), (Metric::Connections, self.scale_connections)]
-        {
-            marks.inspect(|&(low, high)| {
-                (scaling.metric, scaling.low, scaling.high) = (metric, low, high);
-            });
-        }
-        set(&mut scaling.down_after, self.scale_down_after);
-        set(&mut reservation.millicpus, self.reserve_cpu);
-        set(&mut reservation.memory, self.reserve_memory);
-        set(&mut update.parallelism, self.update_parallelism);
-        set(&mut update.monitor, self.update_monitor);
-        set(&mut update.delay, self.update_delay);
-        set(&mut update.order, self.update_order.map(Some));
-        set(&mut update.on_failure, self.update_failure_action);
-        set(&mut spec.max_per_node, self.replicas_max_per_node);
-        set(&mut spec.start_timeout, self.start_timeout);
-        set(&mut spec.drain_timeout, self.drain_timeout);
-        spec.constraints.retain(|it| !self.constraint.contains(it));
-        spec.constraints.extend(self.constraint);
-        spec.spread.retain(|it| !self.placement_pref.contains(it));
-        spec.spread.extend(self.placement_pref);
+        Ok(())
     }
 }
 
-fn pair(text: &str) -> Option<(u32, u32)> {
-    let (first, second) = text.split_once(':').unwrap_or((text, text));
-    Some((first.parse().ok()?, second.parse().ok()?))
-}
-
-fn replicas(text: &str) -> Result<(u32, u32), String> {
-    pair(text)
-        .filter(|(min, max)| min <= max && *max <= MAX_REPLICAS)
-        .ok_or_else(|| format!("write N or MIN:MAX, with 0 <= MIN <= MAX <= {MAX_REPLICAS}"))
-}
-
-fn water_marks(text: &str) -> Result<(u32, u32), &'static str> {
-    pair(text)
-        .filter(|(low, high)| (1..*high).contains(low))
-        .ok_or("write LOW:HIGH, with 0 < LOW < HIGH")
+/// Accepts the values that the engine accepts for an option.
+fn checked(name: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
+    move |value| set(&mut Spec::default(), name, value).map(|()| value.to_owned())
 }
 
 pub(super) fn assignment(text: &str) -> Result<(String, (u32, u32)), String> {
     let (name, count) = text.split_once('=').ok_or("write SERVICE=N or SERVICE=MIN:MAX")?;
     Ok((name.into(), replicas(count)?))
-}
-
-pub(super) fn spread(text: &str) -> Result<String, &'static str> {
-    text.strip_prefix("spread=node.labels.")
-        .filter(|it| !it.is_empty())
-        .map(str::to_owned)
-        .ok_or("write spread=node.labels.NAME")
-}
-
-fn time(text: &str) -> Result<Duration, Failure> {
-    times::duration("the time", text)
-}
-
-fn cpus(text: &str) -> Result<u64, &'static str> {
-    let cpus = text.parse::<f64>().ok().filter(|it| (0.0..=1e6).contains(it));
-    cpus.map(|it| (it * 1000.0).round() as u64).ok_or("write a number of CPUs, such as 0.5 or 2")
-}
-
-fn memory(text: &str) -> Result<u64, &'static str> {
-    (text == "0").then_some(0).or(quantities::size(text)).ok_or("write a size, such as 512m or 2g")
-}
-
-fn one_of<T: Copy + Send + Sync>(table: &'static [(&str, T)]) -> impl TypedValueParser<Value = T> {
-    PossibleValuesParser::new(table.iter().map(|it| it.0))
-        .try_map(|word| table.iter().find(|it| it.0 == word).map(|it| it.1).ok_or("unknown"))
 }

@@ -1,12 +1,13 @@
 //! The flags of `dvs run` on `dvs service create` and `update`.
 //!
-//! A service stores them as words of the form `--flag=value`. An update edits the words, and `dvs run` parses them
-//! again, so a flag means the same in all three commands.
+//! They are passed to the engine by name, which can also replace and remove single items of a list.
 
 use crate::arguments::RunArguments;
-use crate::failure::{Failure, of_file};
-use crate::run::{environment, ports};
+use crate::failure::Failure;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use dvs_engine::resolve::environment;
+use dvs_engine::{Caller, RunSpec};
 use std::sync::LazyLock;
 
 /// Flags that a service replaces with its own, or that tie a container to one host or command.
@@ -27,8 +28,6 @@ const HELP: [(&str, &str); 6] = [
     ("network-alias", "Another name of the service in its networks"),
     ("health-cmd", "A shell command that succeeds in a healthy replica"),
 ];
-/// Flags that `dvs run` refuses together. A new one replaces the other.
-const HEALTH: [&str; 2] = ["--health-cmd", "--no-healthcheck"];
 
 static RUN: LazyLock<Command> = LazyLock::new(|| RunArguments::augment_args(Command::new("run")));
 
@@ -39,7 +38,7 @@ pub(crate) struct ContainerFlags<const IS_UPDATE: bool> {
     removed: Vec<(&'static str, String)>,
 }
 
-fn offered() -> impl Iterator<Item = (&'static str, &'static Arg)> {
+pub(crate) fn offered() -> impl Iterator<Item = (&'static str, &'static Arg)> {
     RUN.get_arguments()
         .filter_map(|arg| Some((arg.get_long()?, arg)))
         .filter(|(long, _)| EXCLUDED.split(' ').all(|it| it != *long))
@@ -73,6 +72,13 @@ impl<const IS_UPDATE: bool> FromArgMatches for ContainerFlags<IS_UPDATE> {
         let values = |id: &str| {
             matches.try_get_many::<String>(id).ok().flatten().into_iter().flatten().cloned()
         };
+        if ["health-cmd", "no-healthcheck"]
+            .iter()
+            .all(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
+        {
+            let message = "--health-cmd cannot be used with --no-healthcheck";
+            return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
+        }
         for (long, arg) in offered() {
             self.added.extend(
                 (!arg.get_action().takes_values() && matches.get_flag(long))
@@ -129,63 +135,33 @@ impl<const IS_UPDATE: bool> ContainerFlags<IS_UPDATE> {
         self.added.iter().any(|(flag, _)| ["image", "pull"].contains(flag))
     }
 
-    /// The stored words with these flags applied, and with a new command if one is given.
-    pub(super) fn apply(
-        &self,
-        stored: &[String],
-        command: Option<Vec<String>>,
-    ) -> Result<Vec<String>, Failure> {
-        let mut stored = stored.iter().cloned();
-        let mut words = Vec::from_iter(stored.by_ref().take_while(|word| word != "--"));
-        for (flag, value) in &self.removed {
-            let (count, removed) = (words.len(), key(&format!("--{flag}={value}")));
-            words.retain(|word| key(word) != removed);
-            if words.len() == count {
+    /// Applies the flags, made independent of the caller's environment and folder.
+    pub(super) fn apply(&self, spec: &mut RunSpec, caller: &Caller) -> Result<(), Failure> {
+        for (flag, key) in &self.removed {
+            if !spec.remove(flag, key) {
                 return Err(Failure::new(format!(
-                    "--{flag}-rm {value}: the service has no such --{flag}"
+                    "--{flag}-rm {key}: the service has no such --{flag}"
                 )));
             }
         }
-        let added = self.words()?;
-        let replaced = Vec::from_iter(added.iter().map(|word| key(word)));
-        words.retain(|word| added.contains(word) || !replaced.contains(&key(word)));
-        let new = Vec::from_iter(added.into_iter().filter(|word| !words.contains(word)));
-        Ok([words, new, vec!["--".into()], command.unwrap_or_else(|| stored.collect())].concat())
-    }
-
-    /// The added flags, made independent of the caller's environment and folder.
-    fn words(&self) -> Result<Vec<String>, Failure> {
-        let files = self.env_files();
-        let variables = environment::build(&environment::Sources {
-            caller: std::env::vars_os().collect(),
-            files: environment::read(&files)?,
-            options: &Vec::from_iter(self.values("env").map(Into::into)),
-            directory: None,
-            shows: &|_| false,
-            inherit: false,
-            passes_term: false,
-        })?;
-        let mut words = Vec::new();
-        for variable in variables {
+        let (named, mut options) = (Vec::from_iter(self.values("env").map(Into::into)), Vec::new());
+        for variable in environment::named(&named, &self.env_files(), caller)? {
             let text = String::from_utf8(variable.0).map_err(|_| {
                 Failure::new("--env: the variables of a service must be UTF-8; encode the value")
             })?;
-            words.push(format!("--env={text}"));
+            options.push(("env", Some(text)));
         }
-        let current = std::env::current_dir().map_err(of_file("."))?;
-        words.extend(self.added.iter().filter(|it| !it.0.starts_with("env")).map(
-            |(flag, value)| match (*flag, value) {
-                (_, None) => format!("--{flag}"),
+        for (flag, value) in self.added.iter().filter(|it| !it.0.starts_with("env")) {
+            let value = match (*flag, value) {
                 ("volume" | "image" | "kernel", Some(path)) if path.starts_with('.') => {
-                    format!("--{flag}={}", current.join(path).display())
+                    Some(caller.directory()?.join(path).display().to_string())
                 }
-                ("publish", Some(port)) => {
-                    format!("--publish={}", short_port(port).as_ref().unwrap_or(port))
-                }
-                (_, Some(value)) => format!("--{flag}={value}"),
-            },
-        ));
-        Ok(words)
+                ("publish", Some(port)) => short_port(port).or(value.clone()),
+                _ => value.clone(),
+            };
+            options.push((flag, value));
+        }
+        spec.update(&Vec::from_iter(options.iter().map(|(flag, value)| (*flag, value.as_deref()))))
     }
 }
 
@@ -207,39 +183,21 @@ fn short_port(long: &str) -> Option<String> {
     ))
 }
 
-/// Words with the same key replace each other.
-fn key(word: &str) -> String {
-    let (flag, value) = word.split_once('=').unwrap_or((word, ""));
-    let item = match flag {
-        _ if HEALTH.contains(&flag) => return HEALTH[0].into(),
-        _ if !is_list(flag.trim_start_matches('-')) => Some(""),
-        "--publish" => {
-            return format!(
-                "{flag} {:?}",
-                ports::publish(value).ok().and_then(|it| Some(it.first()?.port))
-            );
-        }
-        "--volume" => value.rsplit(':').find(|it| it.starts_with('/')),
-        "--mount" => ["target", "destination", "dst"].iter().find_map(|name| field(value, name)),
-        "--env" | "--label" => value.split('=').next(),
-        _ => value.split(['=', ':']).next(),
-    };
-    format!("{flag} {}", item.unwrap_or(value))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn update(stored: &str, flags: &str) -> Result<String, Failure> {
+    fn spec(line: &str) -> RunSpec {
+        RunSpec::from_words(&Vec::from_iter(line.split(' ').map(String::from))).unwrap()
+    }
+
+    fn update(stored: &str, flags: &str) -> Result<RunSpec, Failure> {
         let matches =
             ContainerFlags::<true>::augment_args(Command::new("update").no_binary_name(true))
                 .get_matches_from(flags.split(' '));
-        let stored = Vec::from_iter(stored.split(' ').map(String::from));
-        ContainerFlags::<true>::from_arg_matches(&matches)
-            .unwrap()
-            .apply(&stored, None)
-            .map(|words| words.join(" "))
+        let (flags, mut spec) =
+            (ContainerFlags::<true>::from_arg_matches(&matches).unwrap(), spec(stored));
+        flags.apply(&mut spec, &Caller::in_directory("/")).map(|()| spec)
     }
 
     #[test]
@@ -259,7 +217,7 @@ mod tests {
             ("--volume=/a:/b:ro --mount=src=v,dst=/c --", "--volume-rm /b --mount-rm /c", "--"),
             ("--health-cmd=true --", "--no-healthcheck", "--no-healthcheck --"),
         ] {
-            assert_eq!(update(stored, flags).unwrap(), expected);
+            assert_eq!(update(stored, flags).unwrap(), spec(expected));
         }
         assert!(
             update("--env=AB=1 --", "--env-rm A").unwrap_err().message.contains("no such --env")

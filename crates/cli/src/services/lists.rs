@@ -1,11 +1,12 @@
 //! `dvs service ls`, `ps` and `inspect`.
 
-use super::deployment::{FAILURE_ACTIONS, ORDERS};
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_api::protocol::Publish;
-use dvs_api::service::{Metric, Overview, Progress, Replica, Rollout, Scaling, Service, Version};
+use dvs_api::service::{Metric, Order, Overview, Progress, Replica, Scaling, Service, Version};
+use dvs_engine::services::status::{port, status};
+use dvs_engine::syntax::Choice;
 use serde_json::{Value, json};
 
 /// How a list is printed.
@@ -38,7 +39,7 @@ impl Form {
 
 /// The overview with only these services, or all. Prints their warnings.
 fn select(names: &[String]) -> Result<Overview, Failure> {
-    let mut overview = super::overview()?;
+    let mut overview = engine().services()?;
     if overview.revision == 0 {
         print_warning(
             "the cluster has no leader in reach, so this may be out of date; see: dvs cluster status",
@@ -123,28 +124,6 @@ pub(super) fn inspect(names: &[String]) -> Result<u8, Failure> {
     output::done(true, &names.iter().map(|name| one(&overview.services[name])).collect())
 }
 
-/// The state in a few words.
-pub(crate) fn status(service: &Service) -> String {
-    match (service.progress(), service.rollout, &service.rollout_error) {
-        _ if service.is_removed => "removing".into(),
-        (Progress::Stuck(replica), ..) => format!("{}: {}", replica.state.word(), replica.reason),
-        (_, rollout, Some(error)) => format!("{}: {error}", rollout.word()),
-        (_, rollout @ (Rollout::Updating | Rollout::RollingBack), _) => rollout.word().into(),
-        (Progress::Working, ..) => "converging".into(),
-        _ if service.desired == 0 => "idle".into(),
-        _ => "running".into(),
-    }
-}
-
-/// As `docker service ls` writes it.
-pub(crate) fn port(port: &Publish) -> String {
-    let host = port.address.map_or_else(
-        || format!("*:{}", port.host.0),
-        |it| std::net::SocketAddr::new(it, port.host.0).to_string(),
-    );
-    format!("{host}->{}/tcp", port.port)
-}
-
 fn describe(service: &Service) -> Value {
     let spec = &service.current.spec;
     json!({
@@ -185,8 +164,8 @@ fn version(Version { number, spec }: &Version) -> Value {
             "parallelism": spec.update.parallelism,
             "monitor_seconds": spec.update.monitor.as_secs_f64(),
             "delay_seconds": spec.update.delay.as_secs_f64(),
-            "order": ORDERS[usize::from(spec.stops_first())].0,
-            "failure_action": FAILURE_ACTIONS.iter().find(|it| it.1 == spec.update.on_failure).map(|it| it.0),
+            "order": if spec.stops_first() { Order::StopFirst } else { Order::StartFirst }.word(),
+            "failure_action": spec.update.on_failure.word(),
         },
         "start_timeout_seconds": spec.start_timeout.as_secs_f64(),
         "drain_timeout_seconds": spec.drain_timeout.as_secs_f64(),

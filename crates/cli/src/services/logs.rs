@@ -1,13 +1,13 @@
 //! `dvs service logs`: the lines of all replicas, each with its source.
 
 use crate::arguments::containers::LogsArguments;
-use crate::arguments::times;
-use crate::cluster::members::Daemon;
+use crate::caller::engine;
 use crate::containers::{self, logs};
 use crate::failure::{Failure, print_warning};
 use crate::output::put;
 use dvs_api::manage::OutputPiece;
 use dvs_api::service::ReplicaState;
+use dvs_engine::syntax::times;
 use std::collections::BTreeMap;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct Source {
 
 pub(super) fn logs(arguments: LogsArguments) -> Result<u8, Failure> {
     let (mut range, follow) = (logs::range(&arguments)?, arguments.follow);
-    let mut service = super::overview()?.get(&arguments.container)?.clone();
+    let mut service = engine().services()?.get(&arguments.container)?.clone();
     let (mut readers, mut code) = (BTreeMap::<u64, Option<JoinHandle<_>>>::new(), 0);
     loop {
         for replica in service.replicas.iter().filter(|it| it.state != ReplicaState::Lost) {
@@ -59,7 +59,7 @@ pub(super) fn logs(arguments: LogsArguments) -> Result<u8, Failure> {
             return Ok(code);
         }
         std::thread::sleep(INTERVAL);
-        let Some(next) = super::overview()?.services.remove(&service.name) else { return Ok(0) };
+        let Some(next) = engine().services()?.services.remove(&service.name) else { return Ok(0) };
         (service, range.1) = (next, None);
         readers.retain(|id, _| service.replicas.iter().any(|it| it.id == *id));
     }
@@ -67,12 +67,12 @@ pub(super) fn logs(arguments: LogsArguments) -> Result<u8, Failure> {
 
 impl Source {
     fn read(&self, range: logs::Range, follow: bool) -> Result<Outcome, Failure> {
-        let (client, all) =
-            Daemon::named(&self.node).question(|client| containers::of_node(client, true))?;
+        let (client, all) = engine()
+            .ask_daemon(&engine().daemon(&self.node), |client| containers::of_node(client, true))?;
         let Some(found) = all.into_iter().find(|it| it.info.name == self.container) else {
             return Ok(Outcome::NoContainer);
         };
-        let (mut lines, mut is_open) = (logs::Lines::default(), true);
+        let (mut lines, mut is_open) = (dvs_engine::monitor::lines::Lines::default(), true);
         logs::read((client, found), range, follow, &mut |piece| {
             for line in lines.push(piece) {
                 is_open &= self.print(&line)?;

@@ -1,23 +1,21 @@
 //! `dvs service`: replicas of a container behind one address.
 
 pub(crate) mod deployment;
-mod flags;
+pub(crate) mod flags;
 pub(crate) mod lists;
 mod logs;
 pub(crate) mod node_labels;
 pub(crate) mod progress;
-#[path = "../../../engine/src/services/template.rs"]
-pub(crate) mod template;
 
 use crate::arguments::ListArguments;
 use crate::arguments::containers::LogsArguments;
+use crate::caller::{caller, engine};
 use crate::failure::Failure;
 use crate::output;
-use crate::run::detached;
 use deployment::Deployment;
-use dvs_api::client::Client;
-use dvs_api::service::{Constraint, Edit, Overview, Spec};
-use dvs_store::folders::Folders;
+use dvs_api::service::{Constraint, Edit, Service, Spec};
+use dvs_engine::RunSpec;
+use dvs_engine::services::deployment::spread;
 use flags::ContainerFlags;
 
 /// `dvs service ...`.
@@ -142,7 +140,7 @@ pub(crate) struct UpdateArguments {
     #[arg(long, value_name = "CONDITION")]
     constraint_rm: Vec<Constraint>,
     /// Remove a placement preference.
-    #[arg(long, value_name = "spread=node.labels.NAME", value_parser = deployment::spread)]
+    #[arg(long, value_name = "spread=node.labels.NAME", value_parser = spread)]
     placement_pref_rm: Vec<String>,
     /// The new command as one string; '' returns to the image's.
     #[arg(long, value_name = "WORDS", conflicts_with = "command", allow_hyphen_values = true)]
@@ -185,83 +183,11 @@ pub(crate) fn execute(command: ServiceCommand) -> Result<u8, Failure> {
             change(vec![(service, Edit::Rollback)], &waiting)
         }
         ServiceCommand::Rm { names, list } => {
-            output::each(&names.services, list.json, "removed", remove)
+            output::each(&names.services, list.json, "removed", |name| {
+                engine().remove_service(name)
+            })
         }
     }
-}
-
-/// The daemon that holds this host's services.
-pub(crate) fn daemon() -> Result<Client, Failure> {
-    let client = Client::connect(&crate::coordination::daemon_folder()?)?;
-    client.be_patient().map(|()| client)
-}
-
-/// All services; none if no node runs.
-pub(crate) fn overview() -> Result<Overview, Failure> {
-    if Folders::of_process().live_nodes().is_empty() {
-        return Ok(Overview { revision: 1, ..Overview::default() });
-    }
-    Ok(Client::question(&crate::coordination::daemon_folder()?, |client| Ok(client.services()?))?.1)
-}
-
-/// Removes a service and waits until its replicas are gone.
-pub(crate) fn remove(name: &str) -> Result<(), Failure> {
-    daemon()?.edit_service(name, Edit::Remove)?;
-    progress::await_removal(name)
-}
-
-fn create(arguments: CreateArguments) -> Result<u8, Failure> {
-    let CreateArguments { name, waiting, reference, command, deployment, container } = arguments;
-    let name = name.unwrap_or_else(|| dvs_api::names::made_up(dvs_store::folders::fresh_number(0)));
-    let mut spec = Spec::default();
-    deployment.apply(&mut spec);
-    let words =
-        container.apply(reference.map(|it| format!("--image={it}")).as_slice(), Some(command))?;
-    let parts = template::parse(&words, None, waiting.quiet)?;
-    let template = template::build(&name, parts, words, &mut spec)?;
-    template::warn_of_local_volumes(&name, &spec, &template);
-    detached::staying_node(1, &[])?;
-    change(vec![(name, Edit::Create(Box::new(spec), template))], &waiting)
-}
-
-fn update(arguments: UpdateArguments) -> Result<u8, Failure> {
-    let (name, waiting, container) = (&arguments.service, &arguments.waiting, &arguments.container);
-    let service = overview()?.get(name)?.clone();
-    let mut spec = service.current.spec.clone();
-    remove_from(&mut spec.constraints, &arguments.constraint_rm)?;
-    remove_from(&mut spec.spread, &arguments.placement_pref_rm)?;
-    arguments.deployment.apply(&mut spec);
-    let split = |text: &String| {
-        shlex::split(text).ok_or_else(|| Failure::new("--args: a quotation mark is not closed"))
-    };
-    let command = arguments
-        .args
-        .as_ref()
-        .map(split)
-        .transpose()?
-        .or(Some(arguments.command).filter(|it| !it.is_empty()));
-    let before = daemon()?.template(&service)?;
-    let words = container.apply(&before.arguments, command)?;
-    let rebuilt = template::rebuild(
-        name,
-        &before,
-        words,
-        (container.names_image(), waiting.quiet),
-        &mut spec,
-    )?;
-    let template = rebuilt
-        .or((arguments.force || spec.reservation != service.current.spec.reservation)
-            .then_some(before));
-    // A repeated command must not overwrite the version that a rollback returns to.
-    let edit = if template.is_none()
-        && spec == service.current.spec
-        && service.rollout != dvs_api::service::Rollout::Paused
-    {
-        Edit::Scale(spec.scaling.min, spec.scaling.max)
-    } else {
-        Edit::Update { edits: service.edits, spec: Box::new(spec), template }
-    };
-    change(vec![(name.clone(), edit)], waiting)
 }
 
 fn remove_from<T: PartialEq + std::fmt::Display>(
@@ -277,16 +203,47 @@ fn remove_from<T: PartialEq + std::fmt::Display>(
     Ok(())
 }
 
+fn create(arguments: CreateArguments) -> Result<u8, Failure> {
+    let CreateArguments { name, waiting, reference, command, deployment, container } = arguments;
+    let name = name.unwrap_or_else(|| dvs_api::names::made_up(dvs_store::folders::fresh_number(0)));
+    let (mut spec, caller) = (Spec::default(), caller(waiting.quiet));
+    deployment.apply(&mut spec)?;
+    let mut run =
+        RunSpec { command: command.into_iter().map(Into::into).collect(), ..RunSpec::default() };
+    reference.iter().try_for_each(|image| run.set(("image", Some(image))))?;
+    container.apply(&mut run, &caller)?;
+    finish(&[engine().create_service(&name, &run, spec, &caller)?], &waiting)
+}
+
+fn update(arguments: UpdateArguments) -> Result<u8, Failure> {
+    let caller = caller(arguments.waiting.quiet);
+    let mut update = engine().begin_service_update(&arguments.service)?;
+    remove_from(&mut update.spec.constraints, &arguments.constraint_rm)?;
+    remove_from(&mut update.spec.spread, &arguments.placement_pref_rm)?;
+    arguments.deployment.apply(&mut update.spec)?;
+    let split = |text: &String| {
+        shlex::split(text).ok_or_else(|| Failure::new("--args: a quotation mark is not closed"))
+    };
+    let given = Some(arguments.command).filter(|it| !it.is_empty());
+    if let Some(command) = arguments.args.as_ref().map(split).transpose()?.or(given) {
+        update.container.command = command.into_iter().map(Into::into).collect();
+    }
+    arguments.container.apply(&mut update.container, &caller)?;
+    (update.resolves_image, update.is_forced) =
+        (arguments.container.names_image(), arguments.force);
+    finish(&[engine().update_service(update, &caller)?], &arguments.waiting)
+}
+
 /// Makes all changes, then waits for each.
 fn change(edits: Vec<(String, Edit)>, waiting: &Waiting) -> Result<u8, Failure> {
-    let (client, known, mut changed) = (daemon()?, overview()?, Vec::new());
-    edits
-        .iter()
-        .filter(|it| !matches!(it.1, Edit::Create(..)))
-        .try_for_each(|it| known.get(&it.0).map(drop))?;
-    for (name, edit) in edits {
-        changed.push(client.edit_service(&name, edit)?.get(&name)?.clone());
-    }
+    let known = engine().first_daemon()?.services()?;
+    edits.iter().try_for_each(|it| known.get(&it.0).map(drop))?;
+    let changed = edits.into_iter().map(|(name, edit)| engine().edit_service(&name, edit));
+    finish(&changed.collect::<Result<Vec<_>, _>>()?, waiting)
+}
+
+/// Waits for services that were just changed, and prints their names.
+fn finish(changed: &[Service], waiting: &Waiting) -> Result<u8, Failure> {
     let mut code = 0;
     for service in changed.iter().filter(|_| !waiting.detach) {
         if let Some(problem) = progress::follow(service, waiting.quiet)? {
@@ -294,11 +251,6 @@ fn change(edits: Vec<(String, Edit)>, waiting: &Waiting) -> Result<u8, Failure> 
             code = 1;
         }
     }
-    output::each(
-        &Vec::from_iter(changed.into_iter().map(|it| it.name)),
-        waiting.list.json,
-        "services",
-        |_| Ok(()),
-    )
-    .map(|_| code)
+    let names = Vec::from_iter(changed.iter().map(|it| it.name.clone()));
+    output::each(&names, waiting.list.json, "services", |_| Ok(())).map(|_| code)
 }

@@ -1,6 +1,7 @@
 //! `dvs node update`: the labels that the constraints of services refer to.
 
 use crate::arguments::ListArguments;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::output;
 use dvs_api::service::Edit;
@@ -31,7 +32,7 @@ pub(crate) fn update(
         .map(|word| word.split_once('=').unwrap_or((word, "")))
         .map(|(name, value)| (name.into(), value.into()));
     let mut overview =
-        super::daemon()?.edit_service(&node, Edit::LabelNode(added.collect(), label_rm))?;
+        engine().first_daemon()?.edit_service(&node, Edit::LabelNode(added.collect(), label_rm))?;
     let labels = overview.node_labels.remove(&node).unwrap_or_default();
     labels
         .iter()

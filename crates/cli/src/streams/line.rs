@@ -4,7 +4,7 @@
 //! daemon is asked to go on, and told the signals that the last one has not answered. A connection that a daemon has
 //! given to a shim does not notice the daemon's end.
 
-use crate::containers;
+use crate::caller::engine;
 use crate::failure::Failure;
 use dvs_api::client::Client;
 use dvs_api::manage::{ContainerDetails, ManageRequest, ManageResponse};
@@ -66,7 +66,7 @@ impl Line {
     /// # Errors
     /// When there is no such container.
     pub(crate) fn to(container: &str) -> Result<Line, Failure> {
-        let (client, details) = containers::find(container)?;
+        let (client, details) = engine().find(container)?;
         Line::found(container, client, details)
     }
 
@@ -178,7 +178,7 @@ impl Line {
             // Looked at first: one that has ended since is known to its next daemon.
             let waits =
                 container.door.exists() || Folders::of_process().is_in_shim(&container.number);
-            let unreached = match containers::find_run(&container.number) {
+            let unreached = match engine().find_run(&container.number) {
                 Ok(found) => break found,
                 Err(unreached) => unreached,
             };

@@ -4,15 +4,16 @@ use super::destination::Destination;
 use super::is_standard;
 use super::meter::{self, Meter};
 use super::workspace::{self, Workspace};
-use crate::arguments::times;
-use crate::cluster::members::{self, Daemon};
-use crate::cluster::{forward, hosts};
+use crate::caller::engine;
+use crate::cluster::forward;
 use crate::failure::{Failure, of_file, print_warning};
-use crate::{copies, output};
+use crate::output;
 use dvs_api::client::Client;
 use dvs_api::error::reason;
 use dvs_api::replication::Kind;
 use dvs_api::volume::VolumeRequest;
+use dvs_engine::daemons::Daemon;
+use dvs_engine::syntax::times;
 use dvs_replica::snapshot::{self, Coverage, Places, Progress};
 use dvs_store::folders::fresh_number;
 use dvs_store::{replicas, volumes};
@@ -119,7 +120,7 @@ pub(crate) fn command(state: &Path, arguments: &BackupArguments) -> Result<u8, F
     let max_pause = times::duration("--max-pause", &arguments.max_pause)?;
     workspace::override_own_modes()?;
     if let Some(Daemon::Member(node)) =
-        node.or(host_of(state, name, &arguments.name)?).map(|it| Daemon::named(&it))
+        node.or(host_of(state, name, &arguments.name)?).map(|it| engine().daemon(&it))
     {
         return arguments.run_as(&format!("{node}/{name}"), |words, output| {
             forward::run_piped(&node, words, None, Some(output))
@@ -127,7 +128,7 @@ pub(crate) fn command(state: &Path, arguments: &BackupArguments) -> Result<u8, F
     }
     let destination = arguments.open()?;
     let plain = Some(volumes::folder(state, name)).filter(|it| it.exists());
-    let replicated = copies::volumes::find(name).filter(|_| plain.is_none());
+    let replicated = engine().replicated_volume(name).filter(|_| plain.is_none());
     let source = plain
         .or(replicated.map(|id| replicas::root(state, id)))
         .ok_or_else(|| unknown(&arguments.name))?;
@@ -147,11 +148,11 @@ fn host_of(state: &Path, name: &str, argument: &str) -> Result<Option<String>, F
     if name != argument || volumes::folder(state, name).exists() {
         return Ok(None);
     }
-    let catalog = copies::catalog();
+    let catalog = engine().catalog();
     if let Some(placement) = catalog.named(Kind::Volume, name) {
-        return copies::home(&catalog, placement).map(Some);
+        return dvs_engine::copies::home(&catalog, placement).map(Some);
     }
-    let (found, mut failures) = members::collect(&members::others(), |client| {
+    let (found, mut failures) = engine().collect(&engine().other_members(), |client| {
         let request = dvs_api::replication::ReplicationRequest::HasLocal(Kind::Volume, name.into());
         Ok(Vec::from_iter(client.replication::<bool>(request)?.then_some(())))
     });
@@ -225,7 +226,7 @@ impl Backup<'_> {
     /// Returns the volume's approximate size.
     fn snapshot(&self, places: Places<'_>) -> io::Result<u64> {
         if let Some(id) = self.replicated {
-            let client = hosts::member().map_err(Error::other)?;
+            let client = engine().member().map_err(Error::other)?;
             let checked = client
                 .be_patient()
                 .and_then(|()| client.volume::<()>(VolumeRequest::CheckHome(id)));
@@ -259,7 +260,7 @@ impl Backup<'_> {
     fn unreported_writers(&self) -> io::Result<Vec<String>> {
         let request = VolumeRequest::UnreportedWriters(self.name.into());
         let (writers, mut failures) =
-            members::collect(&members::local(), |it| it.volume(request.clone()));
+            engine().collect(&engine().local_daemons(), |it| it.volume(request.clone()));
         failures
             .pop()
             .map_or(Ok(writers.into_iter().map(|it| it.1).collect()), |it| Err(Error::other(it)))
@@ -286,10 +287,15 @@ impl Backup<'_> {
         };
         let (began, request) =
             (Instant::now(), VolumeRequest::Pause(self.name.into(), self.max_pause));
-        let pause =
-            |daemon: &Daemon| daemon.question(|it| it.volume::<()>(request.clone())).map(|it| it.0);
-        let mut paused: Vec<Client> =
-            members::local().iter().map(pause).collect::<Result<_, _>>().map_err(Error::other)?;
+        let pause = |daemon: &Daemon| {
+            engine().ask_daemon(daemon, |it| it.volume::<()>(request.clone())).map(|it| it.0)
+        };
+        let mut paused: Vec<Client> = engine()
+            .local_daemons()
+            .iter()
+            .map(pause)
+            .collect::<Result<_, _>>()
+            .map_err(Error::other)?;
         let progress = |Progress { is_cut, .. }| {
             if !is_cut {
                 return if began.elapsed() > self.max_pause { Err(too_slow()) } else { Ok(()) };
@@ -306,8 +312,8 @@ impl Backup<'_> {
     /// A copy that is no longer the home's may have been deleted while it was read.
     fn check_still_here(&self) -> io::Result<()> {
         let Some(id) = self.replicated else { return Ok(()) };
-        let catalog = copies::catalog();
-        let home = catalog.get(id).map(|it| Daemon::named(&catalog.name_of(it.home)));
+        let catalog = engine().catalog();
+        let home = catalog.get(id).map(|it| engine().daemon(&catalog.name_of(it.home)));
         match home.map_err(Error::other)? {
             Daemon::Local(_) => Ok(()),
             Daemon::Member(node) => {

@@ -3,10 +3,9 @@
 use super::is_standard;
 use super::meter::Meter;
 use super::workspace::{self, Workspace};
-use crate::cluster::hosts;
-use crate::containers::volumes::exists;
+use crate::caller::engine;
 use crate::failure::{Failure, of_file, print_warning};
-use crate::{copies, output};
+use crate::output;
 use dvs_api::error::reason;
 use dvs_api::volume::VolumeRequest;
 use dvs_store::folders::fresh_number;
@@ -32,7 +31,7 @@ pub(crate) struct RestoreArguments {
     #[arg(short, long, value_name = "FILE")]
     input: PathBuf,
     /// Keep the volume on this many hosts of the cluster.
-    #[arg(long, value_name = "N", value_parser = copies::count)]
+    #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies)]
     copies: Option<u8>,
     /// Show no progress.
     #[arg(short, long)]
@@ -75,7 +74,7 @@ pub(crate) fn command(state: &Path, arguments: &RestoreArguments) -> Result<u8, 
     let RestoreArguments { name, input, quiet, json, .. } = arguments;
     dvs_api::names::check("volume", name)?;
     workspace::override_own_modes()?;
-    let check_free = || match exists(state, name) {
+    let check_free = || match engine().has_volume(name) {
         true => Err(Failure::new(format!(
             "volume {name} exists already; choose another name, or remove it: dvs volume rm {name}"
         ))),
@@ -83,8 +82,8 @@ pub(crate) fn command(state: &Path, arguments: &RestoreArguments) -> Result<u8, 
     };
     let copies = arguments.copies.filter(|it| *it > 1);
     check_free()?;
-    copies::check_room(copies)?;
-    copies.map(|_| hosts::member()).transpose()?;
+    engine().check_room(copies)?;
+    copies.map(|_| engine().member()).transpose()?;
     let archive = arguments.open()?;
     let parent = match copies {
         Some(_) => replicas::folder(state, 0).with_file_name(""),
@@ -106,7 +105,7 @@ pub(crate) fn command(state: &Path, arguments: &RestoreArguments) -> Result<u8, 
     check_free()?;
     match copies {
         Some(copies) => {
-            let client = hosts::member()?;
+            let client = engine().member()?;
             client.be_patient()?;
             client.volume::<()>(VolumeRequest::Adopt {
                 name: name.clone(),

@@ -2,18 +2,46 @@
 
 use super::service::pairs;
 use super::{Context, Failure, Field, expand_home, secrets};
-use crate::images::pull::PullPolicy;
 use dvs_api::protocol::ImageOption;
+use dvs_engine::images::PullPolicy;
 use dvs_image::Name;
 use dvs_image::manifest::Platform;
-use std::path::Path;
+use std::path::PathBuf;
+
+const BUILD_KEYS: &str = "context, dockerfile, dockerfile_inline, args, target, labels, tags, secrets, network, no_cache, pull";
+
+/// How an image is built. The fields mean what the flags of `dvs build` do.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Build {
+    /// The folder that `COPY` and `ADD` read.
+    pub context: PathBuf,
+    /// The Dockerfile's path.
+    pub dockerfile: Option<PathBuf>,
+    /// The Dockerfile's text.
+    pub inline: Option<String>,
+    /// The image's names.
+    pub tags: Vec<String>,
+    /// Each is `NAME=VALUE`.
+    pub arguments: Vec<String>,
+    /// The stage.
+    pub target: Option<String>,
+    /// Each is `NAME=VALUE`.
+    pub labels: Vec<String>,
+    /// Each is `id=ID,src=FILE` or `id=ID,env=NAME`.
+    pub secrets: Vec<String>,
+    /// `default`, `none` or `host`.
+    pub network: Option<String>,
+    /// Every step is executed.
+    pub no_cache: bool,
+    /// The registries are asked for newer base images.
+    pub pull: bool,
+}
 
 /// The OCI image of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServiceImage {
     pub(crate) name: String,
-    /// The arguments of `dvs build`, if the image is built.
-    pub(crate) build: Option<Vec<String>>,
+    pub(crate) build: Option<Build>,
     /// `pull_policy: build`.
     pub(crate) always_build: bool,
     pub(crate) policy: Option<PullPolicy>,
@@ -64,7 +92,7 @@ pub(super) fn translate(
                 .unknown(other, "always, never, missing, build"));
         }
     };
-    let build = build.map(|build| build_words(context, &name, &build, warnings)).transpose()?;
+    let build = build.map(|build| translate_build(context, &name, &build, warnings)).transpose()?;
     Ok(Some(ServiceImage { name, build, always_build: written == "build", policy }))
 }
 
@@ -76,37 +104,59 @@ fn check_platform(field: &Field<'_>) -> Result<(), Failure> {
         .map_err(|failure| field.error(failure))
 }
 
-fn build_words(
+fn translate_build(
     context: &Context<'_>,
     name: &str,
-    build: &Field<'_>,
+    options: &Field<'_>,
     warnings: &mut Vec<String>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Build, Failure> {
     let variable = context.around.variable;
-    let folder = Some(expand_home(&build.text_of("context")?, build, variable)?)
-        .filter(|it| !it.is_empty())
-        .unwrap_or(".".into());
-    let mut words = vec!["build".to_owned(), format!("--tag={name}")];
-    for (key, field) in build.options()? {
+    let folder = Some(expand_home(&options.text_of("context")?, options, variable)?)
+        .filter(|it| !it.is_empty());
+    let mut build = Build {
+        context: folder.unwrap_or(".".into()).into(),
+        tags: vec![name.into()],
+        ..Build::default()
+    };
+    for (key, field) in options.options()? {
         match key {
             "context" => {}
-            "dockerfile" => words.push(format!("--file={}", Path::new(&folder).join(field.text()?).display())),
-            "dockerfile_inline" => words.push(format!("--inline={}", field.text()?)),
-            "target" | "network" => words.push(format!("--{key}={}", field.text()?)),
-            "no_cache" | "pull" => words.extend(field.flag()?.then(|| format!("--{}", key.replace('_', "-")))),
-            "tags" => words.extend(field.texts()?.iter().map(|tag| format!("--tag={tag}"))),
-            "labels" => words.extend(pairs(&field)?.into_iter().map(|(name, value)| format!("--label={name}={}", value.unwrap_or_default()))),
-            "args" => words.extend(pairs(&field)?.into_iter().filter_map(|(name, value)| Some(format!("--build-arg={name}={}", value.or_else(|| variable(&name))?)))),
+            "dockerfile" => build.dockerfile = Some(build.context.join(field.text()?)),
+            "dockerfile_inline" => build.inline = Some(field.text()?),
+            "target" => build.target = Some(field.text()?),
+            "network" => match field.text()?.as_str() {
+                network @ ("default" | "none" | "host") => build.network = Some(network.into()),
+                other => return Err(field.unknown(other, "default, none, host")),
+            },
+            "no_cache" => build.no_cache = field.flag()?,
+            "pull" => build.pull = field.flag()?,
+            "tags" => build.tags.extend(field.texts()?),
+            "labels" => {
+                let label = |(name, value): (_, Option<String>)| {
+                    format!("{name}={}", value.unwrap_or_default())
+                };
+                build.labels = pairs(&field)?.into_iter().map(label).collect();
+            }
+            "args" => {
+                let argument = |(name, value): (String, Option<String>)| {
+                    Some(format!("{name}={}", value.or_else(|| variable(&name))?))
+                };
+                build.arguments = pairs(&field)?.into_iter().filter_map(argument).collect();
+            }
             "secrets" => {
                 for item in field.items()? {
-                    words.push(secrets::for_build(context, &item)?);
+                    build.secrets.push(secrets::for_build(context, &item)?);
                 }
             }
-            "cache_from" | "cache_to" | "platforms" | "shm_size" | "ulimits" | "isolation" | "provenance" | "sbom" => {
+            "cache_from" | "cache_to" | "platforms" | "shm_size" | "ulimits" | "isolation"
+            | "provenance" | "sbom" => {
                 warnings.push(field.error("it has no effect").message);
             }
-            _ => return Err(field.error("it is not supported; there are context, dockerfile, dockerfile_inline, args, target, labels, tags, secrets, network, no_cache, pull")),
+            _ => return Err(field.error(format!("it is not supported; there are {BUILD_KEYS}"))),
         }
     }
-    Ok([words, vec!["--".into(), folder]].concat())
+    if build.dockerfile.is_some() && build.inline.is_some() {
+        return Err(options.error("dockerfile cannot be used with dockerfile_inline; remove one"));
+    }
+    Ok(build)
 }

@@ -1,7 +1,7 @@
 //! Translates a service's `secrets` and `configs` to read-only files.
 
 use super::{Context, Failure, Field, expand_home};
-use crate::arguments::mounts;
+use dvs_engine::syntax::mounts;
 use std::path::{Path, PathBuf};
 
 /// A secret or config as one service sees it.
@@ -58,13 +58,13 @@ pub(super) fn translate(
     Ok(Secret { source, target, access: has_access.then_some(access) })
 }
 
-/// The `--secret` for an item of `build.secrets`.
+/// The build secret for an item of `build.secrets`.
 pub(super) fn for_build(context: &Context<'_>, item: &Field<'_>) -> Result<String, Failure> {
     let (declared, id) = declaration(context, "secrets", item)?;
     Ok(match declared.get("environment") {
-        Some(name) => format!("--secret=id={id},env={}", name.text()?),
+        Some(name) => format!("id={id},env={}", name.text()?),
         None => format!(
-            "--secret=id={id},src={}",
+            "id={id},src={}",
             expand_home(&declared.require("file")?.text()?, item, context.around.variable)?
         ),
     })

@@ -1,13 +1,14 @@
-//! Translates one service to the arguments of `dvs run -d`.
+//! Translates one service to the engine's named options.
 //!
-//! The service's mark is a hash of these arguments, and `dvs up` replaces a container whose mark differs. So their
+//! The service's mark is a hash of these options, and `dvs up` replaces a container whose mark differs. So their
 //! spelling and order must stay the same between releases.
 
 use super::{Context, Failure, Field, INCOMPLETE, MARK, PROJECT, SERVICE, Service, WEAKER};
 use super::{expand_home, images, secrets, unset_warnings, volumes};
-use crate::arguments::times;
-use crate::project::dotenv::Variables;
-use crate::run::{image::OCI_PREFIX, ports};
+use crate::dotenv::Variables;
+use dvs_engine::images::OCI_PREFIX;
+use dvs_engine::syntax::ports;
+use dvs_engine::syntax::times;
 use std::collections::{HashMap, HashSet};
 
 /// The network of services that name none.
@@ -242,7 +243,6 @@ impl Translator<'_> {
                 "--env",
                 value.as_ref().map_or(name.clone(), |value| format!("{name}={value}")),
             );
-            self.service.variables.push(name.clone());
             self.environment.insert(name, value);
         }
         Ok(())
@@ -287,10 +287,7 @@ impl Translator<'_> {
             .assignments
             .iter()
             .filter(|(name, _)| self.environment.get(name) != Some(&None));
-        self.service
-            .words
-            .splice(..0, kept.clone().map(|(name, value)| format!("--env={name}={value}")));
-        self.service.variables.extend(kept.map(|(name, _)| name.clone()));
+        self.service.words.splice(..0, kept.map(|(name, value)| format!("--env={name}={value}")));
         Ok(())
     }
 
@@ -378,8 +375,7 @@ impl Translator<'_> {
             Some(("CMD-SHELL", words)) => Some(words.join(" ")),
             Some(("CMD", words @ [_, ..])) => {
                 self.service.health_arguments = words.to_vec();
-                let quoted = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")));
-                Some(quoted.collect::<Vec<_>>().join(" "))
+                Some(dvs_engine::resolve::health::quoted(words))
             }
             _ => {
                 return Err(field

@@ -110,7 +110,6 @@ fn services_become_words() {
     assert!(
         web.words.ends_with(&["--", "python3", "-m", "http.server", "80 80"].map(String::from))
     );
-    assert_eq!(web.variables, ["TAG", "PLAIN"]);
     let healthy = Dependency {
         service: "db".into(),
         condition: Condition::Healthy,
@@ -176,7 +175,6 @@ fn variables_come_from_files_too() {
     let web = &project.services[0];
     let set: Vec<_> = web.words.iter().filter_map(|word| word.strip_prefix("--env=")).collect();
     assert_eq!(set, ["A=1", "C=b", "A=own", "B=b"]);
-    assert!(web.variables.contains(&"C".to_owned()));
     assert!(web.words.ends_with(&["x", "7", "b"].map(String::from)));
     let [unset, dns] = project.warnings.as_slice() else { panic!("{project:?}") };
     assert!(unset.contains("NO is not set") && dns.contains("dns: not built"));

@@ -1,8 +1,8 @@
 //! Translates a service's `volumes` to `--volume` and `--mount`.
 
 use super::{Context, Failure, Field, Resource, expand_home};
-use crate::arguments::mounts::{self, Mount, Source};
 use dvs_api::protocol::ShareMode;
+use dvs_engine::syntax::mounts::{self, Mount, Source};
 use std::path::PathBuf;
 
 /// One entry, translated.

@@ -2,7 +2,8 @@
 //! what belongs to the login session (it names sockets and places that are not inside) and what
 //! looks like a secret; then files and `-e`, which may name those.
 
-use crate::failure::Failure;
+use crate::Caller;
+use dvs_api::Failure;
 use dvs_api::error::reason;
 use dvs_api::protocol::Text;
 use std::collections::BTreeMap;
@@ -72,13 +73,11 @@ fn passes(name: &OsStr) -> bool {
 /// What the environment is made from.
 pub(crate) struct Sources<'a> {
     /// The caller's variables.
-    pub(crate) caller: Variables,
+    pub(crate) caller: &'a Variables,
     /// Texts of `--env-file`, with their paths for messages.
     pub(crate) files: Vec<(&'a Path, Vec<u8>)>,
     /// `-e`.
     pub(crate) options: &'a [OsString],
-    /// Working directory inside, for `PWD`.
-    pub(crate) directory: Option<&'a Path>,
     /// Whether a path of the caller is seen inside, for `HOME`.
     pub(crate) shows: &'a dyn Fn(&Path) -> bool,
     /// The caller's variables are passed (`run`), or only those that are named (`exec`, which adds
@@ -94,7 +93,7 @@ pub(crate) struct Sources<'a> {
 /// A malformed `-e` or line of a file.
 pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
     let mut variables = Variables::new();
-    for (name, value) in &sources.caller {
+    for (name, value) in sources.caller {
         if (sources.inherit || sources.passes_term && name == "TERM") && passes(name) {
             variables.insert(name.clone(), value.clone());
         }
@@ -107,32 +106,41 @@ pub(crate) fn build(sources: &Sources<'_>) -> Result<Vec<Text>, Failure> {
             "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()
         });
     }
-    if let Some(directory) = sources.directory {
-        variables.insert("PWD".into(), directory.into());
-    }
-    apply_files(&mut variables, &sources.caller, &sources.files)?;
+    apply_files(&mut variables, sources.caller, &sources.files)?;
     for option in sources.options {
-        apply(&mut variables, &sources.caller, option)
+        apply(&mut variables, sources.caller, option)
             .map_err(|what| Failure::new(format!("-e: {what}")))?;
     }
     Ok(variables.into_iter().map(|(name, value)| text(name, &value)).collect())
 }
 
-/// The variables that `exec` adds to a container's own.
-pub(crate) fn explicit(
-    arguments: &crate::arguments::ProgramArguments,
+/// Only the variables that options and files name.
+pub fn named(
+    options: &[OsString],
+    files: &[PathBuf],
+    caller: &Caller,
 ) -> Result<Vec<Text>, Failure> {
-    Ok(super::program(arguments, Vec::new(), &|_| false, (false, true))?.environment)
+    build(&Sources {
+        caller: &caller.environment,
+        files: read(files, caller)?,
+        options,
+        shows: &|_| false,
+        inherit: false,
+        passes_term: false,
+    })
 }
 
 /// The texts of `--env-file`.
 ///
 /// # Errors
 /// When one cannot be read.
-pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<(&Path, Vec<u8>)>, Failure> {
+pub(crate) fn read<'a>(
+    paths: &'a [PathBuf],
+    caller: &Caller,
+) -> Result<Vec<(&'a Path, Vec<u8>)>, Failure> {
     let mut files = Vec::new();
     for path in paths {
-        let text = crate::text_file::read_bytes(path).map_err(|error| {
+        let text = crate::text_file::read_bytes(&caller.path(path)).map_err(|error| {
             Failure::new(format!("--env-file {}: {}", path.display(), reason(&error)))
         })?;
         files.push((path.as_path(), text));
@@ -144,9 +152,9 @@ pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<(&Path, Vec<u8>)>, Failure> 
 ///
 /// # Errors
 /// When one cannot be read, or has a malformed line.
-pub(crate) fn as_one_file(paths: &[PathBuf]) -> Result<Vec<u8>, Failure> {
+pub fn as_one_file(paths: &[PathBuf], caller: &Caller) -> Result<Vec<u8>, Failure> {
     let mut variables = Variables::new();
-    apply_files(&mut variables, &std::env::vars_os().collect(), &read(paths)?)?;
+    apply_files(&mut variables, &caller.environment, &read(paths, caller)?)?;
     let mut lines = Vec::new();
     for (name, value) in variables {
         if value.as_bytes().contains(&b'\n') {
@@ -232,7 +240,7 @@ fn apply(variables: &mut Variables, caller: &Variables, word: &OsStr) -> Result<
 mod tests {
     use super::*;
 
-    fn caller() -> Variables {
+    static CALLER: std::sync::LazyLock<Variables> = std::sync::LazyLock::new(|| {
         [
             ("CC", "clang"),
             ("PATH", "/opt/bin:/bin"),
@@ -244,15 +252,14 @@ mod tests {
         ]
         .map(|(name, value)| (name.into(), value.into()))
         .into()
-    }
+    });
 
     fn sources<'a>(options: &'a [OsString], shows: &'a dyn Fn(&Path) -> bool) -> Sources<'a> {
         Sources {
             passes_term: true,
-            caller: caller(),
+            caller: &CALLER,
             files: Vec::new(),
             options,
-            directory: Some(Path::new("/w")),
             shows,
             inherit: true,
         }
@@ -265,7 +272,7 @@ mod tests {
     #[test]
     fn a_build_finds_its_variables_and_secrets_stay() {
         let built = lines(&build(&sources(&[], &|_| false)).unwrap());
-        assert_eq!(built, ["CC=clang", "PATH=/opt/bin:/bin", "PWD=/w"]);
+        assert_eq!(built, ["CC=clang", "PATH=/opt/bin:/bin"]);
     }
 
     #[test]
@@ -295,7 +302,7 @@ mod tests {
     fn exec_passes_only_what_is_named() {
         let mut exec = sources(&[], &|_| false);
         exec.inherit = false;
-        assert_eq!(lines(&build(&exec).unwrap()), ["PWD=/w"]);
+        assert_eq!(build(&exec).unwrap(), []);
     }
 
     #[test]

@@ -1,37 +1,23 @@
 //! Decides which hidden parts of the host a container sees without `-v`: `--home`, the repository around the working
 //! directory, and the symbolic links by which the shell reached it.
 
+use super::Resolver;
 use super::toolchains::Finder;
-use crate::arguments::RunArguments;
-use crate::failure::{Failure, print_warning};
+use crate::Caller;
+use crate::spec::{HomeMode, Mode};
+use dvs_api::Failure;
 use dvs_api::protocol::{ImageOption, MAX_SHARES, ShareMode, ShareOption};
 use dvs_api::settings::HostView;
 use dvs_runtime::{is_hidden_on_host, is_private_place};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The values of `--home`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum HomeMode {
-    /// Nothing but the working directory.
-    None,
-    /// Toolchains on PATH without their credentials, and the current repository; copy-on-write.
-    Tools,
-    /// Also the whole home folder, copy-on-write.
-    Cow,
-    /// Also the whole home folder, writable.
-    Rw,
-}
-
-/// The caller's home folder, without symbolic links.
-pub(super) fn home() -> Option<PathBuf> {
-    std::env::home_dir()?.canonicalize().ok().filter(|home| home.parent().is_some())
-}
-
 /// The share that `--home cow` and `--home rw` add.
-pub(super) fn home_share(arguments: &RunArguments) -> Result<Option<ShareOption>, Failure> {
-    let mode = match arguments.home {
-        Some(HomeMode::Rw) if arguments.isolated => {
+pub(super) fn home_share(
+    Resolver { spec, caller, .. }: &Resolver<'_>,
+) -> Result<Option<ShareOption>, Failure> {
+    let mode = match spec.home {
+        Some(HomeMode::Rw) if spec.isolated => {
             return Err(Failure::new(
                 "--home rw writes to the host, which --isolated forbids; use --home cow",
             ));
@@ -40,50 +26,47 @@ pub(super) fn home_share(arguments: &RunArguments) -> Result<Option<ShareOption>
         Some(HomeMode::Cow) => ShareMode::CopyOnWrite,
         _ => return Ok(None),
     };
-    let home = home().ok_or_else(|| {
+    let home = caller.real_home().ok_or_else(|| {
         Failure::new("--home: HOME is / or does not exist; set it to your home folder")
     })?;
     Ok(Some(ShareOption { host: home.clone(), path: home, mode }))
 }
 
 /// The working directory as the shell names it, if that differs from the real path.
-pub(super) fn logical_directory(current: &Path) -> Option<PathBuf> {
-    let logical = PathBuf::from(std::env::var("PWD").ok()?);
+pub(super) fn logical_directory(caller: &Caller, current: &Path) -> Option<PathBuf> {
+    let logical = PathBuf::from(caller.variable("PWD")?.to_str()?);
     (logical != current && logical.is_absolute() && logical.canonicalize().ok()? == current)
         .then_some(logical)
 }
 
-/// The view for a container with these explicit shares, started in `current`.
+/// The view for a container with these explicit shares.
 pub(super) fn find(
-    arguments: &RunArguments,
+    resolver: &mut Resolver<'_>,
     image: &ImageOption,
-    current: &Path,
     shares: &[ShareOption],
 ) -> Result<HostView, Failure> {
-    let mut view = HostView::default();
-    if !arguments.guest.has_linux_tree() {
+    let (Resolver { spec, caller, current, .. }, mut view) = (&*resolver, HostView::default());
+    let (spec, caller, current) = (*spec, *caller, *current);
+    if !spec.vos.has_linux_tree() {
         return Ok(view);
     }
     if image.folder().is_some() {
-        return match arguments.home {
+        return match spec.home {
             Some(HomeMode::Tools) => Err(Failure::new(
                 "--home tools needs the host image; with another one, share tools with -v",
             )),
             _ => Ok(view),
         };
     }
-    let is_followed = !arguments.life.detach;
-    let mode = arguments.home.unwrap_or(if is_followed { HomeMode::Tools } else { HomeMode::None });
-    let mut finder = Finder::new(home(), shares);
-    if let Some(logical) = logical_directory(current) {
+    let is_followed = spec.mode != Mode::Detached;
+    let mode = spec.home.unwrap_or(if is_followed { HomeMode::Tools } else { HomeMode::None });
+    let mut finder = Finder::new(caller, shares);
+    if let Some(logical) = logical_directory(caller, current) {
         finder.add_links(&logical);
     }
     if mode != HomeMode::None {
         view.repositories = repositories(current, &finder);
-        finder.add_from_environment(
-            current,
-            arguments.life.entrypoint.as_ref().or(arguments.command.first()),
-        );
+        finder.add_from_environment(current, spec.entrypoint.as_ref().or(spec.command.first()));
     }
     let mut shown: Vec<PathBuf> = shares.iter().map(|share| share.path.clone()).collect();
     let mut is_needed = |path: &PathBuf| {
@@ -106,15 +89,15 @@ pub(super) fn find(
         .collect();
     for paths in [&mut view.toolchains, &mut view.programs] {
         if let Some(first) = paths.get(MAX_SHARES) {
-            print_warning(&format!(
+            resolver.warnings.push(format!(
                 "PATH leads to more than {MAX_SHARES} hidden places, so {} stays hidden; use --home cow",
                 first.display()
             ));
             paths.truncate(MAX_SHARES);
         }
     }
-    view.project = (is_followed && !arguments.isolated && current.to_str().is_some())
-        .then(|| current.to_owned());
+    view.project =
+        (is_followed && !spec.isolated && current.to_str().is_some()).then(|| current.to_owned());
     Ok(view)
 }
 

@@ -1,38 +1,36 @@
 //! What a container's files begin with: `--image` and `--layer`.
 
+use super::Resolver;
 use super::stored::Stored;
-use crate::arguments::RunArguments;
-use crate::failure::Failure;
-use crate::images::{self, pull::PullPolicy};
+use crate::images::{OCI_PREFIX, PullPolicy};
 use dvs_api::error::reason;
 use dvs_api::guest::Vos;
 use dvs_api::protocol::ImageOption;
-use dvs_store::folders::Folders;
+use dvs_api::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
-
-/// Makes `--image` name an OCI image, even if there is a folder of that name.
-pub(crate) const OCI_PREFIX: &str = "docker://";
 
 /// The folders below a container's own files, and the OCI image that they belong to.
 pub(super) type Root = (ImageOption, Option<Stored>);
 
-/// The image that the options name; paths may be relative to `current`. A missing OCI image is pulled.
+/// The image that the options name. A missing OCI image is pulled.
 ///
 /// # Errors
 /// A sentence that quotes the option.
-pub(super) fn image(arguments: &RunArguments, current: &Path) -> Result<Root, Failure> {
-    let (word, layers) = (arguments.image.as_path(), &arguments.layer);
+pub(super) fn image(resolver: &Resolver<'_>) -> Result<Root, Error> {
+    let Resolver { engine, spec, current, assumes_image, .. } = resolver;
+    let invalid = |message: String| ErrorKind::InvalidInput.error(message);
+    let (word, layers) = (spec.image.as_deref().unwrap_or(Path::new("host")), &spec.layers);
     let text = word.to_str().unwrap_or_default();
     if let Some(name) = text.strip_prefix(ImageOption::SNAPSHOT) {
         if !layers.is_empty() {
-            return Err(Failure::new(
-                "--layer: a snapshot has the layers of its container, and takes no others",
+            return Err(invalid(
+                "--layer: a snapshot has the layers of its container, and takes no others".into(),
             ));
         }
-        let snapshot = dvs_store::snapshots::describe(&Folders::of_process().state, name)?;
-        let id = snapshot.image.as_ref().and_then(|root| images::store().layout.id_of_root(root));
+        let snapshot = dvs_store::snapshots::describe(&engine.folders.state, name)?;
+        let id = snapshot.image.as_ref().and_then(|root| engine.images().layout.id_of_root(root));
         let mut stored = id
-            .map(|id| Stored::obtain(&id.to_string(), PullPolicy::Never, true))
+            .map(|id| Stored::obtain(resolver, &id.to_string(), PullPolicy::Never))
             .transpose()?
             .map(|it| it.1);
         stored.iter_mut().for_each(|it| text.clone_into(&mut it.name));
@@ -42,7 +40,7 @@ pub(super) fn image(arguments: &RunArguments, current: &Path) -> Result<Root, Fa
         ));
     }
     let layer = |word: &PathBuf| {
-        let wrong = |what: &str| Failure::new(format!("--layer {}: {what}", word.display()));
+        let wrong = |what: &str| invalid(format!("--layer {}: {what}", word.display()));
         let real = folder(&current.join(word)).map_err(|what| wrong(&what))?;
         real.ok_or_else(|| wrong("the host's root can only be the image itself"))
     };
@@ -51,10 +49,10 @@ pub(super) fn image(arguments: &RunArguments, current: &Path) -> Result<Root, Fa
     let is_oci = !is_host && dvs_image::Name::parse(text).is_ok() && !current.join(word).is_dir();
     if let Some(name) = text.strip_prefix(OCI_PREFIX).or(is_oci.then_some(text)) {
         // Other guests refuse the image, so it need not be pulled for them.
-        let (below, stored) = if arguments.assume_image || arguments.guest.vos() != Vos::Linux {
-            Stored::assume(name)?
+        let (below, stored) = if *assumes_image || spec.vos != Vos::Linux {
+            Stored::assume(engine, name)?
         } else {
-            Stored::obtain(name, arguments.pull.unwrap_or_default(), arguments.quiet)?
+            Stored::obtain(resolver, name, spec.pull)?
         };
         let layers = [below.layers(), &layers].concat();
         return Ok((
@@ -63,7 +61,7 @@ pub(super) fn image(arguments: &RunArguments, current: &Path) -> Result<Root, Fa
         ));
     }
     let lowest = (!is_host).then(|| folder(&current.join(word))).transpose().map_err(|what| {
-        Failure::new(format!(
+        invalid(format!(
             "--image {}: {what}; give 'host', snapshot:NAME, a folder with a root file system, or an image's name in lower case",
             word.display()
         ))
@@ -86,11 +84,10 @@ fn folder(path: &Path) -> Result<Option<PathBuf>, String> {
 mod tests {
     use super::*;
 
-    fn parse(word: &str, layers: &[&str]) -> Result<ImageOption, Failure> {
-        let layers: Vec<PathBuf> = layers.iter().map(PathBuf::from).collect();
-        let arguments =
-            RunArguments { image: word.into(), layer: layers, ..RunArguments::default() };
-        image(&arguments, Path::new("/")).map(|it| it.0)
+    fn parse(word: &str, layers: &[&str]) -> Result<ImageOption, dvs_api::Failure> {
+        let layers = layers.iter().map(PathBuf::from).collect();
+        let spec = crate::RunSpec { image: Some(word.into()), layers, ..Default::default() };
+        super::super::tests::with_resolver(&spec, "/", |resolver| Ok(image(resolver)?.0))
     }
 
     #[test]

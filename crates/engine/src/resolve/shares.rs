@@ -1,15 +1,16 @@
 //! Which folders and files of the host a container shows, and where: the working directory and `-v`.
 
-use crate::arguments::mounts::{self, Share, Source};
-use crate::failure::{Failure, print_warning};
+use super::Resolver;
+use crate::syntax::mounts::{self, Share, Source};
 use crate::users::{Census, Unreachable};
+use crate::volumes::{ANONYMOUS_PREFIX, volume_name};
+use dvs_api::Failure;
 use dvs_api::error::reason;
 use dvs_api::protocol::{MAX_SHARES, ShareMode, ShareOption};
-use dvs_store::folders::{Folders, fresh_number};
+use dvs_api::{Error, ErrorKind};
+use dvs_store::folders::fresh_number;
 use dvs_store::volumes;
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 /// Folders that hold the system: shared as a whole only when named by `-v`.
 const SYSTEM: [&str; 15] = [
@@ -20,12 +21,7 @@ const SYSTEM: [&str; 15] = [
 const KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// How the refusal to share such a folder begins.
-pub(super) const SYSTEM_FOLDER: &str = "the current folder would be shared with the container";
-
-const ANONYMOUS_PREFIX: &str = "anonymous-";
-
-/// The anonymous volumes that this command has named.
-static ANONYMOUS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+pub const SYSTEM_FOLDER: &str = "the current folder would be shared with the container";
 
 /// The working directory as a share, and as the program's own.
 ///
@@ -44,29 +40,22 @@ pub(crate) fn working_directory(current: &Path, isolated: bool) -> Result<ShareO
     Ok(ShareOption { host: current.to_owned(), path: current.to_owned(), mode })
 }
 
-/// One `-v HOST[:PATH][:MODE]`; `HOST` may be relative to `current`, or with `PATH` the name of a volume, which is in
-/// the folder `state`.
-///
-/// # Errors
-/// A sentence that quotes the word.
-pub(crate) fn volume(word: &OsStr, current: &Path, state: &Path) -> Result<ShareOption, Failure> {
-    let wrong = |what: &str| Failure::new(format!("-v {}: {what}", word.to_string_lossy()));
-    let share = mounts::short(word).map_err(|what| wrong(&what))?;
-    if matches!(&share.source, Source::Volume(name) if current.join(name).is_dir()) {
-        print_warning(&format!(
-            "-v {0}: this is a named volume; for the folder write ./{0}",
-            word.to_string_lossy()
-        ));
+/// Resolves a share in the short form. The error quotes it.
+pub(super) fn volume(resolver: &mut Resolver<'_>, share: &Share) -> Result<ShareOption, Failure> {
+    if matches!(&share.source, Source::Volume(name) if resolver.current.join(name).is_dir()) {
+        let warning = format!("-v {share}: this is a named volume; for the folder write ./{share}");
+        resolver.warnings.push(warning);
     }
-    resolve(&share, current, state).map_err(|what| wrong(&what))
+    resolve(resolver, share).map_err(|what| Failure::new(format!("-v {share}: {what}")))
 }
 
 /// Finds the source of a share on the host. Nothing is created yet.
-pub(crate) fn resolve(share: &Share, current: &Path, state: &Path) -> Result<ShareOption, String> {
+pub(super) fn resolve(resolver: &mut Resolver<'_>, share: &Share) -> Result<ShareOption, String> {
+    let (current, state) = (resolver.current, &resolver.engine.folders.state);
     let host = match &share.source {
         Source::Volume(name) => volumes::folder(state, name),
         Source::Anonymous => {
-            let mut names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let names = &mut resolver.anonymous_volumes;
             let name = format!("{ANONYMOUS_PREFIX}{:016x}-{}", fresh_number(0), names.len());
             names.push(name.clone());
             volumes::folder(state, &name)
@@ -94,61 +83,20 @@ pub(crate) fn resolve(share: &Share, current: &Path, state: &Path) -> Result<Sha
     Ok(ShareOption { host, path, mode: share.mode })
 }
 
-/// The name of the volume that a share shows, if it shows one.
-pub(crate) fn volume_name<'a>(share: &'a ShareOption, state: &Path) -> Option<&'a str> {
-    share.host.file_name()?.to_str().filter(|name| share.host == volumes::folder(state, name))
-}
-
-/// Creates the host folders that [`resolve`] allowed to be missing.
-pub(crate) fn create_missing(shares: &[ShareOption]) -> Result<(), Failure> {
-    let missing = shares
-        .iter()
-        .filter(|it| !it.host.exists() && volume_name(it, &Folders::of_process().state).is_none());
-    for ShareOption { host, .. } in missing {
-        std::fs::create_dir_all(host).map_err(|error| {
-            Failure::new(format!("making {}: {}", host.display(), reason(&error)))
-        })?;
-    }
-    Ok(())
-}
-
-/// The anonymous volumes that this command has named for these shares.
-pub(super) fn anonymous_among(shares: &[ShareOption]) -> Vec<String> {
-    let names = dvs_api::sync::lock(&ANONYMOUS);
-    names
-        .iter()
-        .filter(|name| shares.iter().any(|share| share.host.ends_with(name)))
-        .cloned()
-        .collect()
-}
-
 /// Refuses the anonymous volumes of other containers that remove them when they end.
-pub(super) fn check_borrowed(shares: &[ShareOption], state: &Path) -> Result<(), Failure> {
-    let own = anonymous_among(shares);
+pub(super) fn check_borrowed(resolver: &Resolver<'_>, shares: &[ShareOption]) -> Result<(), Error> {
+    let (own, state) = (&resolver.anonymous_volumes, &resolver.engine.folders.state);
     for name in shares.iter().filter_map(|it| volume_name(it, state)) {
         if name.starts_with(ANONYMOUS_PREFIX)
             && own.iter().all(|it| it != name)
-            && let Some(owner) = Census::take(false, Unreachable::default()).temporary_owner(name)
+            && let Some(owner) =
+                Census::take(resolver.engine, false, Unreachable::default()).temporary_owner(name)
         {
-            return Err(Failure::new(format!(
-                "volume {name} is removed when {owner} ends; share a named volume instead, or copy it: dvs volume backup {name} -o FILE"
+            return Err(ErrorKind::Conflict.error(format!("volume {name} is removed when {owner} ends; share a named volume instead, or copy it: dvs volume backup {name} -o FILE"
             )));
         }
     }
     Ok(())
-}
-
-/// Removes the anonymous volumes of a container that has ended in the foreground, or has failed to start.
-pub(super) fn remove_anonymous(state: &Path) {
-    let names = ANONYMOUS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    for name in names.iter() {
-        let removed = if volumes::folder(state, name).exists() {
-            volumes::remove(state, name).map_err(Failure::from)
-        } else {
-            crate::copies::volumes::find(name).map_or(Ok(()), crate::copies::volumes::remove)
-        };
-        removed.unwrap_or_else(|failure| print_warning(&failure.message));
-    }
 }
 
 /// What is to be shared, without links.
@@ -173,7 +121,7 @@ fn folder_or_file(host: &Path, mode: ShareMode) -> Result<PathBuf, String> {
 ///
 /// # Errors
 /// When there are too many.
-pub(crate) fn ordered(shares: Vec<ShareOption>) -> Result<Vec<ShareOption>, Failure> {
+pub fn ordered(shares: Vec<ShareOption>) -> Result<Vec<ShareOption>, Failure> {
     let mut kept: Vec<ShareOption> = Vec::new();
     for share in shares {
         kept.retain(|other| other.path != share.path);
@@ -198,7 +146,8 @@ mod tests {
     use super::*;
 
     fn parse(word: &str) -> Result<ShareOption, Failure> {
-        volume(OsStr::new(word), Path::new("/usr"), Path::new("/state"))
+        let share = mounts::volume(word.as_ref())?;
+        super::super::tests::with_resolver(&Default::default(), "/usr", |it| volume(it, &share))
     }
 
     #[test]

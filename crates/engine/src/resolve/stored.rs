@@ -1,62 +1,65 @@
-//! What an OCI image adds to the options of `dvs run`. The command line overrides the image.
+//! What an OCI image adds to the options of a container. The specification overrides the image.
 
-use super::{ports, shares};
-use crate::arguments::mounts::{self, Mount, Share, Source};
-use crate::arguments::{RunArguments, named_signals};
-use crate::failure::Failure;
-use crate::images::{self, pull::PullPolicy};
+use super::Resolver;
+use crate::Engine;
+use crate::images::PullPolicy;
+use crate::syntax::mounts::{self, Share, Source};
+use crate::syntax::{named_signals, ports};
+use dvs_api::Failure;
 use dvs_api::image::{ContainerImage, Digest};
 use dvs_api::protocol::{
     ContainerOptions, ImageOption, NetworkOption, ProgramOptions, ShareMode, ShareOption,
 };
 use dvs_api::settings::Settings;
+use dvs_api::{Error, ErrorKind};
+use dvs_image::Name;
 use dvs_image::config::{DEFAULT_PATH, Defaults};
 use dvs_image::manifest::Platform;
-use dvs_image::{Name, Progress};
-use dvs_store::folders::Folders;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The stored image of a new container.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(super) struct Stored {
     pub(super) name: String,
     id: Digest,
     pub(super) defaults: Defaults,
+    /// Protects the image from removal.
+    pub(super) pin: Option<std::fs::File>,
 }
 
 impl Stored {
-    /// Finds or pulls an image, and protects it from removal until this command ends.
+    /// Finds or pulls an image, and protects it from removal while the result lives.
     pub(super) fn obtain(
+        Resolver { engine, caller, .. }: &Resolver<'_>,
         word: &str,
         policy: PullPolicy,
-        is_quiet: bool,
-    ) -> Result<(ImageOption, Stored), Failure> {
+    ) -> Result<(ImageOption, Stored), Error> {
         let (store, image) =
-            (images::store(), images::pull::obtain(word, policy, &Progress::new(is_quiet))?);
+            (engine.images(), engine.obtain_image(word, policy, &caller.progress)?);
         Platform::of(&image.configuration)
             .check_native()
-            .map_err(|failure| Failure::new(format!("image {word}: {failure}")))?;
-        std::mem::forget(store.pin(&image)?);
+            .map_err(|failure| ErrorKind::InvalidInput.error(format!("image {word}: {failure}")))?;
         Ok((
             store.folders(&image),
             Stored {
                 name: word.to_owned(),
                 id: image.id().clone(),
+                pin: Some(store.pin(&image)?),
                 defaults: image.configuration.config,
             },
         ))
     }
 
     /// A placeholder with a command and a health check, for checking options before the image is there.
-    pub(super) fn assume(word: &str) -> Result<(ImageOption, Stored), Failure> {
-        Name::parse(word)?;
+    pub(super) fn assume(engine: &Engine, word: &str) -> Result<(ImageOption, Stored), Error> {
+        Name::parse(word).map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
         let (id, mut defaults) =
             (dvs_image::digest_of(&[]), Defaults { cmd: vec![word.into()], ..Defaults::default() });
         defaults.healthcheck.test = vec!["CMD".into(), word.into()];
         Ok((
-            ImageOption::Directory(images::store().layout.root(&id)),
-            Stored { name: word.to_owned(), id, defaults },
+            ImageOption::Directory(engine.images().layout.root(&id)),
+            Stored { name: word.to_owned(), id, defaults, pin: None },
         ))
     }
 
@@ -84,10 +87,10 @@ impl Stored {
     /// An anonymous volume for each of the image's `Volumes` that nothing is mounted at.
     pub(super) fn add_volumes(
         &self,
-        arguments: &RunArguments,
+        resolver: &mut Resolver<'_>,
         shared: &mut Vec<ShareOption>,
     ) -> Result<(), Failure> {
-        let (tmpfs, state) = (arguments.sandbox.all_tmpfs(), Folders::of_process().state);
+        let tmpfs = super::sandbox::all_tmpfs(resolver.spec);
         for path in self.defaults.volumes.keys().map(|it| absolute(it)) {
             // The kernel's places, such as /sys/fs/cgroup, take no volume.
             let is_possible = mounts::target(&path).is_ok() && !path.starts_with("/dev");
@@ -101,16 +104,16 @@ impl Stored {
                     mode: ShareMode::ReadWrite,
                     no_copy: false,
                 };
-                shared.push(shares::resolve(&share, Path::new("/"), &state).map_err(Failure::new)?);
+                shared.push(super::shares::resolve(resolver, &share).map_err(Failure::new)?);
             }
         }
         Ok(())
     }
 
-    /// Fills in what the command line has left open.
+    /// Fills in what the specification has left open.
     pub(super) fn complete(
         &self,
-        arguments: &RunArguments,
+        Resolver { spec, anonymous_volumes, .. }: &Resolver<'_>,
         (options, settings): (&mut ContainerOptions, &mut Settings),
         program: &mut ProgramOptions,
     ) -> Result<(), Failure> {
@@ -134,7 +137,7 @@ impl Stored {
         if options.stop_signal.is_none() && !stop_signal.is_empty() {
             options.stop_signal = Some(named_signals::signal(stop_signal).map_err(failed)?);
         }
-        if arguments.publish_all && options.network == NetworkOption::Dc {
+        if spec.publish_all && options.network == NetworkOption::Dc {
             for word in
                 exposed_ports.keys().filter(|it| !it.contains(':') && !it.ends_with("/sctp"))
             {
@@ -149,17 +152,13 @@ impl Stored {
                 options.network_needed = true;
             }
         }
-        let long =
-            arguments.sandbox.mount.iter().filter_map(|it| {
-                if let Mount::Share(share) = it { Some(share.clone()) } else { None }
-            });
-        let written = arguments.volume.iter().flat_map(|word| mounts::short(word)).chain(long);
+        let written = spec.volumes.iter().chain(spec.long_shares());
         settings.directories.extend(program.directory.clone());
         settings.image = Some(ContainerImage {
             name: self.name.clone(),
             id: self.id.clone(),
-            no_copy: written.filter(|it| it.no_copy).filter_map(|it| it.target).collect(),
-            anonymous_volumes: shares::anonymous_among(&options.shares),
+            no_copy: written.filter(|it| it.no_copy).filter_map(|it| it.target.clone()).collect(),
+            anonymous_volumes: anonymous_volumes.clone(),
         });
         Ok(())
     }
@@ -167,29 +166,4 @@ impl Stored {
 
 fn absolute(path: &str) -> PathBuf {
     dvs_sys::symlinks::resolve(Path::new(path), |_| None).unwrap_or_default()
-}
-
-/// Gives the empty volumes of a new container the files of its image.
-pub(super) fn populate_volumes(options: &ContainerOptions) -> Result<(), Failure> {
-    dvs_image::volume::populate_all(&Folders::of_process().state, options)
-}
-
-/// Shows the right form to someone who wrote `dvs run IMAGE COMMAND`, as with Docker.
-pub(super) fn suggest_image(arguments: &RunArguments, mut failure: Failure) -> Failure {
-    let words = Vec::from_iter(arguments.command.iter().map(|it| it.to_string_lossy()));
-    let before_command = std::env::args_os().nth_back(words.len());
-    if let Some((image, command)) = words.split_first()
-        && (failure.exit == dvs_api::protocol::EXIT_NOT_FOUND
-            || failure.message.starts_with(shares::SYSTEM_FOLDER))
-        && arguments.image == Path::new("host")
-        && before_command.is_some_and(|word| word != "--")
-        && Name::parse(image).is_ok()
-    {
-        let command = shlex::try_join(command.iter().map(|it| &**it)).unwrap_or_default();
-        let separator = if command.is_empty() { "" } else { " -- " };
-        failure.message += &format!(
-            "; if {image} is an image, write: dvs run --image {image}{separator}{command:.200}"
-        );
-    }
-    failure
 }

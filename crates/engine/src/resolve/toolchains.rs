@@ -3,6 +3,7 @@
 //! A guest can plant links in the working directory for the next run to follow. So a path that passes through a
 //! writable share only ever reveals a recognized installation.
 
+use crate::Caller;
 use dvs_api::protocol::{ShareMode, ShareOption};
 use dvs_runtime::{is_hidden_on_host, is_private_place};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,7 @@ const MAX_ENTRIES: usize = 4096;
 
 /// Collects real paths; the caller drops those that the container sees anyway.
 pub(super) struct Finder<'a> {
+    caller: &'a Caller,
     home: Option<PathBuf>,
     shares: &'a [ShareOption],
     searched: BTreeSet<PathBuf>,
@@ -70,10 +72,6 @@ fn resolve(path: &Path) -> Option<Resolved> {
         |link: &Path| link.read_link().ok().inspect(|to| links.push((link.to_owned(), to.clone())));
     let real = dvs_sys::symlinks::resolve(path.exists().then_some(path)?, read_link)?;
     Some(Resolved { real, links })
-}
-
-fn variable(name: &str) -> Option<PathBuf> {
-    env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 fn is_executable(path: &Path) -> bool {
@@ -98,9 +96,13 @@ pub(super) fn first_line(file: &Path) -> Option<String> {
 }
 
 impl<'a> Finder<'a> {
-    pub(super) fn new(home: Option<PathBuf>, shares: &'a [ShareOption]) -> Self {
+    pub(super) fn new(caller: &'a Caller, shares: &'a [ShareOption]) -> Self {
         let (searched, toolchains, programs, links) = Default::default();
-        Finder { home, shares, searched, toolchains, programs, links }
+        Finder { caller, home: caller.real_home(), shares, searched, toolchains, programs, links }
+    }
+
+    fn variable(&self, name: &str) -> Option<PathBuf> {
+        self.caller.variable(name).map(PathBuf::from).filter(|path| path.is_absolute())
     }
 
     /// Whether sharing this folder would show a whole home folder or private place.
@@ -123,17 +125,17 @@ impl<'a> Finder<'a> {
 
     /// Adds what the caller's environment, the project's virtual environment and the command lead to.
     pub(super) fn add_from_environment(&mut self, current: &Path, command: Option<&OsString>) {
-        let search_path = env::var_os("PATH").unwrap_or_default();
+        let search_path = self.caller.variable("PATH").unwrap_or_default();
         let search_path: Vec<PathBuf> =
             env::split_paths(&search_path).filter(|it| it.is_absolute()).collect();
-        let prefixes = PREFIX_VARIABLES
-            .into_iter()
-            .filter_map(variable)
-            .chain([".venv", "venv"].map(|it| current.join(it)));
+        let prefixes =
+            Vec::from_iter(PREFIX_VARIABLES.into_iter().filter_map(|it| self.variable(it)))
+                .into_iter()
+                .chain([".venv", "venv"].map(|it| current.join(it)));
         for folder in prefixes.map(|prefix| prefix.join("bin")).chain(search_path.iter().cloned()) {
             self.add(&folder, true);
         }
-        self.add_links(&env::home_dir().unwrap_or_default());
+        self.add_links(&self.caller.home.clone().unwrap_or_default());
         let program = command.and_then(|name| match name.as_encoded_bytes().contains(&b'/') {
             true => Some((current.join(name), false)),
             false => {
@@ -205,7 +207,7 @@ impl<'a> Finder<'a> {
         }
         for row in MANAGERS {
             let locate = |(default, name): &(&str, &str)| {
-                variable(name).or_else(|| Some(self.home.as_ref()?.join(default)))
+                self.variable(name).or_else(|| Some(self.home.as_ref()?.join(default)))
             };
             let roots =
                 row.iter().filter_map(locate).filter_map(|root| resolve(&root)).filter(|it| {

@@ -1,134 +1,103 @@
-//! Turns the arguments of `dvs run` into a service's template, and into the parts of its specification that follow.
+//! Stores a [`RunSpec`] in a service's template, and reads it again for an update.
+//!
+//! The template's arguments are one word with the specification as JSON. Earlier releases stored the arguments of
+//! `dvs run` there, which lack some of what compose can set.
 
-use crate::arguments::verbs::Verb;
-use crate::arguments::{Command, CommandLine};
-use crate::failure::{Failure, of_clap, of_file};
-use crate::run::detached::{self, Parts};
-use crate::run::shares::volume_name;
-use clap::Parser;
-use dvs_api::image::ContainerImage;
-use dvs_api::manage::RestartPolicy;
-use dvs_api::protocol::{NetworkOption, ShareMode};
-use dvs_api::service::{Spec, Template};
+use crate::spec::HealthTest;
+use crate::{Caller, Plan, RunSpec};
+use dvs_api::Failure;
+use dvs_api::service::Template;
 use dvs_api::settings::Settings;
-use dvs_store::folders::Folders;
+use dvs_daemon::portable;
 use dvs_store::record::Record;
+use std::path::Path;
 
-/// What `dvs run -d` would ask for. With `pinned`, the image is that one, whatever its name means by now.
-pub(super) fn parse(
-    words: &[String],
-    pinned: Option<&ContainerImage>,
-    is_quiet: bool,
-) -> Result<Parts, Failure> {
-    let line = ["dvs", "run", "--detach"].into_iter().chain(words.iter().map(String::as_str));
-    let line = CommandLine::try_parse_from(line)
-        .map_err(|error| Failure::new(of_clap(&error).replace("dvs run", "dvs service create")))?;
-    let Command::Verb(Verb::Run(mut arguments)) = line.command else {
-        return Err(Failure::new("these are no arguments of dvs run"));
-    };
-    arguments.quiet = is_quiet;
-    if let Some(image) = pinned {
-        (arguments.image, arguments.pull) =
-            (format!("{}{}", crate::run::image::OCI_PREFIX, image.id).into(), None);
-    }
-    let (mut options, mut program, detached) = detached::request(&arguments)?;
-    Settings::update(&mut options, |it| {
-        it.image
-            .iter_mut()
-            .zip(pinned)
-            .for_each(|(image, pinned)| image.name.clone_from(&pinned.name));
-    })?;
-    let named = words.iter().filter_map(|word| word.strip_prefix("--env=")?.split('=').next());
-    detached::forget_caller(&options, &mut program, named)?;
-    dvs_runtime::preflight::preflight(&Folders::of_process().state, &options, &program)?;
-    Ok((options, program, detached))
-}
+/// Begins that word. The name has the version of the format.
+const SPEC: &str = "--spec-v1=";
 
-/// Moves ports and aliases from the container to the specification, and checks both.
-pub(crate) fn build(
-    name: &str,
-    (mut options, program, mut detached): Parts,
-    arguments: Vec<String>,
-    spec: &mut Spec,
+pub(super) fn encode(
+    state: &Path,
+    spec: &RunSpec,
+    caller: &Caller,
+    plan: &Plan,
 ) -> Result<Template, Failure> {
-    let refuse = |why: &str| Err(Failure::new(format!("service {name}: {why}")));
-    let (state, anonymous) = (Folders::of_process().state, options.anonymous_volumes());
-    if options.image.snapshot().is_some() {
-        return refuse("a snapshot exists on one host only; make an image with dvs commit");
-    }
-    if Settings::of(&options)?.copies.is_some() {
-        return refuse("replicas have no copies; keep the data in a replicated volume");
-    }
-    let writable = options
-        .shares
-        .iter()
-        .filter(|it| it.mode == ShareMode::ReadWrite)
-        .filter_map(|it| volume_name(it, &state));
-    let named = Vec::from_iter(writable.filter(|name| anonymous.iter().all(|it| it != name)));
-    if named.iter().any(|name| name.starts_with("anonymous-")) {
-        return refuse("an anonymous volume needs an OCI image; name the volume");
-    }
-    spec.is_exclusive = !named.is_empty() || options.network == NetworkOption::Host;
-    crate::copies::volumes::attach(&mut options)?;
-    spec.is_singleton = Settings::of(&options)?.needs_fence();
-    (spec.image, spec.labels) = (options.image_name(), options.user_labels().cloned().collect());
-    (spec.ports, spec.aliases) =
-        (std::mem::take(&mut options.ports), std::mem::take(&mut options.aliases));
-    spec.networks.clone_from(&options.networks);
-    spec.check(name)?;
-    (options.nodes, detached.restart) = (options.nodes.or(Some(1)), RestartPolicy::No);
-    let directory = std::env::current_dir().map_err(of_file("."))?.display().to_string();
-    let record = dvs_daemon::portable::export(
-        &state,
-        &Record { options, program, detached, ..Record::default() },
-    )?;
-    Ok(Template { arguments, directory, record })
+    let (options, program, detached) =
+        (plan.options.clone(), plan.program.clone(), plan.detached.clone());
+    Ok(Template {
+        arguments: vec![format!("{SPEC}{}", without_defaults(spec)?)],
+        directory: caller.directory()?.display().to_string(),
+        record: portable::export(
+            state,
+            &Record { options, program, detached, ..Record::default() },
+        )?,
+    })
 }
 
-/// The template for edited words; `None` if they and the image are as before.
-pub(super) fn rebuild(
-    name: &str,
-    before: &Template,
-    words: Vec<String>,
-    (resolves_image, is_quiet): (bool, bool),
-    spec: &mut Spec,
-) -> Result<Option<Template>, Failure> {
-    if words == before.arguments && !resolves_image {
-        return Ok(None);
-    }
-    let record = dvs_daemon::portable::peek(&before.record)?;
-    let image = Settings::of(&record.options)?.image;
-    if std::env::set_current_dir(&before.directory).is_err() && image.is_none() {
-        return Err(Failure::new(format!(
-            "service {name} uses the folder {}; update it on a host that has that",
-            before.directory
-        )));
-    }
-    let mut parts = parse(&words, image.as_ref().filter(|_| !resolves_image), is_quiet)?;
-    // Compose can give a health check that needs no shell, which the flags cannot express.
-    if parts.2.health.as_ref().map(|it| &it.command)
-        == record.detached.health.as_ref().map(|it| &it.command)
-    {
-        let arguments = Settings::of(&record.options)?.health_arguments;
-        Settings::update(&mut parts.0, |it| it.health_arguments = arguments)?;
-    }
-    let is_same = words == before.arguments
-        && Settings::of(&parts.0)?.image.map(|it| it.id) == image.map(|it| it.id);
-    (!is_same).then(|| build(name, parts, words, spec)).transpose()
+/// An older release can then read a specification that uses none of the newer fields.
+fn without_defaults(spec: &RunSpec) -> Result<serde_json::Value, Failure> {
+    let to_json = |spec: &RunSpec| {
+        serde_json::to_value(spec).map_err(|error| {
+            Failure::new(format!("the options of a service must be UTF-8: {error}"))
+        })
+    };
+    let (mut json, defaults) = (to_json(spec)?, to_json(&RunSpec::default())?);
+    json.as_object_mut()
+        .into_iter()
+        .for_each(|all| all.retain(|key, value| *value != defaults[key]));
+    Ok(json)
 }
 
-/// Warns if a new service may run on a host that lacks the data of its volumes.
-pub(crate) fn warn_of_local_volumes(name: &str, spec: &Spec, template: &Template) {
-    let has_own_network = dvs_daemon::portable::peek(&template.record)
-        .is_ok_and(|it| it.options.network != NetworkOption::Host);
-    if spec.is_exclusive
-        && has_own_network
-        && !spec.is_singleton
-        && spec.constraints.is_empty()
-        && !crate::cluster::members::others().is_empty()
+/// The specification that a template was made from. `record` is the template's.
+pub(super) fn decode(template: &Template, record: &Record) -> Result<RunSpec, Failure> {
+    if let Some(json) = template.arguments.first().and_then(|word| word.strip_prefix(SPEC)) {
+        return serde_json::from_str(json).map_err(|error| {
+            Failure::new(format!(
+                "the service's options need a newer dvs ({error}); upgrade this host"
+            ))
+        });
+    }
+    let (mut spec, settings) =
+        (RunSpec::from_words(&template.arguments)?, Settings::of(&record.options)?);
+    spec.minimal_environment = true;
+    spec.create_workdir = !settings.directories.is_empty();
+    if matches!(spec.health.test, Some(HealthTest::Shell(_)))
+        && !settings.health_arguments.is_empty()
     {
-        crate::failure::print_warning(&format!(
-            "service {name} gets a separate volume on each host; to keep it with its data, add a constraint or use a volume with --copies"
-        ));
+        spec.health.test = Some(HealthTest::Program(settings.health_arguments));
+    }
+    let no_copy = settings.image.map(|it| it.no_copy).unwrap_or_default();
+    for share in spec.shares_mut() {
+        share.no_copy |= share.target.as_ref().is_some_and(|it| no_copy.contains(it));
+    }
+    Ok(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_template_regains_what_its_words_lack() {
+        let words =
+            ["--volume=data:/data", "--workdir=/new", "--health-cmd='true'", "--", "sleep", "9"];
+        let template =
+            Template { arguments: words.map(String::from).into(), ..Template::default() };
+        let mut record = Record::default();
+        Settings::update(&mut record.options, |it| {
+            (it.directories, it.health_arguments) = (vec!["/new".into()], vec!["true".into()]);
+            it.image = Some(dvs_api::image::ContainerImage {
+                name: "box".into(),
+                id: dvs_image::digest_of(&[]),
+                no_copy: vec!["/data".into()],
+                anonymous_volumes: Vec::new(),
+            });
+        })
+        .unwrap();
+        let spec = decode(&template, &record).unwrap();
+        assert!(spec.create_workdir && spec.volumes[0].no_copy);
+        assert_eq!(spec.health.test, Some(HealthTest::Program(vec!["true".into()])));
+        let again =
+            encode(Path::new("/state"), &spec, &Caller::in_directory("/"), &Plan::default());
+        assert_eq!(decode(&again.unwrap(), &Record::default()).unwrap(), spec);
     }
 }

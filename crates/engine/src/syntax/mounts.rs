@@ -24,38 +24,73 @@ const TMPFS_FLAGS: [(&str, &str, u64); 7] = [
 ];
 
 /// Where the content of a share comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// A path of the host. With `create`, a missing one is made as a folder.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Source {
+    /// A path of the host.
     Host {
+        /// It may be relative.
         path: PathBuf,
+        /// A missing path becomes a folder.
         create: bool,
     },
+    /// A named volume.
     Volume(String),
     /// A new volume with a generated name.
     Anonymous,
 }
 
 /// A bind mount or a volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Share {
-    pub(crate) source: Source,
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Share {
+    /// Its content.
+    pub source: Source,
     /// `None`: the same path as on the host.
-    pub(crate) target: Option<PathBuf>,
-    pub(crate) mode: ShareMode,
+    pub target: Option<PathBuf>,
+    /// Where writes go.
+    pub mode: ShareMode,
     /// An empty volume does not get the image's files.
-    pub(crate) no_copy: bool,
+    pub no_copy: bool,
 }
 
 /// What one `--mount` asks for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mount {
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Mount {
+    /// A bind mount or a volume.
     Share(Share),
+    /// A file system in memory.
     Tmpfs(Tmpfs),
 }
 
+impl Mount {
+    /// The path inside, if one is given.
+    #[must_use]
+    pub fn target(&self) -> Option<&Path> {
+        match self {
+            Mount::Share(share) => share.target.as_deref(),
+            Mount::Tmpfs(tmpfs) => Some(&tmpfs.path),
+        }
+    }
+}
+
+/// Writes the form that [`short`] parses.
+impl std::fmt::Display for Share {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.source {
+            Source::Host { path, .. } => write!(out, "{}", path.display())?,
+            Source::Volume(name) => out.write_str(name)?,
+            Source::Anonymous => {}
+        }
+        self.target.iter().try_for_each(|path| write!(out, ":{}", path.display()))?;
+        match self.mode {
+            ShareMode::ReadOnly => out.write_str(":ro"),
+            ShareMode::CopyOnWrite => out.write_str(":cow"),
+            ShareMode::ReadWrite => Ok(()),
+        }
+    }
+}
+
 /// Parses `SOURCE[:TARGET][:OPTION,...]`.
-pub(crate) fn short(word: &OsStr) -> Result<Share, String> {
+pub fn short(word: &OsStr) -> Result<Share, String> {
     let mut parts: Vec<&OsStr> =
         word.as_bytes().split(|byte| *byte == b':').map(OsStr::from_bytes).collect();
     let has_options = parts.len() > 1;
@@ -87,8 +122,13 @@ pub(crate) fn short(word: &OsStr) -> Result<Share, String> {
     Ok(Share { source, target, mode, no_copy })
 }
 
+/// Like [`short`], with an error that quotes the word.
+pub fn volume(word: &OsStr) -> Result<Share, dvs_api::Failure> {
+    short(word).map_err(|what| dvs_api::Failure::new(format!("-v {}: {what}", word.display())))
+}
+
 /// Parses the CSV line of `--mount`.
-pub(crate) fn long(word: &str) -> Result<Mount, String> {
+pub fn long(word: &str) -> Result<Mount, String> {
     let mut reader = csv::Reader::from_reader(word.as_bytes());
     let record = reader.headers().map_err(|error| error.to_string())?;
     let field = |field| match str::split_once(field, '=') {
@@ -153,7 +193,7 @@ fn from_fields<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<M
 }
 
 /// Parses `PATH[:OPTION,...]`. As in docker, the default is `noexec,nosuid,nodev`.
-pub(crate) fn tmpfs(word: &str) -> Result<Tmpfs, String> {
+pub fn tmpfs(word: &str) -> Result<Tmpfs, String> {
     let (path, options) = word.split_once(':').unwrap_or((word, ""));
     tmpfs_at(target(Path::new(path))?, options)
 }
@@ -190,7 +230,7 @@ fn tmpfs_at(path: PathBuf, options: &str) -> Result<Tmpfs, String> {
 }
 
 /// Checks a mount point and removes `.` and extra slashes from it.
-pub(crate) fn target(path: &Path) -> Result<PathBuf, String> {
+pub fn target(path: &Path) -> Result<PathBuf, String> {
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err("the path inside must be absolute, without '..'".into());
     }

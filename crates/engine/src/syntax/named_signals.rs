@@ -1,6 +1,6 @@
 //! Signals and resource limits by their names.
 
-use crate::failure::Failure;
+use dvs_api::Failure;
 
 /// The real-time signals, as glibc and docker number them.
 const RTMIN: i32 = 34;
@@ -50,7 +50,7 @@ const SIGNALS: [(&str, i32); 36] = [
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn signal(word: &str) -> Result<i32, Failure> {
+pub fn signal(word: &str) -> Result<i32, Failure> {
     let upper = word.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let named = SIGNALS.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);
@@ -67,7 +67,7 @@ pub(crate) fn signal(word: &str) -> Result<i32, Failure> {
 }
 
 /// getrlimit(2); as docker names them.
-pub(crate) const LIMITS: [(&str, u32); 16] = [
+pub const LIMITS: [(&str, u32); 16] = [
     ("as", libc::RLIMIT_AS),
     ("core", libc::RLIMIT_CORE),
     ("cpu", libc::RLIMIT_CPU),
@@ -90,7 +90,7 @@ pub(crate) const LIMITS: [(&str, u32); 16] = [
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn ulimit(word: &str) -> Result<(u32, u64, u64), Failure> {
+pub fn ulimit(word: &str) -> Result<(u32, u64, u64), Failure> {
     let wrong = |what: &str| Failure::new(format!("--ulimit {word}: {what}"));
     let (name, values) =
         word.split_once('=').ok_or_else(|| wrong("write NAME=SOFT or NAME=SOFT:HARD"))?;

@@ -4,12 +4,12 @@
 const MAX_NODES: u16 = 64;
 
 /// `N` or `MIN:MAX`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NodeRange {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct NodeRange {
     /// The number of nodes at the start.
-    pub(crate) min: u16,
+    pub min: u16,
     /// The most nodes, if the container may grow beyond `min`.
-    pub(crate) max: Option<u16>,
+    pub max: Option<u16>,
 }
 
 impl std::str::FromStr for NodeRange {

@@ -1,7 +1,8 @@
 //! Amounts on the command line: CPUs, memory, restarts.
 
-use crate::failure::Failure;
+use dvs_api::Failure;
 use dvs_api::manage::RestartPolicy;
+use std::ops::RangeInclusive;
 
 /// Most CPUs that can be asked for.
 const MAX_CPUS: f64 = 4096.0;
@@ -12,12 +13,12 @@ const MIN_MEMORY: u64 = 4 << 20;
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn millicpus(word: &str) -> Result<u32, Failure> {
+pub fn millicpus(word: &str) -> Result<u32, Failure> {
     millicpus_of("--cpus", word)
 }
 
 /// The same for any flag.
-pub(crate) fn millicpus_of(flag: &str, word: &str) -> Result<u32, Failure> {
+pub fn millicpus_of(flag: &str, word: &str) -> Result<u32, Failure> {
     let cpus: Option<f64> = word.parse().ok().filter(|cpus| (0.01..=MAX_CPUS).contains(cpus));
     let cpus = cpus.ok_or_else(|| {
         Failure::new(format!(
@@ -32,7 +33,7 @@ pub(crate) fn millicpus_of(flag: &str, word: &str) -> Result<u32, Failure> {
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn pids(word: &str) -> Result<u32, Failure> {
+pub fn pids(word: &str) -> Result<u32, Failure> {
     let count = word.parse().ok().filter(|count| *count > 0);
     count.ok_or_else(|| Failure::new(format!("--pids {word}: give a number above 0, or -1")))
 }
@@ -41,10 +42,10 @@ pub(crate) fn pids(word: &str) -> Result<u32, Failure> {
 ///
 /// # Errors
 /// Those of `parse`.
-pub(crate) fn limit<T>(
+pub fn limit<T>(
     word: Option<&str>,
     none: T,
-    parse: fn(&str) -> Result<T, Failure>,
+    parse: impl Fn(&str) -> Result<T, Failure>,
 ) -> Result<Option<T>, Failure> {
     word.map(|word| if word == "-1" { Ok(none) } else { parse(word) }).transpose()
 }
@@ -53,12 +54,12 @@ pub(crate) fn limit<T>(
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn memory(word: &str) -> Result<u64, Failure> {
+pub fn memory(word: &str) -> Result<u64, Failure> {
     memory_of("--memory", word)
 }
 
 /// The same for any flag.
-pub(crate) fn memory_of(flag: &str, word: &str) -> Result<u64, Failure> {
+pub fn memory_of(flag: &str, word: &str) -> Result<u64, Failure> {
     size(word).filter(|bytes| *bytes >= MIN_MEMORY).ok_or_else(|| {
         Failure::new(format!(
             "{flag} {word}: give bytes, or a number with k, m, g or t, at least 4m"
@@ -67,7 +68,7 @@ pub(crate) fn memory_of(flag: &str, word: &str) -> Result<u64, Failure> {
 }
 
 /// A size in bytes as docker reads it: `512m`, `1.5g`, `2 GiB`. Units are powers of 1024.
-pub(crate) fn size(word: &str) -> Option<u64> {
+pub fn size(word: &str) -> Option<u64> {
     let lower = word.to_ascii_lowercase();
     let number = lower.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     let factor: u64 = match &lower[number.len()..] {
@@ -83,20 +84,40 @@ pub(crate) fn size(word: &str) -> Option<u64> {
 }
 
 /// A limit of a new container. As in docker, zero and `-1` mean none.
-pub(crate) fn initial_limit<T>(
+pub fn initial_limit<T>(
     word: Option<&str>,
-    parse: fn(&str) -> Result<T, Failure>,
+    parse: impl Fn(&str) -> Result<T, Failure>,
 ) -> Result<Option<T>, Failure> {
     let is_zero =
         |word: &str| size(word) == Some(0) && !word.contains(|it| matches!(it, '1'..='9'));
     word.filter(|word| *word != "-1" && !is_zero(word)).map(parse).transpose()
 }
 
+/// The value of `--total-pids`, in the range that the kernel accepts.
+pub fn total_pids(word: &str) -> Result<u32, Failure> {
+    number("--total-pids", word, 1..=1 << 22)
+}
+
+/// A CPU weight, in the range that the kernel accepts.
+pub fn cpu_shares(word: &str) -> Result<u32, Failure> {
+    number("--cpu-shares", word, 2..=1 << 18)
+}
+
+fn number(flag: &str, word: &str, range: RangeInclusive<u32>) -> Result<u32, Failure> {
+    word.parse().ok().filter(|number| range.contains(number)).ok_or_else(|| {
+        Failure::new(format!(
+            "{flag} {word}: give a number from {} to {}",
+            range.start(),
+            range.end()
+        ))
+    })
+}
+
 /// `no`, `on-failure:3`, `always`, `unless-stopped`.
 ///
 /// # Errors
 /// A sentence that quotes the word.
-pub(crate) fn restart(word: &str) -> Result<RestartPolicy, Failure> {
+pub fn restart(word: &str) -> Result<RestartPolicy, Failure> {
     word.parse().map_err(|what| Failure::new(format!("--restart {word}: {what}")))
 }
 

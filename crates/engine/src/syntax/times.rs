@@ -1,6 +1,6 @@
 //! Times on the command line and in lists: durations, moments, ages. Times are shown in UTC.
 
-use crate::failure::Failure;
+use dvs_api::Failure;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -13,7 +13,7 @@ const MAX_SECONDS: f64 = 1e9;
 ///
 /// # Errors
 /// A sentence that begins with `option`.
-pub(crate) fn duration(option: &str, word: &str) -> Result<Duration, Failure> {
+pub fn duration(option: &str, word: &str) -> Result<Duration, Failure> {
     parse_duration(word).ok_or_else(|| {
         Failure::new(format!("{option} {word}: give a time such as 500ms, 30s, 15m or 1h30m"))
     })
@@ -49,7 +49,7 @@ fn parse_duration(word: &str) -> Option<Duration> {
 ///
 /// # Errors
 /// A sentence that begins with `option`.
-pub(crate) fn moment(option: &str, word: &str, now: i64) -> Result<i64, Failure> {
+pub fn moment(option: &str, word: &str, now: i64) -> Result<i64, Failure> {
     let number = |word: &str| -> Option<i64> {
         let seconds: f64 = word.parse().ok().filter(|seconds| (0.0..1e10).contains(seconds))?;
         // Exact to a microsecond.
@@ -85,7 +85,7 @@ fn date(word: &str, zone: impl FnOnce() -> TimeZone) -> Option<i64> {
 }
 
 /// `2026-01-31T10:00:00.123456789Z`.
-pub(crate) fn shown(nanoseconds: i64) -> String {
+pub fn shown(nanoseconds: i64) -> String {
     format!(
         "{:.9}",
         Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or(Timestamp::UNIX_EPOCH)
@@ -93,12 +93,12 @@ pub(crate) fn shown(nanoseconds: i64) -> String {
 }
 
 /// `2026-01-31T10:00:00Z`.
-pub(crate) fn shown_seconds(seconds: u64) -> String {
+pub fn shown_seconds(seconds: u64) -> String {
     Timestamp::from_second(seconds.cast_signed()).unwrap_or(Timestamp::UNIX_EPOCH).to_string()
 }
 
 /// `5 s`, `3 min`, `2 h`, `4 d`: how long something lasted or is ago.
-pub(crate) fn age(seconds: u64) -> String {
+pub fn age(seconds: u64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
         120..=7199 => format!("{} min", seconds / 60),

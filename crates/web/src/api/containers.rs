@@ -1,17 +1,19 @@
 //! `/v1/containers` and `/v1/processes`.
 
 use super::workload::Workload;
-use super::{Answer, Created, blocking, check_name, created, daemon, done, listed, manage, ok};
-use crate::cluster::members::{self, Daemon};
-use crate::containers::{lists, of_node};
-use crate::web::collector::Collector;
-use crate::web::error::{Kind, Problem};
-use crate::web::model::{Container, Process};
+use super::{
+    Answer, Caller, Created, Engine, blocking, check_name, created, done, listed, manage, ok,
+};
+use crate::collector::Collector;
+use crate::error::{Kind, Problem};
+use crate::model::{Container, Process};
 use axum::extract::{Json, Path, Query};
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::migration::MigrationRequest;
 use dvs_api::replication::{self, ReplicationRequest};
+use dvs_engine::containers::{of_node, processes};
+use dvs_engine::daemons::Daemon;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -24,19 +26,25 @@ pub(super) struct Place {
 }
 
 /// A connection to a container's home, and that node's name.
-pub(super) fn find(name: &str, home: Option<String>) -> Result<(Client, String), Problem> {
+pub(super) fn find(
+    engine: &Engine,
+    name: &str,
+    home: Option<String>,
+) -> Result<(Client, String), Problem> {
     check_name("container", name)?;
     let home = home
-        .map_or_else(|| crate::copies::home_of(name), |it| Ok(Some(it)))
+        .map_or_else(|| engine.replicated_home(name), |it| Ok(Some(it)))
         .map_err(|failure| Kind::Unavailable.problem(failure))?;
     let daemons = Vec::from_iter(
-        members::in_scope(true)
+        engine
+            .daemons(true)
             .into_iter()
             .filter(|it| home.as_ref().is_none_or(|home| *home == it.name())),
     );
     let (mut found, mut failure) = (Vec::new(), None);
-    let answers =
-        dvs_pool::each(&daemons, |daemon: &Daemon| daemon.question(|client| of_node(client, true)));
+    let answers = dvs_pool::each(&daemons, |daemon: &Daemon| {
+        engine.ask_daemon(daemon, |client| of_node(client, true))
+    });
     for (daemon, answer) in daemons.iter().zip(answers) {
         match answer {
             Ok((client, all)) => found
@@ -62,9 +70,9 @@ fn not_found(name: &str) -> Problem {
 
 /// List the containers of all hosts, ended ones too
 #[utoipa::path(get, path = "/v1/containers", responses((status = 200, body = [Container])))]
-pub(super) async fn list_containers() -> Answer {
-    blocking(|| {
-        let collector = Collector::new(false);
+pub(super) async fn list_containers(engine: Engine) -> Answer {
+    blocking(move || {
+        let collector = Collector::new(&engine, false);
         listed(&collector, &collector.snapshot().containers)
     })
     .await
@@ -72,27 +80,40 @@ pub(super) async fn list_containers() -> Answer {
 
 /// Create and start a detached container, with this host as its home
 #[utoipa::path(post, path = "/v1/containers", responses((status = 201, body = Created)))]
-pub(super) async fn create_container(Json(workload): Json<Workload>) -> Answer {
-    blocking(|| {
-        daemon()?;
+pub(super) async fn create_container(
+    engine: Engine,
+    caller: Caller,
+    Json(workload): Json<Workload>,
+) -> Answer {
+    blocking(move || {
+        engine.first_daemon()?;
         if let Some(name) = &workload.name
-            && (!crate::containers::is_absent(name) || crate::copies::home_of(name) != Ok(None))
+            && (!engine.is_absent(name) || engine.replicated_home(name) != Ok(None))
         {
             return Err(Kind::Conflict.problem(format!(
                 "a container called {name} exists already; choose another name"
             )));
         }
-        created(workload.create(&["run"])?["container"].as_str().unwrap_or_default().into())
+        let spec = workload.container()?;
+        let plan = engine.resolve(&spec, &caller)?;
+        let home = engine.ensure_nodes(spec.nodes.map_or(1, |nodes| nodes.min), &[])?;
+        created(engine.start(&home, plan)?)
     })
     .await
 }
 
 /// Describe a container
 #[utoipa::path(get, path = "/v1/containers/{name}", params(("name" = String, Path, example = "job"), Place), responses((status = 200, body = Container)))]
-pub(super) async fn get_container(Path(name): Path<String>, Query(place): Query<Place>) -> Answer {
+pub(super) async fn get_container(
+    engine: Engine,
+    Path(name): Path<String>,
+    Query(place): Query<Place>,
+) -> Answer {
     blocking(move || {
-        let ((_, home), all) =
-            (find(&name, place.home)?, Collector::new(false).snapshot().containers);
+        let ((_, home), all) = (
+            find(&engine, &name, place.home)?,
+            Collector::new(&engine, false).snapshot().containers,
+        );
         ok(all
             .iter()
             .find(|it| it.name == name && it.home == home)
@@ -114,12 +135,13 @@ pub(super) struct Removal {
 /// Remove a container with its files
 #[utoipa::path(delete, path = "/v1/containers/{name}", params(("name" = String, Path, example = "job"), Removal), responses((status = 204)))]
 pub(super) async fn remove_container(
+    engine: Engine,
     Path(name): Path<String>,
     Query(query): Query<Removal>,
 ) -> Answer {
     blocking(move || {
         manage(
-            &find(&name, query.home)?.0,
+            &find(&engine, &name, query.home)?.0,
             ManageRequest::Remove { name, force: query.force == Some(true) },
         )
         .and_then(|_| done())
@@ -139,10 +161,14 @@ pub(super) struct Stop {
 
 /// Stop a container
 #[utoipa::path(post, path = "/v1/containers/{name}/stop", params(("name" = String, Path, example = "job"), Stop), responses((status = 204)))]
-pub(super) async fn stop_container(Path(name): Path<String>, Query(query): Query<Stop>) -> Answer {
+pub(super) async fn stop_container(
+    engine: Engine,
+    Path(name): Path<String>,
+    Query(query): Query<Stop>,
+) -> Answer {
     blocking(move || {
         manage(
-            &find(&name, query.home)?.0,
+            &find(&engine, &name, query.home)?.0,
             ManageRequest::Stop { name, signal: None, seconds: query.timeout, restart: false },
         )
         .and_then(|_| done())
@@ -153,11 +179,13 @@ pub(super) async fn stop_container(Path(name): Path<String>, Query(query): Query
 /// Start a container that has ended
 #[utoipa::path(post, path = "/v1/containers/{name}/start", params(("name" = String, Path, example = "job"), Place), responses((status = 204)))]
 pub(super) async fn start_container(
+    engine: Engine,
     Path(name): Path<String>,
     Query(place): Query<Place>,
 ) -> Answer {
     blocking(move || {
-        manage(&find(&name, place.home)?.0, ManageRequest::Start(name)).and_then(|_| done())
+        manage(&find(&engine, &name, place.home)?.0, ManageRequest::Start(name))
+            .and_then(|_| done())
     })
     .await
 }
@@ -187,12 +215,13 @@ struct Moved {
 /// Move a process, or the container's home, to another node
 #[utoipa::path(post, path = "/v1/containers/{name}/migrate", params(("name" = String, Path, example = "job"), Place), responses((status = 200, body = Moved)))]
 pub(super) async fn migrate(
+    engine: Engine,
     Path(name): Path<String>,
     Query(place): Query<Place>,
     Json(body): Json<Move>,
 ) -> Answer {
     blocking(move || {
-        let ((client, _), Move { to, pid, tree }) = (find(&name, place.home)?, body);
+        let ((client, _), Move { to, pid, tree }) = (find(&engine, &name, place.home)?, body);
         let Some(pid) = pid else {
             client.be_patient()?;
             let replication::Moved { from, processes, bytes, freeze } =
@@ -238,17 +267,15 @@ pub(super) struct Selection {
 
 /// List processes, with the reason for each one's node
 #[utoipa::path(get, path = "/v1/processes", params(Selection), responses((status = 200, body = [Process])))]
-pub(super) async fn list_processes(Query(query): Query<Selection>) -> Answer {
+pub(super) async fn list_processes(engine: Engine, Query(query): Query<Selection>) -> Answer {
     blocking(move || {
         if let Some(name) = query.container {
-            let (client, home) = find(&name, query.home)?;
+            let (client, home) = find(&engine, &name, query.home)?;
             return ok(&Vec::from_iter(
-                lists::processes(&client, Some(name))?
-                    .into_iter()
-                    .map(|it| Process::new(&home, it)),
+                processes(&client, Some(name))?.into_iter().map(|it| Process::new(&home, it)),
             ));
         }
-        let collector = Collector::new(true);
+        let collector = Collector::new(&engine, true);
         let hosts = collector
             .hosts
             .iter()

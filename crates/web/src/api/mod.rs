@@ -28,6 +28,8 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 const UNREACHABLE: &str = "dvs-unreachable";
 
 type Answer = Result<Response, Problem>;
+type Engine = Extension<dvs_engine::Engine>;
+type Caller = Extension<Arc<dvs_engine::Caller>>;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -126,11 +128,6 @@ fn listed(collector: &Collector, rows: &impl Serialize) -> Answer {
 
 fn check_name(what: &str, name: &str) -> Result<(), Problem> {
     dvs_api::names::check(what, name).map_err(|failure| Kind::InvalidInput.problem(failure))
-}
-
-/// This host's daemon.
-fn daemon() -> Result<Client, Problem> {
-    crate::services::daemon().map_err(|failure| Kind::Unavailable.problem(failure))
 }
 
 fn manage(client: &Client, request: ManageRequest) -> Result<Option<ManageResponse>, Problem> {

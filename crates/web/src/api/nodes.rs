@@ -1,10 +1,9 @@
 //! `/v1/nodes`.
 
-use super::{Answer, blocking, done, manage, ok};
-use crate::cluster::members;
-use crate::web::collector::Collector;
-use crate::web::error::{Kind, Problem};
-use crate::web::model::Node;
+use super::{Answer, Engine, blocking, done, manage, ok};
+use crate::collector::Collector;
+use crate::error::{Kind, Problem};
+use crate::model::Node;
 use axum::extract::{Path, Query};
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse};
@@ -14,8 +13,8 @@ use utoipa::{IntoParams, ToSchema};
 
 /// List the nodes
 #[utoipa::path(get, path = "/v1/nodes", responses((status = 200, body = [Node])))]
-pub(super) async fn list_nodes() -> Answer {
-    blocking(|| ok(&Collector::new(false).snapshot().nodes)).await
+pub(super) async fn list_nodes(engine: Engine) -> Answer {
+    blocking(move || ok(&Collector::new(&engine, false).snapshot().nodes)).await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -35,9 +34,13 @@ struct Drained {
 
 /// Give a node no new work
 #[utoipa::path(post, path = "/v1/nodes/{name}/drain", params(("name" = String, Path, example = "n2"), Drain), responses((status = 200, body = Drained)))]
-pub(super) async fn drain_node(Path(name): Path<String>, Query(query): Query<Drain>) -> Answer {
+pub(super) async fn drain_node(
+    engine: Engine,
+    Path(name): Path<String>,
+    Query(query): Query<Drain>,
+) -> Answer {
     blocking(move || {
-        let (client, node) = set_drained(&name, true)?;
+        let (client, node) = set_drained(&engine, &name, true)?;
         let obstacles = match (query.migrate == Some(true))
             .then(|| manage(&client, ManageRequest::Evacuate(node)))
             .transpose()?
@@ -52,17 +55,18 @@ pub(super) async fn drain_node(Path(name): Path<String>, Query(query): Query<Dra
 
 /// Give a drained node work again
 #[utoipa::path(post, path = "/v1/nodes/{name}/resume", params(("name" = String, Path, example = "n2")), responses((status = 204)))]
-pub(super) async fn resume_node(Path(name): Path<String>) -> Answer {
-    blocking(move || set_drained(&name, false).and_then(|_| done())).await
+pub(super) async fn resume_node(engine: Engine, Path(name): Path<String>) -> Answer {
+    blocking(move || set_drained(&engine, &name, false).and_then(|_| done())).await
 }
 
-fn set_drained(name: &str, drained: bool) -> Result<(Client, u16), Problem> {
-    let daemon = members::in_scope(true).into_iter().find(|it| it.name() == name);
+fn set_drained(engine: &Engine, name: &str, drained: bool) -> Result<(Client, u16), Problem> {
+    let daemon = engine.daemons(true).into_iter().find(|it| it.name() == name);
     let daemon = daemon.ok_or_else(|| {
         Kind::NotFound.problem(format!("no node is called {name}; see /v1/nodes"))
     })?;
-    let (client, info) =
-        daemon.question(Client::node).map_err(|failure| Kind::Unavailable.problem(failure))?;
+    let (client, info) = engine
+        .ask_daemon(&daemon, Client::node)
+        .map_err(|failure| Kind::Unavailable.problem(failure))?;
     client.call(&Request::Drain { node: info.id, drained })?;
     Ok((client, info.id))
 }

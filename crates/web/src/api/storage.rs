@@ -1,15 +1,13 @@
 //! `/v1/volumes` and `/v1/images`: those of this host, and the cluster's replicated volumes.
 
-use super::{Answer, Created, blocking, check_name, created, done, ok};
-use crate::containers::volumes;
-use crate::images;
-use crate::users::Unreachable;
-use crate::web::error::{Kind, Problem};
-use crate::web::model::Copies;
+use super::{Answer, Caller, Created, Engine, blocking, check_name, created, done, ok};
+use crate::error::{Kind, Problem};
+use crate::model::Copies;
 use axum::extract::{Json, Path, Query};
 use dvs_api::replication;
+use dvs_engine::images::{self, PullPolicy};
+use dvs_engine::users::Unreachable;
 use dvs_image::Name;
-use dvs_store::folders::Folders;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::{IntoParams, ToSchema};
@@ -24,10 +22,9 @@ struct Volume {
 
 /// List the volumes
 #[utoipa::path(get, path = "/v1/volumes", responses((status = 200, body = [Volume])))]
-pub(super) async fn list_volumes() -> Answer {
-    blocking(|| {
-        let (local, catalog) =
-            (dvs_store::volumes::all(&Folders::of_process().state)?, crate::copies::catalog());
+pub(super) async fn list_volumes(engine: Engine) -> Answer {
+    blocking(move || {
+        let (local, catalog) = (dvs_store::volumes::all(&engine.folders.state)?, engine.catalog());
         let replicated = catalog.existing().filter(|it| it.kind == replication::Kind::Volume);
         let replicated = replicated
             .map(|it| Volume { name: it.name.clone(), copies: Some(Copies::new(&catalog, it)) });
@@ -50,17 +47,17 @@ pub(super) struct NewVolume {
 
 /// Create a volume
 #[utoipa::path(post, path = "/v1/volumes", responses((status = 201, body = Created)))]
-pub(super) async fn create_volume(Json(body): Json<NewVolume>) -> Answer {
+pub(super) async fn create_volume(engine: Engine, Json(body): Json<NewVolume>) -> Answer {
     blocking(move || {
-        let (NewVolume { name, copies }, state) = (body, Folders::of_process().state);
+        let NewVolume { name, copies } = body;
         check_name("volume", &name)?;
-        crate::copies::count(&copies.unwrap_or(1).to_string())
+        dvs_engine::syntax::copies(&copies.unwrap_or(1).to_string())
             .map_err(|why| Kind::InvalidInput.problem(format!("copies: {why}")))?;
-        if volumes::exists(&state, &name) {
+        if engine.has_volume(&name) {
             return Err(Kind::Conflict
                 .problem(format!("volume {name} exists already; choose another name")));
         }
-        volumes::create(&state, &name, copies)?;
+        engine.create_volume(&name, copies)?;
         created(name)
     })
     .await
@@ -82,16 +79,13 @@ impl Removal {
 /// Remove an unused volume with its files
 #[utoipa::path(delete, path = "/v1/volumes/{name}", params(("name" = String, Path), Removal), responses((status = 204)))]
 pub(super) async fn remove_volume(
+    engine: Engine,
     Path(name): Path<String>,
     Query(query): Query<Removal>,
 ) -> Answer {
     blocking(move || {
-        let state = Folders::of_process().state;
-        check_name("volume", &name)?;
-        let kind = if volumes::exists(&state, &name) { Kind::Conflict } else { Kind::NotFound };
-        volumes::remove(&state, &name, query.unreachable())
-            .map_err(|failure| kind.problem(failure))
-            .and_then(|()| done())
+        engine.remove_volume(&name, query.unreachable())?;
+        done()
     })
     .await
 }
@@ -107,9 +101,9 @@ struct Image {
 
 /// List the images
 #[utoipa::path(get, path = "/v1/images", responses((status = 200, body = [Image])))]
-pub(super) async fn list_images() -> Answer {
-    blocking(|| {
-        let (store, mut rows) = (images::store(), Vec::new());
+pub(super) async fn list_images(engine: Engine) -> Answer {
+    blocking(move || {
+        let (store, mut rows) = (engine.images(), Vec::new());
         let index = store.layout.index()?;
         for (id, manifest) in
             BTreeMap::from_iter(index.manifests.iter().map(|(manifest, id)| (id, manifest)))
@@ -139,23 +133,31 @@ pub(super) struct NewImage {
 
 /// Pull an image
 #[utoipa::path(post, path = "/v1/images", responses((status = 201, body = Created)))]
-pub(super) async fn pull_image(Json(body): Json<NewImage>) -> Answer {
+pub(super) async fn pull_image(
+    engine: Engine,
+    caller: Caller,
+    Json(body): Json<NewImage>,
+) -> Answer {
     blocking(move || {
         check_image(&body.name)?;
-        crate::web::command::run(&["pull", "--json", "--", &body.name].map(String::from))
-            .and_then(|_| created(body.name))
+        engine.obtain_image(&body.name, PullPolicy::Always, &caller.progress)?;
+        created(body.name)
     })
     .await
 }
 
 /// Remove a name of an unused image, and the image with its last name
 #[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id"), Removal), responses((status = 204)))]
-pub(super) async fn remove_image(Path(name): Path<String>, Query(query): Query<Removal>) -> Answer {
+pub(super) async fn remove_image(
+    engine: Engine,
+    Path(name): Path<String>,
+    Query(query): Query<Removal>,
+) -> Answer {
     blocking(move || {
-        let store = images::store();
+        let store = engine.images();
         store.get(&name).map_err(|failure| Kind::NotFound.problem(failure))?;
         store
-            .remove_unused(&name, false, &images::other_user(query.unreachable()))
+            .remove_unused(&name, false, &engine.image_user(query.unreachable()))
             .map_err(|failure| Kind::Conflict.problem(failure))
             .and_then(|_| done())
     })

@@ -2,19 +2,19 @@
 //!
 //! Each stream of logs or events has its own thread and connections, so a slow client stalls only those.
 
-use super::{Answer, blocking, containers, daemon};
-use crate::arguments::times;
-use crate::containers::logs::Lines;
-use crate::failure::Failure;
-use crate::web::error::{Kind, Problem};
-use crate::web::model::Snapshot;
-use crate::web::sampler::Sampler;
-use crate::web::tokens::{MAX_STREAMS, Token};
+use super::{Answer, Engine, blocking, containers};
+use crate::error::{Kind, Problem};
+use crate::model::Snapshot;
+use crate::sampler::Sampler;
+use crate::tokens::{MAX_STREAMS, Token};
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::IntoResponse;
+use dvs_api::Failure;
 use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
 use dvs_api::protocol::{Request, Response};
+use dvs_engine::monitor::lines::Lines;
+use dvs_engine::syntax::times;
 use dvs_sys::clock;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -105,6 +105,7 @@ struct LogLine {
 /// Stream a detached container's output
 #[utoipa::path(get, path = "/v1/containers/{name}/logs", params(("name" = String, Path, example = "job"), LogQuery), responses((status = 200, body = LogLine, content_type = "application/x-ndjson")))]
 pub(super) async fn logs(
+    engine: Engine,
     Extension(token): Extension<Arc<Token>>,
     Path(name): Path<String>,
     Query(query): Query<LogQuery>,
@@ -118,7 +119,7 @@ pub(super) async fn logs(
         let (permit, since, (client, _)) = (
             reserve(&token)?,
             moment(query.since.as_deref())?,
-            containers::find(&name, query.home)?,
+            containers::find(&engine, &name, query.home)?,
         );
         let request = |follow, since, tail| {
             Request::Manage(ManageRequest::Output { name: name.clone(), follow, since, tail })
@@ -174,6 +175,7 @@ struct Event {
 /// Stream the events of all hosts
 #[utoipa::path(get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Event, content_type = "application/x-ndjson")))]
 pub(super) async fn events(
+    engine: Engine,
     Extension(token): Extension<Arc<Token>>,
     Query(query): Query<EventQuery>,
 ) -> Answer {
@@ -187,14 +189,14 @@ pub(super) async fn events(
     blocking(move || {
         let (permit, since, now) =
             (reserve(&token)?, moment(query.since.as_deref())?, Some(clock::real()));
-        daemon()?;
+        engine.first_daemon()?;
         let range = if query.follow == Some(true) {
             (since.or(now), None)
         } else {
             (since.or(Some(0)), now)
         };
         let read = move |sink: &Sink| {
-            crate::monitor::events::watch(range, true, &mut |events| {
+            dvs_engine::monitor::events::watch(&engine, range, true, &mut |events| {
                 Ok(sink.send(events.into_iter().map(event)))
             })
         };
@@ -216,16 +218,19 @@ pub(super) struct StatsQuery {
 /// Stream snapshots of the cluster, with the load of each container on each node
 #[utoipa::path(get, path = "/v1/stats", params(StatsQuery), responses((status = 200, body = Snapshot, content_type = "application/x-ndjson")))]
 pub(super) async fn stats(
+    engine: Engine,
     State(sampler): State<Sampler>,
     Extension(token): Extension<Arc<Token>>,
     Query(query): Query<StatsQuery>,
 ) -> Answer {
-    let snapshots =
-        stream::unfold((reserve(&token)?, sampler.subscribe()), |(permit, mut receiver)| async {
+    let snapshots = stream::unfold(
+        (reserve(&token)?, sampler.subscribe(engine.0)),
+        |(permit, mut receiver)| async {
             receiver.changed().await.ok()?;
             let line = receiver.borrow_and_update().clone();
             Some((line, (permit, receiver)))
-        });
+        },
+    );
     // The CPU load needs two samples.
     respond(
         if query.follow == Some(true) {

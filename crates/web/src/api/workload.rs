@@ -1,6 +1,10 @@
-//! The body that creates a container or a service, as arguments of the matching command.
+//! The body that creates a container or a service.
 
-use crate::web::error::{Kind, Problem};
+use crate::error::{Kind, Problem};
+use dvs_api::service::Spec;
+use dvs_engine::RunSpec;
+use dvs_engine::images::OCI_PREFIX;
+use dvs_engine::services::deployment;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -44,53 +48,80 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// Runs the command. Each value is joined to its flag, so that none can pass for another flag.
-    pub(super) fn create(self, verb: &[&str]) -> Result<serde_json::Value, Problem> {
-        fn flag(name: &str, values: impl IntoIterator<Item: std::fmt::Display>) -> Vec<String> {
-            values.into_iter().map(|value| format!("--{name}={value}")).collect()
+    pub(super) fn container(self) -> Result<RunSpec, Problem> {
+        if self.replicas.or(self.max_replicas).is_some() || !self.constraints.is_empty() {
+            return Err(Kind::InvalidInput
+                .problem("replicas, max_replicas and constraints are for services; remove them"));
         }
-        self.check()?;
-        let pairs = |map: BTreeMap<_, _>| {
-            map.into_iter().map(|(name, value): (String, String)| format!("{name}={value}"))
-        };
+        Ok(RunSpec { name: self.name.clone(), ..self.spec()? })
+    }
+
+    pub(super) fn service(self) -> Result<(RunSpec, Spec), Problem> {
+        if self.restart.is_some() || self.copies.or(self.min_copies).is_some() {
+            return Err(Kind::InvalidInput
+                .problem("restart, copies and min_copies are for containers; remove them"));
+        }
+        let mut spec = Spec::default();
         let range = self
             .max_replicas
             .or(self.replicas)
             .map(|max| format!("{}:{max}", self.replicas.unwrap_or(1)));
-        let words = [
-            verb.iter()
-                .chain(&["--detach", "--quiet", "--json"])
-                .map(ToString::to_string)
-                .collect(),
-            flag("name", self.name),
-            flag("workdir", self.workdir.or(self.image.is_none().then(|| "/".into()))),
-            flag("image", self.image.map(|it| format!("{}{it}", crate::run::image::OCI_PREFIX))),
-            flag("env", pairs(self.env)),
-            flag("label", pairs(self.labels)),
-            flag("publish", self.ports),
-            flag("volume", self.volumes),
-            flag("network", self.networks),
-            flag("vos", self.vos),
-            flag("user", self.user),
-            flag("nodes", self.nodes),
-            flag("cpus", self.cpus),
-            flag("memory", self.memory_bytes),
-            flag("health-cmd", self.health_cmd),
-            flag("restart", self.restart),
-            flag("copies", self.copies),
-            flag("min-copies", self.min_copies),
-            flag("replicas", range),
-            flag("constraint", self.constraints),
-            vec!["--".into()],
-            self.command,
-        ];
-        crate::web::command::run(&words.concat())
+        for (name, value) in range
+            .iter()
+            .map(|it| ("replicas", it))
+            .chain(self.constraints.iter().map(|it| ("constraint", it)))
+        {
+            deployment::set(&mut spec, name, value)
+                .map_err(|why| Kind::InvalidInput.problem(format!("{name} {value}: {why}")))?;
+        }
+        Ok((self.spec()?, spec))
+    }
+
+    fn spec(self) -> Result<RunSpec, Problem> {
+        fn text(value: Option<impl ToString>) -> Vec<String> {
+            Vec::from_iter(value.map(|it| it.to_string()))
+        }
+        self.check()?;
+        let mut spec = RunSpec {
+            command: self.command.into_iter().map(Into::into).collect(),
+            labels: self.labels.into_iter().collect(),
+            ..RunSpec::default()
+        };
+        spec.program.env =
+            self.env.iter().map(|(name, value)| format!("{name}={value}").into()).collect();
+        spec.program.workdir =
+            self.workdir.or(self.image.is_none().then(|| "/".into())).map(Into::into);
+        (spec.image, spec.program.user) =
+            (self.image.map(|it| format!("{OCI_PREFIX}{it}").into()), self.user);
+        for (name, values) in [
+            ("publish", self.ports),
+            ("volume", self.volumes),
+            ("network", self.networks),
+            ("vos", text(self.vos)),
+            ("nodes", text(self.nodes)),
+            ("cpus", text(self.cpus)),
+            ("memory", text(self.memory_bytes)),
+            ("health-cmd", text(self.health_cmd)),
+            ("restart", text(self.restart)),
+            ("copies", text(self.copies)),
+            ("min-copies", text(self.min_copies)),
+        ] {
+            let set = values.iter().try_for_each(|value| spec.set((name, Some(value))));
+            set.map_err(|failure| Kind::InvalidInput.problem(failure))?;
+        }
+        Ok(spec)
     }
 
     fn check(&self) -> Result<(), Problem> {
         let invalid = |why| Err(Kind::InvalidInput.problem(why));
         self.name.iter().try_for_each(|name| super::check_name("container", name))?;
         self.image.iter().try_for_each(|name| super::storage::check_image(name))?;
+        let pairs = self.env.iter().chain(&self.labels).flat_map(|(name, value)| [name, value]);
+        let lists = [&self.command, &self.volumes, &self.constraints].into_iter().flatten();
+        let single = [&self.user, &self.workdir, &self.health_cmd].into_iter().flatten();
+        if pairs.chain(lists).chain(single).any(|text| text.contains('\0')) {
+            return invalid("a string contains a NUL character; remove it");
+        }
         if self.image.is_none() && self.command.is_empty() {
             return invalid("give an image, a command, or both");
         }

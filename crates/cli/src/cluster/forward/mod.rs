@@ -2,7 +2,7 @@
 
 pub(crate) mod server;
 
-use super::hosts;
+use crate::caller::engine;
 use crate::failure::Failure;
 use crate::output;
 use crate::streams::attach::Signals;
@@ -112,7 +112,7 @@ pub(crate) fn run_piped(
 }
 
 fn start(node: &str, invocation: &Invocation) -> Result<Arc<Channel>, Failure> {
-    let client = hosts::member()?.tunnel(node)?;
+    let client = engine().member()?.tunnel(node)?;
     client.ask(&Request::ServeCommand)?;
     client.be_patient()?;
     let channel = Channel::new(client.into_stream());
