@@ -79,6 +79,16 @@ answers 201 POST /v1/services --json '{"name": "pool", "command": ["sleep", "inf
 answers '400 invalid_input' POST /v1/services/pool/scale --json '{"replicas": 3, "max_replicas": 2}'
 answers 200 POST /v1/services/pool/scale --json '{"replicas": 2}'
 eventually holds '.running == 2' call GET /v1/services/pool
+answers 200 PATCH /v1/services/pool --json '{"env": {"A": "1"}, "command": ["sleep", "1d"]}'
+eventually holds '.version == 2 and .converged and .running == 2' call GET /v1/services/pool
+prints 1 dvs exec "$(dvs ls -q -f name=pool | head -n 1)" -- printenv A
+answers 200 POST /v1/services/pool/rollback
+prints 1 jq .version reply
+answers '404 not_found' PATCH /v1/services/nobody --json '{}'
+answers '400 invalid_input' PATCH /v1/services/pool --json '{"cpus": 0.001}'
+answers '404 not_found' POST /v1/containers --json '{"command": ["true"], "secrets": ["nothing"]}'
+answers '400 invalid_input' POST /v1/containers --json '{"command": ["true"], "user": "nobody-here"}'
+answers '409 conflict' POST /v1/containers --json '{"command": ["true"], "nodes": 60}'
 answers 204 DELETE /v1/services/pool
 eventually holds '. == []' call GET /v1/services
 

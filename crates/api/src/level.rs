@@ -26,7 +26,9 @@ impl Level {
     pub const CACHED: Level = Level(4);
     /// Adds the recall of clean pages before a node gets a mapped file's token.
     pub const COHERENT: Level = Level(5);
-    const LATEST: Level = Level::COHERENT;
+    /// Adds staged replacements, inventories, secrets and global services.
+    pub const STAGED: Level = Level(6);
+    const LATEST: Level = Level::STAGED;
 
     /// The highest level of this binary. Tests lower it with `DVS_TEST_LEVEL`.
     pub fn supported() -> Level {

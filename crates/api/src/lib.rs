@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod coordination;
+pub mod deploy;
 pub mod error;
 pub mod guest;
 pub mod image;
@@ -19,6 +20,7 @@ pub mod path_bytes;
 pub mod protocol;
 pub mod replication;
 pub mod rpc;
+pub mod secret;
 pub mod service;
 pub mod settings;
 pub mod sync;

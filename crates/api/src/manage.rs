@@ -115,7 +115,7 @@ pub struct DetachedOptions {
 /// Whether a container runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerState {
-    /// Its first program is being started for the first time.
+    /// Its first program has never run, or is being started for the first time.
     Created,
     /// Runs.
     Running,
@@ -173,6 +173,24 @@ pub struct ContainerDetails {
     pub detached_options: DetachedOptions,
     /// First program of a detached one.
     pub program: Option<ProgramOptions>,
+}
+
+impl ContainerDetails {
+    /// The reserved label by which a daemon reports [`ContainerDetails::stable_id`], since this layout is frozen.
+    pub const ID_LABEL: &str = "=id";
+
+    /// The id that stays the same through restarts, renames, moves and fail-overs. A daemon of an earlier release
+    /// reports none for a detached container.
+    #[must_use]
+    pub fn stable_id(&self) -> Option<&str> {
+        if self.detached { self.options.label(Self::ID_LABEL) } else { Some(&self.info.id) }
+    }
+
+    /// Whether this is its stable id, or the id of its last run.
+    #[must_use]
+    pub fn has_id(&self, id: &str) -> bool {
+        !id.is_empty() && (self.info.id == id || self.stable_id() == Some(id))
+    }
 }
 
 /// A piece of a program's output.
@@ -421,6 +439,10 @@ pub enum ManageRequest {
     Evacuate(u16),
     /// How a running container reaches its mounts. Answer: `Mounts`.
     Mounts(String),
+    /// Like `Run`, but it is not started. Answer: `Started`, with the pid 0.
+    Create(Box<ContainerOptions>, Box<ProgramOptions>, Box<DetachedOptions>),
+    /// Wait until it has been started for the first time. Answer: `Done`.
+    WaitStart(String),
 }
 
 impl ManageRequest {
@@ -436,6 +458,7 @@ impl ManageRequest {
             | Self::Migrate(name, _)
             | Self::Resize(name, _)
             | Self::Wait(name)
+            | Self::WaitStart(name)
             | Self::Output { name, .. }
             | Self::Attach { name, .. }
             | Self::Freeze { name, .. }
@@ -447,6 +470,7 @@ impl ManageRequest {
             | Self::Snapshot { container: name, .. } => Some(name),
             Self::Usage(name) => name.as_mut(),
             Self::Run(..)
+            | Self::Create(..)
             | Self::List { .. }
             | Self::WindDown
             | Self::Events { .. }

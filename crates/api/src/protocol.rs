@@ -155,6 +155,8 @@ pub enum Request {
     Volume(crate::volume::VolumeRequest),
     /// The instruction sets of this node and the linked ones. Answer: `CpuFeatures`.
     CpuFeatures,
+    /// About deployments from any host. Answer: `Replication`.
+    Deploy(crate::deploy::DeployRequest),
 }
 
 /// The steps of a move, in their order. Answer: `Done`, unless another one is said.

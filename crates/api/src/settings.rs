@@ -76,6 +76,8 @@ pub struct Settings {
     pub file_server: bool,
     /// A detached container's named volumes may be writable bind mounts, so backups pause it.
     pub bind_volumes: bool,
+    /// Its secrets and configs.
+    pub secrets: Vec<crate::secret::SecretFile>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.
@@ -217,9 +219,15 @@ impl ContainerOptions {
         stored.map_or_else(|| self.image.to_string(), |image| image.name)
     }
 
-    /// The labels without the reserved one that holds the [`Settings`].
+    /// The value of a label.
+    #[must_use]
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.labels.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+    }
+
+    /// The labels without the reserved ones, whose names begin with `=`.
     pub fn user_labels(&self) -> impl Iterator<Item = &(String, String)> {
-        self.labels.iter().filter(|(name, _)| name != LABEL)
+        self.labels.iter().filter(|(name, _)| !name.starts_with('='))
     }
 }
 

@@ -16,6 +16,7 @@ mod monitor;
 mod output;
 mod project;
 mod run;
+mod secrets;
 mod services;
 mod streams;
 mod system;
@@ -28,6 +29,7 @@ use clap::{CommandFactory, Parser};
 use cluster::{nodes, remote};
 use containers::{copy, details, lists, logs, networks, snapshots, volumes};
 use dvs_api::level::Level;
+use dvs_api::secret::Kind;
 use failure::{EXIT_DVS, Failure};
 use images::ImageCommand;
 use monitor::{events, metrics, stats, top};
@@ -104,6 +106,8 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Fs(FsCommand::Check(arguments)) => containers::check::check(&arguments),
         Command::Dc(command) => lists::dc(command),
         Command::Service(command) => services::execute(command),
+        Command::Secret(command) => secrets::execute(Kind::Secret, command),
+        Command::Config(command) => secrets::execute(Kind::Config, command),
         Command::Copies(command) => copies::execute(&command),
         Command::Volume(command) => volumes::volume(&command),
         Command::Snapshot(command) => snapshots::snapshot(command),
@@ -142,6 +146,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
 fn execute_verb(verb: Verb) -> Result<u8, Failure> {
     match verb {
         Verb::Run(arguments) => run::run(&arguments),
+        Verb::Create(arguments) => run::detached::create(&arguments),
         Verb::Exec(arguments) => run::exec(arguments),
         Verb::Logs(arguments) => logs::logs(&arguments),
         Verb::Attach(arguments) => attached::attach(&arguments),

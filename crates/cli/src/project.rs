@@ -56,8 +56,7 @@ fn run(
     arguments: &ProjectArguments,
     command: impl FnOnce(Compose<'_>, &Files) -> Result<Vec<Todo>, Failure>,
 ) -> Result<Vec<Todo>, Failure> {
-    let compose =
-        Compose { engine: engine(), caller: caller(arguments.list.json), frontend: arguments };
+    let compose = Compose::new(engine(), caller(arguments.list.json), arguments);
     let steps = command(compose, &files(arguments))?;
     let row = |it: &Todo| serde_json::json!({ "container": it.container, "step": it.step.word() });
     output::done(arguments.list.json, &steps.iter().map(row).collect()).map(|_| steps)

@@ -34,7 +34,7 @@ pub(crate) const PROJECT: &str = "dvs.project";
 pub(crate) const SERVICE: &str = "dvs.service";
 /// Label with a mark of what the service was made from.
 pub(crate) const MARK: &str = "dvs.mark";
-/// Label with a digest of the service's secrets and configs, if it has any.
+/// Label of a service that has secrets or configs; see [`Service::secrets_mark`].
 pub(crate) const SECRETS: &str = "dvs.secrets";
 /// Label with the project's folder. Containers from before volumes had recorded owners lack it.
 pub(crate) const DIRECTORY: &str = "dvs.directory";
@@ -89,11 +89,26 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// The value of the label [`SECRETS`].
+    /// The value of the label [`SECRETS`]: a digest of the secrets and configs, without their contents.
     pub(super) fn secrets_mark(&self) -> Option<String> {
-        let json = serde_json::to_vec(&self.secrets).ok().filter(|_| !self.secrets.is_empty())?;
-        Some(dvs_image::digest_of(&json).short().to_owned())
+        let mut secrets = self.secrets.clone();
+        for secret in &mut secrets {
+            if let SecretSource::Text(text) = &mut secret.source {
+                text.clear();
+            }
+        }
+        digest(&secrets).map(|digest| format!("2-{digest}"))
     }
+
+    /// The value that releases without encrypted secrets gave that label.
+    pub(super) fn legacy_secrets_mark(&self) -> Option<String> {
+        digest(&self.secrets)
+    }
+}
+
+fn digest(secrets: &[Secret]) -> Option<String> {
+    let json = serde_json::to_vec(secrets).ok().filter(|_| !secrets.is_empty())?;
+    Some(dvs_image::digest_of(&json).short().to_owned())
 }
 
 /// What files are read in.

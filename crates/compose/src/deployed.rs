@@ -1,7 +1,7 @@
 //! The entries of a project that run as cluster services (`dvs service`) instead of one container.
 
 use super::compose::{Condition, DIRECTORY, MARK, PROJECT, Project, SECRETS, SERVICE, Service};
-use super::ownership::{self, label};
+use super::ownership;
 use super::request;
 use crate::Compose;
 use dvs_api::Failure;
@@ -9,13 +9,17 @@ use dvs_api::manage::ContainerDetails;
 use dvs_api::service::{self as cluster, Edit, Spec, Template};
 use dvs_engine::Plan;
 use dvs_engine::services::deployment;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Label with the id of the image.
 const IMAGE: &str = "dvs.image";
 
 /// A project's services in the cluster, by their names in the file.
 pub(super) type Deployed = BTreeMap<String, cluster::Service>;
+
+pub(super) fn is_global(entry: &Service) -> bool {
+    entry.deployment.iter().any(|it| it.0 == "mode")
+}
 
 /// The specification, without what follows from the container.
 fn spec(entry: &Service) -> Result<Spec, Failure> {
@@ -31,7 +35,7 @@ impl Compose<'_> {
     fn template(&self, entry: &Service, plan: &mut Plan) -> Result<(Box<Spec>, Template), Failure> {
         plan.options.labels.extend(self.image_id(entry).map(|id| (IMAGE.into(), id.to_string())));
         // `dvs service update` starts from this. Without the mark, the next `dvs up` sees that change.
-        let (mut container, mut spec) = (self.spec(entry)?, Box::new(spec(entry)?));
+        let (mut container, mut spec) = (self.spec(entry)?.0, Box::new(spec(entry)?));
         container.labels.retain(|(name, _)| name != MARK);
         let template =
             self.engine.template(&entry.container, (&container, &self.caller), plan, &mut spec)?;
@@ -49,10 +53,9 @@ impl Compose<'_> {
     pub(super) fn select_services(
         &self,
         project: &mut Project,
-        containers: &[ContainerDetails],
         is_forced: &dyn Fn(&Service) -> bool,
     ) -> Result<(), Failure> {
-        let (whole, deployed) = (project.clone(), self.deployed(project));
+        let (whole, deployed) = (project.clone(), &self.survey.services);
         for entry in &mut project.services {
             entry.deployment_error.clone().map_or(Ok(()), Err)?;
             let is_new = !deployed.contains_key(&entry.name);
@@ -64,15 +67,17 @@ impl Compose<'_> {
             }
             spec(entry)?;
             let is_legacy = |it: &ContainerDetails| {
-                label(it, MARK) == Some(&entry.mark) && label(it, DIRECTORY).is_none()
+                // The mark does not cover `deploy`, and earlier releases ignored the global mode.
+                it.options.label(MARK) == Some(&entry.mark)
+                    && (it.options.label(DIRECTORY).is_none() || is_global(entry))
             };
             let mut dependencies = whole.services.iter().flat_map(|it| &it.dependencies);
             let why = if is_new && entry.deployment.iter().all(|it| it.0.starts_with("reserve-")) {
                 "reservations need deploy.replicas".into()
-            } else if ownership::containers_of(&whole, containers).any(is_legacy)
+            } else if ownership::containers_of(&whole, &self.survey.containers).any(is_legacy)
                 && !is_forced(entry)
             {
-                "its container is from a release without services; replace it with --force-recreate"
+                "its container may be from a release that ignored this; replace it with --force-recreate"
                     .into()
             } else if entry.words.iter().any(|it| it == "--restart=no")
                 || dependencies
@@ -80,7 +85,7 @@ impl Compose<'_> {
             {
                 "it is meant to end, and replicas are always replaced".into()
             } else if let Err(failure) = self
-                .resolve(entry)
+                .check(entry)
                 .map_or(Ok(()), |mut plan| self.template(entry, &mut plan).map(drop))
             {
                 failure.message
@@ -102,8 +107,43 @@ impl Compose<'_> {
     fn needs_new_replicas(&self, entry: &Service, service: &cluster::Service) -> bool {
         let label = |name| service.current.spec.labels.get(name).cloned();
         label(MARK).as_ref() != Some(&entry.mark)
-            || label(SECRETS) != entry.secrets_mark()
+            || self.template_secrets_differ(entry, service)
             || self.image_id(entry).is_some_and(|id| label(IMAGE) != Some(id.to_string()))
+    }
+
+    fn template_secrets_differ(&self, entry: &Service, service: &cluster::Service) -> bool {
+        if entry.secrets.is_empty() {
+            return service.current.spec.labels.contains_key(SECRETS);
+        }
+        self.engine
+            .replica_options(service)
+            .map_or(true, |options| self.secrets_differ(entry, &options))
+    }
+
+    /// Has the hosts of replicas that stop before their successors start check that they can create those.
+    pub(super) fn stage_update(
+        &self,
+        entry: &Service,
+        service: &cluster::Service,
+        plan: &Plan,
+    ) -> Result<(), Failure> {
+        let Spec { is_exclusive, is_singleton, .. } = service.current.spec;
+        let new = Spec { is_exclusive, is_singleton, ..spec(entry)? };
+        let stops_first = new.stops_first() || new.is_global() || new.max_per_node > 0;
+        let nodes = service
+            .ready()
+            .filter_map(|it| it.node.as_ref())
+            .map(|it| &it.1)
+            .filter(|_| stops_first);
+        for node in
+            BTreeSet::from_iter(nodes).into_iter().filter(|it| !self.survey.is_unreachable(it))
+        {
+            let client = self.engine.connect(node)?;
+            if client.remote().is_some() && self.survey.inventories.hosts.contains_key(node) {
+                self.engine.stage(&client, plan).map_err(|error| request::failed(entry, error))?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether a service differs from its entry.

@@ -4,7 +4,6 @@ use super::compose::{self, Project, Surroundings};
 use super::dotenv::Variables;
 use crate::Compose;
 use dvs_api::Failure;
-use dvs_api::manage::ContainerDetails;
 use dvs_engine::text_file;
 use dvs_engine::text_file::of_file;
 use std::io::ErrorKind;
@@ -73,7 +72,6 @@ impl Compose<'_> {
         &mut self,
         arguments: &Files,
         services: &[String],
-        containers: &[ContainerDetails],
     ) -> Result<Loaded, Failure> {
         let start = self.real(arguments.directory.as_deref().unwrap_or(Path::new(".")))?;
         let named_variables = self.named_variables(arguments)?;
@@ -112,10 +110,10 @@ impl Compose<'_> {
             Some(self.caller.path(file).canonicalize().ok()?.parent()?.to_owned())
         });
         if let Some(target) = link_target.filter(|target| *target != directory)
-            && !project.as_ref().is_ok_and(|project| self.has_own_state(project, containers))
+            && !project.as_ref().is_ok_and(|project| self.has_own_state(project))
             && let Ok(old) = parse_in(&target)
         {
-            if self.has_legacy_state(&old, containers) {
+            if self.has_legacy_state(&old) {
                 self.engine.warn(&format!(
                 "using the existing project {} in {}, where the linked file is; for a separate project add --project-directory {}",
                 old.name,

@@ -1,27 +1,33 @@
 //! Containers declared in a file: `dvs up`, `down` and `diff`.
 //!
 //! `files` finds and reads the files, `yaml` parses each, `merge` combines them, and `compose` turns the result into
-//! services. `request` resolves those with the engine, and `up` carries them out.
+//! services. `survey` finds what the cluster has of them, `plan` compares the two, `request` resolves the new
+//! containers with the engine, and `apply` carries one step out.
 
 #![forbid(unsafe_code)]
 
+mod apply;
 mod compose;
 mod deployed;
 mod dotenv;
+mod down;
 mod field;
 mod files;
 mod images;
 mod interpolation;
 mod merge;
 mod ownership;
+mod plan;
+mod record;
 mod request;
 mod secrets;
+mod survey;
 mod up;
 mod yaml;
 
 pub use compose::Build;
 pub use files::Files;
-pub use up::{Step, Todo};
+pub use plan::{Step, Todo};
 
 use dvs_api::Failure;
 use dvs_engine::images::PullPolicy;
@@ -30,12 +36,21 @@ use std::path::Path;
 
 /// Runs the commands about one project.
 pub struct Compose<'a> {
-    /// Reaches the nodes.
-    pub engine: &'a Engine,
+    engine: &'a Engine,
     /// Its directory becomes the project's when the files are read.
-    pub caller: Caller,
-    /// Shows progress and builds images.
-    pub frontend: &'a dyn Frontend,
+    caller: Caller,
+    frontend: &'a dyn Frontend,
+    /// What the cluster has of the project.
+    survey: survey::Survey,
+    /// Nothing may be changed.
+    is_dry_run: bool,
+}
+
+impl<'a> Compose<'a> {
+    /// Files are found relative to the caller's directory.
+    pub fn new(engine: &'a Engine, caller: Caller, frontend: &'a dyn Frontend) -> Compose<'a> {
+        Compose { engine, caller, frontend, survey: Default::default(), is_dry_run: false }
+    }
 }
 
 /// What compose leaves to the program that uses it.

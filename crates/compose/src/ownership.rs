@@ -2,20 +2,16 @@
 
 use super::compose::{DIRECTORY, PROJECT, Project, Resource, Service};
 use crate::Compose;
+use crate::record::Section;
 use dvs_api::Failure;
+use dvs_api::client::Client;
+use dvs_api::deploy::{Successor, VolumeInfo};
 use dvs_api::manage::ContainerDetails;
-use dvs_api::protocol::ContainerOptions;
-use dvs_engine::volumes::volume_name;
+use dvs_api::protocol::{ContainerOptions, ShareOption};
+use dvs_api::replication::Kind;
+use dvs_api::settings::Settings;
+use dvs_engine::volumes::{ANONYMOUS_PREFIX, volume_name};
 use dvs_store::volumes::{self, Owner};
-
-pub(super) fn label<'a>(container: &'a ContainerDetails, name: &str) -> Option<&'a str> {
-    container
-        .options
-        .labels
-        .iter()
-        .find(|(label, _)| label == name)
-        .map(|(_, value)| value.as_str())
-}
 
 /// The containers of a project.
 pub(super) fn containers_of<'a>(
@@ -23,8 +19,9 @@ pub(super) fn containers_of<'a>(
     all: &'a [ContainerDetails],
 ) -> impl Iterator<Item = &'a ContainerDetails> {
     all.iter().filter(|container| {
-        label(container, PROJECT) == Some(&project.name)
+        container.options.label(PROJECT) == Some(&project.name)
             && container.options.service_replica().is_none()
+            && Successor::of(&container.options).is_none()
     })
 }
 
@@ -49,14 +46,16 @@ impl Compose<'_> {
     }
 
     /// Whether a project has containers or volumes with recorded ownership.
-    pub(super) fn has_own_state(&self, project: &Project, all: &[ContainerDetails]) -> bool {
-        containers_of(project, all).any(|it| label(it, DIRECTORY).is_some())
+    pub(super) fn has_own_state(&self, project: &Project) -> bool {
+        let all = &self.engine.visible_containers(true);
+        containers_of(project, all).any(|it| it.options.label(DIRECTORY).is_some())
             || !self.deployed(project).is_empty()
             || self.default_volumes(project).any(|it| self.was_created_with_owner(it))
     }
 
     /// Whether a project has containers or volumes from before ownership was recorded, also on a stopped node.
-    pub(super) fn has_legacy_state(&self, project: &Project, all: &[ContainerDetails]) -> bool {
+    pub(super) fn has_legacy_state(&self, project: &Project) -> bool {
+        let all = &self.engine.visible_containers(true);
         let stored = dvs_store::record::kept(&self.engine.folders.state).unwrap_or_default();
         let mut labels = all
             .iter()
@@ -69,13 +68,10 @@ impl Compose<'_> {
     }
 
     /// Records the project as the owner of the volumes that its older containers mount.
-    pub(super) fn adopt_volumes(
-        &self,
-        project: &Project,
-        all: &[ContainerDetails],
-    ) -> Result<(), Failure> {
+    pub(super) fn adopt_volumes(&self, project: &Project) -> Result<(), Failure> {
+        let all = &self.survey.containers;
         let state = &self.engine.folders.state;
-        let older = containers_of(project, all).filter(|it| label(it, DIRECTORY).is_none());
+        let older = containers_of(project, all).filter(|it| it.options.label(DIRECTORY).is_none());
         let mounted: Vec<&str> = older
             .flat_map(|it| &it.options.shares)
             .filter_map(|it| volume_name(it, state))
@@ -96,7 +92,11 @@ impl Compose<'_> {
         project: &Project,
         service: &Service,
     ) -> Result<(), Failure> {
-        for volume in service.volumes.iter().filter(|volume| !self.has_volume(volume)) {
+        for volume in service
+            .volumes
+            .iter()
+            .filter(|it| !self.has_volume(it) && self.survey.volume_hosts(&it.name).is_empty())
+        {
             let Resource { key, name, .. } = volume;
             let at = format!("services.{}.volumes", service.name);
             let undeclared =
@@ -116,49 +116,204 @@ impl Compose<'_> {
         Ok(())
     }
 
-    /// Creates a service's missing volumes. Its anonymous ones are taken over from the container that it replaces.
-    pub(super) fn create_volumes(
+    /// Refuses a replacement that could not take over its predecessor's unreplicated volumes.
+    pub(super) fn check_data_follows(
         &self,
-        project: &Project,
         service: &Service,
-        options: &mut ContainerOptions,
-        replaced: Option<&ContainerDetails>,
+        old: &ContainerDetails,
+        plan: &dvs_engine::Plan,
     ) -> Result<(), Failure> {
-        let state = &self.engine.folders.state;
-        let copies = dvs_api::settings::Settings::of(options)?.copies;
-        for share in &mut options.shares {
-            let Some(name) = volume_name(share, state).filter(|it| !self.engine.has_volume(it))
+        let node = self.survey.home(&old.info.name);
+        let is_unplaced = !service.deployment.is_empty()
+            && !service.deployment.iter().any(|it| ["constraint", "mode"].contains(&it.0))
+            && !self.engine.other_members().is_empty();
+        let has_copies = Settings::of(&plan.options)?.copies.is_some();
+        for share in old
+            .options
+            .shares
+            .iter()
+            .filter(|it| plan.options.shares.iter().any(|new| new.path == it.path))
+        {
+            let Some(name) = self
+                .mounted_volume(share, node)
+                .filter(|it| self.survey.catalog.named(Kind::Volume, it).is_none())
             else {
                 continue;
             };
-            let is_anonymous = service.volumes.iter().all(|volume| volume.name != name);
-            // Each replica gets its own.
-            if is_anonymous && !service.deployment.is_empty() {
+            let is_anonymous = |it: &ShareOption| {
+                it.path == share.path
+                    && volume_name(it, &self.engine.folders.state)
+                        .is_some_and(|it| it.starts_with(ANONYMOUS_PREFIX))
+            };
+            let why = if is_unplaced && service.volumes.iter().any(|it| it.name == name) {
+                format!(
+                    "its volume {name} is on node {node}, and replicas on other hosts would start with empty ones; add node.hostname=={node} to deploy.placement.constraints, or run dvs down first"
+                )
+            } else if has_copies && plan.options.shares.iter().any(is_anonymous) {
+                format!(
+                    "its volume {name} at {} has no copies; restore a backup of it into a volume with --copies, and mount that one there; see: dvs volume backup --help",
+                    share.path.display()
+                )
+            } else {
                 continue;
-            }
-            let mut owner = Owner::default();
-            (owner.project, owner.service) =
-                (project.name.clone(), is_anonymous.then(|| service.name.clone()));
+            };
+            return Err(crate::request::failed(service, why));
+        }
+        Ok(())
+    }
+
+    /// Creates the volumes that a service lacks on its home. Its anonymous ones are taken over from the container that
+    /// it replaces. Returns the names of the new anonymous ones.
+    pub(super) fn create_volumes(
+        &self,
+        (project, service): (&Project, &Service),
+        options: &mut ContainerOptions,
+        replaced: Option<&ContainerDetails>,
+        home: &Client,
+    ) -> Result<Vec<String>, Failure> {
+        let (state, mut settings) = (&self.engine.folders.state, Settings::of(options)?);
+        let (node, mut anonymous) = (home.remote().unwrap_or(&self.survey.here), Vec::new());
+        for share in &mut options.shares {
+            let Some(name) = volume_name(share, state).map(str::to_owned) else { continue };
+            let declared = service.volumes.iter().find(|volume| volume.name == name);
             let mut before = replaced.iter().flat_map(|it| &it.options.shares);
-            let before = before.find(|it| is_anonymous && it.path == share.path);
-            if let Some(before) = before.filter(|it| volume_name(it, state).is_some()) {
-                share.host.clone_from(&before.host);
-                continue;
+            let before = before
+                .find(|it| it.path == share.path)
+                .and_then(|it| self.mounted_volume(it, node));
+            match (declared, before) {
+                // Each replica gets its own.
+                (None, _) if !service.deployment.is_empty() => continue,
+                (None, Some(before)) => {
+                    share.host = volumes::folder(state, before);
+                    let listed = settings.image.iter_mut().flat_map(|it| &mut it.anonymous_volumes);
+                    listed
+                        .filter(|it| **it == name && before.starts_with(ANONYMOUS_PREFIX))
+                        .for_each(|it| *it = before.into());
+                    continue;
+                }
+                (None, None) => {
+                    self.warn_of_hidden_folder(service, share);
+                    anonymous.push(name.clone());
+                }
+                _ if self.engine.replicated_volume(&name).is_some() => continue,
+                _ => {}
             }
-            if is_anonymous
-                && service.image.is_none()
-                && share.path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
-            {
-                self.engine.warn(&format!(
+            if !service.deployment.is_empty() && self.is_only_ours(project, &name) {
+                self.survey.record.set(Section::ReplicaVolumes, &name, &true)?;
+            }
+            if !self.survey.volume_hosts(&name).iter().any(|it| it == node) {
+                let labels = declared.map(|it| it.labels.clone()).unwrap_or_default();
+                let owner =
+                    Some((project.name.clone(), declared.is_none().then(|| service.name.clone())));
+                self.engine.deploy_volume(
+                    home,
+                    &VolumeInfo { name: name.clone(), labels, owner },
+                    settings.copies,
+                )?;
+            }
+            if settings.copies.is_none() && service.deployment.is_empty() {
+                self.survey.record.set(Section::Volumes, &name, &node)?;
+            }
+        }
+        Settings::update(options, |it| *it = settings).map(|()| anonymous)
+    }
+
+    /// Whether no host has a volume of this name that the project has not created.
+    fn is_only_ours(&self, project: &Project, name: &str) -> bool {
+        let mut namesakes = self.all_volumes().into_iter().filter(|(_, it)| it.name == name);
+        self.survey.inventories.unreachable.is_empty()
+            && namesakes.all(|(_, it)| it.owner.is_some_and(|it| it.0 == project.name))
+    }
+
+    /// The volume that a share of a container on `node` shows. Other hosts have other state folders.
+    fn mounted_volume<'a>(&self, share: &'a ShareOption, node: &str) -> Option<&'a str> {
+        let name = share.host.file_name()?.to_str()?;
+        let exists = self.survey.volume_hosts(name).iter().any(|it| it == node)
+            || self.survey.catalog.named(Kind::Volume, name).is_some();
+        (exists && share.host.parent()?.ends_with("volumes")).then_some(name)
+    }
+
+    fn warn_of_hidden_folder(&self, service: &Service, share: &ShareOption) {
+        if service.image.is_none()
+            && share.path.read_dir().is_ok_and(|mut entries| entries.next().is_some())
+        {
+            self.engine.warn(&format!(
                 "services.{}.volumes: {1} is a new, empty volume; for the host's folder write {1}:{1}",
                 service.name,
                 share.path.display()
             ));
+        }
+    }
+
+    /// All volumes in reach, each with its host unless it is replicated.
+    fn all_volumes(&self) -> Vec<(Option<&str>, VolumeInfo)> {
+        let (survey, mut all) = (&self.survey, Vec::new());
+        for (node, inventory) in &survey.inventories.hosts {
+            // This command may have adopted a volume of this host since the survey.
+            let current = |it: &VolumeInfo| {
+                if *node == survey.here {
+                    volumes::describe(&self.engine.folders.state, &it.name)
+                } else {
+                    it.clone()
+                }
+            };
+            all.extend(inventory.volumes.iter().map(|it| (Some(&**node), current(it))));
+        }
+        for placement in survey.catalog.existing().filter(|it| it.kind == Kind::Volume) {
+            // Earlier releases recorded the owner only on the host that created the volume.
+            let on_hosts = survey.inventories.hosts.values().flat_map(|it| &it.replicated);
+            let known = survey
+                .replicated_volumes
+                .iter()
+                .chain(on_hosts)
+                .find(|it| it.name == placement.name && it.owner.is_some());
+            all.push((
+                None,
+                known.cloned().unwrap_or(VolumeInfo {
+                    name: placement.name.clone(),
+                    ..VolumeInfo::default()
+                }),
+            ));
+        }
+        all
+    }
+
+    /// Tells the cluster about the project's volumes that only single hosts know of.
+    pub(super) fn record_volumes(&self, project: &Project) -> Result<(), Failure> {
+        for (node, volume) in self.all_volumes() {
+            let is_mounted =
+                project.services.iter().flat_map(|it| &it.volumes).any(|it| it.name == volume.name);
+            let is_ours = volume.owner.as_ref().is_some_and(|it| it.0 == project.name);
+            match node {
+                Some(node)
+                    if is_mounted
+                        && self
+                            .survey
+                            .record
+                            .get::<String>(Section::Volumes, &volume.name)
+                            .is_none() =>
+                {
+                    self.survey.record.set(Section::Volumes, &volume.name, &node)?;
+                }
+                None if is_ours
+                    && self.survey.catalog.revision > 0
+                    && self.survey.replicated_volumes.iter().all(|it| it.name != volume.name) =>
+                {
+                    self.engine.describe_replicated_volume(&volume)?;
+                }
+                _ => {}
             }
-            self.engine.create_volume(name, copies)?;
-            volumes::set_owner(state, name, &owner)?;
         }
         Ok(())
+    }
+
+    /// Removes a volume of any host.
+    pub(super) fn remove_volume(&self, node: Option<&str>, name: &str) -> Result<(), Failure> {
+        match node.filter(|it| *it != self.survey.here) {
+            Some(node) => self.engine.remove_volume_of(node, name),
+            None => self.engine.remove_volume(name, Default::default()),
+        }?;
+        self.survey.record.remove(Section::Volumes, name)
     }
 
     /// Removes the volumes that the project created for its selected services. `orphans` are further services.
@@ -167,7 +322,6 @@ impl Compose<'_> {
         project: &Project,
         orphans: &[&str],
     ) -> Result<(), Failure> {
-        let state = &self.engine.folders.state;
         let mounted = project.services.iter().flat_map(|service| &service.volumes);
         // A declared volume may be that of a service whose profile is not active.
         let declared = project
@@ -179,25 +333,41 @@ impl Compose<'_> {
         let is_removed = |name: &str| {
             project.services.iter().any(|it| it.name == name) || orphans.contains(&name)
         };
-        let catalog = self.engine.catalog();
-        let replicated = catalog
-            .existing()
-            .filter(|it| it.kind == dvs_api::replication::Kind::Volume)
-            .map(|it| it.name.clone());
-        for name in volumes::all(state)?.into_iter().chain(replicated) {
+        let of_replicas = self.survey.record.names(Section::ReplicaVolumes);
+        for (node, VolumeInfo { name, owner, .. }) in self.all_volumes() {
             let uses = Vec::from_iter(listed.iter().filter(|it| it.name == name));
-            match volumes::owner(state, &name).filter(|owner| owner.project == project.name) {
-            _ if uses.iter().any(|it| it.external) => {}
-            Some(owner) if !uses.is_empty() || owner.service.as_deref().is_some_and(is_removed) => {
-                self.engine.remove_volume(&name, Default::default())?;
+            let is_foreign = owner.as_ref().is_some_and(|it| it.0 != project.name);
+            match owner.filter(|_| !is_foreign) {
+                _ if uses.iter().any(|it| it.external) => {}
+                _ if !uses.is_empty() && !is_foreign && of_replicas.contains(&name) => self.remove_volume(node, &name)?,
+                Some((_, service))
+                    if (!uses.is_empty() || service.as_deref().is_some_and(is_removed))
+                        && self.may_remove_volume(node, &name) =>
+                {
+                    self.remove_volume(node, &name)?;
+                }
+                None if !uses.is_empty() && node.is_none_or(|it| it == self.survey.here) => self.engine.warn(&format!(
+                    "volume {name} stays: there is no record that {} created it; remove it with: dvs volume rm {name}",
+                    project.name
+                )),
+                _ => {}
             }
-            None if !uses.is_empty() => self.engine.warn(&format!(
-                "volume {name} stays: there is no record that {} created it; remove it with: dvs volume rm {name}",
-                project.name
-            )),
-            _ => {}
         }
+        let mut removed = listed.iter().filter(|_| self.survey.inventories.unreachable.is_empty());
+        removed.try_for_each(|it| self.survey.record.remove(Section::ReplicaVolumes, &it.name))
+    }
+
+    /// Earlier releases made a separate project of this name on each host. So another host's volume counts only if the
+    /// cluster's record puts it there.
+    fn may_remove_volume(&self, node: Option<&str>, name: &str) -> bool {
+        let Some(node) = node.filter(|it| *it != self.survey.here) else { return true };
+        let is_recorded =
+            self.survey.record.get::<String>(Section::Volumes, name).is_some_and(|it| it == node);
+        if !is_recorded {
+            self.engine.warn(&format!(
+                "volume {name} of node {node} stays; to remove it, run dvs down -v there"
+            ));
         }
-        Ok(())
+        is_recorded
     }
 }

@@ -1,12 +1,15 @@
 //! Builds the requests for a project's containers and checks them, the same way for `dvs diff` and `dvs up`.
 
-use super::compose::{Condition, Project, SECRETS, Service};
+use super::compose::{Condition, Project, Service};
 use crate::Compose;
 use dvs_api::Failure;
 use dvs_api::protocol::Publish;
+use dvs_engine::images::PullPolicy;
+use dvs_engine::secrets::Content;
 use dvs_engine::spec::HealthTest;
-use dvs_engine::syntax::mounts::{Mount, Share, Source};
+use dvs_engine::syntax::mounts::{Mount, Source};
 use dvs_engine::{Plan, RunSpec};
+use dvs_image::Name;
 use std::path::Path;
 
 pub(super) fn failed(service: &Service, what: impl std::fmt::Display) -> Failure {
@@ -24,30 +27,68 @@ fn collide(one: &Publish, other: &Publish) -> bool {
 }
 
 impl Compose<'_> {
-    /// Resolves one service as `dvs run -d` would. Nothing is created.
+    /// Resolves one service as `dvs run -d` would, without fetching its image. Nothing is created.
+    pub(super) fn check(&self, service: &Service) -> Result<Plan, Failure> {
+        let is_local =
+            self.image_id(service).is_some_and(|id| self.local_image(&id.to_string()).is_some());
+        if is_local { self.resolve(service) } else { self.check_without_image(service) }
+    }
+
+    /// The checks that depend on the service's OCI image pass.
+    pub(super) fn check_without_image(&self, service: &Service) -> Result<Plan, Failure> {
+        if service.image.is_none() {
+            return self.resolve(service);
+        }
+        self.with_spec(service, |spec| {
+            self.check_build(service)?;
+            Ok(self.engine.resolve_without_image(spec, &self.caller)?)
+        })
+    }
+
+    /// The plan for a service's new container. Its image is fetched from another host if necessary.
     pub(super) fn resolve(&self, service: &Service) -> Result<Plan, Failure> {
-        self.check(service, self.image_id(service).is_none())
+        let chosen =
+            service.image.as_ref().and_then(|it| self.survey.images.get_key_value(&it.name));
+        self.with_spec(service, |spec| {
+            let Some((name, version)) = chosen else { return Ok(self.engine.resolve(spec, &self.caller)?) };
+            let obtain = |word: &str| self.engine.obtain_image(word, PullPolicy::Never, &self.caller.progress);
+            // The progress shows the name if all hosts agree on its meaning.
+            let is_unanimous = self.tags(name).iter().all(|it| it.id == version.id);
+            let by_name = is_unanimous.then(|| obtain(name).ok()).flatten().filter(|it| *it.id() == version.id);
+            let image = by_name.map_or_else(|| obtain(&version.id.to_string()), Ok).map_err(|_| {
+                Failure::new(format!(
+                    "no host in reach has image {}, which is the project's {name}; bring its host back, or choose another with --pull always, --build or dvs tag",
+                    version.id.short()
+                ))
+            })?;
+            if !self.is_dry_run {
+                self.engine.images().inherit_name(&image, &Name::parse(name)?, false)?;
+            }
+            Ok(self.engine.resolve_with_image(spec, &self.caller, (name, &version.id))?)
+        })
     }
 
-    /// The same. With `assume_image`, the checks that depend on the service's OCI image pass.
-    pub(super) fn check(&self, service: &Service, assume_image: bool) -> Result<Plan, Failure> {
+    fn with_spec(
+        &self,
+        service: &Service,
+        resolve: impl FnOnce(&RunSpec) -> Result<Plan, Failure>,
+    ) -> Result<Plan, Failure> {
         service.secret_error.clone().map_or(Ok(()), Err)?;
-        let resolve = || {
-            let spec = self.spec(service)?;
-            let mut plan = if assume_image && service.image.is_some() {
-                self.check_build(service)?;
-                self.engine.resolve_without_image(&spec, &self.caller)?
-            } else {
-                self.engine.resolve(&spec, &self.caller)?
-            };
-            plan.warnings.drain(..).for_each(|warning| self.engine.warn(&warning));
-            Ok::<_, Failure>(plan)
-        };
-        resolve().map_err(|failure| failed(service, failure))
+        let (mut spec, skipped) = self.spec(service).map_err(|failure| failed(service, failure))?;
+        for secret in spec.secrets.iter_mut().chain(&mut spec.configs).filter(|_| self.is_dry_run) {
+            // Encrypting it might create a key.
+            if let Content::Plain(bytes) = &secret.content {
+                secret.content =
+                    Content::Sealed(dvs_store::secrets::to_text(&vec![0; bytes.len()]));
+            }
+        }
+        let mut plan = resolve(&spec).map_err(|failure| failed(service, failure))?;
+        plan.warnings.extend(skipped.into_iter().map(|it| failed(service, it).message));
+        Ok(plan)
     }
 
-    /// A service's options, with what they cannot express.
-    pub(super) fn spec(&self, service: &Service) -> Result<RunSpec, Failure> {
+    /// A service's options, with what they cannot express, and why secrets were left out.
+    pub(super) fn spec(&self, service: &Service) -> Result<(RunSpec, Vec<Failure>), Failure> {
         let mut spec = RunSpec::from_words(&service.words)?;
         (spec.minimal_environment, spec.create_workdir) = (true, true);
         if !service.health_arguments.is_empty() {
@@ -61,27 +102,7 @@ impl Compose<'_> {
                 *create = service.folders.iter().any(|folder| Path::new(folder) == path);
             }
         }
-        for secret in &service.secrets {
-            match self.secret_share(service, secret) {
-                // Such a service started without its secrets in the first release.
-                Err(failure) if service.image.is_none() => {
-                    self.engine.warn(&failed(service, failure).message);
-                }
-                share => {
-                    let share = share?;
-                    let source =
-                        Source::Host { create: self.is_generated(&share), path: share.host };
-                    spec.mounts.push(Mount::Share(Share {
-                        source,
-                        target: Some(share.path),
-                        mode: share.mode,
-                        no_copy: false,
-                    }));
-                }
-            }
-        }
-        spec.labels.extend(service.secrets_mark().map(|mark| (SECRETS.to_owned(), mark)));
-        Ok(spec)
+        self.add_secrets(service, &mut spec).map(|skipped| (spec, skipped))
     }
 
     /// Finds the mistakes that involve several services or the host's volumes. `requests` is in the order of the services.

@@ -4,7 +4,8 @@
 
 mod control;
 mod coordination;
-pub mod detached;
+pub mod deploy;
+mod detached;
 mod eligibility;
 mod events;
 mod guard;
@@ -25,5 +26,6 @@ mod state;
 pub mod tunnel;
 mod volumes;
 
+pub use deploy::inventory;
 pub use detached::portable;
 pub use services::nodes_with_services;

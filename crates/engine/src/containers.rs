@@ -129,7 +129,7 @@ impl Engine {
         let (client, list) =
             self.ask_daemon(&self.daemon(node), |client| of_node(client, true)).map_err(named)?;
         let matching =
-            list.into_iter().filter(|found| found.info.name == name || found.info.id == name);
+            list.into_iter().filter(|found| found.info.name == name || found.has_id(name));
         match matching.max_by_key(|found| found.info.name == name) {
             Some(found) => Ok((client, found)),
             None => Err(Failure::new(format!(
@@ -140,7 +140,7 @@ impl Engine {
 
     /// Whether this host is known to have no container with this name or id.
     pub fn is_absent(&self, name: &str) -> bool {
-        matches!(self.find_by(|found| found.info.name == name || found.info.id == name), Err(None))
+        matches!(self.find_by(|found| found.info.name == name || found.has_id(name)), Err(None))
             && !self
                 .of_stopped_nodes()
                 .iter()
@@ -187,7 +187,7 @@ impl Engine {
     /// # Errors
     /// When there is none: why a daemon did not answer, if one did not.
     pub fn find_run(&self, number: &str) -> Result<(Client, ContainerDetails), Option<Failure>> {
-        self.find_by(|found| found.info.id == number)
+        self.find_by(|found| found.has_id(number))
     }
 
     fn find_by(

@@ -6,6 +6,7 @@ use dvs_api::protocol::NodeInfo;
 use dvs_api::{Error, ErrorKind, Failure};
 use dvs_cluster::membership::store::Store;
 use dvs_daemon::spawn;
+use dvs_dvk::coordination;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
@@ -151,6 +152,14 @@ impl Engine {
         connect().map_err(|failure| ErrorKind::Unavailable.wrap(failure))
     }
 
+    /// The operators' key space. Keys that begin with `.dvs/` are hidden from their lists.
+    pub fn key_store(&self) -> Result<coordination::Client, Error> {
+        let folder =
+            self.daemon_folder().map_err(|failure| ErrorKind::Unavailable.wrap(failure))?;
+        Ok(coordination::Client::over(dvs_api::coordination::operator_transport(folder))
+            .with_reserved_keys())
+    }
+
     /// This host's daemon in a cluster of hosts.
     pub fn member(&self) -> Result<Client, Failure> {
         let member = self.permanent_nodes()?.into_iter().find(|(_, info)| info.address.is_some());
@@ -180,6 +189,17 @@ impl Engine {
         let (client, info) = home_among(running, on).map_err(unavailable)?;
         check_node_count(wanted, info.linked.len() + 1).map(|()| client)
     }
+}
+
+/// Gives an error of the key store its kind.
+#[must_use]
+pub fn key_error(error: coordination::Error) -> Error {
+    let kind = match error {
+        coordination::Error::Invalid(_) => ErrorKind::InvalidInput,
+        coordination::Error::Conflict(_) | coordination::Error::Quota(_) => ErrorKind::Conflict,
+        _ => ErrorKind::Unavailable,
+    };
+    kind.error(error.to_string())
 }
 
 /// Refuses a container that asks for more nodes than run.

@@ -33,6 +33,8 @@ pub enum Subject<'a> {
     ReplicatedVolume(u64),
     /// By its id.
     Image(&'a Digest),
+    /// A named secret or config.
+    Secret(dvs_api::secret::Kind, &'a str),
 }
 
 /// What uses a subject.
@@ -205,6 +207,16 @@ impl Census {
     }
 }
 
+/// The services that can mount an unreplicated volume of another node.
+pub(crate) fn services_with_volume(
+    engine: &Engine,
+    node: &str,
+    volume: &str,
+) -> Result<Vec<User>, Failure> {
+    let entries = services(&engine.first_daemon()?, node)?;
+    Census { entries, gaps: Vec::new() }.users(Subject::LocalVolume(volume))
+}
+
 fn no_leader() -> Failure {
     Failure::new("the cluster has no leader in reach (dvs cluster status)")
 }
@@ -238,6 +250,11 @@ impl Entry {
         // Settings that this release cannot read may name anything.
         let Ok(settings) = Settings::of(&self.options) else { return true };
         match subject {
+            Subject::Secret(kind, name) => settings
+                .secrets
+                .iter()
+                .filter_map(|it| it.mount.source.as_ref())
+                .any(|it| it.0 == kind && it.1 == name),
             Subject::Image(id) => settings.image.is_some_and(|it| it.id == *id),
             Subject::ReplicatedVolume(id) => {
                 settings.replicated_volumes.values().any(|it| *it == id)

@@ -2,14 +2,19 @@
 
 use crate::Engine;
 use crate::containers::of_node;
+use crate::daemons::key_error;
 use crate::users::{self, Census, Subject, Unreachable};
+use dvs_api::client::Client;
+use dvs_api::deploy::{DeployRequest, VolumeInfo};
 use dvs_api::protocol::{ContainerOptions, ShareMode, ShareOption};
-use dvs_api::replication::{Kind, ReplicationRequest};
+use dvs_api::replication::{Catalog, Kind, ReplicationRequest};
 use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind};
 use dvs_store::volumes;
 use std::path::Path;
 
+/// Begins the keys with the labels and owners of replicated volumes, as JSON, by id.
+const DESCRIPTIONS: &str = ".dvs/volumes-v1/";
 /// How the names of anonymous volumes begin.
 pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
@@ -40,6 +45,82 @@ impl Engine {
             _ if self.replicated_volume(name).is_some() => Ok(()),
             _ => Ok(volumes::make(&self.folders.state, name)?),
         }
+    }
+
+    /// Like [`Engine::create_volume`]. The labels count only if the volume is new.
+    pub fn create_labelled_volume(
+        &self,
+        volume: &VolumeInfo,
+        copies: Option<u8>,
+    ) -> Result<(), Error> {
+        dvs_store::labels::check(&volume.labels)?;
+        let is_new = !self.has_volume(&volume.name);
+        self.create_volume(&volume.name, copies)?;
+        match copies {
+            _ if !is_new => Ok(()),
+            Some(2..) => self.describe_replicated_volume(volume),
+            _ => Ok(volumes::annotate(&self.folders.state, volume)?),
+        }
+    }
+
+    /// Creates a volume that does not exist on a node, also with fewer copies while hosts are down.
+    pub fn deploy_volume(
+        &self,
+        node: &Client,
+        volume: &VolumeInfo,
+        copies: Option<u8>,
+    ) -> Result<(), Error> {
+        if node.remote().is_none() && copies.is_none() {
+            return self.create_labelled_volume(volume, None);
+        }
+        dvs_store::labels::check(&volume.labels)?;
+        node.be_patient()?;
+        node.deploy::<()>(DeployRequest::CreateVolume { volume: volume.clone(), copies })?;
+        self.describe_replicated_volume(volume)
+    }
+
+    /// Stores the labels and the owner of a replicated volume in the cluster.
+    pub fn describe_replicated_volume(&self, volume: &VolumeInfo) -> Result<(), Error> {
+        let is_bare = volume.labels.is_empty() && volume.owner.is_none();
+        let Some(id) = self.replicated_volume(&volume.name).filter(|_| !is_bare) else {
+            return Ok(());
+        };
+        let json = serde_json::json!(volume).to_string();
+        self.key_store()?
+            .put(&format!("{DESCRIPTIONS}{id:016x}"), json)
+            .map(drop)
+            .map_err(key_error)
+    }
+
+    /// The replicated volumes that have labels or an owner. Without a leader there are none.
+    pub fn replicated_volume_descriptions(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<Vec<VolumeInfo>, Error> {
+        let ids = Vec::from_iter(
+            catalog
+                .existing()
+                .filter(|it| it.kind == Kind::Volume)
+                .map(|it| format!("{:016x}", it.id)),
+        );
+        if ids.is_empty() || catalog.revision == 0 {
+            return Ok(Vec::new());
+        }
+        let (entries, _) = self.key_store()?.list(DESCRIPTIONS).map_err(key_error)?;
+        let existing = entries.iter().filter(|entry| ids.iter().any(|id| entry.key.ends_with(id)));
+        Ok(existing.filter_map(|entry| serde_json::from_slice(&entry.value).ok()).collect())
+    }
+
+    /// Removes an unreplicated volume of another host, unless something uses it or may do so.
+    pub fn remove_volume_of(&self, node: &str, name: &str) -> Result<(), Error> {
+        dvs_api::names::check("volume", name).map_err(|it| ErrorKind::InvalidInput.wrap(it))?;
+        let users = users::services_with_volume(self, node, name)
+            .map_err(|it| ErrorKind::Unavailable.wrap(it))?;
+        if !users.is_empty() {
+            return Err(ErrorKind::Conflict
+                .error(format!("volume {name} is shared with {}", users::describe(&users))));
+        }
+        self.connect(node)?.deploy(DeployRequest::RemoveVolume(name.into()))
     }
 
     /// Returns the id of the volume, which may exist already with this number of copies.
@@ -75,6 +156,8 @@ impl Engine {
         }
         let Some(id) = replicated else { return volumes::remove(state, name) };
         self.ask_member::<()>(ReplicationRequest::Remove(id))?;
+        // A description that stays behind is never read.
+        let _ = self.key_store()?.delete(&format!("{DESCRIPTIONS}{id:016x}"), None);
         Ok(volumes::forget_owner(state, name)?)
     }
 

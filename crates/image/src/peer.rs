@@ -27,8 +27,10 @@ pub fn pull(pull: &Pull<'_>, daemon: &Path, word: &str) -> Result<Option<Image>>
     };
     pull.progress.line(&format!("Pulling {word} from node {node_name}"));
     let peer = Peer { daemon, node };
-    let copy = || pull.copy(&peer, pull.document(&peer, &manifest)?, &names);
-    copy().context(format!("image {word} of node {node_name}")).map(Some)
+    let copy = || pull.copy(&peer, pull.document(&peer, &manifest)?, &[]);
+    let image = copy().context(format!("image {word} of node {node_name}"))?;
+    names.iter().try_for_each(|name| pull.transaction.store.inherit_name(&image, name, true))?;
+    Ok(Some(image))
 }
 
 /// The daemon's own calls have timeouts.

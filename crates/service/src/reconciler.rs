@@ -23,6 +23,8 @@ const MAX_WARNINGS: usize = 3;
 #[derive(Debug, Default)]
 pub struct Reconciler {
     reports: BTreeMap<u16, (Duration, Report)>,
+    /// When each of those hosts began to report.
+    first_reports: BTreeMap<u16, Duration>,
     first_plan: Option<Duration>,
     /// When each replica was first seen in its state.
     since: BTreeMap<u64, (ReplicaState, Duration)>,
@@ -34,6 +36,7 @@ pub struct Reconciler {
 impl Reconciler {
     /// Takes a host's report.
     pub fn report(&mut self, node: u16, report: Report, now: Duration) {
+        self.first_reports.entry(node).or_insert(now);
         self.reports.insert(node, (now, report));
     }
 
@@ -61,14 +64,16 @@ impl Reconciler {
             || self.reports.len() == live.len();
         let mut services = Vec::from_iter(registry.services.values().cloned());
         for service in services.iter_mut().filter(|it| !it.is_removed) {
-            service.desired = self.autoscale(service, now);
+            if !service.current.spec.is_global() {
+                service.desired = self.autoscale(service, now);
+            }
             let warning = |(_, report): &(_, Report)| {
                 Some(format!("node {}: {}", report.name, report.warnings.get(&service.name)?))
             };
             service.warnings =
                 self.reports.values().filter_map(warning).take(MAX_WARNINGS).collect();
         }
-        let mut nodes = self.nodes(registry);
+        let mut nodes = self.nodes(registry, now);
         for service in &mut services {
             Slots { service, nodes: &mut nodes, live, may_place, now, since: &self.since, new_id }
                 .reconcile();
@@ -80,6 +85,7 @@ impl Reconciler {
     /// Expires reports and rejections, and starts the timers of replicas whose state is new.
     fn track(&mut self, registry: &Registry, live: &BTreeSet<u16>, now: Duration) {
         self.reports.retain(|node, (time, _)| live.contains(node) && now < *time + REPORT_TTL);
+        self.first_reports.retain(|node, _| self.reports.contains_key(node));
         self.rejections.retain(|(_, name, _), (time, _)| {
             registry.services.contains_key(name) && now < *time + REJECTION_TTL
         });
@@ -123,7 +129,7 @@ impl Reconciler {
         )
     }
 
-    fn nodes<'a>(&'a self, registry: &'a Registry) -> Nodes<'a> {
+    fn nodes<'a>(&'a self, registry: &'a Registry, now: Duration) -> Nodes<'a> {
         let mut nodes = Nodes::from_iter(self.reports.iter().map(|(number, (_, report))| {
             let (reserved, replicas, rejections) = Default::default();
             (
@@ -131,6 +137,10 @@ impl Reconciler {
                 Node {
                     report,
                     labels: registry.node_labels.get(&report.name),
+                    uptime: self
+                        .first_reports
+                        .get(number)
+                        .map_or(Duration::ZERO, |it| now.saturating_sub(*it)),
                     reserved,
                     replicas,
                     rejections,

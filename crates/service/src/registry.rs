@@ -124,7 +124,9 @@ impl Registry {
             self.templates.insert((name.into(), service.last_version), template);
         }
         let scaling = service.current.spec.scaling;
-        service.desired = service.desired.clamp(scaling.min, scaling.max);
+        // The reconciler counts the nodes of a global service.
+        let most = if service.current.spec.is_global() { u32::MAX } else { scaling.max };
+        service.desired = service.desired.clamp(scaling.min, most);
         service.edits += 1;
         self.store(service);
         Ok(())

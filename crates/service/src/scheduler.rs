@@ -3,6 +3,7 @@
 use crate::report::Report;
 use dvs_api::service::{Labels, Replica, Resources, Service};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Differences in utilisation below this many percent are noise.
 const UTILISATION_STEP: u64 = 25;
@@ -13,6 +14,8 @@ const MAX_CAUSES: usize = 3;
 pub(crate) struct Node<'a> {
     pub(crate) report: &'a Report,
     pub(crate) labels: Option<&'a Labels>,
+    /// How long it has reported without a gap.
+    pub(crate) uptime: Duration,
     /// By the replicas of all services.
     pub(crate) reserved: Resources,
     pub(crate) replicas: u32,
@@ -60,8 +63,9 @@ impl Node<'_> {
         let spec = &service.current.spec;
         let rejection = self.rejections.get(&(service.name.as_str(), service.current.number));
         self.eviction(service).or(rejection.map(ToString::to_string)).map_or(Ok(()), Err)?;
-        if (1..=tally.running).contains(&spec.max_per_node) {
-            return Err(format!("at the limit of {} per node", spec.max_per_node));
+        let limit = if spec.is_global() { 1 } else { spec.max_per_node };
+        if (1..=tally.running).contains(&limit) {
+            return Err(format!("at the limit of {limit} per node"));
         }
         let share = |name: &str, of: fn(Resources) -> u64| {
             let total = of(self.reserved)

@@ -242,6 +242,52 @@ fn any_history_of_faults_converges() {
 }
 
 #[test]
+fn replicas_spread_out_again_when_a_host_returns() {
+    dvs_sim::seeds::run("rebalancing", 100, |seed| {
+        let is_exclusive = seed % 4 == 0;
+        let mut cluster = Cluster::new(seed, 6, |it| it.is_exclusive = is_exclusive);
+        cluster.live.remove(&3);
+        assert_eq!(cluster.settle(), [3, 3, 0]);
+        cluster.live.insert(3);
+        cluster.run(900, |service| assert!(service.ready().count() >= 6, "{service:#?}"));
+        let (spread, started) = if is_exclusive { ([3, 3, 0], 6) } else { ([2, 2, 2], 8) };
+        assert_eq!((cluster.settle(), cluster.started.len()), (spread, started));
+    });
+}
+
+#[test]
+fn a_replica_whose_move_fails_stays() {
+    let mut cluster = Cluster::new(0, 4, |_| {});
+    cluster.live.remove(&3);
+    assert_eq!(cluster.settle(), [2, 2, 0]);
+    cluster.live.insert(3);
+    cluster.broken.insert(1);
+    cluster.run(1200, |service| assert_eq!(service.ready().count(), 4));
+    assert_eq!(cluster.started.len(), 5);
+}
+
+#[test]
+fn a_global_service_has_one_replica_on_each_usable_node() {
+    dvs_sim::seeds::run("global", 100, |seed| {
+        let mut cluster = Cluster::new(seed, 1, |it| it.set_global(true));
+        assert_eq!(cluster.settle(), [1, 1, 1]);
+        cluster.update(false);
+        cluster.run(200, |service| assert!(service.ready().count() >= 2, "{service:#?}"));
+        cluster.assert_converged(2);
+        let (started, node) = (cluster.started.len(), 1 + seed as u16 % 3);
+        let without = [1, 2, 3].map(|it| usize::from(it != node));
+        cluster.hosts.get_mut(&node).unwrap().is_drained = true;
+        assert_eq!(cluster.settle(), without);
+        cluster.hosts.get_mut(&node).unwrap().is_drained = false;
+        assert_eq!(cluster.settle(), [1, 1, 1]);
+        cluster.live.remove(&node);
+        assert_eq!(cluster.settle(), without);
+        cluster.assert_converged(2);
+        assert_eq!(cluster.started.len(), started + 1, "the other replicas are not replaced");
+    });
+}
+
+#[test]
 fn a_slot_stays_with_its_volume() {
     let mut cluster = Cluster::new(0, 1, |it| it.is_exclusive = true);
     assert_eq!(cluster.settle(), [1, 0, 0]);

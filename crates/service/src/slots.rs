@@ -16,6 +16,12 @@ const HISTORY: usize = 4;
 /// A replica that was ready for this long ends its slot's crash loop.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const MAX_BACKOFF_SECONDS: u64 = 60;
+/// Replicas move only to a node that has been up for this long.
+const REBALANCE_AFTER: Duration = Duration::from_secs(30);
+/// The reason of a ready replica that is being moved. It makes the replica outdated.
+const REBALANCING: &str = "moving to a node with fewer replicas";
+const NODE_LOST: &str = "its node was lost";
+const NODE_RESTARTED: &str = "it ended with its node";
 
 /// One pass over one service. Replicas are addressed by index, and removed only at the end.
 pub(crate) struct Slots<'a, 'b> {
@@ -36,11 +42,15 @@ fn backoff(failures: u32) -> Duration {
 impl Slots<'_, '_> {
     pub(crate) fn reconcile(mut self) {
         (0..self.service.replicas.len()).for_each(|index| self.observe(index));
+        if self.service.current.spec.is_global() && !self.service.is_removed {
+            self.service.desired = self.eligible_nodes();
+        }
         self.resize();
         // A new leader does not know yet which nodes are drained, and would cancel their replacements.
         if self.may_place {
             self.replace_and_place();
             self.complete_rollout();
+            self.rebalance();
         }
         self.prune();
     }
@@ -79,8 +89,8 @@ impl Slots<'_, '_> {
             (Failed | Lost, _) if self.service.is_removed => replica.state = Stopping,
             (Stopping, _) if !is_live || observed == Some(&Observed::Gone) => replica.node = None,
             (Stopping | Failed | Lost, _) => {}
-            _ if !is_live => self.end(index, Lost, "its node was lost"),
-            (_, Some(Observed::Gone)) => self.end(index, Lost, "it ended with its node"),
+            _ if !is_live => self.end(index, Lost, NODE_LOST),
+            (_, Some(Observed::Gone)) => self.end(index, Lost, NODE_RESTARTED),
             (_, Some(Observed::Rejected(why))) => self.end(index, Lost, why),
             (_, Some(Observed::Failed(why))) => self.end(index, Failed, why),
             (_, Some(Observed::Ready)) => replica.state = Ready,
@@ -95,6 +105,12 @@ impl Slots<'_, '_> {
         (replica.state, replica.reason) = (state, why.into());
         replica.failures *= u32::from(!was_stable);
         let (ended, service) = (replica.clone(), &mut *self.service);
+        // A replica whose move has failed stays where it is.
+        let moving = service
+            .replicas
+            .iter_mut()
+            .filter(|it| it.slot == ended.slot && it.reason == REBALANCING);
+        moving.for_each(|it| it.reason.clear());
         let is_new = ended.version == service.current.number
             && service.previous.as_ref().is_some_and(|it| it.number != ended.version);
         if state == Failed && is_new && service.rollout == Rollout::Updating {
@@ -132,7 +148,16 @@ impl Slots<'_, '_> {
             let replica = &self.service.replicas[members[0]];
             let position = on_node.entry(&replica.node).or_default();
             *position += 1;
-            ranked.push((replica.node.is_none(), replica.state != Ready, *position, *slot));
+            let node = replica.node.as_ref().and_then(|it| self.nodes.get(&it.0));
+            // A global service has no other node for it.
+            let is_evicted = self.service.current.spec.is_global()
+                && node.is_some_and(|it| it.eviction(self.service).is_some());
+            ranked.push((
+                (is_evicted, replica.node.is_none()),
+                replica.state != Ready,
+                *position,
+                *slot,
+            ));
         }
         ranked.sort_unstable();
         for index in ranked.iter().skip(desired).filter_map(|it| slots.remove(&it.3)).flatten() {
@@ -206,6 +231,65 @@ impl Slots<'_, '_> {
         }
     }
 
+    /// How many replicas a global service should have. A node that has a lease and does not report keeps its own.
+    fn eligible_nodes(&self) -> u32 {
+        if !self.may_place {
+            return self.by_slot().len().max(1) as u32;
+        }
+        let reporting = self.nodes.values().filter(|it| it.eviction(self.service).is_none());
+        let has_replica =
+            |node: u16| self.service.replicas.iter().any(|it| it.is_active() && it.is_on(node));
+        let silent =
+            self.live.iter().filter(|it| !self.nodes.contains_key(it) && has_replica(**it));
+        (reporting.count() + silent.count()) as u32
+    }
+
+    /// Moves one replica of a stable service from its most crowded node to one with at least two fewer. The new
+    /// replica is ready before the old one stops.
+    fn rebalance(&mut self) {
+        let (spec, replicas) = (&self.service.current.spec, &self.service.replicas);
+        let is_stable = |index: usize| {
+            matches!(replicas[index].state, Failed | Lost)
+                || self.is_ready_for(index, STABLE_AFTER) && !replicas[index].is_replacing
+        };
+        let is_quiet = matches!(self.service.rollout, Rollout::Completed | Rollout::RolledBack);
+        if spec.is_exclusive
+            || spec.stops_first()
+            || !is_quiet
+            || !(0..replicas.len()).all(is_stable)
+        {
+            return;
+        }
+        let mut counts = BTreeMap::from_iter(self.nodes.keys().map(|node| (*node, 0)));
+        for (node, _) in self.service.ready().filter_map(|it| it.node.as_ref()) {
+            counts.entry(*node).and_modify(|count| *count += 1);
+        }
+        let Some((source, most)) = counts.clone().into_iter().max_by_key(|it| it.1) else { return };
+        let has_failed_on = |node| {
+            replicas.iter().any(|it| {
+                it.is_on(node)
+                    && !it.is_active()
+                    && it.version == self.service.current.number
+                    && ![NODE_LOST, NODE_RESTARTED].contains(&&*it.reason)
+            })
+        };
+        counts.retain(|node, count| {
+            *count + 2 <= most
+                && self.nodes[node].uptime >= REBALANCE_AFTER
+                && !has_failed_on(*node)
+        });
+        let old = replicas.iter().position(|it| it.state == Ready && it.is_on(source));
+        let Some(old) = old.filter(|_| !counts.is_empty()) else { return };
+        let new = self.add(self.service.replicas[old].slot, true);
+        if choose(self.nodes, self.service, new, false).is_ok_and(|node| counts.contains_key(&node))
+        {
+            self.service.replicas[old].reason = REBALANCING.into();
+            self.place(new, Some(old));
+        } else {
+            self.service.replicas.pop();
+        }
+    }
+
     fn complete_rollout(&mut self) {
         let is_done = |index: &usize| {
             let replica = &self.service.replicas[*index];
@@ -252,6 +336,7 @@ impl Slots<'_, '_> {
         let has_changed =
             (replica.version, replica.reservation) != (current.number, current.spec.reservation);
         has_changed && self.service.rollout != Rollout::Paused
+            || replica.reason == REBALANCING
             || self.nodes.get(&node).is_some_and(|it| it.eviction(self.service).is_some())
     }
 

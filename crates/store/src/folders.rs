@@ -244,6 +244,7 @@ impl Folders {
             | clean_below(&self.state, |name| name.starts_with("dc-"));
         if crashed {
             dvs_container::cgroup::sweep();
+            crate::secrets::files::remove_stale();
         }
     }
 }

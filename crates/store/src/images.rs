@@ -28,7 +28,7 @@ const INDEX: &str = "index.json";
 pub struct Named {
     /// The digest of the manifest.
     pub manifest: Digest,
-    /// When the name was set, in nanoseconds since 1970.
+    /// When the name was set, in nanoseconds since 1970. It is negative if the name came from another host.
     pub since: i64,
 }
 

@@ -5,13 +5,16 @@ use dvs_api::error::reason;
 pub use dvs_api::network::NetworkChange;
 use dvs_api::network::check_name;
 use dvs_api::protocol::Failure;
+use dvs_api::service::Labels;
 use dvs_api::{Error, ErrorKind};
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Holds an empty folder for each, in the state folder.
+/// Holds a folder for each, in the state folder.
 const FOLDER: &str = "networks";
+/// The only file in such a folder, if the network has labels.
+const LABELS: &str = "labels-v1";
 
 /// The names of those that were created.
 #[must_use]
@@ -35,6 +38,24 @@ pub fn create(state: &Path, name: &str) -> Result<(), Failure> {
         .map_err(|error| failed(&path, &error))
 }
 
+/// Like [`create`]. The labels count only if the network is new.
+pub fn create_with_labels(state: &Path, name: &str, labels: &Labels) -> Result<(), Failure> {
+    crate::labels::check(labels)?;
+    let is_new = !created(state).iter().any(|it| it == name);
+    create(state, name)?;
+    if is_new {
+        crate::labels::write(&state.join(FOLDER).join(name), LABELS, labels)
+    } else {
+        Ok(())
+    }
+}
+
+/// The labels of a network.
+#[must_use]
+pub fn labels(state: &Path, name: &str) -> Labels {
+    crate::labels::read(&state.join(FOLDER).join(name).join(LABELS))
+}
+
 /// Removes one. The caller has seen to it that no container is in it.
 ///
 /// # Errors
@@ -42,7 +63,7 @@ pub fn create(state: &Path, name: &str) -> Result<(), Failure> {
 pub fn remove(state: &Path, name: &str) -> Result<(), Error> {
     check_name(name)?;
     let path = state.join(FOLDER).join(name);
-    fs::remove_dir(&path).map_err(|error| match error.kind() {
+    fs::remove_dir_all(&path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => ErrorKind::NotFound
             .error(format!("no network is called {name}; there are: dvs network ls")),
         _ => failed(&path, &error).into(),

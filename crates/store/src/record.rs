@@ -66,6 +66,12 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether the container has never been started.
+    #[must_use]
+    pub fn is_created(&self) -> bool {
+        self.stopped && self.started.is_none() && self.exit.is_none()
+    }
+
     /// Writes it into its folder.
     ///
     /// # Errors

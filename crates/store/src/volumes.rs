@@ -2,6 +2,7 @@
 //! state folder of the container's home, and made when a container first wants one.
 
 use crate::record::{Kept, kept};
+use dvs_api::deploy::VolumeInfo;
 use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::{Failure, ShareOption};
@@ -146,9 +147,40 @@ pub fn set_owner(state: &Path, name: &str, owner: &Owner) -> Result<(), Failure>
         .map_err(|error| failed(name, &all, &error))
 }
 
-/// Removes the record of a volume's owner.
+fn labels_file(name: &str) -> String {
+    format!(".{name}.labels-v1")
+}
+
+/// The labels and the owner that this host has recorded for a volume.
+#[must_use]
+pub fn describe(state: &Path, name: &str) -> VolumeInfo {
+    VolumeInfo {
+        name: name.into(),
+        labels: crate::labels::read(&folder(state, &labels_file(name))),
+        owner: owner(state, name).map(|it| (it.project, it.service)),
+    }
+}
+
+/// Records the labels and the owner of a new volume.
+pub fn annotate(
+    state: &Path,
+    VolumeInfo { name, labels, owner }: &VolumeInfo,
+) -> Result<(), Failure> {
+    if !labels.is_empty() {
+        let all = folder(state, "");
+        if !all.exists() {
+            crate::folders::private_folder(&all)?;
+        }
+        crate::labels::write(&all, &labels_file(name), labels)?;
+    }
+    let owner = owner.clone().map(|(project, service)| Owner { project, service, adopted: false });
+    owner.map_or(Ok(()), |owner| set_owner(state, name, &owner))
+}
+
+/// Removes the records of a volume's owner and labels.
 pub fn forget_owner(state: &Path, name: &str) -> Result<(), Failure> {
     let all = folder(state, "");
+    crate::labels::write(&all, &labels_file(name), &Default::default())?;
     crate::durable::remove(&all, &owner_file(name)).map_err(|error| failed(name, &all, &error))
 }
 

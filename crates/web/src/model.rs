@@ -39,6 +39,8 @@ pub(super) struct Node {
 pub(super) struct Container {
     /// Unique on its home, and in the cluster if the container is replicated.
     pub(super) name: String,
+    /// Never changes. Hosts of an earlier release report none.
+    pub(super) id: Option<String>,
     pub(super) home: String,
     /// `created`, `running`, `paused`, `restarting` or `exited`; without a reachable home `failing over` or `unknown`.
     pub(super) state: &'static str,
@@ -124,6 +126,8 @@ pub(super) struct Service {
     pub(super) name: String,
     pub(super) image: String,
     pub(super) version: u64,
+    /// `replicated` or `global`.
+    pub(super) mode: &'static str,
     pub(super) running: usize,
     pub(super) desired: u32,
     pub(super) min: u32,
@@ -204,6 +208,7 @@ impl Service {
             name: service.name.clone(),
             image: spec.image.clone(),
             version: service.current.number,
+            mode: spec.mode(),
             running: service.ready().count(),
             desired: service.desired,
             min: spec.scaling.min,

@@ -102,6 +102,7 @@ impl Collector {
             placements.iter().any(|it| it.kind == Kind::Container && catalog.available(it) > 0);
         Container {
             name: info.name.clone(),
+            id: details.stable_id().map(Into::into),
             home: home.into(),
             state: match host.state.error {
                 None => details.state.word(),

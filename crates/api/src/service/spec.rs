@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// Leaves room for a replica's slot and id in its container's name.
 const MAX_NAME: usize = 48;
+/// The reserved label of a global service, since this layout is frozen. It needs [`crate::level::Level::STAGED`].
+const GLOBAL: &str = "=global";
 const MAX_PORTS: usize = 64;
 /// Every host gets all specifications in one message.
 const MAX_BYTES: usize = 6 << 10;
@@ -163,6 +165,36 @@ impl Default for Spec {
 }
 
 impl Spec {
+    /// Whether it has one replica on each node that it may use.
+    #[must_use]
+    pub fn is_global(&self) -> bool {
+        self.labels.contains_key(GLOBAL)
+    }
+
+    /// Sets that.
+    pub fn set_global(&mut self, is_global: bool) {
+        self.labels.remove(GLOBAL);
+        self.labels.extend(is_global.then(|| (GLOBAL.into(), String::new())));
+    }
+
+    /// `global` or `replicated`.
+    #[must_use]
+    pub fn mode(&self) -> &'static str {
+        if self.is_global() { "global" } else { "replicated" }
+    }
+
+    /// The labels without the reserved one.
+    #[must_use]
+    pub fn user_labels(&self) -> Labels {
+        self.labels.clone().into_iter().filter(|(name, _)| name != GLOBAL).collect()
+    }
+
+    /// Replaces those.
+    pub fn set_user_labels(&mut self, labels: impl Iterator<Item = (String, String)>) {
+        self.labels.retain(|name, _| name == GLOBAL);
+        self.labels.extend(labels);
+    }
+
     /// Whether a replica must have ended before its replacement starts.
     #[must_use]
     pub fn stops_first(&self) -> bool {
@@ -190,6 +222,8 @@ impl Spec {
         } else if min == 0 && max > 0 && self.ports.is_empty() && self.networks.is_empty() {
             "no connection could start its first replica; add -p or --network, or raise the minimum"
                 .into()
+        } else if self.is_global() && (self.is_singleton || (min, max) != (1, 1)) {
+            "a global service has one replica on each node, so it takes no number of replicas and no replicated volume".into()
         } else if self.is_singleton && max > 1 {
             "a replicated volume has one user at a time; give it one replica".into()
         } else if self.ports.iter().any(|it| it.protocol != Protocol::Tcp) {

@@ -169,6 +169,18 @@ pub(crate) enum Command {
     /// Run replicas of a container behind one address, and scale and update them.
     #[command(subcommand)]
     Service(crate::services::ServiceCommand),
+    /// Manage passwords and keys that containers get as files in memory.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs secret create db-password ./password.txt\n  dvs run -d --secret db-password --image app"
+    )]
+    Secret(crate::secrets::SecretCommand),
+    /// Manage configuration files that containers get in the same way.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs config create site ./site.conf\n  dvs service create --config source=site,target=/etc/nginx/conf.d/site.conf nginx"
+    )]
+    Config(crate::secrets::SecretCommand),
     /// Replicated containers and volumes.
     #[command(
         subcommand,

@@ -12,6 +12,9 @@ pub(crate) enum NetworkCommand {
     /// Make a network that stays without containers; dvs run --network NAME needs none.
     #[command(after_help = "Examples:\n  dvs network create shop")]
     Create {
+        /// A label, if it is new.
+        #[arg(long, value_name = "NAME[=VALUE]", value_parser = dvs_engine::syntax::label)]
+        label: Vec<(String, String)>,
         /// Its name, which means the same network on all hosts of a cluster.
         name: String,
         #[command(flatten)]

@@ -14,6 +14,12 @@ pub(crate) struct SandboxArguments {
     /// Mount a file system in memory, separate on each node. Options: exec, ro, size=, mode=, uid=, gid=.
     #[arg(long, value_name = "PATH[:OPTION,...]", value_parser = mounts::tmpfs)]
     pub(super) tmpfs: Vec<Tmpfs>,
+    /// Show a secret at /run/secrets/NAME. The long form is source=NAME,target=PATH,uid=N,gid=N,mode=0400.
+    #[arg(long, value_name = "NAME")]
+    pub(super) secret: Vec<String>,
+    /// Show a config at /NAME, or as the same long form says.
+    #[arg(long, value_name = "NAME")]
+    pub(super) config: Vec<String>,
     /// Size of /dev/shm in a container of one node [default: half of the host's memory].
     #[arg(long, value_name = "SIZE", value_parser = |word: &str| quantities::size(word).ok_or("give a size such as 64m"))]
     pub(super) shm_size: Option<u64>,

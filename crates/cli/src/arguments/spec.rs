@@ -29,9 +29,11 @@ impl RunArguments {
         spec.limits.pids = self.pids.and_then(|pids| u32::try_from(pids).ok()).filter(|it| *it > 0);
         spec.limits.view = resources.view;
         spec.labels = life.labels()?;
-        let texts: [(&str, &[String]); 15] = [
+        let texts: [(&str, &[String]); 17] = [
             ("publish", &self.publish),
             ("add-host", &self.sandbox.add_host),
+            ("secret", &self.sandbox.secret),
+            ("config", &self.sandbox.config),
             ("ulimit", &life.ulimit),
             ("restart", std::slice::from_ref(&life.restart)),
             ("stop-signal", life.stop_signal.as_slice()),
@@ -146,7 +148,8 @@ mod tests {
             --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
             --health-start-period=3s --health-start-interval=4s -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
-        let lines = [line, "--detach --bind-volumes --no-healthcheck -- true"];
+        let lines =
+            [line, "--detach --bind-volumes --no-healthcheck --secret=s --config=c,uid=1 -- true"];
         for line in lines {
             let words = Vec::from_iter(line.split_whitespace().map(String::from));
             let arguments =

@@ -7,6 +7,7 @@ use super::containers::{
 use super::{ExecArguments, ListArguments, RunArguments};
 use crate::run::ports::PortArguments;
 use clap::Subcommand;
+use clap::builder::Resettable;
 
 /// `dvs container ...`.
 #[derive(Debug, Subcommand)]
@@ -26,6 +27,14 @@ pub(crate) enum ContainerCommand {
 pub(crate) enum Verb {
     /// Run a program in a new container.
     Run(Box<RunArguments>),
+    /// Create a detached container without starting it.
+    #[command(
+        after_help = "Examples:\n  dvs create --name job --image alpine -- sh /job.sh\n  dvs cp job.sh job:/ && dvs start job && dvs wait job\n\nThe flags are those of dvs run -d.",
+        mut_arg("detach", |it| it.hide(true).default_value("true")),
+        mut_arg("json", |it| it.requires(Resettable::Reset)),
+        mut_arg("copies", |it| it.requires(Resettable::Reset))
+    )]
+    Create(Box<RunArguments>),
     /// Run one more program in a container that exists.
     Exec(ExecArguments),
     /// Print what a detached container has written.
@@ -36,7 +45,7 @@ pub(crate) enum Verb {
     Stop(StopArguments),
     /// End containers in order and start them again.
     Restart(StopArguments),
-    /// Start containers that have ended; they find their files as they left them.
+    /// Start containers that are created or have ended; they find their files as they left them.
     #[command(after_help = "Examples:\n  dvs start web\n  dvs start --checkpoint friday job")]
     Start {
         #[command(flatten)]

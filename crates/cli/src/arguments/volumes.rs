@@ -34,6 +34,9 @@ pub(crate) enum VolumeCommand {
         /// With --copies: fsync waits while fewer copies are in sync [default: 1].
         #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "copies")]
         min_copies: Option<u8>,
+        /// A label, if it is new.
+        #[arg(long, value_name = "NAME[=VALUE]", value_parser = dvs_engine::syntax::label)]
+        label: Vec<(String, String)>,
         /// Their names.
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,

@@ -169,12 +169,16 @@ pub(crate) fn join(arguments: &NodeJoinArguments) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// After a join: waits briefly, so that the cluster tolerates a failure by the time that the command returns.
+/// After a join: waits briefly, and takes the keys for secrets, so that the cluster tolerates a failure by the time
+/// that the command returns.
 pub(super) fn await_voters() {
     if let Err(failure) =
         engine().member().and_then(|client| crate::coordination::cluster::settled(&client))
     {
         log::debug!("waiting for the voters: {failure}");
+    }
+    if let Err(failure) = engine().fetch_secret_keys() {
+        crate::failure::print_warning(&failure.message);
     }
 }
 

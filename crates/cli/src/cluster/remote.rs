@@ -309,7 +309,7 @@ pub(crate) fn run(address: &str, command: &arguments::Command) -> Result<u8, Fai
     };
     let (files, behind, terminal): (&[PathBuf], _, _) = match verb {
         Some(Verb::Cp(arguments)) => return copy::cp(arguments, Some(&target)),
-        Some(Verb::Run(run)) => {
+        Some(Verb::Run(run) | Verb::Create(run)) => {
             let labels = run.life.labels()?.into_iter();
             let labels = labels.map(|(name, value)| format!("--label={name}={value}").into());
             replace(&mut words, run.command.len(), "--label-file", labels.collect());

@@ -103,7 +103,7 @@ pub(crate) fn locate(name: &mut String) -> Result<(), Failure> {
     }
     let (mut found, failures) = engine().collect(&others, |client| of_node(client, true));
     failures.iter().for_each(|failure| print_warning(&format!("not searched: {failure}")));
-    found.retain(|(_, container)| container.info.name == *name || container.info.id == *name);
+    found.retain(|(_, container)| container.info.name == *name || container.has_id(name));
     let mut names: Vec<String> =
         found.iter().map(|(node, container)| format!("{node}/{}", container.info.name)).collect();
     if names.len() > 1 {

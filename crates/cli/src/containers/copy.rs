@@ -199,11 +199,15 @@ impl Inside {
         };
         program.mark_as_tool();
         let (name, program) = (container.to_owned(), Box::new(program));
-        let (mut line, request) = if details.state == ContainerState::Exited {
-            (Line::plain(client)?, Request::Visit(name, program))
-        } else {
-            (Line::found(container, client, details)?, Request::Exec(name, program, line::ticket()))
-        };
+        let (mut line, request) =
+            if matches!(details.state, ContainerState::Exited | ContainerState::Created) {
+                (Line::plain(client)?, Request::Visit(name, program))
+            } else {
+                (
+                    Line::found(container, client, details)?,
+                    Request::Exec(name, program, line::ticket()),
+                )
+            };
         let descriptors = [input.as_fd(), output.as_fd(), error.as_fd()];
         line.ask(request, &descriptors)?;
         let answer = loop {

@@ -134,6 +134,7 @@ pub(crate) fn json(container: &ContainerDetails) -> serde_json::Value {
     serde_json::json!({
         "container": info.name,
         "id": info.id,
+        "stable_id": container.stable_id(),
         "state": container.state.word(),
         "exit_code": container.exit,
         "error": container.error.as_ref().filter(|_| !is_oom_killed(container)),
@@ -246,6 +247,18 @@ fn everything(container: &ContainerDetails) -> serde_json::Value {
         .iter()
         .map(|it| serde_json::json!({ "name": it.name, "bytes": it.bytes }))
         .collect();
+    let secret = |it: &dvs_api::secret::SecretFile| {
+        let (mount, source) = (&it.mount, it.mount.source.as_ref());
+        serde_json::json!({
+            "kind": source.map(|it| it.0.word()),
+            "name": source.map(|it| &it.1),
+            "target": mount.target.to_string_lossy(),
+            "uid": mount.uid,
+            "gid": mount.gid,
+            "mode": format!("{:04o}", mount.mode),
+        })
+    };
+    value["secrets"] = settings.secrets.iter().map(secret).collect();
     value["read_only"] = settings.read_only.into();
     value["view"] = if settings.view_all_nodes { "dc" } else { "node" }.into();
     value["total_cpus"] = settings.total_millicpus.map(|it| f64::from(it) / 1000.0).into();

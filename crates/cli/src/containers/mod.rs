@@ -172,13 +172,15 @@ pub(crate) fn remove_each(
 /// # Errors
 /// See [`each`].
 pub(crate) fn prune(list: &ListArguments) -> Result<u8, Failure> {
-    let ended = |container: &ContainerDetails| container.state == ContainerState::Exited;
-    let names: Vec<String> = engine()
-        .local_containers(true)
-        .into_iter()
-        .filter(ended)
-        .map(|container| container.info.name)
-        .collect();
+    let all = engine().local_containers(true);
+    // One that is being replaced may have to run again.
+    let successors = all.iter().filter_map(|it| dvs_api::deploy::Successor::of(&it.options));
+    let replaced = Vec::from_iter(successors.map(|it| format!("{:016x}", it.predecessor)));
+    let ended = |it: &ContainerDetails| {
+        it.state == ContainerState::Exited && !replaced.iter().any(|id| it.has_id(id))
+    };
+    let names: Vec<String> =
+        all.into_iter().filter(ended).map(|container| container.info.name).collect();
     remove_each(&names, list, false)
 }
 

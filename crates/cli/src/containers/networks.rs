@@ -25,8 +25,10 @@ pub(crate) fn network(command: NetworkCommand) -> Result<u8, Failure> {
         NetworkCommand::Ls(arguments) => {
             list(all(&state, engine().local_containers(true)), arguments.json).map(|()| 0)
         }
-        NetworkCommand::Create { name, list } => {
-            output::each(&[name], list.json, "created", |name| networks::create(&state, name))
+        NetworkCommand::Create { label, name, list } => {
+            output::each(&[name], list.json, "created", |name| {
+                networks::create_with_labels(&state, name, &label.iter().cloned().collect())
+            })
         }
         NetworkCommand::Rm { names, list } => {
             output::each(&names, list.json, "removed", |name| remove(&state, name))
@@ -62,7 +64,10 @@ fn all(state: &Path, containers: Vec<ContainerDetails>) -> Networks {
 
 fn list(networks: Networks, json: bool) -> Result<(), Failure> {
     if json {
-        let row = |(network, containers)| serde_json::json!({ "network": network, "containers": containers });
+        let row = |(network, containers): (String, _)| {
+            let labels = networks::labels(&engine().folders.state, &network);
+            serde_json::json!({ "network": network, "containers": containers, "labels": labels })
+        };
         return output::print_json(&networks.into_iter().map(row).collect::<Vec<_>>().into());
     }
     let mut table = Table::new(&["NETWORK", "CONTAINERS"]);

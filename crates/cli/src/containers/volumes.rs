@@ -7,6 +7,7 @@ use crate::copies::status;
 use crate::failure::Failure;
 use crate::output::{self, Table};
 use crate::volume_archives::{backup, restore};
+use dvs_api::deploy::VolumeInfo;
 use dvs_api::manage::ContainerDetails;
 use dvs_api::replication::Kind;
 use dvs_engine::copies::status::Overview;
@@ -22,10 +23,15 @@ pub(crate) fn volume(command: &VolumeCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         VolumeCommand::Ls(arguments) => list(&state, arguments).map(|()| 0),
-        VolumeCommand::Create { copies, min_copies, names, list } => {
+        VolumeCommand::Create { copies, min_copies, label, names, list } => {
             dvs_engine::copies::check_minimum(*copies, *min_copies)?;
             output::each(names, list.json, "created", |name| {
-                engine().create_volume(name, *copies)?;
+                let volume = VolumeInfo {
+                    name: name.into(),
+                    labels: label.iter().cloned().collect(),
+                    owner: None,
+                };
+                engine().create_labelled_volume(&volume, *copies)?;
                 engine().raise_min_copies(name, *min_copies)
             })
         }
@@ -73,9 +79,12 @@ fn list(state: &Path, arguments: &ListArguments) -> Result<(), Failure> {
     ));
     rows.sort_by(|left, right| left.0.cmp(&right.0));
     if arguments.json {
-        let row = |(name, users, folder, placement): (_, _, _, Option<_>)| {
-            let mut row =
-                serde_json::json!({ "volume": name, "containers": users, "folder": folder });
+        let described = engine().replicated_volume_descriptions(&overview.catalog)?;
+        let row = |(name, users, folder, placement): (String, _, _, Option<_>)| {
+            let replicated = described.iter().find(|it| it.name == name && placement.is_some());
+            let labels =
+                replicated.cloned().unwrap_or_else(|| volumes::describe(state, &name)).labels;
+            let mut row = serde_json::json!({ "volume": name, "containers": users, "folder": folder, "labels": labels });
             placement.into_iter().for_each(|it| row["copies"] = status::json(&overview, it));
             row
         };

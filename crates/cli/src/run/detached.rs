@@ -7,8 +7,10 @@ use crate::output;
 use crate::streams::detach::DetachKeys;
 use crate::streams::line::ticket;
 use crate::streams::{attached, terminal};
+use dvs_api::Error;
+use dvs_api::client::Client;
 use dvs_api::protocol::{Request, Response};
-use dvs_engine::Plan;
+use dvs_engine::{Engine, Plan};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
@@ -17,12 +19,25 @@ use std::os::fd::AsFd;
 /// # Errors
 /// When its program did not come to run.
 pub(super) fn run(arguments: &RunArguments) -> Result<u8, Failure> {
+    launch(arguments, Engine::start)
+}
+
+/// `dvs create`.
+pub(crate) fn create(arguments: &RunArguments) -> Result<u8, Failure> {
+    launch(arguments, Engine::create)
+}
+
+fn launch(
+    arguments: &RunArguments,
+    how: fn(&Engine, &Client, Plan) -> Result<String, Error>,
+) -> Result<u8, Failure> {
     if arguments.stats.is_some() {
         return Err(Failure::new(
             "--stats tells at the end, which -d does not wait for; see: dvs stats",
         ));
     }
-    let name = start(arguments, super::resolve(arguments)?)?;
+    let plan = super::resolve(arguments)?;
+    let name = how(engine(), &home(arguments)?, plan)?;
     if !arguments.life.json {
         output::print_line(&name)?;
     }
@@ -40,13 +55,11 @@ pub(super) fn run_attached(arguments: &RunArguments, keys: &str) -> Result<u8, F
     }
     let mut plan = super::resolve(arguments)?;
     plan.program.terminal = terminal::size().or(plan.program.terminal);
-    attached::follow(&start(arguments, plan)?, Some(0), Some(keys))
+    attached::follow(&engine().start(&home(arguments)?, plan)?, Some(0), Some(keys))
 }
 
-fn start(arguments: &RunArguments, plan: Plan) -> Result<String, Failure> {
-    let home =
-        engine().ensure_nodes(arguments.nodes.map_or(1, |nodes| nodes.min), &arguments.on)?;
-    Ok(engine().start(&home, plan)?)
+fn home(arguments: &RunArguments) -> Result<Client, Error> {
+    engine().ensure_nodes(arguments.nodes.map_or(1, |nodes| nodes.min), &arguments.on)
 }
 
 /// `dvs exec -d`.

@@ -1,6 +1,6 @@
 //! `dvs run` and `dvs exec`.
 
-mod detached;
+pub(crate) mod detached;
 pub(crate) mod ports;
 
 use crate::arguments::{ExecArguments, RunArguments};

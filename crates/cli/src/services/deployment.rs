@@ -10,6 +10,9 @@ use dvs_engine::syntax::Choice;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Replicas")]
 pub(crate) struct Deployment {
+    /// global runs one replica on each node [default: replicated].
+    #[arg(long, value_parser = ["replicated", "global"])]
+    mode: Option<String>,
     /// How many; with MIN:MAX the number follows the load, and MIN may be 0 [default: 1].
     #[arg(long, value_name = "N|MIN:MAX", value_parser = checked("replicas"))]
     replicas: Option<String>,
@@ -66,6 +69,7 @@ impl Deployment {
     /// Changes what the flags name, and leaves the rest.
     pub(crate) fn apply(&self, spec: &mut Spec) -> Result<(), Failure> {
         let options = [
+            ("mode", self.mode.as_slice()),
             ("replicas", self.replicas.as_slice()),
             ("scale-cpu", self.scale_cpu.as_slice()),
             ("scale-connections", self.scale_connections.as_slice()),

@@ -61,6 +61,7 @@ pub(super) fn services(form: &Form) -> Result<u8, Failure> {
         let (spec, Scaling { min, max, .. }) =
             (&service.current.spec, service.current.spec.scaling);
         let range = if min < max { format!(" ({min}:{max})") } else { String::new() };
+        let range = if spec.is_global() { " (global)".into() } else { range };
         let replicas = format!("{}/{}{range}", service.ready().count(), service.desired);
         let ports = Vec::from_iter(spec.ports.iter().map(port)).join(", ");
         (
@@ -130,6 +131,7 @@ fn describe(service: &Service) -> Value {
         "name": service.name,
         "image": spec.image,
         "version": service.current.number,
+        "mode": spec.mode(),
         "running": service.ready().count(),
         "desired": service.desired,
         "min": spec.scaling.min,
@@ -147,7 +149,7 @@ fn version(Version { number, spec }: &Version) -> Value {
     json!({
         "version": number,
         "image": spec.image,
-        "labels": spec.labels,
+        "labels": spec.user_labels(),
         "networks": spec.networks,
         "aliases": spec.aliases,
         "scaling": {

@@ -2,12 +2,14 @@
 //! detach keys are typed.
 
 use crate::arguments::containers::AttachArguments;
+use crate::caller::engine;
 use crate::containers::logs::Form;
 use crate::failure::Failure;
 use crate::streams::attach::Signals;
 use crate::streams::detach::{DetachKeys, Typing};
 use crate::streams::line::Line;
 use crate::streams::terminal::{self, Raw};
+use dvs_api::manage::ContainerState;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::protocol::{Request, Response};
 use dvs_sys::descriptor::{self, Poll};
@@ -20,7 +22,13 @@ use std::os::fd::AsFd;
 /// When there is no such container, it does not run, or it has ended with its daemon.
 pub(crate) fn attach(arguments: &AttachArguments) -> Result<u8, Failure> {
     let keys = DetachKeys::parse(&arguments.detach_keys)?;
-    follow(&arguments.container, None, (!arguments.no_stdin).then_some(keys))
+    let (home, container) = engine().find(&arguments.container)?;
+    let is_created = container.state == ContainerState::Created && container.stable_id().is_some();
+    if is_created {
+        home.be_patient()?;
+        crate::containers::ask(&home, ManageRequest::WaitStart(container.info.name))?;
+    }
+    follow(&arguments.container, is_created.then_some(0), (!arguments.no_stdin).then_some(keys))
 }
 
 /// Shows a container's output since a time (of `dvs logs`; none: from now on). With `keys`, our input goes to it.

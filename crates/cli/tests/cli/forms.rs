@@ -62,6 +62,8 @@ run           | -d --name job echo said | job   | "container":"job"   | --restar
 logs          | -f job              | said      | "stream":"stdout"   | -n x job       | --tail
 wait          | job                 | 0         | "exit_code":0       |                | DC
 dc prune      |                     | job       | ["job"]             | extra          | extra
+create        | --name new true     | new       | "container":"new"   | --restart x true | --restart
+rm            | new                 | new       | ["new"]             | nobody         | nobody
 run           | -d --name last true | last      | "container":"last"  | --restart x true | --restart
 wait          | last                | 0         | "exit_code":0       | nobody         | nobody
 container ls  | -a                  | last      | "container":"last"  | -f odd=1       | odd
@@ -100,6 +102,14 @@ cluster backup | saved              |           | "file":"saved"      | no/such 
 kv rm         | colour              |           | ["colour"]          | .dvs/a         | .dvs/
 cluster restore | saved             | Term      | "term"              | main           | main
 cluster status |                    | 60s       | "key_bytes":138     | extra          | extra
+secret create | key main            | key       | "created":["key"]   | key nothing    | nothing
+secret ls     |                     | key       | "name":"key"        | extra          | extra
+secret inspect | key                | bytes     | "name":"key"        | nothing        | nothing
+secret rm     | key                 | key       | "removed":["key"]   | nothing        | nothing
+config create | site main           | site      | "created":["site"]  | a/b main       | a/b
+config ls     |                     | site      | "name":"site"       | extra          | extra
+config inspect | site               | content   | "name":"site"       | nothing        | nothing
+config rm     | site                | site      | "removed":["site"]  | nothing        | nothing
 lock          | door echo inside    | inside    | -                   | --ttl 0 door true | time to live
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
@@ -162,6 +172,7 @@ fn every_command_has_its_three_forms() {
         }
         fs::remove_dir_all(world.state_folder().join("images")).unwrap();
         fs::remove_file(world.state_folder().join("keys-n1")).unwrap();
+        fs::remove_dir_all(world.state_folder().join("secret-keys-1")).unwrap();
         world.nothing_left();
     }
 }

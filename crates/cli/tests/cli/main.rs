@@ -8,6 +8,7 @@ mod compat;
 mod consensus;
 mod content_cache;
 mod datagrams;
+mod deploys;
 mod detached;
 mod elasticity;
 mod endpoints;

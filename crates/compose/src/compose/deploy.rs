@@ -4,7 +4,8 @@ use super::{Failure, Field};
 use dvs_engine::services::deployment;
 
 /// The option for each key.
-const OPTIONS: [(&str, &str); 16] = [
+const OPTIONS: [(&str, &str); 17] = [
+    ("mode", "mode"),
     ("replicas", "replicas"),
     ("resources.reservations.cpus", "reserve-cpu"),
     ("resources.reservations.memory", "reserve-memory"),
@@ -37,8 +38,8 @@ pub(super) fn translate(
     for (key, option) in mapping.options()? {
         let (path, below) = (format!("{prefix}{key}"), format!("{prefix}{key}."));
         for field in if LISTS.contains(&&*path) { option.items()? } else { vec![option] } {
-            let is_foreign =
-                field.text().is_ok_and(|text| FOREIGN.iter().any(|it| text.starts_with(it)));
+            let is_foreign = path == "mode" && field.value != "global"
+                || field.text().is_ok_and(|text| FOREIGN.iter().any(|it| text.starts_with(it)));
             match OPTIONS.iter().find(|it| it.0 == path && !is_foreign) {
                 Some(&(_, name)) => {
                     let text = field.text()?;

@@ -12,12 +12,14 @@ pub(crate) struct Resource {
     pub(crate) name: String,
     /// The project neither creates nor removes it.
     pub(crate) external: bool,
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 #[derive(Default)]
 struct Declaration {
     name: Option<String>,
     external: bool,
+    labels: BTreeMap<String, String>,
 }
 
 /// One of the two sections; `None` if the file lacks it.
@@ -36,12 +38,15 @@ impl Resources {
                 match option {
                     "name" => declared.name = Some(field.text()?),
                     "external" if field.value.is_mapping() => {
-                        declared = Declaration {
-                            name: Some(field.require("name")?.text()?),
-                            external: true,
-                        };
+                        (declared.name, declared.external) =
+                            (Some(field.require("name")?.text()?), true);
                     }
                     "external" => declared.external = field.flag()?,
+                    "labels" if section.path == "volumes" => {
+                        let pairs = super::service::pairs(&field)?.into_iter();
+                        declared.labels =
+                            pairs.map(|(name, value)| (name, value.unwrap_or_default())).collect();
+                    }
                     "internal" if field.flag()? => return Err(field.error(WEAKER)),
                     "internal" => {}
                     "driver" if field.value == "local" || field.value == "bridge" => {}
@@ -65,10 +70,12 @@ impl Resources {
     }
 
     pub(super) fn get(&self, project: &str, key: &str) -> Resource {
+        let declared = self.0.as_ref().and_then(|all| all.get(key));
         Resource {
             key: key.to_owned(),
             name: self.explicit_name(key).unwrap_or_else(|| format!("{project}_{key}")),
-            external: self.0.as_ref().and_then(|all| all.get(key)).is_some_and(|it| it.external),
+            external: declared.is_some_and(|it| it.external),
+            labels: declared.map(|it| it.labels.clone()).unwrap_or_default(),
         }
     }
 

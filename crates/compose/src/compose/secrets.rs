@@ -1,12 +1,15 @@
 //! Translates a service's `secrets` and `configs` to read-only files.
 
 use super::{Context, Failure, Field, expand_home};
-use dvs_engine::syntax::mounts;
-use std::path::{Path, PathBuf};
+use dvs_api::secret::Kind;
+use dvs_engine::syntax::secrets;
+use std::path::PathBuf;
 
-/// A secret or config as one service sees it.
+/// A secret or config as one service sees it. Earlier releases labelled containers with a digest of this as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Secret {
+    #[serde(skip)]
+    pub(crate) kind: Kind,
     pub(crate) source: SecretSource,
     pub(crate) target: PathBuf,
     /// User, group and permission bits, if the service sets any of them.
@@ -17,6 +20,8 @@ pub(crate) struct Secret {
 pub(crate) enum SecretSource {
     File(String),
     Text(String),
+    /// One from `dvs secret create` or `dvs config create`.
+    External(String),
 }
 
 /// One item of the list `section`.
@@ -26,7 +31,18 @@ pub(super) fn translate(
     item: &Field<'_>,
 ) -> Result<Secret, Failure> {
     let (declared, target) = declaration(context, section, item)?;
+    let external = declared.get("external");
+    let is_external = external
+        .as_ref()
+        .map_or(Ok(false), |it| if it.value.is_mapping() { Ok(true) } else { it.flag() })?;
     let source = match ["file", "environment", "content"].map(|key| declared.get(key)) {
+        [None, None, None] if is_external => {
+            let name = declared
+                .get("name")
+                .or(external.and_then(|it| it.get("name")))
+                .or(item.get("source"));
+            SecretSource::External(name.as_ref().unwrap_or(item).text()?)
+        }
         [Some(file), None, None] => {
             SecretSource::File(expand_home(&file.text()?, &file, context.around.variable)?)
         }
@@ -39,8 +55,7 @@ pub(super) fn translate(
         }
         [None, None, Some(content)] => SecretSource::Text(content.text()?),
         _ => {
-            return Err(declared
-                .error("give one of file, environment and content; there are no external ones"));
+            return Err(declared.error("give one of file, environment, content and external"));
         }
     };
     let number = |key: &str, default| {
@@ -51,11 +66,12 @@ pub(super) fn translate(
             .map(u32::from)
             .map_err(|_| field.error("a number below 65536 is expected"))
     };
-    let access = (number("uid", 0)?, number("gid", 0)?, number("mode", 0o444)? & 0o777);
+    let access =
+        (number("uid", 0)?, number("gid", 0)?, number("mode", secrets::DEFAULT_MODE)? & 0o777);
     let has_access = ["uid", "gid", "mode"].iter().any(|key| item.get(key).is_some());
-    let folder = Path::new(if section == "secrets" { "/run/secrets" } else { "/" });
-    let target = mounts::target(&folder.join(target)).map_err(|what| item.error(what))?;
-    Ok(Secret { source, target, access: has_access.then_some(access) })
+    let kind = if section == "secrets" { Kind::Secret } else { Kind::Config };
+    let target = secrets::target(kind, &target).map_err(|what| item.error(what))?;
+    Ok(Secret { kind, source, target, access: has_access.then_some(access) })
 }
 
 /// The build secret for an item of `build.secrets`.

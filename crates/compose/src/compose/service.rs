@@ -171,7 +171,8 @@ impl Translator<'_> {
                 field.texts()?.iter().for_each(|it| self.add(&same_name(), it));
             }
             "disks" => field.texts()?.iter().for_each(|disk| self.add("--disk", disk)),
-            "isolated" | "tty" | "init" | "read_only" | "file_server" | "bind_volumes" => {
+            "isolated" | "tty" | "init" | "read_only" | "file_server" | "bind_volumes"
+            | "publish_everywhere" => {
                 self.switches.extend(field.flag()?.then(same_name));
             }
             "stdin_open" => self.switches.extend(field.flag()?.then(|| "--interactive".into())),

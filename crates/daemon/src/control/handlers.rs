@@ -3,7 +3,8 @@
 //! Each works on detached containers, and, as far as that makes sense, on those that a command
 //! follows.
 
-use crate::detached::{Entry, Phase};
+use crate::detached::{Entry, Phase, Start};
+use crate::replication::Copies;
 use crate::state::{Host, Served};
 use dvs_api::manage::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, MAX_STOP_SECONDS,
@@ -43,7 +44,7 @@ impl Host {
         if id.is_empty() || self.find(id).is_ok() {
             return None;
         }
-        let found = self.details(true).into_iter().find(|details| details.info.id == id);
+        let found = self.details(true).into_iter().find(|details| details.has_id(id));
         found.map(|details| details.info.name)
     }
 
@@ -71,13 +72,27 @@ impl Host {
         Ok(self.detached_files(name)?.check_files()?)
     }
 
-    /// Runs a detached container for the first time.
+    /// Creates and starts a detached container.
     pub(crate) fn run_detached(
         self: &Arc<Self>,
         options: ContainerOptions,
         program: ProgramOptions,
         detached: DetachedOptions,
     ) -> Result<Response, Error> {
+        self.start_new(&self.create_detached(
+            (options, program, detached),
+            Start::Now,
+            Copies::All,
+        )?)
+    }
+
+    /// Creates a detached container, with its copies, and does not start it.
+    pub(crate) fn create_detached(
+        self: &Arc<Self>,
+        (options, program, detached): (ContainerOptions, ProgramOptions, DetachedOptions),
+        start: Start,
+        copies: Copies,
+    ) -> Result<Arc<Entry>, Error> {
         if self.config().session.is_some() {
             return Err(ErrorKind::Conflict.error(
                 "this node ends with its command and keeps no containers; start one that stays: dvs node start",
@@ -87,18 +102,23 @@ impl Host {
             .map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
         // Takes the name as a container does, and gives it over to the kept one.
         let name = self.free_name(options.name.as_deref())?;
-        let entry = self.detached().add(&name, options, program, detached);
+        let entry = self.detached().add(&name, options, program, detached, start);
         self.forget(&name);
         let entry = entry?;
         let reserved = entry.reserve()?;
-        self.register(&entry).inspect_err(|_| self.detached().remove(&entry))?;
+        self.register(&entry, copies).inspect_err(|_| self.detached().remove(&entry))?;
         drop(reserved);
         self.events().tell("create", &name, Vec::new());
+        Ok(entry)
+    }
+
+    /// Starts a container that was just created, and removes it if that fails.
+    pub(crate) fn start_new(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<Response, Error> {
         match entry.begin(self, false) {
-            Ok((pid, warnings)) => Ok(Response::Started { container: name, pid, warnings }),
+            Ok((pid, warnings)) => Ok(Response::Started { container: entry.name(), pid, warnings }),
             Err(failure) => {
                 // Nothing ran, so there is nothing to keep.
-                self.remove_detached(&entry).unwrap_or_else(|failure| log::warn!("{failure}"));
+                self.remove_detached(entry).unwrap_or_else(|failure| log::warn!("{failure}"));
                 Err(failure.into())
             }
         }
@@ -116,8 +136,15 @@ impl Host {
 
     /// The daemon serves: those that are to run, run again.
     pub(crate) fn revive(self: &Arc<Self>) {
-        for entry in self.detached().all() {
+        let (successors, others): (Vec<_>, Vec<_>) =
+            self.detached().all().into_iter().partition(|it| it.successor_mark().is_some());
+        let replaced = Vec::from_iter(
+            successors.iter().filter_map(|it| it.successor_mark()).filter(|it| it.was_running),
+        );
+        successors.iter().for_each(|it| self.recover_replacement(it));
+        for entry in others {
             if entry.starts_with_daemon()
+                && replaced.iter().all(|it| it.predecessor != entry.id())
                 && let Err(failure) = entry.revive(self)
             {
                 log::warn!("{failure}");
@@ -175,6 +202,7 @@ impl Host {
             .detached()
             .all()
             .iter()
+            .filter(|entry| all || entry.phase() != Phase::Exited)
             .map(|entry| {
                 let name = entry.name();
                 let facts = running.iter().find(|facts| facts.info.name == name);
@@ -268,7 +296,7 @@ impl Host {
     }
 
     /// Signal, wait, end by force, wait; false: it is still there.
-    fn end_in_order(
+    pub(crate) fn end_in_order(
         &self,
         home: Option<&Served>,
         options: &ContainerOptions,
@@ -347,7 +375,7 @@ impl Host {
     }
 
     /// Ends a detached one at once and for good, in whatever phase it is.
-    fn end_by_force(&self, name: &str, entry: &Entry) -> Result<(), Error> {
+    pub(crate) fn end_by_force(&self, name: &str, entry: &Entry) -> Result<(), Error> {
         let asked = entry.ask_to_end(false);
         if let Ok(home) = self.home(name) {
             home.end();
@@ -542,7 +570,7 @@ fn runs(name: &str) -> Error {
     ))
 }
 
-fn does_not_end(name: &str) -> Error {
+pub(crate) fn does_not_end(name: &str) -> Error {
     ErrorKind::Other.error(format!(
         "container {name} has not ended within {} s; see the log of its node (DVS_LOG=debug)",
         FORCE_PATIENCE.as_secs()

@@ -8,6 +8,7 @@ use crate::state::{Host, Served};
 use crate::{coordination, peers, tunnel};
 use dvs_api::Error;
 use dvs_api::client::check_hello;
+use dvs_api::manage::ManageRequest;
 use dvs_api::protocol::{Ended, Failure, Hello, ProgramOptions, Request, Response, Ticket};
 use dvs_api::wire::{self, WireError};
 use dvs_runtime::handle::{Program, Started};
@@ -350,6 +351,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Response, Error> {
         }
         Request::Image(request) => crate::images::forward(host, &request).map(Response::Image),
         Request::Service(request) => return crate::services::answer(host, request),
+        Request::Deploy(request) => return crate::deploy::answer(host, request),
         Request::Levels => host.coordinator().map(|it| Response::Levels(it.levels())),
         Request::BrokenLinks => {
             host.coordinator().and_then(|it| it.broken_links()).map(Response::BrokenLinks)
@@ -383,13 +385,16 @@ fn brief(request: &Request) -> String {
         Request::Exec(name, program, _) | Request::Visit(name, program) => {
             format!("exec in {name}: {} arguments", program.arguments.len())
         }
-        Request::Manage(dvs_api::manage::ManageRequest::Run(options, program, _)) => {
+        Request::Manage(
+            ManageRequest::Run(options, program, _) | ManageRequest::Create(options, program, _),
+        ) => {
             format!("run {:?} detached: {} arguments", options.name, program.arguments.len())
         }
         Request::Replication(request) => {
             format!("replication: {:?}", std::mem::discriminant(request))
         }
         Request::Service(request) => format!("service: {:?}", std::mem::discriminant(request)),
+        Request::Deploy(request) => format!("deploy: {:?}", std::mem::discriminant(request)),
         other => format!("{other:?}"),
     }
 }

@@ -2,7 +2,8 @@
 //! is there.
 
 use super::Answers;
-use crate::detached::{Entry, Phase};
+use crate::detached::{Entry, Phase, Start};
+use crate::replication::Copies;
 use crate::state::Host;
 use dvs_api::manage::{Event, ManageRequest, ManageResponse, OutputPiece};
 use dvs_api::protocol::{Ended, EndedHow, Failure, Response};
@@ -68,6 +69,15 @@ pub(crate) fn manage(
     request: ManageRequest,
     answers: &Answers,
 ) -> Result<Option<Arc<dyn Program>>, WireError> {
+    if let ManageRequest::Start(name)
+    | ManageRequest::Stop { name, .. }
+    | ManageRequest::Remove { name, .. }
+    | ManageRequest::Rename { name, .. }
+    | ManageRequest::Restore { container: name, .. } = &request
+        && let Err(error) = host.check_not_being_replaced(name)
+    {
+        return answers.reply(Err(error)).map(|()| None);
+    }
     let changed = match &request {
         ManageRequest::Start(name)
         | ManageRequest::Stop { name, .. }
@@ -92,6 +102,22 @@ pub(crate) fn manage(
         ManageRequest::Run(options, program, detached) => {
             answer(host.run_detached(*options, *program, *detached))
         }
+        ManageRequest::Create(options, program, detached) => {
+            let created =
+                host.create_detached((*options, *program, *detached), Start::Later, Copies::All);
+            answer(created.map(|it| Response::Started {
+                container: it.name(),
+                pid: 0,
+                warnings: Vec::new(),
+            }))
+        }
+        ManageRequest::WaitStart(name) => match host.detached_output(&name) {
+            Ok(entry) => stream(answers, None, move |watch, answers| {
+                while !watch.is_gone() && !entry.wait_start(LOOK) {}
+                answers.send(&Response::Done, &[])
+            }),
+            Err(error) => answer(Err(error)),
+        },
         ManageRequest::List { all } => {
             for details in host.details(all) {
                 answers.send(&told(ManageResponse::Details(Box::new(details))), &[])?;

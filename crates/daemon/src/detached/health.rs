@@ -58,13 +58,23 @@ impl Judge {
     }
 }
 
+/// For a container that something waits for. Otherwise its first check would come only after a whole interval. The
+/// earlier ones count only if they pass.
+pub(crate) fn check_early(health: &mut HealthOptions, settings: &mut Settings) {
+    const INTERVAL: u64 = 200;
+    health.start_period = health.start_period.max(health.interval);
+    settings.health_start_interval.get_or_insert(INTERVAL.min(health.interval));
+}
+
 /// Starts to look after a run.
-pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, options: HealthOptions) {
+pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64, mut options: HealthOptions) {
     let (entry, host) = (Arc::clone(entry), Arc::clone(host));
     let spawned = std::thread::Builder::new().name("health".into()).spawn(move || {
-        let mut judge = Judge::new(&options);
-        let began = Instant::now();
-        let settings = Settings::of(&entry.options().0).unwrap_or_default();
+        let mut settings = Settings::of(&entry.options().0).unwrap_or_default();
+        if entry.successor_mark().is_some() {
+            check_early(&mut options, &mut settings);
+        }
+        let (mut judge, began) = (Judge::new(&options), Instant::now());
         let start_interval =
             settings.health_start_interval.unwrap_or(START_INTERVAL.min(options.interval));
         let interval = |judge: &Judge| {

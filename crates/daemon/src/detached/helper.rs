@@ -86,7 +86,7 @@ impl Entry {
             ..ContainerOptions::default()
         };
         Settings::update(&mut options, |it| {
-            it.sandbox = SandboxOptions::default();
+            (it.sandbox, it.secrets) = (SandboxOptions::default(), Vec::new());
             (it.max_nodes, it.on) = (None, Vec::new());
             (it.vos, it.instances, it.disks) = Default::default();
         })?;

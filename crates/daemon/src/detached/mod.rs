@@ -6,11 +6,12 @@
 //! a thread ([`supervise`]) stands where the connection of a command would.
 
 mod checkpoints;
-mod health;
+pub(crate) mod health;
 mod helper;
 pub mod portable;
 mod pump;
 mod relocation;
+mod replacement;
 mod restart;
 mod snapshot;
 mod supervise;
@@ -53,6 +54,14 @@ pub(crate) enum Phase {
     Removed,
 }
 
+/// When a new container is started. A fail-over must know that from its first record on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    Now,
+    /// Until then its state is `created`.
+    Later,
+}
+
 /// A moment in a container's life. Who waits for an end needs one: it may be started again before they look.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mark(u64);
@@ -86,9 +95,17 @@ struct State {
     node_stops: bool,
     /// See [`visit`].
     visited: bool,
+    /// See [`replacement`].
+    is_in_replacement: bool,
     health: Health,
     restarts: Restarts,
     began: Instant,
+}
+
+impl State {
+    fn awaits_first_run(&self) -> bool {
+        self.phase != Phase::Removed && self.record.started.is_none() && self.record.exit.is_none()
+    }
 }
 
 impl Entry {
@@ -140,15 +157,29 @@ impl Entry {
         (copy, state.record.program.terminal.is_some())
     }
 
-    /// Counts the starts; with the phase it says whether a run is over.
+    /// The number of its current or last run, or of its first one if that is still to come.
     pub(crate) fn life(&self) -> u64 {
-        self.lock().life
+        let state = self.lock();
+        state.life.max(state.awaits_first_run().into())
+    }
+
+    /// Whether it was created without being started, and has not been started since.
+    pub(crate) fn is_created(&self) -> bool {
+        self.lock().record.is_created()
+    }
+
+    /// Waits until its first program has started, or has failed to. Returns false if the time has passed.
+    pub(crate) fn wait_start(&self, timeout: Duration) -> bool {
+        let waited =
+            self.changed.wait_timeout_while(self.lock(), timeout, |it| it.awaits_first_run());
+        !waited.unwrap_or_else(PoisonError::into_inner).0.awaits_first_run()
     }
 
     /// The last exit code, once the run of this number is over; waits up to `patience` for it.
     pub(crate) fn wait_exit(&self, life: u64, patience: Duration) -> Option<Result<u8, Failure>> {
         let runs = |state: &mut State| {
-            state.life == life && matches!(state.phase, Phase::Starting | Phase::Running)
+            state.awaits_first_run()
+                || state.life == life && matches!(state.phase, Phase::Starting | Phase::Running)
         };
         let waited = self.changed.wait_timeout_while(self.lock(), patience, runs);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -226,6 +257,8 @@ impl Entry {
         let oom = || {
             self.folder.join(OOM_MARKER).exists().then(|| dvs_api::manage::OUT_OF_MEMORY.to_owned())
         };
+        let mut options = record.options.clone();
+        options.labels.push((ContainerDetails::ID_LABEL.into(), format!("{:016x}", self.id())));
         ContainerDetails {
             info: ContainerInfo {
                 name: record.name.clone(),
@@ -240,6 +273,7 @@ impl Entry {
             },
             state: match state.phase {
                 Phase::Starting if state.life <= 1 => ContainerState::Created,
+                Phase::Exited if record.is_created() => ContainerState::Created,
                 Phase::Starting | Phase::Waiting => ContainerState::Restarting,
                 Phase::Running if frozen => ContainerState::Paused,
                 Phase::Running => ContainerState::Running,
@@ -258,7 +292,7 @@ impl Entry {
             finished: record.exit.as_ref().map(|exit| exit.at).filter(|_| !runs),
             restarts: record.restarts,
             health: state.health,
-            options: record.options.clone(),
+            options,
             detached_options: record.detached.clone(),
             program: Some(record.program.clone()),
         }
@@ -317,6 +351,7 @@ impl Registry {
         options: ContainerOptions,
         program: ProgramOptions,
         detached: DetachedOptions,
+        start: Start,
     ) -> Result<Arc<Entry>, Failure> {
         let mut entries = self.lock();
         if entries.len() >= MAX_DETACHED {
@@ -337,7 +372,7 @@ impl Registry {
             number: String::new(),
             nodes: Vec::new(),
             restarts: 0,
-            stopped: false,
+            stopped: start == Start::Later,
             ending: None,
         };
         let made = record.save(&folder).and_then(|()| {
@@ -424,6 +459,7 @@ impl Entry {
                 asked: false,
                 node_stops: false,
                 visited: false,
+                is_in_replacement: false,
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),
@@ -467,6 +503,9 @@ impl Entry {
     pub(crate) fn starts_with_daemon(&self) -> bool {
         let state = self.lock();
         let policy: RestartPolicy = state.record.detached.restart;
+        if state.record.is_created() {
+            return false;
+        }
         if self.is_replicated() {
             return relocation::restarts_after_loss(&state.record);
         }

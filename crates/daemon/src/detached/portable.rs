@@ -44,7 +44,7 @@ pub fn volumes_folder(bytes: &Text) -> Option<PathBuf> {
 }
 
 /// The record with this host's paths. Fetches the image from another host if this one lacks it.
-pub(crate) fn import(host: &Host, bytes: &Text) -> Result<Record, Failure> {
+pub(crate) fn import(host: &std::sync::Arc<Host>, bytes: &Text) -> Result<Record, Failure> {
     let unreadable = |why: String| {
         Failure::new(format!(
             "the container's record cannot be read ({why}); upgrade node {}",
@@ -90,8 +90,16 @@ pub(crate) fn import(host: &Host, bytes: &Text) -> Result<Record, Failure> {
             };
             dvs_image::peer::pull(&pull, &host.config().folder, &id)?.ok_or_else(unavailable)?;
         }
-        record.options.image = store.folders(&store.get(&id)?);
+        let stored = store.get(&id)?;
+        record.options.image = store.folders(&stored);
+        let is_id = image.id.hex().starts_with(image.name.trim_start_matches("sha256:"));
+        if let Some(name) = dvs_image::Name::parse(&image.name).ok().filter(|_| !is_id)
+            && let Err(failure) = store.inherit_name(&stored, &name, false)
+        {
+            log::warn!("{failure}");
+        }
     }
+    crate::deploy::fetch_keys(host, &Settings::of(&record.options)?.secrets)?;
     Ok(record)
 }
 

@@ -106,6 +106,13 @@ impl Entry {
 
     /// Applies its restart policy after the loss of its former home.
     pub(crate) fn fail_over(self: &Arc<Self>, host: &Arc<Host>, from: &str) -> Result<(), Failure> {
+        if self.successor_mark().is_some() {
+            host.recover_replacement(self);
+            return Ok(());
+        }
+        if self.is_created() {
+            return Ok(());
+        }
         let mut state = self.lock();
         let lost = Exit {
             code: EXIT_KILLED,
@@ -137,6 +144,12 @@ impl Entry {
 
     /// Saves its processes below `folder`, if it has any, and ends its run without applying the restart policy.
     pub(crate) fn suspend(&self, host: &Host, folder: &Path) -> Result<(), Error> {
+        if self.is_created() {
+            return Err(dvs_api::ErrorKind::Conflict.error(format!(
+                "container {0} has never run; start it before it moves: dvs start {0}",
+                self.name()
+            )));
+        }
         let asked = self.ask_to_end(true);
         if let Ok(home) = host.home(&self.name()) {
             home.suspend(folder).inspect_err(|_| self.cancel_end())?;

@@ -1,6 +1,6 @@
 //! The life cycle of containers that are replicated or use replicated volumes.
 
-use super::disk_error;
+use super::{Copies, disk_error};
 use crate::detached::{Entry, portable};
 use crate::state::Host;
 use dvs_api::protocol::{ContainerOptions, Failure, ShareMode};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl Host {
     /// Gives a new container its copies.
-    pub(crate) fn register(self: &Arc<Self>, entry: &Entry) -> Result<(), Failure> {
+    pub(crate) fn register(self: &Arc<Self>, entry: &Entry, needed: Copies) -> Result<(), Failure> {
         let record = entry.record();
         let Settings { copies: Some(copies), min_copies, on, .. } = Settings::of(&record.options)?
         else {
@@ -36,7 +36,11 @@ impl Host {
             ..Placement::default()
         };
         let _operation = self.replication.slot(new.id).begin()?;
-        self.create_copies(new, portable::export(&self.config().state, &record)?)?;
+        self.create_copies(
+            new,
+            portable::export(&self.config().state, &record)?,
+            needed.at_least(min_copies),
+        )?;
         if min_copies.is_none() {
             return Ok(());
         }
@@ -66,6 +70,7 @@ impl Host {
         let slot = self.replication.slot(entry.id());
         !self.is_stopping()
             && !entry.ends_with_node()
+            && !entry.is_in_replacement()
             && slot.published.try_lock().is_ok_and(|it| *it != Some(entry.record()))
     }
 

@@ -1,6 +1,6 @@
 //! Creates replicated folders, and changes their homes. Callers hold the slot's operation.
 
-use super::disk_error;
+use super::{Copies, disk_error};
 use crate::shim::Remote;
 use crate::state::Host;
 use dvs_api::protocol::{Failure, Text};
@@ -26,8 +26,9 @@ impl Host {
         self: &Arc<Self>,
         new: Placement,
         record: Text,
+        needed: Copies,
     ) -> Result<(), Failure> {
-        self.check_new(&new)?;
+        self.check_new(&new, needed)?;
         let mut copy = self.open_copy(&new)?;
         let created = copy.update(|it| it.is_complete = true).map_err(disk_error(&new));
         let created = created
@@ -38,6 +39,19 @@ impl Host {
             session.await_backups(|_| true, None)
         };
         complete().inspect_err(|_| drop(self.place(new.id, Update::Remove)))
+    }
+
+    /// Creates an empty volume, and returns its id.
+    pub(crate) fn create_replicated_volume(
+        self: &Arc<Self>,
+        name: String,
+        copies: u8,
+        needed: Copies,
+    ) -> Result<u64, Failure> {
+        let id = dvs_store::folders::fresh_number(self.node().into());
+        let _operation = self.replication.slot(id).begin()?;
+        let new = Placement { id, kind: Kind::Volume, name, copies, ..Placement::default() };
+        self.create_copies(new, Text::default(), needed).map(|()| id)
     }
 
     /// The catalog, after hosts that have just joined have had a moment to get their leases.
@@ -54,7 +68,7 @@ impl Host {
         Ok(self.replication.catalog())
     }
 
-    fn check_new(self: &Arc<Self>, new: &Placement) -> Result<(), Failure> {
+    fn check_new(self: &Arc<Self>, new: &Placement, needed: Copies) -> Result<(), Failure> {
         dvs_api::names::check(new.kind.word(), &new.name)?;
         let catalog = self.await_first_leases()?;
         let usable = catalog
@@ -62,6 +76,8 @@ impl Host {
             .iter()
             .filter(|it| new.allowed.is_empty() || new.allowed.contains(it))
             .count();
+        let is_enough = matches!(needed, Copies::AtLeast(count) if usable >= count.into());
+        let usable = if is_enough { new.copies.into() } else { usable };
         dvs_api::replication::check_room(new.copies, catalog.hosts.len(), usable)?;
         let has_it = |node: &&String| {
             self.connect_to(node).and_then(|it| {

@@ -25,6 +25,26 @@ use dvs_store::folders::Folders;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 
+/// How many of a new folder's copies must be made at once. The others follow when hosts return.
+#[derive(Clone, Copy)]
+pub(crate) enum Copies {
+    All,
+    AtLeast(u8),
+}
+
+impl Copies {
+    /// The fewest that are still a replication.
+    pub(crate) const DEGRADED: Copies = Copies::AtLeast(2);
+
+    /// Raises the number to a folder's `min_copies`.
+    pub(crate) fn at_least(self, min_copies: Option<u8>) -> Copies {
+        match self {
+            Copies::AtLeast(count) => Copies::AtLeast(count.max(min_copies.unwrap_or(0))),
+            Copies::All => Copies::All,
+        }
+    }
+}
+
 /// A daemon's state.
 #[derive(Default)]
 pub(crate) struct Replication {

@@ -4,14 +4,14 @@ use crate::control::Answers;
 use crate::moving;
 use crate::state::Host;
 use dvs_api::error::reason;
-use dvs_api::protocol::{Response, Text};
-use dvs_api::replication::{Catalog, Comparison, Kind, Placement, ReplicationRequest};
+use dvs_api::protocol::Response;
+use dvs_api::replication::{Catalog, Comparison, Kind, ReplicationRequest};
 use dvs_api::sync::lock;
 use dvs_api::wire::WireError;
 use dvs_api::{Error, ErrorKind, Failure};
 use dvs_replica::Proof;
 use dvs_replica::backup::Receiver;
-use dvs_store::{folders, volumes};
+use dvs_store::volumes;
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -109,15 +109,9 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
                 .iter()
                 .filter_map(|(id, slot)| Some((*id, slot.activity()?))),
         )),
-        Request::CreateVolume(name, copies) => {
-            let id = folders::fresh_number(host.node().into());
-            let _operation = begin(id)?;
-            host.create_copies(
-                Placement { id, kind: Kind::Volume, name, copies, ..Placement::default() },
-                Text::default(),
-            )?;
-            Response::replication(&id)
-        }
+        Request::CreateVolume(name, copies) => Response::replication(
+            &host.create_replicated_volume(name, copies, super::Copies::All)?,
+        ),
         Request::HasLocal(Kind::Volume, name) => {
             Response::replication(&volumes::all(&host.config().state)?.contains(&name))
         }

@@ -53,7 +53,7 @@ impl Host {
         };
         let created = install()
             .map_err(disk_error(&new))
-            .and_then(|()| self.create_copies(new.clone(), Text::default()));
+            .and_then(|()| self.create_copies(new.clone(), Text::default(), super::Copies::All));
         // The reconciler deletes only the copies of volumes that the cluster has recorded.
         if created.is_err() && !self.replication.catalog().placements.contains_key(&id) {
             folders::remove_tree(&replicas::folder(state, id)).map_err(disk_error(&new))?;

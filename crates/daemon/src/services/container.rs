@@ -13,9 +13,6 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::sync::Arc;
 
-/// Milliseconds between health checks until the first success, unless the user has set them.
-const START_INTERVAL: u64 = 200;
-
 /// The record of a version, with this host's paths. Fetches its image if necessary.
 pub(super) fn fetch(host: &Arc<Host>, service: &str, version: u64) -> Result<Record, Failure> {
     let record = portable::import(host, &host.coordinator()?.template(service, version)?.record)?;
@@ -83,11 +80,10 @@ fn specialise(record: &mut Record, service: &Service, replica: &Replica) -> Resu
             .filter(|it| it.host.ends_with(&shared))
             .for_each(|it| it.host.set_file_name(&volume));
     }
-    // A plain container has its first check only after a whole interval. These earlier ones count only if they pass.
-    if let Some(health) = &mut detached.health {
-        health.start_period = health.start_period.max(health.interval);
-        settings.health_start_interval.get_or_insert(START_INTERVAL.min(health.interval));
-    }
+    detached
+        .health
+        .iter_mut()
+        .for_each(|it| crate::detached::health::check_early(it, &mut settings));
     Settings::update(options, |it| *it = settings)
 }
 

@@ -186,6 +186,12 @@ pub fn nodes_with_services(state: &std::path::Path) -> Vec<String> {
 
 /// Answers a command.
 pub(crate) fn answer(host: &Arc<Host>, request: ServiceRequest) -> Result<Response, Error> {
+    if matches!(&request, ServiceRequest::Edit(_, dvs_api::service::Edit::Create(spec, _)) if spec.is_global())
+    {
+        let level =
+            host.coordinator()?.require_level(dvs_api::level::Level::STAGED, "a global service");
+        level.map_err(|failure| dvs_api::ErrorKind::Conflict.wrap(failure))?;
+    }
     Ok(Response::Services(match request {
         ServiceRequest::List if host.services.started.get().is_none() => {
             Overview { revision: 1, ..Overview::default() }
@@ -214,7 +220,12 @@ pub(crate) fn answer(host: &Arc<Host>, request: ServiceRequest) -> Result<Respon
             host.coordinator()?.edit_service(name, edit)?
         }
         ServiceRequest::Template(name, version) => {
-            return Ok(Response::Template(host.coordinator()?.template(&name, version)?));
+            let coordinator = host.coordinator()?;
+            let kind = || {
+                if coordinator.is_in_contact() { ErrorKind::Other } else { ErrorKind::Unavailable }
+            };
+            let template = coordinator.template(&name, version);
+            return Ok(Response::Template(template.map_err(|it| kind().wrap(it))?));
         }
     }))
 }

@@ -46,6 +46,7 @@ type Transport = dyn Fn(&Request) -> Result<Reply> + Send + Sync;
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<Transport>,
+    writes_reserved: bool,
 }
 
 impl Client {
@@ -64,7 +65,14 @@ impl Client {
 
     /// A client that sends its requests through a function.
     pub fn over(transport: impl Fn(&Request) -> Result<Reply> + Send + Sync + 'static) -> Client {
-        Client { transport: Arc::new(transport) }
+        Client { transport: Arc::new(transport), writes_reserved: false }
+    }
+
+    /// Allows writes to the keys under [`RESERVED`], where DVS stores its own records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_reserved_keys(self) -> Client {
+        Client { writes_reserved: true, ..self }
     }
 
     /// Reads a key.
@@ -94,18 +102,22 @@ impl Client {
         value: impl Into<Vec<u8>>,
         options: PutOptions,
     ) -> Result<u64> {
-        self.number(&Request::Put(unreserved(key)?, value.into(), options))
+        self.number(&Request::Put(self.writable(key)?, value.into(), options))
     }
 
     /// Deletes a key, optionally only at a revision. Returns whether it existed.
     pub fn delete(&self, key: &str, if_revision: Option<u64>) -> Result<bool> {
-        Ok(self.number(&Request::Delete(unreserved(key)?, if_revision))? != 0)
+        Ok(self.number(&Request::Delete(self.writable(key)?, if_revision))? != 0)
     }
 
     /// Follows the changes after a revision to the keys with a prefix.
     #[must_use]
     pub fn watch(&self, prefix: &str, after: u64) -> Watch {
         Watch { client: self.clone(), prefix: prefix.into(), after, received: VecDeque::new() }
+    }
+
+    fn writable(&self, key: &str) -> Result<String> {
+        if self.writes_reserved { Ok(key.into()) } else { unreserved(key) }
     }
 
     fn call(&self, request: &Request) -> Result<Reply> {

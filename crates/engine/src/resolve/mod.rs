@@ -13,9 +13,10 @@ mod stored;
 mod toolchains;
 
 use crate::spec::{Mode, View};
-use crate::{Caller, Engine, RunSpec};
+use crate::{Caller, Engine, RunSpec, secrets};
 use dvs_api::manage::{DetachedOptions, RestartPolicy};
 use dvs_api::protocol::{ContainerOptions, ProgramOptions, ShareOption};
+use dvs_api::secret::SecretFile;
 use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind, Failure, names};
 use dvs_pm::placement::Policy;
@@ -44,6 +45,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    pub(crate) fn record(&self) -> dvs_store::record::Record {
+        let (options, program, detached) =
+            (self.options.clone(), self.program.clone(), self.detached.clone());
+        dvs_store::record::Record { options, program, detached, ..Default::default() }
+    }
+
     /// A plan for options that are resolved already.
     #[must_use]
     pub fn of(options: ContainerOptions, program: ProgramOptions) -> Plan {
@@ -107,7 +114,8 @@ impl<'a> Resolver<'a> {
         let shares = self.shares(stored.as_ref()).map_err(invalid)?;
         shares::check_borrowed(&self, &shares)?;
         self.engine.check_room(self.spec.copies.filter(|copies| *copies > 1))?;
-        self.complete(ContainerOptions { image, shares, ..Default::default() }, stored)
+        let secrets = self.secrets(&shares)?;
+        self.complete(ContainerOptions { image, shares, ..Default::default() }, stored, secrets)
             .map_err(invalid)
     }
 
@@ -115,9 +123,11 @@ impl<'a> Resolver<'a> {
         mut self,
         mut options: ContainerOptions,
         stored: Option<Stored>,
+        secrets: Vec<SecretFile>,
     ) -> Result<Plan, Failure> {
         let spec = self.spec;
         let mut settings = settings(spec, stored.is_some());
+        settings.secrets = secrets;
         settings.host_view = host_view::find(&mut self, &options.image, &options.shares)?;
         sandbox::apply(&mut self, &mut settings, &options.shares)?;
         let mut program = program::first(&self, (&options, &mut settings), stored.as_ref())?;
@@ -151,6 +161,35 @@ impl<'a> Resolver<'a> {
             ulimits,
             _image_pin: pin,
         })
+    }
+
+    /// Encrypts or looks up the secrets and configs.
+    fn secrets(&self, shares: &[ShareOption]) -> Result<Vec<SecretFile>, Error> {
+        let (spec, mut files) = (self.spec, Vec::<SecretFile>::new());
+        for secret in spec.secrets.iter().chain(&spec.configs) {
+            let target = &secret.mount.target;
+            let overlaps = |other: &Path| other.starts_with(target) || target.starts_with(other);
+            if files.iter().any(|it| overlaps(&it.mount.target))
+                || shares.iter().any(|it| it.path.starts_with(target))
+            {
+                let why = format!(
+                    "{} is the target of a secret or config and of another mount; move one of them",
+                    target.display()
+                );
+                return Err(ErrorKind::InvalidInput.error(why));
+            }
+            if files.len() + shares.len() >= dvs_api::protocol::MAX_SHARES {
+                let why = format!(
+                    "more than {} secrets, configs and shares; combine some",
+                    dvs_api::protocol::MAX_SHARES
+                );
+                return Err(ErrorKind::InvalidInput.error(why));
+            }
+            files.push(self.engine.seal(secret)?);
+        }
+        let limit =
+            if spec.copies > Some(1) { secrets::MAX_REPLICATED } else { secrets::MAX_PLAIN };
+        secrets::check_size(&files, limit).map(|()| files)
     }
 
     /// The home folder, the working directory, the mounts and the image's volumes.

@@ -28,7 +28,9 @@ pub(super) fn apply(
 ) -> Result<(), Failure> {
     let view = &settings.host_view;
     let implicit = view.toolchains.iter().chain(&view.programs).chain(&view.repositories);
-    let shared: Vec<&PathBuf> = shares.iter().map(|share| &share.path).chain(implicit).collect();
+    let secrets = settings.secrets.iter().map(|it| &it.mount.target);
+    let shared: Vec<&PathBuf> =
+        shares.iter().map(|share| &share.path).chain(implicit).chain(secrets).collect();
     for (path, tmpfs) in all_tmpfs(spec) {
         let below = shared.iter().filter(|it| it.starts_with(path) && **it != path);
         let outermost = below

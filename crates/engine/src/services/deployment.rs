@@ -10,9 +10,17 @@ pub fn set(spec: &mut Spec, name: &str, value: &str) -> Result<(), String> {
         list.retain(|it| *it != item);
         list.push(item);
     }
+    let is_global = spec.is_global();
     let Spec { scaling, update, reservation, .. } = spec;
     let number = || value.parse::<u32>().map_err(|error| error.to_string());
     match name {
+        "mode" => match value {
+            "global" | "replicated" => spec.set_global(value == "global"),
+            _ => return Err("write one of replicated, global".into()),
+        },
+        "replicas" if is_global => {
+            return Err("a global service has one replica on each node; remove replicas".into());
+        }
         "replicas" => (scaling.min, scaling.max) = replicas(value)?,
         "scale-cpu" => {
             (scaling.metric, (scaling.low, scaling.high)) = (Metric::Cpu, water_marks(value)?);

@@ -60,7 +60,18 @@ impl Engine {
 
     /// Records a change of a service, and returns the service after it.
     pub fn edit_service(&self, name: &str, edit: Edit) -> Result<Service, Error> {
+        if let Edit::Create(_, template) | Edit::Update { template: Some(template), .. } = &edit {
+            self.spread_keys(&dvs_daemon::portable::peek(&template.record)?.options)?;
+        }
         self.first_daemon()?.edit_service(name, edit)?.get(name).cloned()
+    }
+
+    /// The options of a service's current replicas, with the paths of the host that made them.
+    pub fn replica_options(
+        &self,
+        service: &Service,
+    ) -> Result<dvs_api::protocol::ContainerOptions, Error> {
+        Ok(dvs_daemon::portable::peek(&self.first_daemon()?.template(service)?.record)?.options)
     }
 
     /// Reads the settings of a service, for [`Engine::update_service`].
@@ -93,11 +104,21 @@ impl Engine {
         let (rebuilt, _plan) = rebuilt.unzip();
         let needs_replicas = is_forced || spec.reservation != service.current.spec.reservation;
         let template = rebuilt.or(needs_replicas.then_some(template));
+        if spec.is_global() != service.current.spec.is_global() {
+            let why = format!(
+                "the mode of service {} cannot be changed; remove it and create it again",
+                service.name
+            );
+            return Err(ErrorKind::InvalidInput.error(why));
+        }
         // A repeated command must not overwrite the version that a rollback returns to.
         let edit = if template.is_none()
             && spec == service.current.spec
             && service.rollout != Rollout::Paused
         {
+            if spec.is_global() {
+                return Ok(service);
+            }
             Edit::Scale(spec.scaling.min, spec.scaling.max)
         } else {
             Edit::Update { edits: service.edits, spec: Box::new(spec), template }
@@ -181,6 +202,13 @@ impl Engine {
         if Settings::of(options)?.copies.is_some() {
             return refuse("replicas have no copies; keep the data in a replicated volume");
         }
+        let too_large = crate::secrets::check_size(
+            &Settings::of(options)?.secrets,
+            crate::secrets::MAX_REPLICATED,
+        );
+        if let Err(error) = too_large {
+            return refuse(&error.failure.message);
+        }
         let anonymous = options.anonymous_volumes();
         let writable = options.shares.iter().filter(|it| it.mode == ShareMode::ReadWrite);
         let writable = writable.filter_map(|it| volume_name(it, state));
@@ -191,8 +219,8 @@ impl Engine {
         spec.is_exclusive = !named.is_empty() || options.network == NetworkOption::Host;
         self.attach_volumes(options)?;
         spec.is_singleton = Settings::of(options)?.needs_fence();
-        (spec.image, spec.labels) =
-            (options.image_name(), options.user_labels().cloned().collect());
+        spec.image = options.image_name();
+        spec.set_user_labels(options.user_labels().cloned());
         (spec.ports, spec.aliases) =
             (std::mem::take(&mut options.ports), std::mem::take(&mut options.aliases));
         spec.networks.clone_from(&options.networks);

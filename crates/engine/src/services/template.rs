@@ -3,6 +3,7 @@
 //! The template's arguments are one word with the specification as JSON. Earlier releases stored the arguments of
 //! `dvs run` there, which lack some of what compose can set.
 
+use crate::secrets::Content;
 use crate::spec::HealthTest;
 use crate::{Caller, Plan, RunSpec};
 use dvs_api::Failure;
@@ -21,15 +22,10 @@ pub(super) fn encode(
     caller: &Caller,
     plan: &Plan,
 ) -> Result<Template, Failure> {
-    let (options, program, detached) =
-        (plan.options.clone(), plan.program.clone(), plan.detached.clone());
     Ok(Template {
         arguments: vec![format!("{SPEC}{}", without_defaults(spec)?)],
         directory: caller.directory()?.display().to_string(),
-        record: portable::export(
-            state,
-            &Record { options, program, detached, ..Record::default() },
-        )?,
+        record: portable::export(state, &plan.record())?,
     })
 }
 
@@ -50,11 +46,18 @@ fn without_defaults(spec: &RunSpec) -> Result<serde_json::Value, Failure> {
 /// The specification that a template was made from. `record` is the template's.
 pub(super) fn decode(template: &Template, record: &Record) -> Result<RunSpec, Failure> {
     if let Some(json) = template.arguments.first().and_then(|word| word.strip_prefix(SPEC)) {
-        return serde_json::from_str(json).map_err(|error| {
+        let mut spec: RunSpec = serde_json::from_str(json).map_err(|error| {
             Failure::new(format!(
                 "the service's options need a newer dvs ({error}); upgrade this host"
             ))
-        });
+        })?;
+        let files = Settings::of(&record.options)?.secrets;
+        for secret in spec.secrets.iter_mut().chain(&mut spec.configs) {
+            let file =
+                files.iter().find(|it| it.mount == secret.mount && it.mount.source.is_none());
+            secret.content = file.map_or(Content::Named, |it| Content::Sealed(it.sealed.clone()));
+        }
+        return Ok(spec);
     }
     let (mut spec, settings) =
         (RunSpec::from_words(&template.arguments)?, Settings::of(&record.options)?);

@@ -8,6 +8,7 @@ mod utf8;
 pub use options::NamedOption;
 
 use crate::images::PullPolicy;
+use crate::secrets::SecretSpec;
 use crate::syntax::Choice;
 use crate::syntax::hosts::HostEntry;
 use crate::syntax::mounts::{Mount, Share};
@@ -64,6 +65,10 @@ pub struct RunSpec {
     pub mounts: Vec<Mount>,
     /// File systems in memory.
     pub tmpfs: Vec<Tmpfs>,
+    /// Read-only files in memory, by default below `/run/secrets`.
+    pub secrets: Vec<SecretSpec>,
+    /// The same, by default below `/`.
+    pub configs: Vec<SecretSpec>,
     /// Bytes of `/dev/shm`.
     pub shm_size: Option<u64>,
     /// How much of the caller's home folder is shown.

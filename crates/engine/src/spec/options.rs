@@ -8,6 +8,7 @@ use crate::syntax::quantities::{self, initial_limit};
 use crate::syntax::{self, Choice, capabilities, hosts, named_signals, ports, times};
 use dvs_api::Failure;
 use dvs_api::guest::MAX_INSTANCES;
+use dvs_api::secret::Kind;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -166,6 +167,21 @@ impl RunSpec {
                 masks(capabilities::default_capability),
                 u64::to_string,
             ),
+            "secret" | "config" => {
+                let (kind, list) = if name == "secret" {
+                    (Kind::Secret, &mut self.secrets)
+                } else {
+                    (Kind::Config, &mut self.configs)
+                };
+                // An item is removed by its name, wherever it is mounted.
+                let by_name = matches!(how, Change::Remove(key) if !key.starts_with('/'));
+                change(list, how, one(name, |text| syntax::secrets::parse(kind, text)), |it| {
+                    match &it.mount.source {
+                        Some((_, name)) if by_name => name.clone(),
+                        _ => path_key(Some(&it.mount.target)),
+                    }
+                })
+            }
             "disk" => change(&mut self.disks, how, one(name, syntax::disk), |it| it.name.clone()),
             _ => return None,
         })

@@ -7,6 +7,7 @@ pub mod named_signals;
 pub mod node_range;
 pub mod ports;
 pub mod quantities;
+pub mod secrets;
 pub mod times;
 
 use dvs_api::guest::{Disk, Vos};

@@ -142,6 +142,46 @@ impl Store {
         if is_listed { Ok(pin) } else { unknown(image.id().short()) }
     }
 
+    /// Gives an image a name that it has on another host. Such a name is older than any that a user sets, and
+    /// replaces one of those only with `force`.
+    pub fn inherit_name(&self, image: &Image, name: &Name, force: bool) -> Result<()> {
+        let (name, manifest) = (name.to_string(), image.manifest.blob.digest.clone());
+        let is_needed = |index: &Index| {
+            force || index.names.get(&name).is_none_or(|it| it.since < 0 && it.manifest != manifest)
+        };
+        if !is_needed(&self.layout.index()?) {
+            return Ok(());
+        }
+        self.update(|index| {
+            if is_needed(index) && index.manifests.contains_key(&manifest) {
+                let since = dvs_sys::clock::real() - INHERITED_AGE;
+                index.names.insert(name.clone(), Named { manifest: manifest.clone(), since });
+            }
+            Ok(())
+        })
+    }
+
+    /// All images, each with its names.
+    pub fn inventory(&self) -> Result<Vec<dvs_api::deploy::ImageInfo>> {
+        let index = self.layout.index()?;
+        let by_id = std::collections::BTreeMap::from_iter(
+            index.manifests.iter().map(|(manifest, id)| (id, manifest)),
+        );
+        // One that is being removed is left out.
+        let describe = |(id, manifest): (&Digest, &Digest)| {
+            let image = self.image(manifest).ok()?;
+            let names =
+                index.names_of(id).map(|name| (name.clone(), index.names[name].since)).collect();
+            Some(dvs_api::deploy::ImageInfo {
+                id: id.clone(),
+                names,
+                bytes: image.size(),
+                created: image.configuration.created,
+            })
+        };
+        Ok(by_id.into_iter().filter_map(describe).collect())
+    }
+
     /// Gives an image more names.
     ///
     /// # Errors
@@ -177,6 +217,9 @@ impl Store {
         Ok(result)
     }
 }
+
+/// Subtracted from the time of an inherited name, which makes it negative and keeps the order among such names.
+const INHERITED_AGE: i64 = 1 << 62;
 
 fn add_names(index: &mut Index, image: &Image, names: &[Name]) {
     let named =

@@ -1,6 +1,7 @@
 //! A container at its home: its programs, and its end on all nodes.
 
 mod balance;
+mod builder;
 mod checkpoints;
 mod create;
 mod drain;
@@ -552,6 +553,7 @@ impl Home {
         self.files.stop();
         let dc = DcId(self.description.id);
         self.host.dvk().dc(dc, NodeId(self.host.node())).close();
+        dvs_store::secrets::files::remove(self.description.id);
         self.folder.lock().unwrap_or_else(PoisonError::into_inner).take();
         let status = self.outcome().map(|how| format!(", with status {}", how.exit_code()));
         log::info!("container {} is gone{}", self.name(), status.unwrap_or_default());

@@ -52,7 +52,8 @@ pub(super) fn router() -> (Router, Value) {
         .routes(routes!(nodes::drain_node))
         .routes(routes!(nodes::resume_node))
         .routes(routes!(services::list_services, services::create_service))
-        .routes(routes!(services::get_service, services::remove_service))
+        .routes(routes!(services::get_service, services::update_service, services::remove_service))
+        .routes(routes!(services::roll_back_service))
         .routes(routes!(services::scale_service))
         .routes(routes!(storage::list_volumes, storage::create_volume))
         .routes(routes!(storage::remove_volume))
@@ -122,7 +123,12 @@ fn done() -> Answer {
 
 /// A list from all hosts that answer.
 fn listed(collector: &Collector, rows: &impl Serialize) -> Answer {
-    let missing = Some(collector.missing().join(",")).filter(|it| !it.is_empty());
+    partial(&collector.missing(), rows)
+}
+
+/// A list that lacks the rows of these hosts.
+fn partial(unreachable: &[String], rows: &impl Serialize) -> Answer {
+    let missing = Some(unreachable.join(",")).filter(|it| !it.is_empty());
     Ok((missing.map(|names| [(UNREACHABLE, names)]), ok(rows)).into_response())
 }
 

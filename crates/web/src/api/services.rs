@@ -16,8 +16,12 @@ fn overview(engine: &Engine) -> Result<Overview, Problem> {
 /// List the services with their replicas
 #[utoipa::path(get, path = "/v1/services", responses((status = 200, body = [Service])))]
 pub(super) async fn list_services(engine: Engine) -> Answer {
-    blocking(move || ok(&Vec::from_iter(overview(&engine)?.services.values().map(Service::new))))
-        .await
+    blocking(move || {
+        let overview = overview(&engine)?;
+        let missing = Vec::from_iter((overview.revision == 0).then(|| "leader".to_owned()));
+        super::partial(&missing, &Vec::from_iter(overview.services.values().map(Service::new)))
+    })
+    .await
 }
 
 /// Create a service
@@ -80,4 +84,29 @@ pub(super) async fn scale_service(
         ok(&Service::new(engine.first_daemon()?.edit_service(&name, edit)?.get(&name)?))
     })
     .await
+}
+
+/// Change a service, and replace its replicas step by step; each field that is given replaces that whole setting
+#[utoipa::path(patch, path = "/v1/services/{name}", params(("name" = String, Path, example = "job")), responses((status = 200, body = Service)))]
+pub(super) async fn update_service(
+    engine: Engine,
+    caller: Caller,
+    Path(name): Path<String>,
+    Json(workload): Json<Workload>,
+) -> Answer {
+    blocking(move || {
+        let mut update = engine.begin_service_update(&name)?;
+        if workload.name.as_ref().is_some_and(|it| *it != name) {
+            return Err(Kind::InvalidInput.problem("a service cannot be renamed; remove the name"));
+        }
+        workload.update(&mut update)?;
+        ok(&Service::new(&engine.update_service(update, &caller)?))
+    })
+    .await
+}
+
+/// Return a service to what it was before its last update
+#[utoipa::path(post, path = "/v1/services/{name}/rollback", params(("name" = String, Path, example = "job")), responses((status = 200, body = Service)))]
+pub(super) async fn roll_back_service(engine: Engine, Path(name): Path<String>) -> Answer {
+    blocking(move || ok(&Service::new(&engine.edit_service(&name, Edit::Rollback)?))).await
 }

@@ -33,6 +33,7 @@ const REMOTE_COMMANDS: &str = "cli/src/cluster/forward/";
 /// Prefixes of the types that exist only as JSON. They may also gain fields that have a default.
 const JSON: &[&str] = &[
     "api/src/image.rs struct ContainerImage",
+    "api/src/deploy.rs struct Successor",
     "api/src/settings.rs struct HostView",
     "api/src/settings.rs struct Settings",
     "cluster/src/eligibility.rs",
