@@ -27,6 +27,29 @@ prints '3 3 first' cat status attached
 prints "$id" query '.[0].stable_id' dvs inspect job
 dvs rm "$id" >/dev/null
 
+echo '== cp needs no program in the image'
+mkdir -p bare files/sub && echo kept >bare/file && echo text >files/sub/a
+ln files/sub/a files/hard && ln -s sub/a files/soft && mkfifo files/fifo && chmod 500 files/sub && touch -d @86400 files/sub
+add_layer empty bare bare && load bare && rm -r bare
+dvs create --name bare --image bare -- /nothing >/dev/null
+dvs cp files bare:/
+tar -cz files/sub | dvs cp - bare:/files
+listing() { tar -tv --full-time --numeric-owner | awk '!/^h/ { print $1, $4, $6 }' | grep -v '^-' | sort -k 3; }
+copied() { dvs cp bare:/files - | tar --delete files/files | listing; }
+prints "$(tar -c files | listing | paste -sd ' ')" copied
+dvs cp bare:/files/. back
+prints 'text text' cat back/files/sub/a back/soft
+says 125 'is empty' dvs cp - bare:/ </dev/null
+truncate -s 1M sparse && echo end >>sparse && seq 9999 >file
+dvs cp sparse bare:/ && dvs cp bare:/sparse returned && cmp sparse returned
+tar -S --format=pax -cf pax.tar sparse && tar -c file | head -c 2000 >cut.tar && tar -c files/sub/a | head -c 1024 >unended.tar
+says 125 'pax format' dvs cp - bare:/ <pax.tar
+says 125 'end marker' dvs cp - bare:/ <unended.tar
+says 125 '/file' dvs cp - bare:/ <cut.tar
+dvs cp bare:/ - | tar -xO file >content
+prints kept cat content
+dvs rm bare >/dev/null
+
 echo '== labels'
 dvs volume create --label tier=gold data >/dev/null
 dvs network create --label team=a back >/dev/null

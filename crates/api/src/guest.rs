@@ -8,6 +8,8 @@ pub const MAX_INSTANCES: u16 = 1024;
 
 /// The environment entry that marks a [Linux tool](ProgramOptions::mark_as_tool).
 const TOOL: &str = "DVS_TOOL=1";
+/// The one that marks a [built-in tool](ProgramOptions::mark_as_built_in).
+const BUILT_IN: &str = "DVS_BUILT_IN=1";
 
 /// A virtual operating system: what runs inside a container's sandbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +64,18 @@ impl ProgramOptions {
     /// The mark is an environment entry because the layout of this struct is fixed.
     pub fn mark_as_tool(&mut self) {
         self.environment.push(Text::from(TOOL));
+    }
+
+    /// Makes this a tool that `dvs` itself implements, so the image needs no such program. A container that an earlier
+    /// release started ignores the mark, and runs the image's program with the same arguments.
+    pub fn mark_as_built_in(&mut self) {
+        self.environment.extend([TOOL, BUILT_IN].map(Text::from));
+    }
+
+    /// Whether [`ProgramOptions::mark_as_built_in`] was called.
+    #[must_use]
+    pub fn is_built_in(&self) -> bool {
+        self.is_tool() && self.environment.iter().any(|entry| entry.0 == BUILT_IN.as_bytes())
     }
 
     /// Whether [`ProgramOptions::mark_as_tool`] was called.

@@ -134,6 +134,7 @@ fn execute(mut line: CommandLine) -> Result<u8, Failure> {
         Command::Internal(InternalCommand::CleanUp { folder }) => {
             volume_archives::workspace::clean_up(&folder)
         }
+        Command::Internal(InternalCommand::Tool { words }) => Ok(containers::tool::run(&words)),
         Command::Internal(InternalCommand::BuildStep) => images::step::child(),
         Command::Internal(InternalCommand::ServeCommand) => cluster::forward::server::main(),
         Command::Internal(InternalCommand::Member) => Ok(cluster::add::be_added()),

@@ -22,6 +22,6 @@ pub mod volume;
 
 pub use dvs_api::image::Digest;
 pub use hash::digest_of;
-pub use layer::set_owner;
+pub use layer::{decompress, set_owner};
 pub use name::Name;
 pub use progress::Progress;

@@ -384,7 +384,7 @@ fn node_count(text: &str) -> Result<NodeCount, String> {
   dvs cp ./site/. web:/srv           the content of the folder
   dvs cp web:/etc - | tar t          a tar stream
 
-The container must have tar. A file takes the name of the target, or goes into it where that
+The image needs no program for this. A file takes the name of the target, or goes into it where that
 is a folder; so does a folder. Copied out are files, folders and links, as your own and
 without set-user-id bits; copied in they belong to its root.")]
 pub(crate) struct CopyArguments {

@@ -741,6 +741,11 @@ pub(crate) enum InternalCommand {
         /// The folder.
         folder: PathBuf,
     },
+    /// The part of `dvs cp` that runs in the container.
+    Tool {
+        /// A command line of `tar` or `test`.
+        words: Vec<OsString>,
+    },
     /// The far side of `dvs node add`.
     Member,
     /// Tells a `dvs --host ... cp` by its exit code what is at its target.

@@ -57,7 +57,8 @@ pub(super) fn unpack(
             _ => return Err(unasked()),
         };
         let failed = |error| Failure::new(format!("{}: {}", path.display(), reason(&error)));
-        if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
+        let is_file = kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous();
+        if !(is_file || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
             warn_left_out(&name);
             continue;
         }
@@ -83,18 +84,19 @@ pub(super) fn unpack(
     io::copy(&mut from, &mut io::sink()).map(drop).map_err(broken)
 }
 
-fn warn_left_out(name: &Path) {
+pub(super) fn warn_left_out(name: &Path) {
     print_warning(&format!("{} is left out: it is no file, folder or link", name.display()));
 }
 
 /// What follows `first` in a name, if that is plain names only.
 fn below<'a>(name: &'a Path, first: &Path) -> Option<&'a Path> {
-    let rest = name.strip_prefix(first).ok()?;
+    // The content of a folder is named with or without `./`.
+    let rest = name.strip_prefix(first).ok().or((first == Path::new(".")).then_some(name))?;
     rest.components().all(|part| matches!(part, Component::Normal(_))).then_some(rest)
 }
 
 /// The library wraps the system's reason in a sentence with the path that it was given.
-fn innermost(error: &io::Error) -> io::Error {
+pub(super) fn innermost(error: &io::Error) -> io::Error {
     let causes = std::iter::successors(Some::<&dyn std::error::Error>(error), |it| it.source());
     io::Error::other(causes.last().unwrap_or(error).to_string())
 }
@@ -143,6 +145,16 @@ impl Drop for OpenFolders<'_> {
 /// # Errors
 /// When a file cannot be read, or nobody reads the stream.
 pub(super) fn pack(to: impl Write, source: &Path, base: &Base, place: &Place) -> io::Result<()> {
+    pack_except(to, (source, base), place, &[])
+}
+
+/// The same without the content of some folders.
+pub(super) fn pack_except(
+    to: impl Write,
+    (source, base): (&Path, &Base),
+    place: &Place,
+    hollow: &[&Path],
+) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
     archive.follow_symlinks(false);
     let top = place.path.strip_prefix("/").unwrap_or(&place.path);
@@ -151,16 +163,17 @@ pub(super) fn pack(to: impl Write, source: &Path, base: &Base, place: &Place) ->
     while let Some((path, name)) = todo.pop() {
         let at = base.reach(&path)?;
         let found = fs::symlink_metadata(&at)?;
-        let mut header = tar::Header::new_gnu();
-        header.set_metadata(&found);
+        let mut header = header_of(&found);
         header.set_size(0);
         if found.is_dir() {
-            for entry in fs::read_dir(base.folder(&path)?)? {
+            for entry in
+                fs::read_dir(base.folder(&path)?)?.take_while(|_| !hollow.contains(&&*path))
+            {
                 let entry = entry?;
                 todo.push((path.join(entry.file_name()), name.join(entry.file_name())));
             }
             if !(place.merged && name == top) {
-                archive.append_data(&mut header, &name, io::empty())?;
+                archive.append_data(&mut header, name.join(""), io::empty())?;
             }
         } else if found.file_type().is_fifo() {
             archive.append_data(&mut header, &name, io::empty())?;
@@ -185,6 +198,16 @@ pub(super) fn pack(to: impl Write, source: &Path, base: &Base, place: &Place) ->
     archive.into_inner()?.flush()
 }
 
+fn header_of(found: &fs::Metadata) -> tar::Header {
+    let mut header = tar::Header::new_gnu();
+    header.set_metadata(found);
+    // The library does not extend the sign of a time before 1970.
+    if found.mtime() < 0 {
+        header.as_old_mut().mtime[..4].fill(0xff);
+    }
+    header
+}
+
 /// Other bytes than its header announces would be taken for the next entries. So a file that grows is packed as long
 /// as it was, and one that shrinks ends the stream.
 fn pack_file(
@@ -202,8 +225,7 @@ fn pack_file(
             file.metadata()?.len() >= found.len()
         } else {
             file.rewind()?;
-            let (mut header, mut content) = (tar::Header::new_gnu(), file.take(found.len()));
-            header.set_metadata(&found);
+            let (mut header, mut content) = (header_of(&found), file.take(found.len()));
             archive.append_data(&mut header, name, &mut content)?;
             content.limit() == 0
         };

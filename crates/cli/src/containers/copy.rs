@@ -1,4 +1,4 @@
-//! `dvs cp`: files into and out of a container, as a tar stream that a `tar` inside makes or takes.
+//! `dvs cp`: files into and out of a container, as a tar stream that a [tool](super::tool) inside makes or takes.
 //!
 //! For another host's container the stream goes to a `dvs cp` there that has `-` as its other end.
 
@@ -23,12 +23,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Most bytes kept of what the `tar` inside complains about.
 const MAX_COMPLAINT: u64 = 4096;
 /// How long more of a stream is waited for after the end of its `tar`.
 const DRAIN: Duration = Duration::from_secs(10);
+
+/// How long a container may take to exit after its programs are killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Why a tool ends with SIGKILL.
+const KILLED: &str = "the container has ended or is out of memory, so the copy may be incomplete";
 
 /// One end of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,7 +202,7 @@ impl Inside {
             umask: 0o22,
             ..ProgramOptions::default()
         };
-        program.mark_as_tool();
+        program.mark_as_built_in();
         let (name, program) = (container.to_owned(), Box::new(program));
         let (mut line, request) =
             if matches!(details.state, ContainerState::Exited | ContainerState::Created) {
@@ -220,7 +225,7 @@ impl Inside {
             Ok((other, _)) => return Err(line.unexpected(&other)),
             Err(failure) if failure.exit == dvs_api::protocol::EXIT_NOT_FOUND => {
                 return Err(Failure::new(format!(
-                    "{failure}: files are copied by the container's own tar and test; add them to its image"
+                    "{failure}: an earlier release runs this container, and copies files with the image's tar and test; restart the container"
                 )));
             }
             Err(failure) => return Err(failure),
@@ -260,10 +265,19 @@ impl Inside {
     fn end_well(self, what: &str) -> Result<u8, Failure> {
         let (code, text) = self.end()?;
         if code == 0 {
+            for line in text.lines() {
+                crate::failure::print_warning(line.trim_start_matches("dvs: "));
+            }
             return Ok(0);
         }
-        let said = text.lines().next().unwrap_or("no reason was given");
-        Err(Failure::new(format!("{what}: {said} (exit code {code})")))
+        if i32::from(code) == 128 + libc::SIGKILL {
+            return Err(Failure::new(format!("{what}: {KILLED}")));
+        }
+        let said = text.lines().find(|line| !line.starts_with("dvs: "));
+        Err(Failure::new(said.map_or_else(
+            || format!("{what}: the copy ended with exit code {code}"),
+            |said| format!("{what}: {said}"),
+        )))
     }
 }
 
@@ -443,14 +457,33 @@ fn copy_in(
         return Ok(code);
     };
     let place = place(found.is_dir(), word, path, look)?;
-    let (taken, packed) = piped(
-        |reader| take(far, name, Path::new("/"), reader.into()),
-        |writer| archive::pack(writer, &real, &base, &place),
-    )?;
+    let transfer = || {
+        piped(
+            |reader| take(far, name, Path::new("/"), reader.into()),
+            |writer| archive::pack(writer, &real, &base, &place),
+        )
+    };
+    let (mut taken, mut packed) = transfer()?;
+    // A container may end as soon as it sees a copied file. The copy is then completed in its stored files.
+    if taken.as_ref().is_err_and(|it| it.message.ends_with(KILLED)) && has_exited(name) {
+        (taken, packed) = transfer()?;
+    }
     // A tar that ends early says why; ours sees a closed pipe only.
     let is_ours =
         packed.as_ref().is_err_and(|error| error.kind() != std::io::ErrorKind::BrokenPipe);
     if is_ours || taken == Ok(0) { packed.map(|()| 0).map_err(failed) } else { taken }
+}
+
+/// Whether a container has exited, or does so within [`EXIT_TIMEOUT`].
+fn has_exited(name: &str) -> bool {
+    let start = Instant::now();
+    while let Ok((_, details)) = engine().find(name) {
+        if details.state == ContainerState::Exited || start.elapsed() > EXIT_TIMEOUT {
+            return details.state == ContainerState::Exited;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    false
 }
 
 /// What is at a target. The numbers are exit codes that no failure has.

@@ -11,6 +11,7 @@ pub(crate) mod logs;
 pub(crate) mod migrate;
 pub(crate) mod networks;
 pub(crate) mod snapshots;
+pub(crate) mod tool;
 pub(crate) mod volumes;
 
 use crate::arguments::ListArguments;

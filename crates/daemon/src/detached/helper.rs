@@ -66,12 +66,14 @@ impl Entry {
             Failure::new(format!("container {name} was started or removed meanwhile; try again"))
         })?;
         let state = self.lock();
-        program.environment.clone_from(&state.record.program.environment);
+        if !program.is_built_in() {
+            program.environment.clone_from(&state.record.program.environment);
+        }
         let ContainerOptions { image, shares, hostname, millicpus, memory, pids, labels, .. } =
             state.record.options.clone();
         drop(state);
         let visit = Mutex::new(Some(visit));
-        // Its tar is the guest's own, so its limits hold.
+        // The program may be the guest's own, so its limits hold.
         let mut options = ContainerOptions {
             labels,
             name: Some(name),

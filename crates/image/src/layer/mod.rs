@@ -70,7 +70,10 @@ pub(crate) fn head(from: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Decompresses a stream if it is compressed.
-pub(crate) fn decompress<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+///
+/// # Errors
+/// It cannot be read, or its compression is neither gzip nor zstd.
+pub fn decompress<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let head = head(&mut from)?;
     let format = format_of(&head);
     let whole = BufReader::with_capacity(BUFFER, io::Cursor::new(head).chain(from));

@@ -4,7 +4,7 @@ use super::Home;
 use crate::guest::{self, Context};
 use crate::program::STANDARD;
 use dvs_api::error::reason;
-use dvs_api::protocol::Failure;
+use dvs_api::protocol::{Failure, ProgramOptions};
 use dvs_container::launch::{DescriptorSource, DescriptorSpec, LaunchSpec};
 use dvs_linux::ProgramRef;
 use dvs_linux::ports::LaunchFailure;
@@ -14,14 +14,17 @@ impl Home {
     /// The outer error is the guest's, the inner one the launcher's.
     pub(super) fn launch(
         &self,
+        options: &ProgramOptions,
         mut spec: LaunchSpec,
         mut descriptors: Vec<OwnedFd>,
         context: &Context<'_>,
     ) -> Result<Result<ProgramRef, LaunchFailure>, Failure> {
-        if context.is_first {
+        let failed = |error| Failure::new(format!("container {}: {}", self.name(), reason(&error)));
+        if options.is_built_in() {
+            super::built_in::substitute(&mut spec, &mut descriptors, &options.arguments)
+                .map_err(failed)?;
+        } else if context.is_first {
             let extra = guest::select(context.settings.vos).first_descriptor(context.settings);
-            let failed =
-                |error| Failure::new(format!("container {}: {}", self.name(), reason(&error)));
             if let Some(extra) = extra.map_err(failed)? {
                 let source = DescriptorSource::Passed(STANDARD as u16);
                 spec.descriptors.push(DescriptorSpec { number: STANDARD as i32, source });

@@ -2,6 +2,7 @@
 
 mod balance;
 mod builder;
+mod built_in;
 mod checkpoints;
 mod create;
 mod drain;
@@ -393,7 +394,7 @@ impl Home {
             .and_then(|kept| dvs_store::checkpoints::being_restored(kept));
         let program = match checkpoint {
             Some(folder) => self.restore(&folder, &spec, &descriptors)?,
-            None => self.launch(spec, descriptors, &context)?.map_err(|failure| {
+            None => self.launch(options, spec, descriptors, &context)?.map_err(|failure| {
                 let failure = program::not_started(options, failure);
                 hints().into_iter().fold(failure, |failure, it| it.explain(&self.files, failure))
             })?,
