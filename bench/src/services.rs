@@ -5,14 +5,20 @@ use crate::figures::{Compare, Report};
 use crate::quota::Hierarchy;
 use crate::scenario::{self, Figure};
 
-pub(crate) const PARTS: [&str; 4] = ["proxy", "zero", "loss", "cpu"];
+pub(crate) const PARTS: [&str; 5] = ["proxy", "zero", "loss", "replace", "cpu"];
 const RATES: [Figure; 4] = [
     ("keep-alive", "time for each request, 64 persistent connections", "µs", Some("0.7 x")),
-    ("close", "the same with a new connection for each", "µs", Some("0.7 x")),
+    ("close", "the same with a new connection for each", "µs", Some("0.8 x")),
     ("bulk", "time for each download of 1.3 MB, 8 connections", "µs", None),
     ("cpu", "time for each CPU-bound request, half-core hosts", "µs", Some("2.6 x")),
 ];
-const DELAYS: [Figure; 4] = [
+const DELAYS: [Figure; 5] = [
+    (
+        "replace",
+        "longest outage while dvs up replaces a replicated container",
+        "ms",
+        Some("restart + 1 s"),
+    ),
     ("zero", "from no container to the first answer", "ms", Some("2 x")),
     ("kill", "from the kill of the only replica to the next answer", "ms", Some("5 s")),
     ("loss", "the same after the silent loss of its host", "ms", Some("5 s")),

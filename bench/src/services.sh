@@ -90,4 +90,29 @@ cpu() {
     service rm web
 }
 
+# A container with three copies is replaced, and for comparison restarted, while a client asks it without pause.
+replace() {
+    outage() { # COMMAND...: the longest time between two answers
+        local last=${EPOCHREALTIME/./} longest=0 is_last='' command
+        "$@" >/dev/null &
+        command=$!
+        until [ "$is_last" ]; do
+            kill -0 $command 2>/dev/null || is_last=1
+            until get 1:8081 >/dev/null 2>&1; do :; done
+            local now=${EPOCHREALTIME/./}
+            longest=$((now - last > longest ? now - last : longest)) last=$now
+        done
+        wait $command && echo "${longest}e-3"
+    }
+    echo '{name: shop, services: {web: {image: web, pull_policy: never, copies: 3, restart: always, ports: ["8081:80"]}}}' >compose.yaml
+    on 1 up >/dev/null
+    for _ in $(seq "$rounds"); do
+        await_healthy 1 shop-web
+        outage on 1 restart shop-web | as 'dvs restart' replace
+        await_healthy 1 shop-web
+        outage on 1 up --force-recreate | as service replace
+    done
+    on 1 down -v >/dev/null
+}
+
 for part in $parts; do "$part"; done

@@ -508,6 +508,11 @@ impl Part {
         publisher.ok_or(libc::ECONNREFUSED)?.connect_for(dial, client)
     }
 
+    /// At home: up to `count` sockets; see [`dvs_net::Member::client_socket`].
+    pub fn client_sockets(&self, count: usize) -> Vec<std::os::fd::OwnedFd> {
+        std::iter::from_fn(|| self.network.as_ref()?.member.client_socket()).take(count).collect()
+    }
+
     /// Hears from the process manager when that is on the same node.
     pub(crate) fn listener(&self) -> NoticeListener {
         Arc::clone(&self.member)

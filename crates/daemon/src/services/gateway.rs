@@ -21,11 +21,20 @@ pub(super) fn proxy(host: &Arc<Host>, node: u16) -> io::Result<&Arc<Proxy>> {
 
 struct Replicas(Weak<Host>);
 
+impl Replicas {
+    fn worker(&self, replica: u64) -> Option<Arc<super::worker::Worker>> {
+        let host = self.0.upgrade().filter(|it| !it.services.is_winding_down())?;
+        lock(&host.services.workers).get(&replica).cloned()
+    }
+}
+
 impl Daemon for Replicas {
     fn connect(&self, dial: Dial) -> Result<Admitted, Refusal> {
-        let host = self.0.upgrade().filter(|it| !it.services.is_winding_down());
-        let worker = host.and_then(|host| lock(&host.services.workers).get(&dial.replica).cloned());
-        worker.ok_or(Refusal::Unavailable)?.admit(dial)
+        self.worker(dial.replica).ok_or(Refusal::Unavailable)?.admit(dial)
+    }
+
+    fn try_connect(&self, dial: Dial) -> Option<Admitted> {
+        self.worker(dial.replica)?.try_admit(dial)
     }
 
     fn demand_changed(&self) {

@@ -5,6 +5,7 @@ mod agent;
 mod container;
 mod gateway;
 mod reporter;
+mod sockets;
 mod worker;
 
 use crate::state::Host;

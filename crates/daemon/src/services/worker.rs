@@ -24,6 +24,7 @@ pub(super) struct Worker {
     id: u64,
     pub(super) wakeup: Wakeup,
     state: Mutex<State>,
+    sockets: super::sockets::Sockets,
 }
 
 #[derive(Default)]
@@ -71,13 +72,13 @@ impl Worker {
 
     /// Connects a client. Every connection of the cluster passes here, so a drain needs no word from other hosts.
     pub(super) fn admit(self: Arc<Self>, dial: Dial) -> Result<Admitted, Refusal> {
-        let mut state = lock(&self.state);
-        let home = state.open.clone().ok_or(Refusal::Unavailable)?;
-        state.connections += 1;
-        state.load.connections = state.load.connections.max(state.connections);
-        drop(state);
-        let guard = Connection(self);
-        match container::connect(&home, dial.port, dial.client) {
+        let (home, guard) = self.count_connection().ok_or(Refusal::Unavailable)?;
+        guard.0.sockets.refill(&home);
+        let ask_home = || {
+            let socket = container::connect(&home, dial.port, dial.client)?;
+            dvs_service::proxy::prepare(&socket).map(|()| socket)
+        };
+        match guard.0.sockets.connect(dial).map_or_else(ask_home, Ok) {
             Ok(socket) => Ok((socket, Box::new(guard))),
             Err(error)
                 if error.kind() == std::io::ErrorKind::ConnectionRefused
@@ -87,6 +88,21 @@ impl Worker {
             }
             Err(_) => Err(Refusal::Unavailable),
         }
+    }
+
+    /// The same, if that needs no waiting.
+    pub(super) fn try_admit(self: Arc<Self>, dial: Dial) -> Option<Admitted> {
+        let (_, guard) = self.count_connection()?;
+        Some((guard.0.sockets.connect(dial)?, Box::new(guard)))
+    }
+
+    fn count_connection(self: Arc<Self>) -> Option<(Served, Connection)> {
+        let mut state = lock(&self.state);
+        let home = state.open.clone()?;
+        state.connections += 1;
+        state.load.connections = state.load.connections.max(state.connections);
+        drop(state);
+        Some((home, Connection(self)))
     }
 
     fn run(&self, host: &Arc<Host>) {

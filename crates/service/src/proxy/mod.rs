@@ -16,7 +16,7 @@ use dvs_consensus::transport::Transport;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,13 +48,23 @@ pub struct Dial {
     pub client: SocketAddrV4,
 }
 
-/// A connection to a replica of this host, and a guard that is dropped when it has ended.
+/// A [prepared](prepare) connection to a replica of this host, and a guard that is dropped when it has ended.
 pub type Admitted = (TcpStream, Box<dyn Send>);
+
+/// Makes a socket non-blocking, and sets the options of a relayed connection.
+pub fn prepare(socket: &impl AsFd) -> io::Result<()> {
+    relay::set_options(socket.as_fd());
+    socket2::SockRef::from(socket).set_nonblocking(true)
+}
 
 /// What the proxy needs from its daemon.
 pub trait Daemon: Send + Sync {
     /// Connects to a replica of this host. It may block.
     fn connect(&self, dial: Dial) -> Result<Admitted, Refusal>;
+    /// The same without blocking. After `None`, the proxy calls [`Daemon::connect`] in another thread.
+    fn try_connect(&self, _: Dial) -> Option<Admitted> {
+        None
+    }
     /// A service has its first waiting client; see [`Proxy::waiting`].
     fn demand_changed(&self);
     /// The address of a member.
@@ -161,6 +171,7 @@ impl Proxy {
             let [ours, theirs] =
                 <[_; 2]>::from(UnixStream::pair()?).map(|it| TcpStream::from(OwnedFd::from(it)));
             let (_permit, _) = (permit, sender.send(theirs));
+            prepare(&ours)?;
             relay::join(relay::End::socket(ours, Box::new(()))?, backend).await
         });
         connected.recv().ok()
@@ -179,9 +190,12 @@ impl Proxy {
 
     async fn connect_here(&self, dial: Dial) -> Result<relay::End, Refusal> {
         let daemon = Arc::clone(&self.daemon);
-        let (socket, guard) = tokio::task::spawn_blocking(move || daemon.connect(dial))
-            .await
-            .or(Err(Refusal::Unavailable))??;
+        let (socket, guard) = match daemon.try_connect(dial) {
+            Some(admitted) => admitted,
+            None => tokio::task::spawn_blocking(move || daemon.connect(dial))
+                .await
+                .or(Err(Refusal::Unavailable))??,
+        };
         relay::End::socket(socket, guard).or(Err(Refusal::Unavailable))
     }
 

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use dvs_sys::socket::{finish_at_close, reset_at_close};
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -56,9 +56,8 @@ impl End {
         End(Input::Socket(input, MIN_CHUNK), Output::Socket(WriteHalf(Some(output))), guard)
     }
 
+    /// A [prepared](super::prepare) socket.
     pub(super) fn socket(socket: std::net::TcpStream, guard: Box<dyn Send>) -> io::Result<End> {
-        socket.set_nonblocking(true)?;
-        set_options(socket.as_fd());
         Ok(End::client(TcpStream::from_std(socket)?, guard))
     }
 

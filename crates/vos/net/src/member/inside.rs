@@ -95,6 +95,14 @@ impl Member {
         (self.inside.make)(family)
     }
 
+    /// An unused socket with which the caller connects to a program in the name of an IPv4 client. There is none in
+    /// a container that may span nodes, where the program must be looked up first.
+    #[must_use]
+    pub fn client_socket(&self) -> Option<OwnedFd> {
+        let socket = (!self.spans).then(|| self.socket(libc::AF_INET))?.ok()?;
+        inet::set_mark(&socket, CLIENTS_MARK).ok().map(|()| socket)
+    }
+
     /// Connects to a socket that listens on this node, from any address.
     pub(crate) fn connect_from(
         &self,
