@@ -66,7 +66,11 @@ fn list(networks: Networks, json: bool) -> Result<(), Failure> {
     if json {
         let row = |(network, containers): (String, _)| {
             let labels = networks::labels(&engine().folders.state, &network);
-            serde_json::json!({ "network": network, "containers": containers, "labels": labels })
+            let mut row = serde_json::json!({ "network": network, "containers": containers });
+            if !labels.is_empty() {
+                row["labels"] = serde_json::json!(labels);
+            }
+            row
         };
         return output::print_json(&networks.into_iter().map(row).collect::<Vec<_>>().into());
     }
