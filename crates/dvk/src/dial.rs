@@ -168,13 +168,30 @@ pub(crate) fn connect(
         return Err(ConnectError::Handshake { node: id, error: HelloError::Ourselves(id) });
     }
     let peer = shared.peer_or_new(id, address.range())?;
+    // A session can end before all its lanes are open, as one with an earlier incarnation of the peer does.
+    while !dial_session(shared, &peer, address, until)? {
+        if Instant::now() >= until {
+            return Err(ConnectError::TimedOut { node: id });
+        }
+    }
+    Ok(())
+}
+
+/// Dials until all lanes are open. False if the session has ended first.
+fn dial_session(
+    shared: &Arc<Shared>,
+    peer: &Arc<Peer>,
+    address: &LinkAddress,
+    until: Instant,
+) -> Result<bool, ConnectError> {
+    let id = peer.id();
     peer.resume(shared);
-    let dialer = Dialer::new(Arc::clone(&peer), address.clone(), until, Lane::ALL.len());
+    let dialer = Dialer::new(Arc::clone(peer), address.clone(), until, Lane::ALL.len());
     // While an earlier session's threads wind up, its end is waited for.
     while !peer.start_dialing(address) {
         let open = peer.wait_open(Instant::now() + AGAIN, || false);
         if open {
-            return Ok(());
+            return Ok(true);
         }
         if Instant::now() >= until || shared.is_closed() {
             return Err(ConnectError::TimedOut { node: id });
@@ -185,12 +202,15 @@ pub(crate) fn connect(
     }
     let stop = || dialer.failure.lock().unwrap().is_some() || *dialer.running.lock().unwrap() == 0;
     if peer.wait_open(until, stop) {
-        return Ok(());
+        return Ok(true);
     }
     if shared.is_closed() {
         return Err(ConnectError::Closed);
     }
     let failure = dialer.failure.lock().unwrap().take();
+    if failure.is_none() && dialer.had_session.load(Ordering::SeqCst) {
+        return Ok(false);
+    }
     Err(failure.unwrap_or(ConnectError::TimedOut { node: id }))
 }
 

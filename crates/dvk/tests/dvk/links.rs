@@ -150,6 +150,24 @@ fn a_node_that_does_not_come_back_is_given_up() {
 }
 
 #[test]
+fn a_connect_outlasts_the_session_with_an_earlier_incarnation() {
+    let folder = tempfile::tempdir().unwrap();
+    let [first, second] = ["one", "two"].map(|name| folder.path().join(name));
+    let one = Node::new(NodeConfig { reconnect: Duration::from_millis(300), ..config(1) });
+    one.listen(&first).unwrap();
+    let seen = events(&one);
+    RawPeer::connect(&first, 2, 1).handshake();
+    thread::scope(|scope| {
+        let connect = scope.spawn(|| one.connect(2, &second, LONG));
+        assert_eq!(down(&seen), (NodeId(2), 1, DownReason::Cut));
+        let restarted = Node::new(NodeConfig { incarnation: 2, ..config(2) });
+        restarted.listen(&second).unwrap();
+        connect.join().unwrap().unwrap();
+        assert_eq!(one.peers(), [(NodeId(2), 2)]);
+    });
+}
+
+#[test]
 fn a_life_that_was_given_up_cannot_return() {
     let cluster = Cluster::new(2);
     let (seen, told) = (events(&cluster.nodes[0]), events(&cluster.nodes[1]));
