@@ -66,7 +66,7 @@ impl Migrations {
 
     pub(crate) fn abort_transfer(&self, from: u16, number: u64) {
         self.notify(|name, _| *name == (from, number), Event::Abort);
-        self.adopted_ports.take((from, number));
+        self.adopted_ports.abort((from, number));
     }
 
     pub(super) fn abort_transfers_from(&self, node: u16) {
@@ -184,7 +184,7 @@ impl Personality {
             .try_iter()
             .filter_map(|it| if let Input::Step(_, answered) = it { Some(answered) } else { None });
         last_answer.into_iter().chain(waiting).for_each(|answered| answered(result.clone()));
-        self.migrations.adopted_ports.expire(name);
+        self.expire_ports(name);
     }
 
     /// Checks the resources, and stops the process that will become the copy.

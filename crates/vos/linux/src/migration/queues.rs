@@ -45,24 +45,30 @@ type Ports = Vec<(u64, OwnedFd)>;
 
 /// The ports of incoming transfers. They stay open after a failure, until the source has taken them back.
 #[derive(Default)]
-pub(super) struct AdoptedPorts(Mutex<HashMap<(u16, u64), Ports>>);
+pub(super) struct AdoptedPorts(Mutex<HashMap<(u16, u64), Adoption>>);
+
+#[derive(Default)]
+struct Adoption {
+    ports: Ports,
+    is_aborted: bool,
+}
 
 impl AdoptedPorts {
     pub(super) fn add(&self, transfer: (u16, u64), cookie: u64, socket: OwnedFd) {
-        self.0.lock().unwrap().entry(transfer).or_default().push((cookie, socket));
+        self.0.lock().unwrap().entry(transfer).or_default().ports.push((cookie, socket));
     }
 
     pub(super) fn take(&self, transfer: (u16, u64)) -> Ports {
-        self.0.lock().unwrap().remove(&transfer).unwrap_or_default()
+        self.0.lock().unwrap().remove(&transfer).unwrap_or_default().ports
     }
 
-    /// Waits for the source of a transfer that has ended, and closes the ports if it does not ask for them.
-    pub(super) fn expire(&self, transfer: (u16, u64)) {
-        let deadline = Instant::now() + MAX_DELAY;
-        while self.0.lock().unwrap().contains_key(&transfer) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        self.take(transfer);
+    /// The source will not ask for the queues any more.
+    pub(super) fn abort(&self, transfer: (u16, u64)) {
+        self.0.lock().unwrap().entry(transfer).and_modify(|it| it.is_aborted = true);
+    }
+
+    fn awaits_source(&self, transfer: (u16, u64)) -> bool {
+        self.0.lock().unwrap().get(&transfer).is_some_and(|it| !it.is_aborted)
     }
 }
 
@@ -173,9 +179,27 @@ impl Personality {
         Vec::new()
     }
 
+    /// Stops directing clients to the ports of a failed transfer, and returns their sockets.
+    fn abandon_ports(&self, transfer: (u16, u64)) -> Ports {
+        let ports = self.migrations.adopted_ports.take(transfer);
+        if let Ok(member) = self.member() {
+            ports.iter().for_each(|(_, socket)| member.abandon_port(socket));
+        }
+        ports
+    }
+
+    /// Waits for the source of a transfer that has ended, and closes the ports if it does not ask for them.
+    pub(super) fn expire_ports(&self, transfer: (u16, u64)) {
+        let deadline = Instant::now() + MAX_DELAY;
+        while self.migrations.adopted_ports.awaits_source(transfer) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.abandon_ports(transfer);
+    }
+
     /// Answers [`Request::ReturnQueues`].
     pub(crate) fn return_queues(&self, from: u16, transfer: u64) -> Answer {
-        let ports = self.migrations.adopted_ports.take((from, transfer));
+        let ports = self.abandon_ports((from, transfer));
         if !ports.is_empty() {
             std::thread::sleep(super::source::PORT_SETTLING);
         }

@@ -247,8 +247,22 @@ impl Member {
 
     /// At the source: stops directing new connections and datagrams to the port's socket.
     pub fn withdraw_port(&self, port: &Port) {
-        if self.claims.lock().unwrap().remove(port.cookie) {
-            self.transport.tell(&Ask::Release { socket: port.cookie });
+        self.release_claim(port.cookie);
+    }
+
+    /// At the destination: gives an adopted port up after a failed migration. Its claim would outlast the socket, and
+    /// keep this node's clients from the source.
+    pub fn abandon_port(&self, socket: &OwnedFd) {
+        let Ok(SocketInfo { cookie, .. }) = SocketInfo::of(socket) else { return };
+        let Some(Binding { protocol, address, .. }) = self.binding_of(cookie) else { return };
+        self.release_claim(cookie);
+        // A release has no answer. This one shows that the server has processed it.
+        let _ = self.transport.ask(&Ask::Find { protocol, target: address });
+    }
+
+    fn release_claim(&self, socket: u64) {
+        if self.claims.lock().unwrap().remove(socket) {
+            self.transport.tell(&Ask::Release { socket });
         }
     }
 

@@ -50,6 +50,25 @@ def fifos_connect_nodes_from_the_first_move_on():
 
 
 @check
+def a_refused_move_leaves_a_port_reachable_from_its_destination():
+    def client():
+        move()
+        os.mkdir('/tmp/client-away')
+        await_file('/tmp/server-stayed')
+        socket.create_connection(('127.0.0.1', 4100)).send(b'hello')
+
+    def server():
+        await_file('/tmp/client-away')
+        listener, only_bound = socket.create_server(('127.0.0.1', 4100)), socket.socket()
+        only_bound.bind(('127.0.0.1', 4101))
+        refused('only bound')
+        os.mkdir('/tmp/server-stayed')
+        same(listener.accept()[0].recv(5), b'hello')
+    for _, wait in spawn(client), spawn(server):
+        wait()
+
+
+@check
 def deleted_files_keep_their_identity():
     deleted = os.open('/tmp/deleted', os.O_CREAT | os.O_RDWR, 0o640)
     os.write(deleted, b'text')
