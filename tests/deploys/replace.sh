@@ -131,6 +131,26 @@ says 1 'the previous shop-web runs again' dvs up
 prints '' dvs service ls -q
 is_restored
 
+echo '== they also come back if dvs up is killed with its process group'
+mkdir verdict
+kill_during() { # NAME [LINE]...: the successor fails after the kill
+    rm -f verdict/*
+    web "$1" 'sh -c "touch /data/runs; until [ -e /data/fail ]; do sleep 0.1; done; exit 1"' 'healthcheck: {test: "false", retries: 1000}' "${@:2}"
+    sed -i 's|\[/data]|[./verdict:/data]|' compose.yaml
+    setsid dvs up --remove-orphans >/dev/null 2>&1 &
+    eventually test -e verdict/runs
+    kill -KILL -- -$!
+    touch verdict/fail
+}
+kill_during www
+is_restored
+kill_during web 'deploy: {replicas: 2}'
+# The next command waits for the rollback.
+web web "$serve"
+prints 'keep shop-web' dvs up
+prints '' dvs service ls -q
+is_restored
+
 echo '== a good successor takes over although dvs up is killed'
 begin_replacement three
 dvs exec "$successor" -- touch /pass
@@ -139,6 +159,13 @@ prints 'three hello' dvs exec shop-web -- sh -c 'hostname; cat /data/page'
 prints shop-web dvs ls -aq
 dvs down -v >/dev/null
 prints '[]' dvs volume ls --json
+
+echo '== replicas come back if dvs up is killed while a container replaces them'
+web web "$serve" 'deploy: {replicas: 2}'
+dvs up >/dev/null
+kill_during web
+eventually holds '.[0].converged' dvs service inspect shop-web
+dvs down -v >/dev/null
 
 echo '== a restart that an earlier command has not made is made up for'
 echo '{name: shop, x-a: &a {image: base, command: sleep inf}, services: {db: *a, app: {<<: *a, depends_on: {db: {condition: service_started, restart: true}}}}}' >compose.yaml

@@ -65,10 +65,12 @@ impl Compose<'_> {
                 .iter()
                 .filter(|it| !is_replaced(&it.container) && steps.iter().any(|it| it.step.is_new()))
             {
+                self.outlive_command(project)?;
                 suspended.extend(self.suspend(&orphan.container, ending)?);
             }
             for ((service, todo), plan) in project.services.iter().zip(steps).zip(plans) {
                 if !matches!(todo.step, Step::Keep | Step::Unreachable) {
+                    self.check_interrupted()?;
                     self.await_dependencies(project, steps, service)?;
                 }
                 let replaces_orphan = orphans.iter().any(|it| it.container == todo.container);
@@ -139,7 +141,10 @@ impl Compose<'_> {
                     &self.engine.first_daemon()?,
                 )?;
                 match step {
-                    Step::Replace => self.replace_by_service(service, name, plan, ending)?,
+                    Step::Replace => {
+                        self.outlive_command(project)?;
+                        self.replace_by_service(service, name, plan, ending)?;
+                    }
                     _ => self.apply_service(
                         service,
                         plan,
@@ -151,6 +156,9 @@ impl Compose<'_> {
             }
             (_, Some(plan)) => {
                 let former = self.survey.services.get(&service.name);
+                if former.is_some() {
+                    self.outlive_command(project)?;
+                }
                 let suspended = former.map(|it| self.suspend_service(it)).transpose()?;
                 let deployed = self.deploy((project, service), plan, old, ending);
                 let confirmed =
@@ -425,6 +433,7 @@ impl Compose<'_> {
             };
             let name = if todo.step == Step::Replace { &other.container } else { &todo.container };
             loop {
+                self.check_interrupted()?;
                 let state = if let Some(why) =
                     self.survey.obstacle(other).filter(|_| todo.step == Step::Unreachable)
                 {

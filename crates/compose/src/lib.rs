@@ -15,6 +15,7 @@ mod field;
 mod files;
 mod images;
 mod interpolation;
+mod interruption;
 mod merge;
 mod ownership;
 mod plan;
@@ -32,6 +33,8 @@ pub use plan::{Step, Todo};
 use dvs_api::Failure;
 use dvs_engine::images::PullPolicy;
 use dvs_engine::{Caller, Engine};
+use dvs_store::folders::OwnedFolder;
+use std::cell::OnceCell;
 use std::path::Path;
 
 /// Runs the commands about one project.
@@ -44,12 +47,21 @@ pub struct Compose<'a> {
     survey: survey::Survey,
     /// Nothing may be changed.
     is_dry_run: bool,
+    /// Held once the front end has detached.
+    host_lock: OnceCell<OwnedFolder>,
 }
 
 impl<'a> Compose<'a> {
     /// Files are found relative to the caller's directory.
     pub fn new(engine: &'a Engine, caller: Caller, frontend: &'a dyn Frontend) -> Compose<'a> {
-        Compose { engine, caller, frontend, survey: Default::default(), is_dry_run: false }
+        Compose {
+            engine,
+            caller,
+            frontend,
+            survey: Default::default(),
+            is_dry_run: false,
+            host_lock: OnceCell::new(),
+        }
     }
 }
 
@@ -60,6 +72,11 @@ pub trait Frontend {
     /// Waits until a changed service has settled, and returns what went wrong.
     fn await_service(&self, service: &dvs_api::service::Service)
     -> Result<Option<String>, Failure>;
+    /// Keeps this process running if its user goes away. It is called at most once, before a change that only this
+    /// process can undo.
+    fn detach(&self) -> Result<(), Failure>;
+    /// Whether the user has gone away.
+    fn is_interrupted(&self) -> bool;
     /// Finds the mistakes in a build whose paths are relative to `directory`.
     fn check_build(&self, build: &Build, directory: &Path) -> Result<(), Failure>;
     /// Builds an image, on so many nodes.

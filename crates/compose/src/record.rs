@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How long the lock of a command that was killed stays.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 /// How long a command waits for another one.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The kinds of entries.
 #[derive(Clone, Copy)]

@@ -159,6 +159,9 @@ impl Compose<'_> {
     /// replacements that an earlier command has begun.
     pub(crate) fn take_survey(&mut self, project: &Project) -> Result<(), Failure> {
         self.survey = Survey::default();
+        if !self.is_dry_run {
+            self.await_detached_change(project)?;
+        }
         let is_member = self.engine.member_name().is_some();
         let has_leader =
             is_member && self.engine.member().is_ok() && self.engine.services()?.revision > 0;

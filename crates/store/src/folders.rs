@@ -218,11 +218,26 @@ impl Folders {
         Folders { run: run.to_owned(), state: state.to_owned() }
     }
 
+    fn projects(&self) -> PathBuf {
+        self.run.join("projects")
+    }
+
+    /// The [`OwnedFolder`] that locks a compose project on this host.
+    #[must_use]
+    pub fn project_lock(&self, project: &str) -> PathBuf {
+        self.projects().join(format!("{project}.lock"))
+    }
+
     /// Removes the folders that hold nothing, so that after the last command nothing is left.
     pub fn tidy(&self) {
-        for folder in
-            [self.nodes(), self.shims(), self.sessions(), self.trees(), self.state.clone()]
-        {
+        for folder in [
+            self.nodes(),
+            self.shims(),
+            self.sessions(),
+            self.trees(),
+            self.projects(),
+            self.state.clone(),
+        ] {
             if folder.exists() {
                 tidy(&folder);
             }
@@ -237,6 +252,7 @@ impl Folders {
     pub fn clean_stale(&self) {
         let trees = std::fs::read_dir(self.trees()).into_iter().flatten().flatten();
         crate::fuse_recovery::release(trees.map(|entry| entry.path()));
+        clean_below(&self.projects(), |_| true);
         let crashed = clean_below(&self.trees(), |name| name != "guard")
             | clean_below(&self.nodes(), |name| !has_log(&self.nodes().join(name)))
             | clean_below(&self.shims(), |_| true)
