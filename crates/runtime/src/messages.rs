@@ -67,7 +67,7 @@ pub struct Description {
     pub(crate) single: (u32, u32),
     /// Rootless nodes map their subordinate ids.
     pub(crate) subordinate_ids: bool,
-    /// Its `/usr` has a mount of its own on each node.
+    /// Makes nodes of earlier releases mount `/usr` separately, where locks and mappings are not coherent.
     pub(crate) own_usr: bool,
     /// Nanoseconds by which its clocks lead those of the home's daemon, after a restore.
     pub(crate) clock_lead: Clocks,

@@ -2,7 +2,6 @@
 
 use crate::adapters::TreeHooks;
 use crate::fs::bind_mounts::{MountPlan, pin_mount_points};
-use crate::fs::server::part_usr;
 use crate::net::endpoints::network_of;
 use crate::part::{LastingSite, LateEvents, Ready, Site};
 use crate::prewarm::Guess;
@@ -84,23 +83,14 @@ pub(super) fn sandbox(
         }
         spec
     };
-    let (mut prepared, spec, mut mounted, usr) = match ready {
-        Some(Ready { mut container, mount, .. }) => {
+    let (mut prepared, spec, mut mounted) = match ready {
+        Some(Ready { container, mount, .. }) => {
             let spec = wanted(container.spec());
-            if !description.own_usr {
-                container.leave_usr();
-            }
-            (container, spec, Some(Ok(mount)), None)
+            (container, spec, Some(Ok(mount)))
         }
         None => {
-            let (mut prepared, spec) = bare(site, first_pid, &wanted)?;
-            let usr = if description.own_usr {
-                let usr = part_usr(&mut prepared, &client, hooks, alone);
-                usr.map_err(|error| failed("its /usr", &error))?
-            } else {
-                None
-            };
-            (prepared, spec, None, usr)
+            let (prepared, spec) = bare(site, first_pid, &wanted)?;
+            (prepared, spec, None)
         }
     };
     hooks.serve(&spec);
@@ -144,9 +134,7 @@ pub(super) fn sandbox(
         site.lasting.keeping.keep_network(network);
     }
     match mounted {
-        Some(Ok(mount)) => {
-            Ok((container, usr.into_iter().fold(mount, MountHandle::with), spec, ways))
-        }
+        Some(Ok(mount)) => Ok((container, mount, spec, ways)),
         Some(Err(error)) => Err(failed("its file tree", &error)),
         None => Err(failed("its file tree", &"it was not mounted")),
     }

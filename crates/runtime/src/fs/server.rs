@@ -1,6 +1,5 @@
 //! The file-system server of a container, at its home; and what its programs begin with.
 
-use crate::adapters::TreeHooks;
 use crate::takeover::Lasting;
 use crate::transport::Clients;
 use dvs_api::error::reason;
@@ -8,20 +7,16 @@ use dvs_api::protocol::{
     ContainerOptions, Failure, NetworkOption, ShareMode, ShareOption, WindowSize,
 };
 use dvs_api::settings::Settings;
-use dvs_container::Prepared;
 use dvs_container::messages::Bind;
 use dvs_container::network::NAME_SERVER;
 use dvs_dvk::Endpoint;
-use dvs_fs::messages::{Attributes, ClientId, Credentials, Handle, InodeId, ROOT, Reply, Request};
+use dvs_fs::messages::{ClientId, Handle, InodeId, Reply, Request};
 use dvs_fs::tree::HostFile;
 use dvs_fs::tree::host::mirror::{Mirrors, Taps};
 use dvs_fs::{
     ConfigError, FileServer, IdMap, Image, LayoutOptions, Share, SystemClock, TreeConfig,
 };
-use dvs_fs_client::{
-    Client, ClientError, ClientOptions, FsTransport, Mount, MountHandle, MountOptions, ServeError,
-    TransportError,
-};
+use dvs_fs_client::{Client, ClientError, ClientOptions, FsTransport, TransportError};
 use dvs_replica::snapshot::VolumeTap;
 use dvs_store::folders::{Folders, private_folder};
 use dvs_sys::{pipe, process, terminal};
@@ -166,14 +161,6 @@ impl FileService {
         tree.is_some_and(|tree| tree.is_unchanged_since(time))
     }
 
-    /// Whether `/usr` can have a mount of its own, in which the kernel opens files without a question: it must be
-    /// there, and nothing in it may change past the server.
-    pub(crate) fn can_part_usr(&self) -> bool {
-        let server = self.server();
-        let tree = server.as_ref().and_then(|server| server.host_tree());
-        tree.is_some_and(|tree| tree.is_unshared(b"usr"))
-    }
-
     /// The mounts that each node makes, so that what is shared twice is one.
     pub(crate) fn binds(&self, files: &Files<'_>) -> Vec<Bind> {
         let server = self.server();
@@ -285,31 +272,6 @@ pub(crate) fn connect(
     };
     clients.local(id, Box::new(deliver));
     Ok(client)
-}
-
-/// Gives a container's `/usr` a mount of its own; `None`: it has none after all.
-///
-/// # Errors
-/// No thread could be started.
-pub(crate) fn part_usr(
-    container: &mut Prepared,
-    client: &Arc<Client>,
-    hooks: &Arc<TreeHooks>,
-    alone: bool,
-) -> Result<Option<MountHandle>, ServeError> {
-    let us = Credentials { uid: 0, gid: 0, pid: 0, umask: 0 };
-    // The server counts a reference, which the mount keeps.
-    let found = client.lookup_at_server(us, ROOT, b"usr").ok().and_then(|found| found.attributes);
-    let directory = |found: &Attributes| found.mode & libc::S_IFMT == libc::S_IFDIR;
-    let Some(found) = found.filter(directory) else { return Ok(None) };
-    let mut mount = None;
-    container.serve_usr(|device| {
-        // The kernel asks little here.
-        let options = MountOptions { readers: 1, alone };
-        let (client, hooks) = (Arc::clone(client), Arc::clone(hooks));
-        mount = Some(Mount::serve_part(device, client, hooks, options, (found.inode, "/usr/")));
-    });
-    mount.transpose()
 }
 
 /// To the server in the same process.

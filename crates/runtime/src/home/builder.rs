@@ -195,8 +195,7 @@ impl Builder<'_> {
             pids,
             single: self.files.single,
             subordinate_ids: settings.subordinate_ids,
-            // Without a word about openings there is nothing that a successor of this daemon could go on with.
-            own_usr: self.lasting.is_none() && tree.files.can_part_usr(),
+            own_usr: false,
             clock_lead: checkpoints::clock_lead(kept),
             binds: if self.is_new() { tree.files.binds(&self.files) } else { Vec::new() },
             resources: settings.resources(),

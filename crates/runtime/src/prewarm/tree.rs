@@ -11,7 +11,7 @@ use super::Guess;
 use crate::adapters::TreeHooks;
 use crate::context::NodeContext;
 use crate::fs::bind_mounts::MountPlan;
-use crate::fs::server::{FileService, Files, connect, part_usr};
+use crate::fs::server::{FileService, Files, connect};
 use crate::transport::Clients;
 use dvs_api::protocol::{ContainerOptions, Failure, ImageOption, NetworkOption};
 use dvs_container::{Prepared, StartError};
@@ -115,15 +115,9 @@ impl Ahead {
             let options = MountOptions { alone: true, ..MountOptions::default() };
             mount = Some(Mount::serve(fuse, mounted, seen, options));
         };
-        let usr = if files.can_part_usr() {
-            part_usr(container, &client, &hooks, true).map_err(|error| failed(&error))?
-        } else {
-            None
-        };
         container.look_ahead(serve, paths(guess.program.as_deref()))?;
         let mount = mount.ok_or_else(|| failed(&"it has no file tree"))?;
         let mount = mount.map_err(|error| failed(&error))?;
-        let mount = usr.into_iter().fold(mount, MountHandle::with);
         let files = Arc::new(files);
         Ok(Ahead { folder, files, clients, client, hooks, mount, begun })
     }

@@ -188,16 +188,9 @@ fn unreadable(error: SysError) -> Stay {
     }
 }
 
-/// Whether a mount is the root, or the tree's own for `/usr`.
+/// Whether a mount is the root.
 fn shows_tree(thread: u32, mount: u64) -> bool {
-    let is_usr = |line: &str| {
-        line.starts_with(&format!("{mount} "))
-            && line.split(' ').nth(4) == Some("/usr")
-            && line.contains(" - fuse dvs ")
-    };
     task::behind_link(thread, "root").is_some_and(|(root, _)| root == mount)
-        || dvs_sys::text::read(format!("/proc/{thread}/mountinfo"))
-            .is_ok_and(|mounts| mounts.lines().any(is_usr))
 }
 
 /// Reads the image of a program whose caller waits in `call`.

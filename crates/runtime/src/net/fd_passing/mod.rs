@@ -410,11 +410,9 @@ impl Passing {
         })
     }
 
-    /// The file systems of the container's tree on this node: `/usr` can have one of its own.
-    fn tree(&self) -> Vec<u64> {
-        let root = |path: &[u8]| self.launcher.open(path, libc::O_PATH).ok();
-        let roots = [root(b"/"), root(b"/usr")];
-        roots.iter().flatten().filter_map(|root| stat::device(root).ok()).collect()
+    /// The device of the container's tree on this node.
+    fn tree(&self) -> Option<u64> {
+        stat::device(&self.launcher.open(b"/", libc::O_PATH).ok()?).ok()
     }
 
     /// Opens what another node's program had open by this path. The launcher may open everything, and the path
@@ -424,7 +422,7 @@ impl Passing {
         let harmless = if flags & libc::O_PATH == 0 { libc::O_DIRECTORY } else { libc::O_PATH };
         let fd = self.launcher.open(path, flags | harmless | libc::O_NOFOLLOW)?;
         let found = Place::of(&fd)?;
-        let same = found.number == object && self.tree().contains(&found.device);
+        let same = found.number == object && self.tree() == Some(found.device);
         if same { Ok(fd) } else { Err(libc::ESTALE) }
     }
 
@@ -550,7 +548,7 @@ impl Place {
 fn objects(
     carried: &[CarriedDescriptor],
     places: &[(i32, Place)],
-    tree: impl FnOnce() -> Vec<u64>,
+    tree: impl FnOnce() -> Option<u64>,
 ) -> Result<Vec<(i32, Object)>, String> {
     let by_path = |number: i32| {
         let mut all = carried.iter().filter(|one| matches!(one.what, Carried::Path { .. }));
@@ -561,7 +559,7 @@ fn objects(
         return Ok(Vec::new());
     }
     let tree = tree();
-    if opened.iter().any(|(_, place)| !tree.contains(&place.device)) {
+    if opened.iter().any(|(_, place)| tree != Some(place.device)) {
         return Err("it is a folder, or open as a path alone, outside the shared tree".into());
     }
     Ok(opened.iter().map(|(number, place)| (*number, place.number)).collect())
@@ -700,9 +698,9 @@ mod tests {
         let carried =
             [path(0), CarriedDescriptor { number: 1, what: Carried::DuplicateOf(0) }, path(2)];
         let place = |device| Place { device, number: 50 + device };
-        let look = |places: &[_]| objects(&carried, places, || vec![7, 8]);
+        let look = |places: &[_]| objects(&carried, places, || Some(7));
         assert_eq!(
-            look(&[(0, place(7)), (1, place(1)), (2, place(8))]),
+            look(&[(0, place(7)), (1, place(1)), (2, Place { device: 7, number: 58 })]),
             Ok(vec![(0, 57), (2, 58)])
         );
         assert_eq!(look(&[(1, place(1))]), Ok(Vec::new()), "devices have no place");

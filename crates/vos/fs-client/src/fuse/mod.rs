@@ -140,7 +140,7 @@ impl Mount {
         (directory, path): (InodeId, &'static str),
     ) -> Result<MountHandle, ServeError> {
         let _ = client.part.set(path);
-        let nodes = nodes::Nodes::below(directory, nodes::Place::Elsewhere);
+        let nodes = nodes::Nodes::below(directory, nodes::Place::Usr);
         let mut session = serve::Session::new(client, hooks, options.alone, None, nodes);
         session.unopened = Some(unopened::Unopened::default());
         let readers = readers::Readers::start(Arc::new(session), fd.into(), options.readers)?;

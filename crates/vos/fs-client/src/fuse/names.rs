@@ -56,7 +56,7 @@ impl Session {
             return self.lookup_in_room(room, name, body);
         }
         let (parent, place) = self.directory(h.node)?;
-        if !tree
+        if place == Place::Usr
             && self.client.list_image_directory(convert::credentials(h), parent).is_some()
             && let Some(served) = self.lookup_at_once(h, name, body)
         {
@@ -327,7 +327,7 @@ impl Session {
         body: &mut Body,
     ) -> Served {
         let (inode, place) = self.directory(h.node)?;
-        if self.unopened.is_some()
+        if place == Place::Usr
             && arguments.offset == 0
             && self.client.list_image_directory(convert::credentials(h), inode).is_some()
             && let Some(answer) = self.read_kept_dir(h, arguments, plus, body)

@@ -29,6 +29,8 @@ pub(super) enum Place {
     /// `/dev/shm` and all below.
     SharedMemory,
     Elsewhere,
+    /// `/usr` and all below, whose directories are prefetched.
+    Usr,
 }
 
 impl Place {
@@ -37,6 +39,7 @@ impl Place {
         match (self, name) {
             (Place::Root, b"dev") => Place::Dev,
             (Place::Dev, b"shm") | (Place::SharedMemory, _) => Place::SharedMemory,
+            (Place::Root, b"usr") | (Place::Usr, _) => Place::Usr,
             _ => Place::Elsewhere,
         }
     }

@@ -1,6 +1,6 @@
 //! Files that the kernel opens and closes without telling.
 //!
-//! Where nearly everything is read and next to nothing written, as in `/usr`, the questions that come with each
+//! Where nearly everything is read and next to nothing written, the questions that come with each
 //! opening and closing cost more than all others. So that part of a tree has a mount of its own, which answers
 //! the first OPEN and FLUSH with `ENOSYS`: from then on the kernel opens files by itself, and its reads
 //! and writes name the object alone. The server's open files are kept here instead, by object: from the first

@@ -22,7 +22,7 @@ impl Opens {
 }
 
 impl Session {
-    /// Journaled mounts have one node, and no separate `/usr` without `OPEN` requests.
+    /// Journaled mounts have one node.
     fn shares_image_pages(&self) -> bool {
         self.lasting.is_some() && self.has(init::PASSTHROUGH)
     }

@@ -16,7 +16,6 @@ use dvs_sys::hostfile;
 use dvs_sys::inet::LOCAL_DOMAIN;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{CStr, CString};
-use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -428,39 +427,10 @@ impl HostTree {
         }
         self.put_names(config, options);
         if !config.kept {
-            self.put_loader_cache();
             // Known from now on, so that a tree that is made ahead notices when the host changes what was taken from there.
             self.lookup(ROOT, b"etc")?;
         }
         Ok(())
-    }
-
-    /// Every program opens the loader's cache. In `/usr` the kernel does that by itself (where that is a mount of its
-    /// own), so the cache is there, and a link leads to it. `ldconfig` replaces the link by a cache.
-    fn put_loader_cache(&self) {
-        const LIMIT: u64 = 1 << 20;
-        // `ldconfig` takes all in this folder for a library whose name begins with "ld" or "lib".
-        const PLACE: &[u8] = b"usr/lib/.loader-cache";
-        let Some(image) = self.regions[0].lower.as_ref().filter(|it| !it.is_stack()) else {
-            return;
-        };
-        let content = hostfile::path_beneath(image.fd.as_fd(), c"etc/ld.so.cache")
-            .and_then(|path| {
-                let status = hostfile::status(path.as_fd())?;
-                let plain = status.mode & libc::S_IFMT == libc::S_IFREG && status.size <= LIMIT;
-                plain.then(|| hostfile::reopen(path.as_fd(), libc::O_RDONLY)).transpose()
-            })
-            .ok()
-            .flatten();
-        let mut cache = Vec::new();
-        let read =
-            content.map(|file| std::fs::File::from(file).take(LIMIT).read_to_end(&mut cache));
-        let free = hostfile::path_beneath(image.fd.as_fd(), c"usr/lib").is_ok()
-            && hostfile::path_beneath(image.fd.as_fd(), c"usr/lib/.loader-cache").is_err();
-        if free && matches!(read, Some(Ok(1..))) {
-            self.places.put_file(PLACE, 0o644, &cache);
-            self.places.put_link(b"etc/ld.so.cache", &[b"../", PLACE].concat());
-        }
     }
 
     /// The files that tell a DC its name, and who knows others'.

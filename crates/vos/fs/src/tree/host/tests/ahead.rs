@@ -64,7 +64,6 @@ fn a_change_of_what_is_known_of_the_image_is_seen() {
         let tree = HostTree::open(&config).expect("a tree");
         at(&tree, "/lib/known").expect("there");
         at(&tree, "/etc/ld.so.cache").expect("there");
-        at(&tree, "/usr/lib/.loader-cache").expect("there");
         assert_eq!(at(&tree, "/lib/absent"), Err(libc::ENOENT));
         std::thread::sleep(TICK);
         folder.file("image/other/unknown", "two");

@@ -375,35 +375,3 @@ fn new_files_belong_to_who_made_them() {
     assert_eq!(set, Err(libc::EPERM));
     assert_eq!(tree.set_xattr(after.inode, b"trusted.x", b"", 0), Err(libc::EOPNOTSUPP));
 }
-
-#[test]
-fn the_loaders_cache_is_in_usr_until_it_is_replaced() {
-    let folder = Folder::new("cache");
-    folder.file("image/etc/ld.so.cache", "the image's");
-    folder.folder("image/usr/lib");
-    let tree = open(&folder, Vec::new());
-    let link = at(&tree, "etc/ld.so.cache").expect("there").attributes;
-    assert_eq!((link.mode, link.size), (libc::S_IFLNK | 0o777, 24));
-    assert_eq!(tree.read_link(link.inode), Ok(b"../usr/lib/.loader-cache".to_vec()));
-    assert_eq!(read(&tree, "usr/lib/.loader-cache"), Ok("the image's".into()));
-    assert_eq!(std::fs::read_dir(folder.at("upper/work")).expect("listed").count(), 0);
-    // Another name for the link makes a copy of it.
-    rename(&tree, "etc/ld.so.cache", "etc/old", 0).expect("renamed");
-    let moved = at(&tree, "etc/old").expect("there").attributes.inode;
-    assert_eq!(tree.read_link(moved), Ok(b"../usr/lib/.loader-cache".to_vec()));
-    assert_eq!(at(&tree, "etc/ld.so.cache").unwrap_err(), libc::ENOENT);
-    // As ldconfig does.
-    write(&tree, "etc/ld.so.cache~", "a new one").expect("written");
-    rename(&tree, "etc/ld.so.cache~", "etc/ld.so.cache", 0).expect("renamed");
-    assert_eq!(read(&tree, "etc/ld.so.cache"), Ok("a new one".into()));
-}
-
-#[test]
-fn an_image_with_its_own_file_there_keeps_its_cache() {
-    let folder = Folder::new("own");
-    folder.file("image/etc/ld.so.cache", "the image's");
-    folder.file("image/usr/lib/.loader-cache", "something else");
-    let tree = open(&folder, Vec::new());
-    assert_eq!(read(&tree, "etc/ld.so.cache"), Ok("the image's".into()));
-    assert_eq!(read(&tree, "usr/lib/.loader-cache"), Ok("something else".into()));
-}
