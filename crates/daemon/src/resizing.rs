@@ -41,6 +41,7 @@ impl Host {
         if node != self.node() {
             return self.ask_to_move(node, &Call::Evacuate);
         }
+        self.await_replacements();
         let own = &self.config().name;
         let at_home = |home: Served| {
             let (name, why) = (home.name(), self.move_away(&home.name()).err()?);

@@ -97,6 +97,8 @@ struct State {
     visited: bool,
     /// See [`replacement`].
     is_in_replacement: bool,
+    /// Its home is being moved, which excludes a replacement.
+    is_moving: bool,
     health: Health,
     restarts: Restarts,
     began: Instant,
@@ -460,6 +462,7 @@ impl Entry {
                 node_stops: false,
                 visited: false,
                 is_in_replacement: false,
+                is_moving: false,
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),

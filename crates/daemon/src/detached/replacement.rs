@@ -34,7 +34,25 @@ impl Drop for Participant {
     }
 }
 
+/// While it lives, replacements of a container wait.
+pub(crate) struct MoveGuard(Arc<Entry>);
+
+impl Drop for MoveGuard {
+    fn drop(&mut self) {
+        self.0.lock().is_moving = false;
+        self.0.changed.notify_all();
+    }
+}
+
 impl Entry {
+    /// `None` during a replacement, whose two containers share their volumes and must stay on one home.
+    pub(crate) fn begin_move(self: &Arc<Self>) -> Option<MoveGuard> {
+        let mut state = self.lock();
+        let is_free = !state.is_in_replacement && Successor::of(&state.record.options).is_none();
+        state.is_moving = is_free;
+        is_free.then(|| MoveGuard(Arc::clone(self)))
+    }
+
     pub(crate) fn is_in_replacement(&self) -> bool {
         self.lock().is_in_replacement
     }
@@ -43,9 +61,11 @@ impl Entry {
         Successor::of(&self.lock().record.options)
     }
 
-    /// Waits until no other replacement involves it.
+    /// Waits until no move or other replacement involves it.
     fn join_replacement(self: &Arc<Self>) -> Participant {
-        let waited = self.changed.wait_while(self.lock(), |state| state.is_in_replacement);
+        let waited = self
+            .changed
+            .wait_while(self.lock(), |state| state.is_in_replacement || state.is_moving);
         waited.unwrap_or_else(PoisonError::into_inner).is_in_replacement = true;
         Participant(Arc::clone(self))
     }
@@ -104,7 +124,7 @@ impl Host {
         let (old_name, name) = (old.name(), options.name.clone().unwrap_or_else(|| old.name()));
         if old.phase() == Phase::Removed {
             return Err(ErrorKind::Conflict.error(format!(
-                "container {old_name} was replaced or removed meanwhile; try again"
+                "container {old_name} was replaced, moved or removed meanwhile; try again"
             )));
         }
         let successor =
@@ -140,6 +160,14 @@ impl Host {
                 };
                 Err(Failure { message: format!("{failure}; {outcome}"), ..failure }.into())
             }
+        }
+    }
+
+    /// Waits until no container of this node is being replaced.
+    pub(crate) fn await_replacements(&self) {
+        while let Some(entry) = self.detached().all().into_iter().find(|it| it.is_in_replacement())
+        {
+            drop(entry.changed.wait_while(entry.lock(), |state| state.is_in_replacement));
         }
     }
 

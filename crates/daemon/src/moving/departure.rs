@@ -47,6 +47,9 @@ impl Host {
         let refused = |kind: ErrorKind, why: &str| {
             kind.error(format!("container {name} cannot move to {to}: {why}"))
         };
+        let _moving = entry.begin_move().ok_or_else(|| {
+            refused(ErrorKind::Conflict, "a replacement is in progress; try again after dvs up")
+        })?;
         let folders = self
             .folders_to_move(&entry, self.sibling(to).is_some())
             .map_err(|failure| refused(ErrorKind::Conflict, &failure.message))?;
@@ -106,7 +109,11 @@ impl Host {
             )));
         }
         if !entry.files().join("ready").is_symlink() {
-            return Err(Failure::new("it has no persistent files; see: dvs fs check"));
+            return Err(Failure::new(if entry.is_created() {
+                "it has never run; start it first"
+            } else {
+                "it has no persistent files; see: dvs fs check"
+            }));
         }
         let mut folders = vec![(Part::Layer, entry.files().join("root"))];
         for share in options
