@@ -87,7 +87,7 @@ fn create_volume(host: &Arc<Host>, volume: &VolumeInfo, copies: Option<u8>) -> R
         Some(copies) => {
             host.create_replicated_volume(name.clone(), copies, Copies::DEGRADED).map(drop)
         }
-        None => volumes::make(state, name),
+        None => Ok(volumes::make(state, name)?),
     }?;
     volumes::annotate(state, volume)
 }

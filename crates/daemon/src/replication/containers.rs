@@ -3,6 +3,7 @@
 use super::{Copies, disk_error};
 use crate::detached::{Entry, portable};
 use crate::state::Host;
+use dvs_api::Error;
 use dvs_api::protocol::{ContainerOptions, Failure, ShareMode};
 use dvs_api::replication::{Kind, NewCopies, Placement, ReplicationRequest, Update};
 use dvs_api::settings::Settings;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 impl Host {
     /// Gives a new container its copies.
-    pub(crate) fn register(self: &Arc<Self>, entry: &Entry, needed: Copies) -> Result<(), Failure> {
+    pub(crate) fn register(self: &Arc<Self>, entry: &Entry, needed: Copies) -> Result<(), Error> {
         let record = entry.record();
         let Settings { copies: Some(copies), min_copies, on, .. } = Settings::of(&record.options)?
         else {
@@ -45,7 +46,7 @@ impl Host {
             return Ok(());
         }
         let set = self.set_copies(entry.id(), NewCopies { copies: None, min_copies });
-        set.inspect_err(|_| drop(self.place(entry.id(), Update::Remove)))
+        Ok(set.inspect_err(|_| drop(self.place(entry.id(), Update::Remove)))?)
     }
 
     /// Removes a replicated container or volume from the cluster. Each holder then deletes its copy.

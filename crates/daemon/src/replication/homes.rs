@@ -6,6 +6,7 @@ use crate::state::Host;
 use dvs_api::protocol::{Failure, Text};
 use dvs_api::replication::{Kind, Placement, ReplicationRequest, Update};
 use dvs_api::sync::lock;
+use dvs_api::{Error, ErrorKind};
 use dvs_replica::session::Session;
 use dvs_store::replicas::{LocalCopy, Trust};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ impl Host {
         new: Placement,
         record: Text,
         needed: Copies,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         self.check_new(&new, needed)?;
         let mut copy = self.open_copy(&new)?;
         let created = copy.update(|it| it.is_complete = true).map_err(disk_error(&new));
@@ -38,7 +39,7 @@ impl Host {
             let session = Session::open(&self.config().folder, copy, &placement, None, || {})?;
             session.await_backups(|_| true, None)
         };
-        complete().inspect_err(|_| drop(self.place(new.id, Update::Remove)))
+        Ok(complete().inspect_err(|_| drop(self.place(new.id, Update::Remove)))?)
     }
 
     /// Creates an empty volume, and returns its id.
@@ -47,7 +48,7 @@ impl Host {
         name: String,
         copies: u8,
         needed: Copies,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, Error> {
         let id = dvs_store::folders::fresh_number(self.node().into());
         let _operation = self.replication.slot(id).begin()?;
         let new = Placement { id, kind: Kind::Volume, name, copies, ..Placement::default() };
@@ -68,7 +69,7 @@ impl Host {
         Ok(self.replication.catalog())
     }
 
-    fn check_new(self: &Arc<Self>, new: &Placement, needed: Copies) -> Result<(), Failure> {
+    fn check_new(self: &Arc<Self>, new: &Placement, needed: Copies) -> Result<(), Error> {
         dvs_api::names::check(new.kind.word(), &new.name)?;
         let catalog = self.await_first_leases()?;
         let usable = catalog
@@ -78,7 +79,8 @@ impl Host {
             .count();
         let is_enough = matches!(needed, Copies::AtLeast(count) if usable >= count.into());
         let usable = if is_enough { new.copies.into() } else { usable };
-        dvs_api::replication::check_room(new.copies, catalog.hosts.len(), usable)?;
+        dvs_api::replication::check_room(new.copies, catalog.hosts.len(), usable)
+            .map_err(|it| ErrorKind::Unavailable.wrap(it))?;
         let has_it = |node: &&String| {
             self.connect_to(node).and_then(|it| {
                 it.replication(ReplicationRequest::HasLocal(new.kind, new.name.clone()))
@@ -95,7 +97,7 @@ impl Host {
         .flatten()
         .next()
         {
-            Some(node) => Err(Failure::new(format!(
+            Some(node) => Err(ErrorKind::Conflict.error(format!(
                 "node {node} has a {new} that is not replicated; choose another name, or remove that one"
             ))),
             None => Ok(()),

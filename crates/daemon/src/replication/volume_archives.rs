@@ -53,11 +53,12 @@ impl Host {
         };
         let created = install()
             .map_err(disk_error(&new))
+            .map_err(Error::from)
             .and_then(|()| self.create_copies(new.clone(), Text::default(), super::Copies::All));
         // The reconciler deletes only the copies of volumes that the cluster has recorded.
         if created.is_err() && !self.replication.catalog().placements.contains_key(&id) {
             folders::remove_tree(&replicas::folder(state, id)).map_err(disk_error(&new))?;
         }
-        Ok(created?)
+        created
     }
 }

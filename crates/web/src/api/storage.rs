@@ -107,7 +107,7 @@ impl Removal {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Place {
-    /// The host of an unreplicated volume; by default this one.
+    /// The host of an unreplicated volume; by default this one. For an image it must be this one.
     node: Option<String>,
 }
 
@@ -196,13 +196,19 @@ pub(super) async fn pull_image(
 }
 
 /// Remove a name of an unused image, and the image with its last name
-#[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id"), Removal), responses((status = 204)))]
+#[utoipa::path(delete, path = "/v1/images/{name}", params(("name" = String, Path, description = "A name, with / as %2F, or an id"), Removal, Place), responses((status = 204)))]
 pub(super) async fn remove_image(
     engine: Engine,
     Path(name): Path<String>,
     Query(query): Query<Removal>,
+    Query(place): Query<Place>,
 ) -> Answer {
     blocking(move || {
+        if let Some(node) = place.node.filter(|node| *node != engine.host_name()) {
+            return Err(Kind::InvalidInput.problem(format!(
+                "only images of this host can be removed here; run dvs rmi on {node}"
+            )));
+        }
         let store = engine.images();
         store.get(&name).map_err(|failure| Kind::NotFound.problem(failure))?;
         store
