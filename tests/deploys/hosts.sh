@@ -50,6 +50,15 @@ prints job inside 2 n1/shop-queue 'cat /spool/job'
 
 echo 'services: {queue: {deploy: {replicas: 2}}}' >replicas.yaml
 says 125 'add node.hostname==n1' on 2 diff -f compose.yaml -f replicas.yaml
+echo 'services: {queue: {deploy: {replicas: 1, placement: {constraints: [node.hostname!=n1]}}}}' >replicas.yaml
+says 125 'add node.hostname==n1' on 2 diff -f compose.yaml -f replicas.yaml
+echo 'services: {queue: {copies: 3}}' >copies.yaml
+says 125 'shop_spool at /spool has no copies' on 2 diff -f compose.yaml -f copies.yaml
+
+echo '== a global service keeps its replicas if no host meets a new constraint'
+echo 'services: {agent: {deploy: {placement: {constraints: [node.labels.typo==x]}}}}' >typo.yaml
+says 125 'nothing would run' on 2 up -f compose.yaml -f typo.yaml
+prints 'n1 n2 n3' agents 1
 
 echo '== replicas have a volume on each host, and a container that replaces them gets their data'
 pool() { echo "{name: pool, volumes: {v: {}}, services: {a: {image: app, pull_policy: never, command: sleep inf, volumes: [v:/v], $1}}}" >pool.yaml; }
@@ -66,6 +75,7 @@ DVS_RUN_DIR=$top/run2 DVS_STATE_DIR=$top/state2 serve --listen 0 --token-file to
 prints '["shop_spool","n1",null] ["shop_data",null,"gold"]' query '.[] | [.name, .node, .labels.tier]' call GET /v1/volumes
 prints 'n1 n2 n3' query '.[] | select(.names | index("v2:latest")) | .nodes[]' call GET /v1/images
 answers '409 conflict' DELETE '/v1/volumes/shop_spool?node=n1'
+answers '400 invalid_input' DELETE '/v1/images/app?node=n1'
 stop_server
 
 echo '== a holder that lacks a shared file refuses before the stop'

@@ -42,7 +42,9 @@ prints 'text text' cat back/files/sub/a back/soft
 says 125 'is empty' dvs cp - bare:/ </dev/null
 truncate -s 1M sparse && echo end >>sparse && seq 9999 >file
 dvs cp sparse bare:/ && dvs cp bare:/sparse returned && cmp sparse returned
-tar -S --format=pax -cf pax.tar sparse && tar -c file | head -c 2000 >cut.tar && tar -c files/sub/a | head -c 1024 >unended.tar
+tar -S --format=pax -cf pax.tar sparse
+tar -cf cut.tar file && truncate -s 2000 cut.tar
+tar -cf unended.tar files/sub/a && truncate -s 1024 unended.tar
 says 125 'pax format' dvs cp - bare:/ <pax.tar
 says 125 'end marker' dvs cp - bare:/ <unended.tar
 says 125 '/file' dvs cp - bare:/ <cut.tar
@@ -127,6 +129,7 @@ web www false
 says 125 'the previous shop-web runs again' dvs up --remove-orphans
 is_restored
 web web nonsense 'deploy: {replicas: 2}'
+says 1 'each replica gets an empty /data' dvs diff
 says 1 'the previous shop-web runs again' dvs up
 prints '' dvs service ls -q
 is_restored
@@ -163,6 +166,9 @@ prints '[]' dvs volume ls --json
 echo '== replicas come back if dvs up is killed while a container replaces them'
 web web "$serve" 'deploy: {replicas: 2}'
 dvs up >/dev/null
+# The version that runs comes back, not that of a failed update.
+web web "$serve" 'deploy: {replicas: 2, resources: {reservations: {memory: 90000g}}}'
+says 1 'not enough unreserved memory' dvs up
 kill_during web
 eventually holds '.[0].converged' dvs service inspect shop-web
 dvs down -v >/dev/null

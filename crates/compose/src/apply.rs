@@ -14,7 +14,7 @@ use dvs_api::client::Client;
 use dvs_api::deploy::DeployRequest;
 use dvs_api::manage::{ContainerDetails, ContainerState, ManageRequest};
 use dvs_api::replication::Kind;
-use dvs_api::service::{Edit, Service as ClusterService};
+use dvs_api::service::{Edit, Rollout, Service as ClusterService};
 use dvs_api::settings::Settings;
 use dvs_engine::Plan;
 use dvs_engine::containers::ask;
@@ -352,6 +352,11 @@ impl Compose<'_> {
     }
 
     fn suspend_service(&self, service: &ClusterService) -> Result<Suspended, Failure> {
+        // As in a rollback, a version whose update has not completed is not worth restoring.
+        let is_incomplete = matches!(service.rollout, Rollout::Updating | Rollout::Paused);
+        let current =
+            service.previous.as_ref().filter(|_| is_incomplete).unwrap_or(&service.current).clone();
+        let service = &ClusterService { current, ..service.clone() };
         let template = self.engine.first_daemon()?.template(service)?;
         self.engine.remove_service(&service.name)?;
         Ok(Suspended::Service(
@@ -435,7 +440,7 @@ impl Compose<'_> {
             loop {
                 self.check_interrupted()?;
                 let state = if let Some(why) =
-                    self.survey.obstacle(other).filter(|_| todo.step == Step::Unreachable)
+                    self.survey.possible_obstacle(other).filter(|_| todo.step == Step::Unreachable)
                 {
                     Err(failed(other, why))
                 } else if other.deployment.is_empty() {

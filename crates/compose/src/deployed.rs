@@ -104,6 +104,30 @@ impl Compose<'_> {
         Ok(())
     }
 
+    /// The hosts that meet an entry's constraints, including those that do not answer.
+    pub(super) fn eligible_hosts(&self, entry: &Service) -> Result<Vec<String>, Failure> {
+        let (spec, labels) = (spec(entry)?, self.engine.services()?.node_labels);
+        let others = self.engine.other_members().into_iter().map(|it| it.name());
+        let all = others.chain([self.survey.here.clone()]);
+        Ok(all.filter(|node| spec.violated(node, labels.get(node)).is_none()).collect())
+    }
+
+    /// Refuses a change after which a global service would count as complete without any replica.
+    pub(super) fn check_global_has_host(&self, entry: &Service) -> Result<(), Failure> {
+        let is_idle =
+            self.survey.services.get(&entry.name).is_some_and(|it| it.ready().next().is_none());
+        if is_global(entry)
+            && !is_idle
+            && self.eligible_hosts(entry)?.iter().all(|it| self.survey.is_unreachable(it))
+        {
+            return Err(request::failed(
+                entry,
+                "no host in reach meets deploy.placement.constraints, so nothing would run; correct them, or label a host: dvs node update --label-add",
+            ));
+        }
+        Ok(())
+    }
+
     fn needs_new_replicas(&self, entry: &Service, service: &cluster::Service) -> bool {
         let label = |name| service.current.spec.labels.get(name).cloned();
         label(MARK).as_ref() != Some(&entry.mark)

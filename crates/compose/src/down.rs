@@ -1,6 +1,6 @@
 //! `dvs down`.
 
-use crate::compose::{Project, SERVICE};
+use crate::compose::Project;
 use crate::files::Loaded;
 use crate::ownership::containers_of;
 use crate::plan::{Step, Todo, plan};
@@ -48,16 +48,15 @@ impl Compose<'_> {
         if volumes {
             let removed = containers_of(&project, there.0)
                 .filter(|it| done.iter().any(|todo| todo.container == it.info.name));
-            self.remove_volumes(
-                &project,
-                &Vec::from_iter(removed.filter_map(|it| it.options.label(SERVICE))),
-            )?;
+            self.remove_volumes(&project, &Vec::from_iter(removed))?;
         }
         self.check_nothing_stays(&project, volumes)?;
         if done.len() == containers_of(&project, there.0).count() + there.1.len() {
             let record = &self.survey.record;
-            for section in [Section::Containers, Section::Images]
+            // Data that stays must not meet an older image of the same name.
+            for section in [Section::Containers]
                 .into_iter()
+                .chain(volumes.then_some(Section::Images))
                 .filter(|_| self.survey.inventories.unreachable.is_empty())
             {
                 record.names(section).iter().try_for_each(|name| record.remove(section, name))?;
@@ -72,8 +71,8 @@ impl Compose<'_> {
             let location = survey.record.get::<Location>(Section::Containers, &service.name);
             let is_missing = survey.containers.iter().all(|it| it.info.name != service.container)
                 && survey.catalog.named(Kind::Container, &service.container).is_some();
-            if (is_missing || location.is_some_and(|it| survey.is_unreachable(&it.node)))
-                && let Some(why) = survey.obstacle(service)
+            if (is_missing || location.is_some())
+                && let Some(why) = survey.possible_obstacle(service)
             {
                 return Err(Failure::new(why));
             }

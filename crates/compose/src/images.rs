@@ -65,7 +65,13 @@ impl Compose<'_> {
 
     /// The recorded meaning of a name, and those in containers that the record lacks.
     fn deployed_versions(&self, project: &Project, name: &str) -> Vec<Version> {
-        let recorded = self.survey.record.get::<Version>(Section::Images, name);
+        let survey = &self.survey;
+        // After `down`, the record only speaks for hosts that do not answer.
+        let is_needed = containers_of(project, &survey.containers).next().is_some()
+            || !survey.services.is_empty()
+            || !survey.inventories.unreachable.is_empty()
+            || !survey.record.names(Section::Containers).is_empty();
+        let recorded = survey.record.get::<Version>(Section::Images, name).filter(|_| is_needed);
         let version = |container: &ContainerDetails| {
             let image =
                 Settings::of(&container.options).ok()?.image.filter(|it| it.name == name)?;

@@ -1,7 +1,8 @@
 //! Which containers and volumes belong to a project. Containers have labels; volumes have an [`Owner`] record.
 
-use super::compose::{DIRECTORY, PROJECT, Project, Resource, Service};
+use super::compose::{DIRECTORY, PROJECT, Project, Resource, SERVICE, Service};
 use crate::Compose;
+use crate::deployed::is_global;
 use crate::record::Section;
 use dvs_api::Failure;
 use dvs_api::client::Client;
@@ -124,9 +125,15 @@ impl Compose<'_> {
         plan: &dvs_engine::Plan,
     ) -> Result<(), Failure> {
         let node = self.survey.home(&old.info.name);
-        let is_unplaced = !service.deployment.is_empty()
-            && !service.deployment.iter().any(|it| ["constraint", "mode"].contains(&it.0))
-            && !self.engine.other_members().is_empty();
+        let has_replicas = !service.deployment.is_empty();
+        let is_unplaced = has_replicas && {
+            let hosts = self.eligible_hosts(service)?;
+            if is_global(service) {
+                hosts.iter().all(|it| it != node)
+            } else {
+                hosts.iter().any(|it| it != node)
+            }
+        };
         let has_copies = Settings::of(&plan.options)?.copies.is_some();
         for share in old
             .options
@@ -145,11 +152,16 @@ impl Compose<'_> {
                     && volume_name(it, &self.engine.folders.state)
                         .is_some_and(|it| it.starts_with(ANONYMOUS_PREFIX))
             };
-            let why = if is_unplaced && service.volumes.iter().any(|it| it.name == name) {
+            let is_anonymous = plan.options.shares.iter().any(is_anonymous);
+            let is_named = service.volumes.iter().any(|it| it.name == name);
+            if has_replicas && is_anonymous {
+                self.engine.warn(&format!("services.{}: each replica gets an empty {}; the present files stay in volume {name} of node {node}", service.name, share.path.display()));
+            }
+            let why = if is_unplaced && is_named {
                 format!(
                     "its volume {name} is on node {node}, and replicas on other hosts would start with empty ones; add node.hostname=={node} to deploy.placement.constraints, or run dvs down first"
                 )
-            } else if has_copies && plan.options.shares.iter().any(is_anonymous) {
+            } else if has_copies && (is_anonymous || is_named) {
                 format!(
                     "its volume {name} at {} has no copies; restore a backup of it into a volume with --copies, and mount that one there; see: dvs volume backup --help",
                     share.path.display()
@@ -316,11 +328,11 @@ impl Compose<'_> {
         self.survey.record.remove(Section::Volumes, name)
     }
 
-    /// Removes the volumes that the project created for its selected services. `orphans` are further services.
+    /// Removes the volumes that the project created for its selected services and its `removed` containers.
     pub(super) fn remove_volumes(
         &self,
         project: &Project,
-        orphans: &[&str],
+        removed: &[&ContainerDetails],
     ) -> Result<(), Failure> {
         let mounted = project.services.iter().flat_map(|service| &service.volumes);
         // A declared volume may be that of a service whose profile is not active.
@@ -331,7 +343,13 @@ impl Compose<'_> {
             .filter(|it| it.external || project.unselected.is_empty());
         let listed: Vec<&Resource> = mounted.chain(declared).collect();
         let is_removed = |name: &str| {
-            project.services.iter().any(|it| it.name == name) || orphans.contains(&name)
+            project.services.iter().any(|it| it.name == name)
+                || removed.iter().any(|it| it.options.label(SERVICE) == Some(name))
+        };
+        // An anonymous volume moves with its container, but without its owner's record.
+        let has_moved = |name: &String| {
+            self.survey.record.get::<String>(Section::Volumes, name).is_some()
+                && removed.iter().any(|it| it.options.anonymous_volumes().contains(name))
         };
         let of_replicas = self.survey.record.names(Section::ReplicaVolumes);
         for (node, VolumeInfo { name, owner, .. }) in self.all_volumes() {
@@ -346,6 +364,7 @@ impl Compose<'_> {
                 {
                     self.remove_volume(node, &name)?;
                 }
+                None if !is_foreign && has_moved(&name) => self.remove_volume(node, &name)?,
                 None if !uses.is_empty() && node.is_none_or(|it| it == self.survey.here) => self.engine.warn(&format!(
                     "volume {name} stays: there is no record that {} created it; remove it with: dvs volume rm {name}",
                     project.name

@@ -4,6 +4,7 @@ use crate::Compose;
 use crate::compose::{Condition, DIRECTORY, MARK, Project, SECRETS, SERVICE, Service};
 use crate::deployed::{self, Deployed};
 use crate::ownership::containers_of;
+use crate::survey::Survey;
 use dvs_api::Failure;
 use dvs_api::manage::{ContainerDetails, ContainerState, Health};
 use dvs_api::service::Service as ClusterService;
@@ -151,7 +152,9 @@ impl Compose<'_> {
             &|entry, it| is_forced(entry) || self.service_has_changed(entry, it),
         );
         for (todo, service) in steps.iter_mut().zip(&project.services) {
-            if todo.step == Step::Create && self.survey.obstacle(service).is_some() {
+            let obstacle =
+                if is_forced(service) { Survey::obstacle } else { Survey::possible_obstacle };
+            if todo.step == Step::Create && obstacle(&self.survey, service).is_some() {
                 todo.step = Step::Unreachable;
             }
         }

@@ -109,6 +109,18 @@ impl Survey {
             .map(|(what, node)| on_lost_host(&what, &node))
     }
 
+    /// The same, but also if its container has left the recorded host. A move does not update the record.
+    pub(crate) fn possible_obstacle(&self, service: &Service) -> Option<String> {
+        self.obstacle(service).or_else(|| {
+            let Location { node, name } = self.record.get(Section::Containers, &service.name)?;
+            let hosts = &self.inventories.unreachable;
+            (!hosts.is_empty()).then(|| format!(
+                "{name} has left node {node} and may be on {}, which does not answer; bring that back, or if the container was removed: dvs up --force-recreate {}",
+                hosts.join(" or "), service.name
+            ))
+        })
+    }
+
     fn missing_replicated(&self, service: &Service) -> Option<&dvs_api::replication::Placement> {
         let is_listed = self.containers.iter().any(|it| it.info.name == service.container);
         self.catalog.named(Kind::Container, &service.container).filter(|_| !is_listed)
@@ -191,7 +203,7 @@ impl Compose<'_> {
             self.look(project)?;
         }
         for (name, node) in &self.survey.twins {
-            self.engine.warn(&format!("node {node} also has a {name}, which is left alone; to remove it: dvs rm -f {node}/{name}"));
+            self.engine.warn(&format!("node {node} also has a {name}, which is left alone; if it has no data that you need: dvs rm -f {node}/{name}"));
         }
         if is_member {
             self.choose_images(project);

@@ -62,7 +62,10 @@ impl Compose<'_> {
         let done = self.apply_all(&project, (&steps, plans), (options.ending, &is_forced))?;
         let unreachable =
             project.services.iter().zip(&steps).filter(|it| it.1.step == Step::Unreachable);
-        match unreachable.filter_map(|(it, _)| Some(failed(it, self.survey.obstacle(it)?))).next() {
+        match unreachable
+            .filter_map(|(it, _)| Some(failed(it, self.survey.possible_obstacle(it)?)))
+            .next()
+        {
             Some(failure) => Err(failure),
             None => Ok(done),
         }
@@ -106,6 +109,9 @@ impl Compose<'_> {
                     service,
                     format!("another container is called {name}; rename it, or set container_name"),
                 ));
+            }
+            if matches!(todo.step, Step::Replace | Step::Update) {
+                self.check_global_has_host(service)?;
             }
             plans.push(match todo.step.is_new() {
                 true if self.is_dry_run => Some(self.check(service)?),

@@ -21,3 +21,8 @@ fn rootless_secrets_have_their_owners() {
 fn a_project_is_the_same_from_every_host() {
     scenario(&["../deploys/hosts"]);
 }
+
+#[test]
+fn a_project_follows_a_container_that_moves() {
+    scenario(&["../deploys/moves"]);
+}
