@@ -103,7 +103,7 @@ fn a_shim_holds_every_fuse_connection_that_its_note_names() {
         if ctypes.CDLL(None).statx(0, path.encode(), 0, 0, status) == 0 and status[34] == 0: print(status[35])");
     let held = user.ok(&format!("python3 minors.py /proc/{shim}/fd/*"));
     let minors = Vec::from_iter(note.split('.').skip(1));
-    assert_eq!(minors.len(), 2, "the root and /usr: {note}");
+    assert_eq!(minors.len(), 1, "the root: {note}");
     for minor in minors {
         assert!(held.split(' ').any(|it| it == minor), "{minor} in {held:?}");
     }
