@@ -58,6 +58,9 @@ pub struct RunSpec {
     pub create_workdir: bool,
     /// Each is a resource, its soft limit and its hard limit.
     pub ulimits: Vec<(u32, u64, u64)>,
+    /// The first program is pid 1 itself: `--init=false`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub program_is_init: bool,
 
     /// Shares in the short form.
     pub volumes: Vec<Share>,
