@@ -24,7 +24,7 @@ pub(crate) struct Identity {
     pub(crate) uid: u32,
     /// Group id.
     pub(crate) gid: u32,
-    /// Supplementary groups.
+    /// Supplementary groups, beginning with the primary one.
     pub(crate) groups: Vec<u32>,
     /// Home folder.
     pub(crate) home: PathBuf,
@@ -96,7 +96,9 @@ fn resolve_in(word: &str, passwd: &str, group: &str) -> Result<Identity, Failure
         (Some(entry), None) => memberships(group, entry.name),
         _ => Vec::new(),
     };
-    groups.retain(|gid| *gid < dvs_fs::config::IDS);
+    groups.retain(|other| *other != gid && *other < dvs_fs::config::IDS);
+    // Otherwise a set-group-id program could shed the primary group (CVE-2022-36109).
+    groups.insert(0, gid);
     groups.truncate(MAX_GROUPS);
     let home = entry.as_ref().and_then(|entry| entry.field(5)).filter(|home| home.starts_with('/'));
     Ok(Identity { uid, gid, groups, home: home.unwrap_or("/").into() })
@@ -162,11 +164,11 @@ mod tests {
     #[test]
     fn names_and_numbers_are_found() {
         let user = resolve("user").unwrap();
-        assert_eq!((user.uid, user.gid, user.groups.as_slice()), (1000, 1000, &[29][..]));
+        assert_eq!((user.uid, user.gid, user.groups.as_slice()), (1000, 1000, &[1000, 29][..]));
         assert_eq!(user.home, Path::new("/home/user"));
         assert_eq!(resolve("1000").unwrap(), user);
         let mixed = resolve("user:video").unwrap();
-        assert_eq!((mixed.uid, mixed.gid, mixed.groups.len()), (1000, 44, 0));
+        assert_eq!((mixed.uid, mixed.gid, mixed.groups), (1000, 44, vec![44]));
         let unknown = resolve("4711:4712").unwrap();
         assert_eq!((unknown.uid, unknown.gid, unknown.home.to_str()), (4711, 4712, Some("/")));
         assert_eq!(resolve("0").unwrap().home, Path::new("/root"));
