@@ -11,6 +11,7 @@ mod attached;
 mod borrowing;
 mod burst;
 mod bypass;
+mod capabilities;
 mod convert;
 mod dentries;
 mod fifos;

@@ -472,7 +472,11 @@ impl Session {
             Operation::RemoveXattr { name } if is_acl(name) => self.set_acl(h, name, None, false),
             Operation::GetXattr { name, size } => {
                 let inode = self.inode(h.node).map_err(|_| libc::ENODATA)?;
-                sized(self.client.xattr(convert::credentials(h), inode, name)?, size, body)
+                let mut value = self.client.xattr(convert::credentials(h), inode, name)?;
+                if name == crate::cache::CAPABILITY {
+                    value = super::capabilities::for_request(value, size);
+                }
+                sized(value, size, body)
             }
             Operation::ListXattr { size } => {
                 let operation = Ask::ListXattr { inode: self.inode(h.node)? };
