@@ -1,18 +1,24 @@
-//! Builds the ghost (see `ghost/ghost.rs`): a static program without any library, embedded in this crate.
+//! Builds the ghost and the reaper: static programs without any library, embedded in this crate.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 fn main() {
-    println!("cargo:rerun-if-changed=ghost/ghost.rs");
     println!("cargo:rerun-if-changed=build.rs");
-    let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join("ghost");
+    compile("ghost");
+    compile("reaper");
+}
+
+fn compile(name: &str) {
+    let source = format!("{name}/{name}.rs");
+    println!("cargo:rerun-if-changed={source}");
+    let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join(name);
     let target = std::env::var("TARGET").expect("cargo sets TARGET");
     let compiler = std::env::var_os("RUSTC").expect("cargo sets RUSTC");
     // One segment instead of two, where the linker knows how: each costs a mapping whenever a ghost begins.
     let build = |more: &[&str]| {
         Command::new(&compiler)
-            .args(["--edition", "2024", "--crate-type", "bin", "--crate-name", "ghost", "--target"])
+            .args(["--edition", "2024", "--crate-type", "bin", "--crate-name", name, "--target"])
             .arg(&target)
             .args(["-C", "panic=abort", "-C", "opt-level=s", "-C", "relocation-model=static"])
             .args(["-C", "strip=symbols", "-C", "force-unwind-tables=no"])
@@ -22,9 +28,9 @@ fn main() {
             .args(more)
             .arg("-o")
             .arg(&out)
-            .arg("ghost/ghost.rs")
+            .arg(&source)
             .output()
-            .expect("start the Rust compiler for the ghost")
+            .expect("start the Rust compiler")
     };
     let mut built = build(&["-Clink-arg=-Wl,--no-rosegment"]);
     if !built.status.success() {
@@ -32,7 +38,7 @@ fn main() {
     }
     assert!(
         built.status.success(),
-        "the ghost (crates/sys/ghost/ghost.rs) does not compile: {}",
+        "crates/sys/{source} does not compile: {}",
         String::from_utf8_lossy(&built.stderr)
     );
 }

@@ -28,7 +28,9 @@ impl Level {
     pub const COHERENT: Level = Level(5);
     /// Adds staged replacements, inventories, secrets and global services.
     pub const STAGED: Level = Level(6);
-    const LATEST: Level = Level::STAGED;
+    /// Adds a pid 1 that all nodes of a container share.
+    pub const SHARED_INIT: Level = Level(7);
+    const LATEST: Level = Level::SHARED_INIT;
 
     /// The highest level of this binary. Tests lower it with `DVS_TEST_LEVEL`.
     pub fn supported() -> Level {

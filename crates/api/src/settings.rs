@@ -78,6 +78,10 @@ pub struct Settings {
     pub bind_volumes: bool,
     /// Its secrets and configs.
     pub secrets: Vec<crate::secret::SecretFile>,
+    /// The first program is pid 1.
+    pub program_is_init: bool,
+    /// The paths inside of those [`ContainerOptions::shares`] that are Unix sockets of the host.
+    pub sockets: Vec<PathBuf>,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

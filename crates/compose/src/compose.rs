@@ -34,6 +34,8 @@ pub(crate) const PROJECT: &str = "dvs.project";
 pub(crate) const SERVICE: &str = "dvs.service";
 /// Label with a mark of what the service was made from.
 pub(crate) const MARK: &str = "dvs.mark";
+/// Label with the value of `init`. Containers of releases that ignored `init: false` lack it.
+pub(crate) const INIT: &str = "dvs.init";
 /// Label of a service that has secrets or configs; see [`Service::secrets_mark`].
 pub(crate) const SECRETS: &str = "dvs.secrets";
 /// Label with the project's folder. Containers from before volumes had recorded owners lack it.
@@ -86,9 +88,16 @@ pub(super) struct Service {
     pub(super) secret_error: Option<Failure>,
     /// Targets of volumes with `nocopy` in the long form, which is not part of the mark either.
     pub(super) no_copy: Vec<std::path::PathBuf>,
+    /// It has `init: false`. Earlier releases ignored that, so it is not part of the mark.
+    pub(super) program_is_init: bool,
 }
 
 impl Service {
+    /// The value of the label [`INIT`].
+    pub(super) fn init_mark(&self) -> &'static str {
+        if self.program_is_init { "false" } else { "true" }
+    }
+
     /// The value of the label [`SECRETS`]: a digest of the secrets and configs, without their contents.
     pub(super) fn secrets_mark(&self) -> Option<String> {
         let mut secrets = self.secrets.clone();

@@ -1,6 +1,8 @@
 //! The entries of a project that run as cluster services (`dvs service`) instead of one container.
 
-use super::compose::{Condition, DIRECTORY, MARK, PROJECT, Project, SECRETS, SERVICE, Service};
+use super::compose::{
+    Condition, DIRECTORY, INIT, MARK, PROJECT, Project, SECRETS, SERVICE, Service,
+};
 use super::ownership;
 use super::request;
 use crate::Compose;
@@ -58,6 +60,12 @@ impl Compose<'_> {
         let (whole, deployed) = (project.clone(), &self.survey.services);
         for entry in &mut project.services {
             entry.deployment_error.clone().map_or(Ok(()), Err)?;
+            if entry.program_is_init && !is_forced(entry) && self.predates_init(&whole, entry) {
+                self.engine.warn(&format!(
+                    "services.{}.init has no effect on containers of an earlier release; replace them with --force-recreate",
+                    entry.name
+                ));
+            }
             let is_new = !deployed.contains_key(&entry.name);
             if entry.deployment.is_empty()
                 || is_new && entry.deployment == [("replicas", "1".into())]
@@ -104,6 +112,15 @@ impl Compose<'_> {
         Ok(())
     }
 
+    /// Whether an entry runs unchanged since a release that ignored `init: false`.
+    fn predates_init(&self, project: &Project, entry: &Service) -> bool {
+        let labels = self.survey.services.get(&entry.name).map(|it| &it.current.spec.labels);
+        labels.is_some_and(|it| it.get(MARK) == Some(&entry.mark) && !it.contains_key(INIT))
+            || ownership::containers_of(project, &self.survey.containers).any(|it| {
+                it.options.label(MARK) == Some(&entry.mark) && it.options.label(INIT).is_none()
+            })
+    }
+
     /// The hosts that meet an entry's constraints, including those that do not answer.
     pub(super) fn eligible_hosts(&self, entry: &Service) -> Result<Vec<String>, Failure> {
         let (spec, labels) = (spec(entry)?, self.engine.services()?.node_labels);
@@ -131,6 +148,7 @@ impl Compose<'_> {
     fn needs_new_replicas(&self, entry: &Service, service: &cluster::Service) -> bool {
         let label = |name| service.current.spec.labels.get(name).cloned();
         label(MARK).as_ref() != Some(&entry.mark)
+            || label(INIT).is_some_and(|it| it != entry.init_mark())
             || self.template_secrets_differ(entry, service)
             || self.image_id(entry).is_some_and(|id| label(IMAGE) != Some(id.to_string()))
     }

@@ -1,7 +1,7 @@
 //! Compares a project with what the cluster has.
 
 use crate::Compose;
-use crate::compose::{Condition, DIRECTORY, MARK, Project, SECRETS, SERVICE, Service};
+use crate::compose::{Condition, DIRECTORY, INIT, MARK, Project, SECRETS, SERVICE, Service};
 use crate::deployed::{self, Deployed};
 use crate::ownership::containers_of;
 use crate::survey::Survey;
@@ -170,6 +170,7 @@ impl Compose<'_> {
         let knows_secrets = options.label(SECRETS).or(options.label(DIRECTORY)).is_some();
         let image = Settings::of(options).ok().and_then(|it| it.image);
         options.label(MARK) != Some(&service.mark)
+            || options.label(INIT).is_some_and(|it| it != service.init_mark())
             || image.zip(self.image_id(service)).is_some_and(|(used, id)| used.id != id)
             || knows_secrets && self.secrets_differ(service, options)
     }

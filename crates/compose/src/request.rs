@@ -91,6 +91,8 @@ impl Compose<'_> {
     pub(super) fn spec(&self, service: &Service) -> Result<(RunSpec, Vec<Failure>), Failure> {
         let mut spec = RunSpec::from_words(&service.words)?;
         (spec.minimal_environment, spec.create_workdir) = (true, true);
+        spec.program_is_init = service.program_is_init;
+        spec.labels.push((crate::compose::INIT.into(), service.init_mark().into()));
         if !service.health_arguments.is_empty() {
             spec.health.test = Some(HealthTest::Program(service.health_arguments.clone()));
         }

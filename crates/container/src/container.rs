@@ -106,6 +106,8 @@ pub struct Container {
     pub network: Option<Handles>,
     /// Pid of pid 1 outside.
     pub init: u32,
+    /// What pid 1 is. After a takeover, the successor sets it.
+    pub init_role: crate::InitRole,
     /// Pid of the launcher.
     pub launcher_pid: u32,
     /// What could not be set up, and what that means for the user.
@@ -248,6 +250,10 @@ impl Container {
         match self.freeze_by_cgroup(frozen) {
             Err(libc::EOPNOTSUPP) => {
                 let signal = if frozen { libc::SIGSTOP } else { libc::SIGCONT };
+                // No signal from inside stops pid 1. It stops first, so that it starts no process meanwhile.
+                if self.init_role == crate::InitRole::Program {
+                    let _ = process::pidfd_send_signal(self.init_pidfd.as_fd(), signal);
+                }
                 match self.launcher.signal(-1, signal, None) {
                     // Nobody there to be stopped.
                     Err(libc::ESRCH) => Ok(()),

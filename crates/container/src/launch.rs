@@ -67,7 +67,8 @@ pub struct LaunchId(pub u64);
 /// Everything that a program starts with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchSpec {
-    /// Pid inside the container (`set_tid`), or the namespace's next one.
+    /// Pid inside the container (`set_tid`), or the namespace's next one. With 1, pid 1 executes the program, if
+    /// [`crate::Prepared::set_init_role`] has kept it for that.
     pub pid: Option<u32>,
     /// File to execute, relative to `directory` unless absolute; the guest's tree.
     pub path: Bytes,

@@ -14,6 +14,7 @@ pub mod filter;
 pub mod frame;
 pub mod fuse;
 mod handle;
+mod init;
 pub mod keeper;
 pub mod launch;
 pub mod launcher;
@@ -31,6 +32,7 @@ pub use container::{Container, EndError, KeeperProgram, StartError};
 pub use handle::{
     ContainerEvent, EventSink, LAUNCH_TIMEOUT, LaunchError, Launched, Launcher, REQUEST_TIMEOUT,
 };
+pub use init::InitRole;
 pub use network::{DcNetwork, Handles as NetworkHandles};
 pub use prepared::Prepared;
 pub use spec::{ClockOffsets, ContainerSpec, IdMapping, Limits, Network, RootSpec};

@@ -50,6 +50,8 @@ pub enum ToKeeper {
         /// How long, in milliseconds; then the container ends.
         patience: u32,
     },
+    /// Pid 1 is going to execute something. No answer.
+    InitRole(crate::InitRole),
 }
 
 /// Keeper to daemon.
@@ -130,6 +132,8 @@ pub enum ToPrepared {
     Options(crate::options::SandboxOptions),
     /// Attach the detached mount that comes with this at a directory when the container is finished. No answer.
     HostMount(Bytes),
+    /// Keep pid 1 for a launch with that pid. No answer.
+    ReserveInit,
 }
 
 /// What makes the prepared parts a container. A FUSE root is served from here on at the latest.

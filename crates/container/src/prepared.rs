@@ -7,6 +7,7 @@
 use crate::container::{Container, EndError, KeeperProgram, StartError};
 use crate::frame;
 use crate::handle::{EventSink, Launcher};
+use crate::init::InitRole;
 use crate::keeper::BuildError;
 use crate::launch::{Bytes, LaunchId};
 use crate::messages::{Bind, Finish, Finished, FromKeeper, ToKeeper, ToPrepared};
@@ -48,6 +49,7 @@ pub struct Prepared {
     options: SandboxOptions,
     host_mounts: Vec<(Bytes, OwnedFd)>,
     init: u32,
+    init_role: InitRole,
     launcher_pid: u32,
     warnings: Vec<String>,
     cgroups: Vec<String>,
@@ -97,6 +99,7 @@ impl Prepared {
             options: SandboxOptions::default(),
             host_mounts: Vec::new(),
             init,
+            init_role: InitRole::Idle,
             launcher_pid,
             warnings,
             cgroups,
@@ -194,6 +197,11 @@ impl Prepared {
         self.options = options;
     }
 
+    /// Sets what pid 1 becomes. Unless it is idle, it must be launched before any other program.
+    pub fn set_init_role(&mut self, role: InitRole) {
+        self.init_role = role;
+    }
+
     /// Has its FUSE root served from now on, by `serve`, and these files in it opened and read, until the
     /// container is wanted: its programs find them with the kernel.
     ///
@@ -237,8 +245,13 @@ impl Prepared {
         let options = (self.options != SandboxOptions::default()).then_some(self.options);
         let mounts = std::mem::take(&mut self.host_mounts).into_iter();
         let mounts = mounts.map(|(path, mount)| (ToPrepared::HostMount(path), Some(mount)));
-        let others =
-            options.map(ToPrepared::Options).into_iter().chain([ToPrepared::Finish(finish)]);
+        let reserve = (!self.init_role.is_idle()).then_some(ToPrepared::ReserveInit);
+        if reserve.is_some() {
+            let role = ToKeeper::InitRole(self.init_role);
+            frame::send(self.keeper.socket.as_fd(), &role, &[]).map_err(lost)?;
+        }
+        let others = [options.map(ToPrepared::Options), reserve, Some(ToPrepared::Finish(finish))];
+        let others = others.into_iter().flatten();
         let send = |(message, fd): (ToPrepared, Option<OwnedFd>)| {
             frame::send(self.launcher.as_fd(), &message, fd.as_ref().map(AsFd::as_fd).as_slice())
         };
@@ -282,6 +295,7 @@ impl Prepared {
             attach,
             network: self.network,
             init: self.init,
+            init_role: self.init_role,
             launcher_pid: self.launcher_pid,
             warnings: self.warnings,
             cgroups: self.cgroups,

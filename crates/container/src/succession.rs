@@ -165,6 +165,7 @@ impl Orphan {
             attach: None,
             network: self.network,
             init: self.init,
+            init_role: crate::InitRole::Idle,
             launcher_pid: self.launcher_pid,
             warnings: Vec::new(),
             cgroups: self.cgroups,

@@ -16,6 +16,9 @@ pub const MAX_NUMBERS: usize = 1 << 18;
 /// The files that say where a process stands, and are all that [`Cover::Standing`] covers.
 pub const STANDING: [&str; 2] = ["stat", "status"];
 
+/// What [`ViewRequest::Init`] covers in `/proc/1`.
+pub const OF_INIT: [&str; 4] = ["cmdline", "comm", "environ", "fd"];
+
 /// The tables of sockets in `net`, which [`Cover::Network`] has from all nodes.
 pub const TABLES: [&str; 5] = ["tcp", "tcp6", "udp", "udp6", "unix"];
 
@@ -131,6 +134,12 @@ impl Object {
         }
     }
 
+    /// Whether it is the standard output or error of pid 1, which the view shows as files that can be written.
+    #[must_use]
+    pub fn is_init_output(self) -> bool {
+        self.pid == 1 && matches!(self.part, Part::Descriptor(1 | 2))
+    }
+
     /// What it is; `None`: nothing that the view has.
     #[must_use]
     pub fn kind(self) -> Option<Kind> {
@@ -139,6 +148,7 @@ impl Object {
                 ENTRIES.get(usize::from(entry)).map(|(_, kind)| *kind)
             }
             Part::Process(None) | Part::Thread(_, None) => Some(Kind::Folder),
+            Part::Descriptor(_) if self.is_init_output() => Some(Kind::Setting),
             Part::Descriptor(_) => Some(Kind::Link),
             Part::Information(_) => Some(Kind::File),
         }
@@ -190,6 +200,7 @@ pub enum Question {
     Read,
     /// Gives a setting this value. Answer: `Done`.
     /// Without bytes it only asks whether that is allowed.
+    /// For the output of pid 1 the answer is `Numbers`, with the count of bytes written, or `EAGAIN`.
     Write(Bytes),
 }
 
@@ -238,6 +249,8 @@ pub enum ViewRequest {
     Table(u8),
     /// Covers the places of [`MACHINE`] for good. Answer: `Done`.
     Machine,
+    /// Covers [`OF_INIT`] for good, on a node whose pid 1 is not the container's. Answer: `Done`.
+    Init,
 }
 
 /// Launcher to daemon.

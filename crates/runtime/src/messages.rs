@@ -11,6 +11,7 @@ use dvs_api::level::Level;
 use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::protocol::{NetworkOption, ProcessInfo};
 use dvs_api::rpc;
+use dvs_container::InitRole;
 use dvs_container::messages::Bind;
 use dvs_container::network::vxlan::{Subnet, Tunnel};
 use dvs_dvk::Address;
@@ -96,6 +97,9 @@ pub struct Description {
 pub(crate) struct Extensions {
     /// The container's parts send nothing of a higher level. It is fixed until the container ends.
     pub(crate) level: Level,
+    /// What pid 1 of the home is. Unless it is idle, the other nodes refer to it.
+    #[serde(skip_serializing_if = "InitRole::is_idle")]
+    pub(crate) init: InitRole,
 }
 
 impl Description {
@@ -105,7 +109,11 @@ impl Description {
         if self.extensions.level < Level::NEGOTIATED {
             return Call::Join(description);
         }
-        Call::JoinExtended(description, serde_json::to_string(&self.extensions).unwrap_or_default())
+        let mut extensions = self.extensions.clone();
+        if extensions.level < Level::SHARED_INIT {
+            extensions.init = InitRole::Idle;
+        }
+        Call::JoinExtended(description, serde_json::to_string(&extensions).unwrap_or_default())
     }
 
     /// Completes the description of a [`Call::JoinExtended`].
@@ -127,6 +135,11 @@ impl Description {
     /// Whether it has several nodes or may get them. If not, it uses the faster one-node mode.
     pub(crate) fn spans_nodes(&self) -> bool {
         self.members.len() > 1 || self.founders.is_some()
+    }
+
+    /// What pid 1 of a node's sandbox is.
+    pub(crate) fn init_role(&self, node: u16) -> InitRole {
+        if node == self.home { self.extensions.init } else { InitRole::Idle }
     }
 
     /// Into how many shares the pid space is divided for this part's block.

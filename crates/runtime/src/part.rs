@@ -42,7 +42,7 @@ use dvs_api::manage::{NewLimits, Usage};
 use dvs_api::mounts::MountWay;
 use dvs_api::protocol::{Failure, ProcessInfo};
 use dvs_carry::{Carrier, CarrierConfig, CarryMessage, IdMap};
-use dvs_container::{Container, ContainerEvent, Network, Prepared};
+use dvs_container::{Container, ContainerEvent, InitRole, Network, Prepared};
 use dvs_dvk::{Dc, Endpoint, Message, MessageKind};
 use dvs_fs_client::{Client, MountHandle};
 use dvs_linux::{Personality, Place};
@@ -349,6 +349,8 @@ impl Part {
         personality.set_server_node(description.home);
         personality.set_host_folders(bound_paths(&mounts));
         personality.set_cgroups(container.cgroups.clone());
+        share_init(&personality, description, *node, &container)
+            .map_err(|error| failed("its pid 1", &error))?;
         let launcher = container.launcher.clone();
         client.watch_for(Arc::new(WatchPort {
             personality: Arc::downgrade(&personality),
@@ -669,6 +671,21 @@ impl Part {
             self.dc.close();
         }
     }
+}
+
+/// Tells a node's supervisor what and where the container's pid 1 is.
+fn share_init(
+    personality: &Arc<Personality>,
+    description: &Description,
+    node: u16,
+    container: &Container,
+) -> std::io::Result<()> {
+    if container.init_role == InitRole::Program {
+        personality.set_init_program(container.init_pidfd.try_clone()?);
+    } else if node != description.home && !description.extensions.init.is_idle() {
+        personality.set_init_node(description.home);
+    }
+    Ok(())
 }
 
 fn statistics(personality: &Personality) -> PartStatistics {

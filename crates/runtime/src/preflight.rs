@@ -9,6 +9,10 @@ use dvs_fs::config::IDS;
 use dvs_net::publish::MAX_PORTS;
 use std::path::Path;
 
+/// Why a container with `--init=false` has no checkpoints, and does not move while it runs.
+pub const INIT_IS_NOT_SAVED: &str =
+    "its program is pid 1 (--init=false), which cannot be saved or restored";
+
 /// Finds the mistakes for which a daemon with this state folder would refuse a new detached container.
 ///
 /// # Errors
@@ -41,6 +45,12 @@ pub fn check_replication(state: &Path, options: &ContainerOptions) -> Result<(),
     if settings.copies.is_none() {
         return Ok(());
     }
+    if let Some(path) = settings.sockets.first() {
+        return refuse(&format!(
+            "cannot take the host's socket at {} to another host; remove one of the two",
+            path.display()
+        ));
+    }
     let store = dvs_store::images::Layout::new(state).folder;
     if settings.image.is_none()
         || options.image.snapshot().is_some()
@@ -69,6 +79,17 @@ pub fn check_replication(state: &Path, options: &ContainerOptions) -> Result<(),
         }
     }
     Ok(())
+}
+
+/// Refuses sockets of the host in a container that has, or may get, several nodes.
+pub fn check_sockets(settings: &Settings, nodes: usize) -> Result<(), Failure> {
+    match settings.sockets.first() {
+        Some(path) if nodes > 1 || settings.max_nodes.is_some() => Err(Failure::new(format!(
+            "the host's socket at {} can be mounted only in a container of one node; give --nodes 1",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The user and group ids of `USER[:GROUP]` in an image.

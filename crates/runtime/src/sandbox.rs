@@ -50,8 +50,9 @@ pub(super) fn sandbox(
     {
         let spec = orphan.spec.clone();
         hooks.serve(&spec);
-        let (container, estate) = takeover::adopt(orphan, seats, &lasting.journal, events)
+        let (mut container, estate) = takeover::adopt(orphan, seats, &lasting.journal, events)
             .map_err(|error| failed("taking it over", &error))?;
+        container.init_role = description.init_role(site.node);
         hooks.set_container(&container);
         let known = files.adopt(client.id(), &estate.objects(), estate.last_handle());
         let ways = lasting.saved_mounts();
@@ -102,6 +103,7 @@ pub(super) fn sandbox(
         prepared.keep_memory();
     }
     prepared.bind(description.binds.clone());
+    prepared.set_init_role(description.init_role(site.node));
     prepared.set_options(description.sandbox.clone());
     let ways = mounts.map(|plan| plan.apply(&mut prepared, &client)).transpose();
     let ways = ways.map_err(|error| failed("its mounts", &error))?.unwrap_or_default();

@@ -2,7 +2,7 @@
 //! nothing while nobody asks.
 
 use dvs_api::manage::Usage;
-use dvs_container::Container;
+use dvs_container::{Container, InitRole};
 use dvs_sys::task::TaskStat;
 use std::path::Path;
 
@@ -61,17 +61,20 @@ fn cgroup_cpu(folder: &Path) -> Option<u64> {
     }
 }
 
-/// Pids outside, pid 1 not counted: it is ours.
+/// Pids outside. Pid 1 counts only if it is the first program.
 fn processes(container: &Container) -> Vec<u32> {
+    let is_program = |pid: &u32| {
+        *pid != container.launcher_pid
+            && (*pid != container.init || container.init_role == InitRole::Program)
+    };
     for folder in &container.cgroups {
         if let Ok(text) = std::fs::read_to_string(Path::new(folder).join("cgroup.procs")) {
-            let ours = [container.init, container.launcher_pid];
             let pids = text.lines().filter_map(|line| line.trim().parse().ok());
-            return pids.filter(|pid| !ours.contains(pid)).collect();
+            return pids.filter(is_program).collect();
         }
     }
     let all = dvs_container::pids::for_listing(container.init, container.launcher_pid);
-    all.into_iter().map(|(outside, _)| outside).filter(|pid| *pid != container.init).collect()
+    all.into_iter().map(|(outside, _)| outside).filter(is_program).collect()
 }
 
 fn share(process: u32) -> Share {

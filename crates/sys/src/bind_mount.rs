@@ -4,6 +4,7 @@
 
 use crate::descriptor::own;
 use crate::error::{Result, check};
+use std::ffi::CStr;
 use std::fs::File;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
@@ -18,10 +19,11 @@ fn attributes(read_only: bool) -> libc::mount_attr {
     }
 }
 
-fn raw_clone(folder: i32) -> i64 {
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | EMPTY_PATH;
-    // SAFETY: the path is a NUL-terminated literal.
-    unsafe { libc::syscall(libc::SYS_open_tree, folder, c"".as_ptr(), flags) }
+fn raw_clone(folder: i32, name: &CStr) -> i64 {
+    let lookup = EMPTY_PATH | libc::AT_SYMLINK_NOFOLLOW as libc::c_uint;
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | lookup;
+    // SAFETY: the name is NUL-terminated.
+    unsafe { libc::syscall(libc::SYS_open_tree, folder, name.as_ptr(), flags) }
 }
 
 fn raw_set(mount: i64, attributes: &libc::mount_attr) -> i64 {
@@ -36,7 +38,7 @@ fn raw_set(mount: i64, attributes: &libc::mount_attr) -> i64 {
 /// # Errors
 /// `EINVAL` if the file system has no id-mapped mounts, `EPERM` without `CAP_SYS_ADMIN` over it.
 pub fn id_mapped(folder: BorrowedFd<'_>, namespace: &File, read_only: bool) -> Result<OwnedFd> {
-    let mount = own(check("open_tree", raw_clone(folder.as_raw_fd()))?);
+    let mount = own(check("open_tree", raw_clone(folder.as_raw_fd(), c""))?);
     let mut wanted = attributes(read_only);
     wanted.attr_set |= libc::MOUNT_ATTR_IDMAP;
     wanted.attr_clr = libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NOSUID;
@@ -50,6 +52,19 @@ pub fn id_mapped(folder: BorrowedFd<'_>, namespace: &File, read_only: bool) -> R
 /// # Errors
 /// `EINVAL` if the folder has mounts below it, `EACCES` if the user cannot enter it.
 pub fn unprivileged(folder: BorrowedFd<'_>, namespace: &File, read_only: bool) -> Result<OwnedFd> {
+    unprivileged_at(folder, c"", namespace, read_only)
+}
+
+/// The same of one name in a folder.
+///
+/// # Errors
+/// As [`unprivileged`]; `ENOENT`.
+pub fn unprivileged_at(
+    folder: BorrowedFd<'_>,
+    name: &CStr,
+    namespace: &File,
+    read_only: bool,
+) -> Result<OwnedFd> {
     let (folder, wanted) = (folder.as_raw_fd(), attributes(read_only));
     let make = || {
         // SAFETY: integers only. The child has its own working directory, which `unshare` moves into the new table.
@@ -57,7 +72,7 @@ pub fn unprivileged(folder: BorrowedFd<'_>, namespace: &File, read_only: bool) -
             libc::syscall(libc::SYS_fchdir, folder) == 0
                 && libc::syscall(libc::SYS_unshare, libc::CLONE_NEWNS) == 0
         };
-        let mount = if has_entered { raw_clone(libc::AT_FDCWD) } else { -1 };
+        let mount = if has_entered { raw_clone(libc::AT_FDCWD, name) } else { -1 };
         if mount >= 0 && raw_set(mount, &wanted) < 0 {
             // SAFETY: nobody else knows this descriptor. A successful call leaves errno alone.
             unsafe { libc::syscall(libc::SYS_close, mount) };

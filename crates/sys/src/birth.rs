@@ -88,6 +88,19 @@ impl Script {
         self.start(pid, true)
     }
 
+    /// Makes the calls in this process. Returns the stage and errno of the one that failed, if the list has no exec
+    /// that succeeds.
+    #[must_use]
+    pub fn run_in_place(self, _: &crate::process::Forked) -> Option<(u8, i32)> {
+        let pid = crate::process::id().into();
+        self.steps.iter().find_map(|step| {
+            // SAFETY: the steps point to data that the script owns. The process only execs or exits (Forked), so no
+            // Rust object relies on the descriptors that they replace.
+            let result = unsafe { perform(&raw const step.action, self.cookie, pid) };
+            (result < 0).then(|| (step.stage, -result as i32))
+        })
+    }
+
     fn start(self, pid: Option<u32>, is_sibling: bool) -> Result<Birth> {
         let mut birth = Birth {
             child: 0,

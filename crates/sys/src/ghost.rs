@@ -142,17 +142,22 @@ impl Order {
 /// # Errors
 /// What `memfd_create`, `write` and `F_ADD_SEALS` say.
 pub fn sealed() -> Result<OwnedFd> {
+    seal(c"ghost", BINARY)
+}
+
+/// An executable in a sealed memfd that is open for reading only.
+pub(crate) fn seal(name: &std::ffi::CStr, binary: &[u8]) -> Result<OwnedFd> {
     const MFD_EXEC: libc::c_uint = 0x10;
     let flags = libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING;
     let create = |flags| {
-        // SAFETY: the name is a NUL-terminated constant.
-        check("memfd_create", i64::from(unsafe { libc::memfd_create(c"ghost".as_ptr(), flags) }))
+        // SAFETY: the name is NUL-terminated.
+        check("memfd_create", i64::from(unsafe { libc::memfd_create(name.as_ptr(), flags) }))
     };
     // Before Linux 6.3 there is no MFD_EXEC and every memfd is executable.
     let number = create(flags | MFD_EXEC).or_else(|_| create(flags))?;
     // SAFETY: the call above has just made this descriptor and nobody else knows it.
     let mut file = unsafe { File::from_raw_fd(number as i32) };
-    file.write_all(BINARY)
+    file.write_all(binary)
         .map_err(|error| SysError::new("write", error.raw_os_error().unwrap_or(libc::EIO)))?;
     let seals = libc::F_SEAL_SEAL | libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_WRITE;
     // SAFETY: fcntl with an integer argument on a descriptor of ours.

@@ -44,6 +44,7 @@ pub mod poll;
 pub mod process;
 pub mod procevents;
 pub mod ptrace;
+pub mod reaper;
 pub mod repair;
 pub mod ring;
 pub mod runner;

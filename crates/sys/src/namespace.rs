@@ -131,12 +131,20 @@ impl TimeOffsets {
         })
     }
 
+    /// The time namespace of the caller's children, for [`enter`].
+    ///
+    /// # Errors
+    /// `EMFILE`.
+    pub fn namespace(&self) -> Result<OwnedFd> {
+        open_own(std::os::fd::AsFd::as_fd(&self.namespaces), c"time_for_children")
+    }
+
     /// As [`enter_own_time_namespace`].
     ///
     /// # Errors
     /// As it.
     pub fn enter(&self) -> Result<()> {
-        let file = open_own(std::os::fd::AsFd::as_fd(&self.namespaces), c"time_for_children")?;
+        let file = self.namespace()?;
         // SAFETY: integers only.
         check("setns", i64::from(unsafe { libc::setns(file.as_raw_fd(), CLONE_NEWTIME) }))?;
         Ok(())

@@ -52,9 +52,9 @@ pub(crate) struct LifeArguments {
     /// A resource limit of its programs, such as nofile=1024:4096.
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub(crate) ulimit: Vec<String>,
-    /// Accepted as docker has it; there is always an init that reaps.
-    #[arg(long)]
-    pub(crate) init: bool,
+    /// Run a built-in init as pid 1; with --init=false the program is pid 1 itself [default: true].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
+    pub(crate) init: Option<bool>,
     /// With -d: look whether it is well by running this in its shell; status 0 is well.
     #[arg(long, value_name = "CMD")]
     pub(crate) health_cmd: Option<String>,
@@ -95,7 +95,7 @@ impl Default for LifeArguments {
             stop_timeout: None,
             entrypoint: None,
             ulimit: Vec::new(),
-            init: false,
+            init: None,
             health_cmd: None,
             health_interval: None,
             health_timeout: None,

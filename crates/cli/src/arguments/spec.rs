@@ -72,6 +72,7 @@ impl RunArguments {
             command: self.command.clone(),
             entrypoint: life.entrypoint.clone(),
             program: self.program.spec(),
+            program_is_init: life.init == Some(false),
             mounts: sandbox.mount.clone(),
             tmpfs: sandbox.tmpfs.clone(),
             shm_size: sandbox.shm_size,
@@ -148,8 +149,10 @@ mod tests {
             --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
             --health-start-period=3s --health-start-interval=4s -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
-        let lines =
-            [line, "--detach --bind-volumes --no-healthcheck --secret=s --config=c,uid=1 -- true"];
+        let lines = [
+            line,
+            "--detach --init=false --bind-volumes --no-healthcheck --secret=s --config=c,uid=1 -- true",
+        ];
         for line in lines {
             let words = Vec::from_iter(line.split_whitespace().map(String::from));
             let arguments =

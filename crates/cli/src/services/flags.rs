@@ -107,6 +107,10 @@ impl<const IS_UPDATE: bool> ContainerFlags<IS_UPDATE> {
                 .value_names(model.get_value_names().unwrap_or_default())
                 .allow_negative_numbers(true);
         }
+        // It was released as a switch, so the next word is not its value.
+        if long == "init" {
+            arg = arg.num_args(0..=1).require_equals(true).default_missing_value("true");
+        }
         if !IS_UPDATE || !is_list(long) {
             return command.arg(arg);
         }

@@ -47,6 +47,36 @@ fn rootless_containers_follow_their_image() {
 }
 
 #[test]
+fn pid_1_behaves() {
+    scenario(&["init"]);
+}
+
+#[test]
+fn pid_1_behaves_rootless() {
+    scenario(&["init", "rootless"]);
+}
+
+#[test]
+fn nodes_share_pid_1() {
+    scenario(&["init-nodes"]);
+}
+
+#[test]
+fn nodes_share_pid_1_rootless() {
+    scenario(&["init-nodes", "rootless"]);
+}
+
+#[test]
+fn a_host_socket_is_mounted() {
+    scenario(&["sockets"]);
+}
+
+#[test]
+fn a_host_socket_is_mounted_rootless() {
+    scenario(&["sockets", "rootless"]);
+}
+
+#[test]
 fn dockerfiles_are_built() {
     scenario(&["building"]);
 }

@@ -171,6 +171,7 @@ impl Translator<'_> {
                 field.texts()?.iter().for_each(|it| self.add(&same_name(), it));
             }
             "disks" => field.texts()?.iter().for_each(|disk| self.add("--disk", disk)),
+            "init" if !field.flag()? => self.service.program_is_init = true,
             "isolated" | "tty" | "init" | "read_only" | "file_server" | "bind_volumes"
             | "publish_everywhere" => {
                 self.switches.extend(field.flag()?.then(same_name));

@@ -2,9 +2,9 @@
 //!
 //! The keeper makes the launcher in new user, mount, ipc, uts and network namespaces, puts it into
 //! the cgroups, and maps its ids. The launcher enters a cgroup namespace, makes the stage (see
-//! [`root`]), mounts the root there without looking into it, and makes pid 1 in a new pid namespace,
-//! which mounts what stands on the stage: a procfs belongs to the pid namespace of who mounts it.
-//! Then the launcher drops capabilities, installs the filter, and waits for [`ToPrepared::Finish`].
+//! [`root`]), mounts the root there without looking into it, limits the bounding set and installs the filter.
+//! It makes pid 1 in a new pid namespace, which mounts what stands on the stage: a procfs belongs to the
+//! pid namespace of who mounts it. Then the launcher waits for [`ToPrepared::Finish`].
 
 use super::finish::{Order, Unfinished};
 use super::root;
@@ -13,6 +13,7 @@ use crate::cgroup::Cgroups;
 use crate::filter::{self, Cookies};
 use crate::frame;
 use crate::fuse::{Connection, minor_of};
+use crate::init::{self, Init, InitRole};
 use crate::launch::LAUNCHER_NAME;
 use crate::launcher::script::Base;
 use crate::launcher::spawner::{OFFSET_CALLS, Spawner};
@@ -150,6 +151,7 @@ pub(super) fn prepare(
             Ok(Prepared {
                 init,
                 init_pidfd,
+                init_role: InitRole::Idle,
                 launcher: child.pid,
                 listener,
                 multiplexer,
@@ -307,7 +309,9 @@ impl Context<'_> {
         let spawner = namespaces.map(|it| Spawner::fork(self.alone, it.into(), confine_spawner));
         let spawner = spawner.transpose().step("make the spawner")?;
         namespace::unshare(libc::CLONE_NEWPID).step("make a pid namespace")?;
-        let (init, last_pid, warnings) = self.make_init()?;
+        // Pid 1 inherits the filter. Nobody answers traps yet, so trapped calls need the cookie from here on.
+        let (base, listener) = confine(spec, &spec.traps, cookie, limit)?;
+        let (init, last_pid, warnings) = self.make_init(&base)?;
         // A daemon outside the user namespace may not walk through the FUSE root, so it is given the
         // device that it makes terminals from.
         let multiplexer = File::options()
@@ -316,11 +320,9 @@ impl Context<'_> {
             .open("dev/pts/ptmx")
             .step("open the multiplexer of terminals")?;
         root::leave_host()?;
-        // Before the filter is there: it may report these calls, and nobody answers yet.
-        let attach = root::listen()?;
+        let attach = root::listen(base.calls)?;
 
-        let (base, listener) = confine(spec, &spec.traps, cookie, limit)?;
-        let done = FromLauncher::Done { init, minors, warnings };
+        let done = FromLauncher::Done { init: init.host_pid, minors, warnings };
         let mut descriptors = vec![listener.as_fd(), multiplexer.as_fd(), mounts.as_fd()];
         descriptors.extend(handles.iter().flat_map(Handles::borrow));
         descriptors.extend(roots.iter().map(AsFd::as_fd));
@@ -336,18 +338,20 @@ impl Context<'_> {
             attach,
             view,
             spawner,
+            init,
+            reserves_init: false,
         })
     }
 
-    /// Makes pid 1 and waits until it has furnished the root: its pid outside, `ns_last_pid`,
+    /// Makes pid 1 and waits until it has furnished the root. Returns it, `ns_last_pid` and
     /// warnings.
-    fn make_init(&self) -> Result<(u32, File, Vec<String>), BuildError> {
+    fn make_init(&self, base: &Base) -> Result<(Init, File, Vec<String>), BuildError> {
         let (ours, theirs) = descriptor::socket_pair(SocketKind::Stream).step("make a socket")?;
         let child = process::fork(self.alone, CloneOptions::default(), |forked| {
             // The launcher's end of the socket must be closed here, or pid 1 would keep its own
             // connection alive.
             forked.close(ours.as_raw_fd());
-            init(forked, self.spec, self.has_cgroups, &theirs)
+            be_init(forked, base, self.spec, self.has_cgroups, &theirs)
         })
         .step("make pid 1")?;
         drop(theirs);
@@ -357,9 +361,9 @@ impl Context<'_> {
             (FromInit::Done { warnings }, Some(last_pid)) => {
                 // Only now may it forget this connection: until here its end was that of pid 1.
                 frame::send(ours.as_fd(), &true, &[]).step("let pid 1 go on")?;
-                // It closes its end with everything else that it holds: then it is harmless.
-                let _ = frame::receive::<bool>(ours.as_fd());
-                Ok((child.pid, File::from(last_pid), warnings))
+                frame::receive::<bool>(ours.as_fd())
+                    .step("wait for pid 1 to close its descriptors")?;
+                Ok((Init::new(child.pid, ours), File::from(last_pid), warnings))
             }
             (FromInit::Failed { step, errno }, _) => Err(BuildError { step, errno }),
             _ => Err(BuildError::new("pid 1 sent no descriptor", libc::EPROTO)),
@@ -402,16 +406,18 @@ fn confine(
     Ok((base, listener))
 }
 
-/// Pid 1: furnishes the stage, then only exists. Children that die are reaped by the kernel, because
+/// Pid 1: furnishes the stage, then goes on in [`crate::init`]. Children that die are reaped by the kernel, because
 /// `SIGCHLD` is ignored, so that no pid stays taken.
-fn init(
+fn be_init(
     forked: &process::Forked,
+    base: &Base,
     spec: &ContainerSpec,
     has_cgroups: bool,
     launcher: &OwnedFd,
 ) -> i32 {
-    let calls = Untrapped { cookie: 0 };
-    let ready = process::set_parent_death_signal(libc::SIGKILL)
+    let calls = base.calls;
+    let ready = calls
+        .set_parent_death_signal(libc::SIGKILL)
         .and_then(|()| calls.set_ignored(libc::SIGCHLD, true))
         .step("become pid 1")
         .and_then(|()| root::furnish(spec, has_cgroups));
@@ -434,23 +440,19 @@ fn init(
     let _ = process::set_name(c"init");
     // From where it goes into the new root together with the launcher.
     if std::env::set_current_dir("/").is_err()
-        || capability::limit_bounding_set(0).is_err()
-        || capability::set(capability::Sets::default(), 0).is_err()
-        || forked.close_range(0, u32::MAX).is_err()
+        || init::close_all_but(forked, &[launcher.as_fd()]).is_err()
+        || frame::send(launcher.as_fd(), &true, &[]).is_err()
     {
         return 1;
     }
-    loop {
-        // Woken by nothing but signals, all of which are blocked.
-        process::pause();
-    }
+    init::await_launch(forked, base, launcher.as_fd())
 }
 
 /// Looks into the root as often as the daemon wants that, until it wants the container.
 /// `is_fuse`: the root is, and is served from the first message on.
 fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
     let (mut options, mut host_mounts) = (SandboxOptions::default(), Vec::new());
-    let mut has_own_usr = false;
+    let (mut has_own_usr, mut reserves_init) = (false, false);
     loop {
         let (message, mut descriptors) = frame::receive::<ToPrepared>(requests.as_fd()).ok()?;
         if std::mem::take(&mut is_fuse) {
@@ -467,8 +469,9 @@ fn next_finish(requests: &OwnedFd, mut is_fuse: bool) -> Option<Order> {
             }
             ToPrepared::Options(wanted) => options = wanted,
             ToPrepared::HostMount(path) => host_mounts.push((path, descriptors.pop()?)),
+            ToPrepared::ReserveInit => reserves_init = true,
             ToPrepared::Finish(wanted) => {
-                return Some(Order { wanted, options, host_mounts, has_own_usr });
+                return Some(Order { wanted, options, host_mounts, has_own_usr, reserves_init });
             }
         }
     }

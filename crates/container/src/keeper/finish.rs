@@ -5,6 +5,7 @@
 
 use super::root;
 use super::{BuildError, Step};
+use crate::init::Init;
 use crate::launch::Bytes;
 use crate::launcher::script::Base;
 use crate::launcher::spawner::Spawner;
@@ -36,6 +37,9 @@ pub(super) struct Unfinished {
     pub(super) view: Option<File>,
     /// Only where programs are placed.
     pub(super) spawner: Option<Spawner>,
+    pub(super) init: Init,
+    /// See [`Order::reserves_init`].
+    pub(super) reserves_init: bool,
 }
 
 /// All that the daemon has asked of a prepared container.
@@ -45,6 +49,8 @@ pub(super) struct Order {
     pub(super) host_mounts: Vec<(Bytes, OwnedFd)>,
     /// `/usr` has its file system already.
     pub(super) has_own_usr: bool,
+    /// Pid 1 is kept for a launch.
+    pub(super) reserves_init: bool,
 }
 
 impl Unfinished {
@@ -52,11 +58,21 @@ impl Unfinished {
     pub(super) fn finish(
         &mut self,
         alone: SingleThreaded,
-        Order { wanted, options, host_mounts, has_own_usr }: Order,
+        Order { wanted, options, host_mounts, has_own_usr, reserves_init }: Order,
     ) -> Result<Vec<String>, BuildError> {
         let mut warnings = Vec::new();
-        if let Err(error) = self.set_clocks(&wanted) {
-            warnings.push(format!("the container has the clocks of the host: {error}"));
+        self.reserves_init = reserves_init;
+        if !reserves_init {
+            self.init.dismiss();
+        }
+        match (self.set_clocks(&wanted), &self.clocks) {
+            (Ok(()), Ok(clocks)) if reserves_init => {
+                self.init.clocks = Some(clocks.namespace().step("name the time namespace")?);
+            }
+            (Ok(()), _) => {}
+            (Err(error), _) => {
+                warnings.push(format!("the container has the clocks of the host: {error}"));
+            }
         }
         namespace::set_host_name(wanted.hostname.as_bytes()).step("set the host name")?;
         let own_usr = (wanted.own_usr, has_own_usr);
@@ -92,13 +108,19 @@ impl Unfinished {
         alone: SingleThreaded,
         socket: OwnedFd,
     ) -> Result<Launcher, BuildError> {
+        let init = if self.reserves_init {
+            Some(self.init)
+        } else {
+            self.init.await_sleep();
+            None
+        };
         Launcher::new(alone, self.base, socket, self.last_pid, View::new(self.view))
-            .map(|launcher| launcher.with_spawner(self.spawner))
+            .map(|launcher| launcher.with_helpers(self.spawner, init))
             .step("watch children")
     }
 
     /// A time namespace for all programs of the container and for this process. Pid 1 was there
-    /// before; it looks at no clock.
+    /// before, and joins it if it executes something.
     fn set_clocks(&self, wanted: &Finish) -> Result<(), SysError> {
         let own = self.clocks.as_ref().map_err(|error| *error)?;
         namespace::unshare(namespace::CLONE_NEWTIME)?;

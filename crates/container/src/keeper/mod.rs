@@ -13,9 +13,10 @@
 //!
 //! ```text
 //! daemon -- keeper -- launcher (in the container's namespaces, except that it has no pid there)
-//!                        |-- spawner (only where programs are placed; no pid there either)
-//!                        |-- pid 1 (reaps; holds nothing)
-//!                        `-- programs
+//!              |         |-- spawner (only where programs are placed; no pid there either)
+//!              |         |-- pid 1 (see `InitRole`)
+//!              |         `-- programs
+//!              `-- watchdog (only if pid 1 executes something)
 //! ```
 
 mod binds;
@@ -25,8 +26,10 @@ mod finish;
 mod root;
 mod succession;
 mod tmpfs;
+mod watchdog;
 
 use self::succession::Succession;
+use crate::InitRole;
 use crate::cgroup::{self, Cgroups};
 use crate::frame::{self, FrameError};
 use crate::fuse::Connection;
@@ -182,6 +185,7 @@ pub(crate) struct Prepared {
     /// pid 1, outside.
     pub(crate) init: u32,
     pub(crate) init_pidfd: OwnedFd,
+    pub(crate) init_role: InitRole,
     pub(crate) launcher: u32,
     /// Kept open until the end: with the last one closed, trapped calls would fail with `ENOSYS`
     /// between the death of the daemon and that of the guest.
@@ -199,6 +203,20 @@ pub(crate) struct Prepared {
     /// system must end.
     pub(crate) fuse: Vec<OwnedFd>,
     pub(crate) warnings: Vec<String>,
+}
+
+impl Prepared {
+    /// Waits for two descriptors and for the end of pid 1, unless the container outlasts that. Returns which are ready.
+    fn poll(
+        &self,
+        others: [BorrowedFd<'_>; 2],
+        timeout: Option<u32>,
+    ) -> Result<[bool; 3], SysError> {
+        let mut entries = [others[0], others[1], self.init_pidfd.as_fd()].map(Poll::readable);
+        let count = if self.init_role == InitRole::Program { 2 } else { 3 };
+        descriptor::poll(&mut entries[..count], timeout)?;
+        Ok(entries.map(|entry| entry.ready != 0))
+    }
 }
 
 struct Keeper {
@@ -220,6 +238,8 @@ impl Keeper {
                 let result = self
                     .hand_over(&mut prepared, &cgroups, &fuse)
                     .and_then(|()| self.watch(&mut prepared, spec, &cgroups, &fuse));
+                // Before the watchdog is killed.
+                let _ = process::pidfd_send_signal(prepared.init_pidfd.as_fd(), libc::SIGKILL);
                 // With them /dev/fuse: what waits for a daemon that is gone is let go.
                 self.succession = Succession::default();
                 let left = self.end(&fuse, &cgroups);
@@ -275,19 +295,15 @@ impl Keeper {
     ) -> Result<(), BuildError> {
         loop {
             // Pid 1 is a child of the launcher, so no signal tells of its end.
-            let mut entries = [
-                Poll::readable(self.socket.as_fd()),
-                Poll::readable(self.signals.as_fd()),
-                Poll::readable(prepared.init_pidfd.as_fd()),
-            ];
             let pause = self.looks_after.map(|_| DAEMON_PAUSE);
-            descriptor::poll(&mut entries, pause).step("wait")?;
-            let [socket, signals, init] = entries.map(|entry| entry.ready != 0);
+            let [socket, signals, init] =
+                prepared.poll([self.socket.as_fd(), self.signals.as_fd()], pause).step("wait")?;
             if self.looks_after.is_some_and(|pid| TaskStat::read(pid).is_ok_and(|it| it.exiting)) {
                 self.looks_after = None;
                 abort_all(fuse);
             }
-            if init || signals && self.launcher_has_ended(prepared) {
+            // A waiting message may give pid 1 a role in which its end is expected.
+            if init && !socket || signals && self.launcher_has_ended(prepared) {
                 return Ok(());
             }
             if socket {
@@ -312,6 +328,10 @@ impl Keeper {
                         let errno = self.succession.open_door(&socket, patience);
                         // A daemon that has died meanwhile is no reason to end.
                         let _ = frame::send(self.socket.as_fd(), &FromKeeper::Outlives(errno), &[]);
+                    }
+                    Ok((ToKeeper::InitRole(role), _)) => {
+                        prepared.init_role = role;
+                        watchdog::start(self.alone, prepared.init_pidfd.as_fd())?;
                     }
                     Ok((ToKeeper::End, _)) => return Ok(()),
                     Err(_) => {

@@ -10,7 +10,8 @@ use crate::launch::Bytes;
 use crate::messages::Bind;
 use crate::spec::{ContainerSpec, Network, RootSpec};
 use dvs_sys::fuse::SECOND_ROOT;
-use dvs_sys::{hostfile, mount};
+use dvs_sys::untrapped::Untrapped;
+use dvs_sys::{hostfile, inet, mount};
 use std::ffi::{CStr, CString};
 use std::fs::{File, Permissions};
 use std::io::Read;
@@ -231,8 +232,12 @@ pub(super) fn assemble(
 /// The socket where programs attach to the daemon. Its folder is the container's own, so it goes with
 /// that; whoever is in there may use it. The stage must be the root: the kernel shows the name as it is
 /// given here, and by it a connection is known to be for this node.
-pub(super) fn listen() -> Result<UnixListener, BuildError> {
-    let listener = UnixListener::bind("/dev/dvk").step("listen at /dev/dvk")?;
+pub(super) fn listen(calls: Untrapped) -> Result<UnixListener, BuildError> {
+    let listener = inet::new_socket(libc::AF_UNIX, libc::SOCK_STREAM).and_then(|socket| {
+        calls.bind(&socket, &inet::unix_address(b"/dev/dvk"))?;
+        calls.listen(&socket, -1).map(|()| UnixListener::from(socket))
+    });
+    let listener = listener.step("listen at /dev/dvk")?;
     std::fs::set_permissions("/dev/dvk", Permissions::from_mode(0o666)).step("open /dev/dvk")?;
     Ok(listener)
 }

@@ -9,7 +9,7 @@ use crate::cgroup::Cgroups;
 use crate::frame;
 use crate::messages::{FromKeeper, VERSION};
 use crate::spec::ContainerSpec;
-use dvs_sys::descriptor::{self, Poll, SocketKind};
+use dvs_sys::descriptor::{self, SocketKind};
 use dvs_sys::process;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -80,14 +80,9 @@ impl Succession {
         let door = self.door.as_ref()?;
         let until = Instant::now() + door.patience;
         while let Some(left) = until.checked_duration_since(Instant::now()) {
-            let mut entries = [
-                Poll::readable(door.listener.as_fd()),
-                Poll::readable(signals),
-                Poll::readable(prepared.init_pidfd.as_fd()),
-            ];
             let left = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).saturating_add(1);
-            descriptor::poll(&mut entries, Some(left)).ok()?;
-            let [comes, signal, ended] = entries.map(|entry| entry.ready != 0);
+            let [comes, signal, ended] =
+                prepared.poll([door.listener.as_fd(), signals], Some(left)).ok()?;
             if ended || signal && over(prepared) {
                 return None;
             }

@@ -12,6 +12,7 @@ use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::OpenOptionsExt;
 
 fn errno(error: SysError) -> i32 {
     error.errno
@@ -55,6 +56,8 @@ fn answer(proc: BorrowedFd<'_>, Look { object, question, .. }: &Look) -> Result<
                 hostfile::status_at(proc, &path(*object)).map_err(errno)?;
             Ok(Seen::Status { mode, uid, gid, links, size, time })
         }
+        (Question::Write(data), _) if object.is_init_output() => write_output(*object, &data.0),
+        (Question::Read, _) if object.is_init_output() => Err(libc::EACCES),
         (Question::Read, Kind::Folder) => {
             numbers(proc, &path(*object), MAX_NUMBERS).map(Seen::Numbers)
         }
@@ -84,6 +87,20 @@ fn answer(proc: BorrowedFd<'_>, Look { object, question, .. }: &Look) -> Result<
         }
         (Question::Read | Question::Write(_), _) => Err(libc::EACCES),
     }
+}
+
+/// Writes to a descriptor of pid 1 without waiting.
+fn write_output(object: Object, data: &[u8]) -> Result<Seen, i32> {
+    let mut options = File::options();
+    options.append(true).custom_flags(crate::launch::OPEN_FLAGS);
+    let mut file = options.open(format!("/proc/{}", object.path())).map_err(|it| io_errno(&it))?;
+    // A guest chooses where the link leads, and procfs gives this process rights to its own memory.
+    let system = hostfile::file_system(file.as_fd()).map_err(errno)?;
+    if system.magic == libc::PROC_SUPER_MAGIC as u64 {
+        return Err(libc::EACCES);
+    }
+    let count = file.write(data).map_err(|error| io_errno(&error))?;
+    Ok(Seen::Numbers(vec![count as u32]))
 }
 
 /// Does something with another's rights to files and processes.

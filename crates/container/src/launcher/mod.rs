@@ -22,6 +22,7 @@ use self::script::Base;
 use self::spawner::Spawner;
 use self::view::View;
 use crate::frame::{self, FrameError};
+use crate::init::Init;
 use crate::launch::{
     Bytes, LaunchId, LaunchSpec, LaunchStep, LauncherEvent, LauncherRequest, OPEN_FLAGS,
     SignalSender,
@@ -53,6 +54,10 @@ pub struct Launcher {
     /// Children that may not have got to their exec, by pid outside. `None` for those of the spawner.
     births: HashMap<u32, Option<Birth>>,
     spawner: Option<Spawner>,
+    /// Pid 1, if it is kept for a launch.
+    init: Option<Init>,
+    /// Pid 1 has ended, so the kernel creates no more processes in the container.
+    is_init_gone: bool,
     /// The launches that the spawner is to do.
     trapping_seeks: HashSet<LaunchId>,
     sockets: sockets::Sockets,
@@ -110,6 +115,8 @@ impl Launcher {
             core,
             births: HashMap::new(),
             spawner: None,
+            init: None,
+            is_init_gone: false,
             trapping_seeks: HashSet::new(),
             sockets: sockets::Sockets::default(),
             view,
@@ -119,8 +126,8 @@ impl Launcher {
         })
     }
 
-    pub(crate) fn with_spawner(self, spawner: Option<Spawner>) -> Launcher {
-        Launcher { spawner, ..self }
+    pub(crate) fn with_helpers(self, spawner: Option<Spawner>, init: Option<Init>) -> Launcher {
+        Launcher { spawner, init, ..self }
     }
 
     /// Works for the successor of a daemon that is gone, until it is gone, too.
@@ -181,6 +188,9 @@ impl Launcher {
     }
 
     fn told(&self, host_pid: u32) -> Told {
+        if let Some(init) = self.init.as_ref().filter(|init| init.host_pid == host_pid) {
+            return init.told();
+        }
         match (self.births.get(&host_pid), &self.spawner) {
             (Some(Some(birth)), _) => script::told(birth),
             (Some(None), Some(spawner)) => spawner.told(host_pid),
@@ -215,6 +225,8 @@ impl Launcher {
                 self.forget_birth(waited.pid);
                 self.pipes.remove(&waited.pid);
                 self.view.ended(waited.pid);
+                self.is_init_gone |=
+                    self.init.take_if(|init| init.host_pid == waited.pid).is_some();
                 self.core.ended(waited.pid, usage(waited), told)
             }
             WaitState::Stopped(_, ptrace::EVENT_EXEC) if self.core.is_starting(waited.pid) => {
@@ -326,10 +338,16 @@ impl Launcher {
     }
 
     fn signal(&self, target: i32, signal: i32, sender: Option<SignalSender>) -> Result<(), i32> {
+        if self.is_init_gone {
+            return Err(libc::ESRCH);
+        }
         let result = inside::signal(self.base.calls, target, signal, sender);
         // No room for the process that would send it: a known program can be reached from here; its
-        // sender then shows as 0.
-        if let (Err(libc::EAGAIN), Some(host_pid)) = (result, self.core.host_pid(target)) {
+        // sender then shows as 0. From here the kernel would not shield pid 1 from these two.
+        let is_shielded = target == 1 && matches!(signal, libc::SIGKILL | libc::SIGSTOP);
+        if let (Err(libc::EAGAIN), Some(host_pid)) = (result, self.core.host_pid(target))
+            && !is_shielded
+        {
             let sent = self.base.calls.kill(host_pid as i32, signal);
             return sent.map_err(|error| error.errno);
         }
@@ -388,27 +406,38 @@ impl Launcher {
     fn make(
         &mut self,
         id: LaunchId,
-        spec: LaunchSpec,
+        mut spec: LaunchSpec,
         passed: &[OwnedFd],
     ) -> Result<Option<u32>, (LaunchStep, i32)> {
         let request = |errno| (LaunchStep::Request, errno);
         let for_spawner = self.trapping_seeks.remove(&id).then(|| spec.clone());
+        if self.is_init_gone {
+            return Err(request(libc::ESHUTDOWN));
+        }
+        let pid = spec.pid;
+        let for_init =
+            spec.pid.take_if(|pid| *pid == 1 && self.init.is_some()).map(|_| spec.clone());
         self.core.admit(id).map_err(request)?;
         let plan = Plan::new(spec, passed.len()).map_err(request)?;
         let cloned = |error: dvs_sys::error::SysError| (LaunchStep::Clone, error.errno);
-        let (pid, hold, traced) = (plan.pid, plan.hold, plan.traced());
+        let (hold, traced) = (plan.hold, plan.traced());
         let (blocked_signals, oom_score) = (plan.blocked_signals, plan.oom_score);
         let pipe = if traced { None } else { Some(descriptor::pipe().map_err(cloned)?) };
         let writer = pipe.as_ref().map(|(_, writer)| writer);
-        let (host_pid, birth) = if let Some(spec) = for_spawner {
+        let host_pid = if let Some((spec, init)) = for_init.zip(self.init.as_mut()) {
+            init.launch(&self.base, spec, passed, writer)?
+        } else if let Some(spec) = for_spawner {
             let spawner = self.spawner.as_ref().ok_or(request(libc::ENOSYS))?;
-            (spawner.spawn(spec, passed, writer)?, None)
+            let child = spawner.spawn(spec, passed, writer)?;
+            self.births.insert(child, None);
+            child
         } else {
             let birth = script::start(&self.base, plan, passed.iter().chain(writer), Script::run)?;
-            (birth.child(), Some(birth))
+            let child = birth.child();
+            self.births.insert(child, Some(birth));
+            child
         };
         self.last = self.last.max(id);
-        self.births.insert(host_pid, birth);
         if let Some((reader, _writer)) = pipe {
             self.pipes.insert(host_pid, reader);
         }

@@ -43,12 +43,15 @@ fn stage(step: LaunchStep) -> u8 {
     STEPS.iter().position(|known| *known == step).unwrap_or(0) as u8
 }
 
+/// The step that failed with a stage.
+pub(crate) fn step(stage: u8) -> LaunchStep {
+    STEPS.get(usize::from(stage)).copied().unwrap_or(LaunchStep::Setup)
+}
+
 /// What is known of a child before its exec.
 #[must_use]
 pub fn told(birth: &Birth) -> Told {
-    let failure = birth.failure().map(|(stage, errno)| {
-        (STEPS.get(usize::from(stage)).copied().unwrap_or(LaunchStep::Setup), errno)
-    });
+    let failure = birth.failure().map(|(stage, errno)| (step(stage), errno));
     Told { pid: birth.pid(), failure }
 }
 
@@ -140,6 +143,10 @@ pub fn script(
     attributes(&mut script, base, &plan);
     credentials(&mut script, base, &plan.credentials)
         .map_err(|errno| (LaunchStep::Setup, errno))?;
+    if plan.pid == Some(1) {
+        // A change of ids has cleared it.
+        script.set_parent_death_signal(libc::SIGKILL);
+    }
     script.set_umask(plan.umask);
     script.stage(stage(LaunchStep::Directory));
     script.change_directory(plan.directory.clone());

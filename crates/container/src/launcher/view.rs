@@ -4,7 +4,7 @@ use super::looking;
 use super::script::Base;
 use crate::launch::LauncherRequest;
 use crate::view::{
-    Cover, MACHINE, MAX_NUMBERS, MAX_PLACEHOLDERS, STANDING, Seen, TABLES, ViewRequest,
+    Cover, MACHINE, MAX_NUMBERS, MAX_PLACEHOLDERS, OF_INIT, STANDING, Seen, TABLES, ViewRequest,
 };
 use dvs_sys::birth::{Birth, Script};
 use dvs_sys::error::SysError;
@@ -84,6 +84,12 @@ impl View {
                         Ok(()) | Err(libc::ENOENT) => {}
                         Err(errno) => return Err(errno),
                     }
+                }
+                Seen::Done
+            }
+            ViewRequest::Init => {
+                for name in OF_INIT {
+                    self.cover(format!("1.{name}"), &text(format!("/proc/1/{name}")))?;
                 }
                 Seen::Done
             }

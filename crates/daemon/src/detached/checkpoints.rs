@@ -4,7 +4,9 @@ use super::{Entry, Phase};
 use crate::state::Host;
 use dvs_api::error::reason;
 use dvs_api::protocol::Failure;
+use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind};
+use dvs_runtime::preflight::INIT_IS_NOT_SAVED;
 use dvs_store::checkpoints::{self, Opened};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +52,11 @@ impl Host {
         let entry = self.detached_files(container)?;
         if entry.is_replicated() {
             return Err(ErrorKind::Conflict.error(format!("container {container} is replicated, and a checkpoint would replace its files; restore it into one without --copies")));
+        }
+        if Settings::of(&entry.options().0)?.program_is_init {
+            return Err(ErrorKind::Conflict.error(format!(
+                "container {container} cannot start from a checkpoint: {INIT_IS_NOT_SAVED}"
+            )));
         }
         let opened = Opened::new(&self.config().state, name)?;
         let (info, saved) = (entry.details(false).info, &opened.checkpoint);

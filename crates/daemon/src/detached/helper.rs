@@ -87,7 +87,10 @@ impl Entry {
             pids,
             ..ContainerOptions::default()
         };
+        let sockets = Settings::of(&options)?.sockets;
+        options.shares.retain(|it| !sockets.contains(&it.path));
         Settings::update(&mut options, |it| {
+            (it.program_is_init, it.sockets) = (false, Vec::new());
             (it.sandbox, it.secrets) = (SandboxOptions::default(), Vec::new());
             (it.max_nodes, it.on) = (None, Vec::new());
             (it.vos, it.instances, it.disks) = Default::default();

@@ -50,6 +50,13 @@ impl Host {
         let _moving = entry.begin_move().ok_or_else(|| {
             refused(ErrorKind::Conflict, "a replacement is in progress; try again after dvs up")
         })?;
+        if entry.phase() != Phase::Exited && Settings::of(&entry.options().0)?.program_is_init {
+            let why = dvs_runtime::preflight::INIT_IS_NOT_SAVED;
+            return Err(refused(
+                ErrorKind::Conflict,
+                &format!("{why}; a stopped container moves: dvs stop {name}"),
+            ));
+        }
         let folders = self
             .folders_to_move(&entry, self.sibling(to).is_some())
             .map_err(|failure| refused(ErrorKind::Conflict, &failure.message))?;

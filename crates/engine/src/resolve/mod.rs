@@ -133,6 +133,11 @@ impl<'a> Resolver<'a> {
         let mut program = program::first(&self, (&options, &mut settings), stored.as_ref())?;
         network::apply(&mut self, &mut options)?;
         describe(spec, &mut options, &mut settings);
+        let named_nodes = spec.on.len().max(spec.hosts.len() + 1);
+        dvs_runtime::preflight::check_sockets(
+            &settings,
+            options.nodes.map_or(named_nodes, usize::from),
+        )?;
         if let Some(stored) = &stored {
             stored.complete(&self, (&mut options, &mut settings), &mut program)?;
         }
@@ -282,6 +287,9 @@ fn settings(spec: &RunSpec, has_oci_image: bool) -> Settings {
 fn describe(spec: &RunSpec, options: &mut ContainerOptions, settings: &mut Settings) {
     (options.name, options.hostname) = (spec.name.clone(), spec.hostname.clone());
     options.nodes = spec.nodes.map(|nodes| nodes.min).or(guest::default_nodes(spec));
+    if !settings.sockets.is_empty() && spec.on.len() < 2 && spec.hosts.is_empty() {
+        options.nodes.get_or_insert(1);
+    }
     options.placement = spec.place.unwrap_or_default();
     (options.millicpus, options.memory, options.pids) =
         (spec.limits.millicpus, spec.limits.memory, spec.limits.pids);

@@ -50,6 +50,9 @@ pub(super) fn apply(
     settings.sandbox.dropped_capabilities =
         union(&spec.cap_drop) & !union(&spec.cap_add) & DEFAULT_CAPABILITIES;
     settings.sandbox.shm_size = spec.shm_size.filter(|size| *size > 0);
+    let sockets = shares.iter().filter(|share| super::shares::is_socket(&share.host));
+    settings.sockets = sockets.map(|share| share.path.clone()).collect();
+    settings.program_is_init = spec.program_is_init;
     settings.read_only = spec.read_only;
     settings.file_server = spec.file_server;
     settings.bind_volumes = spec.bind_volumes;

@@ -10,6 +10,7 @@ use dvs_api::protocol::{MAX_SHARES, ShareMode, ShareOption};
 use dvs_api::{Error, ErrorKind};
 use dvs_store::folders::fresh_number;
 use dvs_store::volumes;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 /// Folders that hold the system: shared as a whole only when named by `-v`.
@@ -108,13 +109,20 @@ fn folder_or_file(host: &Path, mode: ShareMode) -> Result<PathBuf, String> {
             "the whole of / cannot be shared; the host's files are shown read-only anyway".into()
         );
     }
-    if real.is_file() && mode == ShareMode::CopyOnWrite {
+    if !real.is_dir() && mode == ShareMode::CopyOnWrite {
         return Err("a single file is shared as ro or rw; for cow share the folder it is in".into());
     }
-    if !real.is_dir() && !real.is_file() {
-        return Err(format!("{} is neither a folder nor a regular file", real.display()));
+    if !real.is_dir() && !real.is_file() && !is_socket(&real) {
+        return Err(format!(
+            "{} is neither a folder nor a regular file nor a socket",
+            real.display()
+        ));
     }
     Ok(real)
+}
+
+pub(super) fn is_socket(host: &Path) -> bool {
+    host.symlink_metadata().is_ok_and(|it| it.file_type().is_socket())
 }
 
 /// All shares, outer before inner, each path once: later ones of the command line win.

@@ -200,8 +200,9 @@ impl RunSpec {
             "no-balance" => self.no_balance = true,
             "subordinate-ids" => self.subordinate_ids = Some(true),
             "no-healthcheck" => self.health.test = Some(HealthTest::Disabled),
-            // Both are the default.
-            "detach" | "init" => {}
+            "init" => self.program_is_init = false,
+            // It is the default.
+            "detach" => {}
             _ => return Err(Failure::new(format!("there is no switch --{name}"))),
         }
         Ok(())
@@ -216,6 +217,7 @@ impl RunSpec {
                 wrong(format!("give a number from {} to {}", range.start(), range.end()))
             })
         };
+        let truth = || value.parse::<bool>().map_err(|_| wrong("write true or false".into()));
         let time = || times::duration(&flag, value).map(Some);
         let cpus = || initial_limit(given, |it| quantities::millicpus_of(&flag, it));
         let memory = || initial_limit(given, |it| quantities::memory_of(&flag, it));
@@ -233,10 +235,8 @@ impl RunSpec {
                 self.shm_size = Some(size.ok_or_else(|| wrong("give a size such as 64m".into()))?);
             }
             "home" => self.home = Some(Choice::named(value).map_err(wrong)?),
-            "subordinate-ids" => {
-                let parsed = value.parse().map_err(|_| wrong("write true or false".into()));
-                self.subordinate_ids = Some(parsed?);
-            }
+            "subordinate-ids" => self.subordinate_ids = Some(truth()?),
+            "init" => self.program_is_init = !truth()?,
             "trusted-network" => {
                 self.trusted_network =
                     Some(value.parse().map_err(|why| invalid(name, value, why))?);

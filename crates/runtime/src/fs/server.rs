@@ -319,7 +319,8 @@ impl Files<'_> {
     fn shares(&self, state: &std::path::Path) -> Vec<Share> {
         // A tree follows no links. Those on the way to a volume are the user's own.
         let volumes = [dvs_store::volumes::folder(state, ""), state.join("volumes")];
-        let replicated = Settings::of(self.options).unwrap_or_default().replicated_volumes;
+        let Settings { replicated_volumes: replicated, sockets, .. } =
+            Settings::of(self.options).unwrap_or_default();
         let real = |path: &PathBuf| {
             if let Some(id) = replicated.get(path) {
                 return dvs_store::replicas::root(state, *id);
@@ -336,7 +337,16 @@ impl Files<'_> {
                 ShareMode::CopyOnWrite => dvs_fs::ShareMode::CopyOnWrite,
             },
         };
-        self.options.shares.iter().map(share).collect()
+        let or_mount_point =
+            |named: &ShareOption| match sockets.iter().position(|it| *it == named.path) {
+                Some(index) => Share {
+                    host: super::bind_mounts::sockets::mount_point(state, index),
+                    path: named.path.clone(),
+                    mode: dvs_fs::ShareMode::ReadOnly,
+                },
+                None => share(named),
+            };
+        self.options.shares.iter().map(or_mount_point).collect()
     }
 
     /// The caller's tools and repository. Those that the daemon cannot see are skipped, except in a persistent tree,

@@ -1,7 +1,7 @@
 //! Refuses the options that a container's guest cannot honour.
 
 use super::{RUNNER_FOLDER, select};
-use dvs_api::guest::MAX_INSTANCES;
+use dvs_api::guest::{MAX_INSTANCES, Vos};
 use dvs_api::protocol::{ContainerOptions, Failure, ImageOption, NetworkOption, ProgramOptions};
 use dvs_api::settings::Settings;
 
@@ -63,6 +63,17 @@ pub(super) fn check(
     let instances = settings.instances.unwrap_or(1);
     if !(1..=MAX_INSTANCES).contains(&instances) {
         return Err(Failure::new(format!("--instances {instances}: give 1 to {MAX_INSTANCES}")));
+    }
+    if settings.program_is_init && (settings.vos != Vos::Linux || settings.instances.is_some()) {
+        return Err(Failure::new(
+            "--init=false does not work with --vos or --instances, whose runner would be pid 1; remove it",
+        ));
+    }
+    if let Some(path) = settings.sockets.first().filter(|_| settings.vos != Vos::Linux) {
+        let (path, vos) = (path.display(), settings.vos.name());
+        return Err(Failure::new(format!(
+            "the socket at {path} does not work with --vos {vos}; remove it"
+        )));
     }
     if instances > 1 && program.terminal.is_some() {
         return Err(Failure::new(

@@ -135,6 +135,12 @@ impl Builder<'_> {
     pub(super) fn start_servers(&self, tree: &Tree) -> Result<Servers, Failure> {
         let bind = |name| self.dc.bind(name).map_err(|error| self.failed(&error));
         let (fs, level) = (bind("fs")?, self.host.container_level());
+        if self.settings.program_is_init && self.spans_nodes() && level < Level::SHARED_INIT {
+            return Err(self.failed(&format!(
+                "--init=false on several nodes needs level {} on all hosts; upgrade dvs (see: dvs cluster status), or give --nodes 1",
+                Level::SHARED_INIT
+            )));
+        }
         if level < Level::COHERENT {
             tree.files.serve_old_clients();
         }
@@ -203,7 +209,7 @@ impl Builder<'_> {
             files: servers.fs.address(),
             manager: servers.pm.address(),
             net_server: servers.net_server.as_ref().map(|server| server.address()),
-            extensions: Extensions { level: servers.level },
+            extensions: Extensions { level: servers.level, init: super::init::role(settings) },
         }
     }
 

@@ -47,6 +47,9 @@ impl Home {
                 "it has not started, or has no persistent files",
             ));
         };
+        if first.pid == 1 {
+            return Err(refused(ErrorKind::Conflict, crate::preflight::INIT_IS_NOT_SAVED));
+        }
         if self.is_frozen() {
             return Err(refused(
                 ErrorKind::Conflict,

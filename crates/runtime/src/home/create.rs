@@ -40,6 +40,7 @@ impl Home {
 
     fn make_open(host: &Arc<dyn NodeContext>, mut plan: Plan) -> Result<Arc<Home>, Failure> {
         let settings = Settings::of(&plan.options)?;
+        crate::preflight::check_sockets(&settings, plan.members.len())?;
         secret_files::add_shares(plan.id, &settings.secrets, &mut plan.options.shares);
         let Plan { id, name, options, members, folder, command, defaults, notify, lasting, kept } =
             plan;

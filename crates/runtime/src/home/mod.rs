@@ -6,6 +6,7 @@ mod built_in;
 mod checkpoints;
 mod create;
 mod drain;
+mod init;
 mod launch;
 mod linger;
 mod members;
@@ -392,6 +393,9 @@ impl Home {
             .kept()
             .filter(|_| first)
             .and_then(|kept| dvs_store::checkpoints::being_restored(kept));
+        if first {
+            self.prepare_init(&mut spec, &descriptors)?;
+        }
         let program = match checkpoint {
             Some(folder) => self.restore(&folder, &spec, &descriptors)?,
             None => self.launch(options, spec, descriptors, &context)?.map_err(|failure| {
@@ -400,6 +404,7 @@ impl Home {
             })?,
         };
         if first {
+            self.connect_init(program.pid)?;
             self.hints.get_or_init(hints);
             // There is one only.
             let _ = self.first.set(program.clone());

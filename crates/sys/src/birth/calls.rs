@@ -156,6 +156,11 @@ impl Script {
         self.prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0);
     }
 
+    /// `PR_SET_PDEATHSIG`.
+    pub fn set_parent_death_signal(&mut self, signal: i32) {
+        self.prctl(libc::PR_SET_PDEATHSIG, signal as u64, 0);
+    }
+
     /// `kill`.
     pub fn kill(&mut self, target: i32, signal: i32) {
         self.call(libc::SYS_kill, [target as u64, signal as u64, 0, 0, 0]);

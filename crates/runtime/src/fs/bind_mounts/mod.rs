@@ -4,6 +4,7 @@
 
 mod decision;
 mod host;
+pub(super) mod sockets;
 
 use super::server::{FileService, Files};
 use decision::{Container, Folder, Source};
@@ -32,7 +33,7 @@ type Way = Result<Arc<OwnedFd>, String>;
 
 struct Candidate {
     path: PathBuf,
-    /// `None` for `/tmp`.
+    /// `None` for `/tmp` and sockets.
     share: Option<Share>,
     way: Way,
 }
@@ -41,6 +42,8 @@ struct Candidate {
 pub(crate) struct MountPlan {
     files: Arc<FileService>,
     candidates: Vec<Candidate>,
+    /// Sockets of the host, with their resolved mount points. They have no other way.
+    sockets: Vec<ShareOption>,
     /// The host's folder for `/tmp`.
     tmp: PathBuf,
     /// The bind mounts of the checkpoint that it starts from.
@@ -170,6 +173,7 @@ impl MountPlan {
             return MountPlan {
                 files,
                 candidates: Vec::new(),
+                sockets: Vec::new(),
                 tmp,
                 required: Vec::new(),
                 is_settled: false,
@@ -200,9 +204,13 @@ impl MountPlan {
             shares,
             additions,
         };
-        let mut candidates = Vec::new();
+        let (mut candidates, mut sockets) = (Vec::new(), Vec::new());
         // The tree's shares begin with those that the user named.
         for ((named, share), path) in wanted.options.shares.iter().zip(all).zip(&survey.shares) {
+            if survey.settings.sockets.contains(&named.path) {
+                sockets.push(ShareOption { path: path.clone(), ..named.clone() });
+                continue;
+            }
             let way = survey.share(&share, path, named);
             candidates.push(Candidate { path: path.clone(), share: Some(share), way });
         }
@@ -211,7 +219,7 @@ impl MountPlan {
             candidates.push(Candidate { path: TMP.into(), share: None, way: survey.tmp(&tmp) });
         }
         let required = survey.container.restored_mounts.unwrap_or_default();
-        MountPlan { files, candidates, tmp, required, is_settled: false }
+        MountPlan { files, candidates, sockets, tmp, required, is_settled: false }
     }
 
     /// Makes the detached mounts that the kernel allows, once.
@@ -241,7 +249,7 @@ impl MountPlan {
     /// Gives the bind mounts to a container that is about to be finished.
     ///
     /// # Errors
-    /// A checkpoint's processes would see other inode numbers.
+    /// A checkpoint's processes would see other inode numbers, or a socket cannot be mounted.
     pub(crate) fn apply(
         mut self,
         container: &mut Prepared,
@@ -250,6 +258,11 @@ impl MountPlan {
         self.settle(container)?;
         if self.needs_host_locks() {
             client.forward_locks(true);
+        }
+        for socket in &self.sockets {
+            let namespace = container.user_namespace().map_err(|error| error.to_string())?;
+            let way = Ok(Arc::new(sockets::mount(socket, &namespace)?));
+            self.candidates.push(Candidate { path: socket.path.clone(), share: None, way });
         }
         let ways = self.candidates.iter().map(|it| MountWay {
             path: it.path.clone().into(),
@@ -266,7 +279,7 @@ impl MountPlan {
         pin_mount_points(&self.files, client, &ways);
         for Candidate { path, share, way } in self.candidates {
             let Some(mount) = way.ok().and_then(Arc::into_inner) else { continue };
-            if share.is_none() {
+            if share.is_none() && self.sockets.iter().all(|it| it.path != path) {
                 let _ = self.files.tmp.set(self.tmp.clone());
             }
             container.add_host_mount(path.into_os_string().into_vec().into(), mount);

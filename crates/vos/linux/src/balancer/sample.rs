@@ -51,12 +51,16 @@ impl Personality {
         let is_program = |process: u32, pid: u32| {
             let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some();
             let is_copy = self.migrations.is_arriving(pid);
-            pid != 1 && !is_ghost && !is_copy && !self.is_placeholder(pid, process)
+            !self.is_builtin_init(pid)
+                && !is_ghost
+                && !is_copy
+                && !self.is_placeholder(pid, process)
         };
         let programs = all.iter().filter(|(process, pid, _)| is_program(*process, *pid));
         let mut processes: Vec<Process> = programs
             .map(|(process, pid, stat)| Process {
-                has_children: parents.contains(process),
+                // Like a parent, pid 1 is load that cannot move.
+                has_children: parents.contains(process) || *pid == 1,
                 ..measure(*process, *pid, stat)
             })
             .collect();

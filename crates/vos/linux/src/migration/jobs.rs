@@ -163,7 +163,12 @@ impl Personality {
             return Err(Refusal::NoProcess);
         }
         if pid == 1 {
-            return Err(Refusal::Unsupported("every node has its own pid 1".into()));
+            let reason = if self.init_is_program() {
+                "pid 1 stays on its container's home; without --init=false the program can move"
+            } else {
+                "every node has its own pid 1"
+            };
+            return Err(Refusal::Unsupported(reason.into()));
         }
         if to != here && !self.other_nodes().contains(&to) {
             return Err(Refusal::Failed("the destination is lost".into()));

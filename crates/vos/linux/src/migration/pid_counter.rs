@@ -81,7 +81,9 @@ impl<'a> BorrowedCounter<'a> {
         loop {
             let mut new = personality.launcher.processes_for_listing();
             new.retain(|&(process, pid)| {
-                pid != 1 && !self.paused.contains(&process) && may_fork(process)
+                !personality.is_builtin_init(pid)
+                    && !self.paused.contains(&process)
+                    && may_fork(process)
             });
             if new.is_empty() {
                 return Ok(());

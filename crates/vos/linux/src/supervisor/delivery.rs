@@ -94,7 +94,7 @@ impl Personality {
     /// or its descriptor may be one of the view.
     pub(crate) fn pidfd_signal_at_once(&self, call: &Notification) -> bool {
         let may_pass = is_plain(call) && !self.home.lock().unwrap().is_empty();
-        let native = !may_pass && self.view.is_empty();
+        let native = !may_pass && self.view.is_empty() && self.init_node().is_none();
         if native {
             let _ = self.listener.proceed(call.id);
         }

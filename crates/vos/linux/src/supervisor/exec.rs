@@ -44,7 +44,7 @@ struct Chosen {
 }
 
 /// Whether a thread is being killed or gone.
-fn is_dying(thread: u32) -> bool {
+pub(crate) fn is_dying(thread: u32) -> bool {
     let killed = |status: TaskStatus| status.pending & 1 << (libc::SIGKILL - 1) != 0;
     TaskStat::read(thread).map_or(true, |stat| stat.exiting)
         || TaskStatus::read(thread).map_or(true, killed)
@@ -154,6 +154,9 @@ impl Personality {
         let status = TaskStatus::read(call.pid).map_err(|_| Reason::Failed)?;
         if self.bodies.lock().unwrap().is_body(status.process) {
             return Err(Reason::Placed);
+        }
+        if status.process == self.init {
+            return Err(Reason::First);
         }
         if self.is_pinned(status.process) || self.may_be_confined(call.pid, &status) {
             return Err(Reason::Pinned);

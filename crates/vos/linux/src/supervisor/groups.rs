@@ -241,7 +241,8 @@ impl Personality {
     pub(super) fn signal_members(&self, group: u32, signal: i32, sender: SignalSender) -> i32 {
         let shown = (!matches!(signal, 0 | libc::SIGKILL | libc::SIGSTOP)).then_some(sender);
         let send = |target| self.launcher.signal(target, signal, shown).err().unwrap_or(0);
-        if sender.uid == 0 {
+        // To `kill`, -1 means all processes.
+        if sender.uid == 0 && group != 1 {
             return send(-group.cast_signed());
         }
         let errnos = self.members_of(group).into_iter().map(|Member { pid, status }| {

@@ -55,7 +55,10 @@ impl Personality {
         }
         // A subreaper must get the orphans below it, which a kernel gives to one of its own node only.
         let no_subreaper = call.arguments[..2] == [libc::PR_SET_CHILD_SUBREAPER as u64, 0];
-        if !death_signal && !no_subreaper {
+        // Pid 1 gets the orphans anyway.
+        let is_init =
+            call.arguments[0] == libc::PR_SET_CHILD_SUBREAPER as u64 && call.pid == self.init;
+        if !death_signal && !no_subreaper && !is_init {
             self.pin(call.pid, "is a subreaper or has secure bits");
         }
         let _ = self.listener.proceed(call.id);
@@ -152,6 +155,9 @@ impl Personality {
             let users = TaskStatus::read(body.process).map(|status| self.users_of(&status));
             let users = users.map_err(|error| error.errno)?;
             return Ok(Identity { parent: 0, group: body.group, session: body.session, users });
+        }
+        if let Some(node) = self.init_node().filter(|_| pid == 1) {
+            return self.ask_identity(node, pid);
         }
         match self.process_of(pid) {
             Ok(process) => self.native_identity(process),

@@ -20,6 +20,7 @@ mod futexes;
 pub(crate) mod ghosts;
 pub(crate) mod groups;
 pub(crate) mod identity;
+mod init;
 pub(crate) mod interruption;
 pub(crate) mod lasting;
 pub(crate) mod loss;
@@ -143,6 +144,7 @@ pub struct Personality {
     /// from the first program.
     namespace: OnceLock<PidNamespace>,
     pub(crate) init: u32,
+    shared_init: OnceLock<init::Init>,
     /// The ghost's binary.
     pub(crate) ghost: OwnedFd,
     baseline: OnceLock<Baseline>,
@@ -255,6 +257,7 @@ impl Personality {
             marks: sockets::Marks::default(),
             pages_taken: futexes::PagesTaken::default(),
             init: parts.init,
+            shared_init: OnceLock::new(),
             baseline: OnceLock::new(),
             away: Mutex::default(),
             holds: Mutex::default(),

@@ -31,6 +31,9 @@ impl Personality {
 
     /// The other node to which a pid is leased.
     pub(crate) fn foreign_owner(&self, pid: u32) -> Option<u16> {
+        if pid == 1 {
+            return self.init_node();
+        }
         let owner =
             self.migrations.relocated_to(pid).or_else(|| self.blocks.lock().unwrap().owner(pid));
         owner.filter(|node| *node != self.config.node)

@@ -187,6 +187,9 @@ impl Personality {
             let sender = SignalSender { pid: 0, uid: 0, code: libc::SI_USER, value: 0 };
             self.tell_group(program.pid, signal, sender);
         }
+        if program.pid == 1 {
+            return self.signal_init(signal, group);
+        }
         self.launcher.signal(if group { -target } else { target }, signal, None)
     }
 
@@ -236,7 +239,7 @@ impl Personality {
         }
     }
 
-    /// The processes of this node, without ghosts and pid 1.
+    /// The processes of this node, without ghosts and the built-in pid 1.
     #[must_use]
     pub fn processes(&self) -> Vec<ProcessInfo> {
         let list = self.launcher.processes_for_listing();
@@ -244,7 +247,7 @@ impl Personality {
     }
 
     fn process_info(&self, process: u32, pid: u32) -> Option<ProcessInfo> {
-        if pid == 1
+        if self.is_builtin_init(pid)
             || self.migrations.is_arriving(pid)
             || self.ghosts.lock().unwrap().get(pid).is_some_and(super::ghosts::Ghost::is_committed)
         {

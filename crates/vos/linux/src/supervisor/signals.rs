@@ -243,7 +243,7 @@ impl Personality {
         }
     }
 
-    /// Another node sends a signal to a process or group of this one; errno.
+    /// Another node sends a signal to a process or group of this one; errno. Here -1 is group 1.
     pub(crate) fn signal_request(&self, target: i32, signal: i32, sender: SignalSender) -> i32 {
         if !(0..=64).contains(&signal) {
             return libc::EINVAL;
@@ -260,7 +260,7 @@ impl Personality {
                 return 0;
             }
             self.stop_after(pid, signal, sender);
-        } else if target < -1 {
+        } else if target < 0 {
             let elsewhere = self.lives_elsewhere_alone(target.unsigned_abs());
             self.tell_group(target.unsigned_abs(), signal, sender);
             if elsewhere {
@@ -272,6 +272,7 @@ impl Personality {
         // These two show nobody their sender, and could keep its ghost from saying that it has sent them.
         let silent = matches!(signal, libc::SIGKILL | libc::SIGSTOP);
         if !silent
+            && target != -1
             && self.has_ghost(&sender)
             && let Some(errno) = self.send_by_ghost(target, signal, sender)
         {

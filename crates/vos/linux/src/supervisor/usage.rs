@@ -62,7 +62,7 @@ impl Personality {
         let mut ancestors = Vec::new();
         let mut process = process;
         while ancestors.len() < MAX_GENERATIONS
-            && process != self.init
+            && (process != self.init || self.init_is_program())
             && process != self.launcher.process()
             && let Ok(stat) = TaskStat::read(process)
         {

@@ -5,6 +5,7 @@
 
 use super::tree::Node;
 use crate::supervisor::Personality;
+use crate::supervisor::exec::is_dying;
 use dvs_container::view::{Asker, Kind, Look, Object, Question, Seen};
 use dvs_pool::{Limits, Pool};
 use dvs_sys::fuse::abi::{self, init, open};
@@ -27,6 +28,8 @@ const MAX_HELD: usize = 64 << 20;
 const OVERHEAD: usize = 256;
 /// Most bytes of a write: a setting is a number.
 const MAX_WRITE: u32 = 4096;
+/// The pause between two attempts to write to the full output of pid 1.
+const FULL_PAUSE: Duration = Duration::from_millis(10);
 /// How long the kernel may keep a name that every process has.
 const NAME_LIFE: Duration = Duration::from_secs(3600);
 
@@ -331,6 +334,15 @@ impl Server {
                 self.handles.lock().unwrap().put(read.handle, Arc::clone(&content), false)?;
                 Ok(piece(node, &content, read))
             }
+            Work::Write(object, data) if object.is_init_output() => loop {
+                match look(object, Question::Write(data.clone().into())) {
+                    Ok(Seen::Numbers(count)) => {
+                        return Ok(bytes(|body| body.size(count.first().copied().unwrap_or(0))));
+                    }
+                    Err(libc::EAGAIN) if !is_dying(header.pid) => std::thread::sleep(FULL_PAUSE),
+                    other => return Err(other.err().unwrap_or(libc::EIO)),
+                }
+            },
             Work::Write(object, value) => {
                 let length = value.len() as u32;
                 look(object, Question::Write(value.into()))?;

@@ -49,6 +49,9 @@ impl Personality {
                 return later(Box::new(move || personality.show(&[cover])));
             }
         };
+        if pid == 1 {
+            return None;
+        }
         let is_ghost = self.ghosts.lock().unwrap().get(pid).is_some_and(|it| it.is_committed());
         let cover = if is_ghost {
             Cover::Ghost
@@ -67,7 +70,7 @@ impl Personality {
 
     /// Lets a `pidfd_open` go on, unless it names a process of another node.
     pub(crate) fn pidfd_open_at_once(&self, call: &Notification) -> bool {
-        let native = !self.is_foreign(call.arguments[0] as u32);
+        let native = !self.needs_placeholder(call.arguments[0] as u32);
         if native {
             let _ = self.listener.proceed(call.id);
         }
@@ -90,10 +93,15 @@ impl Personality {
     /// placeholder. May wait.
     #[must_use]
     pub fn pid_outside(self: &Arc<Self>, pid: u32) -> Option<u32> {
-        if self.is_foreign(pid) {
+        if self.needs_placeholder(pid) {
             self.show_one(pid, Cover::Absent);
         }
         self.holder_of(pid).ok()
+    }
+
+    /// Each node's own pid 1 stands for the container's.
+    fn needs_placeholder(&self, pid: u32) -> bool {
+        pid != 1 && self.is_foreign(pid)
     }
 
     fn show_one(self: &Arc<Self>, pid: u32, cover: Cover) {
@@ -112,7 +120,7 @@ impl Personality {
         let round = self.next_round();
         let elsewhere = self.processes_elsewhere();
         let mut all: Vec<_> = elsewhere.values().flatten().map(|it| (*it, Cover::Absent)).collect();
-        all.retain(|(pid, _)| self.is_foreign(*pid));
+        all.retain(|(pid, _)| self.needs_placeholder(*pid));
         all.extend(self.ghosts.lock().unwrap().committed().map(|pid| (pid, Cover::Ghost)));
         if self.has_mended() {
             let here = self.processes_here().unwrap_or_default().into_iter();
@@ -142,7 +150,7 @@ impl Personality {
 
     /// The launcher is asked also for what is shown already: only it knows which placeholders have given way.
     fn show(self: &Arc<Self>, processes: &[(u32, Cover)]) {
-        if processes.is_empty() || !self.view.mounted.get_or_init(|| self.begin_view()) {
+        if processes.is_empty() || !self.mount_view() {
             return;
         }
         for batch in processes.chunks(BATCH) {
@@ -184,6 +192,11 @@ impl Personality {
                 shown.remove(&pid);
             }
         }
+    }
+
+    /// Mounts the view at the first call. Returns whether it is there.
+    pub(crate) fn mount_view(self: &Arc<Self>) -> bool {
+        *self.view.mounted.get_or_init(|| self.begin_view())
     }
 
     pub(super) fn begin_view(self: &Arc<Self>) -> bool {
@@ -254,17 +267,19 @@ impl Personality {
 
     /// The process of the view that a descriptor of a thread names: as a pidfd of its placeholder, or as its folder.
     pub(crate) fn shown_by(&self, thread: u32, descriptor: u32) -> Option<u32> {
-        if self.view.is_empty() {
+        let is_remote_init = |pid| pid == 1 && self.init_node().is_some();
+        if self.view.is_empty() && !is_remote_init(1) {
             return None;
         }
         if let Some(process) = task::named_by(thread, descriptor) {
             let pid = self.pid_inside(process)?;
-            return self.is_placeholder(pid, process).then_some(pid);
+            return (is_remote_init(pid) || self.is_placeholder(pid, process)).then_some(pid);
         }
         // In a nested namespace the number is another process's.
         TaskStatus::read(thread).ok().filter(|status| status.ns_process.len() == 2)?;
         let path = task::link(thread, &format!("fd/{descriptor}")).ok()?;
         let pid = number(path.strip_prefix(b"/proc/")?)?;
-        matches!(self.view.cover(pid), Some(Cover::Absent | Cover::Ghost)).then_some(pid)
+        let is_covered = matches!(self.view.cover(pid), Some(Cover::Absent | Cover::Ghost));
+        (is_covered || is_remote_init(pid)).then_some(pid)
     }
 }

@@ -3,7 +3,7 @@
 //! An id says all about its object, so there is no table, and nothing to be forgotten.
 
 use super::hardware::Item;
-use dvs_container::view::{ENTRIES, Kind, Object, Part, STANDING, TABLES, entry, number};
+use dvs_container::view::{ENTRIES, Kind, OF_INIT, Object, Part, STANDING, TABLES, entry, number};
 use dvs_sys::fuse::abi::ROOT_ID;
 
 /// What `net` has beside [`TABLES`], where the kernel has it; these stay the node's own.
@@ -85,7 +85,8 @@ impl Node {
         }
     }
 
-    /// What a folder may have under a name. The root has `net`, `PID`, and `PID.NAME` for the files of [`STANDING`].
+    /// What a folder may have under a name. The root has `net`, `PID`, and `PID.NAME` for the files of [`STANDING`]
+    /// and [`OF_INIT`].
     pub(super) fn child(self, name: &[u8]) -> Option<Node> {
         match self {
             Node::Root if name == b"net" => Some(Node::Network),
@@ -165,6 +166,9 @@ fn in_root(name: &[u8]) -> Option<Object> {
     match halves.next() {
         None => Some(Object::folder(pid)),
         Some(file) if STANDING.iter().any(|it| it.as_bytes() == file) => Object::named(pid, file),
+        Some(file) if pid == 1 && OF_INIT.iter().any(|it| it.as_bytes() == file) => {
+            Object::named(pid, file)
+        }
         Some(_) => None,
     }
 }
