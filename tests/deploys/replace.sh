@@ -176,7 +176,6 @@ dvs down -v >/dev/null
 echo '== a restart that an earlier command has not made is made up for'
 echo '{name: shop, x-a: &a {image: base, command: sleep inf}, services: {db: *a, app: {<<: *a, depends_on: {db: {condition: service_started, restart: true}}}}}' >compose.yaml
 dvs up >/dev/null
-sleep 1.1 # These times have whole seconds.
 prints 'replace shop-db' dvs up --force-recreate db
 prints 'keep shop-db restart shop-app' dvs up
 prints '' dvs diff

@@ -20,7 +20,7 @@ use dvs_engine::Plan;
 use dvs_engine::containers::ask;
 use dvs_engine::copies::is_replicated;
 use dvs_engine::volumes::{ANONYMOUS_PREFIX, volume_name};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How often a dependency's state is read.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -237,6 +237,7 @@ impl Compose<'_> {
         let own = old.filter(|it| it.options.label(SERVICE) == Some(&service.name));
         let anonymous = self.create_volumes((project, service), &mut plan.options, own, &home)?;
         let replaces = old.map(|it| (&*it.info.name, ending.timeout));
+        self.wait_past_dependent_starts(project, service);
         match self.engine.deploy(&home, &mut plan, replaces) {
             Ok(()) if has_copies => record.remove(Section::Containers, &service.name),
             Ok(()) => record.set(
@@ -258,6 +259,21 @@ impl Compose<'_> {
                 removed.and(forgotten).unwrap_or_else(|failure| self.engine.warn(&failure.message));
                 Err(error.failure)
             }
+        }
+    }
+
+    /// A later `up` finds a missed restart by comparing creation and start times, which have whole seconds. So a
+    /// container must not be created in the second in which a dependent with `restart: true` has started.
+    fn wait_past_dependent_starts(&self, project: &Project, service: &Service) {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let restarts = |other: &&Service| {
+            other.dependencies.iter().any(|it| it.restart && it.service == service.name)
+        };
+        let dependents = project.services.iter().filter(restarts);
+        let mut starts =
+            dependents.filter_map(|it| self.survey.container(project, &it.name)?.started);
+        if starts.any(|started| started == now.as_secs()) {
+            std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
         }
     }
 
