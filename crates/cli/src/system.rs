@@ -6,8 +6,8 @@ use crate::failure::Failure;
 use crate::output::{self, Table};
 use clap::Subcommand;
 use dvs_store::content_cache::ContentCache;
+use dvs_store::usage::disk_usage;
 use serde_json::json;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The commands of `dvs system`.
@@ -25,21 +25,6 @@ pub(crate) enum SystemCommand {
         #[command(flatten)]
         list: ListArguments,
     },
-}
-
-/// The bytes on disk of a file, or of the files below a folder.
-fn disk_usage(path: &Path) -> u64 {
-    let (mut waiting, mut bytes) = (vec![path.to_owned()], 0);
-    while let Some(path) = waiting.pop() {
-        match path.symlink_metadata() {
-            Ok(it) if it.is_dir() => {
-                waiting.extend(path.read_dir().into_iter().flatten().flatten().map(|it| it.path()));
-            }
-            Ok(it) => bytes += it.blocks() * 512,
-            Err(_) => {}
-        }
-    }
-    bytes
 }
 
 /// The name of a cache, its bytes, and its limit.

@@ -6,13 +6,17 @@
 
 #![forbid(unsafe_code)]
 
+pub mod build;
 mod caller;
+pub mod commit;
 pub mod containers;
 pub mod copies;
 pub mod daemons;
+pub mod files;
 pub mod images;
 pub mod inventory;
 mod launch;
+pub mod line;
 pub mod monitor;
 pub mod resolve;
 pub mod secrets;

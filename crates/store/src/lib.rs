@@ -19,4 +19,5 @@ pub mod replicas;
 pub mod scratch;
 pub mod secrets;
 pub mod snapshots;
+pub mod usage;
 pub mod volumes;

@@ -255,7 +255,7 @@ pub(crate) struct AttachArguments {
     #[arg(long)]
     pub(crate) no_stdin: bool,
     /// Keys that leave it to itself: ctrl-LETTER or characters, with commas between.
-    #[arg(long, value_name = "KEYS", default_value = crate::streams::detach::USUAL)]
+    #[arg(long, value_name = "KEYS", default_value = dvs_engine::syntax::detach_keys::USUAL)]
     pub(crate) detach_keys: String,
     /// Which.
     #[arg(value_name = "DC")]

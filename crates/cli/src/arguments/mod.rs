@@ -494,7 +494,7 @@ pub(crate) struct ExecArguments {
     #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
     pub(crate) detach: bool,
     /// With -it: keys that leave it running, with its output dropped; '' for none.
-    #[arg(long, value_name = "KEYS", default_value = crate::streams::detach::USUAL)]
+    #[arg(long, value_name = "KEYS", default_value = dvs_engine::syntax::detach_keys::USUAL)]
     pub(crate) detach_keys: String,
     #[command(flatten)]
     pub(crate) program: ProgramArguments,

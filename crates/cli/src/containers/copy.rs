@@ -10,31 +10,23 @@ use crate::cluster::remote::Target;
 use crate::cluster::{forward, routing};
 use crate::failure::Failure;
 use crate::streams::copier::Copier;
-use crate::streams::line::{self, Line};
 use crate::streams::stdio::{self, Kind};
 use dvs_api::error::reason;
 use dvs_api::manage::ContainerState;
-use dvs_api::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
+use dvs_engine::files::{KILLED, ends_with_slash, means_content, split};
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::io::{PipeReader, PipeWriter, Read};
+use std::io::{PipeReader, PipeWriter};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Most bytes kept of what the `tar` inside complains about.
-const MAX_COMPLAINT: u64 = 4096;
 /// How long more of a stream is waited for after the end of its `tar`.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// How long a container may take to exit after its programs are killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Why a tool ends with SIGKILL.
-const KILLED: &str = "the container has ended or is out of memory, so the copy may be incomplete";
-
 /// One end of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum End {
@@ -162,132 +154,8 @@ fn copy(far: Option<&Remote<'_>>, from: End, to: End, follow: bool) -> Result<u8
     }
 }
 
-/// The folder in which a path inside is packed, and its name there: `.` for a folder's content.
-fn split(path: &Path) -> Result<(&Path, &Path), Failure> {
-    if path.components().any(|part| part == Component::ParentDir) {
-        return Err(Failure::new(format!("{}: write the path without '..'", path.display())));
-    }
-    match (path.parent(), path.file_name()) {
-        (Some(folder), Some(name)) if !means_content(path) => Ok((folder, Path::new(name))),
-        _ => Ok((path, Path::new("."))),
-    }
-}
-
-/// The words of a program inside: fixed ones, then paths.
-fn words(fixed: &str, paths: &[&Path]) -> Vec<Text> {
-    let paths = paths.iter().map(|path| Text(path.as_os_str().as_bytes().to_vec()));
-    fixed.split(' ').map(Text::from).chain(paths).collect()
-}
-
-/// A program in a container whose streams are ours.
-struct Inside {
-    line: Line,
-    complaint: JoinHandle<String>,
-}
-
-impl Inside {
-    /// Starts it. `input` and `output`: the program's own ends.
-    fn start(
-        container: &str,
-        arguments: Vec<Text>,
-        input: OwnedFd,
-        output: OwnedFd,
-    ) -> Result<Inside, Failure> {
-        let (client, details) = engine().find(container)?;
-        let (complaints, error) = std::io::pipe().map_err(|error| streams(&error))?;
-        let mut program = ProgramOptions {
-            arguments,
-            directory: Some("/".into()),
-            user: Some("0:0".into()),
-            umask: 0o22,
-            ..ProgramOptions::default()
-        };
-        program.mark_as_built_in();
-        let (name, program) = (container.to_owned(), Box::new(program));
-        let (mut line, request) =
-            if matches!(details.state, ContainerState::Exited | ContainerState::Created) {
-                (Line::plain(client)?, Request::Visit(name, program))
-            } else {
-                (
-                    Line::found(container, client, details)?,
-                    Request::Exec(name, program, line::ticket()),
-                )
-            };
-        let descriptors = [input.as_fd(), output.as_fd(), error.as_fd()];
-        line.ask(request, &descriptors)?;
-        let answer = loop {
-            if let Some(answer) = line.receive(&descriptors).transpose() {
-                break answer;
-            }
-        };
-        match answer {
-            Ok((Response::Started { .. }, _)) => {}
-            Ok((other, _)) => return Err(line.unexpected(&other)),
-            Err(failure) if failure.exit == dvs_api::protocol::EXIT_NOT_FOUND => {
-                return Err(Failure::new(format!(
-                    "{failure}: an earlier release runs this container, and copies files with the image's tar and test; restart the container"
-                )));
-            }
-            Err(failure) => return Err(failure),
-        }
-        // The program's ends are its own now: its end must be seen.
-        drop((input, output, error));
-        let complaint = std::thread::spawn(move || {
-            let mut text = String::new();
-            // What is no text is not shown.
-            let _ = complaints.take(MAX_COMPLAINT).read_to_string(&mut text);
-            text
-        });
-        Ok(Inside { line, complaint })
-    }
-
-    /// Waits for its end: exit code and what it said on standard error.
-    fn end(mut self) -> Result<(u8, String), Failure> {
-        loop {
-            let Some((response, _)) = self.line.receive(&[])? else { continue };
-            match response {
-                Response::Ended(ended) => {
-                    if let EndedHow::Lost(why) = ended.how {
-                        return Err(Failure::new(why));
-                    }
-                    let text = self.complaint.join().unwrap_or_default();
-                    return Ok((ended.how.exit_code(), text));
-                }
-                Response::Notice(text) => crate::failure::print_warning(&text),
-                // By another daemon, which goes on with it.
-                Response::Started { .. } => {}
-                other => return Err(self.line.unexpected(&other)),
-            }
-        }
-    }
-
-    /// The same; an exit code other than 0 is a failure.
-    fn end_well(self, what: &str) -> Result<u8, Failure> {
-        let (code, text) = self.end()?;
-        if code == 0 {
-            for line in text.lines() {
-                crate::failure::print_warning(line.trim_start_matches("dvs: "));
-            }
-            return Ok(0);
-        }
-        if i32::from(code) == 128 + libc::SIGKILL {
-            return Err(Failure::new(format!("{what}: {KILLED}")));
-        }
-        let said = text.lines().find(|line| !line.starts_with("dvs: "));
-        Err(Failure::new(said.map_or_else(
-            || format!("{what}: the copy ended with exit code {code}"),
-            |said| format!("{what}: {said}"),
-        )))
-    }
-}
-
 fn streams(error: &std::io::Error) -> Failure {
     Failure::new(format!("streams: {}", reason(error)))
-}
-
-fn null() -> Result<OwnedFd, Failure> {
-    let file = File::options().read(true).write(true).open("/dev/null");
-    file.map(OwnedFd::from).map_err(|error| streams(&error))
 }
 
 /// Our input, for a tar inside.
@@ -338,20 +206,7 @@ fn send(
         words.splice(1..1, follow.then(|| "-L".into()));
         return far.dvs(&words, None, Some(output));
     }
-    let (folder, word) = split(path)?;
-    let whole = format!("{name}:{}", path.display());
-    let follow = follow || ends_with_slash(path);
-    if !is(name, "-e", path)? && (follow || !is(name, "-L", path)?) {
-        return Err(Failure::new(format!("{whole}: No such file or directory")));
-    }
-    let (tar, word) = match follow {
-        // With -h the links in it would be followed, too.
-        true if is(name, "-d", path)? => ("tar -c -f - -C", word.join(".")),
-        true => ("tar -c -h -f - -C", word.to_owned()),
-        false => ("tar -c -f - -C", word.to_owned()),
-    };
-    let tar = words(tar, &[folder, Path::new("--"), &word]);
-    Inside::start(name, tar, null()?, output)?.end_well(&whole)
+    engine().pack(name, path, follow, output).map(|()| 0)
 }
 
 /// Unpacks a tar stream in a folder inside.
@@ -365,29 +220,12 @@ fn take(
         let words = ["cp".into(), "-".into(), spelled(name, folder)];
         return far.dvs(&words, Some(input), None);
     }
-    let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
-    Inside::start(name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
+    engine().unpack(name, folder, input).map(|()| 0)
 }
 
 /// `DC:PATH`.
 fn spelled(name: &str, path: &Path) -> OsString {
     [OsStr::new(name), path.as_os_str()].join(OsStr::new(":"))
-}
-
-/// Whether a path inside is a folder (`-d`), a link (`-L`) or leads to anything (`-e`).
-fn is(name: &str, what: &str, path: &Path) -> Result<bool, Failure> {
-    let test = words(&format!("test {what}"), &[path]);
-    Ok(Inside::start(name, test, null()?, null()?)?.end()?.0 == 0)
-}
-
-fn ends_with_slash(path: &Path) -> bool {
-    path.as_os_str().as_bytes().ends_with(b"/")
-}
-
-/// Whether the content of a folder is meant, not itself: `folder/.`.
-fn means_content(path: &Path) -> bool {
-    let bytes = path.as_os_str().as_bytes();
-    bytes.ends_with(b"/.") || bytes == b"."
 }
 
 /// Runs the two ends of a pipe beside each other. Each closes its end, and so ends the other.
@@ -523,7 +361,12 @@ impl Look {
 /// # Errors
 /// When there is no such container.
 pub(crate) fn look(name: &str, path: &Path) -> Result<u8, Failure> {
-    Look::at(path, |path| is(name, "-d", path), || is(name, "-e", path)).map(|look| look as u8)
+    Look::at(
+        path,
+        |path| engine().test_path(name, "-d", path),
+        || engine().test_path(name, "-e", path),
+    )
+    .map(|look| look as u8)
 }
 
 /// Where a source of this name (`.`: a folder's content) comes to lie, by docker's rules (`docker cp --help`).

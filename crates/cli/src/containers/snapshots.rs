@@ -2,10 +2,8 @@
 
 use crate::arguments::ListArguments;
 use crate::caller::engine;
-use crate::containers;
 use crate::failure::{Failure, print_warning};
 use crate::output::{self, Table};
-use dvs_api::manage::ManageRequest;
 use dvs_engine::syntax::times;
 use dvs_store::folders::Folders;
 use dvs_store::snapshots;
@@ -47,23 +45,15 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<u8, Failure> {
     let state = Folders::of_process().state;
     match command {
         SnapshotCommand::Create { container, name, list } => {
-            output::each(&[name], list.json, "created", |name| create(&container, name))
+            output::each(&[name], list.json, "created", |name| {
+                engine().create_snapshot(&container, name)
+            })
         }
         SnapshotCommand::Ls(arguments) => list(&state, arguments.json).map(|()| 0),
         SnapshotCommand::Rm { names, list } => {
             output::each(&names, list.json, "removed", |name| Ok(snapshots::remove(&state, name)?))
         }
     }
-}
-
-pub(crate) fn create(container: &str, name: &str) -> Result<(), Failure> {
-    let (client, found) = engine().find(container)?;
-    client.be_patient()?;
-    containers::ask(
-        &client,
-        ManageRequest::Snapshot { container: found.info.name, name: name.to_owned() },
-    )
-    .map(drop)
 }
 
 fn list(state: &Path, json: bool) -> Result<(), Failure> {

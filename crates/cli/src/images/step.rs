@@ -5,9 +5,9 @@
 use crate::arguments::{RunArguments, StatsArgument, choice};
 use crate::failure::{Failure, of_file};
 use crate::run;
-use dvs_api::protocol::{ContainerOptions, EndedHow, ProgramOptions, Text};
+use dvs_api::protocol::{ContainerOptions, EndedHow, ProgramOptions};
 use dvs_api::settings::Settings;
-use dvs_engine::resolve::{self, shares};
+use dvs_engine::Plan;
 use dvs_engine::syntax::node_range::NodeRange;
 use dvs_image::build::Container;
 use dvs_pm::placement::Policy;
@@ -55,34 +55,13 @@ pub(super) fn run(
     placement: &Placement,
     is_quiet: bool,
 ) -> Result<(), Failure> {
-    let mut options = ContainerOptions {
-        nodes: placement.nodes.map(|nodes| nodes.min),
-        placement: placement.place.unwrap_or_default(),
-        image: container.image.clone(),
-        shares: shares::ordered(container.shares.clone())?,
-        hostname: Some("build".into()),
-        network: container.network,
-        ..ContainerOptions::default()
-    };
+    let Plan { mut options, program, .. } = Plan::of_build_step(container)?;
+    options.nodes = placement.nodes.map(|nodes| nodes.min);
+    options.placement = placement.place.unwrap_or_default();
     Settings::update(&mut options, |settings| {
-        settings.output_layer = Some(container.output.clone());
-        settings.directories = vec![container.directory.clone()];
-        settings.subordinate_ids = resolve::has_subordinate_ids();
         settings.max_nodes = placement.nodes.and_then(|nodes| nodes.max);
         settings.on.clone_from(&placement.on);
     })?;
-    let program = ProgramOptions {
-        arguments: container.arguments.iter().map(|it| it.as_str().into()).collect(),
-        environment: container
-            .environment
-            .iter()
-            .map(|(name, value)| Text(format!("{name}={value}").into()))
-            .collect(),
-        directory: Some(container.directory.clone()),
-        user: Some(container.user.clone()).filter(|user| !user.is_empty()),
-        umask: resolve::IMAGE_UMASK,
-        ..ProgramOptions::default()
-    };
     let job = Job {
         parent: process::id(),
         options,
@@ -141,5 +120,5 @@ pub(crate) fn child() -> Result<u8, Failure> {
         stats: stats.then_some(StatsArgument::Text),
         ..RunArguments::default()
     };
-    run::in_foreground(&arguments, &dvs_engine::Plan::of(options, program))
+    run::in_foreground(&arguments, &Plan::of(options, program))
 }

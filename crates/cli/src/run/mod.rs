@@ -10,11 +10,11 @@ use crate::cluster::ssh;
 use crate::failure::{Failure, print_error, print_warning};
 use crate::monitor::summary::Summary;
 use crate::streams::attach::{self, Signals, Streams};
-use crate::streams::detach::DetachKeys;
-use crate::streams::line::{self, Line};
 use dvs_api::protocol::{EXIT_DVS, Ended, EndedHow, Request};
 use dvs_daemon::spawn::Ephemeral;
+use dvs_engine::line::{self, Line};
 use dvs_engine::resolve::{program, shares};
+use dvs_engine::syntax::detach_keys::DetachKeys;
 use dvs_engine::{Plan, daemons};
 use dvs_image::Name;
 use dvs_store::folders::Folders;
@@ -154,7 +154,7 @@ pub(crate) fn exec(arguments: ExecArguments) -> Result<u8, Failure> {
     let streams =
         Streams::arrange(arguments.program.interactive, arguments.program.tty, Some(keys))?;
     program.terminal = streams.terminal();
-    let mut line = Line::to(&arguments.container)?;
+    let mut line = Line::to(engine(), &arguments.container)?;
     let request = Request::Exec(arguments.container, Box::new(program), line::ticket());
     attach::follow(&mut line, request, streams, &signals, || {}).map(|ended| exit_code(&ended))
 }

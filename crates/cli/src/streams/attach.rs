@@ -3,12 +3,13 @@
 use crate::failure::{Failure, print_warning};
 use crate::output::unless_unheard;
 use crate::streams::copier::{Broken, Copier};
-use crate::streams::detach::{DetachKeys, Typing};
-use crate::streams::line::Line;
+use crate::streams::detach::Typing;
 use crate::streams::redirects::Redirects;
 use crate::streams::stdio::{self, Stdio, Target};
 use crate::streams::terminal::{self, Raw};
 use dvs_api::protocol::{Ended, EndedHow, Request, Response, WindowSize};
+use dvs_engine::line::Line;
+use dvs_engine::syntax::detach_keys::DetachKeys;
 use dvs_sys::descriptor::{self, Poll};
 use dvs_sys::poll::EventFd;
 use dvs_sys::signals::{self, SignalFd};

@@ -6,12 +6,13 @@ use crate::caller::engine;
 use crate::containers::logs::Form;
 use crate::failure::Failure;
 use crate::streams::attach::Signals;
-use crate::streams::detach::{DetachKeys, Typing};
-use crate::streams::line::Line;
+use crate::streams::detach::Typing;
 use crate::streams::terminal::{self, Raw};
 use dvs_api::manage::ContainerState;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::protocol::{Request, Response};
+use dvs_engine::line::Line;
+use dvs_engine::syntax::detach_keys::DetachKeys;
 use dvs_sys::descriptor::{self, Poll};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -42,7 +43,7 @@ pub(crate) fn follow(
 ) -> Result<u8, Failure> {
     let signals = Signals::take()?;
     let is_terminal = std::io::stdout().is_terminal();
-    let mut line = Line::to(container)?;
+    let mut line = Line::to(engine(), container)?;
     let request = ManageRequest::Attach { name: container.to_owned(), since };
     line.ask(Request::Manage(request), &[])?;
     let (response, descriptors) = loop {

@@ -4,7 +4,6 @@ pub(crate) mod attach;
 pub(crate) mod attached;
 pub(crate) mod copier;
 pub(crate) mod detach;
-pub(crate) mod line;
 mod redirects;
 pub(crate) mod relay;
 pub(crate) mod stdio;

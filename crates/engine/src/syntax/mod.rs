@@ -1,6 +1,7 @@
 //! The text forms of options, which flags, compose files and the HTTP API share.
 
 pub mod capabilities;
+pub mod detach_keys;
 pub mod hosts;
 pub mod mounts;
 pub mod named_signals;

@@ -4,12 +4,12 @@
 //! daemon is asked to go on, and told the signals that the last one has not answered. A connection that a daemon has
 //! given to a shim does not notice the daemon's end.
 
-use crate::caller::engine;
-use crate::failure::Failure;
+use crate::Engine;
+use dvs_api::Failure;
 use dvs_api::client::Client;
 use dvs_api::manage::{ContainerDetails, ManageRequest, ManageResponse};
 use dvs_api::protocol::{EXIT_KILLED, Request, Response, Ticket};
-use dvs_store::folders::{Folders, fresh_number};
+use dvs_store::folders::fresh_number;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// See the module.
-pub(crate) struct Line {
+pub struct Line {
     client: Client,
     /// What may outlive the daemon.
     container: Option<Container>,
@@ -33,6 +33,7 @@ pub(crate) struct Line {
 }
 
 struct Container {
+    engine: Engine,
     name: String,
     /// That of its run.
     number: String,
@@ -45,7 +46,7 @@ impl Line {
     ///
     /// # Errors
     /// Never in practice.
-    pub(crate) fn plain(client: Client) -> Result<Line, Failure> {
+    pub fn plain(client: Client) -> Result<Line, Failure> {
         client.be_patient()?;
         Ok(Line {
             client,
@@ -57,7 +58,7 @@ impl Line {
     }
 
     /// The name of the container in which the program has started.
-    pub(crate) fn started_in(&self) -> Option<&str> {
+    pub fn started_in(&self) -> Option<&str> {
         self.started_in.as_deref()
     }
 
@@ -65,23 +66,25 @@ impl Line {
     ///
     /// # Errors
     /// When there is no such container.
-    pub(crate) fn to(container: &str) -> Result<Line, Failure> {
-        let (client, details) = engine().find(container)?;
-        Line::found(container, client, details)
+    pub fn to(engine: &Engine, container: &str) -> Result<Line, Failure> {
+        let (client, details) = engine.find(container)?;
+        Line::found(engine, container, client, details)
     }
 
     /// The same for one that was found already.
     ///
     /// # Errors
     /// Never in practice.
-    pub(crate) fn found(
+    pub fn found(
+        engine: &Engine,
         container: &str,
         client: Client,
         details: ContainerDetails,
     ) -> Result<Line, Failure> {
         let number = details.info.id;
-        let door = Folders::of_process().takeover_socket(&number);
-        let container = Container { name: container.to_owned(), number, door };
+        let door = engine.folders.takeover_socket(&number);
+        let container =
+            Container { engine: engine.clone(), name: container.to_owned(), number, door };
         Ok(Line { container: Some(container), ..Line::plain(client)? })
     }
 
@@ -89,11 +92,7 @@ impl Line {
     ///
     /// # Errors
     /// When the daemon is gone.
-    pub(crate) fn ask(
-        &mut self,
-        request: Request,
-        descriptors: &[BorrowedFd<'_>],
-    ) -> Result<(), Failure> {
+    pub fn ask(&mut self, request: Request, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure> {
         let sent = self.send(&request, descriptors);
         self.request = Some(request);
         sent
@@ -103,7 +102,7 @@ impl Line {
     ///
     /// # Errors
     /// When it cannot be sent; that the daemon is gone is told by the next answer.
-    pub(crate) fn signal(&mut self, request: Request) -> Result<(), Failure> {
+    pub fn signal(&mut self, request: Request) -> Result<(), Failure> {
         let sent = self.send(&request, &[]);
         self.unheard.push_back(request);
         // The program's end may still wait to be read, if this command was stopped.
@@ -111,7 +110,7 @@ impl Line {
     }
 
     /// Whether all of those were answered.
-    pub(crate) fn is_heard(&self) -> bool {
+    pub fn is_heard(&self) -> bool {
         self.unheard.is_empty()
     }
 
@@ -128,7 +127,7 @@ impl Line {
     ///
     /// # Errors
     /// The daemon's failure, or that it is gone and nobody can go on.
-    pub(crate) fn receive(
+    pub fn receive(
         &mut self,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<Option<(Response, Vec<OwnedFd>)>, Failure> {
@@ -177,8 +176,8 @@ impl Line {
         let (client, details) = loop {
             // Looked at first: one that has ended since is known to its next daemon.
             let waits =
-                container.door.exists() || Folders::of_process().is_in_shim(&container.number);
-            let unreached = match engine().find_run(&container.number) {
+                container.door.exists() || container.engine.folders.is_in_shim(&container.number);
+            let unreached = match container.engine.find_run(&container.number) {
                 Ok(found) => break found,
                 Err(unreached) => unreached,
             };
@@ -210,7 +209,7 @@ impl Line {
     }
 
     /// A failure for an answer that does not fit the question.
-    pub(crate) fn unexpected(&self, response: &Response) -> Failure {
+    pub fn unexpected(&self, response: &Response) -> Failure {
         self.client.unexpected(response)
     }
 }
@@ -222,6 +221,6 @@ impl AsFd for Line {
 }
 
 /// For a new program.
-pub(crate) fn ticket() -> Ticket {
+pub fn ticket() -> Ticket {
     Ticket { number: fresh_number(0), started: false }
 }
