@@ -179,6 +179,9 @@ impl ContainerDetails {
     /// The reserved label by which a daemon reports [`ContainerDetails::stable_id`], since this layout is frozen.
     pub const ID_LABEL: &str = "=id";
 
+    /// The reserved label with a running container's address in its named networks.
+    pub const ADDRESS_LABEL: &str = "=address";
+
     /// The id that stays the same through restarts, renames, moves and fail-overs. A daemon of an earlier release
     /// reports none for a detached container.
     #[must_use]
@@ -218,6 +221,17 @@ pub struct Event {
     pub node: String,
     /// More, such as (`exitCode`, `0`).
     pub attributes: Vec<(String, String)>,
+}
+
+impl Event {
+    /// The reserved attribute with the [stable id](ContainerDetails::stable_id) of a detached container.
+    pub const ID_ATTRIBUTE: &str = "=id";
+
+    /// The value of an attribute.
+    #[must_use]
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        self.attributes.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+    }
 }
 
 /// New limits; none: as before.
@@ -443,6 +457,17 @@ pub enum ManageRequest {
     Create(Box<ContainerOptions>, Box<ProgramOptions>, Box<DetachedOptions>),
     /// Wait until it has been started for the first time. Answer: `Done`.
     WaitStart(String),
+    /// Follow its current run, or the next one if it does not run. Answers: `Done` once nothing can be missed,
+    /// `Attached` when it runs, `Output`s, `Exit`. A client that comes before the start slows the program down to
+    /// its own pace; any other gets an error if it falls too far behind.
+    AttachRun {
+        /// Which.
+        name: String,
+        /// Begin with the output that is stored.
+        with_past: bool,
+        /// The client wants the input's descriptor. See [`Settings::input_once`].
+        with_input: bool,
+    },
 }
 
 impl ManageRequest {
@@ -461,6 +486,7 @@ impl ManageRequest {
             | Self::WaitStart(name)
             | Self::Output { name, .. }
             | Self::Attach { name, .. }
+            | Self::AttachRun { name, .. }
             | Self::Freeze { name, .. }
             | Self::Update { name, .. }
             | Self::CheckFiles(name)

@@ -76,6 +76,8 @@ pub struct Settings {
     pub file_server: bool,
     /// A detached container's named volumes may be writable bind mounts, so backups pause it.
     pub bind_volumes: bool,
+    /// Standard input ends when the first client that has attached to it closes it.
+    pub input_once: bool,
     /// Its secrets and configs.
     pub secrets: Vec<crate::secret::SecretFile>,
     /// The first program is pid 1.

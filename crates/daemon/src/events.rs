@@ -35,8 +35,20 @@ impl Events {
 
     /// Keeps one, and logs it.
     pub(crate) fn tell(&self, action: &str, container: &str, attributes: Vec<(String, String)>) {
+        self.tell_of(None, action, container, attributes);
+    }
+
+    /// The same with the stable id of a detached container.
+    pub(crate) fn tell_of(
+        &self,
+        id: Option<u64>,
+        action: &str,
+        container: &str,
+        mut attributes: Vec<(String, String)>,
+    ) {
         let more = || attributes.iter().flat_map(|(name, value)| [" ", name, "=", value]);
         log::info!("container {container}: {action}{}", more().collect::<String>());
+        attributes.extend(id.map(|id| (Event::ID_ATTRIBUTE.into(), format!("{id:016x}"))));
         let mut kept = self.lock();
         if kept.events.len() >= MAX_EVENTS {
             kept.events.pop_front();

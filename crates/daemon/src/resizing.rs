@@ -32,7 +32,7 @@ impl Host {
         }
         let mut stored = Ok(());
         entry.inspect(|entry| entry.change(|options, _| stored = size.apply(options)));
-        self.events().tell("update", name, Vec::new());
+        self.record_event("update", name, Vec::new());
         Ok(stored?)
     }
 

@@ -6,8 +6,9 @@ use dvs_api::Failure;
 use dvs_api::error::reason;
 use dvs_api::manage::ContainerState;
 use dvs_api::protocol::{EndedHow, ProgramOptions, Request, Response, Text};
+use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
@@ -15,9 +16,44 @@ use std::thread::JoinHandle;
 
 /// Most bytes kept of what the `tar` inside complains about.
 const MAX_COMPLAINT: u64 = 4096;
+/// Most bytes of a [`FileStatus`] as JSON.
+const MAX_STATUS: u64 = 32 << 10;
 /// Why a tool ends with SIGKILL.
 pub const KILLED: &str =
     "the container has ended or is out of memory, so the copy may be incomplete";
+
+/// What is at a path in a container. A link in the last component is not followed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileStatus {
+    /// The file type and permission bits, as in `st_mode`.
+    pub mode: u32,
+    /// Its length in bytes.
+    pub size: u64,
+    /// The time of its last modification, in nanoseconds since 1970.
+    pub modified: i64,
+    /// The absolute path that a link leads to.
+    pub link_target: Option<String>,
+}
+
+/// Whom unpacked files belong to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Owner {
+    /// The container's root.
+    Root,
+    /// The ids that the archive has.
+    Archived,
+    /// This user and group.
+    Ids(u32, u32),
+}
+
+/// How a tar stream is unpacked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnpackOptions {
+    /// The owner of the new files.
+    pub owner: Owner,
+    /// A folder in the stream may replace a file.
+    pub folders_replace_files: bool,
+}
 
 impl Engine {
     /// Writes a path in a container as a tar stream. With `follow`, a link's target is packed under the link's name.
@@ -48,6 +84,29 @@ impl Engine {
     pub fn unpack(&self, name: &str, folder: &Path, input: OwnedFd) -> Result<(), Failure> {
         let tar = words("tar -x -f - --no-same-owner -C", &[folder]);
         Inside::start(self, name, tar, input, null()?)?.end_well(&format!("copying into {name}"))
+    }
+
+    /// Like [`Engine::unpack`], with options.
+    pub fn unpack_with(
+        &self,
+        name: &str,
+        folder: &Path,
+        input: OwnedFd,
+        options: UnpackOptions,
+    ) -> Result<(), Failure> {
+        let options = serde_json::json!(options).to_string();
+        let tool = words("unpack", &[Path::new(&options), folder]);
+        Inside::start(self, name, tool, input, null()?)?.end_well(&format!("copying into {name}"))
+    }
+
+    /// Describes a path in a container, if it exists.
+    pub fn file_status(&self, name: &str, path: &Path) -> Result<Option<FileStatus>, Failure> {
+        let (reader, writer) = std::io::pipe().map_err(|error| streams(&error))?;
+        let tool = Inside::start(self, name, words("stat", &[path]), null()?, writer.into())?;
+        let answer = serde_json::from_reader(BufReader::new(reader.take(MAX_STATUS)));
+        let place = format!("{name}:{}", path.display());
+        tool.end_well(&place)?;
+        answer.map_err(|error| Failure::new(format!("{place}: {error}")))
     }
 
     /// Whether a path in a container is a folder (`-d`), a link (`-L`) or leads to anything (`-e`).

@@ -149,6 +149,13 @@ impl Line {
         if let Response::Started { container, .. } = response {
             self.started_in = Some(container.clone());
         }
+        // The run has begun, so the next daemon must not wait for another.
+        if let Some(Request::Manage(ManageRequest::AttachRun { name, .. })) = &self.request
+            && let Response::Manage(ManageResponse::Attached { .. }) = response
+        {
+            self.request =
+                Some(Request::Manage(ManageRequest::Attach { name: name.clone(), since: None }));
+        }
         match &mut self.request {
             Some(Request::Exec(_, _, ticket)) => {
                 ticket.started |= matches!(response, Response::Started { .. });

@@ -8,6 +8,7 @@ pub mod archive;
 pub mod backup;
 pub mod build;
 pub mod config;
+pub mod diff;
 mod error;
 mod hash;
 mod layer;

@@ -2,25 +2,42 @@
 
 use crate::manifest::Blob;
 use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
+use std::fmt;
 use std::io::Write;
+use std::sync::Arc;
 
 /// Where an operation reports its progress.
-#[derive(Debug, Clone)]
-pub struct Progress(Option<MultiProgress>);
+#[derive(Clone)]
+pub struct Progress(Option<MultiProgress>, Option<Listener>);
+
+type Listener = Arc<dyn Fn(&str) + Send + Sync>;
+
+impl fmt::Debug for Progress {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_tuple("Progress").finish_non_exhaustive()
+    }
+}
 
 impl Progress {
     /// Reports to standard error, unless `quiet`.
     #[must_use]
     pub fn new(quiet: bool) -> Progress {
-        Progress((!quiet).then(MultiProgress::new))
+        Progress((!quiet).then(MultiProgress::new), None)
+    }
+
+    /// Passes each line to a function, and shows no bars.
+    #[must_use]
+    pub fn to(listener: impl Fn(&str) + Send + Sync + 'static) -> Progress {
+        Progress(None, Some(Arc::new(listener)))
     }
 
     /// Prints a line above the bars. Control characters become spaces.
     pub fn line(&self, text: &str) {
+        let text = text.replace(char::is_control, " ");
+        self.1.iter().for_each(|listener| listener(&text));
         if let Some(bars) = &self.0 {
             // The work goes on if nobody reads about it.
-            let _ = bars
-                .suspend(|| writeln!(std::io::stderr(), "{}", text.replace(char::is_control, " ")));
+            let _ = bars.suspend(|| writeln!(std::io::stderr(), "{text}"));
         }
     }
 

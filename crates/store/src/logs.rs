@@ -3,7 +3,7 @@
 //!
 //! A file is a row of pieces as they were read: stream (1 byte), time (8), length (4), bytes. Followers
 //! read from it with a place of their own, so that a slow one holds up nobody; one that is more than a
-//! file behind misses what was dropped. They read nothing before it is sure that it stays ([`Output::show`]):
+//! file behind misses what was dropped, unless it is a [`Reader`] that throttles the program. They read nothing before it is sure that it stays ([`Output::show`]):
 //! a successor of this daemon may have to append once more what was not yet noted as kept.
 //!
 //! Each piece has a time of its own, later than that of the one before it. So the time of the last piece that
@@ -11,6 +11,7 @@
 
 use dvs_api::manage::OutputPiece;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -24,6 +25,8 @@ pub(crate) const MAX_FILE: u64 = 4 << 20;
 pub(crate) const MAX_PIECE: usize = 16 << 10;
 /// Most bytes read for a follower at a time.
 const MAX_READ: u64 = 256 << 10;
+/// How far the output may be ahead of a throttling reader. The rest of a file is for what pipes hold at the exit.
+const MAX_LAG: u64 = 1 << 20;
 /// Stream, time, length.
 const HEADER: usize = 13;
 
@@ -33,6 +36,8 @@ pub struct Output {
     folder: PathBuf,
     state: Mutex<Files>,
     grown: Condvar,
+    /// Signalled when a throttling reader has advanced or gone.
+    consumed: Condvar,
 }
 
 #[derive(Debug)]
@@ -50,6 +55,10 @@ struct Files {
     lost: u64,
     /// How often followers were woken without new output.
     woken: u64,
+    /// The places of the throttling readers, by their numbers.
+    throttles: BTreeMap<u64, Place>,
+    /// How many readers were created.
+    readers: u64,
 }
 
 /// A place in the files that is the same for the next daemon.
@@ -71,6 +80,35 @@ pub struct Place {
     at: u64,
 }
 
+/// A follower that misses nothing unnoticed.
+#[derive(Debug)]
+pub struct Reader {
+    output: Arc<Output>,
+    number: u64,
+    place: Place,
+}
+
+impl Reader {
+    /// Like [`Output::read`]. Returns `None` if the next piece has been dropped.
+    pub fn read(&mut self, timeout: Duration) -> Option<Vec<OutputPiece>> {
+        let mut files = self.output.await_output(self.place, timeout);
+        if self.place.generation + 1 < files.generation {
+            return None;
+        }
+        let pieces = files.read(&mut self.place);
+        files.throttles.entry(self.number).and_modify(|place| *place = self.place);
+        self.output.consumed.notify_all();
+        Some(pieces)
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.output.lock().throttles.remove(&self.number);
+        self.output.consumed.notify_all();
+    }
+}
+
 impl Output {
     /// Opens what is in a folder, or begins.
     ///
@@ -90,12 +128,23 @@ impl Output {
             Err(_) => None,
         };
         let shown = (length, last);
-        let state =
-            Files { current, length, last, shown, previous, generation: 1, lost: 0, woken: 0 };
+        let state = Files {
+            current,
+            length,
+            last,
+            shown,
+            previous,
+            generation: 1,
+            lost: 0,
+            woken: 0,
+            throttles: BTreeMap::new(),
+            readers: 0,
+        };
         Ok(Arc::new(Output {
             folder: folder.to_owned(),
             state: Mutex::new(state),
             grown: Condvar::new(),
+            consumed: Condvar::new(),
         }))
     }
 
@@ -179,14 +228,39 @@ impl Output {
     /// Pieces from a place on, as many as are read at a time; moves the place behind them. Waits up to
     /// `patience` for the first; none: none came.
     pub fn read(&self, place: &mut Place, patience: Duration) -> Vec<OutputPiece> {
+        self.await_output(*place, patience).read(place)
+    }
+
+    /// A reader from a place on. With `throttles`, [`Output::await_readers`] waits for it.
+    pub fn reader(self: &Arc<Self>, place: Place, throttles: bool) -> Reader {
+        let mut files = self.lock();
+        files.readers += 1;
+        let number = files.readers;
+        files.throttles.extend(throttles.then_some((number, place)));
+        Reader { output: Arc::clone(self), number, place }
+    }
+
+    /// Blocks while a throttling reader is far behind.
+    pub fn await_readers(&self) {
+        let is_behind =
+            |files: &mut Files| files.throttles.values().any(|it| files.lag(*it) > MAX_LAG);
+        drop(self.consumed.wait_while(self.lock(), is_behind));
+    }
+
+    /// The program has ended, so the rest of its output need not wait for the current readers.
+    pub fn stop_throttling(&self) {
+        self.lock().throttles.clear();
+        self.consumed.notify_all();
+    }
+
+    fn await_output(&self, place: Place, timeout: Duration) -> MutexGuard<'_, Files> {
         let files = self.lock();
         let before = files.woken;
-        let waited = self.grown.wait_timeout_while(files, patience, |files| {
+        let waited = self.grown.wait_timeout_while(files, timeout, |files| {
             let nothing = place.generation == files.generation && place.at >= files.shown.0;
             nothing && files.woken == before
         });
-        let files = waited.unwrap_or_else(PoisonError::into_inner).0;
-        files.read(place)
+        waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// Everything that is kept, nothing older than `since`, of that the last `tail` lines; and the place
@@ -211,6 +285,12 @@ impl Output {
 }
 
 impl Files {
+    /// The stored bytes after a place.
+    fn lag(&self, place: Place) -> u64 {
+        let older = self.previous.as_ref().filter(|_| place.generation < self.generation);
+        (older.map_or(0, |(_, length)| *length) + self.length).saturating_sub(place.at)
+    }
+
     fn add(&mut self, folder: &Path, stream: u8, time: i64, bytes: &[u8]) -> io::Result<()> {
         let time = time.max(self.last.saturating_add(1));
         let mut record = Vec::with_capacity(HEADER + bytes.len());
@@ -351,6 +431,33 @@ fn keep_last(pieces: &mut Vec<OutputPiece>, lines: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_throttling_reader_gets_everything_and_another_notices_its_gap() {
+        let folder = tempfile::tempdir().unwrap();
+        let output = Output::open(folder.path()).unwrap();
+        let [mut throttling, mut other] = [true, false].map(|it| output.reader(output.end().0, it));
+        let count = 3 * MAX_FILE as usize / MAX_PIECE;
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in 0..count {
+                    output.await_readers();
+                    output.append(1, 0, &[number as u8; MAX_PIECE]);
+                }
+            });
+            let mut next = 0;
+            while next < count {
+                assert!(
+                    output.lock().lag(throttling.place) <= MAX_LAG + (HEADER + MAX_PIECE) as u64
+                );
+                for piece in throttling.read(Duration::from_secs(1)).unwrap() {
+                    assert_eq!(piece.bytes[0], next as u8);
+                    next += 1;
+                }
+            }
+        });
+        assert_eq!(other.read(Duration::ZERO), None);
+    }
 
     fn scratch() -> tempfile::TempDir {
         tempfile::tempdir().unwrap()

@@ -1,16 +1,17 @@
-//! `dvs internal tool`: the forms of `tar` and `test` that `dvs cp` runs inside a container.
+//! `dvs internal tool`: packs, unpacks and describes files inside a container, for `dvs cp` and the Docker API.
 //!
 //! It runs as the container's root and sees only the container's files.
 
 use super::archive::{self, Place};
 use super::beneath::Base;
 use dvs_api::error::reason;
+use dvs_engine::files::{FileStatus, Owner, UnpackOptions};
 use std::ffi::{CString, OsString};
 use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead, BufReader, BufWriter, Read};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -41,7 +42,13 @@ pub(crate) fn run(words: &[OsString]) -> u8 {
         [b"tar", b"-c", b"-h", b"-f", b"-", b"-C", folder, b"--", name] => {
             pack(path(folder), path(name), true)
         }
-        [b"tar", b"-x", b"-f", b"-", b"--no-same-owner", b"-C", folder] => unpack(path(folder)),
+        [b"tar", b"-x", b"-f", b"-", b"--no-same-owner", b"-C", folder] => {
+            unpack(path(folder), UnpackOptions { owner: Owner::Root, folders_replace_files: true })
+        }
+        [b"unpack", options, folder] => serde_json::from_slice(options)
+            .map_err(Into::into)
+            .and_then(|it| unpack(path(folder), it)),
+        [b"stat", at] => print_status(path(at)),
         _ => Err(io::Error::other(
             "this container's release of dvs does not know the request; restart the container",
         )),
@@ -53,6 +60,26 @@ pub(crate) fn run(words: &[OsString]) -> u8 {
         },
         |()| 0,
     )
+}
+
+/// Prints an optional [`FileStatus`] as JSON.
+fn print_status(path: &Path) -> io::Result<()> {
+    let status = match path.symlink_metadata() {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            None
+        }
+        found => Some(found?),
+    };
+    let target = || dvs_sys::symlinks::resolve(path, |link| link.read_link().ok());
+    let status = status.map(|it| FileStatus {
+        mode: it.mode(),
+        size: it.len(),
+        modified: it.mtime().saturating_mul(1_000_000_000).saturating_add(it.mtime_nsec()),
+        link_target: it.is_symlink().then(target).flatten().map(|it| it.to_string_lossy().into()),
+    });
+    writeln!(io::stdout(), "{}", serde_json::json!(status))
 }
 
 fn pack(folder: &Path, name: &Path, follow: bool) -> io::Result<()> {
@@ -76,8 +103,8 @@ fn pack(folder: &Path, name: &Path, follow: bool) -> io::Result<()> {
     )
 }
 
-/// Unpacks standard input. No entry leaves the folder, and all belong to the container's root.
-fn unpack(folder: &Path) -> io::Result<()> {
+/// Unpacks standard input. No entry leaves the folder.
+fn unpack(folder: &Path, options: UnpackOptions) -> io::Result<()> {
     let at = |path: &Path, error| {
         io::Error::other(format!("{}: {}", path.display(), reason(&archive::innermost(&error))))
     };
@@ -113,7 +140,11 @@ fn unpack(folder: &Path) -> io::Result<()> {
         if kind.is_character_special() || kind.is_block_special() {
             archive::warn_left_out(&name);
         } else if path != folder {
+            if kind.is_dir() && !options.folders_replace_files && path.exists() && !path.is_dir() {
+                return Err(failed(io::Error::other("a folder cannot replace this file")));
+            }
             unpack_entry(&mut entry, &folder, &path).map_err(failed)?;
+            set_owner(&path, &header, options.owner).map_err(failed)?;
             if kind.is_dir() && !path.is_symlink() {
                 // Its own mode may forbid filling it.
                 let mode = header.mode().map_err(broken)?;
@@ -137,6 +168,28 @@ fn unpack(folder: &Path) -> io::Result<()> {
     }
     // The sender fills its last block, and fails if nobody reads that.
     io::copy(&mut input, &mut io::sink()).map(drop)
+}
+
+fn set_owner(path: &Path, header: &tar::Header, owner: Owner) -> io::Result<()> {
+    let (uid, gid) = match owner {
+        Owner::Root => return Ok(()),
+        Owner::Archived => (header.uid().unwrap_or(0), header.gid().unwrap_or(0)),
+        Owner::Ids(uid, gid) => (uid.into(), gid.into()),
+    };
+    let found = path.symlink_metadata()?;
+    let is_skipped = header.entry_type().is_dir() && found.is_symlink();
+    if is_skipped || (found.uid().into(), found.gid().into()) == (uid, gid) {
+        return Ok(());
+    }
+    let id = |id| u32::try_from(id).map(Some).map_err(io::Error::other);
+    std::os::unix::fs::lchown(path, id(uid)?, id(gid)?).map_err(|error| {
+        io::Error::other(format!(
+            "it cannot belong to {uid}:{gid} in this container: {}",
+            reason(&error)
+        ))
+    })?;
+    // A change of the owner clears the set-id bits.
+    if found.is_file() { fs::set_permissions(path, found.permissions()) } else { Ok(()) }
 }
 
 /// Replaces what is at `path`. A folder, or a link to one, takes the content of a folder.

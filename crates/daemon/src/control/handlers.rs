@@ -39,6 +39,12 @@ impl Host {
         }
     }
 
+    /// Records an event of the container that has this name now.
+    pub(crate) fn record_event(&self, action: &str, name: &str, attributes: Vec<(String, String)>) {
+        let id = self.detached().get(name).map(|entry| entry.id());
+        self.events().tell_of(id, action, name, attributes);
+    }
+
     /// The name of the container that has this id, unless one has it for its name.
     pub(crate) fn name_by_id(&self, id: &str) -> Option<String> {
         if id.is_empty() || self.find(id).is_ok() {
@@ -108,7 +114,7 @@ impl Host {
         let reserved = entry.reserve()?;
         self.register(&entry, copies).inspect_err(|_| self.detached().remove(&entry))?;
         drop(reserved);
-        self.events().tell("create", &name, Vec::new());
+        self.record_event("create", &name, Vec::new());
         Ok(entry)
     }
 
@@ -183,7 +189,7 @@ impl Host {
                 }
             }
         }
-        self.events().tell("destroy", &name, Vec::new());
+        self.events().tell_of(Some(entry.id()), "destroy", &name, Vec::new());
         Ok(())
     }
 
@@ -220,6 +226,14 @@ impl Host {
                 list.push(followed_details(facts));
             }
         }
+        for ContainerDetails { info, options, .. } in &mut list {
+            let run =
+                u64::from_str_radix(&info.id, 16).ok().filter(|_| !options.networks.is_empty());
+            let address = run.and_then(|id| self.neighbourhood().address(id));
+            options
+                .labels
+                .extend(address.map(|it| (ContainerDetails::ADDRESS_LABEL.into(), it.to_string())));
+        }
         list.sort_by(|left, right| left.info.name.cmp(&right.info.name));
         list
     }
@@ -250,10 +264,10 @@ impl Host {
                 }) {
                     return Err(does_not_end(name));
                 }
-                self.events().tell("stop", name, Vec::new());
+                self.events().tell_of(Some(entry.id()), "stop", name, Vec::new());
                 if restart {
                     entry.begin(self, true)?;
-                    self.events().tell("restart", name, Vec::new());
+                    self.record_event("restart", name, Vec::new());
                 }
                 Ok(())
             }
@@ -267,7 +281,7 @@ impl Host {
                 }) {
                     return Err(does_not_end(name));
                 }
-                self.events().tell("stop", name, Vec::new());
+                self.record_event("stop", name, Vec::new());
                 Ok(())
             }
         }
@@ -340,6 +354,8 @@ impl Host {
                 "container {name} is paused and takes no signal; first: dvs unpause {name}, or end it: dvs stop {name}"
             )));
         }
+        // A container with --rm is gone before the event is recorded.
+        let id = self.detached().get(name).map(|entry| entry.id());
         match self.find(name)? {
             Found::Detached(entry) if entry.phase() == Phase::Exited => {
                 return Err(ErrorKind::Conflict
@@ -370,7 +386,7 @@ impl Host {
             }
             Found::Followed(home) => home.signal_first(signal)?,
         }
-        self.events().tell("kill", name, vec![("signal".to_owned(), signal.to_string())]);
+        self.events().tell_of(id, "kill", name, vec![("signal".to_owned(), signal.to_string())]);
         Ok(())
     }
 
@@ -407,7 +423,7 @@ impl Host {
                 home.end();
                 // Not by its name, which another one may have by now.
                 self.release(home.id());
-                self.events().tell("destroy", name, Vec::new());
+                self.record_event("destroy", name, Vec::new());
                 Ok(())
             }
         }
@@ -430,7 +446,7 @@ impl Host {
             }
         })?;
         let more = vec![("oldName".to_owned(), name.to_owned())];
-        self.events().tell("rename", to, more);
+        self.record_event("rename", to, more);
         Ok(())
     }
 
@@ -489,7 +505,7 @@ impl Host {
             return Err(ErrorKind::Conflict.error(format!("container {name} is {state}")));
         }
         home.freeze(frozen)?;
-        self.events().tell(if frozen { "pause" } else { "unpause" }, name, Vec::new());
+        self.record_event(if frozen { "pause" } else { "unpause" }, name, Vec::new());
         Ok(())
     }
 
@@ -533,7 +549,7 @@ impl Host {
                 detached.restart = limits.restart.unwrap_or(detached.restart);
             });
         }
-        self.events().tell("update", name, Vec::new());
+        self.record_event("update", name, Vec::new());
         Ok(warnings)
     }
 

@@ -296,7 +296,7 @@ fn exec(
     };
     if runs {
         let more = word.map(|word| ("program".to_owned(), word));
-        host.events().tell("exec_start", container, more.into_iter().collect());
+        host.record_event("exec_start", container, more.into_iter().collect());
     }
     Ok(started)
 }

@@ -2,6 +2,7 @@
 //! is there.
 
 use super::Answers;
+use crate::detached::attach::FollowedRun;
 use crate::detached::{Entry, Phase, Start};
 use crate::replication::Copies;
 use crate::state::Host;
@@ -197,6 +198,12 @@ pub(crate) fn manage(
             Err(error) => answer(Err(error)),
         },
         ManageRequest::Attach { name, since } => attach(host, &name, since, answers),
+        ManageRequest::AttachRun { name, with_past, with_input } => {
+            match host.detached_output(&name) {
+                Ok(entry) => attach_run(entry, (with_past, with_input), answers),
+                Err(error) => answer(Err(error)),
+            }
+        }
         ManageRequest::Events { since, follow } => {
             let host = Arc::clone(host);
             stream(answers, None, move |watch, answers| {
@@ -315,6 +322,45 @@ fn attach(
                 let exit = exit.map(|code| Response::Manage(ManageResponse::Exit(code)));
                 return answers.send(&exit.unwrap_or_else(Response::Failed), &[]);
             }
+        }
+        Ok(())
+    })
+}
+
+fn attach_run(
+    entry: Arc<Entry>,
+    (with_past, with_input): (bool, bool),
+    answers: &Answers,
+) -> Result<Option<Arc<dyn Program>>, WireError> {
+    let (end, last) = entry.output().end();
+    let (past, place) = if with_past { entry.output().all(None, None) } else { (Vec::new(), end) };
+    let (run, is_pending) = FollowedRun::of(&entry);
+    let mut reader = entry.output().reader(place, is_pending);
+    answers.send(&Response::Done, &[])?;
+    stream(answers, None, move |watch, answers| {
+        while !run.await_start(LOOK) {
+            if watch.is_gone() {
+                return Ok(());
+            }
+        }
+        let (terminal, input) = (entry.input().1, with_input.then(|| run.input()).flatten());
+        let attached = Response::Manage(ManageResponse::Attached { terminal, last });
+        answers.send(&attached, input.as_ref().map(AsFd::as_fd).as_slice())?;
+        drop(input);
+        send_pieces(answers, past)?;
+        while !watch.is_gone() {
+            // The exit is read first, so that all output before it is sent.
+            let exit = run.exit();
+            let Some(pieces) = reader.read(if exit.is_some() { Duration::ZERO } else { LOOK })
+            else {
+                let why = "output was dropped, because this client read too slowly";
+                return answers.send(&Response::Failed(Failure::new(why)), &[]);
+            };
+            if let Some(exit) = exit.filter(|_| pieces.is_empty()) {
+                let exit = exit.map(|code| Response::Manage(ManageResponse::Exit(code)));
+                return answers.send(&exit.unwrap_or_else(Response::Failed), &[]);
+            }
+            send_pieces(answers, pieces)?;
         }
         Ok(())
     })

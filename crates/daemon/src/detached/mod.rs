@@ -5,6 +5,7 @@
 //! is removed, also over an end of the daemon. While it runs it is an ordinary container of the host;
 //! a thread ([`supervise`]) stands where the connection of a command would.
 
+pub(crate) mod attach;
 mod checkpoints;
 pub(crate) mod health;
 mod helper;
@@ -85,6 +86,10 @@ struct State {
     life: u64,
     /// Counts the times that it was started after it had stayed ended.
     begun: u64,
+    /// Counts the ends of its runs and its failed starts.
+    ends: u64,
+    /// The exit code of the last of those.
+    last_code: u8,
     program: Option<Arc<dyn Program>>,
     pid: Option<u32>,
     /// Its standard input or terminal, for `attach`.
@@ -455,6 +460,8 @@ impl Entry {
                 phase: Phase::Exited,
                 life: 0,
                 begun: 0,
+                ends: 0,
+                last_code: 0,
                 program: None,
                 pid: None,
                 input: None,

@@ -152,6 +152,7 @@ impl Pump<'_> {
                 log::error!("waiting for output: {error}");
                 return;
             }
+            self.output.await_readers();
             let ready: Vec<bool> = waits.iter().map(|wait| wait.ready != 0).collect();
             let mut index = 0;
             sources.retain_mut(|source| {

@@ -5,7 +5,7 @@ use super::pump::{self, Source};
 use super::restart::{Next, Run};
 use super::{Entry, Exit, Phase, State, seconds};
 use crate::state::Host;
-use dvs_api::manage::{Health, UNSEEN_TERMINAL};
+use dvs_api::manage::Health;
 use dvs_api::protocol::{EXIT_DVS, EXIT_KILLED, EndedHow, Failure};
 use dvs_runtime::handle::Started;
 use std::fs::File;
@@ -244,8 +244,10 @@ impl Entry {
     fn finish(&self, host: &Host, phase: Phase, exit: &Exit) {
         let mut more = vec![("exitCode".to_owned(), exit.code.to_string())];
         more.extend(exit.error.iter().map(|error| ("error".to_owned(), error.clone())));
-        host.events().tell("die", &self.name(), more);
+        // Under the lock, so that a request which follows the event finds the new state.
         let mut state = self.lock();
+        host.events().tell_of(Some(self.id()), "die", &state.record.name, more);
+        (state.ends, state.last_code) = (state.ends + 1, exit.code);
         state.phase = phase;
         state.program = None;
         state.pid = None;
@@ -262,12 +264,13 @@ impl Entry {
     /// Makes the container and starts its first program.
     fn start(self: &Arc<Self>, host: &Arc<Host>) -> Result<(Started, Receiver<()>), Failure> {
         self.set_oom_killed(false);
-        let (options, mut program, open_input) = {
+        let (options, program, open_input, has_single_writer) = {
             let mut state = self.lock();
             state.life += 1;
             state.began = Instant::now();
             let record = &state.record;
-            (record.options.clone(), record.program.clone(), record.detached.open_input)
+            let (options, program) = (record.options.clone(), record.program.clone());
+            (options, program, record.detached.open_input, super::attach::has_single_writer(record))
         };
         let io = |error: std::io::Error| {
             Failure::new(format!("its streams: {}", dvs_api::error::reason(&error)))
@@ -276,9 +279,7 @@ impl Entry {
         let mut input: Option<OwnedFd> = None;
         let mut descriptors: Vec<OwnedFd> = Vec::new();
         let is_terminal = program.terminal.is_some();
-        if is_terminal {
-            program.terminal = Some(UNSEEN_TERMINAL);
-        } else {
+        if !is_terminal {
             if open_input {
                 let (reader, writer) = std::io::pipe().map_err(io)?;
                 descriptors.push(reader.into());
@@ -312,7 +313,11 @@ impl Entry {
             None => Ok(Source::new(stream, from)),
         });
         let sources = sources.collect::<Result<Vec<_>, _>>().map_err(io)?;
-        let kept_input = input.iter().map(|input| Ok((INPUT, vec![input.try_clone()?])));
+        // A copy at the keeper would hold the pipe open.
+        let kept_input = input
+            .iter()
+            .filter(|_| !has_single_writer)
+            .map(|input| Ok((INPUT, vec![input.try_clone()?])));
         let kept = sources.iter().map(Source::to_keep).chain(kept_input);
         let kept = kept.collect::<Result<_, _>>().map_err(io)?;
         let pumped = self.follow_output(host, &started, input, sources)?;
@@ -362,7 +367,12 @@ impl Entry {
         let asked = state.asked;
         let name = state.record.name.clone();
         drop(state);
-        host.events().tell(if again { "adopt" } else { "start" }, &name, Vec::new());
+        host.events().tell_of(
+            Some(self.id()),
+            if again { "adopt" } else { "start" },
+            &name,
+            Vec::new(),
+        );
         self.changed.notify_all();
         if asked {
             // It was to be ended before it was there.
@@ -394,6 +404,7 @@ impl Entry {
             self.save(&state);
         }
         let ended = started.program.wait();
+        self.output.stop_throttling();
         // The way to the input keeps a terminal's other side open.
         self.lock().input = None;
         if output.recv_timeout(OUTPUT_PATIENCE).is_err() {
@@ -414,7 +425,7 @@ impl Entry {
             let name = state.record.name.clone();
             drop(state);
             let more = vec![("health".to_owned(), health.word().to_owned())];
-            host.events().tell("health_status", &name, more);
+            host.events().tell_of(Some(self.id()), "health_status", &name, more);
         }
         true
     }

@@ -200,7 +200,7 @@ impl Pool {
             Report::Event { action, attributes } => {
                 if let Some(remote) = remote {
                     remote.forget_facts();
-                    host.events().tell(&action, &remote.name(), attributes);
+                    host.record_event(&action, &remote.name(), attributes);
                 }
                 reply.send(&(), None);
             }

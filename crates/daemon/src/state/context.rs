@@ -73,7 +73,7 @@ impl NodeContext for Host {
             Some(duty) => duty.report_oom_kill(),
             None => {
                 self.detached().get(name).inspect(|entry| entry.set_oom_killed(true));
-                self.events().tell("oom", name, Vec::new());
+                self.record_event("oom", name, Vec::new());
             }
         }
     }

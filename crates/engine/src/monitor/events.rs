@@ -22,6 +22,21 @@ const REDIAL: Duration = Duration::from_secs(10);
 /// Passes the events between two times to `take`, until that returns false. Without events it gets empty batches.
 pub fn watch(
     engine: &Engine,
+    times: (Option<i64>, Option<i64>),
+    cluster: bool,
+    take: &mut dyn FnMut(Vec<Event>) -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    watch_with_ids(engine, times, cluster, &mut |events| take(without_ids(events)))
+}
+
+fn without_ids(mut events: Vec<Event>) -> Vec<Event> {
+    events.iter_mut().for_each(|it| it.attributes.retain(|(name, _)| name != Event::ID_ATTRIBUTE));
+    events
+}
+
+/// Like [`watch`], and the events of detached containers have [`Event::ID_ATTRIBUTE`].
+pub fn watch_with_ids(
+    engine: &Engine,
     (since, until): (Option<i64>, Option<i64>),
     cluster: bool,
     take: &mut dyn FnMut(Vec<Event>) -> Result<bool, Failure>,
@@ -62,7 +77,7 @@ pub fn past(engine: &Engine, since: i64) -> Vec<Event> {
     if let Err(failure) = (Daemons { since, ..Daemons::default() }).join(engine, &mut events) {
         log::debug!("not all events were read: {}", failure.message);
     }
-    events
+    without_ids(events)
 }
 
 /// The daemons that are listened to, which come and go.

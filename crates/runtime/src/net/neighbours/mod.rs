@@ -144,6 +144,13 @@ impl Neighbourhood {
         self.look_up(wanted).map(|(number, _)| address_of(number))
     }
 
+    /// The address of the running container of this home that has this id.
+    pub fn address(&self, id: u64) -> Option<Ipv4Addr> {
+        let listed = lock(&self.listed);
+        let found = listed.iter().find(|(_, it)| it.id == id && it.reach.strong_count() > 0);
+        found.map(|(number, _)| address_of(*number))
+    }
+
     fn find_elsewhere(&self, wanted: &Wanted) -> Option<Ipv4Addr> {
         self.homes.get()?.find(wanted).map(|(_, address)| address)
     }
