@@ -29,6 +29,9 @@ prints 'group outsider' run --init=false -- sh -c "$remote"'trap "echo group" US
     setsid sh -c "touch /tmp/ready; exec sleep 600" & outsider=$!
     until [ -e /tmp/ready ]; do :; done
     remote "trap : USR1; kill -USR1 0"; kill $outsider; wait $outsider 2>/dev/null; [ $? = 143 ] && echo outsider'
+# In a nested pid namespace, 1 is another process and another group.
+prints nested run --init=false -e NESTED='trap : USR1; kill -USR1 1; kill -USR1 0; echo nested' -- sh -c "$remote"'trap "echo outer" USR1
+    remote "unshare -Urpf setsid sh -c \"\$NESTED\""; sleep 0'
 printf 'all: 1 2 3 4 5 6\n%%:\n\t@/bin/sleep 0.1\n' >Makefile
 holds '[.nodes[].placed] | add >= 2' sh -c 'dvs run --init=false --place spread --stats=json -- make -j6 2>&1'
 run -d --name fixed --init=false -- sh -c 'while :; do sleep 600; done'

@@ -217,6 +217,8 @@ impl Personality {
             | libc::SYS_rt_sigqueueinfo
             | libc::SYS_pidfd_open
             | libc::SYS_prlimit64
+            | libc::SYS_getpgid
+            | libc::SYS_getsid
                 if names_nested_pid(call, 0) =>
             {
                 let _ = self.listener.proceed(call.id);

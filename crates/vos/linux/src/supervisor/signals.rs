@@ -118,6 +118,10 @@ impl Personality {
             return None;
         }
         let own = status.ns_group.last().copied().unwrap_or(0);
+        if own == 1 && status.ns_process.len() > 2 {
+            // The group of a nested namespace's pid 1, not of the container's.
+            return None;
+        }
         let branch_of = self.standing(own).map(|(group, _)| group);
         let group = if target == 0 { branch_of.unwrap_or(own) } else { target.unsigned_abs() };
         let owner = self.foreign_owner(group);
