@@ -95,4 +95,10 @@ for setting in ', init: false=sleep' '=init'; do
     project "${setting%=*}"
     prints "${setting#*=}" dvs exec init-one -- cat /proc/1/comm
 done
+# Earlier releases ignored init: false, and their containers have no label for it.
+mapfile -t labels < <(query '.[0].labels | del(.["dvs.init"]) | to_entries[] | "--label=\(.key)=\(.value)"' dvs inspect init-one)
+dvs rm -f init-one
+run -d --name init-one --stop-timeout 0 "${labels[@]}" -- sleep 600
+says 0 'replace them with --force-recreate' project ', init: false'
+prints init dvs exec init-one -- cat /proc/1/comm
 dvs down -p init

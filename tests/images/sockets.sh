@@ -6,7 +6,8 @@ mkdir -p client/{run,var}
 ln -s /run client/var/run
 add_layer base client client
 load client
-socket=$PWD/api.sock
+mkdir /run/server
+socket=/run/server/api.sock
 python3 -c '
 import socket, sys
 server = socket.socket(socket.AF_UNIX)
@@ -33,7 +34,7 @@ says 7 '' run "${mount[@]}" -u app -- "${ask[@]}"
 chmod 666 "$socket"
 prints hello run "${mount[@]}" -u app -- "${ask[@]}"
 says 7 '' run -- "${ask[@]}"
-says 7 '' run -v "$PWD:/run:ro" -- curl -sS --unix-socket /run/api.sock http://api/
+says 7 '' run -v /run/server:/run:ro -- curl -sS --unix-socket /run/api.sock http://api/
 prints hello dvs run "${mount[@]}" -- "${ask[@]}"
 
 echo '== a detached container'
@@ -42,15 +43,20 @@ dvs node restart --all
 dvs exec proxy -- sh -c 'touch /run/other; mv /run/other /run/renamed; ls /run'
 prints hello dvs exec proxy -- "${ask[@]}"
 dvs stop -t 0 proxy
-mv "$socket" moved.sock
+mv "$socket" "$socket.moved"
 says 125 'start its server first' dvs start proxy
 dvs cp proxy:/run/renamed renamed
-mv moved.sock "$socket"
+mv "$socket.moved" "$socket"
 dvs start proxy
 prints hello dvs exec proxy -- "${ask[@]}"
 dvs rm -f proxy
+run -d --name saved --tmpfs /run -v "$socket:/run/docker.sock" -- sleep 600
+dvs checkpoint create saved saved
+dvs start --checkpoint saved saved
+prints hello dvs exec saved -- "${ask[@]}"
 
 echo '== refusals'
 says 125 'only in a container of one node' run "${mount[@]}" --nodes 2 -- true
 says 125 'only in a container of one node' run "${mount[@]}" --nodes 1:2 -- true
+says 125 'only in a container of one node' run "${mount[@]}" --place spread -- true
 says 125 'a single file is shared as ro or rw' run -v "$socket:/s:cow" -- true

@@ -135,3 +135,17 @@ pub(super) fn check_user(identity: &Identity, settings: &Settings) -> Result<boo
     }
     Ok(single)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replicated_container_has_no_socket_of_the_host() {
+        let mut options = ContainerOptions::default();
+        Settings::update(&mut options, |it| (it.copies, it.sockets) = (Some(2), vec!["/s".into()]))
+            .unwrap();
+        let message = check_replication("/state".as_ref(), &options).unwrap_err().message;
+        assert!(message.starts_with("--copies cannot take the host's socket at /s"), "{message}");
+    }
+}

@@ -243,6 +243,8 @@ services:
     tty: true
 "#;
     assert_eq!(read(text).unwrap().services[0].mark, "57a0e58913323dbc");
+    let service = read(&format!("{text}    init: false\n")).unwrap().services.remove(0);
+    assert_eq!((&*service.mark, service.program_is_init), ("57a0e58913323dbc", true));
 }
 
 #[test]

@@ -287,7 +287,12 @@ fn settings(spec: &RunSpec, has_oci_image: bool) -> Settings {
 fn describe(spec: &RunSpec, options: &mut ContainerOptions, settings: &mut Settings) {
     (options.name, options.hostname) = (spec.name.clone(), spec.hostname.clone());
     options.nodes = spec.nodes.map(|nodes| nodes.min).or(guest::default_nodes(spec));
-    if !settings.sockets.is_empty() && spec.on.len() < 2 && spec.hosts.is_empty() {
+    // A socket of the host needs one node. Options that ask for more lead to a refusal.
+    let wants_others = spec.on.len() > 1
+        || !spec.hosts.is_empty()
+        || spec.place.is_some_and(|it| it != Policy::Home)
+        || spec.publish_everywhere;
+    if !settings.sockets.is_empty() && !wants_others {
         options.nodes.get_or_insert(1);
     }
     options.placement = spec.place.unwrap_or_default();

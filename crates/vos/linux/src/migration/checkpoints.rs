@@ -197,6 +197,8 @@ impl Personality {
         let mounts = dvs_sys::guest_file::read(roots[0], "mountinfo");
         let mounts = mounts.map_err(|_| Error::Busy("the process has ended".into()))?;
         container.archived = tmpfs::mount_points(&mounts);
+        // A socket of the host may be in one of the host's tmpfs mounts.
+        container.archived.retain(|path| !self.is_host_mount(path));
         if container.archived.iter().all(|path| path != SHARED_MEMORY) {
             container.archived.push(SHARED_MEMORY.into());
         }

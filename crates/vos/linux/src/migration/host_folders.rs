@@ -33,6 +33,11 @@ impl Personality {
         self.launcher.open(path.as_os_str().as_bytes(), libc::O_PATH).ok()
     }
 
+    /// Whether a path is the mount point of one of them.
+    pub(super) fn is_host_mount(&self, path: &[u8]) -> bool {
+        self.host_folders().any(|folder| folder.as_os_str().as_bytes() == path)
+    }
+
     /// Whether a path is at or below one of them. It may still be in another mount there.
     pub(super) fn is_in_host_folder(&self, path: &[u8]) -> bool {
         let path = Path::new(std::ffi::OsStr::from_bytes(path));
