@@ -6,6 +6,8 @@ use crate::error::{Context, Result};
 use crate::manifest::read_document;
 use crate::name::DOCKER_HUB;
 use crate::pull::{Attempt, interrupted};
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
+use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
 use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 use oci_client::secrets::RegistryAuth;
@@ -14,6 +16,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::Value;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Mutex;
 
 /// Lists the registries that may use plain HTTP or an unverified certificate.
 const INSECURE: &str = "DVS_INSECURE_REGISTRIES";
@@ -35,6 +38,8 @@ pub(super) struct Endpoint {
     is_insecure: bool,
     is_loopback: bool,
     scheme: &'static str,
+    /// The passwords and tokens that were sent, which an error's text may repeat.
+    secrets: Mutex<Vec<String>>,
 }
 
 impl Endpoint {
@@ -55,6 +60,7 @@ impl Endpoint {
             is_insecure,
             is_loopback,
             scheme: "https",
+            secrets: Mutex::default(),
         };
         let mut answer = endpoint.http.send(endpoint.get(""));
         if (is_insecure || is_loopback)
@@ -76,20 +82,24 @@ impl Endpoint {
             };
             error.kind.error(format!("cannot reach {registry}: {error}; {remedy}"))
         })?;
-        let error = endpoint.refusal(answer.status().as_u16(), "");
-        if error.kind == ErrorKind::Unavailable {
-            return Err(error);
+        let status = answer.status().as_u16();
+        if endpoint.refusal(status, "").kind == ErrorKind::Unavailable {
+            let body = read_document(endpoint.http.body(answer)).unwrap_or_default();
+            return Err(endpoint.refusal(status, &String::from_utf8_lossy(&body)));
         }
         // After a redirect, the challenge would be that of another server.
-        if reqwest::Url::parse(&endpoint.url(""))
-            .is_ok_and(|url| url.origin() == answer.url().origin())
-        {
+        if endpoint.is_own(&answer) {
             endpoint.challenge = challenge(&answer);
         }
         Ok(endpoint)
     }
 
-    fn url(&self, path: &str) -> String {
+    /// Whether an answer comes from this registry, and not from a server that it redirects to.
+    pub(super) fn is_own(&self, answer: &Response) -> bool {
+        reqwest::Url::parse(&self.url("")).is_ok_and(|url| url.origin() == answer.url().origin())
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
         format!("{}://{}/v2/{path}", self.scheme, self.host)
     }
 
@@ -97,13 +107,17 @@ impl Endpoint {
         self.http.client.get(self.url(path))
     }
 
-    /// Sends a request and reads the answer, up to the size limit of a manifest.
-    pub(super) fn read(&self, request: RequestBuilder, auth: &RegistryAuth) -> Attempt<Vec<u8>> {
-        let answer = self.http.send(match auth {
+    pub(super) fn send(&self, request: RequestBuilder, auth: &RegistryAuth) -> Attempt<Response> {
+        self.http.send(match auth {
             RegistryAuth::Anonymous => request,
             RegistryAuth::Basic(user, secret) => request.basic_auth(user, Some(secret)),
             RegistryAuth::Bearer(token) => request.bearer_auth(token),
-        })?;
+        })
+    }
+
+    /// Sends a request and reads the answer, up to the size limit of a manifest.
+    pub(super) fn read(&self, request: RequestBuilder, auth: &RegistryAuth) -> Attempt<Vec<u8>> {
+        let answer = self.send(request, auth)?;
         let (status, body) =
             (answer.status(), read_document(self.http.body(answer)).map_err(interrupted)?);
         if status.is_success() {
@@ -119,6 +133,10 @@ impl Endpoint {
         credentials: Option<&Credentials>,
         scope: &str,
     ) -> Attempt<RegistryAuth> {
+        if let Some(Credentials { user, secret }) = credentials {
+            self.conceal(&BASE64_STANDARD_NO_PAD.encode(format!("{user}:{secret}")));
+            self.conceal(secret);
+        }
         let basic = credentials.map_or(RegistryAuth::Anonymous, |it| {
             RegistryAuth::Basic(it.user.clone(), it.secret.clone())
         });
@@ -144,6 +162,7 @@ impl Endpoint {
         let token =
             ["token", "access_token"].iter().find_map(|key| answer[key].as_str().filter(is_token));
         token
+            .inspect(|it| self.conceal(it))
             .map(|it| RegistryAuth::Bearer(it.into()))
             .ok_or_else(|| ErrorKind::Other.error("the token service sent no token"))
     }
@@ -173,27 +192,59 @@ impl Endpoint {
         oci_client::Client::try_from(config).context("the registry client")
     }
 
-    /// The error for an HTTP status. Of the body, which may echo the request, only the error code is shown.
-    pub(super) fn refusal(&self, status: u16, body: &str) -> Error {
-        let (registry, body) =
-            (&self.registry, serde_json::from_str::<Value>(body).unwrap_or_default());
-        let code =
-            body["errors"][0]["code"].as_str().map(|it| format!(" {it:.40}")).unwrap_or_default();
-        match status {
-            401 | 403 => ErrorKind::Other.error(format!(
-                "{registry} denies access; check the name, or run: dvs login {registry}"
-            )),
-            404 => ErrorKind::NotFound
-                .error(format!("not found in {registry}; check the name and the tag")),
-            408 | 429 | 500.. => ErrorKind::Unavailable
-                .error(format!("{registry} answers {status}{code}; try again later")),
-            _ => ErrorKind::Other
-                .error(format!("{registry} refuses the request with {status}{code}")),
+    fn conceal(&self, secret: &str) {
+        let mut secrets = lock(&self.secrets);
+        if !secret.is_empty() && !secrets.iter().any(|it| it == secret) {
+            secrets.push(secret.to_owned());
         }
+    }
+
+    /// The error for an HTTP status, with the registry's own words.
+    pub(super) fn refusal(&self, status: u16, body: &str) -> Error {
+        let (registry, json) =
+            (&self.registry, serde_json::from_str::<Value>(body).unwrap_or_default());
+        let error = &json["errors"][0];
+        let code = error["code"]
+            .as_str()
+            .map(|it| format!(" {:.40}", self.printable(it)))
+            .unwrap_or_default();
+        let (kind, message) = match status {
+            401 | 403 => (
+                ErrorKind::Other,
+                format!("{registry} denies access; check the name, or run: dvs login {registry}"),
+            ),
+            404 => (
+                ErrorKind::NotFound,
+                format!("not found in {registry}; check the name and the tag"),
+            ),
+            408 | 429 | 500.. => (
+                ErrorKind::Unavailable,
+                format!("{registry} answers {status}{code}; try again later"),
+            ),
+            _ => (ErrorKind::Other, format!("{registry} refuses the request with {status}{code}")),
+        };
+        // Token services use the other keys. An HTML page comes from a proxy.
+        let texts =
+            [&error["message"], &json["details"], &json["error_description"], &json["message"]];
+        let plain = (json.is_null() && !body.trim_start().starts_with('<')).then_some(body);
+        match self
+            .printable(texts.into_iter().find_map(Value::as_str).or(plain).unwrap_or_default())
+            .trim()
+        {
+            "" => kind.error(message),
+            text => kind.error(format!("{message} (the registry says: {text:.400})")),
+        }
+    }
+
+    /// A server's text without our credentials and without control characters.
+    fn printable(&self, text: &str) -> String {
+        let hidden =
+            lock(&self.secrets).iter().fold(text.to_owned(), |text, it| text.replace(it, "***"));
+        hidden.replace(char::is_control, " ")
     }
 }
 
-fn challenge(answer: &Response) -> Challenge {
+pub(super) fn challenge(answer: &Response) -> Challenge {
     let headers =
         answer.headers().get_all(header::WWW_AUTHENTICATE).iter().flat_map(|it| it.to_str());
     let all = Vec::from_iter(headers.flat_map(http_auth::parse_challenges).flatten());

@@ -5,6 +5,7 @@
 mod credentials;
 mod endpoint;
 pub(crate) mod http;
+mod mirrors;
 
 pub use credentials::{CredentialStore, Credentials};
 
@@ -12,7 +13,7 @@ use crate::error::{Context, Result, cause, fail};
 use crate::hash::BUFFER;
 use crate::manifest::Blob;
 use crate::pull::{Attempt, Pull, Source, in_parallel, interrupted, retry};
-use crate::store::{Image, Transaction};
+use crate::store::{Image, Store, Transaction};
 use crate::{Digest, Name, Progress, digest_of, name};
 use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
@@ -37,22 +38,33 @@ const MANIFEST_TYPES: [&str; 4] = [
     types::IMAGE_MANIFEST_MEDIA_TYPE,
 ];
 
-/// Pulls an image. Also returns the digest that the name has in the registry.
+/// Pulls an image from a mirror of its registry, or else from the registry. Also returns the digest that the name has in the registry.
 ///
 /// # Errors
 /// Of the kind `Unavailable` if the registry cannot be reached.
 pub fn pull(pull: &Pull<'_>, name: &Name) -> Attempt<(Image, Digest)> {
-    let copy = || {
-        let repository = Repository::connect(name, "pull")?;
+    let copy = |repository: &Repository| {
         let document = match &name.digest {
-            Some(digest) => pull.document(&repository, digest)?,
+            Some(digest) => pull.document(repository, digest)?,
             None => retry(pull.progress, || repository.read_manifest(&name.tag))?,
         };
-        pull.progress.line(&format!("Pulling {name}"));
+        let registry = &repository.endpoint.registry;
+        let origin =
+            if *registry == name.registry { String::new() } else { format!(" from {registry}") };
+        pull.progress.line(&format!("Pulling {name}{origin}"));
         let digest = digest_of(&document);
-        Ok((pull.copy(&repository, document, &[name.clone(), name.with_digest(&digest)])?, digest))
+        Ok((pull.copy(repository, document, &[name.clone(), name.with_digest(&digest)])?, digest))
     };
-    copy().map_err(|error: Error| error.kind.error(format!("image {}: {error}", name.short())))
+    for mirror in mirrors::of(name)? {
+        match Repository::access(&mirror, Access::Pull, copy) {
+            Ok(pulled) => return Ok(pulled),
+            Err(error) => {
+                pull.progress.line(&format!("Skipping the mirror {}: {error}", mirror.registry));
+            }
+        }
+    }
+    Repository::access(name, Access::Pull, copy)
+        .map_err(|error| error.kind.error(format!("image {}: {error}", name.short())))
 }
 
 /// Pushes an image, skipping the blobs that the repository has.
@@ -65,8 +77,19 @@ pub fn push(
     name: &Name,
     progress: &Progress,
 ) -> Result<()> {
-    let (store, manifest) = (transaction.store, &image.manifest);
-    let repository = Repository::connect(name, "pull,push")?;
+    Repository::access(name, Access::Push, |repository| {
+        Ok(push_to(repository, transaction.store, image, progress)?)
+    })?;
+    transaction.store.tag(image, &[name.with_digest(&image.manifest.blob.digest)])
+}
+
+fn push_to(
+    repository: &Repository,
+    store: &Store,
+    image: &Image,
+    progress: &Progress,
+) -> Result<()> {
+    let manifest = &image.manifest;
     let upload = |blob: &Blob| {
         let path = store.layout.blob(&blob.digest);
         retry(progress, || {
@@ -88,7 +111,7 @@ pub fn push(
             media_type,
         ))
     })?;
-    store.tag(image, &[name.with_digest(&manifest.blob.digest)])
+    Ok(())
 }
 
 /// Checks credentials with a registry.
@@ -105,11 +128,22 @@ pub fn check_login(address: &str, credentials: &Credentials) -> Result<()> {
         .authorize(Some(credentials), "")
         .and_then(|auth| endpoint.read(endpoint.get(""), &auth))
     {
-        Err(error) if error == endpoint.refusal(401, "") => {
-            fail(format!("{registry} rejects this user name or password"))
+        Err(error) => {
+            match error.failure.message.strip_prefix(&endpoint.refusal(401, "").failure.message) {
+                Some(reason) => {
+                    fail(format!("{registry} rejects this user name or password{reason}"))
+                }
+                None => Err(error.failure),
+            }
         }
-        result => Ok(result.map(drop)?),
+        Ok(_) => Ok(()),
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Pull,
+    Push,
 }
 
 #[derive(Clone)]
@@ -128,22 +162,79 @@ struct Repository {
 }
 
 impl Repository {
-    fn connect(name: &Name, actions: &str) -> Attempt<Repository> {
-        let endpoint = retry(&Progress::new(true), || Endpoint::connect(&name.registry))?;
-        Ok(Repository {
+    /// Works with a repository. If that fails because of a challenge that `/v2/` did not announce, answers it and
+    /// works again.
+    fn access<T>(
+        name: &Name,
+        access: Access,
+        work: impl Fn(&Repository) -> Attempt<T>,
+    ) -> Attempt<T> {
+        let connect = |registry: &str| retry(&Progress::new(true), || Endpoint::connect(registry));
+        let credentials = || CredentialStore::open(&name.registry)?.get();
+        let endpoint = connect(&name.registry)?;
+        let is_open = matches!(endpoint.challenge, Challenge::None);
+        let repository =
+            Repository::new(endpoint, name, access, if is_open { None } else { credentials()? });
+        let error = match work(&repository) {
+            Err(error) if error.kind == ErrorKind::Other => error,
+            result => return result,
+        };
+        let Some(answer) = repository.probe(name, access) else { return Err(error) };
+        let (mut endpoint, name, credentials) = if repository.endpoint.is_own(&answer) {
+            if !is_open {
+                return Err(error);
+            }
+            (repository.endpoint, name.clone(), credentials()?)
+        } else {
+            // A registry chooses where it redirects to, so that server gets no credentials, not even its own.
+            let Some(target) = redirected(answer.url(), name).filter(|_| access == Access::Pull)
+            else {
+                return Err(error);
+            };
+            (connect(&target.registry)?, target, None)
+        };
+        endpoint.challenge = endpoint::challenge(&answer);
+        work(&Repository::new(endpoint, &name, access, credentials))
+    }
+
+    fn new(
+        endpoint: Endpoint,
+        name: &Name,
+        access: Access,
+        credentials: Option<Credentials>,
+    ) -> Repository {
+        let actions = if access == Access::Push { "pull,push" } else { "pull" };
+        Repository {
             session: Mutex::new(None),
             reference: Reference::with_tag(
                 endpoint.host.clone(),
                 name.repository.clone(),
                 name.tag.clone(),
             ),
-            credentials: match endpoint.challenge {
-                Challenge::None => None,
-                _ => CredentialStore::open(&name.registry)?.get()?,
-            },
+            credentials,
             scope: format!("repository:{}:{actions}", name.repository),
             endpoint,
-        })
+        }
+    }
+
+    /// The answer to a typical request, if it demands authentication.
+    fn probe(&self, name: &Name, access: Access) -> Option<reqwest::Response> {
+        let (endpoint, repository) = (&self.endpoint, &name.repository);
+        let reference = name.digest.as_ref().map_or_else(|| name.tag.clone(), Digest::to_string);
+        let request = match access {
+            Access::Pull => endpoint
+                .http
+                .client
+                .head(endpoint.url(&format!("{repository}/manifests/{reference}"))),
+            Access::Push => endpoint
+                .http
+                .client
+                .post(endpoint.url(&format!("{repository}/blobs/uploads/")))
+                .header("Content-Length", 0),
+        };
+        // Without a session the token service has refused, and another login would count as another failure.
+        let auth = lock(&self.session).as_ref()?.auth.clone();
+        endpoint.send(request, &auth).ok().filter(|it| it.status() == 401)
     }
 
     /// A client with a valid token.
@@ -223,7 +314,8 @@ impl Repository {
             OciDistributionError::UnauthorizedError { .. }
             | OciDistributionError::AuthenticationFailure(_) => refusal(401),
             OciDistributionError::RegistryError { envelope, .. } => {
-                refusal(match envelope.errors.first().map(|it| &it.code) {
+                let first = envelope.errors.first();
+                let status = match first.map(|it| &it.code) {
                     Some(OciErrorCode::Denied | OciErrorCode::Unauthorized) => 403,
                     Some(
                         OciErrorCode::BlobUnknown
@@ -232,11 +324,23 @@ impl Repository {
                     ) => 404,
                     Some(OciErrorCode::Toomanyrequests) => 429,
                     _ => 400,
-                })
+                };
+                self.endpoint.refusal(status, first.map_or("", |it| &it.message))
             }
             other => ErrorKind::Other.error(cause(other)),
         }
     }
+}
+
+/// The name that an image has at the URL of its manifest.
+fn redirected(url: &reqwest::Url, name: &Name) -> Option<Name> {
+    let (repository, _) = url.path().strip_prefix("/v2/")?.rsplit_once("/manifests/")?;
+    let registry = name::registry_of(url.authority());
+    name::is_registry(&registry).then(|| Name {
+        registry,
+        repository: repository.into(),
+        ..name.clone()
+    })
 }
 
 impl Source for Repository {
