@@ -75,5 +75,9 @@ done
 prints "Loaded image: mine:1 Loaded image: $r/ours:latest" dvs load -q <both.tar.gz
 prints "$id" dvs images -q $r/ours
 says 0 "Loaded image ID: sha256:$id" dvs load -i theirs
+jq '.manifests += [{mediaType: .manifests[0].mediaType, size: 2, digest: "sha256:\("0" * 64)",
+    annotations: {"io.containerd.manifest.subject": .manifests[0].digest}}]' theirs/index.json >index.json
+mv index.json theirs
+says 0 "Loaded image ID: sha256:$id" dvs load -q -i theirs
 says 125 'no index.json' dvs load -i layer.tar
 says 125 'cut' dvs load < <(head -c 100000 saved.tar)

@@ -9,7 +9,7 @@ use crate::manifest::{Blob, Manifest, read_document};
 use crate::pull::{Attempt, Pull, Source};
 use crate::store::{Image, Transaction};
 use crate::{Digest, Name, Progress, digest_of, hash};
-use oci_spec::image::{ANNOTATION_REF_NAME, ImageIndex};
+use oci_spec::image::{ANNOTATION_REF_NAME, Descriptor, ImageIndex};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::HashMap;
@@ -91,7 +91,7 @@ impl Archive {
     fn oci_images(&self, pull: &Pull<'_>) -> Result<Vec<(Vec<u8>, Vec<Name>)>> {
         let index: ImageIndex =
             serde_json::from_slice(&self.read("index.json")?).context("index.json")?;
-        let images = index.manifests().iter().map(|entry| {
+        let images = index.manifests().iter().filter(|it| is_image(it)).map(|entry| {
             let annotation = |key| entry.annotations().as_ref()?.get(key);
             // A bare tag names no repository.
             let name = annotation(FULL_NAME)
@@ -99,7 +99,10 @@ impl Archive {
             let names = Vec::from_iter(name.and_then(|name| Name::parse_tag(name).ok()));
             Ok((pull.document(self, &entry.digest().to_string().try_into()?)?, names))
         });
-        images.collect()
+        match images.collect::<Result<Vec<_>>>()? {
+            images if images.is_empty() => fail("index.json lists no image"),
+            images => Ok(images),
+        }
     }
 
     /// Docker's format has no manifests, so they are made here.
@@ -145,6 +148,16 @@ impl Source for Archive {
         file.seek(io::SeekFrom::Start(offset)).context(path)?;
         Ok(Box::new(file))
     }
+}
+
+/// An index also lists attestations, signatures and other artifacts.
+fn is_image(entry: &Descriptor) -> bool {
+    let has = |key: &str| entry.annotations().as_ref().is_some_and(|it| it.contains_key(key));
+    !has("io.containerd.manifest.subject")
+        && !has("vnd.docker.reference.digest")
+        && entry.platform().as_ref().is_none_or(|it| it.os().to_string() != "unknown")
+        // Some tools give an image the type of its configuration.
+        && entry.artifact_type().as_ref().is_none_or(|it| it.to_string().ends_with("image.config.v1+json") || it.to_string().ends_with("container.image.v1+json"))
 }
 
 fn blob_path(digest: &Digest) -> String {
