@@ -27,6 +27,12 @@ prints 'out err' cat out err
 says 127 'dvs run --image alpine -- echo hi' dvs run alpine echo hi
 prints "$PWD" dvs run --image base -- pwd
 prints / dvs run --image docker://base -- pwd
+prints 'HOME HOSTNAME PATH' sh -c 'dvs run --image docker://base -- env | cut -d= -f1 | sort'
+dvs run --image app -- 'test "$HOSTNAME" = "$(hostname)"'
+dvs run -d --name lone --image app -v /absent -- true >/dev/null
+prints 2 query length dvs volume ls --json
+dvs rm -fv lone
+says 0 "this shares the host's $PWD/context" dvs run --image app -v "$PWD/context" -- "test -d $PWD/context"
 prints '[]' query . dvs volume ls --json
 
 echo '== volumes and owners'

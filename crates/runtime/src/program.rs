@@ -103,6 +103,14 @@ impl Defaults {
     }
 }
 
+/// A base environment with `HOSTNAME`, which the programs of an image expect. Only the home knows a generated name.
+pub(crate) fn with_hostname(base: &[Text], hostname: Option<&String>) -> Vec<Text> {
+    let is_missing = !base.iter().any(|text| text.0.starts_with(b"HOSTNAME="));
+    let variable =
+        hostname.filter(|_| is_missing).map(|name| Text(format!("HOSTNAME={name}").into()));
+    base.iter().cloned().chain(variable).collect()
+}
+
 /// The base with the program's own over it, and the `HOME` of `identity`.
 fn environment(options: &ProgramOptions, base: &[Text], identity: Option<&Identity>) -> Vec<Text> {
     let name = |text: &Text| text.0.split(|byte| *byte == b'=').next().map(<[u8]>::to_vec);

@@ -46,7 +46,7 @@ pub(super) fn image(resolver: &Resolver<'_>) -> Result<Root, Error> {
     };
     let layers: Vec<PathBuf> = layers.iter().map(layer).collect::<Result<_, _>>()?;
     let is_host = word == Path::new("host");
-    let is_oci = !is_host && dvs_image::Name::parse(text).is_ok() && !current.join(word).is_dir();
+    let is_oci = !is_host && means_image(resolver, text);
     if let Some(name) = text.strip_prefix(OCI_PREFIX).or(is_oci.then_some(text)) {
         // Other guests refuse the image, so it need not be pulled for them.
         let (below, stored) = if *assumes_image || spec.vos != Vos::Linux {
@@ -67,6 +67,26 @@ pub(super) fn image(resolver: &Resolver<'_>) -> Result<Root, Error> {
         ))
     })?;
     Ok((ImageOption::new(lowest.flatten(), layers, None), None))
+}
+
+/// Whether a word names an OCI image. A folder of that name comes first if this host lacks the image, or if the folder
+/// has a system's programs. A project's source folder often has the name of its image.
+fn means_image(Resolver { engine, current, .. }: &Resolver<'_>, word: &str) -> bool {
+    let Ok(name) = dvs_image::Name::parse(word) else { return false };
+    let folder = current.join(word);
+    if !folder.is_dir() {
+        return true;
+    }
+    if !matches!(engine.images().find(&name.to_string()), Ok(Some(_))) {
+        return false;
+    }
+    let is_root = ["bin/sh", "usr/bin"].iter().any(|it| folder.join(it).symlink_metadata().is_ok());
+    if is_root {
+        engine.warn(&format!(
+            "--image {word}: using the folder; for the image write {OCI_PREFIX}{word}"
+        ));
+    }
+    !is_root
 }
 
 /// A folder that can be read, without links; none for the host's root.

@@ -214,7 +214,8 @@ impl<'a> Resolver<'a> {
             Err(failure) => return Err(failure),
         }
         for share in &spec.volumes {
-            shared.push(shares::volume(self, share)?);
+            let anonymous = stored.and_then(|_| stored::lone_path(self, share));
+            shared.push(shares::volume(self, anonymous.as_ref().unwrap_or(share))?);
         }
         for share in spec.long_shares() {
             let target = share.target.clone().unwrap_or_default();

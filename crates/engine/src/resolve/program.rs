@@ -67,7 +67,8 @@ pub(super) fn first(
         program.limits.retain(|(resource, ..)| *resource != limit.0);
         program.limits.push(*limit);
     }
-    if has_linux_tree {
+    // As in Docker, an image's program gets no PWD.
+    if inherits {
         let logical = host_view::logical_directory(caller, &directory)
             .filter(|_| options.image.folder().is_none());
         begin_in(&mut program, logical.unwrap_or_else(|| directory.clone()));

@@ -164,6 +164,27 @@ impl Stored {
     }
 }
 
+/// Docker takes `-v /PATH` for an anonymous volume. It is one here too, unless the host has that path.
+pub(super) fn lone_path(resolver: &mut Resolver<'_>, share: &Share) -> Option<Share> {
+    let Share {
+        source: Source::Host { path, .. },
+        target: None,
+        mode: ShareMode::ReadWrite,
+        no_copy: false,
+    } = share
+    else {
+        return None;
+    };
+    let target = mounts::target(path).ok()?;
+    if path.symlink_metadata().is_err_and(|it| it.kind() == std::io::ErrorKind::NotFound) {
+        return Some(Share { source: Source::Anonymous, target: Some(target), ..share.clone() });
+    }
+    resolver.warnings.push(format!(
+        "-v {share}: this shares the host's {share}; write {share}:{share} for that, or --mount dst={share} for an anonymous volume"
+    ));
+    None
+}
+
 fn absolute(path: &str) -> PathBuf {
     dvs_sys::symlinks::resolve(Path::new(path), |_| None).unwrap_or_default()
 }

@@ -367,6 +367,10 @@ impl Home {
         let base = if first { &[][..] } else { &self.defaults.environment };
         let container = lock(&self.options).clone();
         let settings = &Settings::of(&container)?;
+        let base = &program::with_hostname(
+            base,
+            settings.image.as_ref().map(|_| &self.description.hostname),
+        );
         let single = check_user(&identity, settings)?;
         let nodes = self.description.members.len();
         let context =
