@@ -72,7 +72,11 @@ echo changed >context/src/keep.log
 build --target builder
 says 0 '1 linux 3' inside 'cat report'
 build --target builder --no-cache
-says 0 '1 linux 4' inside 'cat report'
+says 0 '1 linux 1' inside 'cat report'
+build --target builder --build-arg VERSION=3 --no-cache-filter parent
+says 0 '3 linux 2' inside 'cat report'
+build --target builder --no-cache-filter builder
+says 0 '1 linux 1' inside 'cat report'
 holds '.[] | select(.cache == "build") | .bytes > 0' dvs system df --json
 holds '.reclaimed_bytes > 0' dvs system prune --json
 holds 'all(.bytes == 0)' dvs system df --json
@@ -85,13 +89,68 @@ steps 'RUN for i in 1 2 3 4 5 6; do /bin/sh -c "readlink /proc/self/ns/pid >/srv
 [ "$(inside 'sort -u /srv/node? | wc -l')" -ge 2 ]
 prints 6 inside 'cat /srv/node? | wc -l'
 
+echo '== the forms of BuildKit; dockerfiles.txt has many more'
+mkdir -p site/{tmp,home/app}
+touch site/{tmp/a,home/app/b,1+2}
+tar -cf context/implied.tar -C site tmp/a home/app/b
+cp site/1+2 context
+steps 'ENV MODE=image
+ENTRYPOINT ["false"]
+ENTRYPOINT []
+ARG MODE
+ADD implied.tar http://localhost:8000/1%2B2 /
+COPY --chown=app: --chmod=+x src/*.c /last
+COPY --chown=:staff --exclude=*.c src /some
+COPY --parents overlay/./link/* src/a.c /parents/
+RUN --mount=type=cache,target="/a b" echo $MODE $http_proxy >/seen
+RUN mkdir /usr/bin && ln /seen /usr/bin/seen' --build-arg MODE=flag --build-arg HTTP_PROXY=proxy 2>log
+grep -q 'src/b.c replaces /src/a.c' log
+prints 'flag proxy src/b.c /1+2 /parents/link/library /parents/src/a.c /some/keep.log 0:0:1777 999:998:750 999:0:755 0:50:755' \
+    inside 'cat /usr/bin/seen /last; find /1* /parents /some -type f | sort; stat -c %u:%g:%a /tmp /home/app /last /some'
+
+echo '== git'
+serve_repository
+url=git://127.0.0.1/app.git
+commit=$(git -C repositories/app.git rev-parse v1^0)
+(umask 077 && steps "ADD --checksum=${commit:0:12} $url#$commit /old
+ADD --keep-git-dir $url#next /next
+COPY --from=named main /named" -q --build-context "named=$url#:server")
+prints '1 library 1 644 755' inside 'cat /old/version /next/library/code /named; stat -c %a /old/version /named; test -d /next/.git -a ! -e /old/.git'
+dvs build -q -t app -f server/Dockerfile $url
+prints 2 inside 'cat /app/version'
+says 125 "not ${commit:0:12}" steps "ADD --checksum=${commit:0:12} $url /x"
+says 125 'no folder outside' steps "ADD $url#main:outside /x"
+says 125 'lies outside' dvs build -f outside/passwd $url
+says 125 'not a branch' steps "ADD $url#--all /x"
+says 125 'cannot use your ssh keys' steps 'ADD git@127.0.0.1:app.git /x'
+git config --global url.$url.insteadOf git://127.0.0.1/private.git
+dvs build -q git://127.0.0.1/private.git
+says 125 'git fetch failed' steps 'ADD git://127.0.0.1/private.git /x'
+
+echo '== flags of docker build'
+id=$(steps '' --progress quiet --load --rm --provenance=false --iidfile "$HOME/id" --metadata-file "$HOME/metadata" 2>&1)
+prints "$id" cat "$HOME/id"
+prints "$id" jq -r '."containerimage.config.digest"' "$HOME/metadata"
+says 0 '--cache-to has no effect' steps '' -q --cache-to type=inline
+for flag in --ssh=default --squash --sbom=true --add-host=a:1 --output=folder; do
+    says 125 "${flag%%=*} is not supported" steps '' "$flag"
+done
+says 125 'src is not found' dvs build - <<<$'FROM base\nCOPY src /'
+
+echo '== an image and a folder of one name'
+mkdir app
+prints found inside 'echo found'
+cp -a base/. app
+says 0 'using the folder' inside 'test ! -e /etc/absent'
+
 echo '== failures'
 says 3 $'why\ndvs: standard input, line 2: RUN failed with exit code 3' steps 'RUN echo why; exit 3' -q
 says 125 'line 2: --mount=type=ssh: this type is not supported' steps 'RUN --mount=type=ssh true'
 says 125 'line 2: ../secret is not found' steps 'COPY ../secret /'
 says 125 'line 2: escape is not found' steps 'COPY escape /'
 says 125 'excluded by .dockerignore' steps 'COPY src/notes.log /'
-says 125 'need a directory' steps 'COPY src/*.c /file'
+says 125 'target is not found' steps 'COPY target/*.jar /app.jar'
+says 125 'size is not supported' steps 'RUN --mount=type=tmpfs,target=/m,size=1m true'
 says 125 'depends on itself' steps 'COPY --from=0 /bin /x'
 says 125 'wrong digest' steps "ADD --checksum=$id http://localhost:8000/src/a.c /"
 printf 'FROM base\nRUN touch /file; echo started; sleep 600\n' >context/Dockerfile

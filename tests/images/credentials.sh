@@ -49,6 +49,32 @@ says 125 'denies' dvs pull localhost:5443/library/base
 echo '{"auths": {"http://localhost:5001/v2/": {"identitytoken": "s3cret-refresh"}}}' >"$config"
 dvs pull -q localhost:5001/library/base
 
+echo "== late challenges, redirects and the registry's own words"
+r=localhost:5001
+dvs login -u me --password-stdin $r <<<s3cret:word
+echo late >mode
+forget
+dvs pull -q $r/library/base
+dvs build -q --push -t $r/late - <<<"FROM $r/library/base"
+skopeo inspect --tls-verify=false docker://localhost:5000/late >/dev/null
+echo quota >mode
+says 125 '(the registry says: over quota : Bearer ***)' dvs pull $r/library/base
+says 125 '(the registry says: manifest unknown)' dvs pull localhost:5000/library/base:none
+echo alias >mode
+jq '.auths["127.0.0.1:5001"] = .auths["localhost:5001"]' "$config" >new.json && mv new.json "$config"
+forget
+: >requests
+prints 127.0.0.1:5001/base:latest dvs pull -q 127.0.0.1:5001/base
+says 1 '' grep Basic requests
+echo bearer >mode
+
+echo '== mirrors'
+forget
+says 0 'Pulling docker.io/library/base:latest from localhost:5000' env DVS_REGISTRY_MIRRORS=localhost:5000/none,http://localhost:5000 dvs pull base
+says 0 'Skipping the mirror localhost:5000' env DVS_REGISTRY_MIRRORS=localhost:5000/none dvs pull base
+DVS_REGISTRY_MIRRORS=absent.test=localhost:5001/library dvs pull -q absent.test/base
+prints 1 query 'map(.id) | unique | length' dvs images --json
+
 echo '== a credential helper'
 cat >/run/bin/docker-credential-file <<'END'
 #!/bin/sh

@@ -50,3 +50,28 @@ make_certificates() {
         -addext subjectAltName=DNS:localhost,DNS:registry-1.docker.io,DNS:proxied.test 2>/dev/null
 }
 trust() { install -D -m 644 ca.crt "$HOME/.docker/certs.d/$1/ca.crt"; }
+
+serve_repository() { # serves git://127.0.0.1/app.git, with the tag v1, the branch next and a submodule
+    local git=(git -c user.name=test -c user.email=test@localhost)
+    mkdir -p repositories/{app.git/server,library.git}
+    printf '[safe]\ndirectory = *\n' >gitconfig
+    GIT_CONFIG_GLOBAL=$PWD/gitconfig "$(git --exec-path)/git-daemon" --export-all --listen=127.0.0.1 --base-path=repositories 2>git.log &
+    (
+        cd repositories/library.git || exit
+        echo library >code
+        git init -qb main && git add . && "${git[@]}" commit -qm first
+        cd ../app.git || exit
+        echo 1 | tee version >server/main
+        chmod +x server/main
+        printf 'FROM base\nCOPY . /app\n' | tee Dockerfile >server/Dockerfile
+        ln -s /etc outside
+        git init -qb main && git add . && "${git[@]}" commit -qm first && "${git[@]}" tag -am first v1
+        echo 2 >version
+        "${git[@]}" commit -qam second
+        git checkout -qb next
+        eventually git ls-remote git://127.0.0.1/library.git
+        git submodule -q add git://127.0.0.1/library.git library
+        "${git[@]}" commit -qm third
+        git checkout -q main 2>/dev/null
+    )
+}

@@ -12,6 +12,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 LOGIN = "Basic " + base64.b64encode(b"me:s3cret:word").decode()
+# In "late", /v2/ needs no token. In "alias", 127.0.0.1 redirects to localhost, whose tokens need no login.
+TOKEN_MODES = ("bearer", "late", "alias", "quota")
 CUT = 1 << 20
 failed_once: set[str] = set()
 
@@ -41,8 +43,16 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"] or 0))
         if self.path.startswith("/token"):
             is_known = self.headers["Authorization"] == LOGIN or b"refresh_token=s3cret-refresh" in body
+            is_known |= mode == "alias"
             self.answer(200 if is_known else 401, {}, b'{"token": "s3cret-token"}' * is_known)
-        elif mode == "bearer" and self.headers["Authorization"] != "Bearer s3cret-token":
+        elif mode == "quota" and "/manifests/" in self.path:
+            self.answer(403, {}, b'{"errors": [{"code": "DENIED", "message": "over quota\\u001b: %s"}]}'
+                        % self.headers["Authorization"].encode())
+        elif mode == "alias" and self.headers["Host"].startswith("127.0.0.1"):
+            self.answer(307, {"Location": "http://localhost:5001" + self.path.replace("/v2/base", "/v2/library/base")})
+        elif mode == "late" and self.path == "/v2/":
+            self.answer(200, {})
+        elif mode in TOKEN_MODES and self.headers["Authorization"] != "Bearer s3cret-token":
             self.answer(401, {"WWW-Authenticate": 'Bearer realm="http://localhost:5001/token",service="test"'})
         elif mode == "bearer" and self.command == "GET" and "/blobs/" in self.path:
             self.answer(307, {"Location": "http://localhost:5002" + self.path})

@@ -96,10 +96,12 @@ impl Defaults {
         self.env.iter().rev().find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Sets an environment variable.
+    /// Sets an environment variable. One that exists keeps its place in the list.
     pub fn set_variable(&mut self, name: &str, value: &str) {
-        self.env.retain(|it| it.split('=').next() != Some(name));
-        self.env.push(format!("{name}={value}"));
+        let is_named = |it: &String| it.split('=').next() == Some(name);
+        let index = self.env.iter().position(is_named).unwrap_or(self.env.len());
+        self.env.retain(|it| !is_named(it));
+        self.env.insert(index, format!("{name}={value}"));
     }
 
     /// The arguments that run a command in the image's shell.

@@ -18,6 +18,7 @@ pub mod peer;
 mod progress;
 pub mod pull;
 pub mod registry;
+mod signal;
 pub mod store;
 pub mod volume;
 
@@ -26,3 +27,4 @@ pub use hash::digest_of;
 pub use layer::{decompress, set_owner};
 pub use name::Name;
 pub use progress::Progress;
+pub use signal::signal;

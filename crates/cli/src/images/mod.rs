@@ -2,6 +2,7 @@
 
 pub(crate) mod build;
 pub(crate) mod commit;
+mod docker_flags;
 mod list;
 pub(crate) mod login;
 pub(crate) mod pull;
@@ -152,7 +153,7 @@ pub(crate) struct RemoveArguments {
 
 pub(crate) fn execute(command: ImageCommand) -> Result<u8, Failure> {
     match command {
-        ImageCommand::Verb(ImageVerb::Build(arguments)) => build::command(&arguments),
+        ImageCommand::Verb(ImageVerb::Build(arguments)) => build::command(*arguments),
         ImageCommand::Verb(ImageVerb::Pull(arguments)) => pull::command(arguments),
         ImageCommand::Verb(ImageVerb::Push { image, report }) => transfer::push(&image, &report),
         ImageCommand::Verb(ImageVerb::Load { input, report }) => {

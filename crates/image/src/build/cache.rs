@@ -55,7 +55,7 @@ impl Builder<'_> {
             store.layout.blob(&it.blob.digest).exists() && store.layout.layer(&it.diff_id).exists()
         };
         if let Some(cached) =
-            Cached::read(&path).filter(|it| !self.options.no_cache && it.layer.iter().all(exists))
+            Cached::read(&path).filter(|it| !self.skips_cache && it.layer.iter().all(exists))
         {
             self.progress.line("  cached");
             return Ok(cached);

@@ -1,7 +1,7 @@
 //! The files that `COPY` can read: a build context with its `.dockerignore`, or an image.
 
+use super::new_layer::Selection;
 use crate::error::{Context, Result, fail};
-use crate::layer::pack::Entries;
 use crate::layer::stack::{Node, normalize};
 use glob::{MatchOptions, Pattern};
 use std::io;
@@ -29,15 +29,17 @@ impl Ignore {
             .lines()
             .zip(1..)
             .filter(|(line, _)| !line.starts_with('#') && !line.trim().is_empty());
-        let rules = lines.map(|(line, number)| {
-            let exception = line.trim().strip_prefix('!');
-            let path = normalize(exception.unwrap_or(line).trim().as_ref());
-            Ok((
-                pattern(&path.to_string_lossy()).context(format!("line {number}"))?,
-                exception.is_some(),
-            ))
-        });
+        let rules = lines.map(|(line, number)| rule(line).context(format!("line {number}")));
         rules.collect::<Result<_>>().map(Ignore)
+    }
+
+    /// The rules of `--exclude` flags.
+    pub(super) fn of_patterns(patterns: &[String]) -> Result<Ignore> {
+        patterns
+            .iter()
+            .map(|it| rule(it).context(format!("--exclude={it}")))
+            .collect::<Result<_>>()
+            .map(Ignore)
     }
 
     pub(super) fn excludes(&self, path: &Path) -> bool {
@@ -68,6 +70,12 @@ impl Ignore {
     }
 }
 
+fn rule(text: &str) -> Result<(Pattern, bool)> {
+    let exception = text.trim().strip_prefix('!');
+    let path = normalize(exception.unwrap_or(text).trim().as_ref());
+    Ok((pattern(&path.to_string_lossy())?, exception.is_some()))
+}
+
 fn has_wildcard(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
@@ -82,6 +90,8 @@ fn pattern(text: &str) -> Result<Pattern> {
         match next {
             '\\' => out += &Pattern::escape(&input.next().unwrap_or(next).to_string()),
             '[' if input.next_if_eq(&'^').is_some() => out += "[!",
+            // `[!` does not negate. No name has a NUL, so that changes nothing else.
+            '[' if input.peek() == Some(&'!') => out += "[\0",
             '*' if std::iter::from_fn(|| input.next_if_eq(&'*')).count() > 0
                 && out.ends_with('/') =>
             {
@@ -104,76 +114,124 @@ impl Files {
         Files { root: Node::of_layers(layers), ignore: Ignore::default() }
     }
 
-    /// What a source of `COPY` names: for each match its path, and its entries with the match at `/`.
-    pub(super) fn select(&self, source: &str) -> Result<Vec<(PathBuf, Entries)>> {
-        let mut paths = vec![PathBuf::from("/")];
-        for name in normalize(source.as_ref()).iter().skip(1) {
-            let written = name.to_string_lossy();
-            let wildcard =
-                has_wildcard(&written).then(|| pattern(&written)).transpose().context(source)?;
-            for directory in std::mem::take(&mut paths) {
-                let Some(wildcard) = &wildcard else {
-                    paths.push(directory.join(name));
-                    continue;
-                };
-                let node = self
-                    .root
-                    .resolve(&directory)
-                    .and_then(|it| self.root.get(&it))
-                    .context(source)?;
-                let names =
-                    node.map(|it| it.names()).transpose().context(source)?.into_iter().flatten();
-                paths.extend(
-                    names
-                        .filter(|it| wildcard.matches(&it.to_string_lossy()))
-                        .map(|it| directory.join(it)),
-                );
-            }
-        }
+    pub(super) fn of_folder(folder: &Path) -> Files {
+        Files { root: Node::of_folder(folder), ignore: Ignore::default() }
+    }
+
+    /// What a source of `COPY` names. The `filters` hide paths relative to each match.
+    pub(super) fn select(&self, source: &str, filters: &[&Ignore]) -> Result<Vec<Selection>> {
         let mut selected = Vec::new();
-        for path in paths {
-            let (real, mut entries) =
-                (self.root.resolve(&path).context(source)?, Entries::default());
+        for path in self.matches(source).context(source)? {
+            let real = self.root.resolve(&path).context(source)?;
             let is_ignored_link = real != path && self.ignore.excludes(&path);
+            let mut selection = Selection { path, ..Selection::default() };
             if let Some(node) = self.root.get(&real).context(source)?.filter(|_| !is_ignored_link) {
-                self.collect(&node, &real, Path::new("/"), &mut entries).context(source)?;
+                self.collect(&node, (&real, Path::new("/")), filters, &mut selection)
+                    .context(source)?;
             }
-            selected.extend((!entries.0.is_empty()).then_some((path, entries)));
+            selected.extend((!selection.entries.0.is_empty()).then_some(selection));
         }
         if selected.is_empty() && !has_wildcard(source) {
-            let is_ignored = self.ignore.excludes(&normalize(source.as_ref()));
-            return fail(format!(
-                "{source} {}",
-                if is_ignored {
-                    "is excluded by .dockerignore"
-                } else {
-                    "is not found; sources are relative to the context, or to the root of --from"
-                }
-            ));
+            return self.missing(source);
         }
         Ok(selected)
     }
 
+    /// What a source of `COPY --parents` names, with its directories from the root or from a `/./` on.
+    pub(super) fn select_with_parents(
+        &self,
+        source: &str,
+        exclude: &Ignore,
+    ) -> Result<Vec<Selection>> {
+        let (base, below) = source.split_once("/./").unwrap_or(("/", source));
+        let below = normalize(below.as_ref());
+        if below.parent().is_none() {
+            return self.select(base, &[exclude]);
+        }
+        let wanted = pattern(&below.to_string_lossy()).context(source)?;
+        let others = Ignore(vec![(pattern("/*")?, false), (wanted, true)]);
+        let mut selected = self.select(base, &[exclude, &others])?;
+        selected.retain(|it| it.entries.0.len() > 1);
+        if selected.is_empty() && !has_wildcard(source) && !exclude.excludes(&below) {
+            return self.missing(source);
+        }
+        Ok(selected)
+    }
+
+    fn missing<T>(&self, source: &str) -> Result<T> {
+        if self.ignore.excludes(&normalize(source.as_ref())) {
+            return fail(format!("{source} is excluded by .dockerignore"));
+        }
+        fail(format!(
+            "{source} is not found; sources are relative to the context, or to the root of --from"
+        ))
+    }
+
+    /// The paths that wildcards stand for. The directory before the first wildcard must exist.
+    fn matches(&self, source: &str) -> Result<Vec<PathBuf>> {
+        let (mut paths, mut is_literal) = (vec![PathBuf::from("/")], true);
+        for name in normalize(source.as_ref()).iter().skip(1) {
+            let written = name.to_string_lossy();
+            if !has_wildcard(&written) {
+                paths.iter_mut().for_each(|path| path.push(name));
+                continue;
+            }
+            let wildcard = pattern(&written)?;
+            for directory in std::mem::take(&mut paths) {
+                let node = self
+                    .root
+                    .resolve(&directory)
+                    .and_then(|it| self.root.get(&it))
+                    .context("reading")?;
+                let is_ignored =
+                    self.ignore.excludes(&directory) && !self.ignore.may_include_below(&directory);
+                let names = match node.filter(|_| !is_ignored) {
+                    Some(node) => node.names().context("reading")?,
+                    None if is_literal => {
+                        return self.missing(directory.to_string_lossy().trim_start_matches('/'));
+                    }
+                    None => continue,
+                };
+                paths.extend(
+                    names
+                        .iter()
+                        .filter(|it| wildcard.matches(&it.to_string_lossy()))
+                        .map(|it| directory.join(it)),
+                );
+            }
+            is_literal = false;
+        }
+        Ok(paths)
+    }
+
+    /// Adds the object at `path` to a selection at `to`, with all below it that is not hidden.
     fn collect(
         &self,
         node: &Node,
-        path: &Path,
-        to: &Path,
-        entries: &mut Entries,
+        (path, to): (&Path, &Path),
+        filters: &[&Ignore],
+        selection: &mut Selection,
     ) -> io::Result<()> {
-        let is_excluded = self.ignore.excludes(path);
-        if is_excluded && !self.ignore.may_include_below(path) {
-            return Ok(());
-        }
-        entries.add(to.to_owned(), node.entry.clone())?;
-        let count = entries.0.len();
-        for name in node.names()? {
-            if let Some(child) = node.child(&name)? {
-                self.collect(&child, &path.join(&name), &to.join(&name), entries)?;
+        let mut is_excluded = false;
+        for (rules, path) in filters.iter().map(|it| (*it, to)).chain([(&self.ignore, path)]) {
+            if rules.excludes(path) {
+                is_excluded = true;
+                if !rules.may_include_below(path) {
+                    return Ok(());
+                }
             }
         }
-        if is_excluded && entries.0.len() == count {
-            entries.0.remove(to);
+        selection.entries.add(to.to_owned(), node.entry.clone())?;
+        let count = selection.entries.0.len();
+        for name in node.names()? {
+            if let Some(child) = node.child(&name)? {
+                self.collect(&child, (&path.join(&name), &to.join(&name)), filters, selection)?;
+            }
+        }
+        if is_excluded && selection.entries.0.len() == count {
+            selection.entries.0.remove(to);
+        } else if filters.iter().any(|it| it.excludes(to)) {
+            selection.implied.insert(to.to_owned());
         }
         Ok(())
     }

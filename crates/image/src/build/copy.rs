@@ -1,18 +1,31 @@
 //! `COPY`, `ADD` and the directory of `WORKDIR`: steps whose layer is written without a container.
 
 use super::cache::Cached;
-use super::context::Files;
+use super::context::{Files, Ignore};
 use super::dockerfile::Step;
+use super::git::GitSource;
+use super::new_layer::{NewLayer, Selection};
 use super::stage::Stage;
-use super::{Builder, add, parse_mode};
+use super::words::Expander;
+use super::{Builder, add, mode};
 use crate::error::{Context, Result, fail};
-use crate::layer::at;
 use crate::layer::pack::{Content, Entries, Entry};
 use crate::layer::stack::Node;
+use crate::store::Scratch;
 use serde_json::json;
-use std::collections::HashMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+/// The sources of one step, while they are gathered.
+struct Sources<'a> {
+    step: &'a Step,
+    is_add: bool,
+    files: Files,
+    exclude: Ignore,
+    checksum: Option<String>,
+    selected: Vec<Selection>,
+    /// Downloads, checkouts and unpacked archives, which the selections refer to.
+    scratches: Vec<Scratch>,
+}
 
 impl Builder<'_> {
     pub(super) fn copy(
@@ -22,77 +35,155 @@ impl Builder<'_> {
         (sources, destination): (&[String], &str),
         is_add: bool,
     ) -> Result<Cached> {
-        let (store, expander) = (self.transaction.store, stage.expander(step));
-        let files = self.files(step.flag("from", &expander)?.as_deref())?;
+        let (flags, expander) = (&step.flags, stage.expander(step));
         let owner =
-            step.flag("chown", &expander)?.map(|word| self.owner(stage, &word)).transpose()?;
-        let mode = step.flag("chmod", &expander)?.map(|word| parse_mode(&word)).transpose()?;
-        let checksum = step.flag("checksum", &expander)?;
-        let single =
-            |name: &str, entry| (PathBuf::from(name), Entries([("/".into(), entry)].into()));
-        let (mut selected, mut scratches) = (Vec::new(), Vec::new());
-        let mut documents = step.line.documents.iter().peekable();
-        for source in sources {
-            if let Some(document) = documents.next_if(|it| it.marker == *source) {
-                let text = if document.expands() {
-                    expander.here_document(&document.body)?
-                } else {
-                    document.body.clone()
-                };
-                selected.push(single(&document.name, Entry::new(Content::Text(text), 0o644)));
-                continue;
-            }
-            let source = expander.word(source)?;
-            if is_add && (source.contains("://") || source.starts_with("git@")) {
-                let scratch = scratches.push_mut(store.scratch()?);
-                let (name, entry) = add::download(&source, checksum.as_deref(), &scratch.0)?;
-                selected.push(single(&name, entry));
-                continue;
-            }
-            if checksum.is_some() {
-                return fail("--checksum works only with a URL");
-            }
-            for (path, entries) in files.select(&source)? {
-                if let (true, Content::File { path: file, .. }) =
-                    (is_add, &entries.0[Path::new("/")].content)
-                    && let Some(extracted) = add::extract(store, file).context(&source)?
-                {
-                    selected
-                        .extend(Files::of_layers(std::slice::from_ref(&extracted.0)).select("/")?);
-                    scratches.push(extracted);
-                } else {
-                    selected.push((path, entries));
-                }
-            }
-        }
+            flags.value("chown", &expander)?.map(|word| self.owner(stage, &word)).transpose()?;
+        let mode = flags.value("chmod", &expander)?;
+        mode.iter().try_for_each(|word| mode::change(word, 0, false).map(drop))?;
+        // The scratch folders live until the layer is written.
+        let Sources { selected, scratches: _scratches, .. } =
+            self.gather(step, sources, is_add, &expander)?;
         let written = expander.word(destination)?;
-        let mut layer = self.new_layer(stage, owner.unwrap_or_default());
-        let target = layer.image.resolve(&stage.absolute(&written)).context(&written)?;
-        let is_directory = matches!(written.rsplit('/').next(), Some("" | "." | ".."))
-            || layer
-                .image
-                .get(&target)
-                .context(&written)?
-                .is_some_and(|it| it.entry.is_directory());
-        let is_one = selected.len() == 1;
-        for (name, mut entries) in selected {
-            for entry in entries.0.values_mut() {
-                (entry.owner, entry.mode) =
-                    (owner.unwrap_or(entry.owner), mode.unwrap_or(entry.mode));
-            }
-            let to = match name.file_name() {
-                _ if entries.0[Path::new("/")].is_directory() || is_one && !is_directory => {
-                    target.clone()
+        let names_directory = matches!(written.rsplit('/').next(), Some("" | "." | ".."));
+        let (mut layer, mut last_file) = (self.new_layer(stage, owner.unwrap_or_default()), None);
+        if selected.is_empty() {
+            self.progress.line("  Warning: no file matches, so this step copies nothing");
+        }
+        for (mut selection, number) in selected.into_iter().zip(0..) {
+            selection.confine_hard_links(number);
+            for entry in selection.entries.0.values_mut() {
+                entry.owner = owner.unwrap_or(entry.owner);
+                if let Some(word) = mode.as_ref().filter(|_| !selection.is_archive) {
+                    entry.mode = mode::change(word, entry.mode, entry.is_directory())?;
                 }
-                Some(name) if is_directory => target.join(name),
-                Some(_) => {
-                    return fail(format!(
-                        "several files need a directory as their destination; write {written}/"
+            }
+            let mut to = layer.resolve(&stage.absolute(&written)).context(&written)?;
+            let is_directory = names_directory
+                || layer.get(&to).context(&written)?.is_some_and(|it| it.is_directory());
+            match selection.path.file_name() {
+                _ if selection.top().is_directory() => {}
+                Some(name) if is_directory => to.push(name),
+                None if is_directory => {
+                    return fail("the source has no file name; give one in the destination");
+                }
+                _ => {
+                    if let Some(last) = last_file.replace(selection.path.clone()) {
+                        let (new, last) = (selection.path.display(), last.display());
+                        self.progress.line(&format!(
+                            "  Warning: {new} replaces {last}; to keep both, write {written}/"
+                        ));
+                    }
+                }
+            }
+            layer.merge(selection, &to).context("copying")?;
+        }
+        self.finish_layer(stage, &layer.entries)
+    }
+
+    /// Finds or fetches all sources. Here-documents come last.
+    fn gather<'a>(
+        &mut self,
+        step: &'a Step,
+        words: &[String],
+        is_add: bool,
+        expander: &Expander,
+    ) -> Result<Sources<'a>> {
+        let patterns = step
+            .flags
+            .written("exclude")
+            .map(|it| expander.word(it))
+            .collect::<Result<Vec<_>>>()?;
+        let mut sources = Sources {
+            step,
+            is_add,
+            files: self.files(step.flags.value("from", expander)?.as_deref())?,
+            exclude: Ignore::of_patterns(&patterns)?,
+            checksum: step.flags.value("checksum", expander)?,
+            selected: Vec::new(),
+            scratches: Vec::new(),
+        };
+        if sources.checksum.is_some() && (words.len() > 1 || !step.line.documents.is_empty()) {
+            return fail("--checksum works only with a URL as the one source");
+        }
+        let (mut documents, mut texts) = (step.line.documents.iter().peekable(), Vec::new());
+        for word in words {
+            let Some(document) = documents.next_if(|it| it.marker == *word) else {
+                self.add_source(&expander.word(word)?, &mut sources)?;
+                continue;
+            };
+            let text = if document.expands() {
+                expander.here_document(&document.body)?
+            } else {
+                document.body.clone()
+            };
+            texts.push(Selection::of_file(&document.name, Entry::new(Content::Text(text), 0o644)));
+        }
+        sources.selected.extend(texts);
+        Ok(sources)
+    }
+
+    fn add_source(&self, source: &str, sources: &mut Sources<'_>) -> Result<()> {
+        let Sources { step, is_add, files, exclude, checksum, selected, scratches } = sources;
+        let (store, flags, git) = (self.transaction.store, &step.flags, GitSource::parse(source));
+        let is_remote = git.is_some() || source.contains("://");
+        if is_remote && !*is_add {
+            return fail("COPY cannot download; use ADD");
+        }
+        if let Some(git) = git {
+            let checkout = git
+                .fetch_anonymously(self.transaction, flags.switch("keep-git-dir") == Some(true))?;
+            if let Some(expected) = checksum.as_ref().filter(|it| !checkout.commit.starts_with(*it))
+            {
+                return fail(format!("the commit is {}, not {expected}", checkout.commit));
+            }
+            selected.extend(Files::of_folder(checkout.folder()).select("/", &[exclude])?);
+            scratches.push(checkout.into_scratch());
+            return Ok(());
+        }
+        let mut found = if is_remote {
+            vec![add::download(
+                source,
+                checksum.as_deref(),
+                &scratches.push_mut(store.scratch()?).0,
+            )?]
+        } else if checksum.is_some() {
+            return fail("--checksum works only with a URL");
+        } else if flags.switch("parents") == Some(true) {
+            files.select_with_parents(source, exclude)?
+        } else {
+            files.select(source, &[exclude])?
+        };
+        found.retain(|it| {
+            it.top().is_directory()
+                || !exclude.excludes(&Path::new("/").join(it.path.file_name().unwrap_or_default()))
+        });
+        for selection in found {
+            if flags.switch("unpack").unwrap_or(*is_add && !is_remote)
+                && let Content::File { path, .. } = &selection.top().content
+                && let Some((content, scratch)) =
+                    add::extract(store, path).context(selection.path.display())?
+            {
+                for flag in
+                    ["chmod", "exclude"].into_iter().filter(|it| flags.written(it).next().is_some())
+                {
+                    self.progress.line(&format!(
+                        "  Warning: --{flag} does not apply to the content of an archive"
                     ));
                 }
-                None => return fail("the source has no file name; give one in the destination"),
-            };
-            layer.merge(entries, &to).context("copying")?;
+                selected.push(content);
+                scratches.push(scratch);
+            } else {
+                selected.push(selection);
+            }
+        }
+        Ok(())
+    }
+
+    /// A layer with all files of a source.
+    pub(super) fn copy_all(&self, stage: &Stage, files: &Files) -> Result<Cached> {
+        let mut layer = self.new_layer(stage, (0, 0));
+        for selection in files.select("/", &[])? {
+            layer.merge(selection, Path::new("/")).context("copying")?;
         }
         self.finish_layer(stage, &layer.entries)
     }
@@ -111,11 +202,18 @@ impl Builder<'_> {
         self.finish_layer(stage, &layer.entries).map(Some)
     }
 
-    /// The ids of `USER[:GROUP]`. A lone number is both.
+    /// The ids of `[USER][:[GROUP]]`. A lone number is both. An empty name means `root`, which needs no `/etc/passwd`.
     fn owner(&self, stage: &Stage, word: &str) -> Result<(u32, u32)> {
-        match if word == "root" { Ok(0) } else { word.parse() } {
-            Ok(id) => Ok((id, id)),
-            Err(_) => self.host.user_ids(word, &self.folders(stage)),
+        let (user, group) =
+            word.split_once(':').map_or((word, None), |(user, group)| (user, Some(group)));
+        let number =
+            |name: &str| if matches!(name, "" | "root") { Some(0) } else { name.parse().ok() };
+        let look_up = |word: &str| self.host.user_ids(word, &self.folders(stage));
+        let (uid, gid) = number(user).map_or_else(|| look_up(user), |id| Ok((id, id)))?;
+        match group {
+            None => Ok((uid, gid)),
+            Some(group) => number(group)
+                .map_or_else(|| look_up(&format!("{uid}:{group}")), |gid| Ok((uid, gid))),
         }
     }
 
@@ -130,63 +228,5 @@ impl Builder<'_> {
     fn finish_layer(&self, stage: &Stage, entries: &Entries) -> Result<Cached> {
         let inputs = json!(entries.fingerprint().context("copying")?);
         self.cached(stage, &inputs, || Cached::new(self.transaction, entries))
-    }
-}
-
-/// Entries that go on top of an image.
-struct NewLayer {
-    image: Node,
-    entries: Entries,
-    /// Of directories that have to be created.
-    owner: (u32, u32),
-}
-
-impl NewLayer {
-    /// Adds a directory and its parents. Those that the image has keep their attributes.
-    fn directory(&mut self, path: &Path) -> io::Result<()> {
-        let Some(parent) = path.parent() else { return Ok(()) };
-        if !self.entries.0.contains_key(path) {
-            let new = Entry { owner: self.owner, ..Entry::new(Content::Directory, 0o755) };
-            self.entries
-                .add(path.to_owned(), self.image.get(path)?.map_or(new, |node| node.entry))?;
-            self.directory(parent)?;
-        }
-        if self.entries.0[path].is_directory() {
-            Ok(())
-        } else {
-            Err(at(path)(io::ErrorKind::NotADirectory.into()))
-        }
-    }
-
-    /// Adds entries below `to`. A directory follows the image's link of the same name, such as `/bin`.
-    fn merge(&mut self, entries: Entries, to: &Path) -> io::Result<()> {
-        // For each source directory: where it went, and what the image has there.
-        let mut directories: HashMap<PathBuf, (PathBuf, Option<Node>)> = HashMap::new();
-        for (source, entry) in entries.0 {
-            let (mut path, existing) = match source.parent().zip(source.file_name()) {
-                Some((parent, name)) => {
-                    let (path, node) = &directories[parent];
-                    (path.join(name), node.as_ref().map_or(Ok(None), |it| it.child(name))?)
-                }
-                None => (to.to_owned(), self.image.get(to)?),
-            };
-            let existing = self.entries.0.get(&path).or(existing.as_ref().map(|it| &it.entry));
-            if entry.is_directory() {
-                path = self.image.resolve(&path)?;
-                // An existing destination keeps its attributes.
-                let keeps_attributes = source.parent().is_none() && existing.is_some();
-                self.directory(&path)?;
-                directories.insert(source, (path.clone(), self.image.get(&path)?));
-                if keeps_attributes {
-                    continue;
-                }
-            } else if existing.is_some_and(Entry::is_directory) {
-                return Err(at(&path)(io::ErrorKind::IsADirectory.into()));
-            } else {
-                self.directory(path.parent().unwrap_or(&path))?;
-            }
-            self.entries.add(path, entry)?;
-        }
-        Ok(())
     }
 }

@@ -1,6 +1,4 @@
 //! Splits a Dockerfile into logical lines with their here-documents.
-//!
-//! `parse_dockerfile` finds a here-document only at the start of a `RUN`, and leaves continuations in shell commands.
 
 use super::words;
 use crate::error::{Result, fail};
@@ -33,13 +31,30 @@ pub(super) struct Line {
     pub(super) documents: Vec<HereDocument>,
 }
 
-/// The escape character, which a parser directive can change.
-pub(super) fn escape_of(text: &str) -> char {
-    let mut directives =
-        text.lines().map_while(|line| line.trim().strip_prefix('#')?.split_once('='));
-    let is_backtick = directives
-        .any(|(name, value)| name.trim().eq_ignore_ascii_case("escape") && value.trim() == "`");
-    if is_backtick { '`' } else { '\\' }
+/// The escape character, which a parser directive can change. The first other line ends the directives.
+pub(super) fn escape_of(text: &str) -> Result<char> {
+    let directives = text.lines().map_while(|line| {
+        let (name, value) = line.trim().strip_prefix('#')?.split_once('=')?;
+        let name = ["syntax", "escape", "check"]
+            .into_iter()
+            .find(|it| it.eq_ignore_ascii_case(name.trim()))?;
+        (!value.is_empty()).then_some((name, value.trim()))
+    });
+    let (mut escape, mut seen) = ('\\', Vec::new());
+    for ((name, value), number) in directives.zip(1..) {
+        match (name, value) {
+            _ if seen.contains(&name) => {
+                return fail(format!("line {number}: the directive {name} is given twice"));
+            }
+            ("escape", "`") => escape = '`',
+            ("escape", other) if other != "\\" => {
+                return fail(format!("line {number}: the escape character is \\ or `"));
+            }
+            _ => {}
+        }
+        seen.push(name);
+    }
+    Ok(escape)
 }
 
 pub(super) fn split(text: &str, escape: char) -> Result<Vec<Line>> {
@@ -66,7 +81,7 @@ pub(super) fn split(text: &str, escape: char) -> Result<Vec<Line>> {
                     ));
                 };
                 let line = if strips_tabs { line.trim_start_matches('\t') } else { line };
-                if line.trim_end() == name {
+                if line == name {
                     break;
                 }
                 body.extend([line, "\n"]);
@@ -93,7 +108,7 @@ fn markers(text: &str) -> Vec<(&str, String, bool)> {
             }
             name => name,
         };
-        let name = name.replace(['"', '\''], "");
+        let name = name.replace(['"', '\'', '\\'], "");
         (!name.is_empty() && !name.contains(['<', ')']))
             .then(|| (*word, name, rest.starts_with('-')))
     });

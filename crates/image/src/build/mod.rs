@@ -7,7 +7,12 @@ mod cache;
 mod context;
 mod copy;
 mod dockerfile;
+mod flags;
+mod git;
 mod lines;
+mod mode;
+mod new_layer;
+mod pattern;
 mod run;
 mod stage;
 #[cfg(test)]
@@ -16,19 +21,21 @@ mod words;
 
 pub(crate) use cache::cached_layers;
 pub use context::Ignore;
+pub use git::{Checkout, GitSource};
 
 use crate::error::{Context, Result, fail};
 use crate::layer::changes::changes;
 use crate::layer::stack::Node;
 use crate::manifest::Platform;
 use crate::store::{Image, Scratch, Transaction};
-use crate::{Name, Progress};
+use crate::{Digest, Name, Progress};
 use cache::Cached;
 use context::Files;
 use dockerfile::{Operation, Step};
 use dvs_api::Failure;
 use dvs_api::protocol::{ImageOption, NetworkOption, ShareOption};
 use stage::Stage;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use words::Expander;
@@ -87,6 +94,15 @@ pub struct Options {
     pub network: NetworkOption,
 }
 
+/// What a name stands for in `FROM`, `COPY --from` and `RUN --mount=from`, instead of a stage or an image.
+#[derive(Debug)]
+pub enum NamedContext {
+    /// A folder, and what is hidden in it.
+    Folder(PathBuf, Ignore),
+    /// The name of an image.
+    Image(String),
+}
+
 /// A parsed Dockerfile, and the stage to build.
 #[derive(Debug)]
 pub struct Dockerfile {
@@ -97,6 +113,10 @@ pub struct Dockerfile {
     /// Each begins with its `FROM`.
     stages: Vec<Vec<Step>>,
     target: usize,
+    /// By [`context_key`].
+    contexts: BTreeMap<String, NamedContext>,
+    /// The stages whose steps are always executed.
+    uncached: BTreeSet<usize>,
 }
 
 impl Dockerfile {
@@ -110,13 +130,12 @@ impl Dockerfile {
             globals: Vec::new(),
             stages: Vec::new(),
             target: 0,
+            contexts: BTreeMap::new(),
+            uncached: BTreeSet::new(),
         };
         for step in dockerfile::parse(text).or_else(|failure| fail(format!("{name}, {failure}")))? {
             let refuse = |why: String| fail(format!("{name}, line {}: {why}", step.line.number));
             match &step.operation {
-                Operation::From { name: Some(stage), .. } if file.stage_named(stage).is_some() => {
-                    return refuse(format!("another stage is called {stage}"));
-                }
                 Operation::From { .. } if file.stages.len() == MAX_STAGES => {
                     return refuse(format!("more than {MAX_STAGES} stages"));
                 }
@@ -142,8 +161,30 @@ impl Dockerfile {
         found.map(|target| Dockerfile { target, ..file }).or_else(fail)
     }
 
+    /// Replaces the stage or image of a name.
+    pub fn set_context(&mut self, name: &str, context: NamedContext) {
+        self.contexts.insert(context_key(name), context);
+    }
+
+    /// Has every step of a stage executed.
+    ///
+    /// # Errors
+    /// There is no such stage.
+    pub fn skip_cache(&mut self, stage: &str) -> Result<()> {
+        let Some(index) = self.stage_named(stage) else {
+            return fail(format!("{} has no stage {stage}", self.name));
+        };
+        self.uncached.insert(index);
+        Ok(())
+    }
+
     fn stage_named(&self, wanted: &str) -> Option<usize> {
-        self.stages.iter().position(|steps| matches!(&steps[0].operation, Operation::From { name: Some(name), .. } if name.eq_ignore_ascii_case(wanted)))
+        self.stage_before(self.stages.len(), wanted)
+    }
+
+    /// The last stage of a name before an index.
+    fn stage_before(&self, index: usize, wanted: &str) -> Option<usize> {
+        self.stages[..index].iter().rposition(|steps| matches!(&steps[0].operation, Operation::From { name: Some(name), .. } if name.eq_ignore_ascii_case(wanted)))
     }
 
     /// Adds a step's place to an error, unless that comes from a stage that the step needs.
@@ -177,6 +218,8 @@ pub fn build(
         globals: BTreeMap::new(),
         declared: BTreeSet::new(),
         stages: HashMap::new(),
+        skips_cache: false,
+        emptied: RefCell::default(),
     };
     let (platform, mut globals) = (Platform::default(), BTreeMap::new());
     for (name, value) in [
@@ -185,7 +228,10 @@ pub fn build(
         ("ARCH", &platform.architecture),
         ("VARIANT", ""),
     ] {
-        globals.extend(["BUILD", "TARGET"].map(|side| (format!("{side}{name}"), value.to_owned())));
+        for name in ["BUILD", "TARGET"].map(|side| format!("{side}{name}")) {
+            let value = options.arguments.get(&name).map_or(value, String::as_str);
+            globals.insert(name, value.to_owned());
+        }
     }
     for step in &file.globals {
         let expander = Expander { variables: globals.clone(), escape: step.escape };
@@ -242,6 +288,10 @@ struct Builder<'a> {
     declared: BTreeSet<String>,
     /// By index; `None` while a stage is being built.
     stages: HashMap<usize, Option<Stage>>,
+    /// Every step of the current stage is executed.
+    skips_cache: bool,
+    /// The cache mounts that such steps have emptied.
+    emptied: RefCell<BTreeSet<Digest>>,
 }
 
 impl Builder<'_> {
@@ -254,6 +304,14 @@ impl Builder<'_> {
         let Some(steps) = file.stages.get(index) else {
             return fail(format!("there is no stage {index}"));
         };
+        if let Operation::From { name: Some(name), .. } = &steps[0].operation
+            && let Some(replaced) = self.named_stage(name)?
+        {
+            self.stages.insert(index, Some(replaced.clone()));
+            return Ok(replaced);
+        }
+        let skips_cache = self.options.no_cache || file.uncached.contains(&index);
+        let outer_skips_cache = std::mem::replace(&mut self.skips_cache, skips_cache);
         let mut label = format!("stage {index}");
         for (step, number) in steps.iter().zip(1..) {
             if let Operation::From { name: Some(name), .. } = &step.operation {
@@ -272,22 +330,40 @@ impl Builder<'_> {
             };
             done.map_err(|failure| file.locate(step, failure))?;
         }
+        self.skips_cache = outer_skips_cache;
         self.stages.insert(index, Some(stage.clone()));
         Ok(stage)
+    }
+
+    /// The stage that a named context gives, if there is one of this name.
+    fn named_stage(&mut self, name: &str) -> Result<Option<Stage>> {
+        match self.file.contexts.get(&context_key(name)) {
+            None => Ok(None),
+            Some(NamedContext::Image(image)) => Ok(Some(Stage::new(Some(self.host.image(image)?)))),
+            Some(NamedContext::Folder(..)) => {
+                let (mut stage, files) = (Stage::new(None), self.files(Some(name))?);
+                let layer = self.copy_all(&stage, &files)?;
+                stage.record(&format!("COPY --from={name} / /"), Some(layer)).map(|()| Some(stage))
+            }
+        }
     }
 
     /// Executes a `FROM` and the triggers of its image.
     fn base(&mut self, step: &Step, image: &str, index: usize) -> Result<Stage> {
         let expander = Expander { variables: self.globals.clone(), escape: step.escape };
-        step.flag("platform", &expander)?
+        step.flags
+            .value("platform", &expander)?
             .unwrap_or_default()
             .parse::<Platform>()?
             .check_native()?;
         let image = expander.word(image)?;
-        let mut stage = match self.file.stage_named(&image).filter(|earlier| *earlier < index) {
+        let mut stage = match self.file.stage_before(index, &image) {
             Some(earlier) => Stage { has_own_cmd: false, ..self.stage(earlier)? },
             None if image == "scratch" => Stage::new(None),
-            None => Stage::new(Some(self.host.image(&image)?)),
+            None => match self.named_stage(&image)? {
+                Some(stage) => stage,
+                None => Stage::new(Some(self.host.image(&image)?)),
+            },
         };
         Platform::of(&stage.configuration).check_native()?;
         for trigger in std::mem::take(&mut stage.configuration.config.on_build) {
@@ -327,6 +403,7 @@ impl Builder<'_> {
         for word in words::split(text, step.escape) {
             let (name, default) =
                 word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+            let name = &expander.word(name)?;
             let value = match (self.options.arguments.get(name), default) {
                 (None, Some(default)) => Some(expander.word(default)?),
                 (given, _) => given.or(self.globals.get(name)).cloned(),
@@ -349,9 +426,15 @@ impl Builder<'_> {
                 ignore: self.options.ignore.clone(),
             });
         };
-        let configuration = match self.file.stage_named(from).or(from.parse().ok()) {
-            Some(index) => self.stage(index)?.configuration,
-            None => self.host.image(from)?.configuration,
+        let stage = self.file.stage_named(from).or(from.parse().ok());
+        let configuration = match (self.file.contexts.get(&context_key(from)), stage) {
+            (Some(NamedContext::Folder(folder, ignore)), _) => {
+                return Ok(Files { root: Node::of_folder(folder), ignore: ignore.clone() });
+            }
+            (Some(NamedContext::Image(image)), _) => self.host.image(image)?.configuration,
+            (None, Some(index)) => self.stage(index)?.configuration,
+            (None, None) if from == "scratch" => return Ok(Files::of_layers(&[])),
+            (None, None) => self.host.image(from)?.configuration,
         };
         Ok(Files::of_layers(&self.transaction.store.layer_folders(&configuration)))
     }
@@ -365,10 +448,8 @@ impl Builder<'_> {
     }
 }
 
-fn parse_mode(word: &str) -> Result<u32> {
-    let mode = u32::from_str_radix(word, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.map_or_else(
-        || fail(format!("the mode {word} is not supported; write it in octal, such as 755")),
-        Ok,
-    )
+/// The full form of a name, so that `alpine` and `docker.io/library/alpine:latest` are one context.
+fn context_key(name: &str) -> String {
+    let name = name.to_lowercase();
+    Name::parse(&name).map_or(name, |it| it.to_string())
 }

@@ -2,9 +2,11 @@
 
 use super::cache::Cached;
 use super::dockerfile::{Command, Step};
+use super::flags::boolean;
 use super::lines::HereDocument;
 use super::stage::Stage;
-use super::{Builder, Container, parse_mode};
+use super::words::Expander;
+use super::{Builder, Container, mode};
 use crate::error::{Context, Result, fail};
 use crate::layer::changes::changes;
 use crate::layer::pack::{Content, Entries, Entry};
@@ -51,13 +53,12 @@ struct Mount {
 impl Builder<'_> {
     pub(super) fn run(&mut self, stage: &Stage, step: &Step, command: &Command) -> Result<Cached> {
         let (defaults, expander) = (&stage.configuration.config, stage.expander(step));
-        let (written, mut environment) =
-            (step.flags("mount", &expander)?, expander.variables.clone());
-        let mut mounts = Vec::new();
-        for text in &written {
-            mounts.extend(
-                self.mount(stage, text, &mut environment).context(format!("--mount={text}"))?,
-            );
+        let (mut written, mut mounts, mut environment) =
+            (Vec::new(), Vec::new(), expander.variables.clone());
+        for text in step.flags.written("mount") {
+            let mount = mount_fields(text, &expander)
+                .and_then(|fields| self.mount(stage, written.push_mut(fields), &mut environment));
+            mounts.extend(mount.context(format!("--mount={text}"))?);
         }
         let arguments = match (command, &step.line.documents[..]) {
             (Command::Exec(words), _) => words.clone(),
@@ -77,13 +78,17 @@ impl Builder<'_> {
                 &(text.clone() + &String::from_iter(documents.iter().map(HereDocument::written))),
             ),
         };
-        let network = match (step.flag("network", &expander)?.as_deref(), self.options.network) {
-            (None | Some("default"), network) | (Some("host"), network @ NetworkOption::Host) => {
-                network
-            }
-            (Some("none"), _) => NetworkOption::None,
-            _ => return fail("--network is default or none; host needs dvs build --network host"),
-        };
+        let network =
+            match (step.flags.value("network", &expander)?.as_deref(), self.options.network) {
+                (None | Some("default"), network)
+                | (Some("host"), network @ NetworkOption::Host) => network,
+                (Some("none"), _) => NetworkOption::None,
+                _ => {
+                    return fail(
+                        "--network is default or none; host needs dvs build --network host",
+                    );
+                }
+            };
         let copies = mounts.iter().filter_map(|it| {
             if let Source::Copy(entries) = &it.source { Some(entries.fingerprint()) } else { None }
         });
@@ -97,10 +102,15 @@ impl Builder<'_> {
             copies,
             network
         ]);
-        for (name, value) in
-            self.options.arguments.iter().filter(|it| PROXIES.contains(&&*it.0.to_uppercase()))
-        {
-            environment.entry(name.clone()).or_insert_with(|| value.clone());
+        for upper in PROXIES {
+            let given = &self.options.arguments;
+            let Some((_, any)) = given.iter().find(|it| it.0.eq_ignore_ascii_case(upper)) else {
+                continue;
+            };
+            for name in [upper.to_owned(), upper.to_lowercase()] {
+                let value = given.get(&name).unwrap_or(any).clone();
+                environment.insert(name, value);
+            }
         }
         self.cached(stage, &inputs, || {
             let scratch = self.transaction.store.scratch()?;
@@ -125,30 +135,33 @@ impl Builder<'_> {
     fn mount(
         &mut self,
         stage: &Stage,
-        text: &str,
+        fields: &BTreeMap<String, String>,
         environment: &mut BTreeMap<String, String>,
     ) -> Result<Option<Mount>> {
-        let record =
-            csv::Reader::from_reader(text.as_bytes()).headers().context("it is malformed")?.clone();
         let mut fields =
-            BTreeMap::from_iter(record.iter().map(|it| it.split_once('=').unwrap_or((it, "true"))));
+            BTreeMap::from_iter(fields.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         let mut take = |names: &[&str]| names.iter().find_map(|name| fields.remove(*name));
-        let kind = take(&["type"]).unwrap_or("bind");
+        let kind = &*take(&["type"]).unwrap_or("bind").to_ascii_lowercase();
         let mut target = take(&["target", "dst", "destination"]).map(|it| stage.absolute(it));
-        let is_writable = take(&["rw", "readwrite"])
-            .map(|it| it == "true")
-            .or(take(&["ro", "readonly"]).map(|it| it != "true"));
-        let [uid, gid] =
-            ["uid", "gid"].map(|name| take(&[name]).map_or(Ok(0), str::parse).context(name));
-        let (owner, mode) = ((uid?, gid?), take(&["mode"]).map(parse_mode).transpose()?);
+        let writable = take(&["rw", "readwrite"]).map(|it| boolean("rw", it)).transpose()?;
+        let read_only = take(&["ro", "readonly"]).map(|it| boolean("ro", it)).transpose()?;
+        let is_writable = writable.or(read_only.map(|it| !it));
+        let [uid, gid, mode] = ["uid", "gid", "mode"]
+            .map(|name| if matches!(kind, "cache" | "secret") { take(&[name]) } else { None });
+        let id = |word: Option<&str>| word.map_or(Ok(0), str::parse);
+        let (owner, mode) = (
+            (id(uid).context("uid")?, id(gid).context("gid")?),
+            mode.map(mode::octal).transpose()?,
+        );
         let source = match kind {
             "bind" => {
-                let mut selected =
-                    self.files(take(&["from"]))?.select(take(&["source", "src"]).unwrap_or("/"))?;
-                let (Some((_, entries)), []) = (selected.pop(), &selected[..]) else {
+                let mut selected = self
+                    .files(take(&["from"]))?
+                    .select(take(&["source", "src"]).unwrap_or("/"), &[])?;
+                let (Some(selection), []) = (selected.pop(), &selected[..]) else {
                     return fail("name one file or folder as the source");
                 };
-                Some(Source::Copy(entries))
+                Some(Source::Copy(selection.entries))
             }
             // A real tmpfs would differ between the nodes.
             "tmpfs" => Some(Source::Copy(Entries(
@@ -157,7 +170,11 @@ impl Builder<'_> {
             "cache" => {
                 let id = take(&["id"]).map(PathBuf::from).or(target.clone());
                 let key = digest_of(json!([id, owner, mode]).to_string().as_bytes());
-                let is_locked = take(&["sharing"]).is_some_and(|it| it != "shared");
+                let is_locked = match take(&["sharing"]).map(str::to_ascii_lowercase).as_deref() {
+                    None | Some("shared") => false,
+                    Some("locked" | "private") => true,
+                    Some(_) => return fail("sharing is shared, locked or private"),
+                };
                 Some(Source::Cache { key, is_locked, owner, mode: mode.unwrap_or(0o755) })
             }
             "secret" => {
@@ -166,7 +183,10 @@ impl Builder<'_> {
                     .unwrap_or_default()
                     .to_owned();
                 let (value, variable) = (self.options.secrets.get(&id).cloned(), take(&["env"]));
-                if take(&["required"]) == Some("true") && value.is_none() {
+                if id.is_empty() {
+                    return fail("a secret needs an id or a target");
+                }
+                if boolean("required", take(&["required"]).unwrap_or("false"))? && value.is_none() {
                     return fail(format!("the secret is missing; add --secret id={id},src=FILE"));
                 }
                 environment.extend(
@@ -231,7 +251,10 @@ impl Builder<'_> {
                         fs::create_dir_all(&host)?;
                         set_owner(File::open(&host)?.as_fd(), owner, libc::S_IFDIR | mode)?;
                     }
-                    locked.extend(is_locked.then_some((key, File::open(&host)?)));
+                    if self.skips_cache && self.emptied.borrow_mut().insert(key.clone()) {
+                        empty_cache(&host, owner, mode)?;
+                    }
+                    locked.entry(key).or_insert((File::open(&host)?, false)).1 |= is_locked;
                 }
             }
             shares.push(ShareOption {
@@ -241,7 +264,28 @@ impl Builder<'_> {
             });
         }
         // In the order of the keys, so that two builds cannot deadlock.
-        locked.values().try_for_each(File::lock)?;
-        Ok((shares, locked.into_values().collect()))
+        let lock = |(file, is_locked): (File, bool)| {
+            if is_locked { file.lock() } else { file.lock_shared() }.map(|()| file)
+        };
+        Ok((shares, locked.into_values().map(lock).collect::<io::Result<_>>()?))
     }
+}
+
+/// The expanded fields of a `--mount`, by their keys in lower case.
+fn mount_fields(text: &str, expander: &Expander) -> Result<BTreeMap<String, String>> {
+    let mut reader = csv::Reader::from_reader(text.as_bytes());
+    let fields = reader.headers().context("it is malformed")?.iter().map(|field| {
+        let field = expander.word(field)?;
+        let (key, value) = field.split_once('=').unwrap_or((&field, "true"));
+        Ok((key.to_ascii_lowercase(), value.to_owned()))
+    });
+    fields.collect()
+}
+
+/// Makes a cache mount as new, once no other build uses it.
+fn empty_cache(folder: &Path, owner: (u32, u32), mode: u32) -> io::Result<()> {
+    let directory = File::open(folder)?;
+    directory.lock()?;
+    set_owner(directory.as_fd(), owner, libc::S_IFDIR | mode)?;
+    folder.read_dir()?.try_for_each(|entry| dvs_store::folders::remove_tree(&entry?.path()))
 }

@@ -3,7 +3,7 @@
 use super::cache::Cached;
 use super::dockerfile::{Command, Operation, Step};
 use super::words::{self, Expander};
-use crate::config::{Configuration, DEFAULT_PATH, Healthcheck};
+use crate::config::{Configuration, DEFAULT_PATH, Defaults, Healthcheck};
 use crate::error::{Context, Result, fail};
 use crate::layer::stack::normalize;
 use crate::manifest::{Blob, Platform};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(super) struct Stage {
     pub(super) configuration: Configuration,
     pub(super) layers: Vec<Blob>,
-    /// The `ARG`s that have a value.
+    /// The `ARG`s that have a value, and that no later `ENV` has set.
     pub(super) arguments: BTreeMap<String, String>,
     /// `ENTRYPOINT` clears a `CMD` that was inherited.
     pub(super) has_own_cmd: bool,
@@ -27,7 +27,9 @@ impl Stage {
     /// Starts from an image, or from nothing.
     pub(super) fn new(base: Option<Image>) -> Stage {
         let Platform { os, architecture, .. } = Platform::default();
-        let empty = (Configuration { os, architecture, ..Configuration::default() }, Vec::new());
+        let config = Defaults { working_dir: "/".into(), ..Defaults::default() };
+        let empty =
+            (Configuration { os, architecture, config, ..Configuration::default() }, Vec::new());
         let (mut configuration, layers) =
             base.map_or(empty, |it| (it.configuration, it.manifest.layers));
         if configuration.config.variable("PATH").is_none() {
@@ -41,11 +43,12 @@ impl Stage {
         Stage { configuration, layers, arguments: BTreeMap::new(), has_own_cmd: false }
     }
 
-    /// `ENV` overrides `ARG`.
+    /// Of an `ENV` and an `ARG` of one name, the later one counts.
     pub(super) fn expander(&self, step: &Step) -> Expander {
-        let mut variables = self.arguments.clone();
         let environment = self.configuration.config.env.iter().filter_map(|it| it.split_once('='));
-        variables.extend(environment.map(|(name, value)| (name.into(), value.into())));
+        let mut variables =
+            BTreeMap::from_iter(environment.map(|(name, value)| (name.into(), value.into())));
+        variables.extend(self.arguments.clone());
         Expander { variables, escape: step.escape }
     }
 
@@ -93,10 +96,12 @@ impl Stage {
                 defaults.entrypoint = arguments(command);
                 defaults.cmd.retain(|_| self.has_own_cmd);
             }
-            Operation::Env(text) => expander
-                .pairs(text)?
-                .iter()
-                .for_each(|(name, value)| defaults.set_variable(name, value)),
+            Operation::Env(text) => {
+                for (name, value) in expander.pairs(text)? {
+                    defaults.set_variable(&name, &value);
+                    self.arguments.remove(&name);
+                }
+            }
             Operation::Label(text) => defaults.labels.extend(expander.pairs(text)?),
             Operation::Expose(words) => {
                 for word in expander.word(&words.join(" "))?.split_whitespace() {
@@ -124,11 +129,19 @@ impl Stage {
             }
             Operation::OnBuild(text) => defaults.on_build.push(text.clone()),
             Operation::Shell(words) => defaults.shell.clone_from(words),
-            Operation::StopSignal(word) => defaults.stop_signal = expander.word(word)?,
+            Operation::StopSignal(word) => {
+                defaults.stop_signal = expander.word(word)?;
+                crate::signal(&defaults.stop_signal)?;
+            }
             Operation::User(word) => defaults.user = expander.word(word)?,
             Operation::Workdir(word) => {
-                self.configuration.config.working_dir =
-                    self.absolute(&expander.word(word)?).display().to_string();
+                let path = expander.word(word)?;
+                // BuildKit keeps an absolute path as it is written.
+                self.configuration.config.working_dir = if path.starts_with('/') {
+                    path
+                } else {
+                    self.absolute(&path).display().to_string()
+                };
             }
             Operation::From { .. }
             | Operation::Run(_)
@@ -144,7 +157,8 @@ impl Stage {
 /// `PORT/PROTOCOL` for each port of `[HOST:]FIRST[-LAST][/PROTOCOL]`.
 fn ports(word: &str) -> Result<Vec<String>> {
     let inside = word.rsplit(':').next().unwrap_or_default().to_lowercase();
-    let (range, protocol) = inside.split_once('/').unwrap_or((&inside, "tcp"));
+    let (range, protocol) = inside.split_once('/').unwrap_or((&inside, ""));
+    let protocol = if protocol.is_empty() { "tcp" } else { protocol };
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     match (first.parse::<u16>(), last.parse(), protocol) {
         (Ok(first), Ok(last), "tcp" | "udp" | "sctp") if first <= last => {
@@ -156,12 +170,18 @@ fn ports(word: &str) -> Result<Vec<String>> {
 
 fn healthcheck(command: Option<&Command>, step: &Step, expander: &Expander) -> Result<Healthcheck> {
     let nanoseconds = |name: &str| {
-        let Some(word) = step.flag(name, expander)?.filter(|it| it != "0") else { return Ok(0) };
+        let Some(word) = step.flags.value(name, expander)?.filter(|it| it != "0") else {
+            return Ok(0);
+        };
         let time = word
             .parse::<jiff::SignedDuration>()
             .ok()
-            .and_then(|it| u64::try_from(it.as_nanos()).ok());
-        time.map_or_else(|| fail(format!("--{name}={word}: write a time such as 30s or 1m30s")), Ok)
+            .and_then(|it| u64::try_from(it.as_nanos()).ok())
+            .filter(|it| *it == 0 || *it >= 1_000_000);
+        time.map_or_else(
+            || fail(format!("--{name}={word}: write a time such as 30s or 1m30s, of at least 1ms")),
+            Ok,
+        )
     };
     Ok(Healthcheck {
         test: match command {
@@ -174,7 +194,8 @@ fn healthcheck(command: Option<&Command>, step: &Step, expander: &Expander) -> R
         start_period: nanoseconds("start-period")?,
         start_interval: nanoseconds("start-interval")?,
         retries: step
-            .flag("retries", expander)?
+            .flags
+            .value("retries", expander)?
             .map_or(Ok(0), |it| it.parse())
             .context("--retries")?,
     })

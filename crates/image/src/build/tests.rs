@@ -1,7 +1,8 @@
 use super::dockerfile::{self, Command, Operation};
+use super::pattern::Matcher;
 use super::stage::Stage;
 use super::words::Expander;
-use super::{Dockerfile, Ignore};
+use super::{Dockerfile, GitSource, Ignore, mode};
 use rand::prelude::*;
 
 fn expander() -> Expander {
@@ -30,7 +31,9 @@ fn words_expand_as_in_a_shell() {
             "{word}"
         );
     }
-    for wrong in ["'a", "\"a", "${A", "${}", "${A/1/2}", "${NONE:?x}", &"${A:-".repeat(100_000)] {
+    for wrong in
+        ["'a", "\"a", "${A", "${}", "${A/1}", "${A:1}", "${NONE:?x}", &"${A:-".repeat(100_000)]
+    {
         assert!(expander().word(wrong).is_err(), "{wrong:.20}");
     }
     assert_eq!(expander().pairs("B  two $A").unwrap(), [("B".into(), "two 1.2.3".into())]);
@@ -38,6 +41,68 @@ fn words_expand_as_in_a_shell() {
         expander().pairs("B=\"x y\" C=").unwrap(),
         [("B".into(), "x y".into()), ("C".into(), String::new())]
     );
+}
+
+#[test]
+fn random_patterns_match_as_in_bash() {
+    let random = &mut StdRng::seed_from_u64(1);
+    let (mut script, mut expected) = (String::new(), String::new());
+    for _ in 0..2000 {
+        let mut text = |parts: &[&str]| {
+            String::from_iter(
+                (0..random.random_range(1..6)).map(|_| *parts.choose(random).unwrap()),
+            )
+        };
+        let (value, pattern) = (text(&["a", "b", "*"]), text(&["a", "b", "*", "?"]));
+        script += &format!(
+            "v='{value}' p='{pattern}'; echo \"${{v#$p}} ${{v##$p}} ${{v%$p}} ${{v%%$p}} ${{v/$p/-}} ${{v//$p/-}}\"\n"
+        );
+        let matcher = || Matcher::new(&pattern, &value).unwrap();
+        let results = [
+            [false, true].map(|it| matcher().remove_prefix(it)),
+            [false, true].map(|it| matcher().remove_suffix(it)),
+            [false, true].map(|it| matcher().replace("-", it).unwrap()),
+        ];
+        expected += &(results.concat().join(" ") + "\n");
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &script).unwrap();
+    let output = std::process::Command::new("bash").arg(file.path()).output().unwrap();
+    let output = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.lines().count(), 2000);
+    for ((theirs, ours), line) in output.lines().zip(expected.lines()).zip(script.lines()) {
+        assert_eq!(ours, theirs, "{line}");
+    }
+}
+
+#[test]
+fn symbolic_modes_work_as_in_chmod() {
+    for (word, before, is_directory, after) in [
+        ("+x", 0o644, false, 0o755),
+        ("u=rwX,go=rX", 0o600, false, 0o644),
+        ("u=rwX,go=rX", 0o600, true, 0o755),
+        ("a+X", 0o700, false, 0o711),
+        ("g=u-w,o=", 0o777, false, 0o750),
+        ("ug+s,+t", 0o755, true, 0o7755),
+        ("0640", 0o4777, false, 0o640),
+    ] {
+        assert_eq!(mode::change(word, before, is_directory).unwrap(), after, "{word}");
+    }
+    for wrong in ["", "x", "u", "z+x", "+z", "u+x,", "999", "17777", "é+é"] {
+        assert!(mode::change(wrong, 0, false).is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn only_git_urls_are_repositories() {
+    for word in ["git://h/a", "ssh://h/a#main", "https://h/a.git#v1:folder", "git@h:a/b.git"] {
+        assert!(GitSource::parse(word).is_some(), "{word}");
+    }
+    for word in
+        ["a.git", "./git@h:a", "https://h/a", "https://h.git", "file:///a.git", "ext::a.git"]
+    {
+        assert!(GitSource::parse(word).is_none(), "{word}");
+    }
 }
 
 #[test]
@@ -56,7 +121,10 @@ fn mistakes_name_their_line() {
         ("FROM a\n\nCOPPY a b", "line 3: COPPY"),
         ("FROM a\nRUN --security=insecure x", "line 2: RUN --security is not supported"),
         ("FROM a\nRUN <<E\nx", "line 2: the here-document is not closed"),
-        ("FROM a AS b\nFROM a AS B", "line 2: another stage"),
+        ("FROM a AS 1", "line 1: FROM: write IMAGE"),
+        ("FROM a\nCOPY --chown=1 --chown=2 a b", "line 2: --chown is given twice"),
+        ("FROM a\nCMD [1]", "line 2: CMD: the JSON array"),
+        ("#escape=x\nFROM a", "line 1: the escape character"),
         ("ENV a=b", "line 1: only ARG"),
         ("# nothing", "has no FROM"),
         (&"FROM a\n".repeat(129), "line 129: more than 128 stages"),
@@ -98,7 +166,7 @@ fn random_text_is_parsed_or_refused_with_a_line() {
         "FROM RUN COPY ADD ENV LABEL EXPOSE VOLUME HEALTHCHECK ONBUILD CMD SHELL WORKDIR"
             .split(' '),
     );
-    let parts = Vec::from_iter(" | | |\n|\\|\\\n|\r|\t|\"|'|[|]|,|$|${|A|}|:|-|#|%|=|<<|--|*|!|/|..|é|\u{a0}|\u{e000}|8|CMD".split('|'));
+    let parts = Vec::from_iter(" | | |\n|\\|\\\n|\r|\t|\"|'|[|]|,|$|${|A|}|:|-|#|%|=|<<|--|*|!|/|..|é|\u{a0}|\u{e000}|8|CMD|--link|--mount=|[\"a\"]|${A/|?".split('|'));
     let (random, mut accepted) = (&mut StdRng::seed_from_u64(1), 0);
     for _ in 0..if std::env::var_os("DVS_TEST_FULL").is_some() { 2_000_000 } else { 30_000 } {
         let rest: String =

@@ -4,6 +4,7 @@
 //! ordinary user [stores](dvs_fs::tree::host::stored) them in an attribute.
 
 pub(crate) mod changes;
+mod headers;
 pub(crate) mod pack;
 pub(crate) mod stack;
 #[cfg(test)]

@@ -1,3 +1,4 @@
+use super::headers::Fields;
 use super::pack::Entries;
 use super::stack::Node;
 use super::unpack::{unpack, unpack_within};
@@ -30,6 +31,39 @@ fn entries_of(layers: &[PathBuf]) -> Entries {
     let mut entries = Entries::default();
     Node::of_layers(layers).collect(Path::new("/"), &mut entries).unwrap();
     entries
+}
+
+#[test]
+fn pax_records_may_hold_any_bytes() {
+    let (random, top) = (&mut StdRng::seed_from_u64(1), tempfile::tempdir().unwrap());
+    let parts: [&[u8]; 6] = [b"\n", b"\n", b"\0", b"=", b"\xff", b"11 path=no\n"];
+    for round in 0..200 {
+        let value = Vec::from_iter(
+            (0..random.random_range(1..8)).flat_map(|_| *parts.choose(random).unwrap()).copied(),
+        );
+        let mut archive = tar::Builder::new(Vec::new());
+        archive
+            .append_pax_extensions([("SCHILY.xattr.user.a", &*value), ("path", b"two\nlines")])
+            .unwrap();
+        let mut bytes = stream(&[(Regular, "first", "")])[..1024].to_vec();
+        bytes.extend(archive.get_ref().iter().chain(&stream(&[(Regular, "short", "")])));
+        let folder = top.path().join(round.to_string());
+        fs::create_dir(&folder).unwrap();
+        unpack(&*bytes, &folder).unwrap();
+        assert_eq!(
+            entries_of(&[folder]).0[Path::new("/two\nlines")].xattrs,
+            [("user.a".into(), value)]
+        );
+
+        let mut headers = bytes[1024..2560].to_vec();
+        assert!(Fields::parse(&headers).is_ok());
+        for _ in 0..20 {
+            headers[random.random_range(100..600)] = *b"\0 \n=0179xL".choose(random).unwrap();
+            // Damaged headers give fields or an error, and no panic.
+            let _ = Fields::parse(&headers[..random.random_range(1400..=1536)]);
+            let _ = Fields::parse(&headers);
+        }
+    }
 }
 
 #[test]

@@ -3,24 +3,31 @@
 //! Every object is created relative to a descriptor of its parent, which is opened beneath the folder without following
 //! links. A symbolic link in an entry's path is resolved here, as if the folder were the root.
 
-use super::{MAX_BYTES, MAX_DEPTH, MAX_ENTRIES, PAX_XATTR, at, is_portable_xattr, set_owner};
+use super::headers::Fields;
+use super::{MAX_BYTES, MAX_DEPTH, MAX_ENTRIES, at, is_portable_xattr, set_owner};
 use crate::hash::BUFFER;
 use dvs_fs::config::{IDS, NOBODY};
 use dvs_sys::hostfile::{self, SetTime};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io::{self, Error, Read, Result, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
-use tar::{Entry, EntryType};
+use tar::{Entry, EntryType, Header};
 
 /// Most bytes of the headers of one entry, which `tar` holds in memory.
 const MAX_HEADERS: u64 = 1 << 20;
 
 /// Unpacks a stream into an empty folder that nobody else changes. Device nodes are skipped.
 pub(crate) fn unpack(from: impl Read, folder: &Path) -> Result<()> {
+    unpack_with_implied(from, folder).map(drop)
+}
+
+/// Also returns the directories that the stream does not list, as absolute paths inside the folder.
+pub(crate) fn unpack_with_implied(from: impl Read, folder: &Path) -> Result<HashSet<PathBuf>> {
     unpack_within(from, folder, (MAX_ENTRIES, MAX_BYTES))
 }
 
@@ -28,15 +35,16 @@ pub(super) fn unpack_within(
     from: impl Read,
     folder: &Path,
     (entries, bytes): (usize, u64),
-) -> Result<()> {
-    let budget = Cell::new(MAX_HEADERS);
-    let mut archive = tar::Archive::new(Budgeted { from, budget: &budget });
+) -> Result<HashSet<PathBuf>> {
+    let (budget, headers) = (Cell::new(MAX_HEADERS), RefCell::new(Some(Vec::new())));
+    let mut archive = tar::Archive::new(Budgeted { from, budget: &budget, headers: &headers });
     let mut unpacker = Unpacker {
         folder,
         root: File::open(folder)?,
         parent: None,
         buffer: vec![0; BUFFER],
         entries: Cell::new(0),
+        implied: RefCell::default(),
     };
     let mut total = 0_u64;
     for entry in archive.entries()? {
@@ -51,18 +59,25 @@ pub(super) fn unpack_within(
             )));
         }
         budget.set(entry.size() + MAX_HEADERS);
-        let path = entry.path()?.into_owned();
-        unpacker.add(&path, &mut entry).map_err(at(&path))?;
+        let fields = Fields::parse(&headers.take().unwrap_or_default())?;
+        if fields.size.is_some_and(|size| size != entry.size()) {
+            return Err(at(&fields.path)(Error::other("its headers give two sizes")));
+        }
+        unpacker.add(&fields, &mut entry).map_err(at(&fields.path))?;
         io::copy(&mut entry, &mut io::sink())?;
         budget.set(MAX_HEADERS);
+        headers.replace(Some(Vec::new()));
     }
-    Ok(())
+    let inside = |path: &PathBuf| Some(Path::new("/").join(path.strip_prefix(folder).ok()?));
+    Ok(unpacker.implied.take().iter().filter_map(inside).collect())
 }
 
 /// A reader that fails when its budget of bytes is spent.
 struct Budgeted<'a, R> {
     from: R,
     budget: &'a Cell<u64>,
+    /// Between two entries, the bytes that were read since the first.
+    headers: &'a RefCell<Option<Vec<u8>>>,
 }
 
 impl<R: Read> Read for Budgeted<'_, R> {
@@ -72,6 +87,9 @@ impl<R: Read> Read for Budgeted<'_, R> {
         self.budget.set(
             left.ok_or_else(|| Error::other(format!("a header exceeds {MAX_HEADERS} bytes")))?,
         );
+        if let Some(headers) = &mut *self.headers.borrow_mut() {
+            headers.extend(&buffer[..length]);
+        }
         Ok(length)
     }
 }
@@ -99,12 +117,15 @@ struct Unpacker<'a> {
     buffer: Vec<u8>,
     /// Includes the directories that the stream only implies.
     entries: Cell<usize>,
+    /// Those directories, on the host.
+    implied: RefCell<HashSet<PathBuf>>,
 }
 
 impl Unpacker<'_> {
-    fn add(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> Result<()> {
+    fn add(&mut self, fields: &Fields, entry: &mut Entry<'_, impl Read>) -> Result<()> {
+        let path = &fields.path;
         let kind = match entry.header().entry_type() {
-            EntryType::Regular if entry.path_bytes().ends_with(b"/") => libc::S_IFDIR,
+            EntryType::Regular if path.as_os_str().as_bytes().ends_with(b"/") => libc::S_IFDIR,
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse | EntryType::Link => {
                 libc::S_IFREG
             }
@@ -115,25 +136,28 @@ impl Unpacker<'_> {
         };
         let Some((directory, name)) = split(path)? else {
             return if kind == libc::S_IFDIR {
-                set_attributes(self.root.as_fd(), kind, entry)
+                set_attributes(self.root.as_fd(), kind, entry.header(), fields)
             } else {
                 Err(Error::other("the root is not a directory"))
             };
         };
         let cached = self.parent.take().filter(|parent| parent.named == directory);
         let parent = cached.map_or_else(|| self.open_parent(directory), Ok)?;
-        let created = match self.create(parent.fd.as_fd(), &name, kind, entry) {
+        let created = match self.create(parent.fd.as_fd(), &name, (kind, &fields.link), entry) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 let existing = hostfile::path_at(parent.fd.as_fd(), &name)?;
                 if kind == libc::S_IFDIR
                     && hostfile::status(existing.as_fd())?.mode & libc::S_IFMT == kind
                 {
+                    self.implied
+                        .get_mut()
+                        .remove(&parent.real.join(OsStr::from_bytes(name.as_bytes())));
                     existing
                 } else {
                     dvs_store::folders::remove_tree(
                         &parent.real.join(OsStr::from_bytes(name.as_bytes())),
                     )?;
-                    self.create(parent.fd.as_fd(), &name, kind, entry)?
+                    self.create(parent.fd.as_fd(), &name, (kind, &fields.link), entry)?
                 }
             }
             created => created?,
@@ -142,7 +166,7 @@ impl Unpacker<'_> {
         if entry.header().entry_type().is_hard_link() {
             Ok(())
         } else {
-            set_attributes(created.as_fd(), kind, entry)
+            set_attributes(created.as_fd(), kind, entry.header(), fields)
         }
     }
 
@@ -150,13 +174,12 @@ impl Unpacker<'_> {
         &mut self,
         parent: BorrowedFd<'_>,
         name: &CStr,
-        kind: u32,
+        (kind, target): (u32, &Path),
         entry: &mut Entry<'_, impl Read>,
     ) -> Result<OwnedFd> {
-        let target = entry.link_name()?.unwrap_or_default().into_owned();
         match kind {
             _ if entry.header().entry_type().is_hard_link() => {
-                let (directory, original) = split(&target)?.ok_or(io::ErrorKind::IsADirectory)?;
+                let (directory, original) = split(target)?.ok_or(io::ErrorKind::IsADirectory)?;
                 match hostfile::link_at(
                     self.open_parent(directory)?.fd.as_fd(),
                     &original,
@@ -164,7 +187,7 @@ impl Unpacker<'_> {
                     name,
                 ) {
                     Err(error) if error.errno == libc::ENOENT => {
-                        return Err(at(&target)(Error::other(
+                        return Err(at(target)(Error::other(
                             "the target of this hard link is not in the layer",
                         )));
                     }
@@ -207,7 +230,9 @@ impl Unpacker<'_> {
                     .filter(|it| it.iter().count() <= MAX_DEPTH)
                     .ok_or(Error::from_raw_os_error(libc::ELOOP))?;
                 let mut fd = OwnedFd::from(self.root.try_clone()?);
+                let mut path = self.folder.to_owned();
                 for name in resolved.iter().skip(1) {
+                    path.push(name);
                     let made = hostfile::make_directory_at(fd.as_fd(), &c_string(name)?, 0o755);
                     let is_new = made
                         .map(|()| true)
@@ -215,6 +240,7 @@ impl Unpacker<'_> {
                     fd = open(fd.as_fd(), name)?;
                     if is_new {
                         self.entries.update(|count| count + 1);
+                        self.implied.borrow_mut().insert(path.clone());
                         set_owner(fd.as_fd(), (0, 0), libc::S_IFDIR | 0o755)?;
                     }
                 }
@@ -244,20 +270,14 @@ fn c_string(text: &OsStr) -> Result<CString> {
     Ok(CString::new(text.as_bytes())?)
 }
 
-fn set_attributes(fd: BorrowedFd<'_>, kind: u32, entry: &mut Entry<'_, impl Read>) -> Result<()> {
-    let header = entry.header();
+fn set_attributes(fd: BorrowedFd<'_>, kind: u32, header: &Header, fields: &Fields) -> Result<()> {
     // A container could not change a file whose owner it does not have.
-    let id = |id: Result<u64>| {
-        u32::try_from(id.unwrap_or(0)).ok().filter(|id| *id < IDS).unwrap_or(NOBODY)
-    };
-    set_owner(fd, (id(header.uid()), id(header.gid())), kind | header.mode()? & 0o7777)?;
+    let id = |id| u32::try_from(id).ok().filter(|id| *id < IDS).unwrap_or(NOBODY);
+    set_owner(fd, (id(fields.owner.0), id(fields.owner.1)), kind | header.mode()? & 0o7777)?;
     let time = SetTime::To(header.mtime().unwrap_or(0).cast_signed(), 0);
     let has_xattrs = matches!(kind, libc::S_IFREG | libc::S_IFDIR);
-    for extension in entry.pax_extensions()?.filter(|_| has_xattrs).into_iter().flatten().flatten()
-    {
-        let name = extension.key_bytes().strip_prefix(PAX_XATTR.as_bytes());
-        let Some(name) = name.filter(|name| is_portable_xattr(name)) else { continue };
-        match hostfile::set_xattr(fd, &CString::new(name)?, extension.value_bytes(), 0) {
+    for (name, value) in fields.xattrs.iter().filter(|it| has_xattrs && is_portable_xattr(&it.0)) {
+        match hostfile::set_xattr(fd, &CString::new(name.as_slice())?, value, 0) {
             // Only root can set file capabilities.
             Err(error) if matches!(error.errno, libc::EPERM | libc::EOPNOTSUPP) => {}
             set => set?,
