@@ -87,6 +87,11 @@ fn dockerfiles_are_built_rootless() {
 }
 
 #[test]
+fn dockerfiles_give_the_images_of_buildkit() {
+    scenario(&["buildkit"]);
+}
+
+#[test]
 fn a_project_of_images_runs_on_three_hosts() {
     scenario(&["project"]);
 }
