@@ -6,6 +6,7 @@ use crate::users::{Census, Subject, Unreachable, User};
 use dvs_api::{Error, ErrorKind, Failure};
 use dvs_image::manifest::Platform;
 use dvs_image::pull::Pull;
+use dvs_image::registry::Credentials;
 use dvs_image::store::{Image, Store};
 use dvs_image::{Digest, Name, Progress, peer, registry};
 use dvs_store::images::Index;
@@ -54,6 +55,17 @@ impl Engine {
         policy: PullPolicy,
         progress: &Progress,
     ) -> Result<Image, Error> {
+        self.obtain_image_as(word, policy, None, progress)
+    }
+
+    /// Like [`Engine::obtain_image`]. The credentials replace the stored ones.
+    pub fn obtain_image_as(
+        &self,
+        word: &str,
+        policy: PullPolicy,
+        credentials: Option<&Credentials>,
+        progress: &Progress,
+    ) -> Result<Image, Error> {
         let store = self.images();
         let is_id = word.starts_with("sha256:") || Digest::from_hex(word).is_some();
         let policy = if is_id { PullPolicy::Never } else { policy };
@@ -65,20 +77,30 @@ impl Engine {
         let name = Name::parse(word).map_err(|failure| ErrorKind::InvalidInput.wrap(failure))?;
         let pull = Pull { transaction: &store.begin()?, platform: Platform::default(), progress };
         if policy == PullPolicy::Always {
-            return Ok(self.refresh_image(&pull, &name)?.0);
+            return Ok(self.refresh_image_as(&pull, &name, credentials)?.0);
         }
         match self.pull_from_cluster(&pull, word) {
             Some(image) => Ok(image),
             None if policy == PullPolicy::Never => {
                 store.get(word).map_err(|it| ErrorKind::NotFound.wrap(it))
             }
-            None => Ok(registry::pull(&pull, &name)?.0),
+            None => Ok(registry::pull_as(&pull, &name, credentials)?.0),
         }
     }
 
     /// Asks the registry, and the other nodes only if that cannot be reached.
     pub fn refresh_image(&self, pull: &Pull<'_>, name: &Name) -> Result<(Image, Digest), Error> {
-        match registry::pull(pull, name) {
+        self.refresh_image_as(pull, name, None)
+    }
+
+    /// Like [`Engine::refresh_image`]. The credentials replace the stored ones.
+    pub fn refresh_image_as(
+        &self,
+        pull: &Pull<'_>,
+        name: &Name,
+        credentials: Option<&Credentials>,
+    ) -> Result<(Image, Digest), Error> {
+        match registry::pull_as(pull, name, credentials) {
             Err(error)
                 if error.kind == ErrorKind::Unavailable && pull.platform == Platform::default() =>
             {

@@ -88,6 +88,12 @@ impl Name {
         }
     }
 
+    /// Whether its registry is the one that a host or URL means.
+    #[must_use]
+    pub fn is_in_registry(&self, address: &str) -> bool {
+        self.registry == registry_of(address)
+    }
+
     /// The name as people write it.
     #[must_use]
     pub fn short(&self) -> String {

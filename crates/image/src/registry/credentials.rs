@@ -25,6 +25,14 @@ pub struct Credentials {
     pub secret: String,
 }
 
+impl Credentials {
+    /// An OAuth refresh token.
+    #[must_use]
+    pub fn of_identity_token(secret: String) -> Credentials {
+        Credentials { user: IDENTITY_TOKEN.into(), secret }
+    }
+}
+
 /// `$DOCKER_CONFIG` or `~/.docker`.
 pub(super) fn folder() -> PathBuf {
     let named = std::env::var_os("DOCKER_CONFIG").filter(|it| !it.is_empty()).map(PathBuf::from);

@@ -43,6 +43,15 @@ const MANIFEST_TYPES: [&str; 4] = [
 /// # Errors
 /// Of the kind `Unavailable` if the registry cannot be reached.
 pub fn pull(pull: &Pull<'_>, name: &Name) -> Attempt<(Image, Digest)> {
+    pull_as(pull, name, None)
+}
+
+/// Like [`pull`]. The credentials replace the stored ones for the registry, and reach no mirror.
+pub fn pull_as(
+    pull: &Pull<'_>,
+    name: &Name,
+    credentials: Option<&Credentials>,
+) -> Attempt<(Image, Digest)> {
     let copy = |repository: &Repository| {
         let document = match &name.digest {
             Some(digest) => pull.document(repository, digest)?,
@@ -56,14 +65,14 @@ pub fn pull(pull: &Pull<'_>, name: &Name) -> Attempt<(Image, Digest)> {
         Ok((pull.copy(repository, document, &[name.clone(), name.with_digest(&digest)])?, digest))
     };
     for mirror in mirrors::of(name)? {
-        match Repository::access(&mirror, Access::Pull, copy) {
+        match Repository::access(&mirror, Access::Pull, None, copy) {
             Ok(pulled) => return Ok(pulled),
             Err(error) => {
                 pull.progress.line(&format!("Skipping the mirror {}: {error}", mirror.registry));
             }
         }
     }
-    Repository::access(name, Access::Pull, copy)
+    Repository::access(name, Access::Pull, credentials, copy)
         .map_err(|error| error.kind.error(format!("image {}: {error}", name.short())))
 }
 
@@ -77,7 +86,18 @@ pub fn push(
     name: &Name,
     progress: &Progress,
 ) -> Result<()> {
-    Repository::access(name, Access::Push, |repository| {
+    push_as(transaction, image, name, None, progress)
+}
+
+/// Like [`push`]. The credentials replace the stored ones.
+pub fn push_as(
+    transaction: &Transaction<'_>,
+    image: &Image,
+    name: &Name,
+    credentials: Option<&Credentials>,
+    progress: &Progress,
+) -> Result<()> {
+    Repository::access(name, Access::Push, credentials, |repository| {
         Ok(push_to(repository, transaction.store, image, progress)?)
     })?;
     transaction.store.tag(image, &[name.with_digest(&image.manifest.blob.digest)])
@@ -167,10 +187,16 @@ impl Repository {
     fn access<T>(
         name: &Name,
         access: Access,
+        given: Option<&Credentials>,
         work: impl Fn(&Repository) -> Attempt<T>,
     ) -> Attempt<T> {
         let connect = |registry: &str| retry(&Progress::new(true), || Endpoint::connect(registry));
-        let credentials = || CredentialStore::open(&name.registry)?.get();
+        let credentials = || {
+            given.map_or_else(
+                || CredentialStore::open(&name.registry)?.get(),
+                |it| Ok(Some(it.clone())),
+            )
+        };
         let endpoint = connect(&name.registry)?;
         let is_open = matches!(endpoint.challenge, Challenge::None);
         let repository =
