@@ -1,4 +1,4 @@
-//! `dvs system`: the caches of this host.
+//! `dvs system`: the caches of this host, and its Docker API.
 
 use crate::arguments::ListArguments;
 use crate::caller::engine;
@@ -25,6 +25,33 @@ pub(crate) enum SystemCommand {
         #[command(flatten)]
         list: ListArguments,
     },
+    /// Serve Docker's API, for the docker command, Compose and other tools.
+    #[command(after_help = "Examples:
+  dvs system service unix://$XDG_RUNTIME_DIR/dvs-docker.sock &
+  export DOCKER_HOST=unix://$XDG_RUNTIME_DIR/dvs-docker.sock
+  docker run --rm -l dvs.nodes=3 -v $PWD:/src -w /src gcc make -j6
+
+Only you can reach the socket. Whoever reaches it has all your rights on this host.")]
+    Service {
+        /// The socket to create.
+        #[arg(value_name = "unix://PATH", value_parser = socket_path)]
+        socket: PathBuf,
+    },
+}
+
+fn socket_path(address: &str) -> Result<PathBuf, &'static str> {
+    let path = address.strip_prefix("unix://").map(Path::new).filter(|it| it.is_absolute());
+    path.map(Into::into).ok_or(
+        "write unix:// and an absolute path; for another host, forward the socket with ssh -L",
+    )
+}
+
+fn serve(socket: &Path) -> Result<(), Failure> {
+    let server = dvs_docker::Server::bind(socket, engine().clone())?;
+    // Daemons are forked, so they must be started before any thread.
+    engine().ensure_nodes(1, &[])?;
+    output::print_line(&format!("DOCKER_HOST=unix://{}", socket.display()))?;
+    server.run()
 }
 
 /// The name of a cache, its bytes, and its limit.
@@ -66,14 +93,14 @@ fn empty(folder: &Path) -> Result<(), Failure> {
 
 pub(crate) fn execute(command: &SystemCommand) -> Result<u8, Failure> {
     let state = dvs_store::folders::Folders::of_process().state;
-    let before = usage(&state)?;
     match command {
+        SystemCommand::Service { socket } => serve(socket)?,
         SystemCommand::Df(list) if list.json => {
-            output::print_json(&before.map(|(cache, bytes, limit)| json!({ "cache": cache, "bytes": bytes, "limit": limit })).into())?;
+            output::print_json(&usage(&state)?.map(|(cache, bytes, limit)| json!({ "cache": cache, "bytes": bytes, "limit": limit })).into())?;
         }
         SystemCommand::Df(_) => {
             let mut table = Table::new(&["CACHE", "SIZE", "LIMIT"]);
-            for (name, bytes, limit) in before {
+            for (name, bytes, limit) in usage(&state)? {
                 table.row(vec![
                     name.into(),
                     output::bytes(bytes),
@@ -83,6 +110,7 @@ pub(crate) fn execute(command: &SystemCommand) -> Result<u8, Failure> {
             table.print()?;
         }
         SystemCommand::Prune { list, .. } => {
+            let before = usage(&state)?;
             folders(&state).iter().try_for_each(|it| empty(it))?;
             if !engine().images().prune_build_cache()? {
                 return Err(Failure::new(

@@ -56,6 +56,13 @@ pub fn labels(state: &Path, name: &str) -> Labels {
     crate::labels::read(&state.join(FOLDER).join(name).join(LABELS))
 }
 
+/// When a network was created, in seconds since 1970. It is 0 for one that only has containers.
+#[must_use]
+pub fn created_at(state: &Path, name: &str) -> i64 {
+    use std::os::unix::fs::MetadataExt;
+    state.join(FOLDER).join(name).metadata().map_or(0, |it| it.mtime())
+}
+
 /// Removes one. The caller has seen to it that no container is in it.
 ///
 /// # Errors

@@ -65,7 +65,9 @@ pub fn clean_up_after(path: &Path) -> io::Result<()> {
 
 /// Removes the scratch folders that a crash of the host has left in a state folder.
 pub fn clean_state(state: &Path) {
-    for parent in ["volumes", "replicas"].map(|it| state.join(it)).iter().filter(|it| it.exists()) {
+    for parent in
+        ["volumes", "replicas", ""].map(|it| state.join(it)).iter().filter(|it| it.exists())
+    {
         if let Err(error) = sweep(parent) {
             log::warn!("temporary files in {} were not removed: {error}", parent.display());
         }

@@ -145,8 +145,11 @@ pub(crate) enum Command {
         #[arg(value_name = "DIR")]
         folder: Option<PathBuf>,
     },
-    /// Show and empty the caches of this host.
-    #[command(subcommand, after_help = "Examples:\n  dvs system df\n  dvs system prune")]
+    /// Show and empty the caches of this host, or serve Docker's API.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  dvs system df\n  dvs system prune\n  dvs system service unix:///run/dvs-docker.sock"
+    )]
     System(crate::system::SystemCommand),
     /// Look after the files of detached containers.
     #[command(subcommand, after_help = "Examples:\n  dvs fs check web")]

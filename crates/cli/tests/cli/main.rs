@@ -10,6 +10,7 @@ mod content_cache;
 mod datagrams;
 mod deploys;
 mod detached;
+mod docker;
 mod elasticity;
 mod endpoints;
 mod error_kinds;

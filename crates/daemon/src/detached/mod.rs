@@ -86,6 +86,8 @@ struct State {
     life: u64,
     /// Counts the times that it was started after it had stayed ended.
     begun: u64,
+    /// The warnings of the next start go to its output, because the request that created it could not get them.
+    logs_warnings: bool,
     /// Counts the ends of its runs and its failed starts.
     ends: u64,
     /// The exit code of the last of those.
@@ -460,6 +462,7 @@ impl Entry {
                 phase: Phase::Exited,
                 life: 0,
                 begun: 0,
+                logs_warnings: false,
                 ends: 0,
                 last_code: 0,
                 program: None,

@@ -50,6 +50,7 @@ impl Entry {
         }
         state.phase = Phase::Starting;
         state.begun += 1;
+        state.logs_warnings = state.record.is_created();
         (state.asked, state.node_stops) = (false, false);
         state.record.stopped = false;
         state.restarts = super::Restarts::default();
@@ -301,6 +302,15 @@ impl Entry {
         });
         let run = || host.run(options, program, descriptors, notify, Some(self.files()));
         let mut started = self.with_checkpoint(run)?;
+        if std::mem::take(&mut self.lock().logs_warnings) {
+            for warning in &started.warnings {
+                self.output.append(
+                    2,
+                    dvs_sys::clock::real(),
+                    format!("dvs: {warning}\n").as_bytes(),
+                );
+            }
+        }
         if let Some(master) = started.terminal.take() {
             input = Some(master.try_clone().map_err(io)?);
             sources.push((1, master));

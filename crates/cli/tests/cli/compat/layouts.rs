@@ -14,6 +14,7 @@ use syn::{Attribute, Fields, Item};
 const EXEMPT: &[&str] = &[
     "cli/",
     "compose/",
+    "docker/",
     "engine/",
     "web/",
     "image/",

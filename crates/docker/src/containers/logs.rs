@@ -1,0 +1,135 @@
+//! `GET /containers/ID/logs`.
+
+use super::Container;
+use crate::Api;
+use crate::http::{Framing, Problem, Query, Reply, Request, Result, Sink};
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::protocol::{self, Response};
+use dvs_engine::syntax::times;
+use std::os::fd::AsFd;
+
+/// Encodes the streams that a client has selected.
+pub(super) struct Encoder {
+    framing: Framing,
+    /// Standard output and standard error.
+    selected: [bool; 2],
+    has_timestamps: bool,
+    is_in_line: [bool; 2],
+}
+
+impl Encoder {
+    pub(super) fn new(container: &Container, query: &Query) -> Encoder {
+        Encoder {
+            framing: Framing::of(container.has_terminal()),
+            selected: ["stdout", "stderr"].map(|it| query.flag(it)),
+            has_timestamps: query.flag("timestamps"),
+            is_in_line: [false; 2],
+        }
+    }
+
+    /// Each line gets a frame of its own, because clients print a prefix for each frame.
+    pub(super) fn encode(&mut self, pieces: &[OutputPiece]) -> Vec<u8> {
+        let mut buffer = Vec::new();
+        for piece in pieces {
+            let index = usize::from(piece.stream == 2);
+            for line in
+                piece.bytes.split_inclusive(|it| *it == b'\n').filter(|_| self.selected[index])
+            {
+                let begins_line =
+                    !std::mem::replace(&mut self.is_in_line[index], !line.ends_with(b"\n"));
+                if self.has_timestamps && begins_line {
+                    self.framing.encode(
+                        piece.stream,
+                        &[times::shown(piece.time).as_bytes(), b" ", line].concat(),
+                        &mut buffer,
+                    );
+                } else {
+                    self.framing.encode(piece.stream, line, &mut buffer);
+                }
+            }
+        }
+        buffer
+    }
+}
+
+/// Which part of the output is sent.
+#[derive(Default)]
+pub(super) struct Range {
+    since: Option<i64>,
+    until: Option<i64>,
+    tail: Option<u64>,
+    follow: bool,
+}
+
+pub(crate) fn logs(api: &Api, request: &mut Request, name: &str) -> Result<Reply> {
+    let (query, container) = (&request.query, api.container(name)?);
+    let encoder = Encoder::new(&container, query);
+    if encoder.selected == [false; 2] {
+        return Err(Problem::invalid("choose at least one of stdout and stderr"));
+    }
+    let tail = if query.get("tail") == Some("all") { None } else { query.parsed::<i64>("tail")? };
+    let (since, until) = (query.time("since")?, query.time("until")?);
+    let range = Range {
+        since,
+        until,
+        tail: tail.and_then(|it| it.try_into().ok()),
+        follow: query.flag("follow"),
+    };
+    let sink = request.stream(encoder.framing.content_type());
+    send(api, &container, range, encoder, &sink)?;
+    Ok(Reply::Streamed)
+}
+
+pub(super) fn send(
+    api: &Api,
+    container: &Container,
+    mut range: Range,
+    mut encoder: Encoder,
+    sink: &Sink,
+) -> Result<()> {
+    let is_over = |until: Option<i64>| until.is_some_and(|it| it < dvs_sys::clock::real());
+    let (mut details, mut client) = (container.details.clone(), api.home(container)?);
+    let (follow, started) = (range.follow && !is_over(range.until), dvs_sys::clock::real());
+    if follow && details.detached {
+        sink.open();
+    }
+    loop {
+        let request = ManageRequest::Output {
+            name: container.key(),
+            follow,
+            since: range.since,
+            tail: range.tail,
+        };
+        client.send(&protocol::Request::Manage(request), &[])?;
+        let failure = loop {
+            if !sink.poll(client.as_fd())? {
+                if follow && is_over(range.until) {
+                    return Ok(());
+                }
+                continue;
+            }
+            match client.receive() {
+                Ok((Response::Manage(ManageResponse::Output(mut pieces)), _)) => {
+                    range.since = pieces.last().map(|it| it.time + 1).or(range.since);
+                    range.tail = None;
+                    let is_last = pieces
+                        .extract_if(.., |piece| range.until.is_some_and(|it| piece.time > it))
+                        .count()
+                        > 0;
+                    sink.send(encoder.encode(&pieces))?;
+                    if is_last {
+                        return Ok(());
+                    }
+                }
+                Ok(_) => return Ok(()),
+                Err(failure) => break failure,
+            }
+        };
+        // The container outlives its daemon, and the next one continues after the last piece.
+        client = api.engine.home_again(&client, &mut details, failure)?;
+        client.be_patient()?;
+        if range.tail.take_if(|it| *it == 0).is_some() {
+            range.since = Some(started);
+        }
+    }
+}
