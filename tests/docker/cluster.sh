@@ -5,7 +5,7 @@
 # shellcheck source=/dev/null
 . "$here/../failover/hosts.sh"
 make_cluster 3
-serve at 1
+serve 1
 make_base
 take make /usr/bin/make
 add_layer base make make
@@ -36,7 +36,7 @@ await_failover 2 db 1
 home=$(home 2 db)
 for host in 2 3; do
     DOCKER_HOST=unix://$top/docker$host.sock
-    serve at $host
+    serve $host
     prints "$id running" field '.Id}} {{.State.Status' db
     eventually sh -c 'docker logs db | grep stored'
     if ((host == home)); then

@@ -15,8 +15,9 @@ chown -R --reference "$top" "$top/.docker"
 socket=$top/docker.sock
 export DOCKER_HOST=unix://$socket DOCKER_BUILDKIT=0 DOCKER_CLI_HINTS=false
 
-serve() { # [COMMAND...]: the prefix of the server's command line
-    "$@" dvs system service "$DOCKER_HOST" >>"$top/server.log" 2>&1 &
+serve() { # [HOST]: of those in tests/failover/hosts.sh
+    # Not through a function, whose subshell would be killed in the server's place.
+    DVS_RUN_DIR=$top/run${1:-} DVS_STATE_DIR=$top/state${1:-} ${1:+nsenter "--net=/run/netns/$1"} dvs system service "$DOCKER_HOST" >>"$top/server.log" 2>&1 &
     server=$!
     eventually api /_ping
 }

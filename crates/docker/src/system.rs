@@ -70,6 +70,7 @@ pub(crate) fn info(api: &Api) -> Result<Reply> {
         "SecurityOptions": Vec::from_iter(security),
         "Swarm": { "LocalNodeState": "inactive" },
         "Labels": [],
+        "ExperimentalBuild": false,
     }))
 }
 

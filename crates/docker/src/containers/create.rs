@@ -6,7 +6,6 @@ use super::{CREATED, REQUEST_LABEL, mounts, position};
 use crate::http::{Problem, Reply, Request, Result};
 use crate::{Api, fields, images, networks, volumes};
 use dvs_api::guest::Vos;
-use dvs_api::names;
 use dvs_api::protocol::WindowSize;
 use dvs_api::settings::Settings;
 use dvs_engine::daemons::{check_node_count, home};
@@ -15,7 +14,6 @@ use dvs_engine::spec::Network;
 use dvs_engine::{Caller, Plan};
 use dvs_image::config::Defaults;
 use dvs_image::manifest::Platform;
-use dvs_store::folders::fresh_number;
 use serde_json::{Value, json};
 
 /// The image of guests that run a file of the host.
@@ -58,18 +56,14 @@ pub(crate) fn create(api: &Api, request: &mut Request) -> Result<Reply> {
     spec.pull = PullPolicy::Never;
 
     let containers = api.containers()?;
-    let is_taken = |name: &str| containers.iter().find(|it| it.name() == name);
-    // The name is also the host name, which must be known when the variables are resolved.
-    let mut made_up = std::iter::repeat_with(|| names::made_up(fresh_number(0)));
-    let name = request.query.get("name").map(|it| it.trim_start_matches('/').to_owned());
-    let name = name.or_else(|| made_up.find(|it| is_taken(it).is_none())).unwrap_or_default();
-    if let Some(other) = is_taken(&name) {
+    spec.name = request.query.get("name").map(|it| it.trim_start_matches('/').to_owned());
+    if let Some(other) = containers.iter().find(|it| Some(it.name()) == spec.name.as_deref()) {
         return Err(Problem::conflict(format!(
-            "the container name \"/{name}\" is already in use by container \"{}\"; remove or rename that one",
+            "the container name \"/{}\" is already in use by container \"{}\"; remove or rename that one",
+            other.name(),
             other.id
         )));
     }
-    spec.name = Some(name);
     for network in &mut spec.networks {
         if let Network::Named(word) = network {
             // A status of 404 would make clients pull the image.

@@ -115,8 +115,8 @@ fn config(container: &Container, image: &Defaults) -> Value {
         (&container.details, container.request());
     let (program, settings) = (program.clone().unwrap_or_default(), container.settings());
     let mut environment = texts(&program.environment);
-    // A client that copies the variables to a new container must not copy these.
-    environment.retain(|it| !it.starts_with("HOSTNAME=") && !it.starts_with("PWD="));
+    // A client that copies the variables to a new container must not copy this one.
+    environment.retain(|it| !it.starts_with("HOSTNAME="));
     environment.extend(
         request["Env"].as_array().into_iter().flatten().filter_map(|it| Some(it.as_str()?.into())),
     );

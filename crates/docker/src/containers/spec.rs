@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The fields that are honoured. `OnBuild`, `Shell` and `ArgsEscaped` concern builds only, and the `Attach` fields and
-/// `ContainerIDFile` the client.
+/// `ContainerIDFile` the client. Some clients repeat `name`, `platform` and `Runtime` at the top level.
 const SCHEMA: &str = "
     Image Entrypoint Cmd Env WorkingDir User Hostname Labels Tty OpenStdin StdinOnce AttachStdin AttachStdout
     AttachStderr ExposedPorts Volumes Healthcheck StopSignal StopTimeout NetworkDisabled OnBuild Shell ArgsEscaped
-    name platform
+    name platform Runtime=dvs Runtime=runc
     NetworkingConfig.EndpointsConfig.*.Aliases NetworkingConfig.EndpointsConfig.*.NetworkID
     HostConfig.NetworkMode HostConfig.PortBindings HostConfig.PublishAllPorts HostConfig.ExtraHosts
     HostConfig.RestartPolicy HostConfig.AutoRemove HostConfig.Init HostConfig.ConsoleSize HostConfig.ContainerIDFile
