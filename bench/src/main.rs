@@ -6,6 +6,7 @@ mod build;
 mod cable;
 mod commands;
 mod consensus;
+mod docker;
 mod endpoints;
 mod failover;
 mod farms;
@@ -121,6 +122,8 @@ enum What {
     },
     /// How soon the page of dvs web shows a change, and its cost with 3 and 50 nodes (root, chromium, ./test page).
     Web,
+    /// The docker command against DVS and dockerd (root; DVS_TEST_DOCKERD names a folder of tests/images/peer).
+    Docker,
     /// Pulling, starting and building OCI images; podman and buildah beside them.
     Images {
         /// Only these parts [default: all].
@@ -214,6 +217,7 @@ fn run(options: &Options) -> anyhow::Result<Report> {
         What::Guests => guests::measure(&bench, rounds(5), &mut report)?,
         What::Failover { parts } => failover::measure(&bench, parts, rounds(5), &mut report)?,
         What::Services { parts } => services::measure(&bench, parts, rounds(5), &mut report)?,
+        What::Docker => docker::measure(&bench, rounds(15), &mut report)?,
         What::Web => web::measure(&bench, rounds(5), &mut report)?,
         What::Consensus { parts } => consensus::measure(&bench, parts, rounds(7), &mut report)?,
         What::Images { parts } => images::measure(&bench, parts, rounds(3), &mut report)?,
