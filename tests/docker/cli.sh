@@ -82,18 +82,21 @@ says 1 'shared with' docker volume rm data
 says 1 'stop the container' docker rm web
 
 echo '== streams outlast the daemon, and containers the server'
-docker run -di --name echo base cat >/dev/null
+docker run --name echo base sleep inf >attached &
+runner=$!
+eventually has_field running .State.Status echo
 docker logs -f echo >followed &
 follower=$!
 docker wait echo >code &
 waiter=$!
-send() { echo "$1" | docker exec -i echo sh -c 'cat >/proc/1/fd/1' && eventually grep -q "$1" followed; }
+send() { docker exec echo sh -c "echo $1 >/proc/1/fd/1" && eventually grep -q "$1" followed; }
 send first
 dvs node restart --all >/dev/null
 send second
 docker kill echo >/dev/null
 wait $follower $waiter
-prints 'first second 137' cat followed code
+wait $runner || echo $? >>attached
+prints 'first second 137 first second 137' cat followed code attached
 kill "$server"
 wait "$server" || true
 serve

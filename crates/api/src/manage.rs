@@ -463,8 +463,10 @@ pub enum ManageRequest {
     AttachRun {
         /// Which.
         name: String,
-        /// Begin with the output that is stored.
-        with_past: bool,
+        /// Begin with the stored output from this time on, in nanoseconds since 1970.
+        since: Option<i64>,
+        /// An earlier daemon has seen the start, so this is not about the next run.
+        is_resumed: bool,
         /// The client wants the input's descriptor. See [`Settings::input_once`].
         with_input: bool,
     },

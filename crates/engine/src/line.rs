@@ -149,18 +149,18 @@ impl Line {
         if let Response::Started { container, .. } = response {
             self.started_in = Some(container.clone());
         }
-        // The run has begun, so the next daemon must not wait for another.
-        if let Some(Request::Manage(ManageRequest::AttachRun { name, .. })) = &self.request
-            && let Response::Manage(ManageResponse::Attached { .. }) = response
+        if let Some(Request::Manage(ManageRequest::AttachRun { is_resumed, .. })) =
+            &mut self.request
         {
-            self.request =
-                Some(Request::Manage(ManageRequest::Attach { name: name.clone(), since: None }));
+            *is_resumed |= matches!(response, Response::Manage(ManageResponse::Attached { .. }));
         }
         match &mut self.request {
             Some(Request::Exec(_, _, ticket)) => {
                 ticket.started |= matches!(response, Response::Started { .. });
             }
-            Some(Request::Manage(ManageRequest::Attach { since, .. })) => match response {
+            Some(Request::Manage(
+                ManageRequest::Attach { since, .. } | ManageRequest::AttachRun { since, .. },
+            )) => match response {
                 Response::Manage(ManageResponse::Attached { last, .. }) => {
                     since.get_or_insert(last.saturating_add(1));
                 }

@@ -155,6 +155,12 @@ pub fn folder_of_node(state: &Path, node: &str) -> PathBuf {
     state.join(FOLDER).join(node)
 }
 
+/// The writable layer of an unreplicated container, below the container's folder.
+#[must_use]
+pub fn files(folder: &Path) -> PathBuf {
+    folder.join("files")
+}
+
 /// The id of a detached container, which names its folders on every host and outlasts its runs.
 #[must_use]
 pub fn id_of(folder: &Path) -> Option<u64> {

@@ -198,11 +198,8 @@ pub(crate) fn manage(
             Err(error) => answer(Err(error)),
         },
         ManageRequest::Attach { name, since } => attach(host, &name, since, answers),
-        ManageRequest::AttachRun { name, with_past, with_input } => {
-            match host.detached_output(&name) {
-                Ok(entry) => attach_run(entry, (with_past, with_input), answers),
-                Err(error) => answer(Err(error)),
-            }
+        ManageRequest::AttachRun { name, since, is_resumed, with_input } => {
+            attach_run(host, &name, (since, is_resumed, with_input), answers)
         }
         ManageRequest::Events { since, follow } => {
             let host = Arc::clone(host);
@@ -328,14 +325,23 @@ fn attach(
 }
 
 fn attach_run(
-    entry: Arc<Entry>,
-    (with_past, with_input): (bool, bool),
+    host: &Arc<Host>,
+    name: &str,
+    (since, is_resumed, with_input): (Option<i64>, bool, bool),
     answers: &Answers,
 ) -> Result<Option<Arc<dyn Program>>, WireError> {
+    let entry = match host.detached_output(name) {
+        Ok(entry) => entry,
+        Err(error) => return answers.reply(Err(error)).map(|()| None),
+    };
     let (end, last) = entry.output().end();
-    let (past, place) = if with_past { entry.output().all(None, None) } else { (Vec::new(), end) };
+    let (past, place) = since.map_or((Vec::new(), end), |_| entry.output().all(since, None));
     let (run, is_pending) = FollowedRun::of(&entry);
-    let mut reader = entry.output().reader(place, is_pending);
+    if is_resumed && is_pending {
+        // The run has ended meanwhile.
+        return attach(host, name, since, answers);
+    }
+    let mut reader = entry.output().reader(place, is_pending || is_resumed);
     answers.send(&Response::Done, &[])?;
     stream(answers, None, move |watch, answers| {
         while !run.await_start(LOOK) {

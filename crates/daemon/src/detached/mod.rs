@@ -483,7 +483,7 @@ impl Entry {
 
     /// Where what its programs write stays until it is removed.
     pub(crate) fn files(&self) -> PathBuf {
-        self.replicated_files.clone().unwrap_or_else(|| self.folder.join("files"))
+        self.replicated_files.clone().unwrap_or_else(|| record::files(&self.folder))
     }
 
     /// What is kept of its files, and what is wrong with it.

@@ -34,7 +34,8 @@ pub(crate) fn attach(api: &Api, request: &mut Request, name: &str) -> Result<Rep
     line.ask(
         protocol::Request::Manage(ManageRequest::AttachRun {
             name: container.key(),
-            with_past,
+            since: with_past.then_some(0),
+            is_resumed: false,
             with_input,
         }),
         &[],

@@ -120,7 +120,7 @@ impl Container {
             .local_daemons()
             .into_iter()
             .map(|it| dvs_store::record::folder_of_node(state, &it.name()));
-        folders.map(|it| it.join(id).join("files")).find(|it| it.exists())
+        folders.map(|it| dvs_store::record::files(&it.join(id))).find(|it| it.exists())
     }
 
     /// The bytes on disk of its writable layer.

@@ -412,7 +412,7 @@ mod tests {
                     json!({ word: [{ "HostPort": word }] }),
                 ];
                 let (top, rest) =
-                    place.split_once('.').map_or((**place, None), |it| (it.0, Some(it.1)));
+                    place.split_once('.').map_or((*place, None), |it| (it.0, Some(it.1)));
                 let wrap = |value, key: &str| {
                     if key == "*" { json!([value]) } else { json!({ key: value }) }
                 };
