@@ -132,7 +132,7 @@ fn images_run_and_a_checkpoint_resumes() {
     let before = machine.ok("a", "logs job").lines().count();
     let restored = machine.dvs("a", "start --checkpoint friday job");
     // The image was read and verified before these are compared.
-    if ["another vDSO", "CPU lacks"].iter().any(|it| restored.err.contains(it)) {
+    if ["needs the same kernel build", "CPU lacks"].iter().any(|it| restored.err.contains(it)) {
         return println!("SKIPPED: the checkpoint is from another kernel or CPU: {}", restored.err);
     }
     assert_eq!(restored.code, 0, "{restored:?}");
