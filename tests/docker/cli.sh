@@ -31,7 +31,7 @@ prints "$(sha256sum <large)" sh -c 'docker run -i --rm base cat <large | { sleep
 prints $'/dev/pts/0 xterm\r' run -t base sh -c 'echo $(tty) $TERM'
 
 echo '== create, copy, start'
-id=$(docker create --name job -l kind=job -u app base sh -c 'cat /in/file; echo changed >/tmp/out')
+id=$(docker create --name job -l kind=job --expose 81 --stop-signal INT -u app base sh -c 'cat /in/file; echo changed >/tmp/out')
 prints "created $id" field '.State.Status}} {{.Id' "${id:0:12}"
 mkdir in && echo content >in/file && chown 7:8 in/file && ln -s file in/link
 docker cp -q in job:/in
@@ -48,6 +48,7 @@ says 0 'A /tmp/out' docker diff job
 says 1 'already in use' docker create --name job base
 docker commit -c 'CMD ["cat", "/tmp/out"]' job committed:1 >/dev/null
 prints changed run committed:1
+prints 'map[kind:job] map[81/tcp:{}] INT' field '.Config.Labels}} {{.Config.ExposedPorts}} {{.Config.StopSignal' committed:1
 prints job docker ps -a --format '{{.Names}}' -f label=kind=job -f status=exited -f 'name=^/job$'
 prints '' docker ps -aq -f label=kind=job -f label=other
 holds '.[0].SizeRw > 0' api '/containers/json?all=1&size=1'
@@ -62,6 +63,9 @@ eventually has_field healthy .State.Health.Status web
 prints hello curl -s "$(docker port web 80)"
 prints hello run --network shop base wget -qO- www
 prints hello run --network shop base wget -qO- "$(field .NetworkSettings.Networks.shop.IPAddress web)"
+docker rename web site
+prints hello run --network shop base wget -qO- site
+docker rename site web
 says 1 'bad address' run base wget -qO- www
 prints hello run --volumes-from web:ro base cat /data/index.html
 says 3 '' docker exec web sh -c 'exit 3'
@@ -105,6 +109,15 @@ since=$(date +%s.%N)
 docker stop -t 0 web >/dev/null
 prints 'die 137 web' docker events --since "$since" --until "$(date +%s.%N)" -f label=kind=web -f event=die \
     --format '{{.Action}} {{.Actor.Attributes.exitCode}} {{.Actor.Attributes.name}}'
+
+docker run -d --name loop --restart always base sh -c 'echo begun; until rm /tmp/end 2>/dev/null; do sleep .1; done' >/dev/null
+docker logs -f loop >looped &
+follower=$!
+eventually grep -q begun looped
+docker exec -d loop touch /tmp/end
+wait $follower
+docker rm -f loop >/dev/null
+says 0 'container create' docker events --since 0 --until "$(date +%s.%N)"
 
 echo '== limits, and clients that stall'
 python3 "$here/../docker/protocol.py" "$socket"

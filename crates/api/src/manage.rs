@@ -227,6 +227,9 @@ impl Event {
     /// The reserved attribute with the [stable id](ContainerDetails::stable_id) of a detached container.
     pub const ID_ATTRIBUTE: &str = "=id";
 
+    /// The attribute of a `die` event whose container goes on at another home.
+    pub const MOVING_ATTRIBUTE: &str = "moving";
+
     /// The value of an attribute.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {

@@ -1,6 +1,7 @@
 //! Networks. Docker's default network is the named network `bridge`; `host` and `none` are kinds of network.
 
 use crate::containers::Container;
+use crate::containers::labels::Features;
 use crate::filters::Filters;
 use crate::http::{Problem, Reply, Request, Result};
 use crate::{Api, fields, long_id};
@@ -146,6 +147,7 @@ pub(crate) fn create(api: &Api, request: &mut Request) -> Result<Reply> {
     }
     let labels = Labels::from_iter(labels.unwrap_or_default());
     check_name(&name).map_err(Problem::invalid)?;
+    Features::check_network(&labels)?;
     dvs_store::labels::check(&labels)?;
     networks::create_with_labels(&api.engine.folders.state, &name, &labels)?;
     Reply::created(json!({ "Id": id_of(&name), "Warning": "" }))

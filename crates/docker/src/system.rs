@@ -87,7 +87,7 @@ pub(crate) fn disk_usage(api: &Api) -> Result<Reply> {
         "LayersSize": layers.values().sum::<u64>(),
         "Images": Value::from_iter(images.iter().map(|it| it.summary(&images, &containers))),
         "Containers": Value::from_iter(containers.iter().map(|it| list::summary(api, it, true))),
-        "Volumes": Value::from_iter(volumes::all(api)?.iter().map(|it| it.with_usage(&containers))),
+        "Volumes": Value::from_iter(volumes::all(api)?.iter().map(|it| it.with_usage(api, &containers))),
         "BuildCache": Vec::from_iter((cache > 0).then_some(cache_entry)),
     }))
 }

@@ -21,17 +21,14 @@ use std::path::PathBuf;
 
 pub(crate) struct Volume {
     info: VolumeInfo,
-    /// What containers' shares name. It does not exist for a replicated volume.
+    /// It does not exist for a replicated volume.
     folder: PathBuf,
     is_replicated: bool,
 }
 
 impl Volume {
-    fn users(&self, containers: &[Container]) -> usize {
-        containers
-            .iter()
-            .filter(|it| it.details.options.shares.iter().any(|share| share.host == self.folder))
-            .count()
+    fn users(&self, api: &Api, containers: &[Container]) -> usize {
+        containers.iter().filter(|it| it.has_volume(api, &self.info.name)).count()
     }
 
     /// Whether DVS has made its name up.
@@ -66,10 +63,10 @@ impl Volume {
         described
     }
 
-    pub(crate) fn with_usage(&self, containers: &[Container]) -> Value {
+    pub(crate) fn with_usage(&self, api: &Api, containers: &[Container]) -> Value {
         let size = if self.is_replicated { json!(-1) } else { json!(disk_usage(&self.folder)) };
         let mut described = self.describe();
-        described["UsageData"] = json!({ "Size": size, "RefCount": self.users(containers) });
+        described["UsageData"] = json!({ "Size": size, "RefCount": self.users(api, containers) });
         described
     }
 }
@@ -106,7 +103,7 @@ pub(crate) fn list(api: &Api, request: &Request) -> Result<Reply> {
         has_name(&it.info.name)
             && filters.passes_labels(&it.info.labels)
             && filters.is("driver", "local")
-            && dangling.is_none_or(|wanted| wanted == (it.users(&containers) == 0))
+            && dangling.is_none_or(|wanted| wanted == (it.users(api, &containers) == 0))
     });
     Reply::json(
         json!({ "Volumes": Value::from_iter(passing.map(|it| it.describe())), "Warnings": [] }),

@@ -21,6 +21,8 @@ pub struct CommitOptions {
     pub message: String,
     /// The image's author.
     pub author: Option<String>,
+    /// Keys of the image's `config` that are replaced before the changes.
+    pub settings: serde_json::Map<String, serde_json::Value>,
     /// The image's names.
     pub names: Vec<Name>,
 }
@@ -50,6 +52,10 @@ impl Engine {
             )));
         };
         container.program.inspect(|program| adopt(&mut base.configuration.config, program));
+        let mut config = serde_json::json!(base.configuration.config);
+        options.settings.iter().for_each(|(key, value)| config[key] = value.clone());
+        base.configuration.config = serde_json::from_value(config)
+            .map_err(|error| Failure::new(format!("the image's settings: {error}")))?;
         base.configuration
             .other
             .extend(options.author.clone().map(|it| ("author".into(), it.into())));

@@ -182,8 +182,9 @@ impl Line {
         let since = Instant::now();
         let (client, details) = loop {
             // Looked at first: one that has ended since is known to its next daemon.
-            let waits =
-                container.door.exists() || container.engine.folders.is_in_shim(&container.number);
+            let waits = container.door.exists() || container.engine.folders.is_in_shim(&container.number)
+                // A run that was awaited has no known number, so its container's record decides.
+                || matches!(request, Request::Manage(ManageRequest::AttachRun { .. })) && !container.engine.is_absent(&container.name);
             let unreached = match container.engine.find_run(&container.number) {
                 Ok(found) => break found,
                 Err(unreached) => unreached,

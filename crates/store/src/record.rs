@@ -4,9 +4,10 @@
 //! the old one or the new one.
 
 use dvs_api::error::reason;
-use dvs_api::manage::DetachedOptions;
+use dvs_api::manage::{ContainerDetails, ContainerState, DetachedOptions, Health};
 use dvs_api::protocol::{
-    ContainerOptions, Failure, ImageOption, NetworkOption, ProgramOptions, ShareOption,
+    ContainerInfo, ContainerOptions, Failure, ImageOption, NetworkOption, ProgramOptions,
+    ShareOption,
 };
 use dvs_net::publish::Publish;
 use dvs_pm::placement::Policy;
@@ -70,6 +71,42 @@ impl Record {
     #[must_use]
     pub fn is_created(&self) -> bool {
         self.stopped && self.started.is_none() && self.exit.is_none()
+    }
+
+    /// What lists show of the container with this id, as far as its record knows.
+    #[must_use]
+    pub fn details(&self, id: u64, state: ContainerState) -> ContainerDetails {
+        let words = self.program.arguments.iter().map(|word| String::from_utf8_lossy(&word.0));
+        let exit = self
+            .exit
+            .as_ref()
+            .filter(|_| !matches!(state, ContainerState::Running | ContainerState::Paused));
+        let mut options = self.options.clone();
+        options.labels.push((ContainerDetails::ID_LABEL.into(), format!("{id:016x}")));
+        ContainerDetails {
+            info: ContainerInfo {
+                name: self.name.clone(),
+                id: self.number.clone(),
+                nodes: self.nodes.clone(),
+                image: self.options.image_name(),
+                placement: self.options.placement.to_string(),
+                command: Vec::from_iter(words).join(" "),
+                created: self.created,
+                ports: Vec::new(),
+            },
+            state,
+            detached: true,
+            pid: None,
+            exit: exit.map(|it| it.code),
+            error: exit.and_then(|it| it.error.clone()),
+            started: self.started,
+            finished: exit.map(|it| it.at),
+            restarts: self.restarts,
+            health: Health::None,
+            options,
+            detached_options: self.detached.clone(),
+            program: Some(self.program.clone()),
+        }
     }
 
     /// Writes it into its folder.

@@ -41,6 +41,7 @@ pub(crate) fn commit(arguments: &CommitArguments) -> Result<u8, Failure> {
         message: arguments.message.clone(),
         author: arguments.author.clone(),
         names,
+        ..CommitOptions::default()
     };
     let id = engine().commit(&arguments.container, &options)?.id().to_string();
     print_result(arguments.list.json, &id, &serde_json::json!({ "id": id }))

@@ -52,7 +52,13 @@ impl FollowedRun {
     pub(crate) fn exit(&self) -> Option<Result<u8, Failure>> {
         let state = self.entry.lock();
         if state.ends != self.ends {
-            return Some(Ok(state.last_code));
+            let moves = || {
+                Failure::new(format!(
+                    "container {} is moving to another home; its further output is in its logs",
+                    state.record.name
+                ))
+            };
+            return Some(state.last_code.ok_or_else(moves));
         }
         let removed = || Failure::new(format!("container {} has been removed", state.record.name));
         (state.phase == Phase::Removed).then(|| Err(removed()))

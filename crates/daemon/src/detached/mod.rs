@@ -20,7 +20,7 @@ mod supervise;
 use dvs_api::manage::{
     ContainerDetails, ContainerState, DetachedOptions, FilesReport, Health, RestartPolicy,
 };
-use dvs_api::protocol::{ContainerInfo, ContainerOptions, Failure, ProgramOptions};
+use dvs_api::protocol::{ContainerOptions, Failure, ProgramOptions};
 use dvs_fs::tree::host::HostTree;
 use dvs_runtime::handle::Program;
 use dvs_store::config::DaemonConfig;
@@ -90,8 +90,8 @@ struct State {
     logs_warnings: bool,
     /// Counts the ends of its runs and its failed starts.
     ends: u64,
-    /// The exit code of the last of those.
-    last_code: u8,
+    /// The exit code of the last of those, unless a move of its home has ended it.
+    last_code: Option<u8>,
     program: Option<Arc<dyn Program>>,
     pid: Option<u32>,
     /// Its standard input or terminal, for `attach`.
@@ -259,52 +259,21 @@ impl Entry {
     /// For lists. `frozen`: it is paused.
     pub(crate) fn details(&self, frozen: bool) -> ContainerDetails {
         let state = self.lock();
-        let record = &state.record;
-        let words = record.program.arguments.iter().map(|word| String::from_utf8_lossy(&word.0));
-        let command: Vec<_> = words.collect();
-        let runs = state.phase == Phase::Running;
+        let shown = match state.phase {
+            Phase::Starting if state.life <= 1 => ContainerState::Created,
+            Phase::Exited if state.record.is_created() => ContainerState::Created,
+            Phase::Starting | Phase::Waiting => ContainerState::Restarting,
+            Phase::Running if frozen => ContainerState::Paused,
+            Phase::Running => ContainerState::Running,
+            Phase::Exited | Phase::Removed => ContainerState::Exited,
+        };
         let oom = || {
             self.folder.join(OOM_MARKER).exists().then(|| dvs_api::manage::OUT_OF_MEMORY.to_owned())
         };
-        let mut options = record.options.clone();
-        options.labels.push((ContainerDetails::ID_LABEL.into(), format!("{:016x}", self.id())));
-        ContainerDetails {
-            info: ContainerInfo {
-                name: record.name.clone(),
-                id: record.number.clone(),
-                nodes: record.nodes.clone(),
-                image: record.options.image_name(),
-                placement: record.options.placement.to_string(),
-                command: command.join(" "),
-                created: record.created,
-                // Known by who runs it.
-                ports: Vec::new(),
-            },
-            state: match state.phase {
-                Phase::Starting if state.life <= 1 => ContainerState::Created,
-                Phase::Exited if record.is_created() => ContainerState::Created,
-                Phase::Starting | Phase::Waiting => ContainerState::Restarting,
-                Phase::Running if frozen => ContainerState::Paused,
-                Phase::Running => ContainerState::Running,
-                Phase::Exited | Phase::Removed => ContainerState::Exited,
-            },
-            detached: true,
-            pid: state.pid.filter(|_| runs),
-            exit: record.exit.as_ref().map(|exit| exit.code).filter(|_| !runs),
-            error: record
-                .exit
-                .as_ref()
-                .and_then(|exit| exit.error.clone())
-                .filter(|_| !runs)
-                .or_else(oom),
-            started: record.started,
-            finished: record.exit.as_ref().map(|exit| exit.at).filter(|_| !runs),
-            restarts: record.restarts,
-            health: state.health,
-            options,
-            detached_options: record.detached.clone(),
-            program: Some(record.program.clone()),
-        }
+        let mut details = state.record.details(self.id(), shown);
+        details.pid = state.pid.filter(|_| state.phase == Phase::Running);
+        (details.error, details.health) = (details.error.or_else(oom), state.health);
+        details
     }
 }
 
@@ -464,7 +433,7 @@ impl Entry {
                 begun: 0,
                 logs_warnings: false,
                 ends: 0,
-                last_code: 0,
+                last_code: None,
                 program: None,
                 pid: None,
                 input: None,

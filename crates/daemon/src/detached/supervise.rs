@@ -5,7 +5,7 @@ use super::pump::{self, Source};
 use super::restart::{Next, Run};
 use super::{Entry, Exit, Phase, State, seconds};
 use crate::state::Host;
-use dvs_api::manage::Health;
+use dvs_api::manage::{Event, Health};
 use dvs_api::protocol::{EXIT_DVS, EXIT_KILLED, EndedHow, Failure};
 use dvs_runtime::handle::Started;
 use std::fs::File;
@@ -247,8 +247,9 @@ impl Entry {
         more.extend(exit.error.iter().map(|error| ("error".to_owned(), error.clone())));
         // Under the lock, so that a request which follows the event finds the new state.
         let mut state = self.lock();
+        more.extend(state.is_moving.then(|| (Event::MOVING_ATTRIBUTE.into(), "true".into())));
         host.events().tell_of(Some(self.id()), "die", &state.record.name, more);
-        (state.ends, state.last_code) = (state.ends + 1, exit.code);
+        (state.ends, state.last_code) = (state.ends + 1, (!state.is_moving).then_some(exit.code));
         state.phase = phase;
         state.program = None;
         state.pid = None;

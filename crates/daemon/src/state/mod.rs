@@ -773,6 +773,7 @@ impl Host {
         if let Some(slot) = homes.remove(name) {
             if let Slot::Running(home) = &slot {
                 home.rename(to);
+                self.neighbourhood.rename(home.id(), to);
             }
             homes.insert(to.to_owned(), slot);
         }

@@ -63,7 +63,7 @@ fn follow(
     connect: &mut dyn FnMut(OwnedFd) -> Result<()>,
 ) -> Result<()> {
     loop {
-        if !sink.poll(line.as_fd())? {
+        if sink.poll([line.as_fd()])?.is_none() {
             continue;
         }
         match line.receive(&[])? {

@@ -8,7 +8,7 @@ use crate::{Api, fields, long_id};
 use bollard_stubs::models::{ExecConfig, ExecStartConfig};
 use dvs_api::Failure;
 use dvs_api::manage::{ContainerState, UNSEEN_TERMINAL};
-use dvs_api::protocol::{self, EXIT_DVS, ProgramOptions, WindowSize};
+use dvs_api::protocol::{self, EXIT_CANNOT_EXECUTE, EXIT_DVS, ProgramOptions, WindowSize};
 use dvs_api::sync::lock;
 use dvs_engine::line::{Line, ticket};
 use dvs_engine::spec::ProgramSpec;
@@ -89,7 +89,7 @@ impl Session {
             ticket(),
         );
         let program = Program::start(line, request, self.has_terminal(), has_input)
-            .inspect_err(|it| self.finish(it.exit))?;
+            .inspect_err(|it| self.finish(it.exit.max(EXIT_CANNOT_EXECUTE)))?;
         let mut state = lock(&self.state);
         state.terminal = program
             .input

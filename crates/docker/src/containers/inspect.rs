@@ -164,6 +164,20 @@ fn config(container: &Container, image: &Defaults) -> Value {
     config
 }
 
+/// What a commit takes from the container's configuration, besides its variables, user and directory.
+pub(crate) fn image_settings(api: &Api, container: &Container) -> Map<String, Value> {
+    let mut config = config(container, &container.image(api).0);
+    if container.request()["Healthcheck"]["Test"][0] == "NONE" {
+        config["Healthcheck"] = json!({ "Test": ["NONE"] });
+    }
+    // Only the request knows which words are the entrypoint.
+    let command = ["Entrypoint", "Cmd"].into_iter().filter(|_| !container.request().is_null());
+    let keys = ["Labels", "ExposedPorts", "Volumes", "Healthcheck", "StopSignal"]
+        .into_iter()
+        .chain(command);
+    keys.filter_map(|key| Some((key.to_owned(), config.get(key)?.clone()))).collect()
+}
+
 /// The request's `HostConfig`, with the values that can change taken from the container.
 fn host_config(container: &Container) -> Value {
     let ContainerDetails { options, detached_options, .. } = &container.details;

@@ -53,6 +53,14 @@ impl Features {
         Features::parse(labels, &["dvs.nodes", "dvs.copies", "dvs.vos"])
     }
 
+    /// No label selects anything for a network.
+    pub(crate) fn check_network(labels: &Labels) -> Result<()> {
+        let found = labels.keys().find(|it| it.starts_with(PREFIX));
+        found.map_or(Ok(()), |name| {
+            Err(Problem::unsupported(format!("the label {name} on a network")))
+        })
+    }
+
     /// The number of copies.
     pub(crate) fn of_volume(labels: &Labels) -> Result<Option<u8>> {
         Ok(Features::parse(labels, &["dvs.copies"])?.copies)

@@ -128,7 +128,12 @@ pub(crate) fn remove(api: &Api, request: &Request, name: &str) -> Result<Reply> 
     for volume in
         container.details.options.anonymous_volumes().iter().filter(|_| request.query.flag("v"))
     {
-        volumes::remove_unused(api, volume)?;
+        let is_left = !volumes::remove_unused(api, volume)? && api.engine.has_volume(volume);
+        if is_left && !api.containers()?.iter().any(|it| it.has_volume(api, volume)) {
+            return Err(Problem::conflict(format!(
+                "container {name} is removed, but its volume {volume} may be in use on another host; see: docker volume rm {volume}"
+            )));
+        }
     }
     Reply::DONE
 }

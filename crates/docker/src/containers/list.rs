@@ -106,12 +106,11 @@ pub(crate) fn list(api: &Api, request: &Request) -> Result<Reply> {
     let passes = |it: &&Container| {
         let ContainerDetails { state, exit, health, options, .. } = &it.details;
         let has_share = |word: &str| {
-            let is_volume = |share| {
-                dvs_engine::volumes::volume_name(share, &api.engine.folders.state) == Some(word)
-            };
-            options.shares.iter().any(|share| {
-                is_volume(share) || share.path.as_os_str() == word || share.host.as_os_str() == word
-            })
+            it.has_volume(api, word)
+                || options
+                    .shares
+                    .iter()
+                    .any(|share| share.path.as_os_str() == word || share.host.as_os_str() == word)
         };
         (shows_all || it.is_running())
             && filters.any("id", |id| it.id.starts_with(id))

@@ -3,7 +3,8 @@
 use super::Container;
 use crate::Api;
 use crate::http::{Framing, Problem, Query, Reply, Request, Result, Sink};
-use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece};
+use dvs_api::client::Client;
+use dvs_api::manage::{ManageRequest, ManageResponse, OutputPiece, RestartPolicy};
 use dvs_api::protocol::{self, Response};
 use dvs_engine::syntax::times;
 use std::os::fd::AsFd;
@@ -68,7 +69,7 @@ pub(crate) fn logs(api: &Api, request: &mut Request, name: &str) -> Result<Reply
         return Err(Problem::invalid("choose at least one of stdout and stderr"));
     }
     let tail = if query.get("tail") == Some("all") { None } else { query.parsed::<i64>("tail")? };
-    let (since, until) = (query.time("since")?, query.time("until")?);
+    let (since, until) = (query.time("since")?, query.time("until")?.filter(|it| *it != 0));
     let range = Range {
         since,
         until,
@@ -80,6 +81,13 @@ pub(crate) fn logs(api: &Api, request: &mut Request, name: &str) -> Result<Reply
     Ok(Reply::Streamed)
 }
 
+/// A connection that becomes readable at the end of the current run. A daemon's output goes on through restarts.
+fn watch_exit(api: &Api, container: &Container) -> Result<Client> {
+    let client = api.home(container)?;
+    client.send(&protocol::Request::Manage(ManageRequest::Wait(container.key())), &[])?;
+    Ok(client)
+}
+
 pub(super) fn send(
     api: &Api,
     container: &Container,
@@ -89,11 +97,14 @@ pub(super) fn send(
 ) -> Result<()> {
     let is_over = |until: Option<i64>| until.is_some_and(|it| it < dvs_sys::clock::real());
     let (mut details, mut client) = (container.details.clone(), api.home(container)?);
-    let (follow, started) = (range.follow && !is_over(range.until), dvs_sys::clock::real());
+    let (mut follow, started) =
+        (range.follow && container.is_running() && !is_over(range.until), dvs_sys::clock::real());
     if follow && details.detached {
         sink.open();
     }
     loop {
+        let restarts = follow && details.detached_options.restart != RestartPolicy::No;
+        let mut exit = restarts.then(|| watch_exit(api, container)).transpose()?;
         let request = ManageRequest::Output {
             name: container.key(),
             follow,
@@ -102,11 +113,15 @@ pub(super) fn send(
         };
         client.send(&protocol::Request::Manage(request), &[])?;
         let failure = loop {
-            if !sink.poll(client.as_fd())? {
-                if follow && is_over(range.until) {
-                    return Ok(());
+            match (sink.poll(exit.iter().chain([&client]).map(AsFd::as_fd))?, &exit) {
+                (None, _) if follow && is_over(range.until) => return Ok(()),
+                (None, _) => continue,
+                (Some(0), Some(watched)) if watched.receive().is_ok() => break None,
+                (Some(0), Some(_)) => {
+                    exit = None;
+                    continue;
                 }
-                continue;
+                _ => {}
             }
             match client.receive() {
                 Ok((Response::Manage(ManageResponse::Output(mut pieces)), _)) => {
@@ -122,14 +137,18 @@ pub(super) fn send(
                     }
                 }
                 Ok(_) => return Ok(()),
-                Err(failure) => break failure,
+                Err(failure) => break Some(failure),
             }
         };
-        // The container outlives its daemon, and the next one continues after the last piece.
-        client = api.engine.home_again(&client, &mut details, failure)?;
+        // The next request continues after the last piece: up to the exit, or at the next daemon.
+        follow &= failure.is_some();
+        client = match failure {
+            None => api.home(container)?,
+            Some(failure) => api.engine.home_again(&client, &mut details, failure)?,
+        };
         client.be_patient()?;
         if range.tail.take_if(|it| *it == 0).is_some() {
-            range.since = Some(started);
+            range.since = range.since.max(Some(started));
         }
     }
 }

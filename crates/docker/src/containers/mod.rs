@@ -19,7 +19,7 @@ use crate::http::{Problem, Result};
 use crate::{Api, long_id};
 use dvs_api::client::Client;
 use dvs_api::manage::{ContainerDetails, ContainerState, ManageRequest};
-use dvs_api::protocol::{NetworkOption, Request, Response};
+use dvs_api::protocol::{NetworkOption, Request, Response, ShareOption};
 use dvs_api::service::Labels;
 use dvs_api::settings::Settings;
 use dvs_engine::copies::is_replicated;
@@ -103,6 +103,22 @@ impl Container {
         }
     }
 
+    /// The name of the volume that one of its shares shows. A replicated volume's folder may be another host's.
+    pub(crate) fn volume_name<'a>(&self, api: &Api, share: &'a ShareOption) -> Option<&'a str> {
+        let replicated = || {
+            share
+                .host
+                .file_name()?
+                .to_str()
+                .filter(|_| self.settings().replicated_volumes.contains_key(&share.host))
+        };
+        dvs_engine::volumes::volume_name(share, &api.engine.folders.state).or_else(replicated)
+    }
+
+    pub(crate) fn has_volume(&self, api: &Api, name: &str) -> bool {
+        self.details.options.shares.iter().any(|share| self.volume_name(api, share) == Some(name))
+    }
+
     /// Where the other members of its networks reach it.
     pub(crate) fn address(&self) -> Option<&str> {
         self.details.options.label(ContainerDetails::ADDRESS_LABEL).filter(|_| self.is_running())
@@ -147,36 +163,25 @@ fn position(containers: &[Container], word: &str) -> Result<Option<usize>> {
 }
 
 impl Api {
-    /// The visible containers, and why others may be missing.
-    fn survey(&self) -> Result<(Vec<Container>, Vec<String>)> {
+    /// The containers of this host, and all replicated ones.
+    pub(crate) fn containers(&self) -> Result<Vec<Container>> {
         // Stopped nodes have containers too, so an empty list would be wrong.
         self.engine.daemon_folder().map_err(Problem::unavailable)?;
-        let (found, failures) = self.collect_warnings(|engine| engine.visible_containers(true));
+        let (mut found, failures) = self.collect_warnings(|engine| engine.visible_containers(true));
+        if let Some(failure) = failures.first() {
+            self.engine.all_local_containers().map_err(Problem::unavailable)?;
+            found.extend(self.engine.unreachable_containers(&found, failure)?);
+        }
         let containers = Vec::from_iter(found.into_iter().map(Container::new));
         containers.iter().for_each(|it| self.subjects.remember(it));
-        Ok((containers, failures))
-    }
-
-    /// The containers of this host, and the replicated ones whose homes answer.
-    pub(crate) fn containers(&self) -> Result<Vec<Container>> {
-        Ok(self.survey()?.0)
+        Ok(containers)
     }
 
     pub(crate) fn container(&self, word: &str) -> Result<Container> {
-        let (mut containers, failures) = self.survey()?;
-        if let Some(index) = position(&containers, word)? {
-            return Ok(containers.swap_remove(index));
-        }
-        let is_it = |it: &dvs_api::replication::Placement| {
-            it.kind == dvs_api::replication::Kind::Container
-                && (it.name == word || long_id_of(&format!("{:016x}", it.id)).starts_with(word))
-        };
-        Err(match failures.first() {
-            Some(failure) if self.engine.catalog().existing().any(is_it) => {
-                Problem::unavailable(format!("container {word} cannot be reached: {failure}"))
-            }
-            _ => Problem::no_such("container", word),
-        })
+        let mut containers = self.containers()?;
+        let index =
+            position(&containers, word)?.ok_or_else(|| Problem::no_such("container", word))?;
+        Ok(containers.swap_remove(index))
     }
 
     /// A connection to a container's home, without a timeout.

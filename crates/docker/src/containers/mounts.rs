@@ -8,7 +8,6 @@ use dvs_api::protocol::ShareMode;
 use dvs_api::service::Labels;
 use dvs_engine::RunSpec;
 use dvs_engine::syntax::mounts::{self, Mount, Share, Source};
-use dvs_engine::volumes::volume_name;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -123,7 +122,7 @@ pub(super) fn inherit(api: &Api, other: &Container, mode: &str, spec: &mut RunSp
         ));
     }
     for share in &other.details.options.shares {
-        let source = match volume_name(share, &api.engine.folders.state) {
+        let source = match other.volume_name(api, share) {
             Some(name) => Source::Volume(name.into()),
             None => Source::Host { path: share.host.clone(), create: false },
         };
@@ -145,7 +144,7 @@ pub(super) fn describe(api: &Api, container: &Container) -> Value {
             "RW": is_writable,
             "Propagation": "rprivate",
         });
-        if let Some(name) = volume_name(share, &api.engine.folders.state) {
+        if let Some(name) = container.volume_name(api, share) {
             (mount["Type"], mount["Name"], mount["Driver"], mount["Propagation"]) =
                 ("volume".into(), name.into(), "local".into(), "".into());
         }

@@ -42,7 +42,9 @@ impl Waiter {
         match event.action.as_str() {
             "die" => {
                 self.code = event.attribute("exitCode").and_then(|it| it.parse().ok());
-                self.is_done = self.condition != Condition::Removed;
+                // A move cuts the output of `docker run --rm`, which must not report the final exit code then.
+                self.is_done = self.condition != Condition::Removed
+                    || event.attribute(Event::MOVING_ATTRIBUTE).is_some();
             }
             "destroy" => {
                 self.code = self.code.or((!self.container.is_running())

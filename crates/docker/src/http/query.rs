@@ -57,10 +57,10 @@ impl Query {
         Ok(parsed.unwrap_or_default())
     }
 
-    /// A point in time, as nanoseconds since 1970. Zero means none.
+    /// A point in time, as nanoseconds since 1970.
     pub(crate) fn time(&self, name: &str) -> Result<Option<i64>> {
         let parsed = self.get(name).map(|value| times::moment(name, value, dvs_sys::clock::real()));
-        Ok(parsed.transpose().map_err(Problem::invalid)?.filter(|time| *time != 0))
+        parsed.transpose().map_err(Problem::invalid)
     }
 
     /// Refuses parameters that ask for more than the default.

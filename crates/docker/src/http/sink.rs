@@ -204,12 +204,17 @@ impl Sink {
         }
     }
 
-    /// Waits a limited time for a descriptor to become readable. Fails if the client has gone.
-    pub(crate) fn poll(&self, descriptor: BorrowedFd<'_>) -> io::Result<bool> {
+    /// Waits a limited time, and returns the index of the first readable descriptor. Fails if the client has gone.
+    pub(crate) fn poll<'a>(
+        &self,
+        descriptors: impl IntoIterator<Item = BorrowedFd<'a>>,
+    ) -> io::Result<Option<usize>> {
         if self.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        Ok(descriptor::poll(&mut [Poll::readable(descriptor)], Some(CHECK_INTERVAL))? > 0)
+        let mut waits = Vec::from_iter(descriptors.into_iter().map(Poll::readable));
+        descriptor::poll(&mut waits, Some(CHECK_INTERVAL))?;
+        Ok(waits.iter().position(|it| it.ready != 0))
     }
 
     /// Ends the stream. A body ends only when the last clone is dropped.

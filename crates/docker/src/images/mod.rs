@@ -5,7 +5,7 @@ pub(crate) mod build;
 mod context;
 pub(crate) mod transfer;
 
-use crate::containers::Container;
+use crate::containers::{Container, inspect};
 use crate::filters::Filters;
 use crate::http::{Problem, Query, Reply, Request, Result};
 use crate::{Api, fields};
@@ -223,6 +223,7 @@ pub(crate) fn commit(api: &Api, request: &mut Request) -> Result<Reply> {
         changes: query.all("changes").map(Into::into).collect(),
         message: query.get("comment").unwrap_or("docker commit").into(),
         author: query.get("author").map(Into::into),
+        settings: inspect::image_settings(api, &container),
         names: Vec::from_iter(new_name(query)?),
     };
     Reply::created(json!({ "Id": api.engine.commit(container.name(), &options)?.id() }))
@@ -285,7 +286,10 @@ pub(crate) fn prune_build_cache(api: &Api, request: &Request) -> Result<Reply> {
         "max-used-space",
         "min-free-space",
     ])?;
-    Filters::of(&request.query, &[])?;
+    // The cache has no labels.
+    if !Filters::of(&request.query, &["label", "label!"])?.passes_labels(&Default::default()) {
+        return Reply::json(json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }));
+    }
     let store = api.engine.images();
     let size = || {
         store.build_cache_paths().map(|paths| paths.iter().map(|it| disk_usage(it)).sum::<u64>())

@@ -6,8 +6,11 @@ use crate::Engine;
 use crate::containers::of_node;
 use crate::daemons::Daemon;
 use dvs_api::manage::ContainerDetails;
+use dvs_api::manage::ContainerState;
+use dvs_api::protocol::Text;
 use dvs_api::replication::{Catalog, Kind, NewCopies, Placement, ReplicationRequest, Safeguards};
 use dvs_api::settings::Settings;
+use dvs_api::volume::VolumeRequest;
 use dvs_api::{Error, ErrorKind, Failure};
 use dvs_cluster::membership::store::Store;
 use serde::de::DeserializeOwned;
@@ -63,6 +66,34 @@ impl Engine {
         }
         found.sort_by(|left, right| left.info.name.cmp(&right.info.name));
         found
+    }
+
+    /// The replicated containers that `listed` lacks because their homes do not answer, from the cluster's records.
+    /// They count as restarting unless they were stopped, and have `why` as their error.
+    pub fn unreachable_containers(
+        &self,
+        listed: &[ContainerDetails],
+        why: &str,
+    ) -> Result<Vec<ContainerDetails>, Failure> {
+        let mut found = Vec::new();
+        for placement in self.catalog().existing().filter(|it| it.kind == Kind::Container) {
+            let id = format!("{:016x}", placement.id);
+            if listed.iter().any(|it| it.has_id(&id)) {
+                continue;
+            }
+            let record: Option<Text> =
+                self.member()?.volume(VolumeRequest::ContainerRecord(placement.id))?;
+            let Some(record) = record.as_ref().map(dvs_daemon::portable::peek).transpose()? else {
+                continue;
+            };
+            let state =
+                if record.stopped { ContainerState::Exited } else { ContainerState::Restarting };
+            found.push(ContainerDetails {
+                error: Some(why.into()),
+                ..record.details(placement.id, state)
+            });
+        }
+        Ok(found)
     }
 
     /// Sends a request about replication to a node.

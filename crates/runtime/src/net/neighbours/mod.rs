@@ -144,6 +144,15 @@ impl Neighbourhood {
         self.look_up(wanted).map(|(number, _)| address_of(number))
     }
 
+    /// Changes the name under which the container with this id is found.
+    pub fn rename(&self, id: u64, to: &str) {
+        let mut listed = lock(&self.listed);
+        // Its own name comes last.
+        let name =
+            listed.values_mut().find(|it| it.id == id).and_then(|it| it.resident.names.last_mut());
+        name.into_iter().for_each(|name| to.clone_into(name));
+    }
+
     /// The address of the running container of this home that has this id.
     pub fn address(&self, id: u64) -> Option<Ipv4Addr> {
         let listed = lock(&self.listed);
