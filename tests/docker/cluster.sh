@@ -49,7 +49,7 @@ prints db docker -H "unix://$top/docker2.sock" ps -a --format '{{.Names}}'
 await_failover 2 db 1
 home=$(home 2 db)
 for host in 2 3; do
-    DOCKER_HOST=unix://$top/docker$host.sock
+    export DOCKER_HOST=unix://$top/docker$host.sock
     prints "$id running" field '.Id}} {{.State.Status' db
     eventually sh -c 'docker logs db | grep stored'
     if ((host == home)); then

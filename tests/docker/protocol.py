@@ -47,7 +47,7 @@ def upgrade(path: str, body: str = "") -> socket.socket:
 
 
 def start(name: str, script: str, **fields: object) -> None:
-    body = {"Image": "base", "Cmd": ["sh", "-c", script], **fields}
+    body: dict[str, object] = {"Image": "base", "Cmd": ["sh", "-c", script], **fields}
     assert call("POST", f"/containers/create?name={name}", body)[0] == 201
     assert call("POST", f"/containers/{name}/start")[0] == 204
 
@@ -75,8 +75,9 @@ def stalled_clients_hold_up_nobody() -> None:
 def terminals_resize_and_detach() -> None:
     script = "while read line; do stty size; done"
     start("terminal", script, OpenStdin=True, Tty=True, HostConfig={"ConsoleSize": [10, 20]})
-    options = {"Cmd": ["sh", "-c", script], "Tty": True, "ConsoleSize": [10, 20], "AttachStdin": True}
-    session = call("POST", "/containers/terminal/exec", {**options, "AttachStdout": True})[1]["Id"]
+    flags = dict.fromkeys(["Tty", "AttachStdin", "AttachStdout"], True)
+    options = dict[str, object](flags, Cmd=["sh", "-c", script], ConsoleSize=[10, 20])
+    session = call("POST", "/containers/terminal/exec", options)[1]["Id"]
     for path, action, body in [
         ("/containers/terminal", "attach?stream=1&stdin=1&stdout=1", ""),
         (f"/exec/{session}", "start", '{"Tty": true}'),

@@ -7,9 +7,9 @@ make_base
 provide base busybox:latest
 
 echo '== Compose, and Traefik finding its neighbour'
-take traefik $tools/conda/bin/traefik /lib64/ld-linux-x86-64.so.2
+take traefik "$tools/conda/bin/traefik" /lib64/ld-linux-x86-64.so.2
 add_layer base traefik traefik
-umoci config --image oci:traefik --config.entrypoint $tools/conda/bin/traefik
+umoci config --image oci:traefik --config.entrypoint "$tools/conda/bin/traefik"
 provide traefik traefik:3
 rm -r traefik traefik.tar
 cp -r "$here/../../examples/docker" shop
@@ -60,7 +60,7 @@ umoci config --image oci:ryuk --config.cmd /serve
 provide ryuk ryuk:1
 # The machine may be a container, in which the library would look for a gateway.
 export TESTCONTAINERS_CONNECTION_MODE=docker_host TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1
-prints 42 as_user env PYTHONPATH=$tools/python RYUK_CONTAINER_IMAGE=ryuk:1 "PSQL=$pg/bin/psql" python3 - <"$here/../docker/database.py"
+prints 42 as_user env "PYTHONPATH=$tools/python" RYUK_CONTAINER_IMAGE=ryuk:1 "PSQL=$pg/bin/psql" python3 - <"$here/../docker/database.py"
 prints '' docker ps -aq -f ancestor=postgres:17
 docker ps -aq | xargs -r docker rm -f >/dev/null
 
@@ -69,7 +69,7 @@ mkdir -p workspace/.devcontainer
 printf '%s\n' 'FROM busybox' 'RUN echo built >/tool' >workspace/.devcontainer/Dockerfile
 echo '{"build": {"dockerfile": "Dockerfile"}, "postCreateCommand": "cat /tool >created"}' >workspace/.devcontainer/devcontainer.json
 chown -R --reference "$top" workspace
-wrap devcontainer env "PATH=$tools/conda/bin:$PATH" $tools/node/node_modules/.bin/devcontainer
+wrap devcontainer env "PATH=$tools/conda/bin:$PATH" "$tools/node/node_modules/.bin/devcontainer"
 devcontainer up --workspace-folder workspace --buildkit never >up.json 2>up.log || die "$(cat up.log)"
 holds '.outcome == "success"' cat up.json
 prints built cat workspace/created

@@ -182,6 +182,9 @@ impl ContainerDetails {
     /// The reserved label with a running container's address in its named networks.
     pub const ADDRESS_LABEL: &str = "=address";
 
+    /// The reserved label with [`ContainerDetails::started`] in nanoseconds, if this daemon has seen that start.
+    pub const START_LABEL: &str = "=started";
+
     /// The id that stays the same through restarts, renames, moves and fail-overs. A daemon of an earlier release
     /// reports none for a detached container.
     #[must_use]

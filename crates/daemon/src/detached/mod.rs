@@ -109,6 +109,8 @@ struct State {
     health: Health,
     restarts: Restarts,
     began: Instant,
+    /// When this daemon has last started it, in nanoseconds since 1970. All output of that run is later.
+    start_time: Option<i64>,
 }
 
 impl State {
@@ -271,6 +273,11 @@ impl Entry {
             self.folder.join(OOM_MARKER).exists().then(|| dvs_api::manage::OUT_OF_MEMORY.to_owned())
         };
         let mut details = state.record.details(self.id(), shown);
+        let start_time = state.start_time.filter(|_| details.started.is_some());
+        details
+            .options
+            .labels
+            .extend(start_time.map(|it| (ContainerDetails::START_LABEL.into(), it.to_string())));
         details.pid = state.pid.filter(|_| state.phase == Phase::Running);
         (details.error, details.health) = (details.error.or_else(oom), state.health);
         details
@@ -445,6 +452,7 @@ impl Entry {
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),
+                start_time: None,
             }),
             changed: Condvar::new(),
         }

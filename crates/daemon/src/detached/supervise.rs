@@ -269,7 +269,7 @@ impl Entry {
         let (options, program, open_input, has_single_writer) = {
             let mut state = self.lock();
             state.life += 1;
-            state.began = Instant::now();
+            (state.began, state.start_time) = (Instant::now(), Some(dvs_sys::clock::real()));
             let record = &state.record;
             let (options, program) = (record.options.clone(), record.program.clone());
             (options, program, record.detached.open_input, super::attach::has_single_writer(record))

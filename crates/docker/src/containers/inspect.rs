@@ -88,6 +88,11 @@ fn state(container: &Container) -> Value {
     let ContainerDetails {
         state, exit, error, started, finished, health, detached_options, ..
     } = &container.details;
+    let start_time = container
+        .details
+        .options
+        .label(ContainerDetails::START_LABEL)
+        .and_then(|it| it.parse().ok());
     let is_oom_killed = error.as_deref() == Some(OUT_OF_MEMORY);
     let mut described = json!({
         "Status": state.word(),
@@ -100,7 +105,8 @@ fn state(container: &Container) -> Value {
         "Pid": 0,
         "ExitCode": exit.unwrap_or(0),
         "Error": error.as_deref().filter(|_| !is_oom_killed).unwrap_or_default(),
-        "StartedAt": time(*started),
+        // Compose asks for the logs since this time.
+        "StartedAt": start_time.map_or_else(|| time(*started), times::shown),
         "FinishedAt": time(*finished),
     });
     if detached_options.health.is_some() && started.is_some() {
