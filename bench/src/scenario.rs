@@ -28,6 +28,7 @@ pub(crate) fn run(
     command
         .args([&format!("../../bench/src/{name}"), ""])
         .args(arguments)
+        .envs(std::env::vars_os().filter(|(name, _)| name == "DVS_TEST_DOCKERD"))
         .env("DVS_BIN", bench.dvs.binary());
     let output = bench.pinned(command).output()?;
     ensure!(
