@@ -7,6 +7,7 @@
 
 mod containers;
 mod events;
+mod exposure;
 mod fields;
 mod filters;
 mod http;
@@ -52,6 +53,7 @@ pub struct Server {
 impl Server {
     /// Creates a socket that only this user can reach. It changes the umask briefly, so call it before any thread starts.
     pub fn bind(path: &Path, engine: Engine) -> Result<Server, Failure> {
+        exposure::check(&engine, path)?;
         let listener = http::listen(path).map_err(|error| {
             Failure::new(format!(
                 "cannot listen at {}: {}; choose another path",
