@@ -30,10 +30,13 @@ head -c 20M /dev/urandom >large
 prints "$(sha256sum <large)" sh -c 'docker run -i --rm base cat <large | { sleep 1; sha256sum; }'
 prints $'/dev/pts/0 xterm\r' run -t base sh -c 'echo $(tty) $TERM'
 
-mkdir shared && chown --reference "$top" shared
-docker run -d --name sharer -v "$PWD/shared:/shared" base sleep inf >/dev/null
-says 125 'container sharer has mounted' timeout 60 dvs system service "unix://$PWD/shared/api.sock"
-docker rm -f sharer >/dev/null
+# A rootless container of an image gets its folders from the file server, where no socket works.
+if [ -z "$rootless" ]; then
+    mkdir shared
+    docker run -d --name sharer -v "$PWD/shared:/shared" base sleep inf >/dev/null
+    says 125 'container sharer has mounted' timeout 60 dvs system service "unix://$PWD/shared/api.sock"
+    docker rm -f sharer >/dev/null
+fi
 
 echo '== create, copy, start'
 id=$(docker create --name job -l kind=job --expose 81 --stop-signal INT -u app base sh -c 'cat /in/file; echo changed >/tmp/out')
