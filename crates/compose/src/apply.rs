@@ -263,16 +263,13 @@ impl Compose<'_> {
     }
 
     /// A later `up` finds a missed restart by comparing creation and start times, which have whole seconds. So a
-    /// container must not be created in the second in which a dependent with `restart: true` has started.
+    /// container must not be created in the second in which a dependent has started. Any other container may be one,
+    /// because the project holds only the selected services.
     fn wait_past_dependent_starts(&self, project: &Project, service: &Service) {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let restarts = |other: &&Service| {
-            other.dependencies.iter().any(|it| it.restart && it.service == service.name)
-        };
-        let dependents = project.services.iter().filter(restarts);
-        let mut starts =
-            dependents.filter_map(|it| self.survey.container(project, &it.name)?.started);
-        if starts.any(|started| started == now.as_secs()) {
+        let mut others = containers_of(project, &self.survey.containers)
+            .filter(|it| it.options.label(SERVICE) != Some(&service.name));
+        if others.any(|it| it.started == Some(now.as_secs())) {
             std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
         }
     }
