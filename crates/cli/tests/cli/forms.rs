@@ -114,9 +114,10 @@ lock          | door echo inside    | inside    | -                   | --ttl 0 
 node stop     | --all               | n2        | ["n1","n2"]         | nobody         | nobody
 "#;
 /// They need a terminal (`detached.rs`, `terminals.rs`), other hosts (`hosts.rs`, `consensus`, `ssh.rs`), or a registry or a
-/// runnable image (`images.rs`), or a client (`web.rs`).
-const ELSEWHERE: [&str; 17] = [
+/// runnable image (`images.rs`), or a client (`web.rs`, `docker.rs`).
+const ELSEWHERE: [&str; 18] = [
     "web",
+    "system service",
     "copies promote",
     "volume update",
     "kv watch",
