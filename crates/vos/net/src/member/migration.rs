@@ -13,7 +13,7 @@ use dvs_sys::error::{Result as SysResult, SysError};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::{listener, repair, socket};
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
 /// A socket's kind and the options that its program has set.
@@ -68,6 +68,18 @@ pub struct Port {
     backlog: u32,
     /// Where a connected UDP socket sends.
     peer: Option<SocketAddr>,
+}
+
+impl Port {
+    /// Binding to one IPv6 address sets `IPV6_V6ONLY` for good. A socket without that option got its address from
+    /// `connect`, and gets it that way again.
+    fn address_to_bind(&self) -> SocketAddr {
+        let Binding { mut address, only_v6, .. } = self.binding;
+        if self.peer.is_some() && !only_v6 && address.ip().to_canonical().is_ipv6() {
+            address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+        }
+        address
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -234,7 +246,7 @@ impl Member {
     /// The port is in use on this node, or the port server is unreachable.
     pub fn adopt_port(&self, port: &Port, socket: &OwnedFd) -> SysResult<()> {
         port.settings.apply(socket)?;
-        listener::bind_reusing(socket, port.binding.address)?;
+        listener::bind_reusing(socket, port.address_to_bind())?;
         match (port.binding.protocol, port.peer) {
             (Protocol::Tcp, _) => inet::listen(socket, port.backlog.cast_signed())?,
             (Protocol::Udp, Some(peer)) => drop(inet::begin_connect(socket, &inet::encode(peer))?),

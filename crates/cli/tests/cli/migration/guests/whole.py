@@ -150,6 +150,20 @@ def waiting_datagrams_keep_their_order_and_sender():
 
 
 @check
+def a_connected_udp_socket_stays_dual_stack():
+    # getaddrinfo holds such a socket while it sorts addresses.
+    server, client = (socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) for _ in range(2))
+    server.bind(('::', 0))
+    server.settimeout(20)
+    client.connect(('::1', server.getsockname()[1]))
+    name = client.getsockname()
+    list(travel())
+    same((client.getsockname(), client.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)), (name, 0))
+    client.send(b'x')
+    same(server.recvfrom(9), (b'x', name))
+
+
+@check
 def a_socket_pair_shows_its_creator():
     if os.stat('/proc/self').st_uid or open('/proc/self/uid_map').read().split()[2] == '1':
         return
