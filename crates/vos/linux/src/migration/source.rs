@@ -271,17 +271,19 @@ impl Leg<'_> {
     fn freeze(&mut self, container: &Container<'_>, dumper: &Dumper<'_>) -> Result<Frozen> {
         let (began, mut pause, mut is_first) = (Instant::now(), Duration::from_millis(1), true);
         loop {
+            let mut is_early = false;
             let mut attempt = || {
                 if self.exports.move_ports(self.link, &dumper.check()?.1)? {
                     std::thread::sleep(PORT_SETTLING);
                 }
-                let is_draining =
-                    began.elapsed() < DRAIN_WINDOW || self.link.job.is_balancing.load(Relaxed);
                 let mut clients = if is_first {
                     Clients::default()
                 } else {
                     Clients::stop(container, &[self.status.process])
                 };
+                // Stopping the clients can outlast the drain window.
+                is_early = began.elapsed() < DRAIN_WINDOW;
+                let is_draining = is_early || self.link.job.is_balancing.load(Relaxed);
                 let mut frozen = dumper.freeze_with(
                     &mut clients,
                     if is_draining { Queues::Empty } else { self.queues },
@@ -299,7 +301,9 @@ impl Leg<'_> {
                 Ok(frozen)
             };
             match attempt() {
-                Err(Error::Busy(_)) if began.elapsed() < FREEZE_WINDOW => std::thread::sleep(pause),
+                Err(Error::Busy(_)) if is_early || began.elapsed() < FREEZE_WINDOW => {
+                    std::thread::sleep(pause);
+                }
                 result => return result,
             }
             (pause, is_first) = ((pause * 2).min(FREEZE_WINDOW / 16), false);
