@@ -221,13 +221,19 @@ impl Member {
     /// It is no such socket.
     pub fn describe_port(&self, socket: &OwnedFd, user: u32) -> SysResult<Port> {
         let (info, settings) = (SocketInfo::of(socket)?, SocketSettings::of(socket)?);
+        let (mut address, claim) = (inet::local_address(socket)?, self.binding_of(info.cookie));
+        // An address that `connect` has chosen ends with the connection. Only several nodes have claims that tell.
+        let is_chosen = claim.map_or(self.spans, |claim| claim.address.ip().is_unspecified());
+        if is_chosen && address.is_ipv4() && inet::peer_address(socket).is_ok() {
+            address.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
+        }
         let binding = Binding {
             protocol: settings.protocol,
-            address: inet::local_address(socket)?,
+            address,
             only_v6: info.only_v6,
             reuse_address: info.reuse_address,
             reuse_port: info.reuse_port,
-            user: self.binding_of(info.cookie).map_or(user, |claimed| claimed.user),
+            user: claim.map_or(user, |claimed| claimed.user),
         };
         let backlog =
             if settings.protocol == Protocol::Tcp { listener::backlog(socket)? } else { 0 };

@@ -164,6 +164,21 @@ def a_connected_udp_socket_stays_dual_stack():
 
 
 @check
+def a_udp_socket_keeps_only_an_address_that_it_was_bound_to():
+    sockets = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(3)]
+    sockets[1].bind(('127.0.0.2', 0))
+    sockets[2].bind(('', 4300))
+    for it in sockets:
+        it.connect(('127.0.0.1', 9))
+    names = [it.getsockname() for it in sockets]
+    list(travel())
+    same([it.getsockname() for it in sockets], names)
+    for it in sockets:
+        same(libc.connect(it.fileno(), bytes(16), 16), 0)
+    same([it.getsockname()[0] for it in sockets], ['0.0.0.0', '127.0.0.2', '0.0.0.0'])
+
+
+@check
 def a_socket_pair_shows_its_creator():
     if os.stat('/proc/self').st_uid or open('/proc/self/uid_map').read().split()[2] == '1':
         return
