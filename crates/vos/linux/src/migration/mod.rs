@@ -75,6 +75,8 @@ pub(crate) struct Migrations {
     /// The node that each relocated pid belongs to.
     relocated: Mutex<HashMap<u32, u16>>,
     pid_counter: pid_counter::PidCounter,
+    /// The pid counter has been set back at least once.
+    pub(crate) has_reset_counter: std::sync::atomic::AtomicBool,
     /// Processes, by their pids outside, whose locks are being listed or restored.
     transferring_locks: Mutex<HashSet<u32>>,
     /// Directories that a process of this node has locked. Their locks cannot be listed.

@@ -18,8 +18,8 @@ impl Migrations {
         relocated.iter().filter(|(_, at)| **at == node).map(|(pid, _)| *pid).collect()
     }
 
-    pub(crate) fn highest_relocated(&self, pids: Range<u32>) -> Option<u32> {
-        self.relocated.lock().unwrap().keys().copied().filter(|pid| pids.contains(pid)).max()
+    pub(crate) fn relocated_in(&self, pids: Range<u32>) -> Vec<u32> {
+        self.relocated.lock().unwrap().keys().copied().filter(|pid| pids.contains(pid)).collect()
     }
 
     /// Records that processes now run on `node`, or that they have ended there.
@@ -37,7 +37,7 @@ impl Personality {
     /// Whether a process with a pid of this block has moved to another node and still runs there.
     #[must_use]
     pub fn has_pids_of(&self, block: dvs_pm::blocks::Block) -> bool {
-        self.migrations.highest_relocated(block.first..block.end()).is_some()
+        !self.migrations.relocated_in(block.first..block.end()).is_empty()
     }
 
     /// Tells all nodes that these pids belong to this node, or no longer do.

@@ -406,6 +406,10 @@ impl Leg<'_> {
         self.exports.commit();
         self.forwarding.take(prepared.queues);
         personality.migrations.relocate(&prepared.descendants, self.link.to, false);
+        if self.route == Route::Orphan {
+            personality.migrations.relocate(&[pid], self.link.to, false);
+        }
+        personality.avoid_relocated_pids();
         let ended = |error: Error| Error::Failed(format!("{AFTER_COMMIT}, {error}"));
         if let Route::Return(key) = self.route {
             // The origin waits until the stand-ins are closed. Freeing the memory can come later.
@@ -420,7 +424,6 @@ impl Leg<'_> {
             personality.note_group(pid);
             personality.note_ancestors(pid, placement, self.status.parent);
         } else {
-            personality.migrations.relocate(&[pid], self.link.to, false);
             drop(frozen.retire(&prepared.signals).map_err(ended)?);
         }
         if prepared.has_segments {

@@ -5,7 +5,9 @@
 
 use super::Personality;
 use dvs_pm::blocks::Block;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Pids a millisecond that a node can use without leaving its block between two looks,
@@ -77,12 +79,58 @@ impl Personality {
             log::error!(
                 "new pids have left {block:?}, up to {next}: signals to them can go astray"
             );
-        } else if next - block.first < block.length / 2 {
-            return Ok(());
         }
-        // This kernel does not know that the pids of relocated processes are still in use.
-        let relocated =
-            self.migrations.highest_relocated(block.first..block.first + block.length / 2);
-        self.launcher.aim_pids(relocated.map_or(block.first, |pid| pid + 1))
+        let pids = block.first..block.end();
+        let Some(start) = restart_at(pids.clone(), next, self.migrations.relocated_in(pids)) else {
+            return Ok(());
+        };
+        self.migrations.has_reset_counter.store(true, Ordering::Relaxed);
+        self.launcher.aim_pids(start)
+    }
+
+    /// Keeps the counter away from pids that were just relocated. Until it is first reset, they are all behind it.
+    pub(crate) fn avoid_relocated_pids(&self) {
+        let block = self.blocks.lock().unwrap().of_node(self.config.node);
+        if let Some(block) =
+            block.filter(|_| self.migrations.has_reset_counter.load(Ordering::Relaxed))
+            && let Err(errno) = self.go_round(block)
+        {
+            log::warn!("the pid counter cannot be set (errno {errno})");
+        }
+    }
+}
+
+/// Where the counter goes on, if less than half of the block's longest free range lies before it.
+///
+/// The kernel does not know that the `relocated` pids are still in use, so it must not reach one.
+fn restart_at(block: Range<u32>, next: u32, mut relocated: Vec<u32>) -> Option<u32> {
+    relocated.sort_unstable();
+    let starts = [block.start].into_iter().chain(relocated.iter().map(|pid| pid + 1));
+    let free = Vec::from_iter(
+        starts.zip(relocated.iter().chain([&block.end])).map(|(start, end)| start..*end),
+    );
+    let longest = free.iter().max_by_key(|range| range.len())?;
+    let room = free.iter().find(|range| range.contains(&next)).map_or(0, |range| range.end - next);
+    (room as usize <= longest.len() / 2).then_some(longest.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_counter_restarts_before_it_can_reach_a_relocated_pid() {
+        assert_eq!(
+            [149, 150, 200].map(|next| restart_at(100..200, next, vec![])),
+            [None, Some(100), Some(100)]
+        );
+        assert_eq!(
+            [105, 110, 111].map(|next| restart_at(100..200, next, vec![110])),
+            [Some(111), Some(111), None]
+        );
+        assert_eq!(
+            [129, 130].map(|next| restart_at(100..200, next, vec![190, 160])),
+            [None, Some(100)]
+        );
     }
 }
