@@ -15,6 +15,7 @@ use dvs_net::datagrams::messages::File;
 use dvs_sys::task::TaskStatus;
 use std::collections::HashSet;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 /// Makes shared descriptions openable in the tree.
@@ -260,6 +261,8 @@ pub(crate) struct TreeHooks {
     pub(crate) carrier: OnceLock<Weak<Carrier>>,
     pub(crate) datagrams: OnceLock<Weak<Datagrams>>,
     user: OnceLock<Option<(u32, u32)>>,
+    /// The container starts from a checkpoint, and is not served from a journal.
+    pub(crate) corrects_proc: AtomicBool,
     /// Pid 1 and the launcher. After a takeover, requests arrive before there is a personality.
     roots: OnceLock<[u32; 2]>,
 }
@@ -356,6 +359,10 @@ impl Hooks for TreeHooks {
 
     fn is_spread(&self) -> bool {
         self.personality().is_some_and(|personality| personality.is_spread())
+    }
+
+    fn corrects_proc(&self) -> bool {
+        self.corrects_proc.load(Ordering::Relaxed)
     }
 
     fn proc_entered(&self, pid: u32) -> Option<Box<dyn FnOnce() + Send>> {

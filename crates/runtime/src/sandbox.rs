@@ -44,6 +44,10 @@ pub(super) fn sandbox(
     };
     let alone = !description.spans_nodes();
     let options = MountOptions { alone, ..MountOptions::default() };
+    let is_restored = description.extra_traps == dvs_linux::traps::AFTER_RESTORE;
+    hooks
+        .corrects_proc
+        .store(is_restored && site.lasting.is_none(), std::sync::atomic::Ordering::Relaxed);
     let (client, tree) = (Arc::clone(client), Arc::clone(hooks));
     if let Some(LastingSite { lasting, files, .. }) = &site.lasting
         && let Some((orphan, seats)) = lasting.take_over()

@@ -259,7 +259,9 @@ impl Context<'_> {
         let namespaces =
             || File::options().read(true).custom_flags(libc::O_PATH).open("/proc/self/ns");
         let namespaces = places.then(namespaces).transpose().step("name the namespaces")?;
-        let view = (places && !devices.is_empty()).then(fuse).transpose()?;
+        // A restored container traps `times`, and corrects the same values in `/proc`.
+        let needs_view = places || spec.traps.contains(&(libc::SYS_times as u32));
+        let view = (needs_view && !devices.is_empty()).then(fuse).transpose()?;
         // Of the namespace in which it is opened. Not every user may; there is another way.
         let tun = matches!(spec.network, Network::Dc(_))
             .then(|| File::options().read(true).write(true).open("/dev/net/tun").ok())

@@ -152,7 +152,7 @@ fn converse(
                 answers.send(&Response::Failed(failure), &[])?;
             }
             Request::Run(options, program) => {
-                let started = match host.nodes_for_shims(&options, false) {
+                let started = match host.nodes_for_shims(&options, None) {
                     Some(nodes) => host
                         .run_for_command(&nodes, (*options, *program), &descriptors, stream.as_fd())
                         .map(|()| None),

@@ -16,7 +16,7 @@ use dvs_runtime::messages::{Answer, Call};
 use dvs_runtime::net::neighbours::Resident;
 use dvs_runtime::takeover::Lasting;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,18 +31,20 @@ type Nodes = Vec<(u16, String)>;
 impl Host {
     /// The nodes of a new container, if shims are to serve it. Not where daemons end with their command anyway, nor
     /// for a detached Linux container that stays on one node, which has a journal. A takeover from the journal would
-    /// close a native guest's endpoints, and an upgrade replaces the files of every runner.
+    /// close a native guest's endpoints, and an upgrade replaces the files of every runner. It would also lose the
+    /// start times and usage of processes that were restored from a checkpoint. `kept` are a detached container's files.
     pub(crate) fn nodes_for_shims(
         &self,
         options: &ContainerOptions,
-        detached: bool,
+        kept: Option<&Path>,
     ) -> Option<Nodes> {
         if self.config().session.is_some() || self.duty().is_some() {
             return None;
         }
         let lacks_journal =
             Settings::of(options).is_ok_and(|it| it.vos != Vos::Linux || it.needs_fence());
-        let needs_shim = !detached || lacks_journal || can_grow(options);
+        let is_restored = |files| dvs_store::checkpoints::being_restored(files).is_some();
+        let needs_shim = kept.is_none_or(is_restored) || lacks_journal || can_grow(options);
         self.members(options).ok().filter(|nodes| needs_shim || nodes.len() > 1)
     }
 

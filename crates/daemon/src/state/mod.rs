@@ -348,7 +348,7 @@ impl Host {
         kept: Option<PathBuf>,
     ) -> Result<Started, Failure> {
         if let Some(kept) = &kept
-            && let Some(nodes) = self.nodes_for_shims(&options, true)
+            && let Some(nodes) = self.nodes_for_shims(&options, Some(kept))
         {
             return self.run_kept(&nodes, (options, program), &descriptors, kept.clone());
         }

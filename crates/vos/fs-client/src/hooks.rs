@@ -140,6 +140,11 @@ pub trait Hooks: Send + Sync {
         let _ = (directory, parent, name);
     }
 
+    /// Whether [`Hooks::proc_entered`] is called in a container of one node too. It must not change.
+    fn corrects_proc(&self) -> bool {
+        false
+    }
+
     /// The caller is on its way into `/proc`, in a container of several nodes. What is returned is done first, on a thread
     /// that may wait.
     fn proc_entered(&self, pid: u32) -> Option<Box<dyn FnOnce() + Send>> {

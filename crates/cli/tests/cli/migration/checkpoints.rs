@@ -160,13 +160,15 @@ fn start_movable(cluster: &Cluster, option: &str, script: &str) {
 }
 
 #[test]
-fn usage_in_a_container_of_one_node_continues_after_a_restore() {
+fn usage_and_start_time_in_a_container_of_one_node_outlast_a_restore_and_the_daemon() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    let setup = "$n++ until (times)[0] > .3; END { $? = (times)[0] < .3 }";
+    let setup = "sub started { open my $it, qq(/proc/$$/stat); (split q( ), <$it>)[21] } $first = started; \
+                 $n++ until (times)[0] > .3; END { $? = (times)[0] < .3 || started() != $first }";
     start(&cluster, &[], &perl(setup));
     cluster.good(&["checkpoint", "create", "it", "one"]);
     cluster.good(&["start", "--checkpoint", "one", "it"]);
+    cluster.good(&["node", "restart", "--all"]);
     finish(cluster, &["one"]);
 }
 

@@ -15,7 +15,7 @@ impl Session {
     pub(super) fn is_proc(&self, directory: u64, name: &[u8]) -> bool {
         directory == ROOT_ID
             && name == NAME
-            && !self.alone
+            && (!self.alone || self.hooks.corrects_proc())
             && self.unopened.is_none()
             && features::whole_view()
     }

@@ -115,16 +115,12 @@ impl Personality {
 
     fn history_of(&self, pid: u32) -> Option<History> {
         let histories = &self.migrations.histories;
-        if histories.is_empty() || !self.config.traps {
-            None
-        } else {
-            histories.get(self.process_of(pid).ok()?)
-        }
+        if histories.is_empty() { None } else { histories.get(self.process_of(pid).ok()?) }
     }
 
     /// Whether some processes of this node may need a mended `stat`.
     pub(super) fn has_mended(&self) -> bool {
-        self.has_guests() || self.config.traps && !self.migrations.histories.is_empty()
+        self.has_guests() || !self.migrations.histories.is_empty()
     }
 
     /// Whether this one does.
