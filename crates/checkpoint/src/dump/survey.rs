@@ -298,20 +298,10 @@ fn classify(
     {
         return open.refuse("a deleted directory");
     }
-    let is_mapped = || {
-        proc::read(process, "maps")
-            .is_ok_and(|maps| proc::parse_areas(&maps).iter().any(|it| it.inode == open.inode))
-    };
     match dumper.sandbox.origin(&open.path, file_system, open.inode) {
         Origin::Unsupported(what) => open.refuse(what),
         Origin::Unnamed if !dumper.sandbox.keeps_inodes() => Ok(Class::Object),
-        // Reopening gives it an offset of its own, which only a file that is mapped does not need.
-        Origin::Unnamed
-            if outsiders.sharer(process, open).is_some()
-                && (open.position != 0 || !is_mapped()) =>
-        {
-            open.refuse("a file in /dev/shm whose offset another process shares")
-        }
+        Origin::Unnamed if outsiders.sharer(process, open).is_some() => Ok(Class::External),
         Origin::Unnamed => {
             open.path.clear();
             Ok(Class::Named { verify: true })

@@ -2,7 +2,7 @@
 //! wait, exit, read, write, mmap, futex are never seen here.
 
 /// Numbers for the container's filter, each with what it is trapped for.
-pub const TRAPS: [(i64, &str); 44] = [
+pub const TRAPS: [(i64, &str); 45] = [
     (libc::SYS_execve, "placement"),
     (libc::SYS_execveat, "placement"),
     (libc::SYS_kill, "signals across nodes"),
@@ -41,6 +41,7 @@ pub const TRAPS: [(i64, &str); 44] = [
     (libc::SYS_chroot, "another root directory"),
     (libc::SYS_personality, "leaves no trace that is cheap to look for"),
     (libc::SYS_shmget, "shared memory"),
+    (libc::SYS_shmat, "shared memory whose id a moved process was told"),
     (libc::SYS_semget, "shared semaphores"),
     (libc::SYS_msgget, "shared message queues"),
     (libc::SYS_mq_open, "shared message queues"),

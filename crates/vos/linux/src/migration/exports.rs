@@ -185,7 +185,8 @@ impl<'a> Exports<'a> {
         let shared = files
             .iter()
             .filter(|(_, it)| it.is_shared && (it.number > libc::STDERR_FILENO || is_input(it)));
-        let exporter = self.personality.carrier()?.exporter().with_named_sockets();
+        let exporter =
+            self.personality.carrier()?.exporter().with_named_sockets().with_shared_memory();
         let exporter = exporter.with_shared_pipes(shared.map(|(number, _)| *number).collect());
         let exported =
             exporter.export_of(to, program, process, files.into_iter().map(inherited).collect());

@@ -102,7 +102,13 @@ impl Personality {
         {
             return;
         }
-        let ipc_calls = [libc::SYS_shmget, libc::SYS_semget, libc::SYS_msgget, libc::SYS_mq_open];
+        let ipc_calls = [
+            libc::SYS_shmget,
+            libc::SYS_shmat,
+            libc::SYS_semget,
+            libc::SYS_msgget,
+            libc::SYS_mq_open,
+        ];
         if ipc_calls.contains(&call.number.into())
             && !is_among_its_own(call.pid)
             && self.recall_for_ipc(call)

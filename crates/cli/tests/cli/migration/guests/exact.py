@@ -269,6 +269,62 @@ def a_moved_process_returns_for_system_v_ipc():
 
 
 @check
+def a_moved_process_returns_to_attach_a_segment_whose_id_it_is_told():
+    def child():
+        move()
+        os.mkdir('/tmp/untold')
+        await_file('/tmp/told')
+        libc.shmat.restype = ctypes.c_ssize_t
+        assert libc.shmat(int(open('/tmp/told').read()), None, 0) != -1
+    _, wait = spawn(child)
+    await_file('/tmp/untold')
+    segment = libc.shmget(0, 4096, 0o1600)
+    with open('/tmp/telling', 'w') as file:
+        print(segment, file=file)
+    os.rename('/tmp/telling', '/tmp/told')
+    wait()
+    libc.shmctl(segment, 0, None)
+
+
+@check
+def mapped_shared_memory_keeps_one_offset():
+    file = tempfile.TemporaryFile(dir='/dev/shm', buffering=0)
+    os.pwrite(file.fileno(), b'0123456789', 0)
+    pages = mmap.mmap(file.fileno(), 10)
+
+    def child():
+        move()
+        pages[1:2] = b'!'
+        same(file.read(3), b'0!2')
+        try:
+            with mmap.mmap(file.fileno(), 10) as again:
+                again[9:] = b'?'
+                same((again[:2], pages[9:]), (b'0!', b'?'))
+        except OSError as error:
+            # Before Linux 6.6.
+            same(error.errno, errno.ENODEV)
+        move('n1')
+        same(file.read(1), b'3')
+    spawn(child)[1]()
+    same((file.read(1), pages[:2]), (b'4', b'0!'))
+
+
+@check
+def flags_that_are_set_elsewhere_return_with_the_process():
+    (reader, writer), ours, file = os.pipe(), socket.socketpair(), os.open('/tmp/flags', os.O_CREAT | os.O_RDWR)
+    shared = [reader, writer, ours[0].fileno(), file]
+
+    def child():
+        move()
+        for it in shared:
+            os.set_blocking(it, False)
+        move('n1')
+        same([os.get_blocking(it) for it in shared], [False] * 4)
+    spawn(child)[1]()
+    same([os.get_blocking(it) for it in shared], [False] * 4)
+
+
+@check
 def shared_memory_is_passed_between_nodes():
     ours, theirs = socket.socketpair()
 
