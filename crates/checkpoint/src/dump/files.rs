@@ -70,6 +70,16 @@ fn timerfd(tracee: &Tracee, number: i32) -> Result<FileKind> {
     }
 }
 
+/// Corrects the one-shot timerfds that were due when they were read, and have fired since.
+pub(super) fn add_late_expiries(frozen: &Frozen, image: &mut Image) {
+    for (open, file) in frozen.opens.iter().zip(&mut image.files) {
+        if let FileKind::TimerFd { ticks: ticks @ 0, setting: [0, 0, 0, 0], .. } = &mut file.kind {
+            let events = dvs_sys::poll::one(&open.fd, libc::POLLIN, Some(Duration::ZERO));
+            *ticks = events.is_ok_and(|it| it & libc::POLLIN != 0).into();
+        }
+    }
+}
+
 impl<'a> Dump<'a> {
     fn file(&mut self, open: &'a Open) -> Result<()> {
         let (tracee, file) = (&self.frozen.tracees[open.holders[0].0], self.image.files.len());

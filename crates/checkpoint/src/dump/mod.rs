@@ -500,6 +500,7 @@ impl Frozen {
         for space in &self.spaces {
             dumper.transfers.entry(space.pid()).or_default().send_rest(space, sink)?;
         }
+        files::add_late_expiries(self, &mut image);
         Ok(image)
     }
 
