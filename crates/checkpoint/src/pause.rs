@@ -5,8 +5,18 @@ use crate::partial::{has_partial_transfer, is_transferring};
 use crate::tracee::Tracee;
 use dvs_sys::error::SysError;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
+use std::cell::Cell;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{PoisonError, RwLock};
 use std::thread::JoinHandle;
+
+/// Write-locked while a [`Pause`] exists.
+static PAUSED: RwLock<()> = RwLock::new(());
+
+thread_local! {
+    /// This thread holds the write lock.
+    static IS_TRACER: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Stopped processes. Dropping this resumes them.
 ///
@@ -26,6 +36,9 @@ impl Pause {
         let ((requests, processes), (answers, results)) = (channel::<(u32, bool)>(), channel());
         let trace = move || {
             let mut stopped = Vec::new();
+            IS_TRACER.set(true);
+            let _paused = PAUSED.write().unwrap_or_else(PoisonError::into_inner);
+            let _ = answers.send(Ok(()));
             for (process, has_own_filter) in processes {
                 let result = Tracee::stop(process, cookie).map(|mut tracee| {
                     if !has_own_filter && has_partial_transfer(&tracee) {
@@ -38,7 +51,27 @@ impl Pause {
         };
         let tracer = std::thread::Builder::new().name("pause".into()).spawn(trace);
         let tracer = tracer.map_err(|error| failed(format!("cannot start a thread: {error}")))?;
+        let _ = results.recv();
         Ok(Pause { requests: Some(requests), results, tracer: Some(tracer) })
+    }
+
+    /// Runs `start`, which lets a process run, while no pause exists. A pause could not know of that process.
+    ///
+    /// Calls must not be nested.
+    pub fn after_all<T>(start: impl FnOnce() -> T) -> T {
+        let _running = (!IS_TRACER.get()).then(|| PAUSED.read());
+        start()
+    }
+
+    /// Like [`Pause::after_all`], but leaves any waiting to another thread.
+    pub fn defer(start: impl FnOnce() + Clone + Send + 'static) {
+        if let Ok(_running) = PAUSED.try_read() {
+            return start();
+        }
+        let later = move || Pause::after_all(start);
+        if std::thread::Builder::new().name("after-pause".into()).spawn(later.clone()).is_err() {
+            later();
+        }
     }
 
     /// Stops one more process. No call is injected if it has a seccomp filter of its own, which might kill it for that.

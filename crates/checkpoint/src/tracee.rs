@@ -595,8 +595,11 @@ impl Tracee {
             result = result.and(process::pidfd_send_signal(self.handle.as_fd(), libc::SIGSTOP));
         }
         // Detaching runs the kernel's signal code, which restarts interrupted calls.
-        for thread in &threads {
-            result = result.and(ptrace::detach(thread.id, 0));
+        if !threads.is_empty() {
+            let detach = |result: dvs_sys::error::Result<()>, thread: &Thread| {
+                result.and(ptrace::detach(thread.id, 0))
+            };
+            result = crate::Pause::after_all(|| threads.iter().fold(result, detach));
         }
         Ok(result?)
     }

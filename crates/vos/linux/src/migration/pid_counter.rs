@@ -40,6 +40,8 @@ impl<'a> BorrowedCounter<'a> {
     pub(super) fn new(personality: &'a Personality) -> Result<Self> {
         let (_guard, pause) =
             (personality.migrations.pid_counter(), Pause::new(personality.injection_cookie())?);
+        // The launcher answers in order, so it has then released all programs that started before the pause.
+        personality.launcher.last_pid().map_err(counter_error)?;
         Ok(BorrowedCounter { personality, last: None, paused: HashSet::new(), pause, _guard })
     }
 
@@ -53,7 +55,6 @@ impl<'a> BorrowedCounter<'a> {
                 .map_or(Ok(()), |last| launcher.aim_pids(last + 1))
                 .map_err(counter_error);
         };
-        // Other nodes can place programs here at any time.
         self.pause_new_processes()?;
         self.last = Some(launcher.last_pid().map_err(counter_error)?);
         launcher.aim_pids(pid).map_err(counter_error)

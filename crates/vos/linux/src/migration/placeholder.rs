@@ -3,7 +3,7 @@
 use super::sandbox::Container;
 use crate::Personality;
 use crate::ports::Launched;
-use dvs_checkpoint::{Error, Result, Tracee};
+use dvs_checkpoint::{Error, Pause, Result, Tracee};
 use dvs_container::launch::{
     DescriptorSource, DescriptorSpec, LaunchCredentials, LaunchId, LaunchSpec,
 };
@@ -88,7 +88,7 @@ impl Personality {
             self.trap_seeks(id)
                 .map_err(|errno| dvs_sys::error::SysError::new("trapping lseek", errno))?;
         }
-        match self.launcher.launch(id, spec, vec![program]) {
+        match Pause::after_all(|| self.launcher.launch(id, spec, vec![program])) {
             Ok(launched) => Ok((id, launched)),
             Err(failure) if failure.errno == libc::EEXIST => {
                 Err(Error::Busy("its pid is in use on the destination".into()))

@@ -347,7 +347,8 @@ impl Personality {
                     let (node, now) = (self.config.node, self.now());
                     self.placement.lock().unwrap().count(node, body.process, now, Cause::Chosen);
                     if !self.migrations.decide(key, true) {
-                        self.launcher.release(body.id);
+                        let (this, id) = (Arc::clone(self), body.id);
+                        dvs_checkpoint::Pause::defer(move || this.launcher.release(id));
                     }
                 }
             }

@@ -5,6 +5,7 @@ use super::Personality;
 use crate::core::usage::Usage;
 use crate::ports::LaunchFailure;
 use crate::reason::Reason;
+use dvs_checkpoint::Pause;
 use dvs_container::launch::{LaunchId, LaunchSpec, LauncherEvent, SignalSender};
 use dvs_sys::task::{TaskStat, TaskStatus, text};
 use std::collections::HashMap;
@@ -126,7 +127,7 @@ impl Personality {
         let wanted_hold = spec.hold;
         let learn = self.baseline().is_none();
         spec.hold |= learn && self.config.traps;
-        let launched = match self.launcher.launch(id, spec, descriptors) {
+        let launched = match Pause::after_all(|| self.launcher.launch(id, spec, descriptors)) {
             Ok(launched) => launched,
             Err(failure) => {
                 self.programs.lock().unwrap().running.remove(&id);
@@ -169,7 +170,7 @@ impl Personality {
 
     /// Lets a program go that was started with `hold`.
     pub fn release_program(&self, program: &ProgramRef) {
-        self.launcher.release(program.id);
+        Pause::after_all(|| self.launcher.release(program.id));
     }
 
     /// Sends a signal to a program that a user started (or to its process group), from outside.
