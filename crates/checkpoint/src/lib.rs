@@ -47,7 +47,7 @@ pub use error::{Error, Result};
 pub use extension::Extension;
 pub use image::{Image, Record};
 pub use pause::Pause;
-pub use restore::{Pages, Restorer, Supplied};
+pub use restore::{Orphan, Pages, Restorer, Supplied};
 pub use segments::Segment;
 pub use storage::Fingerprint;
 pub use tracee::Tracee;

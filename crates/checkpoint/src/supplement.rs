@@ -3,6 +3,7 @@
 use crate::error::{Result, failed};
 use crate::image::Image;
 use crate::protection_keys::ProtectionKeys;
+use crate::restore::Orphan;
 use crate::segments::Attachment;
 use crate::terminal::TerminalState;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,10 @@ pub(crate) enum Supplement {
     Annotation(ByteBuf),
     /// By index of the process.
     ProtectionKeys(usize, ProtectionKeys),
+    /// By index of the process.
+    RootDevice(usize, RootDevice),
+    /// Of the root.
+    Orphan(Orphan),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +89,20 @@ impl Image {
     pub fn annotation(&self) -> Option<&[u8]> {
         self.supplements.iter().find_map(|it| match it {
             Supplement::Annotation(bytes) => Some(&bytes[..]),
+            _ => None,
+        })
+    }
+
+    /// Records that pid 1 has adopted the root.
+    pub fn set_orphan(&mut self, orphan: Orphan) {
+        self.supplements.push(Supplement::Orphan(orphan));
+    }
+
+    /// What [`Image::set_orphan`] has stored.
+    #[must_use]
+    pub fn orphan(&self) -> Option<Orphan> {
+        self.supplements.iter().find_map(|it| match it {
+            Supplement::Orphan(orphan) => Some(*orphan),
             _ => None,
         })
     }

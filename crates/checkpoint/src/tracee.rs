@@ -386,6 +386,12 @@ impl Tracee {
         self.write(DATA + 0x1000, &[string, b"\0"].concat()).map(|()| DATA + 0x1000)
     }
 
+    /// Its pid in the caller's namespace.
+    #[must_use]
+    pub fn process(&self) -> u32 {
+        self.pid
+    }
+
     /// Duplicates one of the tracee's descriptors.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 mod files;
 mod memory;
 mod objects;
+mod orphans;
 mod process;
 mod terminals;
 
@@ -19,6 +20,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, RwLock};
 
+pub use orphans::Orphan;
 pub(crate) use process::arm_timer;
 
 /// The replacement for an [`crate::External`] file.

@@ -203,11 +203,35 @@ fn a_container_of_one_node_keeps_its_inode_numbers() {
 }
 
 #[test]
-fn trees_that_share_a_process_group_are_refused() {
+fn orphans_keep_their_parent_group_and_session() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    start(&cluster, &[], &perl("fork or do { fork or sleep 1000; exit }; wait"));
-    cluster.complains(&["checkpoint", "create", "it", "none"], &["share a process group"]);
+    let setup = "use POSIX; sub orphan { my ($parent, $own) = @_; \
+                   fork or do { &$parent; fork or do { &$own; sleep 1000 } for 1, 2; _exit 0 }; wait } \
+                 sub none {} sub group { setpgid 0, 0 } sub session { setsid } \
+                 orphan @$_ for [\\&none, \\&none], [\\&group, \\&none], [\\&session, \\&none], \
+                   [\\&session, \\&group], [\\&none, \\&session]; sleep 1";
+    start(&cluster, &[], &perl(setup));
+    let ids = || cluster.good(&["exec", "it", "--", "ps", "-Cperl", "-opid=,ppid=,pgid=,sid="]);
+    let before = ids();
+    assert_eq!(before.lines().count(), 11, "{before}");
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    assert_eq!(ids(), before);
+    finish(cluster, &["one"]);
+}
+
+#[test]
+fn an_orphan_in_the_process_group_of_a_child_is_refused() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    let setup = "pipe R, W; fork or do { setpgrp; fork or do { fork or do { close W; sleep 1000 }; exit }; wait; close W; sleep 1000 }; \
+                 close W; <R>";
+    start(&cluster, &[], &perl(setup));
+    cluster.complains(
+        &["checkpoint", "create", "it", "none"],
+        &["belongs to a process with a parent"],
+    );
     finish(cluster, &[]);
 }
 

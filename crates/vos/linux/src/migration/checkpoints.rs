@@ -19,7 +19,7 @@ use dvs_checkpoint::{
 };
 use dvs_container::launch::LaunchSpec;
 use dvs_sys::cpu_features;
-use dvs_sys::task::{self, TaskStatus};
+use dvs_sys::task::TaskStatus;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::fs::File;
@@ -163,28 +163,6 @@ impl Personality {
         self.launcher.processes().into_iter().flat_map(of_process).collect()
     }
 
-    /// Refuses trees that share a process group, because each is restored in a session of its own.
-    fn check_groups(&self, roots: &[u32]) -> Result<()> {
-        let group = |process| TaskStatus::read(process).ok()?.ns_group.first().copied();
-        let root_of = |process| {
-            let parent = |it: &u32| task::TaskStat::read(*it).ok().map(|stat| stat.parent);
-            std::iter::successors(Some(process), parent).find(|it| roots.contains(it))
-        };
-        let processes = if roots.len() > 1 { self.launcher.processes() } else { Vec::new() };
-        let mut trees_of_groups = std::collections::HashMap::new();
-        for (process, pid) in processes {
-            if let Some((group, root)) = group(process).zip(root_of(process))
-                && let (other_root, other) = *trees_of_groups.entry(group).or_insert((root, pid))
-                && other_root != root
-            {
-                return Err(Error::Busy(format!(
-                    "processes {other} and {pid} share a process group, and the parent of one has ended; start such programs with setsid"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),
@@ -220,7 +198,7 @@ impl Personality {
             dumper.freeze_with(&mut clients, Queues::Internet)
         };
         let mut trees = checked.iter().map(freeze).collect::<Result<Vec<_>>>()?;
-        self.check_groups(roots)?;
+        let orphans = self.orphans(roots)?;
         let mut silenced = Silenced::default();
         let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
@@ -236,6 +214,7 @@ impl Personality {
             dumper.refer_to(archive.clone().unwrap_or_default());
             let mut image = frozen.dump(&mut dumper, &writer)?;
             self.save_history(roots[index], start_times, &mut image);
+            orphans[index].into_iter().for_each(|orphan| image.set_orphan(orphan));
             let (signals, cpu_features) = (frozen.pending_signals()?, cpu_features::needed());
             let state =
                 State { image: image.encode().into(), signals, files, mapped, bytes, cpu_features };
@@ -294,27 +273,36 @@ impl Personality {
         expected: Expected,
     ) -> Result<ProgramRef> {
         let paths = Vec::from_iter([path.into()].into_iter().chain(image_paths(path).skip(1)));
-        let start = |(index, path): (usize, &PathBuf)| {
-            self.start_placeholder(
-                (path, (index == 0).then_some(checksum)),
-                spec,
-                expected.ignores_cpu,
-            )
+        let read = |(index, path): (usize, &PathBuf)| {
+            self.read_state(path, (index == 0).then_some(checksum), expected.ignores_cpu)
         };
-        let trees = paths.iter().enumerate().map(start).collect::<Result<Vec<_>>>()?;
+        let trees = paths.iter().enumerate().map(read).collect::<Result<Vec<_>>>()?;
         if expected
             .processes
-            .is_some_and(|count| count != trees.iter().flat_map(|it| it.2.pids()).count())
+            .is_some_and(|count| count != trees.iter().flat_map(|it| it.1.pids()).count())
         {
             return Err(Error::Failed("one of its process images is missing".into()));
         }
-        let first = trees[0].0.clone();
+        let root = |image: &Image| image.pids().next().unwrap_or(0);
+        let inconsistent = || Error::Failed("the process image is inconsistent".into());
+        let programs = trees.iter().filter(|(_, image)| image.orphan().is_none());
+        let programs = programs.map(|(_, image)| self.start_placeholder(root(image), spec));
+        let programs = programs.collect::<Result<Vec<_>>>()?;
+        let first = programs.first().ok_or_else(inconsistent)?.clone();
         on_own_thread(|| {
             let user = (spec.credentials.uids[1], spec.credentials.gids[1]);
             let container = Container::new(self)?.with_new_inodes().with_user(user);
+            let seize = |it: &ProgramRef| {
+                let mut placeholder = Tracee::seize(it.host_pid, self.injection_cookie())?;
+                placeholder.condemn();
+                Ok((it.pid, placeholder))
+            };
+            let mut placeholders = programs.iter().map(seize).collect::<Result<_>>()?;
+            let orphans = trees.iter().filter_map(|(_, image)| image.orphan()).collect();
+            self.create_orphans(&container, orphans, &mut placeholders, (first.pid, spec))?;
             let mut restorers = Vec::new();
-            for (path, (program, state, _)) in paths.iter().zip(&trees) {
-                let placeholder = Tracee::seize(program.host_pid, self.injection_cookie())?;
+            for (path, (state, image)) in paths.iter().zip(&trees) {
+                let placeholder = placeholders.remove(&root(image)).ok_or_else(inconsistent)?;
                 let mut restorer = Restorer::new(&container, placeholder, Pages::default());
                 file::read(open_image(path)?, |record| {
                     // The files of a tmpfs exist by now.
@@ -325,15 +313,16 @@ impl Personality {
                 })?;
                 restorers.push((restorer, state.signals.clone()));
             }
-            let files = Vec::from_iter(trees.iter().flat_map(|(_, state, _)| &state.files));
+            let files = Vec::from_iter(trees.iter().flat_map(|(state, _)| &state.files));
             let mut files = self.supply_files(&restorers[0].0, &files, standard)?.into_iter();
-            for ((restorer, _), (program, state, image)) in restorers.iter_mut().zip(trees) {
+            for ((restorer, _), (state, image)) in restorers.iter_mut().zip(trees) {
                 let (pids, keys) = (image.pids().collect(), Vec::from_iter(image.segment_keys()));
                 let history = image.annotation().unwrap_or_default().to_vec();
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
                 self.reserve_pids(pids);
-                self.restore_history(program.host_pid, &history);
-                self.announce_segments(self.config.node, program.host_pid, &keys);
+                let process = restorer.root().process();
+                self.restore_history(process, &history);
+                self.announce_segments(self.config.node, process, &keys);
             }
             restorers
                 .into_iter()
@@ -342,13 +331,13 @@ impl Personality {
         Ok(first)
     }
 
-    /// Verifies the image of a tree, and starts an idle process with the pid of its root.
-    fn start_placeholder(
-        self: &Arc<Self>,
-        (path, checksum): (&Path, Option<u32>),
-        spec: &LaunchSpec,
+    /// Verifies the image of a tree, and that this node can run it.
+    fn read_state(
+        &self,
+        path: &Path,
+        checksum: Option<u32>,
         ignores_cpu: bool,
-    ) -> Result<(ProgramRef, State, Image)> {
+    ) -> Result<(State, Image)> {
         let (state, found) = file::read(open_image(path)?, |_| Ok(()))?;
         let state = postcard::take_from_bytes::<State>(&state)
             .ok()
@@ -358,18 +347,20 @@ impl Personality {
         })?;
         let image = Image::decode(&state.image)?.with_supplements(supplements)?;
         self.check_resources(if ignores_cpu { &[] } else { &state.cpu_features }, state.bytes)?;
-        let pids: Vec<u32> = image.pids().collect();
+        Ok((state, image))
+    }
+
+    /// Starts an idle process with the pid of a tree's root.
+    fn start_placeholder(self: &Arc<Self>, pid: u32, spec: &LaunchSpec) -> Result<ProgramRef> {
         let ids = (spec.credentials.uids[1], spec.credentials.gids[1]);
         let placeholder = LaunchSpec {
             session: spec.session,
             no_new_privileges: spec.no_new_privileges,
-            ..self.placeholder_spec(pids.first().copied().unwrap_or(0), ids, &spec.limits)?
+            ..self.placeholder_spec(pid, ids, &spec.limits)?
         };
         let not_started =
             |failure: LaunchFailure| Error::Failed(format!("cannot start a process ({failure})"));
-        let program = self
-            .run_program(placeholder, vec![self.ghost.try_clone().map_err(network_error)?])
-            .map_err(not_started)?;
-        Ok((program, state, image))
+        self.run_program(placeholder, vec![self.ghost.try_clone().map_err(network_error)?])
+            .map_err(not_started)
     }
 }

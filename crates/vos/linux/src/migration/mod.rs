@@ -33,6 +33,7 @@ mod imports;
 mod ipc;
 mod jobs;
 mod messages;
+mod orphans;
 mod pid_counter;
 mod pins;
 mod placeholder;
