@@ -21,6 +21,7 @@
 
 mod archive;
 mod content;
+mod devices;
 mod dump;
 mod error;
 mod extension;

@@ -147,29 +147,39 @@ fn parse_header(line: &[u8]) -> Option<Area> {
 
 /// The file system types of a process's mounts.
 #[derive(Debug, Default)]
-pub(crate) struct Mounts(HashMap<u64, (Device, String)>);
+pub(crate) struct Mounts {
+    by_id: HashMap<u64, (Device, String)>,
+    /// The device of `/`.
+    pub(crate) root: Device,
+}
 
 impl Mounts {
     pub(crate) fn read(process: u32) -> Result<Mounts> {
+        let mut root = Device::default();
         let parse = |line: &str| {
             let mut words = line.split(' ');
             let id = words.next()?.parse().ok()?;
             let (major, minor) = words.nth(1)?.split_once(':')?;
+            let device = (major.parse().ok()?, minor.parse().ok()?);
+            if words.nth(1)? == "/" {
+                root = device;
+            }
             let kind = words.skip_while(|word| *word != "-").nth(1)?;
             // The view's files stand in for those of procfs, under the same paths on every node.
             let kind = if line.contains(" - fuse dvs-view ") { "proc" } else { kind };
-            Some((id, ((major.parse().ok()?, minor.parse().ok()?), kind.to_owned())))
+            Some((id, (device, kind.to_owned())))
         };
-        Ok(Mounts(text(process, "mountinfo")?.lines().filter_map(parse).collect()))
+        let by_id = text(process, "mountinfo")?.lines().filter_map(parse).collect();
+        Ok(Mounts { by_id, root })
     }
 
     /// The device and type of a mount. The type is empty for one outside the process's namespace.
     pub(crate) fn by_id(&self, id: u64) -> (Device, &str) {
-        self.0.get(&id).map_or(((0, 0), ""), |(device, kind)| (*device, kind))
+        self.by_id.get(&id).map_or(((0, 0), ""), |(device, kind)| (*device, kind))
     }
 
     pub(crate) fn by_device(&self, device: Device) -> &str {
-        self.0.values().find(|mount| mount.0 == device).map_or("", |mount| &mount.1)
+        self.by_id.values().find(|mount| mount.0 == device).map_or("", |mount| &mount.1)
     }
 }
 

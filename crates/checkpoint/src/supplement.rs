@@ -1,5 +1,6 @@
 //! State that is stored behind an [`Image`], where a release that does not know it ignores it.
 
+use crate::devices::RootDevice;
 use crate::error::{Result, failed};
 use crate::image::Image;
 use crate::protection_keys::ProtectionKeys;

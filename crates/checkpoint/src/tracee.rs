@@ -28,7 +28,7 @@ pub(crate) const DATA_LENGTH: usize = (SCRATCH.end - DATA) as usize;
 const MAX_THREADS: usize = 1024;
 /// How long a thread may take to reach a point where it can be stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-const SYSCALL_INSTRUCTION: [u8; 2] = [0x0f, 0x05];
+pub(crate) const SYSCALL_INSTRUCTION: [u8; 2] = [0x0f, 0x05];
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
 pub(crate) const RESTART_UNLESS_HANDLED: i64 = -514;
 /// `ERESTART_RESTARTBLOCK`: the kernel resumes the call from state that cannot be read.
@@ -228,17 +228,19 @@ impl Tracee {
         Ok(())
     }
 
-    /// Single-steps each thread until it has left the vDSO and its stubs, which a restore replaces.
+    /// Single-steps each thread until it has left the vDSO and the stubs, whose tables a restore replaces.
     pub(crate) fn leave_vdso(&mut self) -> Result<()> {
         const MAX_STEPS: usize = 4096;
         let bit = |signal: i32| 1_u64 << (signal - 1);
-        let is_inside = |rip| self.vdso.contains(&rip) || dvs_sys::clock_stubs::AREA.contains(&rip);
+        let is_inside = |rip| {
+            self.vdso.contains(&rip)
+                || dvs_sys::clock_stubs::AREA.contains(&rip)
+                || crate::devices::is_inside_stub(self.pid, rip)
+        };
         for thread in self.threads.iter_mut().filter(|it| is_inside(it.registers.rip)) {
             // The kernel resets the action of a blocked or ignored signal that an instruction raises.
             let status = task::TaskStatus::read(thread.id)?;
-            let restarts = thread.registers.orig_rax as i64 >= 0
-                && (RESTART_FROM_BLOCK..=-512).contains(&(thread.registers.rax as i64));
-            if restarts || status.ignored & bit(libc::SIGTRAP) != 0 {
+            if is_restarting(&thread.registers) || status.ignored & bit(libc::SIGTRAP) != 0 {
                 return busy("a thread is inside the vDSO");
             }
             ptrace::set_registers(thread.id, &thread.registers)?;
@@ -647,6 +649,11 @@ impl Drop for Tracee {
     }
 }
 
+/// Whether the kernel repeats the thread's system call when it resumes.
+pub(crate) fn is_restarting(registers: &Registers) -> bool {
+    registers.orig_rax as i64 >= 0 && (RESTART_FROM_BLOCK..=-512).contains(&(registers.rax as i64))
+}
+
 /// Makes an interrupted call start again, wherever the thread resumes.
 fn make_restartable(registers: &mut Registers) {
     match (registers.orig_rax as i64, registers.rax as i64) {
@@ -682,17 +689,24 @@ pub(crate) fn read_memory(pid: u32, memory: &File, address: u64, bytes: &mut [u8
 /// Writes memory, whatever its protection.
 pub(crate) fn write_memory(pid: u32, memory: &File, address: u64, bytes: &[u8]) -> Result<()> {
     task::write_memory(pid, address, bytes).or_else(|_| {
-        // Copying a file's page first reads it, which FUSE allows only the sandbox's own users.
-        let status = task::TaskStatus::read(pid)?;
-        let write = || {
-            memory.write_all_at(bytes, address).map_err(|_| SysError::new("write", libc::EFAULT))
-        };
-        let written = dvs_sys::fsids::with_file_ids(status.uids[3], status.gids[3], write);
-        // A rootless daemon cannot take a subordinate id, and its own is one of those users.
-        written.or_else(|_| write()).map_err(|_| {
-            failed(format!("cannot write memory at {address:#x}; the node may be out of memory"))
+        // Copying a file's page first reads it.
+        as_file_user(pid, || memory.write_all_at(bytes, address).ok()).ok_or_else(|| {
+            match task::TaskStatus::read(pid) {
+                Ok(_) => failed(format!(
+                    "cannot write memory at {address:#x}; the node may be out of memory"
+                )),
+                Err(error) => error.into(),
+            }
         })
     })
+}
+
+/// Runs `access` with a process's file system ids, because FUSE serves only the sandbox's own users.
+pub(crate) fn as_file_user<T>(pid: u32, mut access: impl FnMut() -> Option<T>) -> Option<T> {
+    let status = task::TaskStatus::read(pid).ok()?;
+    let attempt = || access().ok_or(SysError::new("access", libc::EFAULT));
+    // A rootless daemon cannot take a subordinate id, and its own is one of those users.
+    dvs_sys::fsids::with_file_ids(status.uids[3], status.gids[3], attempt).ok().or_else(access)
 }
 
 /// The address and content of a process's vDSO.

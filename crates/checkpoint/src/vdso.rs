@@ -99,7 +99,12 @@ pub(crate) fn dump(tracee: &Tracee, vdso: &Vdso, process: &Process) -> Result<Pr
     })
 }
 
-fn map(tracee: &Tracee, range: Range<u64>, protection: i32, placement: i32) -> Result<()> {
+pub(crate) fn map(
+    tracee: &Tracee,
+    range: Range<u64>,
+    protection: i32,
+    placement: i32,
+) -> Result<()> {
     let (length, flags) =
         (range.end.wrapping_sub(range.start), libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | placement);
     syscall!(tracee, SYS_mmap, range.start, length, protection, flags, -1_i64, 0)?;

@@ -54,6 +54,7 @@ pub mod signals;
 pub mod socket;
 pub mod socket_options;
 pub mod stat;
+pub mod stat_stub;
 pub mod subordinate;
 pub mod subvolume;
 pub mod symlinks;

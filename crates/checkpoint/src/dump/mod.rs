@@ -13,6 +13,7 @@ mod terminals;
 pub use clients::{Clients, listeners};
 pub use sockets::StreamEnd;
 
+use crate::devices::{RootDevice, Search};
 use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
@@ -126,6 +127,7 @@ pub struct Dumper<'a> {
     /// The last [`Instruction::Terminals`].
     terminals: Vec<(u32, u32)>,
     archive: Archive,
+    stat_calls: Search,
 }
 
 impl<'a> Dumper<'a> {
@@ -135,8 +137,17 @@ impl<'a> Dumper<'a> {
     /// The process is gone.
     pub fn new(sandbox: &'a dyn Sandbox, root: u32, with_descendants: bool) -> Result<Self> {
         let mounts = Mounts::read(root)?;
-        let (transfers, terminals, archive) = Default::default();
-        Ok(Dumper { sandbox, root, with_descendants, mounts, transfers, terminals, archive })
+        let (transfers, terminals, archive, stat_calls) = Default::default();
+        Ok(Dumper {
+            sandbox,
+            root,
+            with_descendants,
+            mounts,
+            transfers,
+            terminals,
+            archive,
+            stat_calls,
+        })
     }
 
     /// Lets the dump refer to the files of an archive that is restored before it.
@@ -170,6 +181,8 @@ impl<'a> Dumper<'a> {
         let spaces = self.spaces(&members)?;
         let opens = survey::survey(self, &members, &outsiders)?;
         objects::check(&opens, &spaces, &outsiders)?;
+        // The dump reuses the results, and repeats a search that has failed.
+        spaces.iter().for_each(|space| _ = self.root_device(space));
         let shared = |it: &AddressSpace| {
             it.shared.iter().chain(&it.segments).map(|area| area.resident_bytes).sum::<u64>()
         };
@@ -341,6 +354,15 @@ impl<'a> Dumper<'a> {
         Ok(Member { status, parent: parent.map(Member::pid), zombies: Vec::new() })
     }
 
+    fn root_device(&self, space: &AddressSpace) -> Result<RootDevice> {
+        RootDevice::read(
+            (self.sandbox, &self.stat_calls),
+            space.process,
+            &space.space,
+            self.mounts.root,
+        )
+    }
+
     fn spaces(&self, members: &[Member]) -> Result<Vec<AddressSpace>> {
         let mut spaces: Vec<AddressSpace> = Vec::new();
         for member in members {
@@ -484,6 +506,9 @@ impl Frozen {
             image.supplements.push(Supplement::Clocks(index, clocks));
             let keys = ProtectionKeys::dump(&self.tracees[index], &self.spaces[index].keyed);
             image.supplements.extend(keys.map(|it| Supplement::ProtectionKeys(index, it)));
+            image
+                .supplements
+                .push(Supplement::RootDevice(index, dumper.root_device(&self.spaces[index])?));
             image.processes.push(process);
             for area in &self.spaces[index].segments {
                 image

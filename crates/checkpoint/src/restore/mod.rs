@@ -11,6 +11,7 @@ use crate::error::{Error, Result, busy, failed, shown};
 use crate::extension::{Instruction, Storage};
 use crate::image::{Channel, DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
 use crate::proc;
+use crate::supplement::Supplement;
 use crate::tracee::{self, DATA, Tracee, syscall};
 use crate::{Sandbox, Segment, StreamEnd, archive, content};
 use dvs_sys::task::TaskStatus;
@@ -294,6 +295,19 @@ impl<'a> Restorer<'a> {
         for (index, (tracee, process)) in tracees.iter().zip(&image.processes).enumerate() {
             image.protection_keys(index).map_or(Ok(()), |keys| keys.restore(tracee))?;
             process::restore(self.sandbox, tracee, process, image.register_layout())?;
+        }
+        self.restore_root_devices()
+    }
+
+    fn restore_root_devices(&mut self) -> Result<()> {
+        let actual = proc::Mounts::read(self.root().pid)?.root;
+        let image = self.image.as_mut().ok_or_else(malformed)?;
+        for supplement in &image.supplements {
+            if let Supplement::RootDevice(index, device) = supplement {
+                let both = self.targets.get(*index).zip(image.processes.get_mut(*index));
+                let (target, process) = both.ok_or_else(malformed)?;
+                device.restore(&target.tracee, actual, &mut process.threads)?;
+            }
         }
         Ok(())
     }

@@ -99,6 +99,42 @@ fn state_moves_exactly_or_the_move_is_refused() {
     cluster.end();
 }
 
+/// Moves a program that calls `stat` without a pause, so that the freezes find it at any instruction.
+fn check_device_numbers(compiler: &str) {
+    let cluster = Cluster::new("3");
+    let perform = |pid: &str, to: &str| migrate(&cluster, pid, to);
+    let script = format!(
+        r#"{compiler} -pthread -o /tmp/devices devices.c && python3 -c "
+import os, subprocess, common
+for route in [['n2']] * 3 + [['n2', 'n1', 'n3', 'checkpoint', 'n2', 'n3']]:
+    program = subprocess.Popen('/tmp/devices', stdout=subprocess.PIPE)
+    program.stdout.readline()
+    for node in route:
+        common.move(node, program.pid)
+    os.mkdir('stop')
+    print(program.wait())
+    os.rmdir('stop')""#
+    );
+    assert_eq!(serve(&cluster, &[], &script, perform).0, "0\n".repeat(4));
+    cluster.end();
+}
+
+#[test]
+fn the_device_number_stays_with_glibc() {
+    needs_python!();
+    check_device_numbers("cc -O2");
+}
+
+#[test]
+fn the_device_number_stays_in_a_static_program_with_musl() {
+    needs_python!();
+    if !std::path::Path::new("/usr/bin/musl-gcc").exists() {
+        println!("SKIPPED: musl-gcc is not installed");
+        return;
+    }
+    check_device_numbers("musl-gcc -Os -static");
+}
+
 #[test]
 fn passed_shared_memory_is_mapped_on_the_code_path_for_older_kernels() {
     needs_python!();

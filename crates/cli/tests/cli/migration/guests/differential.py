@@ -18,6 +18,7 @@ from common import request_move
 
 STEPS = 120
 FOLDER = '/tmp/differential'
+DEVICE = os.stat('/tmp').st_dev
 
 
 class File:
@@ -50,7 +51,7 @@ class File:
     def describe(self):
         it = os.fstat(self.fd)
         flags = fcntl.fcntl(self.fd, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
-        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, flags, os.get_inheritable(self.fd)
+        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, it.st_dev == DEVICE, flags, os.get_inheritable(self.fd)
 
     def duplicate(self):
         self.fd = fcntl.fcntl(self.fd, fcntl.F_DUPFD, 0)

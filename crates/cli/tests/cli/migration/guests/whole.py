@@ -211,18 +211,31 @@ def usage_never_runs_backwards_and_the_start_time_stays():
 
 
 @check
-def files_keep_their_inode_numbers():
+def files_keep_their_inode_and_device_numbers():
     database = sqlite3.connect('/tmp/whole.db', isolation_level=None)
     database.execute('create table turns(node)')
     open('/tmp/closed', 'w').close()
     os.link('/tmp/closed', '/tmp/linked')
     os.makedirs('/tmp/folder/below')
     paths = ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep', '/tmp', '/tmp/folder', '/tmp/folder/below']
-    before = [os.stat(path).st_ino for path in paths]
+    before = [os.stat(path)[1:3] for path in paths]
     for destination in travel():
         database.execute('insert into turns values(?)', [destination])
-        same([os.stat(path).st_ino for path in paths], before)
+        same([os.stat(path)[1:3] for path in paths], before)
     same([node for node, in database.execute('select * from turns')], ROUTE)
+
+
+@check
+def a_copy_keeps_hard_links_on_both_sides_of_a_move():
+    subprocess.run('mkdir /tmp/tree && cd /tmp/tree && echo x >a && ln a b', shell=True, check=True)
+    os.mkdir('/tmp/copy')
+    open('/tmp/copy/b', 'w').close()
+    pipes = {'stdin': subprocess.PIPE, 'stderr': subprocess.PIPE}
+    with subprocess.Popen(['cp', '-ai', '/tmp/tree/a', '/tmp/tree/b', '/tmp/copy'], **pipes) as copy:
+        same(copy.stderr.read(3), b'cp:')
+        move(ROUTE[0])
+        copy.communicate(b'y\n')
+    same((copy.returncode, os.stat('/tmp/copy/b').st_nlink), (0, 2))
 
 
 @check

@@ -1,0 +1,165 @@
+//! Keeps `st_dev` of the container's file tree unchanged for a restored process.
+//!
+//! Each kernel numbers its own mounts, and programs identify a file by its device and inode. Where the number differs,
+//! the restore replaces one instruction before each `stat` call with a jump to a [stub](dvs_sys::stat_stub), which
+//! reports the former number. A later restore finds the stubs as ordinary memory, and only rewrites their table.
+
+mod search;
+mod sites;
+
+pub(crate) use search::Search;
+
+use crate::error::{Result, failed, unsupported};
+use crate::image::{Space, Thread};
+use crate::proc::{self, Area, Device};
+use crate::tracee::{self, Tracee, is_restarting};
+use crate::{Sandbox, vdso};
+use dvs_sys::stat_stub::{self, CALLS, DEVICES};
+use dvs_sys::{ptrace, task};
+use serde::{Deserialize, Serialize};
+use sites::{JUMP_LENGTH, REACH, Site};
+
+const PAGE: u64 = 0x1000;
+/// The bytes for one site: its instructions up to [`REACH`], the stub, two addresses, and at the end [`MARK`].
+const SLOT: u64 = 0x200;
+const MARK: [u8; 8] = *b"dvs-stat";
+/// Sites that are this close to the next one share a mapping of stubs.
+const GROUP_DISTANCE: u64 = 16 << 20;
+
+/// The device number that a process knows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RootDevice {
+    number: Device,
+    /// Empty if an earlier restore has redirected them.
+    sites: Vec<Site>,
+}
+
+impl RootDevice {
+    /// Reads a process whose root has the device `actual`. It may be running.
+    pub(crate) fn read(
+        (sandbox, search): (&dyn Sandbox, &Search),
+        process: u32,
+        space: &Space,
+        actual: Device,
+    ) -> Result<RootDevice> {
+        let mut word = [0; 8];
+        if space.identity.vdso.is_redirected() {
+            tracee::read_memory(process, &tracee::open_memory(process)?, DEVICES, &mut word)?;
+        }
+        Ok(match u64::from_le_bytes(word) {
+            0 => RootDevice { number: actual, sites: search.sites(sandbox, process, space)? },
+            known => {
+                RootDevice { number: (libc::major(known), libc::minor(known)), sites: Vec::new() }
+            }
+        })
+    }
+
+    /// Makes a process that has all its mappings see the former number for `actual`.
+    pub(crate) fn restore(
+        &self,
+        tracee: &Tracee,
+        actual: Device,
+        threads: &mut [Thread],
+    ) -> Result<()> {
+        if self.number == actual && !self.sites.is_empty() {
+            return Ok(());
+        }
+        let both = [self.number, actual];
+        let table = [
+            both.map(|(major, minor)| libc::makedev(major, minor)),
+            both.map(|(major, minor)| u64::from(major) | u64::from(minor) << 32),
+        ];
+        tracee.write(
+            DEVICES,
+            &Vec::from_iter(table.as_flattened().iter().flat_map(|it| it.to_le_bytes())),
+        )?;
+        let is_near =
+            |one: &Site, next: &Site| next.start().wrapping_sub(one.start()) < GROUP_DISTANCE;
+        self.sites.chunk_by(is_near).try_for_each(|group| redirect(tracee, group, threads))
+    }
+}
+
+/// Whether a thread at this address may hold a result that its stub has not corrected yet.
+pub(crate) fn is_inside_stub(process: u32, address: u64) -> bool {
+    let (mut mark, mut instruction) = ([0; MARK.len()], [0; 2]);
+    task::read_memory(process, (address | (SLOT - 1)) - 7, &mut mark).is_ok()
+        && mark == MARK
+        && task::read_memory(process, address, &mut instruction).is_ok()
+        && instruction != tracee::SYSCALL_INSTRUCTION
+}
+
+fn redirect(tracee: &Tracee, sites: &[Site], threads: &mut [Thread]) -> Result<()> {
+    let length = (sites.len() as u64 * SLOT).next_multiple_of(PAGE);
+    let areas = proc::parse_areas(&proc::read(tracee.pid, "maps")?);
+    let start = free_address(&areas, sites[0].start(), length).unwrap_or_default();
+    let slots = || (start..).step_by(SLOT as usize).zip(sites);
+    let Some((stubs, jumps)) =
+        slots().map(|(slot, site)| encode(site, slot)).collect::<Option<(Vec<_>, Vec<_>)>>()
+    else {
+        return unsupported("no address near its code is free for the stubs that preserve st_dev");
+    };
+    vdso::map(
+        tracee,
+        start..start + length,
+        libc::PROT_READ | libc::PROT_EXEC,
+        libc::MAP_FIXED_NOREPLACE,
+    )?;
+    tracee.write(start, &stubs.concat())?;
+    for ((slot, site), jump) in slots().zip(jumps) {
+        let found =
+            tracee::as_file_user(tracee.pid, || tracee.read(site.start(), JUMP_LENGTH).ok());
+        if !found.is_some_and(|it| site.code.starts_with(&it)) {
+            return Err(failed("its code changed while it was moved"));
+        }
+        tracee.write(site.start(), &jump)?;
+        threads.iter_mut().for_each(|thread| enter_stub(thread, site, slot));
+    }
+    Ok(())
+}
+
+/// The free range that is closest to `near`. It leaves room for the heap and the stack to grow.
+fn free_address(areas: &[Area], near: u64, length: u64) -> Option<u64> {
+    let candidate = |pair: &[Area]| {
+        let gap = pair[0].range.end.max(vdso::RESERVED_END)..pair[1].range.start;
+        let last = gap.end.checked_sub(length).filter(|it| *it >= gap.start)?;
+        Some(if pair[1].path == b"[stack]" { gap.start } else { last })
+    };
+    areas.windows(2).filter_map(candidate).min_by_key(|it| it.abs_diff(near))
+}
+
+/// The content of a slot, and the jump to it. `None` if it is too far from the site.
+fn encode(site: &Site, slot: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+    let mut bytes = vec![0xcc; REACH.checked_sub(site.code.len())?];
+    let (entry, distance) = (bytes.len(), (slot + bytes.len() as u64).wrapping_sub(site.start()));
+    let distance = i32::try_from(distance.cast_signed()).ok()?;
+    bytes.extend_from_slice(&site.code);
+    if let Some(at) = site.displacement {
+        let field = bytes.get_mut(entry + usize::from(at)..)?.first_chunk_mut()?;
+        *field = i32::from_le_bytes(*field).checked_sub(distance)?.to_le_bytes();
+    }
+    bytes.extend(stat_stub::code());
+    bytes.extend([site.call(), site.call().wrapping_add(2)].into_iter().flat_map(u64::to_le_bytes));
+    bytes.resize(SLOT as usize - MARK.len(), 0xcc);
+    bytes.extend(MARK);
+    let jump = [&[0xe9], &distance.checked_sub(JUMP_LENGTH as i32)?.to_le_bytes()[..]].concat();
+    Some((bytes, jump))
+}
+
+/// Lets a thread that is past the start of a site continue in the copy.
+fn enter_stub(thread: &mut Thread, site: &Site, slot: u64) {
+    let mut registers = ptrace::registers_from_words(thread.registers);
+    if registers.rip == site.call().wrapping_add(2)
+        && is_restarting(&registers)
+        && CALLS.contains(&registers.orig_rax.cast_signed())
+    {
+        (registers.rip, registers.rax, registers.orig_rax) =
+            (site.call(), registers.orig_rax, u64::MAX);
+    }
+    // The kernel would restart a call two bytes before the address.
+    if !is_restarting(&registers)
+        && let Some((_, offset)) = site.addresses.iter().skip(1).find(|it| it.0 == registers.rip)
+    {
+        registers.rip = slot + (REACH - site.code.len()) as u64 + u64::from(*offset);
+    }
+    thread.registers = ptrace::registers_to_words(registers);
+}

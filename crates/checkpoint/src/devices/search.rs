@@ -1,0 +1,106 @@
+//! Searches a process's program and C library for their [`Site`]s.
+
+use super::sites::{REACH, Site, Text};
+use crate::error::{Result, failed};
+use crate::image::{Backing, DELETED, NamedFile, Space};
+use crate::{Sandbox, tracee};
+use object::elf::{FileHeader64, SHF_EXECINSTR, SectionHeader64};
+use object::{LittleEndian, pod};
+use std::collections::HashMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Mutex;
+
+/// Bytes that are read at once.
+const CHUNK: u64 = 1 << 20;
+/// How the file names of C libraries and dynamic linkers begin. Other libraries call these.
+const LIBRARIES: [&[u8]; 3] = [b"libc.", b"libc-", b"ld-"];
+
+/// The results of earlier searches, by inode and addresses. They keep the search out of the freeze.
+#[derive(Default)]
+pub(crate) struct Search(Mutex<HashMap<Key, Vec<Site>>>);
+
+type Key = (Option<u64>, Range<u64>);
+
+impl Search {
+    /// The sites of a process, in ascending order.
+    pub(super) fn sites(
+        &self,
+        sandbox: &dyn Sandbox,
+        process: u32,
+        space: &Space,
+    ) -> Result<Vec<Site>> {
+        let (mut known, mut all) = (self.0.lock().unwrap(), Vec::new());
+        for mapping in
+            space.mappings.iter().filter(|it| i32::from(it.protection) & libc::PROT_EXEC != 0)
+        {
+            let Backing::File { file, base, shared: false, .. } = &mapping.backing else {
+                continue;
+            };
+            let name = file.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            if file.path != space.identity.executable
+                && file.path != DELETED
+                && !LIBRARIES.iter().any(|it| name.starts_with(it))
+            {
+                continue;
+            }
+            let key = (file.inode, mapping.range.clone());
+            if !known.contains_key(&key) {
+                let mut sites = in_memory(process, &mapping.range)?;
+                // A mapping can hold data too, such as another program.
+                if !sites.is_empty()
+                    && let Some(sections) = code_sections(sandbox, process, file)
+                {
+                    sites.retain(|site| {
+                        sections.iter().any(|it| it.contains(&site.start().wrapping_sub(*base)))
+                    });
+                }
+                known.insert(key.clone(), sites);
+            }
+            all.extend_from_slice(&known[&key]);
+        }
+        all.sort_by_key(Site::start);
+        all.dedup_by_key(|site| site.start());
+        Ok(all)
+    }
+}
+
+fn in_memory(process: u32, range: &Range<u64>) -> Result<Vec<Site>> {
+    let (memory, margin) = (tracee::open_memory(process)?, 4 * REACH as u64);
+    let (mut sites, mut bytes) = (Vec::new(), Vec::new());
+    for start in range.clone().step_by(CHUNK as usize) {
+        let address = start.saturating_sub(margin).max(range.start);
+        bytes.resize((range.end.min(start + CHUNK + margin) - address) as usize, 0);
+        tracee::as_file_user(process, || {
+            tracee::read_memory(process, &memory, address, &mut bytes).ok()
+        })
+        .ok_or_else(|| failed(format!("cannot read its code at {address:#x}")))?;
+        let first = (start - address) as usize;
+        sites.extend(Text { address, bytes: &bytes }.sites(first..first + CHUNK as usize));
+    }
+    Ok(sites)
+}
+
+/// The offsets of the executable sections in an ELF file. `None` if they are unknown.
+fn code_sections(sandbox: &dyn Sandbox, process: u32, file: &NamedFile) -> Option<Vec<Range<u64>>> {
+    type Section = SectionHeader64<LittleEndian>;
+    let file = File::from(sandbox.open_as_root(&file.path, libc::O_RDONLY, file.inode?)?);
+    let read = |offset, length| {
+        let mut bytes = vec![0; length];
+        tracee::as_file_user(process, || file.read_exact_at(&mut bytes, offset).ok())
+            .map(|()| bytes)
+    };
+    let header = read(0, size_of::<FileHeader64<LittleEndian>>())?;
+    let header: &FileHeader64<LittleEndian> = pod::from_bytes(&header).ok()?.0;
+    let count = usize::from(header.e_shnum.get(LittleEndian));
+    let table = read(header.e_shoff.get(LittleEndian), count * size_of::<Section>())?;
+    let code = |section: &Section| {
+        let (start, length) =
+            (section.sh_offset.get(LittleEndian), section.sh_size.get(LittleEndian));
+        let is_code = section.sh_flags.get(LittleEndian) & u64::from(SHF_EXECINSTR) != 0;
+        is_code.then_some(start..start.saturating_add(length))
+    };
+    let sections = Vec::from_iter(pod::slice_from_all_bytes(&table).ok()?.iter().filter_map(code));
+    (!sections.is_empty()).then_some(sections)
+}
