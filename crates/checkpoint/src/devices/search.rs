@@ -1,7 +1,7 @@
 //! Searches a process's program and C library for their [`Site`]s.
 
 use super::sites::{REACH, Site, Text};
-use crate::error::{Result, failed};
+use crate::error::{Result, failed, unsupported};
 use crate::image::{Backing, DELETED, NamedFile, Space};
 use crate::{Sandbox, tracee};
 use object::elf::{FileHeader64, SHF_EXECINSTR, SectionHeader64};
@@ -31,20 +31,25 @@ impl Search {
         process: u32,
         space: &Space,
     ) -> Result<Vec<Site>> {
-        let (mut known, mut all) = (self.0.lock().unwrap(), Vec::new());
+        let (mut known, mut all, mut has_other_code) = (self.0.lock().unwrap(), Vec::new(), false);
+        let is_searched = |file: &NamedFile| {
+            let name = file.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            file.path == space.identity.executable
+                || file.path == DELETED
+                || LIBRARIES.iter().any(|it| name.starts_with(it))
+        };
         for mapping in
             space.mappings.iter().filter(|it| i32::from(it.protection) & libc::PROT_EXEC != 0)
         {
-            let Backing::File { file, base, shared: false, .. } = &mapping.backing else {
-                continue;
+            let (file, base) = match &mapping.backing {
+                Backing::File { file, base, shared: false, .. } if is_searched(file) => {
+                    (file, base)
+                }
+                _ => {
+                    has_other_code = true;
+                    continue;
+                }
             };
-            let name = file.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-            if file.path != space.identity.executable
-                && file.path != DELETED
-                && !LIBRARIES.iter().any(|it| name.starts_with(it))
-            {
-                continue;
-            }
             let key = (file.inode, mapping.range.clone());
             if !known.contains_key(&key) {
                 let mut sites = in_memory(process, &mapping.range)?;
@@ -59,6 +64,11 @@ impl Search {
                 known.insert(key.clone(), sites);
             }
             all.extend_from_slice(&known[&key]);
+        }
+        if all.is_empty() && has_other_code {
+            return unsupported(
+                "its system calls are outside its program and C library, as in a packed program, so st_dev would change",
+            );
         }
         all.sort_by_key(Site::start);
         all.dedup_by_key(|site| site.start());

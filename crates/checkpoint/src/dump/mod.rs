@@ -182,7 +182,12 @@ impl<'a> Dumper<'a> {
         let opens = survey::survey(self, &members, &outsiders)?;
         objects::check(&opens, &spaces, &outsiders)?;
         // The dump reuses the results, and repeats a search that has failed.
-        spaces.iter().for_each(|space| _ = self.root_device(space));
+        let mut devices = spaces.iter().map(|space| self.root_device(space));
+        // A descendant that is executing a program has no C library yet.
+        if let Some(Err(refusal @ Error::Unsupported(_))) = devices.next() {
+            return Err(refusal);
+        }
+        devices.for_each(drop);
         let shared = |it: &AddressSpace| {
             it.shared.iter().chain(&it.segments).map(|area| area.resident_bytes).sum::<u64>()
         };

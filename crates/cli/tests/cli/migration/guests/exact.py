@@ -9,6 +9,7 @@ import select
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
 import threading
@@ -284,6 +285,19 @@ def a_moved_process_returns_to_attach_a_segment_whose_id_it_is_told():
     os.rename('/tmp/telling', '/tmp/told')
     wait()
     libc.shmctl(segment, 0, None)
+
+
+@check
+def a_program_whose_system_calls_cannot_be_found_is_refused():
+    # It maps executable memory, closes its output and pauses.
+    code = """.globl _start; _start: xor %edi, %edi; mov $4096, %esi; mov $5, %edx; mov $0x22, %r10d; xor %r9d, %r9d
+              mov $9, %eax; syscall; mov $1, %edi; mov $3, %eax; syscall; mov $34, %eax; syscall"""
+    subprocess.run('cc -nostdlib -static -x assembler -o /tmp/packed -'.split(), input=code.encode(), check=True)
+    with subprocess.Popen('/tmp/packed', stdout=subprocess.PIPE) as packed:
+        packed.stdout.read()
+        answer = request_move(packed.pid, 'n2')()
+        packed.kill()
+    assert 'st_dev would change' in answer, answer
 
 
 @check
