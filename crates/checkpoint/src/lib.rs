@@ -102,6 +102,10 @@ pub trait Sandbox: Sync {
     fn host_directory_path(&self, _device: u64, _inode: u64) -> Option<Vec<u8>> {
         None
     }
+    /// Whether the shared file system has its locks, rather than the kernel.
+    fn forwards_locks(&self) -> bool {
+        true
+    }
     /// While `active`, a process's `F_GETLK` lists its own locks, and its lock requests always
     /// succeed. A write probe lists record locks; a read probe returns the `flock`.
     fn transfer_locks(&self, process: u32, active: bool);

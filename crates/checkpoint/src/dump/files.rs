@@ -1,12 +1,12 @@
-//! Open files and locks of a frozen process tree.
+//! Open files of a frozen process tree.
 
 use super::objects::Objects;
 use super::survey::{Class, Open};
-use super::{Dumper, Frozen, sockets, terminals};
+use super::{Dumper, Frozen, locks, sockets, terminals};
 use crate::Sink;
-use crate::error::{Result, busy, failed};
-use crate::image::{Channel, Descriptor, FileKind, Image, Lock, LockKind, NamedFile, OpenFile};
-use crate::proc::{self, Mounts};
+use crate::error::{Result, busy};
+use crate::image::{Channel, Descriptor, FileKind, Image, NamedFile, OpenFile};
+use crate::proc;
 use crate::supplement::Supplement;
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::{pipe, socket_options};
@@ -23,15 +23,12 @@ pub(super) fn dump(
     sink: &dyn Sink,
     image: &mut Image,
 ) -> Result<()> {
-    let (objects, sandbox) = (Objects::new(frozen, dumper, sink), dumper.sandbox);
+    let objects = Objects::new(frozen, dumper, sink);
     let mut dump = Dump { frozen, dumper, image, objects, channels: HashMap::new(), externals: 0 };
     frozen.opens.iter().try_for_each(|open| dump.file(open))?;
     dump.objects.mappings(dump.image)?;
     for (index, tracee) in frozen.tracees.iter().enumerate() {
-        sandbox.transfer_locks(tracee.pid, true);
-        let locks = locks(tracee, index, &frozen.opens, &dumper.mounts);
-        sandbox.transfer_locks(tracee.pid, false);
-        image.processes[index].locks = locks?;
+        image.processes[index].locks = locks::dump(dumper, tracee, index, &frozen.opens)?;
     }
     Ok(())
 }
@@ -245,52 +242,4 @@ impl<'a> Dump<'a> {
 
 fn named(open: &Open, verify: bool) -> NamedFile {
     NamedFile { path: open.path.clone().into(), inode: verify.then_some(open.inode) }
-}
-
-/// Lists a process's locks on reopened files, through [`Sandbox::transfer_locks`].
-fn locks(tracee: &Tracee, index: usize, opens: &[Open], mounts: &Mounts) -> Result<Vec<Lock>> {
-    const MAX_LOCKS: usize = 4096;
-    let probes = [
-        (LockKind::Process, libc::F_GETLK, libc::F_WRLCK),
-        (LockKind::Description, libc::F_OFD_GETLK, libc::F_WRLCK),
-        (LockKind::Flock, libc::F_OFD_GETLK, libc::F_RDLCK),
-    ];
-    let mut locks = Vec::new();
-    for open in opens
-        .iter()
-        .filter(|it| it.class == Class::Named { verify: true } && it.flags & libc::O_PATH == 0)
-        // Any other file system would answer with the locks of other processes.
-        .filter(|it| mounts.by_device(it.device) == "fuse")
-    {
-        let Some(&(_, number, _)) = open.holders.iter().find(|holder| holder.0 == index) else {
-            continue;
-        };
-        // The first holder restores the locks that belong to the description.
-        for &(kind, command, probe) in &probes[..if open.holders[0].0 == index { 3 } else { 1 }] {
-            let mut start = 0;
-            loop {
-                syscall!(
-                    tracee,
-                    SYS_fcntl,
-                    number,
-                    command,
-                    tracee.put(&[probe as u64, start, 0, 0])?
-                )?;
-                let [kind_and_whence, first, length] = tracee.words(DATA)?;
-                let mode = kind_and_whence & 0xffff;
-                if mode == libc::F_UNLCK as u64 {
-                    break;
-                }
-                if locks.len() == MAX_LOCKS {
-                    return Err(failed(format!("it has more than {MAX_LOCKS} file locks")));
-                }
-                locks.push(Lock { number, kind, range: [mode, first, length, 0] });
-                if length == 0 {
-                    break;
-                }
-                start = first + length;
-            }
-        }
-    }
-    Ok(locks)
 }

@@ -3,6 +3,7 @@
 mod clients;
 mod directories;
 mod files;
+mod locks;
 mod memory;
 mod objects;
 mod process;

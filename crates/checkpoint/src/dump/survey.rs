@@ -279,8 +279,8 @@ fn classify(
     if open.path.starts_with(b"socket:") {
         return classify_socket(dumper.sandbox, open, outsiders);
     }
-    if open.info.contains("\nlock:") {
-        return open.refuse("a file with a lock or lease that only this node knows");
+    if dumper.sandbox.keeps_inodes() && open.info.contains("\nlock:") {
+        return open.refuse(super::locks::LOCAL_LOCK);
     }
     if open.path.starts_with(b"/memfd:") {
         open.device =

@@ -1,14 +1,48 @@
 """Holds files of its working directory in many ways until `go` appears there, then prints which of them still work."""
 import ctypes
+import fcntl
 import mmap
 import os
 import socket
+import struct
 import time
 
 libc = ctypes.CDLL(None)
 
 
+def record(kind: int, start: int, length: int) -> bytes:
+    return struct.pack('hhqqi4x', kind, os.SEEK_SET, start, length, 0)
+
+
+def lock(path: str) -> int:
+    """Takes each kind of lock. A child locks a further range through the same open file; returns its pid."""
+    file, (done, tell) = os.open(path, os.O_RDWR | os.O_CREAT), os.pipe()
+    fcntl.flock(file, fcntl.LOCK_SH)
+    fcntl.fcntl(file, fcntl.F_SETLK, record(fcntl.F_WRLCK, 0, 5))
+    fcntl.fcntl(file, fcntl.F_OFD_SETLK, record(fcntl.F_RDLCK, 10, 5))
+    child = os.fork()
+    if child == 0:
+        fcntl.fcntl(file, fcntl.F_SETLK, record(fcntl.F_WRLCK, 20, 0))
+        os.write(tell, b'.')
+        time.sleep(1000)
+    os.read(done, 1)
+    return child
+
+
+def is_locked(path: str, child: int) -> bool:
+    file = os.open(path, os.O_RDWR)
+    answers = [fcntl.fcntl(file, fcntl.F_OFD_GETLK, record(fcntl.F_WRLCK, start, 1)) for start in (0, 10, 30)]
+    found = [struct.unpack('hhqqi4x', answer) for answer in answers]
+    wanted = [(fcntl.F_WRLCK, 0, 0, 5), (fcntl.F_RDLCK, 0, 10, 5), (fcntl.F_WRLCK, 0, 20, 0)]
+    flocks = [libc.flock(file, mode | fcntl.LOCK_NB) for mode in (fcntl.LOCK_EX, fcntl.LOCK_SH)]
+    os.kill(child, 9)
+    os.waitpid(child, 0)
+    is_released = libc.fcntl(file, fcntl.F_OFD_SETLK, record(fcntl.F_WRLCK, 20, 0)) == 0
+    return [it[:4] for it in found] == wanted and flocks == [-1, 0] and bool(is_released)
+
+
 def main() -> None:
+    lockers = {path: lock(path) for path in ('locked', '/var/tmp/locked')}
     os.makedirs('watched/deep')
     log = os.open('log', os.O_RDWR | os.O_CREAT)
     os.write(log, b'before ')
@@ -43,6 +77,7 @@ def main() -> None:
             'listing': libc.syscall(217, folder, buffer, len(buffer)) == 0,
             'watch': b'new' in os.read(watcher, 4096),
             'socket': client.connect_ex('socket') == 0,
+            'locks': all(is_locked(path, child) for path, child in lockers.items()),
         }
     print(*(name for name, works in checks.items() if works))
 

@@ -132,7 +132,7 @@ nesting() {
 }
 
 checkpoints() {
-    local way works='offset inode mapping deleted listing watch socket'
+    local way works='offset inode mapping deleted listing watch socket locks'
     for way in --nodes=1 --file-server; do
         mkdir -- "$way"; cd -- "$way"
         dvs run -d --name it $way python3 -c "$(cat "$top/../held.py")" >/dev/null

@@ -217,6 +217,10 @@ impl Sandbox for Container<'_> {
         directories.get(&(device, inode)).cloned()
     }
 
+    fn forwards_locks(&self) -> bool {
+        self.personality.config.traps || self.personality.files.forwards_locks()
+    }
+
     fn transfer_locks(&self, process: u32, active: bool) {
         let mut processes = self.personality.migrations.transferring_locks.lock().unwrap();
         if active {

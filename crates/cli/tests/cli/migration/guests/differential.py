@@ -51,7 +51,8 @@ class File:
     def describe(self):
         it = os.fstat(self.fd)
         flags = fcntl.fcntl(self.fd, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
-        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, it.st_dev == DEVICE, flags, os.get_inheritable(self.fd)
+        in_tree = it.st_dev == DEVICE
+        return oct(it.st_mode), it.st_nlink, it.st_size, it.st_uid, in_tree, flags, os.get_inheritable(self.fd)
 
     def duplicate(self):
         self.fd = fcntl.fcntl(self.fd, fcntl.F_DUPFD, 0)
