@@ -12,7 +12,7 @@ use crate::worklist::{Job, Worklist};
 use serde_bytes::Bytes;
 use std::collections::BTreeSet;
 use std::io::Result;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl Stream {
         let mut check = Some(check);
         loop {
             let guard = self.exclusive()?;
-            let jobs = self.with_worklist(node, |list| list.first(BATCH))?;
+            let mut jobs = self.with_worklist(node, |list| list.first(BATCH))?;
             if let Some(check) = check.take_if(|_| jobs.is_empty()) {
                 drop(guard);
                 check()?;
@@ -117,6 +117,13 @@ impl Stream {
                     .queues
                     .finish_resync(node, &Arc::new((encode(&Change::EndResync), None)));
                 break;
+            }
+            if let Some(unchanged) = &self.unchanged {
+                for (path, job) in
+                    jobs.extract_if(.., |(path, _)| unchanged.contains(&self.root, path))
+                {
+                    self.with_worklist(node, |list| list.advance(&path, job, 0..0, &[]))?;
+                }
             }
             let ask = |(path, job): &(Vec<u8>, Job)| {
                 self.ensure(node, path).map(|()| self.inspect(node, path, job.offset, false))
@@ -146,9 +153,18 @@ impl Stream {
         self.state().worklists.get_mut(&node).map(action).ok_or_else(detached)
     }
 
+    /// The object that the backup is about to get.
+    fn find_original(&self, path: &[u8]) -> Result<Option<(OwnedFd, Object)>> {
+        let found = self.root.find(path)?;
+        if let Some(unchanged) = &self.unchanged {
+            unchanged.record(path, found.as_ref().map(|(fd, _)| fd.as_fd()));
+        }
+        Ok(found)
+    }
+
     /// Gives the backup the object at a path, without its content.
     fn ensure(&self, node: u16, path: &[u8]) -> Result<()> {
-        let found = self.root.find(path)?;
+        let found = self.find_original(path)?;
         let change = found.as_ref().map_or(Change::Remove(path.into()), |(_, object)| {
             let is_linked = object.is_linked || self.state().unlinked.contains(&object.id);
             Change::Ensure(path.into(), Object { is_linked, ..object.clone() })
@@ -167,7 +183,7 @@ impl Stream {
             return Ok(0);
         }
         let (mut left, mut sent, mut names) = (0..0, 0, BTreeSet::new());
-        match self.root.find(path)? {
+        match self.find_original(path)? {
             Some((fd, object)) if object.kind() == libc::S_IFDIR && job.offset == 0 => {
                 names = folder::names(fd.as_fd())?;
             }

@@ -36,6 +36,8 @@ pub(crate) struct Stream {
     state: Mutex<State>,
     /// The home's own records; `None` below level 3 and for folders that are not replicated.
     pub(crate) tracking: Option<Tracking>,
+    /// The files that a snapshot need not compare.
+    pub(crate) unchanged: Option<Arc<crate::snapshot::Unchanged>>,
     /// Wakes the senders.
     queued: Condvar,
     /// Wakes those who wait for backups.
@@ -77,6 +79,7 @@ impl Stream {
             mutation: Mutex::default(),
             state,
             tracking: None,
+            unchanged: None,
             queued: Condvar::new(),
             progressed: Condvar::new(),
         })

@@ -50,7 +50,7 @@ pub(crate) struct BackupArguments {
     #[arg(long, value_name = "FOLDER")]
     temp_dir: Option<PathBuf>,
     /// How long containers may be paused if their writes cannot be followed, as with a bind mount.
-    #[arg(long, value_name = "DURATION", default_value = "900ms")]
+    #[arg(long, value_name = "DURATION", default_value = "10s")]
     max_pause: String,
     /// Show no progress.
     #[arg(short, long)]
@@ -199,6 +199,7 @@ impl Backup<'_> {
             target: &target,
             staging: &staging,
             lookback: LOOKBACK,
+            unchanged: None,
         })?;
         let mut meter = Meter::new(format!("Writing {name}"), Some(size), is_quiet);
         let summary = dvs_image::backup::pack(&target, to, &mut |bytes| meter.set(bytes))?;
@@ -238,6 +239,8 @@ impl Backup<'_> {
         let mut meter =
             Meter::new(format!("Copying {}", self.name), Some(size), self.arguments.is_quiet());
         let mut unreported = self.unreported_writers()?;
+        let unchanged = (!unreported.is_empty()).then(std::sync::Arc::default);
+        let places = Places { unchanged: unchanged.as_ref(), ..places };
         let mut coverage = snapshot::take(places, |Progress { bytes, is_cut }| {
             meter.set(bytes);
             if is_cut { Ok(()) } else { check_space(&disk, 0) }
@@ -245,7 +248,16 @@ impl Backup<'_> {
         unreported.extend(self.unreported_writers()?);
         if coverage.has_passthrough || !unreported.is_empty() {
             let places = Places { lookback: Duration::ZERO, ..places };
-            coverage = self.correct_in_a_pause(places, unreported.first())?;
+            let pause;
+            (coverage, pause) = self.correct_in_a_pause(places, unreported.first())?;
+            drop(meter);
+            if !self.arguments.is_quiet() {
+                meter::note(&format!(
+                    "Paused the containers that write to {} for {} ms",
+                    self.name,
+                    pause.as_millis()
+                ));
+            }
         }
         if let Some(path) = coverage.unreported {
             return Err(Error::other(format!(
@@ -266,22 +278,17 @@ impl Backup<'_> {
             .map_or(Ok(writers.into_iter().map(|it| it.1).collect()), |it| Err(Error::other(it)))
     }
 
-    /// Compares the copy again while the volume's writers are paused.
+    /// Compares the copy again while the volume's writers are paused. Also returns for how long they were.
     fn correct_in_a_pause(
         &self,
         places: Places<'_>,
         unreported: Option<&String>,
-    ) -> io::Result<Coverage> {
+    ) -> io::Result<(Coverage, Duration)> {
         let too_slow = || {
-            let (who, remedy) = match unreported {
-                Some(name) => (
-                    format!("container {name}"),
-                    "restart it, with the volume mounted by name and without --bind-volumes",
-                ),
-                None => ("a foreground container".into(), "run it with -d"),
-            };
+            let who = unreported
+                .map_or("a foreground container".into(), |name| format!("container {name}"));
             Error::other(format!(
-                "the writes of {who} cannot be followed, and a pause of {} was too short to compare the volume; raise --max-pause, or {remedy}",
+                "the writes of {who} cannot be followed, and a pause of {} was too short to compare the volume; raise --max-pause, or run it with -d, --file-server and the volume mounted by name",
                 self.arguments.max_pause
             ))
         };
@@ -296,9 +303,13 @@ impl Backup<'_> {
             .map(pause)
             .collect::<Result<_, _>>()
             .map_err(Error::other)?;
+        let mut pause_length = Duration::ZERO;
         let progress = |Progress { is_cut, .. }| {
             if !is_cut {
                 return if began.elapsed() > self.max_pause { Err(too_slow()) } else { Ok(()) };
+            }
+            if !paused.is_empty() {
+                pause_length = began.elapsed();
             }
             paused.drain(..).try_for_each(|client| match client.volume(VolumeRequest::Resume) {
                 Ok(true) => Ok(()),
@@ -306,7 +317,7 @@ impl Backup<'_> {
                 Err(failure) => Err(Error::other(failure)),
             })
         };
-        snapshot::take(places, progress)
+        snapshot::take(places, progress).map(|coverage| (coverage, pause_length))
     }
 
     /// A copy that is no longer the home's may have been deleted while it was read.

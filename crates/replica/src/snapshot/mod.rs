@@ -10,9 +10,11 @@
 mod paths;
 mod reports;
 mod tap;
+mod unchanged;
 pub(crate) mod verify;
 
 pub use tap::VolumeTap;
+pub use unchanged::Unchanged;
 
 use crate::backup::receive_folder;
 use crate::folder::{Folder, kind};
@@ -31,8 +33,8 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A byte of the folder itself. Servers lock it during changes that they do not report.
@@ -86,6 +88,8 @@ pub struct Places<'a> {
     /// Objects that changed this long before the snapshot are checked for unreported changes too. Stores into a
     /// mapping update the `ctime` only once for each write-back.
     pub lookback: Duration,
+    /// Shared with an earlier or later snapshot into the same target.
+    pub unchanged: Option<&'a Arc<Unchanged>>,
 }
 
 /// How far a snapshot is.
@@ -129,8 +133,10 @@ pub fn disk_usage(folder: &Path) -> Result<u64> {
 /// Takes a snapshot. `progress` is called every few milliseconds and at the end, and cancels it with an error.
 pub fn take(places: Places<'_>, progress: impl FnMut(Progress) -> Result<()>) -> Result<Coverage> {
     let root = File::open(places.source)?;
+    let mut stream = Stream::new(places.source, Queues::new(0, None, [].into()))?;
+    stream.unchanged = places.unchanged.cloned();
     let snapshot = Snapshot {
-        stream: Stream::new(places.source, Queues::new(0, None, [].into()))?,
+        stream,
         socket: places.socket,
         paths: Mutex::new(Paths::new(places.source)?),
         outcome: Mutex::default(),
@@ -142,6 +148,7 @@ pub fn take(places: Places<'_>, progress: impl FnMut(Progress) -> Result<()>) ->
     let began = early.symlink_metadata()?;
     let since =
         (began.ctime() - places.lookback.as_secs().cast_signed(), began.ctime_nsec() as u32);
+    places.unchanged.map_or(Ok(()), |it| it.begin(&root, since))?;
     std::fs::rename(early, places.socket)?;
     let taken = snapshot.run(places, (&root, since), &listener, progress);
     // It is gone, unless the snapshot has failed.
@@ -200,6 +207,10 @@ impl Snapshot<'_> {
             connections.iter().for_each(|it| drop(it.shutdown(Shutdown::Both)));
             (joined(copying), joined(receiving))
         });
+        if let Some(unchanged) = places.unchanged {
+            let is_plain_copy = connections.is_empty() && copied.is_ok() && received.is_ok();
+            unchanged.end(is_plain_copy.then_some(places.target));
+        }
         cancelled?;
         lock(&self.outcome).take().unwrap_or(Ok(()))?;
         let coverage = copied?;

@@ -58,6 +58,7 @@ fn take(top: &Path) -> std::io::Result<Coverage> {
             target: &target,
             staging: &staging,
             lookback: std::time::Duration::from_secs(60),
+            unchanged: None,
         },
         |_| Ok(()),
     )
@@ -148,6 +149,56 @@ fn unreported_changes_are_found() {
         });
         assert_eq!(found, [None, Some(path.into())]);
     }
+}
+
+#[test]
+fn a_second_snapshot_skips_only_unchanged_files() {
+    use std::os::unix::fs::FileExt;
+    let top = tempfile::tempdir().unwrap();
+    let [source, socket, target, staging] =
+        ["volume", "socket", "copy", "staging"].map(|it| top.path().join(it));
+    // All files have the same size and modification time.
+    let overwrite = |path: std::path::PathBuf, text: &str| {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let file = fs::File::options().create(true).write(true).truncate(false).open(path).unwrap();
+        file.write_all_at(text.as_bytes(), 0).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    };
+    for (name, text) in
+        [("a/file", "a"), ("b/file", "b"), ("edited", "1"), ("linked", "2"), ("same", "3")]
+    {
+        overwrite(source.join(name), text);
+    }
+    // Longer than a tick of the file system's clock.
+    std::thread::sleep(std::time::Duration::from_millis(50));
+    let (unchanged, lookback) = (Arc::default(), std::time::Duration::ZERO);
+    let places = Places {
+        source: &source,
+        socket: &socket,
+        target: &target,
+        staging: &staging,
+        lookback,
+        unchanged: Some(&unchanged),
+    };
+    assert_eq!(snapshot::take(places, |_| Ok(())).unwrap(), Coverage::default());
+    if !unchanged.contains(&crate::folder::Folder::open(&source).unwrap(), b"same") {
+        let kind = dvs_sys::hostfile::file_system(std::os::fd::AsFd::as_fd(
+            &fs::File::open(&source).unwrap(),
+        ))
+        .unwrap();
+        assert_ne!(kind.magic.cast_signed(), libc::EXT4_SUPER_MAGIC);
+        return println!("SKIPPED: the temporary folder is not on ext4, XFS or btrfs");
+    }
+    overwrite(source.join("edited"), "!");
+    fs::hard_link(source.join("linked"), source.join("second")).unwrap();
+    for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
+        fs::rename(source.join(from), source.join(to)).unwrap();
+    }
+    overwrite(target.join("same"), "?");
+    assert_eq!(snapshot::take(places, |_| Ok(())).unwrap(), Coverage::default());
+    assert_eq!(fs::read(target.join("same")).unwrap(), b"?");
+    overwrite(target.join("same"), "3");
+    assert_eq!(listing(&target), listing(&source));
 }
 
 #[test]
