@@ -199,7 +199,7 @@ pub(crate) fn measure(
     if wanted("volumes") {
         let arguments = [rounds.to_string(), folder.display().to_string()];
         let rows = scenario::run(bench, "volumes", &arguments, report)?;
-        scenario::tabulate(&rows, &VOLUMES, "dvs --bind-volumes", Compare::Ratio, report)?;
+        scenario::tabulate(&rows, &VOLUMES, "dvs", Compare::Ratio, report)?;
     }
     let mut loads: Vec<&Load> = LOADS.iter().filter(|load| wanted(load.title)).collect();
     let numpy = Command::new("/usr/bin/python3").args(["-c", "import numpy"]).output();

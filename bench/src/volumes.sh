@@ -13,7 +13,7 @@ mount -t tmpfs none /dev/shm
 [ ! -d /sys/fs/cgroup/unified ] || umount /sys/fs/cgroup/unified
 podman=(podman --root "$top/containers" --runroot /run/containers --storage-driver overlay --runtime crun
     --cgroup-manager cgroupfs --events-backend none)
-ways=(native podman dvs 'dvs --bind-volumes')
+ways=(native podman dvs 'dvs --file-server')
 
 make_base
 pg=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)

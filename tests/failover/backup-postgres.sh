@@ -13,13 +13,13 @@ serve() {
     on 1 run -d --name db --nodes 1 --pull never --image postgres -v "$1:/data" -p 0.0.0.0:5432:5432
     eventually sql -c 'select 1'
 }
-back_up() { # VOLUME: replaces the server with an archive of it
+back_up() { # VOLUME [OPTION]: replaces the server with an archive of it
     local load
     pgbench -n -c 4 -T 600 >/dev/null 2>&1 &
     load=$!
     eventually has_passed $(($(history) + 50))
     committed=$(history)
-    on 2 volume backup "$1" -o "$1.tar" --max-pause 0s
+    on 2 volume backup "$1" -o "$1.tar" "${@:2}"
     eventually has_passed "$(history)"
     kill "$load"
     on 1 rm -f db
@@ -35,7 +35,7 @@ on 1 volume create --copies 3 first
 serve first
 sql -c 'create extension amcheck'
 pgbench -iq 2>/dev/null
-back_up first
+back_up first --max-pause=0s
 on 1 volume restore second -i first.tar
 serve second
 verify

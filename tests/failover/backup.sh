@@ -75,7 +75,7 @@ check() { # MAX_PAUSE WRITER...
 }
 write() { dvs run --name "w$1" --pull never --image base -w /data "${@:2}" -- sh -c "$count" "$1"; }
 await_writer() { eventually test -e "$DVS_STATE_DIR/volumes/big/z$1"; }
-for writer in 1 2; do write "$writer" -d -v big:/data >/dev/null && await_writer "$writer"; done
+for writer in 1 2; do write "$writer" -d --file-server -v big:/data >/dev/null && await_writer "$writer"; done
 check 0s 1 2
 
 echo '== a foreground writer, whose kernel may write directly'
@@ -85,11 +85,11 @@ check 1m 1 2 3
 dvs rm -f w3
 
 echo '== a detached writer with a bind mount'
-write 4 -d -v big:/data --nodes 1 --bind-volumes >/dev/null
+write 4 -d -v big:/data --nodes 1 >/dev/null
 await_writer 4
 # A rootless file server stores the owners of an image's users.
 [ "$rootless" ] || holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
-says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
+[ "$rootless" ] || says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
 check 1m 1 2 4
 dvs rm -f w4
 

@@ -74,8 +74,6 @@ pub struct Settings {
     pub service_replica: Option<u64>,
     /// The file server serves all mounts, also those that could be bind mounts.
     pub file_server: bool,
-    /// A detached container's named volumes may be writable bind mounts, so backups pause it.
-    pub bind_volumes: bool,
     /// Standard input ends when the first client that has attached to it closes it.
     pub input_once: bool,
     /// Its secrets and configs.

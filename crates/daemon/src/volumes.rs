@@ -2,8 +2,7 @@
 
 use crate::control::Answers;
 use crate::state::{Host, Served};
-use dvs_api::protocol::{Failure, Request, Response, ShareMode};
-use dvs_api::settings::Settings;
+use dvs_api::protocol::{Failure, Request, Response, ShareMode, ShareOption};
 use dvs_api::sync::lock;
 use dvs_api::volume::VolumeRequest;
 use dvs_api::wire::{self, WireError};
@@ -56,16 +55,24 @@ fn writers(host: &Host, volume: &str) -> Vec<Writer> {
     let folder = volumes::folder(&host.config().state, volume);
     let real = folder.canonicalize().unwrap_or_else(|_| folder.clone());
     let writer = |container: Served| {
-        let options = container.facts()?.options;
-        let binds_volumes = Settings::of(&options).is_ok_and(|it| it.bind_volumes);
-        let mut shares = options.shares;
+        let mut shares = container.facts()?.options.shares;
         shares.retain(|it| {
             it.mode == ShareMode::ReadWrite && (it.host == folder || it.host.starts_with(&real))
         });
+        if shares.is_empty() {
+            return None;
+        }
+        let mounts = container.mounts();
+        // A mount point that is reached through a symbolic link is listed under another path.
+        let may_be_bound =
+            |share: &ShareOption| match mounts.iter().find(|it| share.path == it.path) {
+                Some(mount) => mount.obstacle.is_none(),
+                None => mounts.iter().any(|it| it.obstacle.is_none()),
+            };
         let has_taps = !matches!(&container, Served::Shim(shim) if !shim.has_taps());
         // A part of the volume that is shared by its path has no tap.
-        let reports = has_taps && !binds_volumes && shares.iter().all(|it| it.host == folder);
-        (!shares.is_empty()).then_some(Writer { container, reports })
+        let reports = has_taps && shares.iter().all(|it| it.host == folder && !may_be_bound(it));
+        Some(Writer { container, reports })
     };
     host.running().into_iter().filter_map(writer).collect()
 }

@@ -29,9 +29,6 @@ pub(crate) struct SandboxArguments {
     /// Serve all mounts through the file server, also where a bind mount would be faster, and share no image pages.
     #[arg(long)]
     pub(super) file_server: bool,
-    /// With -d on one node: bind-mount writable named volumes, for native speed. Backups then pause the container.
-    #[arg(long, conflicts_with = "file_server")]
-    pub(super) bind_volumes: bool,
     /// Add a line to /etc/hosts. The address host-gateway means this host.
     #[arg(long, value_name = "NAME:IP")]
     pub(super) add_host: Vec<String>,

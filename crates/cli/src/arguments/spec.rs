@@ -80,7 +80,6 @@ impl RunArguments {
             isolated: self.isolated,
             read_only: sandbox.read_only,
             file_server: sandbox.file_server,
-            bind_volumes: sandbox.bind_volumes,
             cap_drop: sandbox.cap_drop.clone(),
             cap_add: sandbox.cap_add.clone(),
             subordinate_ids: self.subordinate_ids,
@@ -149,10 +148,8 @@ mod tests {
             --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
             --health-start-period=3s --health-start-interval=4s -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
-        let lines = [
-            line,
-            "--detach --init=false --bind-volumes --no-healthcheck --secret=s --config=c,uid=1 -- true",
-        ];
+        let lines =
+            [line, "--detach --init=false --no-healthcheck --secret=s --config=c,uid=1 -- true"];
         for line in lines {
             let words = Vec::from_iter(line.split_whitespace().map(String::from));
             let arguments =

@@ -175,7 +175,6 @@ pub(crate) fn inspect(arguments: &NamesArguments) -> Result<u8, Failure> {
         let mut value = everything(&container);
         let settings = Settings::of(&container.options).unwrap_or_default();
         value["file_server"] = settings.file_server.into();
-        value["bind_volumes"] = settings.bind_volumes.into();
         value["init"] = (!settings.program_is_init).into();
         value["mounts"] = mounts(&client, &container.info.name);
         all.push(status::annotate(

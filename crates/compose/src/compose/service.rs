@@ -172,8 +172,7 @@ impl Translator<'_> {
             }
             "disks" => field.texts()?.iter().for_each(|disk| self.add("--disk", disk)),
             "init" if !field.flag()? => self.service.program_is_init = true,
-            "isolated" | "tty" | "init" | "read_only" | "file_server" | "bind_volumes"
-            | "publish_everywhere" => {
+            "isolated" | "tty" | "init" | "read_only" | "file_server" | "publish_everywhere" => {
                 self.switches.extend(field.flag()?.then(same_name));
             }
             "stdin_open" => self.switches.extend(field.flag()?.then(|| "--interactive".into())),

@@ -256,9 +256,6 @@ fn check(spec: &RunSpec) -> Result<(), Failure> {
         _ if spec.remove_at_end && restarts => {
             format!("--rm and --restart {} exclude each other: leave one away", spec.restart)
         }
-        _ if spec.bind_volumes && spec.file_server => {
-            "--bind-volumes cannot be used with --file-server; remove one".into()
-        }
         _ if spec.publish_everywhere && spec.ports.is_empty() && !spec.publish_all => {
             "--publish-everywhere needs a published port; add one".into()
         }

@@ -55,7 +55,6 @@ pub(super) fn apply(
     settings.program_is_init = spec.program_is_init;
     settings.read_only = spec.read_only;
     settings.file_server = spec.file_server;
-    settings.bind_volumes = spec.bind_volumes;
     for (name, address) in &spec.extra_hosts {
         match address.map_or_else(host_address, Ok) {
             Ok(address) => settings.extra_hosts.push((name.clone(), address)),

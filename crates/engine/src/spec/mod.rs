@@ -82,8 +82,6 @@ pub struct RunSpec {
     pub read_only: bool,
     /// The file server serves all mounts.
     pub file_server: bool,
-    /// Writable named volumes may be bind mounts.
-    pub bind_volumes: bool,
 
     /// Masks of the dropped capabilities.
     pub cap_drop: Vec<u64>,

@@ -194,7 +194,6 @@ impl RunSpec {
             "isolated" => self.isolated = true,
             "read-only" => self.read_only = true,
             "file-server" => self.file_server = true,
-            "bind-volumes" => self.bind_volumes = true,
             "publish-all" => self.publish_all = true,
             "publish-everywhere" => self.publish_everywhere = true,
             "no-balance" => self.no_balance = true,

@@ -71,7 +71,7 @@ impl FileService {
         let is_lasting = lasting.is_some();
         let settings = Settings::of(files.options)?;
         let shares_image_pages = !settings.file_server;
-        let mut layout = files.layout(is_alone && (!is_lasting || settings.bind_volumes));
+        let mut layout = files.layout(is_alone && (kept.is_none() || !settings.file_server));
         layout.mirrors = mirrors;
         if let Some(checkpoint) = kept.as_deref().and_then(dvs_store::checkpoints::being_restored) {
             layout.inode_numbers = dvs_store::checkpoints::inode_numbers(&checkpoint);

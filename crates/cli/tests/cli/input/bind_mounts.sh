@@ -42,10 +42,9 @@ $common
 /tmp it does not start empty"
     same "$(cd /; foreground --home none -w /tmp)" '/tmp kernel'
     same "$(detached -v data:/data -v old:/old:ro)" '. kernel
-/data backups follow its changes without a pause; see --bind-volumes
+/data kernel
 /old kernel
 /tmp the container keeps its files'
-    same "$(detached -v data:/data --bind-volumes | grep data)" '/data kernel'
     same "$(foreground --file-server)" $'. --file-server is set\n/tmp --file-server is set'
     same "$(foreground --nodes 1:2 | head -n1)" '. the container has several nodes, or can grow'
     same "$(cd /; foreground --home none -w /tmp --read-only)" '/tmp --read-only is set'

@@ -21,8 +21,6 @@ pub(super) struct Container {
     pub(super) has_stored_owners: bool,
     /// It keeps its files, and can be checkpointed.
     pub(super) is_detached: bool,
-    /// Backups may pause it.
-    pub(super) binds_volumes: bool,
     /// It starts from a checkpoint that had these bind mounts.
     pub(super) restored_mounts: Option<Vec<PathBuf>>,
 }
@@ -89,7 +87,7 @@ pub(super) fn obstacle(
 }
 
 fn share_obstacle(folder: &Folder, container: &Container) -> Option<&'static str> {
-    let Container { is_detached, binds_volumes, .. } = *container;
+    let is_detached = container.is_detached;
     let (is_writable, is_volume) = (folder.mode == ShareMode::ReadWrite, folder.is_volume);
     let is_for_services = !is_volume && is_service_folder(&folder.host);
     first([
@@ -97,10 +95,6 @@ fn share_obstacle(folder: &Folder, container: &Container) -> Option<&'static str
         (folder.is_replicated, "it is replicated"),
         (!folder.is_directory, "it is a single file"),
         (is_detached && is_writable && folder.is_anonymous, "it moves with the container's home"),
-        (
-            is_detached && is_volume && is_writable && !binds_volumes,
-            "backups follow its changes without a pause; see --bind-volumes",
-        ),
         (!is_writable && !is_volume, "a read-only bind mount would not block sockets and FIFOs"),
         // The host would unmount an inner share by replacing its mount point.
         (folder.has_inner_shares, "another share is mounted at or below it"),
@@ -170,15 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn a_detached_container_binds_writable_volumes_only_on_request() {
+    fn a_detached_container_binds_its_named_volumes_only() {
         let detached = Container { is_detached: true, ..Container::default() };
-        let volume = |mode| Folder { is_volume: true, mode, ..project() };
-        assert!(is_bound(&Container::default(), volume(ShareMode::ReadWrite)));
-        assert!(is_bound(&detached, volume(ShareMode::ReadOnly)));
-        assert!(!is_bound(&detached, volume(ShareMode::ReadWrite)));
-        let asking = Container { binds_volumes: true, ..detached };
-        assert!(is_bound(&asking, volume(ShareMode::ReadWrite)));
-        assert!(!is_bound(&asking, Folder { is_anonymous: true, ..volume(ShareMode::ReadWrite) }));
+        let volume = |is_anonymous| Folder { is_volume: true, is_anonymous, ..project() };
+        assert!(is_bound(&Container::default(), volume(true)));
+        assert!(is_bound(&detached, volume(false)));
+        assert!(!is_bound(&detached, volume(true)));
     }
 
     #[test]

@@ -188,7 +188,6 @@ impl MountPlan {
             has_stored_owners: process::effective_ids().0 != 0
                 && (settings.subordinate_ids || settings.needs_fence()),
             is_detached: kept.is_some(),
-            binds_volumes: settings.bind_volumes,
             restored_mounts: restored.map(|it| dvs_store::checkpoints::bind_mounts(&it)),
         };
         let all = wanted.config(PathBuf::new(), kept.is_some()).shares;
