@@ -41,6 +41,8 @@ impl Host {
             .linked()
             .into_iter()
             .find(|it| self.name_of(*it) == to && !self.is_declared_lost(*it))
+            // The link to a node of this host outlasts its daemon for a moment.
+            .filter(|_| self.membership().is_some() || self.sibling(to).is_some())
             .ok_or_else(unknown)?;
         let _operation = self.replication.slot(entry.id()).begin()?;
         self.settle_departure(&entry)?;
