@@ -127,6 +127,7 @@ impl Personality {
     /// Records the history of a restored tree that has not run yet. `annotation` is that of its image.
     pub(super) fn restore_history(&self, root: u32, annotation: &[u8]) {
         let Ok(mut all) = postcard::from_bytes::<HashMap<u32, History>>(annotation) else { return };
+        all.keys().for_each(|pid| self.view.forget_standing(*pid));
         let uncounted = |process| {
             let (mut history, stat) =
                 (all.remove(&self.pid_inside(process)?)?, TaskStat::read(process).ok()?);

@@ -64,6 +64,14 @@ impl View {
         self.state.lock().unwrap().shown.get(&pid).map(|shown| shown.cover)
     }
 
+    /// A new process has this pid. The kernel has removed what covered the files of an earlier one.
+    pub(crate) fn forget_standing(&self, pid: u32) {
+        let shown = &mut self.state.lock().unwrap().shown;
+        if shown.get(&pid).is_some_and(|it| it.cover == Cover::Standing) {
+            shown.remove(&pid);
+        }
+    }
+
     /// Has its thread look whether the personality has stopped.
     pub(crate) fn wake(&self) {
         let _state = self.state.lock().unwrap();

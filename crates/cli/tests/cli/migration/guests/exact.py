@@ -270,6 +270,17 @@ def a_moved_process_returns_for_system_v_ipc():
 
 
 @check
+def the_start_time_stays_on_a_node_that_the_process_has_just_left():
+    def read():
+        with open('/proc/self/stat') as file:
+            return file.read().split()[21]
+    started = read()
+    for node in 'n2', 'n1', 'n2':
+        move(node)
+        same(read(), started)
+
+
+@check
 def a_moved_process_returns_to_attach_a_segment_whose_id_it_is_told():
     def child():
         move()
