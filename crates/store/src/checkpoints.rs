@@ -11,6 +11,7 @@ use dvs_api::error::reason;
 use dvs_api::names;
 use dvs_api::protocol::Failure;
 use dvs_api::{Error, ErrorKind};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io;
@@ -32,6 +33,9 @@ const ANY_CPU: &str = "any-cpu";
 /// Paths and inode numbers of files: a format version, then a postcard list.
 const INODE_NUMBERS: &str = "inode-numbers";
 const INODE_NUMBERS_VERSION: u8 = 1;
+/// Change times of those files, in the same form.
+const CHANGE_TIMES: &str = "change-times";
+const CHANGE_TIMES_VERSION: u8 = 1;
 /// The paths that were bind mounts of host folders, each followed by NUL.
 const BIND_MOUNTS: &str = "bind-mounts";
 const DESCRIPTION: &str = "checkpoint.json";
@@ -177,9 +181,25 @@ impl Draft {
     /// The folder cannot be written.
     pub fn store_inode_numbers(&self, files: &[(PathBuf, u64)]) -> Result<(), Error> {
         let files = Vec::from_iter(files.iter().map(|(path, number)| (path.as_os_str(), number)));
-        postcard::to_stdvec(&(INODE_NUMBERS_VERSION, files))
+        self.store_list((INODE_NUMBERS, INODE_NUMBERS_VERSION), &files)
+    }
+
+    /// Stores the change times that the processes have seen.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn store_change_times(&self, times: &[impl Serialize]) -> Result<(), Error> {
+        self.store_list((CHANGE_TIMES, CHANGE_TIMES_VERSION), times)
+    }
+
+    fn store_list(
+        &self,
+        (name, version): (&str, u8),
+        list: &[impl Serialize],
+    ) -> Result<(), Error> {
+        postcard::to_stdvec(&(version, list))
             .map_err(io::Error::other)
-            .and_then(|bytes| durable::replace(&self.folder, INODE_NUMBERS, &bytes))
+            .and_then(|bytes| durable::replace(&self.folder, name, &bytes))
             .map_err(|error| failed(&self.name, &error))
     }
 
@@ -311,13 +331,21 @@ pub fn bind_mounts(folder: &Path) -> Vec<PathBuf> {
 /// What [`Draft::store_inode_numbers`] stored in a checkpoint's folder. Older checkpoints have none.
 #[must_use]
 pub fn inode_numbers(folder: &Path) -> Vec<(PathBuf, u64)> {
-    let bytes = fs::read(folder.join(INODE_NUMBERS)).unwrap_or_default();
-    match postcard::from_bytes::<(u8, Vec<(std::ffi::OsString, u64)>)>(&bytes) {
-        Ok((INODE_NUMBERS_VERSION, files)) => {
-            files.into_iter().map(|(path, number)| (path.into(), number)).collect()
-        }
-        _ => Vec::new(),
-    }
+    let files: Vec<(std::ffi::OsString, u64)> =
+        read_list(folder, (INODE_NUMBERS, INODE_NUMBERS_VERSION));
+    files.into_iter().map(|(path, number)| (path.into(), number)).collect()
+}
+
+/// What [`Draft::store_change_times`] stored there.
+#[must_use]
+pub fn change_times<T: DeserializeOwned>(folder: &Path) -> Vec<T> {
+    read_list(folder, (CHANGE_TIMES, CHANGE_TIMES_VERSION))
+}
+
+fn read_list<T: DeserializeOwned>(folder: &Path, (name, version): (&str, u8)) -> Vec<T> {
+    let stored =
+        postcard::from_bytes::<(u8, Vec<T>)>(&fs::read(folder.join(name)).unwrap_or_default());
+    stored.ok().filter(|it| it.0 == version).map(|it| it.1).unwrap_or_default()
 }
 
 fn marker(files: &Path) -> PathBuf {

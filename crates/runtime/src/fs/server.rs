@@ -75,6 +75,7 @@ impl FileService {
         layout.mirrors = mirrors;
         if let Some(checkpoint) = kept.as_deref().and_then(dvs_store::checkpoints::being_restored) {
             layout.inode_numbers = dvs_store::checkpoints::inode_numbers(&checkpoint);
+            layout.change_times = dvs_store::checkpoints::change_times(&checkpoint);
         }
         let open = |upper: &Path, keeps: bool| {
             let config = files.config(upper.to_owned(), keeps);

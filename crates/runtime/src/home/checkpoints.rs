@@ -77,9 +77,12 @@ impl Home {
                 } else {
                     draft.omit_files().map(|()| None)?
                 };
-                draft.store_inode_numbers(
-                    &self.files.inode_numbers(&self.part.personality.open_inodes()),
-                )?;
+                let numbers = self.files.inode_numbers(&self.part.personality.open_inodes());
+                draft.store_inode_numbers(&numbers)?;
+                if let Some(tree) = self.files.server().as_ref().and_then(|it| it.any_host_tree()) {
+                    // A moving home takes its volumes along.
+                    draft.store_change_times(&tree.change_times(&numbers, !with_files))?;
+                }
                 draft.store_bind_mounts(&bound_paths(&self.part.mounts))?;
                 let bytes = bytes.unwrap_or(0) + draft.image_bytes();
                 draft.commit(&Checkpoint {

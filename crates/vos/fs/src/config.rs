@@ -54,6 +54,8 @@ pub struct LayoutOptions {
     pub taps: crate::tree::host::mirror::Taps,
     /// The inode numbers that files had in the tree of which this one is a copy.
     pub inode_numbers: Vec<(PathBuf, u64)>,
+    /// Their change times there.
+    pub change_times: Vec<crate::tree::host::numbers::ChangeTime>,
 }
 
 /// The read-only part of a tree.

@@ -183,13 +183,13 @@ fn a_restore_must_fit_the_total_memory() {
 }
 
 #[test]
-fn a_container_of_one_node_keeps_its_inode_numbers() {
+fn a_container_of_one_node_keeps_its_inode_numbers_and_change_times() {
     needs_containers!();
     let cluster = Cluster::new("2");
     let script = "exec 3>open; : >closed; exec sleep 1000";
     start_movable(&cluster, "--nodes=1", script);
     let numbers =
-        || cluster.0.output(&["exec", "it", "--", "stat", "-c%i", "/tmp/open", "/tmp/closed"]);
+        || cluster.0.output(&["exec", "it", "--", "stat", "-c%i %z", "/tmp/open", "/tmp/closed"]);
     eventually("the guest has made its files", || numbers().code == 0);
     let before = numbers().out;
     cluster.good(&["checkpoint", "create", "it", "one"]);
@@ -197,6 +197,8 @@ fn a_container_of_one_node_keeps_its_inode_numbers() {
     assert_eq!(numbers().out, before);
     cluster.good(&["migrate", "it", "--to", "n2"]);
     assert_eq!(numbers().out, before);
+    cluster.good(&["exec", "it", "--", "chmod", "600", "/tmp/closed"]);
+    assert_ne!(numbers().out, before);
     cluster.good(&["rm", "-f", "it"]);
     cluster.good(&["checkpoint", "rm", "one"]);
     cluster.end();

@@ -95,7 +95,7 @@ impl HostTree {
             blocks: status.blocks,
             accessed: time(status.accessed),
             modified: time(status.modified),
-            changed: time(status.changed),
+            changed: self.shown_change_time(record.number, time(status.changed)),
             acls: 0,
         };
         let kept = if side == Side::Upper && self.overrides_in(record.region) {

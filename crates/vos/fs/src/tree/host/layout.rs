@@ -266,6 +266,7 @@ impl HostTree {
             checksums: checksums.transpose().map_err(&state)?,
             damage_met: AtomicU64::new(0),
             digests: super::digests::RecentDigests::default(),
+            change_times: std::sync::OnceLock::new(),
             reading_mark: Mutex::default(),
             table: Mutex::new(Table::default()),
             masks: RwLock::default(),

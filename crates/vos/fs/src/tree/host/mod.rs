@@ -41,7 +41,7 @@ mod moving;
 mod names;
 mod news;
 mod nodes;
-mod numbers;
+pub mod numbers;
 mod options;
 mod owner;
 mod parting;
@@ -142,6 +142,8 @@ pub struct HostTree {
     /// How often a program has met a damaged mark or chunk.
     damage_met: AtomicU64,
     digests: digests::RecentDigests,
+    /// By inode number: the change time of a restored copy, and that of its original.
+    change_times: std::sync::OnceLock<HashMap<u64, (crate::messages::Time, crate::messages::Time)>>,
     /// Held while a mark is read for the first time. Taken after a directory's lock.
     reading_mark: Mutex<()>,
     /// Where temporary files of copying are made; on the file system of all private upper layers.

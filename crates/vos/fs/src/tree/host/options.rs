@@ -31,7 +31,7 @@ impl HostTree {
             for path in &options.directories {
                 self.create_directories(&self.follow_image_links(path));
             }
-            self.adopt_numbers(&options.inode_numbers);
+            self.adopt_numbers(&options.inode_numbers, &options.change_times);
         }
         if options.read_only {
             let shm = self.record_at(Path::new("/dev/shm"));
