@@ -162,7 +162,8 @@ pub(crate) fn create(tracee: &Tracee, path: &[u8], kind: &NameKind) -> Result<()
             .write(DATA + 0x3000, &[&text[..text.len().min(4096)], b"\0"].concat())
             .map(|()| DATA + 0x3000)
     };
-    if *kind != NameKind::Directory {
+    // A regular file keeps its inode number.
+    if !matches!(kind, NameKind::Directory | NameKind::File(_)) {
         let _ = syscall!(tracee, SYS_unlink, name);
     }
     match kind {
@@ -171,7 +172,7 @@ pub(crate) fn create(tracee: &Tracee, path: &[u8], kind: &NameKind) -> Result<()
             made => made?,
         },
         NameKind::File(size) => {
-            with_open(tracee, path, libc::O_WRONLY | libc::O_CREAT, |number| {
+            with_open(tracee, path, libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC, |number| {
                 Ok(syscall!(tracee, SYS_ftruncate, number, *size)?)
             })?
         }

@@ -330,10 +330,30 @@ fn classify(
             open.path = open.tmpfile_directory().unwrap_or(DELETED.into());
             Ok(Class::Named { verify: true })
         }
+        // Programs compare such a file with its name, or with other open files. They do not for a mapped one.
+        Origin::Shared
+            if !is_deleted && file_system == "tmpfs" && is_unmapped_input(process, open) =>
+        {
+            busy(format!(
+                "descriptor {} is {}, which would get a new inode number in its tmpfs; close it, or use a volume",
+                open.number(),
+                shown(&open.path)
+            ))
+        }
         Origin::Shared if !is_deleted => Ok(Class::Named { verify: true }),
         _ if outsiders.have_open(&open.path, open.inode) => Ok(Class::External),
         Origin::Shared | Origin::Deleted => Ok(Class::Object),
     }
+}
+
+/// Whether it is a regular file that the process can read, and has not mapped.
+fn is_unmapped_input(process: u32, open: &Open) -> bool {
+    let is_mapped = |maps: Vec<u8>| {
+        proc::parse_areas(&maps).iter().any(|it| (it.device, it.inode) == (open.device, open.inode))
+    };
+    open.flags & libc::O_ACCMODE != libc::O_WRONLY
+        && stat::fstat(&open.fd).is_ok_and(|it| it.mode & libc::S_IFMT == libc::S_IFREG)
+        && !proc::read(process, "maps").is_ok_and(is_mapped)
 }
 
 fn classify_socket(sandbox: &dyn Sandbox, open: &mut Open, outsiders: &Outsiders) -> Result<Class> {

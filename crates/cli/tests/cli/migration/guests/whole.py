@@ -217,7 +217,9 @@ def files_keep_their_inode_and_device_numbers():
     open('/tmp/closed', 'w').close()
     os.link('/tmp/closed', '/tmp/linked')
     os.makedirs('/tmp/folder/below')
-    paths = ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep', '/tmp', '/tmp/folder', '/tmp/folder/below']
+    open('/dev/shm/closed', 'w').close()
+    paths = ['/dev/shm/closed']
+    paths += ['/tmp/whole.db', '/tmp/closed', '/tmp/linked', '/bin/sleep', '/tmp', '/tmp/folder', '/tmp/folder/below']
     before = [os.stat(path)[1:3] for path in paths]
     for destination in travel():
         database.execute('insert into turns values(?)', [destination])
