@@ -152,6 +152,15 @@ impl Image {
     pub fn pids(&self) -> impl Iterator<Item = u32> {
         self.processes.iter().map(|process| process.pid)
     }
+
+    /// All numbers that it takes from the pid space: of threads, zombies, and an orphan's group and session.
+    pub fn ids(&self) -> impl Iterator<Item = u32> {
+        let threads = self.processes.iter().flat_map(|it| &it.threads).map(|thread| thread.id);
+        let zombies = self.processes.iter().flat_map(|it| &it.zombies).map(|zombie| zombie.0);
+        threads
+            .chain(zombies)
+            .chain(self.orphan().into_iter().flat_map(|it| [it.group, it.session]))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -461,6 +461,12 @@ impl Frozen {
         self.tracees.iter().zip(self.spaces.iter().map(|space| &space.space.mappings[..]))
     }
 
+    /// The pid of the root inside the sandbox.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.members[0].pid()
+    }
+
     /// When the first thread was told to stop.
     #[must_use]
     pub fn since(&self) -> Instant {

@@ -224,6 +224,45 @@ fn orphans_keep_their_parent_group_and_session() {
 }
 
 #[test]
+fn daemons_of_other_nodes_are_saved_and_their_pids_are_not_reused() {
+    needs_containers!();
+    let cluster = Cluster::new("3");
+    let script = "for i in 1 2 3; do setsid -f sleep 1000; perl -e 'fork or sleep 1000 for 1, 2'; done >/dev/null 2>&1 </dev/null; \
+                  : >ready; exec sleep 1000";
+    start_movable(&cluster, "--place=spread", script);
+    let exec = |script: &str| cluster.0.output(&["exec", "it", "--", "bash", "-c", script]);
+    eventually("the daemons run", || exec("test -e ready").code == 0);
+    let ids = || exec("ps -Csleep,perl -opid=,ppid=,pgid=,sid= | sort").good().to_owned();
+    eventually("setsid has executed its programs", || ids().lines().count() == 10);
+    let before = ids();
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    assert_eq!(ids(), before);
+    let new = exec("for i in 1 2 3 4 5 6; do perl -le 'fork or print($$), exit for 1..9'; done")
+        .good()
+        .to_owned();
+    assert!(
+        new.lines().all(|pid| before.split_whitespace().all(|old| old != pid)),
+        "{before}{new}"
+    );
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.good(&["checkpoint", "rm", "one"]);
+    cluster.end();
+}
+
+#[test]
+fn an_open_database_in_a_tmpfs_is_refused() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    start(&cluster, &[], &perl("open D, q(+>/dev/shm/database)"));
+    cluster.complains(
+        &["checkpoint", "create", "it", "none"],
+        &["/dev/shm/database", "new inode number"],
+    );
+    finish(cluster, &[]);
+}
+
+#[test]
 fn an_orphan_in_the_process_group_of_a_child_is_refused() {
     needs_containers!();
     let cluster = Cluster::new("1");

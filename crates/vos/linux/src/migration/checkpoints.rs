@@ -124,6 +124,7 @@ impl Personality {
         let mut busy_since = None;
         loop {
             self.gather(&Job::default(), first).map_err(text_of)?;
+            let fetched = if all_trees { self.fetch_orphans() } else { Ok(()) };
             // Another tree may end meanwhile. `complete` sees if one is left out.
             let mut others = Vec::from_iter(
                 other_roots().into_iter().filter_map(|root| Some((root, gather(root).ok()?))),
@@ -133,9 +134,10 @@ impl Personality {
             others.retain(|(root, _)| remaining.contains(root));
             let others_processes = others.iter().map(|(_, (process, _))| *process);
             let roots = Vec::from_iter([first].into_iter().chain(others_processes));
-            match on_own_thread(|| {
+            let save = || {
                 self.save_trees((&roots, busy_since.is_some()), path, leave_running, &mut complete)
-            }) {
+            };
+            match fetched.and_then(|()| on_own_thread(save)) {
                 Err(Error::Busy(_))
                     if busy_since.get_or_insert_with(Instant::now).elapsed() < FREEZE_WINDOW =>
                 {
@@ -314,16 +316,19 @@ impl Personality {
                 restorers.push((restorer, state.signals.clone()));
             }
             let files = Vec::from_iter(trees.iter().flat_map(|(state, _)| &state.files));
+            let images = || trees.iter().map(|(_, image)| image);
+            let (pids, ids) =
+                (images().flat_map(Image::pids).collect(), images().flat_map(Image::ids).collect());
             let mut files = self.supply_files(&restorers[0].0, &files, standard)?.into_iter();
             for ((restorer, _), (state, image)) in restorers.iter_mut().zip(trees) {
-                let (pids, keys) = (image.pids().collect(), Vec::from_iter(image.segment_keys()));
+                let keys = Vec::from_iter(image.segment_keys());
                 let history = image.annotation().unwrap_or_default().to_vec();
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
-                self.reserve_pids(pids);
                 let process = restorer.root().process();
                 self.restore_history(process, &history);
                 self.announce_segments(self.config.node, process, &keys);
             }
+            self.reserve_pids(pids, ids);
             restorers
                 .into_iter()
                 .try_for_each(|(restorer, signals)| restorer.resume(&signals).map(drop))

@@ -64,7 +64,7 @@ impl Personality {
         Some(moved.into_iter().chain(left).collect())
     }
 
-    fn roots_of(&self, node: u16) -> Option<Vec<(u32, String)>> {
+    pub(super) fn roots_of(&self, node: u16) -> Option<Vec<(u32, String)>> {
         match self.ask(node, encode(&Request::Roots).ok()?, DEADLINE) {
             Ok(Answer::Roots(roots)) => Some(roots),
             _ => None,

@@ -1,32 +1,53 @@
 //! The sessions and process groups of a checkpoint's trees, such as those of daemons.
 
+use super::Refusal;
+use super::jobs::Job;
 use super::sandbox::Container;
 use crate::Personality;
+use crate::messages::Identity;
 use dvs_checkpoint::{Error, Orphan, Result, Tracee};
 use dvs_container::launch::{LaunchSpec, SessionSpec};
-use dvs_sys::task::TaskStatus;
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 impl Personality {
+    /// Moves the orphans of other nodes here, with their descendants. Their ghosts keep their groups and sessions.
+    pub(super) fn fetch_orphans(self: &Arc<Self>) -> Result<()> {
+        let roots = self.other_nodes().into_iter().filter_map(|node| self.roots_of(node)).flatten();
+        for (pid, name) in
+            roots.filter(|(pid, _)| self.identity_of(*pid).is_ok_and(|it| it.parent <= 1))
+        {
+            if let Err(Refusal::Unsupported(reason) | Refusal::Failed(reason)) =
+                self.run_job(&Job::default(), pid, self.config.node, true)
+            {
+                return Err(Error::Busy(format!(
+                    "process {pid} ({name}) cannot move to the home: {reason}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The ids of each frozen root that pid 1 has adopted. The launcher starts the others in new sessions.
     ///
     /// # Errors
     /// A restore, which creates the roots first, could not give an orphan its session or group.
     pub(super) fn orphans(&self, roots: &[u32]) -> Result<Vec<Option<Orphan>>> {
-        let ids = |status: &TaskStatus| Orphan {
-            pid: status.inner_process(),
-            group: status.ns_group.last().copied().unwrap_or(0),
-            session: status.ns_session.last().copied().unwrap_or(0),
+        let ids = |process: &u32| {
+            let pid = self.pid_inside(*process)?;
+            let Identity { parent, group, session, .. } = self.identity_of(pid).ok()?;
+            // An orphan that a drain has moved is in no session of the container.
+            let is_orphan = self.parent_of_body(pid).unwrap_or(parent) == 1 && session != 0;
+            Some((is_orphan, Orphan { pid, group, session }))
         };
-        let statuses =
-            roots.iter().map(|root| Ok(TaskStatus::read(*root)?)).collect::<Result<Vec<_>>>()?;
-        let all = Vec::from_iter(statuses.iter().map(ids));
-        let is_available = |leader: u32| match all.iter().find(|root| root.pid == leader) {
-            Some(root) => root.group == leader,
-            None => leader > 1 && self.holder_of(leader).is_err(),
+        let all: Option<Vec<_>> = roots.iter().map(ids).collect();
+        let all = all.ok_or_else(|| Error::Busy("one of its processes has ended".into()))?;
+        let is_available = |leader: u32| match all.iter().find(|(_, root)| root.pid == leader) {
+            Some((_, root)) => root.group == leader,
+            None => leader > 1 && self.process_of(leader).is_err(),
         };
-        let describe = |(index, (status, root)): (usize, (&TaskStatus, &Orphan))| {
-            if index == 0 || status.parent != self.init {
+        let describe = |(index, (is_orphan, root)): (usize, &(bool, Orphan))| {
+            if index == 0 || !is_orphan {
                 return Ok(None);
             }
             if is_available(root.session) && is_available(root.group) {
@@ -37,7 +58,7 @@ impl Personality {
                 root.pid
             )))
         };
-        statuses.iter().zip(&all).enumerate().map(describe).collect()
+        all.iter().enumerate().map(describe).collect()
     }
 
     /// Adds placeholders for the orphans to those of the other roots. `spec` is that of the first program.

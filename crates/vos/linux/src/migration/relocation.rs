@@ -50,11 +50,13 @@ impl Personality {
         }
     }
 
-    /// Takes over the pids of a restored checkpoint. Their nodes would otherwise allocate them again.
-    pub(super) fn reserve_pids(&self, mut pids: Vec<u32>) {
-        pids.retain(|pid| self.foreign_owner(*pid).is_some());
-        if !pids.is_empty() {
-            self.ask_each(&self.other_nodes(), &Request::SkipPids(pids.clone()), DEADLINE);
+    /// Takes over the `pids` of a restored checkpoint, and moves every node's counter past all its `ids`.
+    pub(super) fn reserve_pids(&self, mut pids: Vec<u32>, mut ids: Vec<u32>) {
+        self.skip_pids(&ids);
+        ids.retain(|id| self.foreign_owner(*id).is_some());
+        pids.retain(|pid| ids.contains(pid));
+        if !ids.is_empty() {
+            self.ask_each(&self.other_nodes(), &Request::SkipPids(ids), DEADLINE);
             self.announce_relocation(pids, false);
         }
     }
@@ -65,7 +67,8 @@ impl Personality {
         let block = self.blocks.lock().unwrap().of_node(self.config.node);
         let highest =
             pids.iter().filter(|pid| block.is_some_and(|block| block.contains(**pid))).max();
-        highest.and_then(|pid| self.launcher.aim_pids(pid + 1).err()).unwrap_or(0)
+        let skip = |pid: &u32| self.launcher.aim_pids(self.launcher.last_pid()?.max(*pid) + 1);
+        highest.and_then(|pid| skip(pid).err()).unwrap_or(0)
     }
 
     /// Returns the pids of ended processes to their blocks. True if this node still has relocated ones.

@@ -42,13 +42,18 @@ impl Drop for Silenced {
 }
 
 /// Refuses pipes that leave a tree and are not the container's standard streams.
-fn check_pipes(trees: &[Vec<External>]) -> Result<()> {
+fn check_pipes(trees: &[Vec<External>], roots: &[&Frozen]) -> Result<()> {
     let end = |file: &External| (file.path.clone(), file.flags & libc::O_ACCMODE);
-    let pipes = trees.iter().flatten().filter(|file| file.path.starts_with(b"pipe:"));
-    if pipes.map(end).all(|it| trees[0].iter().any(|first| end(first) == it)) {
-        return Ok(());
+    let is_foreign = |file: &External| {
+        file.path.starts_with(b"pipe:") && trees[0].iter().all(|first| end(first) != end(file))
+    };
+    match trees.iter().zip(roots).find(|(files, _)| files.iter().any(is_foreign)) {
+        None => Ok(()),
+        Some((_, root)) => Err(Error::Busy(format!(
+            "process {}, which is outside its first program's tree, has a pipe to another tree or node, or to a dvs exec command without -d; redirect its input and output",
+            root.pid()
+        ))),
     }
-    Err(Error::Busy("a process outside its first program's tree has a pipe to another tree, or to a dvs exec command without -d".into()))
 }
 
 /// Whether a row of `/proc/net/tcp` is a connection inside the container whose data no descriptor reaches: it has not
@@ -88,7 +93,16 @@ fn addresses(file: &External) -> Option<[SocketAddr; 2]> {
 }
 
 fn cannot_hold(file: &External) -> Error {
+    let is_relayed = file
+        .path
+        .get(1..)
+        .is_some_and(|it| it.starts_with(dvs_fs_client::attach::NAME_PREFIX.as_bytes()));
     let path = String::from_utf8_lossy(&file.path).escape_debug().to_string();
+    let path = if is_relayed {
+        "a file that an orphan has inherited from another node".into()
+    } else {
+        path
+    };
     Error::Unsupported(format!(
         "descriptor {} is {path}, which a checkpoint cannot hold",
         file.number
@@ -104,7 +118,7 @@ impl Personality {
         silenced: &mut Silenced,
     ) -> Result<Vec<Vec<Stored>>> {
         let externals = trees.iter().map(|it| it.externals()).collect::<Result<Vec<_>>>()?;
-        check_pipes(&externals)?;
+        check_pipes(&externals, trees)?;
         if self.member().is_ok() {
             check_connections(process)?;
         }
