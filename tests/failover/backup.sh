@@ -91,6 +91,18 @@ await_writer 4
 [ "$rootless" ] || holds '.[0].mounts | any(.path == "/data" and .served_by == "kernel")' dvs inspect w4
 [ "$rootless" ] || says 125 'the writes of container w4 cannot be followed' dvs volume backup big -o big.tar --max-pause 0s
 check 1m 1 2 4
+if [ -z "$rootless" ]; then
+    echo '== the daemon restarts during the pause'
+    dvs volume backup -q big -o big.tar --max-pause 10m &
+    backup=$!
+    until [ -e "$DVS_RUN_DIR/paused-for-backup.n1" ]; do kill -0 "$backup"; done
+    kill -STOP "$backup"
+    eventually holds '.[0].state == "paused"' dvs inspect w4
+    dvs node restart n1 >/dev/null
+    kill -CONT "$backup"
+    eventually holds 'all(.state == "running")' dvs inspect w1 w4
+    wait "$backup" && die 'the backup did not notice'
+fi
 dvs rm -f w4
 
 echo '== a writer that has a part of the volume by its path'

@@ -166,6 +166,7 @@ impl Ready {
     fn serve(self, control: Option<UnixStream>, lifeline: Option<&OwnedFd>) -> Option<Place> {
         let Ready { host, place: Place { folder, listener }, signals } = self;
         host.shims().adopt(&host, || host.adopt_all());
+        crate::volumes::end_interrupted_pause(&host);
         log::info!("node {} serves at {}", host.config().name, folder.path.display());
         if let Some(control) = control {
             control::start(&host, control);

@@ -7,6 +7,7 @@ use dvs_api::sync::lock;
 use dvs_api::volume::VolumeRequest;
 use dvs_api::wire::{self, WireError};
 use dvs_api::{Error, ErrorKind};
+use dvs_store::folders::Folders;
 use dvs_store::volumes;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
@@ -22,7 +23,9 @@ pub(crate) fn serve(
     answers: &Answers,
 ) -> Result<(), WireError> {
     match request {
-        VolumeRequest::Pause(name, limit) => pause(&writers(host, &name), limit, stream, answers),
+        VolumeRequest::Pause(name, limit) => {
+            pause(host, &writers(host, &name), limit, stream, answers)
+        }
         other => answers.reply(answer(host, other)),
     }
 }
@@ -77,8 +80,21 @@ fn writers(host: &Host, volume: &str) -> Vec<Writer> {
     host.running().into_iter().filter_map(writer).collect()
 }
 
+/// Resumes the containers that the previous daemon had paused for a backup.
+pub(crate) fn end_interrupted_pause(host: &Host) {
+    let path = Folders::of_node(host.config()).paused_for_backup(&host.config().name);
+    let Ok(names) = std::fs::read_to_string(&path) else { return };
+    let paused =
+        host.running().into_iter().filter(|it| names.lines().any(|name| name == it.name()));
+    for failure in paused.filter_map(|it| it.freeze(false).err()) {
+        log::warn!("{failure}");
+    }
+    let _ = std::fs::remove_file(path);
+}
+
 /// The daemon ends the pause by itself, so a command that dies or is stopped cannot prolong it.
 fn pause(
+    host: &Host,
     writers: &[Writer],
     limit: Duration,
     stream: &UnixStream,
@@ -87,7 +103,11 @@ fn pause(
     let (pausing, began) = (lock(&PAUSING), Instant::now());
     let running =
         Vec::from_iter(writers.iter().map(|it| &it.container).filter(|it| !it.is_frozen()));
-    let frozen: Result<(), Failure> = running.iter().try_for_each(|it| it.freeze(true));
+    let list = Folders::of_node(host.config()).paused_for_backup(&host.config().name);
+    let frozen =
+        std::fs::write(&list, Vec::from_iter(running.iter().map(|it| it.name())).join("\n"))
+            .map_err(|error| Failure::new(format!("{}: {error}", list.display())))
+            .and_then(|()| running.iter().try_for_each(|it| it.freeze(true)));
     let await_resume = || {
         answers.reply(frozen.clone().map(|()| Response::replication(&())).map_err(Error::from))?;
         let left = limit.saturating_sub(began.elapsed());
@@ -104,6 +124,7 @@ fn pause(
     for failure in running.iter().filter_map(|it| it.freeze(false).err()) {
         log::warn!("{failure}");
     }
+    let _ = std::fs::remove_file(list);
     drop(pausing);
     let in_time = in_time?;
     if frozen.is_err() {

@@ -222,6 +222,12 @@ impl Folders {
         self.run.join("projects")
     }
 
+    /// Lists the containers that a node has paused for a backup, one on each line. It outlasts the node's own folder.
+    #[must_use]
+    pub fn paused_for_backup(&self, node: &str) -> PathBuf {
+        self.run.join(format!("paused-for-backup.{node}"))
+    }
+
     /// The [`OwnedFolder`] that locks a compose project on this host.
     #[must_use]
     pub fn project_lock(&self, project: &str) -> PathBuf {

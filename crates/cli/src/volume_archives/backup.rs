@@ -313,8 +313,8 @@ impl Backup<'_> {
             }
             paused.drain(..).try_for_each(|client| match client.volume(VolumeRequest::Resume) {
                 Ok(true) => Ok(()),
-                Ok(false) => Err(too_slow()),
-                Err(failure) => Err(Error::other(failure)),
+                Ok(false) if began.elapsed() > self.max_pause => Err(too_slow()),
+                _ => Err(Error::other("a container or its node was stopped, restarted or resumed during the pause; try again")),
             })
         };
         snapshot::take(places, progress).map(|coverage| (coverage, pause_length))
