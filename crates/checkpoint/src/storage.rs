@@ -1,19 +1,25 @@
 //! The extra steps for a dump that is stored, because files and clocks change until it is restored.
 
 use crate::error::{Result, failed, shown};
-use crate::image::Backing;
+use crate::image::{Backing, FileKind, Image};
 use crate::tracee::{DATA, Tracee, syscall};
 use crate::{Frozen, Restorer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
-/// The size and modification time of a file that is mapped privately, such as a library.
+/// The size and modification time of a file that is locked, or mapped privately as a library is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
     path: ByteBuf,
     size: u64,
     modified: [u64; 2],
+}
+
+impl std::fmt::Display for Fingerprint {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&shown(&self.path))
+    }
 }
 
 fn fingerprint(tracee: &Tracee, path: &[u8]) -> Result<Fingerprint> {
@@ -50,6 +56,31 @@ impl Frozen {
         private.into_iter().map(|path| fingerprint(self.root(), path)).collect()
     }
 
+    /// Syncs and describes the files on which the image of this tree has locks, if `is_wanted` accepts their paths.
+    ///
+    /// # Errors
+    /// A file cannot be examined.
+    pub fn locked_files(
+        &self,
+        image: &Image,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Fingerprint>> {
+        let mut all = Vec::new();
+        for ((tracee, _), process) in self.mappings().zip(&image.processes) {
+            let is_locked = |number| process.locks.iter().any(|lock| lock.number == number);
+            for descriptor in process.descriptors.iter().filter(|it| is_locked(it.number)) {
+                if let FileKind::Named(file) = &image.files[descriptor.file].kind
+                    && is_wanted(&file.path)
+                {
+                    // Buffered writes would change its time later.
+                    syscall!(tracee, SYS_fdatasync, descriptor.number)?;
+                    all.push(fingerprint(tracee, &file.path)?);
+                }
+            }
+        }
+        Ok(all)
+    }
+
     /// `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME` as the processes see them, in nanoseconds.
     ///
     /// # Errors
@@ -71,10 +102,9 @@ impl Restorer<'_> {
     /// One is missing or has changed.
     pub fn check_files(&self, files: &[Fingerprint]) -> Result<()> {
         match files.iter().find(|file| fingerprint(self.root(), &file.path).as_ref() != Ok(file)) {
-            Some(file) => Err(failed(format!(
-                "{} has changed since the checkpoint was created",
-                shown(&file.path)
-            ))),
+            Some(file) => {
+                Err(failed(format!("{file} has changed since the checkpoint was created")))
+            }
             None => Ok(()),
         }
     }

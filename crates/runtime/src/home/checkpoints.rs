@@ -2,12 +2,13 @@
 
 use super::Home;
 use crate::fs::bind_mounts::bound_paths;
-use dvs_api::protocol::Failure;
+use dvs_api::protocol::{Failure, ShareMode, ShareOption};
+use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind};
 use dvs_checkpoint::Error as DumpError;
 use dvs_container::launch::LaunchSpec;
 use dvs_linux::ProgramRef;
-use dvs_linux::migration::{Expected, Saved};
+use dvs_linux::migration::{Expected, Saved, SharedMounts};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
 use dvs_sys::clock;
 use std::os::fd::OwnedFd;
@@ -101,13 +102,39 @@ impl Home {
         };
         self.part
             .personality
-            .save_checkpoint((first.pid, true), &path, leave_running, complete)
+            .save_checkpoint_with(
+                (first.pid, true),
+                (&path, &self.shared_mounts(!with_files)),
+                leave_running,
+                complete,
+            )
             .map_err(|error| match error {
                 DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
                 DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
                     refused(ErrorKind::Conflict, &reason)
                 }
             })
+    }
+
+    /// A moving container takes its anonymous and replicated volumes along, and must be able to resume.
+    fn shared_mounts(&self, is_moving: bool) -> SharedMounts {
+        let (options, server) = (self.facts().options, self.files.server());
+        let settings = Settings::of(&options).unwrap_or_default();
+        let moves_along = |share: &ShareOption| {
+            settings.replicated_volumes.contains_key(&share.host)
+                || settings
+                    .image
+                    .iter()
+                    .flat_map(|it| &it.anonymous_volumes)
+                    .any(|it| share.host.ends_with(it))
+        };
+        let shares = options
+            .shares
+            .iter()
+            .filter(|it| it.mode != ShareMode::CopyOnWrite && !(is_moving && moves_along(it)));
+        let tree = server.as_ref().and_then(|it| it.any_host_tree());
+        let paths = shares.filter_map(|share| Some(tree?.mount_point(&share.path))).collect();
+        SharedMounts { paths, refuses_locks: is_moving }
     }
 
     /// Restores the first program from the checkpoint in `folder`.

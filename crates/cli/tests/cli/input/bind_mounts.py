@@ -18,6 +18,7 @@ def lock(path: str) -> int:
     """Takes each kind of lock. A child locks a further range through the same open file; returns its pid."""
     file, (done, tell) = os.open(path, os.O_RDWR | os.O_CREAT), os.pipe()
     fcntl.flock(file, fcntl.LOCK_SH)
+    os.write(file, b'text')
     fcntl.fcntl(file, fcntl.F_SETLK, record(fcntl.F_WRLCK, 0, 5))
     fcntl.fcntl(file, fcntl.F_OFD_SETLK, record(fcntl.F_RDLCK, 10, 5))
     child = os.fork()

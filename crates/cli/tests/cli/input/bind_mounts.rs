@@ -53,6 +53,11 @@ fn open_files_of_a_bind_mount_survive_checkpoints_and_daemon_restarts() {
 }
 
 #[test]
+fn a_checkpoint_or_move_never_gives_a_held_lock_away() {
+    passes("held_locks");
+}
+
+#[test]
 fn a_mount_outlasts_changes_of_the_host_above_it() {
     passes("host_changes");
 }

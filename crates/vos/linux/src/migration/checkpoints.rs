@@ -14,17 +14,19 @@ use crate::{Personality, ProgramRef};
 use dvs_checkpoint::file::{self, Writer};
 use dvs_checkpoint::image::PendingSignal;
 use dvs_checkpoint::{
-    Archive, Clients, Dumper, Error, Fingerprint, Image, Pages, Queues, Record, Restorer, Result,
-    Tracee,
+    Archive, Clients, Dumper, Error, Fingerprint, Frozen, Image, Pages, Queues, Record, Restorer,
+    Result, Tracee,
 };
 use dvs_container::launch::LaunchSpec;
 use dvs_sys::cpu_features;
 use dvs_sys::task::TaskStatus;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,6 +56,30 @@ pub struct Saved {
     pub checksum: u32,
     /// The container's monotonic and boot clocks.
     pub clocks: (i64, i64),
+}
+
+/// The mounts whose files others can lock and change while a saved container does not run.
+#[derive(Debug, Clone, Default)]
+pub struct SharedMounts {
+    /// Their paths in the container.
+    pub paths: Vec<PathBuf>,
+    /// A lock there refuses the checkpoint. Otherwise a restore is refused once the locked file has changed.
+    pub refuses_locks: bool,
+}
+
+impl SharedMounts {
+    fn locked_files(&self, frozen: &Frozen, image: &Image) -> Result<Vec<Fingerprint>> {
+        let is_shared = |path: &[u8]| {
+            self.paths.iter().any(|mount| Path::new(OsStr::from_bytes(path)).starts_with(mount))
+        };
+        let locked = frozen.locked_files(image, is_shared)?;
+        match locked.first().filter(|_| self.refuses_locks) {
+            Some(file) => Err(Error::Busy(format!(
+                "it has locked {file}, and another container could take that lock meanwhile"
+            ))),
+            None => Ok(locked),
+        }
+    }
 }
 
 /// What the caller knows about a checkpoint that it restores.
@@ -102,8 +128,22 @@ impl Personality {
     /// The tree has state that cannot be saved, or a step failed.
     pub fn save_checkpoint(
         self: &Arc<Self>,
-        (pid, all_trees): (u32, bool),
+        trees: (u32, bool),
         path: &Path,
+        leave_running: bool,
+        complete: impl FnMut(&Saved) -> Result<()> + Send,
+    ) -> Result<()> {
+        self.save_checkpoint_with(trees, (path, &SharedMounts::default()), leave_running, complete)
+    }
+
+    /// Like [`Personality::save_checkpoint`].
+    ///
+    /// # Errors
+    /// See there.
+    pub fn save_checkpoint_with(
+        self: &Arc<Self>,
+        (pid, all_trees): (u32, bool),
+        target: (&Path, &SharedMounts),
         leave_running: bool,
         mut complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
@@ -135,7 +175,12 @@ impl Personality {
             let others_processes = others.iter().map(|(_, (process, _))| *process);
             let roots = Vec::from_iter([first].into_iter().chain(others_processes));
             let save = || {
-                self.save_trees((&roots, busy_since.is_some()), path, leave_running, &mut complete)
+                self.save_trees(
+                    (&roots, busy_since.is_some()),
+                    target,
+                    leave_running,
+                    &mut complete,
+                )
             };
             match fetched.and_then(|()| on_own_thread(save)) {
                 Err(Error::Busy(_))
@@ -168,7 +213,7 @@ impl Personality {
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),
-        path: &Path,
+        (path, shared): (&Path, &SharedMounts),
         leave_running: bool,
         complete: &mut impl FnMut(&Saved) -> Result<()>,
     ) -> Result<()> {
@@ -205,7 +250,7 @@ impl Personality {
         let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
         let (mut archive, mut pids, mut checksums) = (None, Vec::new(), Vec::new());
-        for (index, (((bytes, mut dumper, start_times), files), mapped)) in
+        for (index, (((bytes, mut dumper, start_times), files), mut mapped)) in
             checked.into_iter().zip(files).zip(mapped).enumerate()
         {
             let file = File::create(image_path(path, index)).map_err(network_error)?;
@@ -215,6 +260,7 @@ impl Personality {
             }
             dumper.refer_to(archive.clone().unwrap_or_default());
             let mut image = frozen.dump(&mut dumper, &writer)?;
+            mapped.extend(shared.locked_files(frozen, &image)?);
             self.save_history(roots[index], start_times, &mut image);
             orphans[index].into_iter().for_each(|orphan| image.set_orphan(orphan));
             let (signals, cpu_features) = (frozen.pending_signals()?, cpu_features::needed());
@@ -324,6 +370,8 @@ impl Personality {
                 let keys = Vec::from_iter(image.segment_keys());
                 let history = image.annotation().unwrap_or_default().to_vec();
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
+                // Once more, now that it has its locks.
+                restorer.check_files(&state.mapped)?;
                 let process = restorer.root().process();
                 self.restore_history(process, &history);
                 self.announce_segments(self.config.node, process, &keys);

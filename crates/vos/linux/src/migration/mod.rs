@@ -47,7 +47,7 @@ mod source;
 mod stored_files;
 mod tmpfs;
 
-pub use checkpoints::{Expected, Saved};
+pub use checkpoints::{Expected, Saved, SharedMounts};
 pub use evacuation::Evacuated;
 pub use messages::{MigrationRequest, MigrationStatus, Opening, Refusal, Step};
 
