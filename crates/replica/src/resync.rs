@@ -7,8 +7,9 @@ use crate::change::{Change, Inspection, Object, Target, WINDOW, encode};
 use crate::dirty::regions::{Region, Regions};
 use crate::folder::{self, has_hash, is_absent, next_data, read_chunk, window};
 use crate::queue::{Phase, Queues};
+use crate::snapshot::Unchanged;
 use crate::stream::{Stream, detached};
-use crate::worklist::{Job, Worklist};
+use crate::worklist::{Job, NO_CONTENT, Worklist};
 use serde_bytes::Bytes;
 use std::collections::BTreeSet;
 use std::io::Result;
@@ -126,7 +127,8 @@ impl Stream {
                 }
             }
             let ask = |(path, job): &(Vec<u8>, Job)| {
-                self.ensure(node, path).map(|()| self.inspect(node, path, job.offset, false))
+                let offset = self.local_copy(*job).map_or(job.offset, |_| NO_CONTENT);
+                self.ensure(node, path).map(|()| self.inspect(node, path, offset, false))
             };
             let answers = jobs.iter().map(ask).collect::<Result<Vec<_>>>()?;
             drop(guard);
@@ -151,6 +153,11 @@ impl Stream {
 
     fn with_worklist<T>(&self, node: u16, action: impl FnOnce(&mut Worklist) -> T) -> Result<T> {
         self.state().worklists.get_mut(&node).map(action).ok_or_else(detached)
+    }
+
+    /// The way to read the copy directly, for a job that continues a regular file.
+    fn local_copy(&self, job: Job) -> Option<&Unchanged> {
+        self.unchanged.as_deref().filter(|it| job.offset > 0 && it.has_copy())
     }
 
     /// The object that the backup is about to get.
@@ -192,9 +199,14 @@ impl Stream {
                     folder::open(fd.as_fd(), libc::O_RDONLY)?,
                     Target { id: object.id, path: Some(path.into()) },
                 );
+                let copy = self.local_copy(job).map(|it| it.open_copy(path)).transpose()?;
                 for (index, offset) in window(job.offset, object.size).enumerate() {
                     let data = read_chunk(&file, offset)?;
-                    if !has_hash(&data, theirs.hash(index)) {
+                    let is_equal = match &copy {
+                        Some(copy) => read_chunk(copy, offset)? == data,
+                        None => has_hash(&data, theirs.hash(index)),
+                    };
+                    if !is_equal {
                         self.push(
                             Some(node),
                             &Change::Write(target, offset, Bytes::new(&data), object.modified),
@@ -202,8 +214,8 @@ impl Stream {
                         sent += data.len() as u64;
                     }
                 }
-                left = theirs.next.min(next_data(&file, job.offset + WINDOW))
-                    ..job.end.min(object.size);
+                let next = copy.map_or(theirs.next, |it| next_data(&it, job.offset + WINDOW));
+                left = next.min(next_data(&file, job.offset + WINDOW))..job.end.min(object.size);
                 // Writing has cleared the file's capabilities.
                 if sent > 0 {
                     self.push(Some(node), &Change::SetAttributes(target, object));

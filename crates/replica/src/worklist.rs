@@ -8,7 +8,7 @@ use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An offset beyond all content. An inspection there reads only attributes.
-const NO_CONTENT: u64 = 1 << 62;
+pub(crate) const NO_CONTENT: u64 = 1 << 62;
 
 /// One pending path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

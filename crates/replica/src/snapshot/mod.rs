@@ -207,14 +207,11 @@ impl Snapshot<'_> {
             connections.iter().for_each(|it| drop(it.shutdown(Shutdown::Both)));
             (joined(copying), joined(receiving))
         });
-        if let Some(unchanged) = places.unchanged {
-            let is_plain_copy = connections.is_empty() && copied.is_ok() && received.is_ok();
-            unchanged.end(is_plain_copy.then_some(places.target));
-        }
         cancelled?;
         lock(&self.outcome).take().unwrap_or(Ok(()))?;
         let coverage = copied?;
         received?;
+        places.unchanged.inspect(|it| it.end(places.target, !connections.is_empty()));
         progress(Progress { bytes: sent.into_inner(), is_cut: true })?;
         Ok(coverage)
     }

@@ -1,9 +1,9 @@
-//! Lets a second snapshot into the same copy skip the files that have not changed, which shortens a pause.
+//! Shortens a pause: a second snapshot into the same copy skips unchanged files, and compares others without hashing.
 //!
 //! The first snapshot records the inode and `ctime` of each path whose file was at rest. Files with several names are
 //! left out, because the copy links those by what it has seen in the same run.
 
-use crate::folder::{Folder, kind};
+use crate::folder::{self, Folder, kind};
 use dvs_api::sync::lock;
 use dvs_sys::hostfile::{self, Status};
 use std::collections::HashMap;
@@ -58,14 +58,25 @@ impl Unchanged {
         Ok(())
     }
 
-    /// A snapshot has ended. `copy` is `None` if it failed, or if reported changes were applied to the copy.
-    pub(super) fn end(&self, copy: Option<&Path>) {
+    /// A snapshot has filled `copy`. Its records are dropped if it `had_reports`, whose changes bypass them.
+    pub(super) fn end(&self, copy: &Path, had_reports: bool) {
         let mut state = lock(&self.state);
-        if let State::Recording(files, _) = std::mem::replace(&mut *state, State::Unusable)
-            && let Some(Ok(copy)) = copy.map(Folder::open)
-        {
-            *state = State::Recorded(files, copy);
-        }
+        let files = match std::mem::take(&mut *state) {
+            State::Recording(files, _) if !had_reports => files,
+            _ => Files::new(),
+        };
+        *state = Folder::open(copy).map_or(State::Unusable, |copy| State::Recorded(files, copy));
+    }
+
+    /// Whether an earlier snapshot has filled the copy.
+    pub(crate) fn has_copy(&self) -> bool {
+        matches!(*lock(&self.state), State::Recorded(..))
+    }
+
+    /// Opens a regular file of that copy.
+    pub(crate) fn open_copy(&self, path: &[u8]) -> Result<File> {
+        let State::Recorded(_, copy) = &*lock(&self.state) else { return Err(folder::absent()) };
+        folder::open(copy.resolve(path)?.as_fd(), libc::O_RDONLY)
     }
 
     fn identity(&self, status: &Status) -> Option<u64> {

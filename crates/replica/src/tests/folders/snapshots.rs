@@ -169,6 +169,8 @@ fn a_second_snapshot_skips_only_unchanged_files() {
     {
         overwrite(source.join(name), text);
     }
+    let large = fs::File::create(source.join("large")).unwrap();
+    [1, 5, 9].iter().for_each(|megabyte| large.write_all_at(b"old", megabyte << 20).unwrap());
     // Longer than a tick of the file system's clock.
     std::thread::sleep(std::time::Duration::from_millis(50));
     let (unchanged, lookback) = (Arc::default(), std::time::Duration::ZERO);
@@ -190,6 +192,9 @@ fn a_second_snapshot_skips_only_unchanged_files() {
         return println!("SKIPPED: the temporary folder is not on ext4, XFS or btrfs");
     }
     overwrite(source.join("edited"), "!");
+    // Data turns into a hole, and a hole into data.
+    large.set_len(2 << 20).unwrap();
+    [1, 7, 11].iter().for_each(|megabyte| large.write_all_at(b"new", megabyte << 20).unwrap());
     fs::hard_link(source.join("linked"), source.join("second")).unwrap();
     for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
         fs::rename(source.join(from), source.join(to)).unwrap();
