@@ -143,6 +143,10 @@ impl Carry for Carrier {
         self.exporter().drain(program, move |_| done());
     }
 
+    fn drain_checked(&self, program: ProgramKey, done: Box<dyn FnOnce(bool) + Send>) {
+        self.exporter().drain(program, move |it| done(it == dvs_carry::DrainOutcome::Drained));
+    }
+
     fn hold(&self, program: ProgramKey) {
         self.exporter().hold(program);
     }

@@ -207,6 +207,10 @@ pub trait Carry: Send + Sync {
     fn withdraw(&self, program: ProgramKey);
     /// At home: calls back when everything that the ended program wrote has been written.
     fn drain(&self, program: ProgramKey, done: Done);
+    /// Like `drain`. The callback gets `false` if the program's node was lost with some of the output.
+    fn drain_checked(&self, program: ProgramKey, done: Box<dyn FnOnce(bool) + Send>) {
+        self.drain(program, Box::new(move || done(true)));
+    }
     /// At home: what the program writes, and its end of file, waits for as many releases.
     fn hold(&self, program: ProgramKey);
     /// At home: see `hold`.

@@ -27,7 +27,7 @@ const MAX_CHOSEN: usize = 1 << 20;
 pub enum DrainOutcome {
     /// All that the body wrote is in home's pipes and terminals, or nobody reads it.
     Drained,
-    /// The other node is gone: what had arrived is written.
+    /// The other node is gone before it had sent everything. What had arrived is written.
     Lost,
 }
 
@@ -780,7 +780,7 @@ impl State {
             .collect();
         for program in programs {
             if let Some(placed) = self.home.programs.get_mut(&program) {
-                placed.lost = true;
+                placed.lost |= placed.marks.is_none();
             }
             self.home_drained(node, program, effects);
         }
