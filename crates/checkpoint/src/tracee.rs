@@ -95,7 +95,8 @@ pub struct Tracee {
     cookie: u64,
     /// Address of a `syscall` instruction.
     instruction: u64,
-    has_scratch: bool,
+    /// [`SCRATCH`] is to be unmapped before the process resumes.
+    pub(crate) has_scratch: bool,
     /// Our end of a socket for passing descriptors, and the number of the tracee's end.
     channel: Option<(OwnedFd, i32)>,
     /// The task that the last injected call created.

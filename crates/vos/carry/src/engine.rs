@@ -35,6 +35,7 @@ use crate::description::MAX_WORKERS;
 use crate::messages::{
     CarryMessage, DescriptionId, DescriptionOperation, DescriptionOutcome, StreamId,
 };
+use crate::retained::Retained;
 use crate::sockets::Sockets;
 use crate::transport::{Attacher, CarryTransport};
 
@@ -176,6 +177,7 @@ pub(crate) struct Engine {
     pub(crate) config: CarrierConfig,
     state: Mutex<State>,
     outbox: Mutex<Outbox>,
+    retained: Mutex<Retained>,
     transport: Arc<dyn CarryTransport>,
     pub(crate) attacher: Arc<dyn Attacher>,
     workers: Pool,
@@ -230,6 +232,7 @@ impl Engine {
                 stopped: false,
             }),
             outbox: Mutex::default(),
+            retained: Mutex::default(),
             transport,
             attacher,
             workers,
@@ -302,6 +305,10 @@ impl Engine {
         self.state.lock().unwrap()
     }
 
+    pub(crate) fn retained(&self) -> MutexGuard<'_, Retained> {
+        self.retained.lock().unwrap()
+    }
+
     /// Does something under the lock, then what it caused.
     pub(crate) fn locked<T>(&self, work: impl FnOnce(&mut State, &mut Effects) -> T) -> T {
         let (result, effects) = self.under_lock(work);
@@ -370,6 +377,7 @@ impl Engine {
         if message.check().is_err() {
             return;
         }
+        self.retained().observe(&message);
         if let CarryMessage::Fifo { fifo, what } = message {
             if let Some(bridge) = self.fifos.get() {
                 bridge.message(from, fifo, what);
@@ -556,6 +564,7 @@ impl Engine {
         if let Some(bridge) = self.fifos.get() {
             bridge.stop();
         }
+        *self.retained() = Retained::default();
         self.sockets.stop();
         self.workers.stop();
         self.closers.stop();

@@ -267,6 +267,7 @@ impl Exporter {
 
     /// The placement did not happen: forgets the program and closes what was kept for it.
     pub fn abort(&self, program: ProgramKey) {
+        self.engine.retained().remove(program);
         self.engine.locked(|state, effects| state.home_abort(program, effects));
         self.engine.sockets.tell(move |relay| relay.withdraw(program));
     }
@@ -275,6 +276,7 @@ impl Exporter {
     /// terminals (or nobody reads them), and what it read is out of home's pipes. Then its exit may be
     /// shown. `done` may be called before this returns, by whatever thread; it must not block.
     pub fn drain(&self, program: ProgramKey, done: impl FnOnce(DrainOutcome) + Send + 'static) {
+        self.engine.retained().remove(program);
         self.engine.locked(|state, effects: &mut Effects| {
             if !state.home_has_sockets(program) {
                 return state.home_drain(program, Box::new(done), effects);
@@ -292,6 +294,7 @@ impl Exporter {
 
     /// Forgets a program that will not be drained. Streams that its children hold go on.
     pub fn finished(&self, program: ProgramKey) {
+        self.engine.retained().remove(program);
         self.engine.locked(|state, _| state.home_finished(program));
     }
 

@@ -39,6 +39,7 @@ pub mod memory;
 pub mod messages;
 mod originals;
 mod reading;
+mod retained;
 mod sockets;
 #[cfg(test)]
 mod test_random;
@@ -67,6 +68,7 @@ pub use messages::{
 };
 pub use originals::Original;
 pub use reading::Wake;
+pub use retained::{Streams, duplicate_streams};
 pub use sockets::{
     Holders, MAX_SOCKET_DATA, MAX_SOCKETS, Maker, Parcel, SocketHost, SocketLooks, SocketNote,
 };
