@@ -24,6 +24,8 @@ const MAX_TOKENS: usize = 255;
 pub(crate) enum BothEnds {
     /// They are carried.
     Carried,
+    /// They are carried, and one is a jobserver.
+    Jobserver,
     /// It stays.
     Stay,
     /// It gets a jobserver of its own, read and written under these numbers.
@@ -63,7 +65,7 @@ pub(crate) fn look(
             Some(ends) if Quirk::OwnJobserver.applies_to(path) => {
                 found = BothEnds::OwnJobserver(ends);
             }
-            Some(_) => {}
+            Some(_) => found = BothEnds::Jobserver,
         }
     }
     found
@@ -108,9 +110,9 @@ mod tests {
         assert_eq!(of("/bin/cc", 2, "A=b"), BothEnds::Carried);
         assert_eq!(of("/bin/cc", 3, "A=b"), BothEnds::Stay);
         assert_eq!(of("/bin/cc", 3, "MAKEFLAGS=-j4 --jobserver-auth=3,44"), BothEnds::Stay);
-        assert_eq!(of("/bin/cc", 3, "MAKEFLAGS=--jobserver-auth=3,4 -j4"), BothEnds::Carried);
+        assert_eq!(of("/bin/cc", 3, "MAKEFLAGS=--jobserver-auth=3,4 -j4"), BothEnds::Jobserver);
         let cargo = "CARGO_MAKEFLAGS=-j --jobserver-fds=3,4";
-        assert_eq!(of("/bin/cc", 3, cargo), BothEnds::Carried);
+        assert_eq!(of("/bin/cc", 3, cargo), BothEnds::Jobserver);
         assert_eq!(of("/bin/rustc", 3, cargo), BothEnds::OwnJobserver([3, 4]));
     }
 }

@@ -214,6 +214,9 @@ pub enum Request {
     ReturnQueues(u64),
     /// The sender wants to place the process with this pid on trial. Answer: `Done`; `ENOSYS` without a balancer.
     BeginTrial(u32),
+    /// May the descendants of this placed program be placed? Answer: `Done`; `EBUSY` while it could start again. Only
+    /// containers with `--retry-lost` ask.
+    MayPlaceDescendants(Placement),
 }
 
 /// How a node answers a [`Request::Look`].

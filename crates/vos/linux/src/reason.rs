@@ -54,11 +54,13 @@ pub enum Reason {
     NodeLost,
     /// The caller could not be read or converted.
     Failed,
+    /// With `--retry-lost`: placed, it could not start again, or would keep an ancestor from that.
+    Retry,
 }
 
 impl Reason {
     /// All of them, in the order in which they are shown.
-    pub const ALL: [Reason; 22] = [
+    pub const ALL: [Reason; 23] = [
         Reason::Policy,
         Reason::First,
         Reason::Placed,
@@ -81,6 +83,7 @@ impl Reason {
         Reason::Refused,
         Reason::NodeLost,
         Reason::Failed,
+        Reason::Retry,
     ];
 
     /// A short name for machine-readable output.
@@ -109,6 +112,7 @@ impl Reason {
             Reason::Refused => "refused",
             Reason::NodeLost => "node-lost",
             Reason::Failed => "failed",
+            Reason::Retry => "retry",
         }
     }
 
@@ -149,6 +153,7 @@ impl fmt::Display for Reason {
             Reason::Refused => "the other node could not take it",
             Reason::NodeLost => "the other node was lost",
             Reason::Failed => "its caller could not be read or converted",
+            Reason::Retry => "--retry-lost keeps it with its parent",
         })
     }
 }

@@ -81,6 +81,16 @@ pub enum Event {
     Tick,
     /// A copy of the placed program is held in its ghost (`true`), or has been discarded again.
     Returning(Placement, bool),
+    /// The program has ended, and its node was lost before all its output had arrived.
+    Truncated(Placement),
+    /// The program has got a signal or changed its session, so a second run would differ.
+    Unrepeatable {
+        /// The process.
+        pid: u32,
+    },
+    /// Answers [`Command::Retry`]: the ghost is stopped and can repeat the `execve` (`true`), or it cannot.
+    /// It may repeat the call only if this yields [`Command::Forget`].
+    RetryReady(Placement, bool),
 }
 
 /// What is to be done, in order.
@@ -135,6 +145,8 @@ pub enum Command {
     Clear(u16),
     /// Nothing of the placement is needed any more.
     Forget(Placement),
+    /// Nothing of the program runs any more. Stop its ghost for another attempt; then [`Event::RetryReady`].
+    Retry(Placement),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +163,8 @@ enum State {
     Draining { status: i32 },
     /// Its node is lost; what it had placed in turn may still run.
     Lost,
+    /// Its ghost is being prepared for another attempt.
+    Retrying,
     /// The ghost has been told to end.
     Ending,
     /// The ghost is gone before the program; the program is being ended.
@@ -168,6 +182,7 @@ struct Entry {
     lost: bool,
     /// Ticks that are left for draining, where that is bounded: see [`DRAIN_TICKS`].
     patience: Option<u8>,
+    retries_left: u8,
 }
 
 /// All placements of one node's programs.
@@ -176,13 +191,27 @@ pub struct Home {
     next: u64,
     open: BTreeMap<Placement, Entry>,
     by_pid: HashMap<u32, Placement>,
+    retry_limit: u8,
+    /// The retries that are left to processes which are repeating their `execve`.
+    retried: HashMap<u32, u8>,
 }
 
 impl Home {
     /// Nothing placed. `first`: above every number that an earlier life of this node gave.
     #[must_use]
     pub fn new(first: u64) -> Self {
-        Home { next: first, open: BTreeMap::new(), by_pid: HashMap::new() }
+        Home {
+            next: first,
+            open: BTreeMap::new(),
+            by_pid: HashMap::new(),
+            retry_limit: 0,
+            retried: HashMap::new(),
+        }
+    }
+
+    /// Sets how often a program that is placed from now on may start again after the loss of its node.
+    pub fn set_retry_limit(&mut self, limit: u8) {
+        self.retry_limit = limit;
     }
 
     /// Number of placements that are not over.
@@ -221,6 +250,12 @@ impl Home {
         (entry.state == State::Ghost).then_some((entry.node, placement))
     }
 
+    /// Whether a placed program has a retry left. Once false, it stays so.
+    #[must_use]
+    pub fn has_retry_left(&self, placement: Placement) -> bool {
+        self.open.get(&placement).is_some_and(|entry| entry.retries_left > 0)
+    }
+
     /// The process of a placement.
     #[must_use]
     pub fn pid(&self, placement: Placement) -> Option<u32> {
@@ -257,7 +292,15 @@ impl Home {
             Event::CallerGone { pid } => self.caller_gone(pid),
             Event::Query { from, placement } => self.query(from, placement),
             Event::Ended { from, placement, status } => self.ended(from, placement, status),
-            Event::Drained(placement) => self.drained(placement),
+            Event::Drained(placement) => self.drained(placement, true),
+            Event::Truncated(placement) => self.drained(placement, false),
+            Event::Unrepeatable { pid } => {
+                if let Some(entry) = self.by_pid.get(&pid).and_then(|it| self.open.get_mut(it)) {
+                    entry.retries_left = 0;
+                }
+                Vec::new()
+            }
+            Event::RetryReady(placement, is_ready) => self.retry_ready(placement, is_ready),
             Event::Signalled { pid } => {
                 if let Some(entry) = self.by_pid.get(&pid).and_then(|it| self.open.get_mut(it)) {
                     entry.patience.get_or_insert(DRAIN_TICKS);
@@ -299,8 +342,16 @@ impl Home {
         let placement = Placement(self.next);
         self.next += 1;
         let state = State::Preparing { call };
-        let entry =
-            Entry { pid, thread, node, state, siblings: Vec::new(), lost: false, patience: None };
+        let entry = Entry {
+            pid,
+            thread,
+            node,
+            state,
+            siblings: Vec::new(),
+            lost: false,
+            patience: None,
+            retries_left: self.retried.remove(&pid).unwrap_or(self.retry_limit),
+        };
         self.open.insert(placement, entry);
         self.by_pid.insert(pid, placement);
         commands.push(Command::Prepare { placement, node, lowest_open: self.lowest_open() });
@@ -388,7 +439,11 @@ impl Home {
                 commands.push(Command::Forget(placement));
                 commands
             }
-            State::Draining { .. } | State::Lost | State::Ending | State::Orphan => {
+            State::Draining { .. }
+            | State::Lost
+            | State::Retrying
+            | State::Ending
+            | State::Orphan => {
                 self.open.remove(&placement);
                 vec![Command::Forget(placement)]
             }
@@ -428,17 +483,19 @@ impl Home {
                 self.open.remove(&placement);
                 vec![acknowledge, Command::Forget(placement)]
             }
-            State::Draining { .. } | State::Lost | State::Ending => vec![acknowledge],
+            State::Draining { .. } | State::Lost | State::Retrying | State::Ending => {
+                vec![acknowledge]
+            }
             // Somebody has killed what was held. That is told again when there is a ghost to end.
             State::Preparing { .. } | State::Converting { .. } => Vec::new(),
         }
     }
 
-    fn drained(&mut self, placement: Placement) -> Vec<Command> {
+    fn drained(&mut self, placement: Placement, is_complete: bool) -> Vec<Command> {
         let Some(entry) = self.open.get_mut(&placement) else { return Vec::new() };
         let State::Draining { status } = entry.state else { return Vec::new() };
         entry.state = State::Ending;
-        vec![Command::Finish { pid: entry.pid, status }]
+        vec![Command::Finish { pid: entry.pid, status: if is_complete { status } else { KILLED } }]
     }
 
     fn node_lost(&mut self, node: u16) -> Vec<Command> {
@@ -460,11 +517,8 @@ impl Home {
                     entry.state = State::Lost;
                     clear = Some(Command::Clear(node));
                 }
-                State::Draining { status } => {
-                    entry.state = State::Ending;
-                    commands.push(Command::Finish { pid: entry.pid, status });
-                }
-                State::Lost | State::Ending => {}
+                // The drain ends by itself, and says whether output is missing.
+                State::Draining { .. } | State::Lost | State::Retrying | State::Ending => {}
                 State::Orphan => {
                     self.open.remove(&placement);
                     commands.push(Command::Forget(placement));
@@ -476,12 +530,30 @@ impl Home {
     }
 
     fn cleared(&mut self, node: u16) -> Vec<Command> {
-        let is_its = |entry: &&mut Entry| entry.node == node && entry.state == State::Lost;
-        let finish = |entry: &mut Entry| {
+        let lost = self.open.iter_mut().filter(|it| it.1.node == node && it.1.state == State::Lost);
+        let decide = |(placement, entry): (&Placement, &mut Entry)| {
+            if entry.retries_left > 0 {
+                entry.state = State::Retrying;
+                return Command::Retry(*placement);
+            }
             entry.state = State::Ending;
             Command::Finish { pid: entry.pid, status: KILLED }
         };
-        self.open.values_mut().filter(is_its).map(finish).collect()
+        lost.map(decide).collect()
+    }
+
+    fn retry_ready(&mut self, placement: Placement, is_ready: bool) -> Vec<Command> {
+        let Some(entry) = self.open.get_mut(&placement).filter(|it| it.state == State::Retrying)
+        else {
+            return Vec::new();
+        };
+        if !is_ready || entry.retries_left == 0 {
+            entry.state = State::Ending;
+            return vec![Command::Finish { pid: entry.pid, status: KILLED }];
+        }
+        self.retried.insert(entry.pid, entry.retries_left - 1);
+        self.remove(placement);
+        vec![Command::Forget(placement)]
     }
 
     fn tick(&mut self) -> Vec<Command> {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOME: u16 = 1;
 const AWAY: u16 = 2;
 const PROGRAMS: u32 = 12;
+const MAX_RETRIES: u64 = 2;
 /// Steps after which a run must have come to rest.
 const MAX_STEPS: usize = 20_000;
 
@@ -41,6 +42,7 @@ enum Happening {
     AtAway(away::Event),
     /// The caller's program is killed from inside the container at home.
     KillCaller(u32),
+    Signal(u32),
     CrashAway,
     CrashHome,
 }
@@ -58,6 +60,8 @@ struct Fate {
     ghost: bool,
     /// Status that the world gives it without asking: a lost node took it.
     lost: bool,
+    retries: u32,
+    signalled: bool,
 }
 
 struct World {
@@ -145,6 +149,10 @@ impl World {
                     self.fates.entry(call.0 as u32).or_default().failed += 1;
                 }
                 Command::Forget(_) => {}
+                Command::Retry(placement) => {
+                    let ready = Event::RetryReady(placement, self.random.chance(80));
+                    self.after(50, Happening::AtHome(ready));
+                }
                 Command::Clear(node) => self.after(200, Happening::AtHome(Event::Cleared(node))),
                 Command::Drain(placement) => {
                     self.after(40, Happening::AtHome(Event::Drained(placement)));
@@ -185,6 +193,9 @@ impl World {
                 }
                 Command::Start(key) => {
                     assert!(self.held.remove(&key), "it was held");
+                    let pid = self.pids[&key.placement];
+                    let is_same = |other: &Key| self.pids[&other.placement] == pid;
+                    assert!(!self.running.iter().any(is_same), "{pid} runs twice");
                     self.running.insert(key);
                     self.fate(key.placement).ran_there += 1;
                     let status = self.random.below(256) as i32;
@@ -226,7 +237,20 @@ impl World {
                     return;
                 }
                 let commands = self.home.step(event);
+                if let home::Event::RetryReady(placement, is_ready) = event
+                    && commands.contains(&home::Command::Forget(placement))
+                {
+                    assert!(is_ready, "retried although it cannot be repeated");
+                    self.repeat_exec(self.pids[&placement]);
+                }
                 self.home_commands(commands);
+            }
+            Happening::Signal(pid) => {
+                let fate = self.fates.entry(pid).or_default();
+                if fate.ghost {
+                    fate.signalled = true;
+                    self.home.step(home::Event::Unrepeatable { pid });
+                }
             }
             Happening::AtAway(event) => {
                 if let away::Event::Exited(key, status) = &event {
@@ -283,6 +307,19 @@ impl World {
         }
     }
 
+    /// The ghost becomes a caller again. The counts of runs start anew.
+    fn repeat_exec(&mut self, pid: u32) {
+        let fate = self.fates.entry(pid).or_default();
+        assert!(!fate.signalled, "{pid} is retried after a signal");
+        let Fate { caller_dead, shown_status, retries, .. } = *fate;
+        *fate = Fate { caller_dead, shown_status, retries: retries + 1, ..Fate::default() };
+        // A ghost that has been replaced cannot report its conversion any more.
+        let is_late = |what: &Happening| matches!(what, Happening::AtHome(home::Event::Converted { pid: it }) if *it == pid);
+        self.queue.retain(|_, what| !is_late(what));
+        let exec = home::Event::Exec { pid, thread: pid, call: Call(u64::from(pid)), node: AWAY };
+        self.after(20, Happening::AtHome(exec));
+    }
+
     fn run_until_quiet(&mut self) {
         let mut steps = 0;
         let mut quiet_ticks = 0;
@@ -311,7 +348,8 @@ impl World {
     }
 }
 
-fn run(seed: u64) {
+/// Returns the number of retries.
+fn run(seed: u64) -> u32 {
     let mut random = Random(seed);
     let bad_network = random.chance(70);
     let mut world = World {
@@ -329,6 +367,8 @@ fn run(seed: u64) {
         kept: BTreeSet::new(),
         bad_network,
     };
+    let retry_limit = world.random.below(MAX_RETRIES + 1) as u8;
+    world.home.set_retry_limit(retry_limit);
     for pid in 1000..1000 + PROGRAMS {
         world.fates.insert(pid, Fate::default());
         let call = Call(u64::from(pid));
@@ -337,6 +377,9 @@ fn run(seed: u64) {
         if world.random.chance(25) {
             world.after(2500, Happening::KillCaller(pid));
         }
+        if world.random.chance(25) {
+            world.after(2500, Happening::Signal(pid));
+        }
     }
     let home_crashes = world.random.chance(15);
     let away_crashes = world.random.chance(25);
@@ -344,7 +387,9 @@ fn run(seed: u64) {
         world.after(2000, Happening::CrashHome);
     }
     if away_crashes {
-        world.after(2000, Happening::CrashAway);
+        for _ in 0..=world.random.below(4) {
+            world.after(2000, Happening::CrashAway);
+        }
     }
     world.run_until_quiet();
 
@@ -352,6 +397,7 @@ fn run(seed: u64) {
     assert!(world.away.is_empty(), "away keeps {:?}", world.away);
     assert!(world.held.is_empty() && world.running.is_empty() && world.kept.is_empty());
     for (pid, fate) in &world.fates {
+        assert!(fate.retries <= retry_limit.into(), "{pid} was retried too often: {fate:?}");
         let runs = fate.ran_here + fate.ran_there;
         assert!(runs + fate.failed <= 1, "{pid} ran or failed more than once: {fate:?}");
         if !fate.caller_dead && !home_crashes {
@@ -368,11 +414,14 @@ fn run(seed: u64) {
             assert!(fate.shown_status.is_some(), "{pid} ended and nobody was told: {fate:?}");
         }
     }
+    world.fates.values().map(|fate| fate.retries).sum()
 }
 
 #[test]
 fn at_most_one_copy_runs_and_its_status_arrives() {
-    for_each_seed(run);
+    let (mut runs, mut retries) = (0, 0);
+    for_each_seed(|seed| (runs, retries) = (runs + 1, retries + run(seed)));
+    assert!(runs < 100 || retries > 0, "no run has retried a program");
 }
 
 pub(super) fn for_each_seed(mut run: impl FnMut(u64)) {

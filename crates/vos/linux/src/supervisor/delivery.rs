@@ -160,6 +160,9 @@ impl Personality {
     /// Gives a signal to the placed program of a ghost, and returns when it has it or its node is given up.
     /// False: this is no such signal or program, and nothing was done.
     pub(super) fn deliver_now(&self, pid: u32, signal: i32, sender: SignalSender) -> bool {
+        if signal != 0 {
+            self.note_signal_for_retry(pid, signal);
+        }
         let target = self.home.lock().unwrap().ghost(pid);
         let ghost = self.ghosts.lock().unwrap().get(pid).map(super::ghosts::Ghost::handle);
         let (Some((node, placement)), Some(ghost), true) = (target, ghost, passes_ghost(signal))

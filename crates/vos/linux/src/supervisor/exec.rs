@@ -213,9 +213,18 @@ impl Personality {
             stays(Reason::Descriptors, Event::Withdrawn(placement));
             return;
         }
+        let both_ends = both_ends::look(path, &image.descriptors, &image.spec.environment);
+        if self.retries.get().is_some()
+            && !self.is_bound(call)
+            && self.stays_for_retry(&image, both_ends)
+        {
+            stays(Reason::Retry, Event::Withdrawn(placement));
+            return;
+        }
         let (mut spec, mut inherited) = (image.spec, image.descriptors);
-        let jobserver = match both_ends::look(&spec.path.0, &inherited, &spec.environment) {
-            BothEnds::Carried => None,
+        let streams = self.streams_for_retry(&inherited);
+        let jobserver = match both_ends {
+            BothEnds::Carried | BothEnds::Jobserver => None,
             // The workers of a pool get both ends of its queues.
             BothEnds::Stay if shared == Shared::Semaphores => None,
             BothEnds::OwnJobserver(ends) => {
@@ -236,6 +245,9 @@ impl Personality {
                 return;
             }
         };
+        if let Some(streams) = streams {
+            self.save_for_retry(placement, &spec, &descriptors, streams);
+        }
         if let Controlling::Open { number, .. } = controlling {
             spec.session = SessionSpec::New { terminal: Some(number) };
         }
@@ -282,11 +294,14 @@ impl Personality {
         }
     }
 
+    /// Whether a program must run on the node of its rank or of the container's IPC objects.
+    fn is_bound(&self, call: &Notification) -> bool {
+        self.node_of_rank(call).is_some() || self.sharing.lock().unwrap().together().is_some()
+    }
+
     /// Replaces the load policy's choice for a worker of a pool, unless that is bound to `chosen`.
     fn node_for_worker(&self, call: &Notification, chosen: u16) -> u16 {
-        let is_bound =
-            self.node_of_rank(call).is_some() || self.sharing.lock().unwrap().together().is_some();
-        if is_bound || self.config.policy != Policy::Load {
+        if self.is_bound(call) || self.config.policy != Policy::Load {
             return chosen;
         }
         self.placement.lock().unwrap().choose_for_worker(self.now(), call.pid, &Family)
@@ -368,6 +383,7 @@ impl Personality {
         let pid = self.ghosts.lock().unwrap().pid(placement);
         let watched = pid.and_then(|pid| self.unwatch_ghost(pid, placement)).is_some();
         let key = self.key_of(placement);
+        self.take_call(placement);
         self.release_streams(|holds| holds.over(placement));
         if watched {
             self.carry.finished(key);

@@ -429,6 +429,7 @@ impl Personality {
     /// Sends a signal after the placed program.
     pub(crate) fn forward(&self, pid: u32, signal: i32, sender: SignalSender, terminal: bool) {
         self.note_told_to_end(pid, signal);
+        self.note_signal_for_retry(pid, signal);
         let target = self.home.lock().unwrap().ghost(pid);
         if let Some((node, placement)) = target {
             let confirm = self.holds.lock().unwrap().expects(placement, signal);

@@ -34,6 +34,7 @@ pub(crate) mod programs;
 pub(crate) mod ranks;
 pub(crate) mod reception;
 pub(crate) mod renames;
+mod retry;
 pub(crate) mod seeks;
 pub(crate) mod settings;
 pub(crate) mod shared;
@@ -164,6 +165,7 @@ pub struct Personality {
     pub(crate) programs: Mutex<programs::Programs>,
     pub(crate) placement: Mutex<dvs_pm::placement::Placement>,
     ranks: OnceLock<ranks::Ranks>,
+    retries: OnceLock<retry::Retries>,
     make_unseekable: OnceLock<passed_files::MakeUnseekable>,
     pub(crate) blocks: Mutex<dvs_pm::blocks::PidBlocks>,
     /// With `blocks`: a block is leased, or the personality stops.
@@ -274,6 +276,7 @@ impl Personality {
             blocks: Mutex::default(),
             blocks_changed: Condvar::new(),
             ranks: OnceLock::new(),
+            retries: OnceLock::new(),
             make_unseekable: OnceLock::new(),
             uses_dev_shm: AtomicBool::new(false),
             objects: Mutex::default(),
@@ -431,10 +434,11 @@ impl Personality {
             }
             Command::Drain(placement) => {
                 let personality = Arc::clone(self);
-                self.carry.drain(
-                    self.key_of(placement),
-                    Box::new(move || personality.home_event(Event::Drained(placement))),
-                );
+                let done = move |is_complete| {
+                    let event = if is_complete { Event::Drained } else { Event::Truncated };
+                    personality.home_event(event(placement));
+                };
+                self.carry.drain_checked(self.key_of(placement), Box::new(done));
                 if self.home.lock().unwrap().waits_for(placement) {
                     self.want_ticks();
                 }
@@ -445,6 +449,7 @@ impl Personality {
             }
             Command::Clear(node) => self.clear(node),
             Command::Forget(placement) => self.forget_placement(placement),
+            Command::Retry(placement) => self.retry(placement),
         }
     }
 

@@ -84,11 +84,17 @@ impl Personality {
             Request::BeginTrial(pid) => {
                 Answer::Done(if self.accept_trial(from, pid) { 0 } else { libc::ENOSYS })
             }
+            Request::MayPlaceDescendants(placement) => {
+                Answer::Done(if self.can_retry(placement) { libc::EBUSY } else { 0 })
+            }
             Request::Roots => Answer::Roots(self.roots()),
             Request::Sample { memory_limit } => Answer::Sample(self.sample(memory_limit)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),
             Request::SetGroup { pid, group } => self.for_owner(from, pid, Order::SetGroup(group)),
-            Request::NewSession { pid } => self.for_owner(from, pid, Order::NewSession),
+            Request::NewSession { pid } => {
+                self.home_event(home::Event::Unrepeatable { pid });
+                self.for_owner(from, pid, Order::NewSession)
+            }
             Request::DeathSignal { pid, signal } => {
                 self.for_owner(from, pid, Order::DeathSignal(signal))
             }
