@@ -82,6 +82,8 @@ pub struct Settings {
     pub program_is_init: bool,
     /// The paths inside of those [`ContainerOptions::shares`] that are Unix sockets of the host.
     pub sockets: Vec<PathBuf>,
+    /// How often a placed program starts again after the loss of its node.
+    pub retry_lost: u8,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

@@ -100,6 +100,9 @@ pub(crate) struct Extensions {
     /// What pid 1 of the home is. Unless it is idle, the other nodes refer to it.
     #[serde(skip_serializing_if = "InitRole::is_idle")]
     pub(crate) init: InitRole,
+    /// See [`dvs_api::settings::Settings::retry_lost`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retry_lost: Option<std::num::NonZeroU8>,
 }
 
 impl Description {
@@ -130,6 +133,12 @@ impl Description {
                 "container {name} needs a newer dvs ({extensions}); see: dvs cluster status"
             )),
         }
+    }
+
+    /// Whether the container has `--retry-lost`.
+    #[must_use]
+    pub fn retries_lost(&self) -> bool {
+        self.extensions.retry_lost.is_some()
     }
 
     /// Whether it has several nodes or may get them. If not, it uses the faster one-node mode.

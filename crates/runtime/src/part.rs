@@ -347,6 +347,9 @@ impl Part {
         personality.set_file_replacer(Box::new(move |file| passing.make_unseekable(file)));
         personality.block_leased(block, *node);
         personality.set_server_node(description.home);
+        if let Some(limit) = description.extensions.retry_lost {
+            personality.retry_lost(limit);
+        }
         personality.set_host_folders(bound_paths(&mounts));
         personality.set_cgroups(container.cgroups.clone());
         share_init(&personality, description, *node, &container)

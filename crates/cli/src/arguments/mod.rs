@@ -391,6 +391,10 @@ pub(crate) struct RunArguments {
     /// With --place load, do not move running processes off overloaded nodes.
     #[arg(long)]
     pub(crate) no_balance: bool,
+    /// Start a program again, up to N times, if its node is lost before it has read input or written output. Its changes
+    /// to files repeat. Implies --no-balance.
+    #[arg(long, value_name = "N")]
+    pub(crate) retry_lost: Option<u8>,
     /// Network: dc has one address and one localhost over all nodes, and a way outside; none is a
     /// loopback of its own on each node; host is the host's network. Any other NAME is dc, and finds the
     /// containers that are in NAME, too, by their names; can be given several times [default: dc].
@@ -468,6 +472,7 @@ impl Default for RunArguments {
             layer: Vec::new(),
             place: None,
             no_balance: false,
+            retry_lost: None,
             network: Vec::new(),
             network_alias: Vec::new(),
             publish: Vec::new(),

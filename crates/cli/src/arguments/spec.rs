@@ -93,6 +93,7 @@ impl RunArguments {
             hosts: self.hosts.clone(),
             place: self.place,
             no_balance: self.no_balance,
+            retry_lost: self.retry_lost,
             vos: guest.vos.unwrap_or_default(),
             instances: guest.instances,
             kernel: guest.kernel.clone(),
@@ -146,7 +147,7 @@ mod tests {
             --memory=1g --pids=9 --total-cpus=2 --total-memory=2g --total-pids=8 --cpu-shares=7 --view=dc --vos=uml \
             --instances=2 --kernel=k --disk=d:1g --restart=always --copies=3 --min-copies=2 --stop-signal=INT \
             --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
-            --health-start-period=3s --health-start-interval=4s -- true";
+            --health-start-period=3s --health-start-interval=4s --retry-lost=2 -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
         let lines =
             [line, "--detach --init=false --no-healthcheck --secret=s --config=c,uid=1 -- true"];

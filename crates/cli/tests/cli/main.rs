@@ -35,6 +35,7 @@ mod placement;
 mod projects;
 mod resources;
 mod restart;
+mod retry;
 mod rights;
 mod running;
 mod services;

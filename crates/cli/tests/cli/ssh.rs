@@ -275,6 +275,37 @@ fn an_ssh_that_dies_is_a_lost_node() {
 }
 
 #[test]
+fn make_and_xargs_outlive_a_host_that_is_unplugged_under_ssh() {
+    needs_servers!();
+    let world = World::new();
+    let servers = Servers::new(&world, 3);
+    servers.ready();
+    let script = include_str!("../../../../tests/failover/retry-jobs.sh");
+    fs::write(world.work().join("retry-jobs.sh"), script).unwrap();
+    let step = |name| {
+        let mut command = Command::new("sh");
+        finish_quietly(command.args(["retry-jobs.sh", name]).current_dir(world.work()))
+    };
+    assert!(step("prepare"));
+    let words = "run --hosts b,c --place spread --retry-lost 1 -- sh retry-jobs.sh run";
+    let mut command = servers.dvs(&Vec::from_iter(words.split(' ')));
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("all jobs run", || {
+        let started = fs::read_dir(world.work().join("started")).unwrap().flatten();
+        started.filter(|it| it.metadata().unwrap().len() > 0).count() == 8
+    });
+    servers.net.cable(3, "down");
+    fs::write(world.work().join("go"), "").unwrap();
+    let ran = wait(child);
+    assert!(ran.code == 0 && ran.err.contains("node c was lost"), "{ran:?}");
+    assert!(step("check"));
+    servers.nothing_left();
+    // Its sshd has not heard that the connection has ended.
+    servers.net.kill_all(3);
+    servers.end();
+}
+
+#[test]
 fn links_are_direct_where_hosts_reach_each_other_and_else_go_through_ssh() {
     needs_servers!();
     let world = World::new();

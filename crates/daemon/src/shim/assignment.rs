@@ -151,6 +151,12 @@ impl Duty {
         self.shim.ask(&report, REPORT_TIMEOUT, Pending::wait::<()>);
     }
 
+    /// Asks the daemon whether the cluster has declared a node lost.
+    pub(crate) fn is_lost(&self, node: u16) -> bool {
+        let answer = self.shim.ask(&Report::IsLost(node), REPORT_TIMEOUT, Pending::wait::<bool>);
+        answer.is_some_and(|answer| answer.0)
+    }
+
     /// The container's neighbours, which the daemon knows.
     pub(crate) fn neighbours(&self) -> Arc<dyn Neighbours> {
         Arc::new(AtDaemon { shim: Arc::clone(&self.shim), id: self.id })

@@ -178,6 +178,8 @@ pub(super) enum Report {
     Event { action: String, attributes: Vec<(String, String)> },
     /// The container changes its nodes.
     Growth(Growth),
+    /// Has the cluster declared this node lost? Reply: `bool`.
+    IsLost(u16),
 }
 
 /// What a shim asks of its daemon when its container changes its nodes. Lists of nodes have the home first.

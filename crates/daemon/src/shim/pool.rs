@@ -208,6 +208,7 @@ impl Pool {
                 let (host, Some(remote)) = (Arc::clone(host), remote) else { return };
                 spawn("growth", move || growth::answer(&host, &remote, request, reply));
             }
+            Report::IsLost(node) => reply.send(&host.is_declared_lost(node), None),
             Report::Traffic(links) => {
                 remote.inspect(|remote| lock(&self.state).traffic.told(remote.id(), links));
             }

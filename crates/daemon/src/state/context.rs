@@ -94,7 +94,7 @@ impl NodeContext for Host {
     }
 
     fn is_lost(&self, node: u16) -> bool {
-        self.is_declared_lost(node)
+        self.duty().map_or_else(|| self.is_declared_lost(node), |duty| duty.is_lost(node))
     }
 
     fn cluster(&self) -> Option<&dyn Cluster> {

@@ -266,6 +266,12 @@ impl Host {
                 _ => None,
             })
             .collect();
+        // An origin that hears how its programs are killed does not start them again. These links serve one container.
+        if (self.duty.is_some() || self.config.session.is_some())
+            && parts.iter().any(|part| part.description.retries_lost())
+        {
+            self.dvk.peers().into_iter().for_each(|(node, _)| self.dvk.give_up(node));
+        }
         let end_homes = || drop(dvs_pool::each(&homes, Served::end));
         let end_parts = || drop(dvs_pool::each(&parts, |part| part.end()));
         dvs_pool::all(&[&end_homes, &end_parts]);

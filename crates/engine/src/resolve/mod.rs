@@ -275,6 +275,7 @@ fn settings(spec: &RunSpec, has_oci_image: bool) -> Settings {
         (limits.total_millicpus, limits.total_memory);
     (settings.total_pids, settings.cpu_shares) = (limits.total_pids, limits.cpu_shares);
     (settings.no_balance, settings.on) = (spec.no_balance, spec.on.clone());
+    settings.retry_lost = spec.retry_lost.unwrap_or(0);
     settings.max_nodes = spec.nodes.and_then(|nodes| nodes.max);
     settings.copies = spec.copies.filter(|copies| *copies > 1);
     settings.min_copies = spec.min_copies.filter(|copies| *copies > 1);

@@ -115,6 +115,9 @@ pub struct RunSpec {
     pub place: Option<Policy>,
     /// Running processes are not moved.
     pub no_balance: bool,
+    /// How often a placed program starts again after the loss of its node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_lost: Option<u8>,
     /// CPU, memory and processes.
     pub limits: Limits,
 

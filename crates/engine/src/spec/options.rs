@@ -242,6 +242,7 @@ impl RunSpec {
             }
             "nodes" => self.nodes = Some(value.parse().map_err(wrong)?),
             "place" => self.place = Some(Choice::named(value).map_err(wrong)?),
+            "retry-lost" => self.retry_lost = number(0..=u8::MAX.into())?.try_into().ok(),
             "cpus" => limits.millicpus = cpus()?,
             "memory" => limits.memory = memory()?,
             "pids" => limits.pids = initial_limit(given, quantities::pids)?,

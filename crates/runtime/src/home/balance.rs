@@ -35,7 +35,9 @@ impl Owner for WeakHome {
 impl Home {
     /// Starts the balancer, if the container's placement policy has one.
     pub(super) fn start_balancer(self: &Arc<Self>) {
-        let is_off = Settings::of(&lock(&self.options)).is_ok_and(|it| it.no_balance);
+        // A process that has moved cannot start again.
+        let is_off = self.description.retries_lost()
+            || Settings::of(&lock(&self.options)).is_ok_and(|it| it.no_balance);
         if is_off || self.description.policy != Policy::Load || !self.description.spans_nodes() {
             return;
         }

@@ -209,7 +209,11 @@ impl Builder<'_> {
             files: servers.fs.address(),
             manager: servers.pm.address(),
             net_server: servers.net_server.as_ref().map(|server| server.address()),
-            extensions: Extensions { level: servers.level, init: super::init::role(settings) },
+            extensions: Extensions {
+                level: servers.level,
+                init: super::init::role(settings),
+                retry_lost: settings.retry_lost.try_into().ok(),
+            },
         }
     }
 

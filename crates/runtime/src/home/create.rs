@@ -154,6 +154,7 @@ impl Home {
             return Err(failure);
         }
         self.monitor_oom_kills();
+        self.monitor_leases();
         self.start_sizer();
         self.start_balancer();
         Ok(())

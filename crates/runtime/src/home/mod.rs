@@ -9,6 +9,7 @@ mod drain;
 mod init;
 mod launch;
 mod linger;
+mod loss;
 mod members;
 mod migration;
 mod oom;
@@ -490,20 +491,6 @@ impl Home {
         if let Err(error) = spawned {
             log::error!("no thread to cut a node off: {error}");
         }
-    }
-
-    /// A node is gone, if it was part of this.
-    pub fn node_lost(&self, node: u16) {
-        if !self.others().remove(&node) {
-            return;
-        }
-        log::warn!("container {}: node {node} is lost", self.name());
-        self.forget_node(node);
-        self.sizer.wake();
-        (self.notify)(format!(
-            "node {} was lost: programs that ran there ended as killed (137); the container goes on without it",
-            self.name_of(node)
-        ));
     }
 
     /// Ends the container everywhere; what it did. Bounded, and done once: later callers wait for the
