@@ -21,7 +21,7 @@ END
     run)
         exec make -j5 >make.log ;;
     checksums)
-        echo "$jobs" | xargs -n1 -P4 sh "$0" checksum | sort >sums ;;
+        echo "$jobs" | xargs -n1 -P4 /bin/sh "$0" checksum | sort >sums ;;
     compile)
         echo unfinished >"$2.o"
         echo $$ >>"../started/compile$2"

@@ -276,7 +276,6 @@ impl Exporter {
     /// terminals (or nobody reads them), and what it read is out of home's pipes. Then its exit may be
     /// shown. `done` may be called before this returns, by whatever thread; it must not block.
     pub fn drain(&self, program: ProgramKey, done: impl FnOnce(DrainOutcome) + Send + 'static) {
-        self.engine.retained().remove(program);
         self.engine.locked(|state, effects: &mut Effects| {
             if !state.home_has_sockets(program) {
                 return state.home_drain(program, Box::new(done), effects);

@@ -1,7 +1,7 @@
 //! The side on which a program was started: its caller asks to execute, becomes a ghost, ends as the
 //! placed program ends.
 
-use super::{KILLED, Placement};
+use super::{KILLED, MOVED, Placement};
 use std::collections::{BTreeMap, HashMap};
 
 /// Most other threads of one caller whose own exec is held while the first one's is decided.
@@ -194,6 +194,18 @@ pub struct Home {
     retry_limit: u8,
     /// The retries that are left to processes which are repeating their `execve`.
     retried: HashMap<u32, u8>,
+}
+
+impl Entry {
+    /// Nothing of the program runs any more, and it has no exit status to show.
+    fn lose(&mut self, placement: Placement, may_retry: bool) -> Command {
+        if may_retry {
+            self.state = State::Retrying;
+            return Command::Retry(placement);
+        }
+        self.state = State::Ending;
+        Command::Finish { pid: self.pid, status: KILLED }
+    }
 }
 
 impl Home {
@@ -415,8 +427,7 @@ impl Home {
         // Other threads that asked have been killed by the ghost's exec.
         entry.siblings.clear();
         if entry.lost {
-            entry.state = State::Ending;
-            return vec![Command::Finish { pid, status: KILLED }];
+            return vec![entry.lose(placement, self.retry_limit > 0)];
         }
         entry.state = State::Ghost;
         vec![Command::Release { node: entry.node, placement }]
@@ -494,8 +505,11 @@ impl Home {
     fn drained(&mut self, placement: Placement, is_complete: bool) -> Vec<Command> {
         let Some(entry) = self.open.get_mut(&placement) else { return Vec::new() };
         let State::Draining { status } = entry.state else { return Vec::new() };
+        if !is_complete {
+            return vec![entry.lose(placement, self.retry_limit > 0 && status != MOVED)];
+        }
         entry.state = State::Ending;
-        vec![Command::Finish { pid: entry.pid, status: if is_complete { status } else { KILLED } }]
+        vec![Command::Finish { pid: entry.pid, status }]
     }
 
     fn node_lost(&mut self, node: u16) -> Vec<Command> {
@@ -531,15 +545,7 @@ impl Home {
 
     fn cleared(&mut self, node: u16) -> Vec<Command> {
         let lost = self.open.iter_mut().filter(|it| it.1.node == node && it.1.state == State::Lost);
-        let decide = |(placement, entry): (&Placement, &mut Entry)| {
-            if entry.retries_left > 0 {
-                entry.state = State::Retrying;
-                return Command::Retry(*placement);
-            }
-            entry.state = State::Ending;
-            Command::Finish { pid: entry.pid, status: KILLED }
-        };
-        lost.map(decide).collect()
+        lost.map(|(placement, entry)| entry.lose(*placement, self.retry_limit > 0)).collect()
     }
 
     fn retry_ready(&mut self, placement: Placement, is_ready: bool) -> Vec<Command> {
@@ -548,8 +554,7 @@ impl Home {
             return Vec::new();
         };
         if !is_ready || entry.retries_left == 0 {
-            entry.state = State::Ending;
-            return vec![Command::Finish { pid: entry.pid, status: KILLED }];
+            return vec![entry.lose(placement, false)];
         }
         self.retried.insert(entry.pid, entry.retries_left - 1);
         self.remove(placement);
@@ -700,6 +705,25 @@ mod tests {
             home.step(Event::Converted { pid: 60 }),
             vec![Command::Finish { pid: 60, status: KILLED }]
         );
+    }
+
+    #[test]
+    fn a_loss_during_conversion_or_the_drain_is_retried() {
+        let mut home = Home::new(1);
+        home.set_retry_limit(1);
+        let (first, second) = (Placement(1), Placement(2));
+        exec(&mut home, 50, 50, 1);
+        home.step(Event::Prepared(first));
+        assert_eq!(home.step(Event::NodeLost(2)), vec![]);
+        assert_eq!(home.step(Event::Converted { pid: 50 }), vec![Command::Retry(first)]);
+        assert_eq!(home.step(Event::RetryReady(first, true)), vec![Command::Forget(first)]);
+        exec(&mut home, 50, 50, 2);
+        home.step(Event::Prepared(second));
+        home.step(Event::Converted { pid: 50 });
+        home.step(Event::Ended { from: 2, placement: second, status: 0 });
+        assert_eq!(home.step(Event::Truncated(second)), vec![Command::Retry(second)]);
+        let killed = Command::Finish { pid: 50, status: KILLED };
+        assert_eq!(home.step(Event::RetryReady(second, true)), vec![killed], "no retry is left");
     }
 
     #[test]

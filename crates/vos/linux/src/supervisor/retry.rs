@@ -15,11 +15,14 @@ use dvs_sys::ghost::DOORBELL;
 use dvs_sys::task::{self, TaskStat};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MAX_GENERATIONS: usize = 1024;
 /// How long an `execve` waits for the origin of its ancestor. Then the program stays.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a ghost may take to become idle.
+const GHOST_TIMEOUT: Duration = Duration::from_secs(5);
+const GHOST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The calls of the programs that this node has placed. Exists only in containers with `--retry-lost`.
 pub(super) type Retries = Mutex<HashMap<Placement, ExecCall>>;
@@ -118,8 +121,15 @@ impl Personality {
         }
     }
 
-    /// See [`Command::Retry`].
+    /// See [`Command::Retry`]. Does not wait.
     pub(super) fn retry(self: &Arc<Self>, placement: Placement) {
+        let personality = Arc::clone(self);
+        if self.pool.run(move || personality.repeat_exec(placement)).is_err() {
+            self.home_event(Event::RetryReady(placement, false));
+        }
+    }
+
+    fn repeat_exec(self: &Arc<Self>, placement: Placement) {
         let Some(pid) = self.home.lock().unwrap().pid(placement) else { return };
         let attempt = self.prepare_retry(placement);
         let commands =
@@ -142,17 +152,26 @@ impl Personality {
 
     /// Stops the ghost. Dropping the tracee kills it.
     fn prepare_retry(&self, placement: Placement) -> Result<(Tracee, ExecCall, Streams), String> {
-        let call = self.take_call(placement).ok_or("it cannot be repeated")?;
+        if !self.home.lock().unwrap().has_retry_left(placement) {
+            return Err("it has no retry left, has got a signal or has called setsid".into());
+        }
+        let call =
+            self.take_call(placement).ok_or("it has inherited a FIFO or has been migrated")?;
         let streams = self.carry.carrier().and_then(|it| it.take_unused(self.key_of(placement)));
         let streams = streams.ok_or("it has used an inherited descriptor")?;
         let process = self.ghosts.lock().unwrap().of(placement).map(|ghost| ghost.process);
-        let mut ghost = Tracee::seize(process.ok_or("it has ended")?, self.injection_cookie())
-            .map_err(|error| error.to_string())?;
-        ghost.condemn();
-        // Anywhere else, it may have taken a signal that it has not reported yet.
-        if ![libc::SYS_poll, libc::SYS_restart_syscall].contains(&ghost.interrupted_call()) {
-            return Err("it has got a signal".into());
+        let (process, began) = (process.ok_or("it has ended")?, Instant::now());
+        while began.elapsed() < GHOST_TIMEOUT {
+            let ghost = Tracee::seize(process, self.injection_cookie());
+            let mut ghost = ghost.map_err(|error| error.to_string())?;
+            // Anywhere else, it is still starting, or has taken a signal that it has not reported yet.
+            if [libc::SYS_poll, libc::SYS_restart_syscall].contains(&ghost.interrupted_call()) {
+                ghost.condemn();
+                return Ok((ghost, call, streams));
+            }
+            drop(ghost);
+            std::thread::sleep(GHOST_POLL_INTERVAL);
         }
-        Ok((ghost, call, streams))
+        Err("it keeps receiving signals".into())
     }
 }
