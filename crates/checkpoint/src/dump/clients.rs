@@ -2,6 +2,7 @@
 
 use crate::tracee::Tracee;
 use crate::{Sandbox, proc};
+use dvs_sys::inet::SocketInfo;
 use dvs_sys::task::TaskStat;
 use dvs_sys::{listener, poll, process, task};
 use std::os::fd::OwnedFd;
@@ -21,13 +22,22 @@ fn has_connections(listener: &OwnedFd) -> bool {
 /// Duplicates of the listening sockets of a process.
 #[must_use]
 pub fn listeners(process: u32) -> Vec<OwnedFd> {
+    sockets(process).into_iter().filter(listener::listens).collect()
+}
+
+/// Whether a server has shut a Unix connection to the process down, and may be waiting for the process to close it.
+fn is_awaited(process: u32) -> bool {
+    sockets(process).iter().any(|socket| {
+        SocketInfo::of(socket).is_ok_and(|it| it.family == libc::AF_UNIX)
+            && poll::one(socket, libc::POLLRDHUP, Some(Duration::ZERO)) == Ok(libc::POLLRDHUP)
+    })
+}
+
+fn sockets(process: u32) -> Vec<OwnedFd> {
     let Ok(handle) = process::pidfd_open(process) else { return Vec::new() };
     let sockets =
         proc::descriptors(process).into_iter().filter(|(_, link)| link.starts_with(b"socket:"));
-    sockets
-        .filter_map(|(number, _)| task::duplicate_descriptor(&handle, number).ok())
-        .filter(listener::listens)
-        .collect()
+    sockets.filter_map(|(number, _)| task::duplicate_descriptor(&handle, number).ok()).collect()
 }
 
 impl Clients {
@@ -36,7 +46,9 @@ impl Clients {
     pub fn stop(sandbox: &dyn Sandbox, roots: &[u32]) -> Clients {
         let (began, mut clients) = (Instant::now(), Clients::default());
         while began.elapsed() < TIMEOUT {
+            clients.0.retain(|client| !is_awaited(client.pid));
             let running = task::descendants(roots.to_vec())
+                .filter(|process| TaskStat::read(*process).is_ok_and(|it| it.state != b'Z'))
                 .filter(|process| clients.0.iter().all(|it| it.pid != *process));
             let all = Vec::from_iter(running.map(|process| (process, listeners(process))));
             let is_busy = |listeners: &[OwnedFd]| listeners.iter().any(has_connections);

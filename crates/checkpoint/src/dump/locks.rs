@@ -28,7 +28,7 @@ pub(super) fn dump(
     Ok(locks)
 }
 
-/// Only a stored dump can hold these, because a second copy could not take them while the first one lives.
+/// On a named file, only a stored dump can hold these: a second copy could not take them while the first one lives.
 fn of_kernel(
     dumper: &Dumper<'_>,
     tracee: &Tracee,
@@ -47,8 +47,8 @@ fn of_kernel(
         } else {
             proc::text(tracee.pid, &format!("fdinfo/{number}"))?
         };
-        let can_move =
-            !dumper.sandbox.keeps_inodes() && open.class == Class::Named { verify: true };
+        let can_move = open.class == Class::Object
+            || !dumper.sandbox.keeps_inodes() && open.class == Class::Named { verify: true };
         for line in info.lines().filter(|line| line.starts_with("lock:")) {
             let Some(lock) = parse(line, number).filter(|_| can_move) else {
                 return open.refuse(LOCAL_LOCK);
@@ -77,7 +77,7 @@ fn parse(line: &str, number: i32) -> Option<Lock> {
     Some(Lock { number, kind, range: [mode as u64, first, length, 0] })
 }
 
-/// Lists a process's locks on reopened files, through [`crate::Sandbox::transfer_locks`].
+/// Lists a process's locks on files of the tree, through [`crate::Sandbox::transfer_locks`].
 fn of_server(tracee: &Tracee, index: usize, opens: &[Open], mounts: &Mounts) -> Result<Vec<Lock>> {
     let probes = [
         (LockKind::Process, libc::F_GETLK, libc::F_WRLCK),
@@ -87,7 +87,8 @@ fn of_server(tracee: &Tracee, index: usize, opens: &[Open], mounts: &Mounts) -> 
     let mut locks = Vec::new();
     for open in opens
         .iter()
-        .filter(|it| it.class == Class::Named { verify: true } && it.flags & libc::O_PATH == 0)
+        .filter(|it| matches!(it.class, Class::Named { verify: true } | Class::Object))
+        .filter(|it| it.flags & libc::O_PATH == 0)
         // Any other file system would answer with the locks of other processes.
         .filter(|it| mounts.by_device(it.device) == "fuse")
     {

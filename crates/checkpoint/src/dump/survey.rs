@@ -279,13 +279,13 @@ fn classify(
     if open.path.starts_with(b"socket:") {
         return classify_socket(dumper.sandbox, open, outsiders);
     }
-    if dumper.sandbox.keeps_inodes() && open.info.contains("\nlock:") {
-        return open.refuse(super::locks::LOCAL_LOCK);
-    }
     if open.path.starts_with(b"/memfd:") {
         open.device =
             stat::fstat(&open.fd).map(|it| (libc::major(it.device), libc::minor(it.device)))?;
         return Ok(Class::Object);
+    }
+    if dumper.sandbox.keeps_inodes() && open.info.contains("\nlock:") {
+        return open.refuse(super::locks::LOCAL_LOCK);
     }
     let is_deleted = open.path.ends_with(b" (deleted)");
     if is_deleted && open.flags & libc::O_PATH != 0 {

@@ -224,6 +224,47 @@ fn orphans_keep_their_parent_group_and_session() {
 }
 
 #[test]
+fn locks_on_memfds_and_deleted_files_survive_checkpoints_and_moves() {
+    needs_containers!();
+    let checkpoint: [&[&str]; 3] = [
+        &["checkpoint", "create", "it", "one"],
+        &["start", "--checkpoint", "one", "it"],
+        &["checkpoint", "rm", "one"],
+    ];
+    let moves: [&[&str]; 2] =
+        [&["migrate", "it", "8192", "--tree", "--to", "n2"], &["migrate", "it", "--to", "n2"]];
+    for (nodes, commands) in
+        [("1", checkpoint.repeat(2)), ("2", [&moves[..], &checkpoint].concat())]
+    {
+        let cluster = Cluster::new(nodes);
+        let options = ["run", "-d", "--name=it", "--place=home", "-w=/tmp", "--", "python3", "-c"];
+        let mut run = cluster.0.dvs(&[&options[..], &[include_str!("guests/locks.py")]].concat());
+        // A shared working directory would keep the home in place.
+        run.current_dir("/");
+        crate::world::finish(run).good();
+        let count_locked = || {
+            let script = "touch ask; while [ -e ask ]; do sleep .02; done";
+            cluster.good(&["exec", "it", "--", "sh", "-c", script]);
+        };
+        let mut asked = 1;
+        count_locked();
+        for command in commands {
+            cluster.good(command);
+            if command[0] != "checkpoint" {
+                count_locked();
+                asked += 1;
+            }
+        }
+        eventually("all answers are logged", || {
+            cluster.good(&["logs", "it"]).lines().count() == asked
+        });
+        assert_eq!(cluster.good(&["logs", "it"]), "3\n".repeat(asked), "with {nodes} nodes");
+        cluster.good(&["rm", "-f", "it"]);
+        cluster.end();
+    }
+}
+
+#[test]
 fn daemons_of_other_nodes_are_saved_and_their_pids_are_not_reused() {
     needs_containers!();
     let cluster = Cluster::new("3");
