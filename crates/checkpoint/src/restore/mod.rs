@@ -332,6 +332,14 @@ impl<'a> Restorer<'a> {
         Ok(())
     }
 
+    /// Binds the tree's socket names before [`Restorer::resume`] does, for clients in other trees that resume earlier.
+    pub fn bind_names(&self) {
+        let Some(image) = &self.image else { return };
+        for (target, process) in self.targets.iter().zip(&image.processes) {
+            files::bind_names(&target.tracee, process, image);
+        }
+    }
+
     /// Lets the tree run, after the commit. Binds socket names, starts timers and queues `signals`.
     ///
     /// # Errors

@@ -265,6 +265,35 @@ fn locks_on_memfds_and_deleted_files_survive_checkpoints_and_moves() {
 }
 
 #[test]
+fn a_restored_daemon_has_its_socket_before_any_process_resumes() {
+    needs_containers!();
+    let cluster = Cluster::new("1");
+    // Binding many names takes longer than the first program needs to get going.
+    let script = "import os, socket, time
+new = lambda: socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+if os.fork() == 0:
+    os.fork() and os._exit(0)
+    servers = [new() for _ in range(200)]
+    for number, server in enumerate(servers): server.bind(f'name{number}')
+    open('ready', 'w').close(); time.sleep(1000)
+os.wait()
+while not os.path.exists('ready'): time.sleep(.01)
+while not os.path.exists('stop'):
+    with new() as client: client.connect('name199')
+    time.sleep(.01)";
+    start_movable(&cluster, "--nodes=1", &format!("exec python3 -c \"{script}\""));
+    eventually("it runs", || cluster.0.output(&["exec", "it", "test", "-e", "ready"]).code == 0);
+    cluster.good(&["checkpoint", "create", "it", "one"]);
+    cluster.good(&["start", "--checkpoint", "one", "it"]);
+    cluster.good(&["checkpoint", "rm", "one"]);
+    // The container can end before this command does.
+    cluster.0.output(&["exec", "it", "touch", "stop"]);
+    assert_eq!(cluster.good(&["wait", "it"]), "0\n", "{:?}", cluster.0.output(&["logs", "it"]));
+    cluster.good(&["rm", "it"]);
+    cluster.end();
+}
+
+#[test]
 fn daemons_of_other_nodes_are_saved_and_their_pids_are_not_reused() {
     needs_containers!();
     let cluster = Cluster::new("3");

@@ -377,6 +377,7 @@ impl Personality {
                 self.announce_segments(self.config.node, process, &keys);
             }
             self.reserve_pids(pids, ids);
+            restorers.iter().for_each(|(restorer, _)| restorer.bind_names());
             restorers
                 .into_iter()
                 .try_for_each(|(restorer, signals)| restorer.resume(&signals).map(drop))
