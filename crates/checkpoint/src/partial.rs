@@ -4,10 +4,11 @@
 //! therefore resumes in a small mapping of its own. The code there transfers the rest, adds both counts, and returns to
 //! the program with the registers of the first call. It uses no stack and changes no flags.
 
-use crate::error::Result;
+use crate::error::{Result, busy};
 use crate::proc;
-use crate::tracee::{RESTART_UNLESS_HANDLED, Tracee, syscall};
-use dvs_sys::inet::SocketInfo;
+use crate::tracee::{RESTART_UNLESS_HANDLED, Tracee, is_restarting, syscall};
+use dvs_sys::inet::{self, SocketInfo};
+use dvs_sys::listener;
 use dvs_sys::ptrace::Registers;
 
 /// `UIO_MAXIOV`.
@@ -22,6 +23,28 @@ pub(crate) fn complete_transfers(tracee: &mut Tracee) -> Result<()> {
         let registers = tracee.threads[index].registers;
         if let Some(rest) = remainder(tracee, &registers) {
             tracee.threads[index].registers = continuation(tracee, &registers, &rest)?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends each interrupted `connect` whose connection exists by now. Repeated on a copy of the socket, it would fail
+/// with `EISCONN`.
+pub(crate) fn complete_connects(tracee: &mut Tracee) -> Result<()> {
+    for index in 0..tracee.threads.len() {
+        let call = tracee.threads[index].registers;
+        if !is_restarting(&call) || call.orig_rax.cast_signed() != libc::SYS_connect {
+            continue;
+        }
+        let Ok(socket) = tracee.duplicate(call.rdi as i32) else { continue };
+        if listener::is_connecting(&socket) {
+            return busy(format!("descriptor {} is a TCP socket that is connecting", call.rdi));
+        }
+        let is_tcp = SocketInfo::of(&socket).is_ok_and(|it| it.protocol == libc::IPPROTO_TCP);
+        if is_tcp && inet::peer_address(&socket).is_ok() {
+            let result = syscall!(in index; tracee, SYS_connect, call.rdi, call.rsi, call.rdx);
+            let rax = result.unwrap_or_else(|error| (-i64::from(error.errno)).cast_unsigned());
+            tracee.threads[index].registers = Registers { rax, orig_rax: u64::MAX, ..call };
         }
     }
     Ok(())

@@ -102,6 +102,11 @@ pub fn is_established(socket: &impl AsFd) -> bool {
     get::<[u8; 8]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO).is_ok_and(|info| info[0] == 1)
 }
 
+/// Whether a TCP socket waits for the answer to its SYN.
+pub fn is_connecting(socket: &impl AsFd) -> bool {
+    get::<[u8; 8]>(socket, libc::IPPROTO_TCP, libc::TCP_INFO).is_ok_and(|info| info[0] == 2)
+}
+
 /// Binds a socket even if connections that used the port are still in `TIME_WAIT`.
 ///
 /// # Errors

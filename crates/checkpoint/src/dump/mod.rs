@@ -256,6 +256,7 @@ impl<'a> Dumper<'a> {
         };
         frozen.members = self.members(Some(&mut (&mut frozen.tracees, clients)))?;
         frozen.tracees.iter_mut().try_for_each(Tracee::leave_vdso)?;
+        frozen.tracees.iter_mut().try_for_each(crate::partial::complete_connects)?;
         frozen.opens = survey::survey(self, &frozen.members, &outsiders)?;
         directories::settle(self, &frozen.tracees, &mut frozen.opens)?;
         sockets::resolve(&frozen.tracees[0], &mut frozen.opens)?;
