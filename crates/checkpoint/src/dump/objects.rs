@@ -160,7 +160,11 @@ impl<'a> Objects<'a> {
         if size != 0 && syscall!(tracee, SYS_pread64, number, DATA, 1, 0).is_err() {
             return open.refuse("a deleted file or directory that it cannot read");
         }
-        let directory = open.tmpfile_directory();
+        // A deleted file of the tree stays on the tree's device.
+        let file_system = self.dumper.mounts.by_device(open.device);
+        let origin = self.dumper.sandbox.origin(&open.path, file_system, open.inode);
+        let is_of_tree = file_system == "fuse" && matches!(origin, crate::Origin::Deleted);
+        let directory = if is_of_tree { open.directory() } else { open.tmpfile_directory() };
         let attributes = ObjectAttributes {
             directory: directory.clone().map(Into::into),
             ..ObjectAttributes::of(&stat)

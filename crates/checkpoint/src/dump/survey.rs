@@ -141,8 +141,11 @@ impl Open {
 
     /// The directory of a file that was created with `O_TMPFILE`.
     pub(super) fn tmpfile_directory(&self) -> Option<Vec<u8>> {
-        let last = self.path.iter().rposition(|byte| *byte == b'/')?;
-        (self.flags & libc::O_TMPFILE == libc::O_TMPFILE).then(|| self.path[..=last].to_vec())
+        self.directory().filter(|_| self.flags & libc::O_TMPFILE == libc::O_TMPFILE)
+    }
+
+    pub(super) fn directory(&self) -> Option<Vec<u8>> {
+        Some(self.path[..=self.path.iter().rposition(|byte| *byte == b'/')?].to_vec())
     }
 
     pub(super) fn refuse<T>(&self, what: &str) -> Result<T> {

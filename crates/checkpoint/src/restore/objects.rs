@@ -50,7 +50,11 @@ impl Object {
     pub(super) fn open(&mut self, tracee: &Tracee, file: &OpenFile) -> Result<u64> {
         let (mut number, access) = (tracee.give(self.fd.as_fd())?, file.flags & libc::O_ACCMODE);
         // A memfd can be executed while its first description is open, but not while a reopened one can write.
-        if access != libc::O_RDWR || std::mem::replace(&mut self.is_given, true) {
+        let is_tmpfile = |flags| flags & libc::O_TMPFILE == libc::O_TMPFILE;
+        let has_other_flags = is_tmpfile(dvs_sys::descriptor::status_flags(self.fd.as_fd())?)
+            && !is_tmpfile(file.flags);
+        if access != libc::O_RDWR || has_other_flags || std::mem::replace(&mut self.is_given, true)
+        {
             let path = tracee.put_string(format!("/proc/self/fd/{number}").as_bytes())?;
             let reopened = syscall!(tracee, SYS_openat, libc::AT_FDCWD, path, access, 0);
             syscall!(tracee, SYS_close, number)?;
@@ -81,21 +85,20 @@ impl Object {
     }
 }
 
-/// Creates a memfd, or an unnamed file in `directory`, and returns its number.
+/// Creates a memfd, or an unnamed file in `directory` if that is possible, and returns its number.
 pub(super) fn create_empty(
     root: &Tracee,
     name: &[u8],
     size: u64,
     directory: Option<&ByteBuf>,
 ) -> Result<u64> {
-    let number = match directory {
-        Some(directory) => syscall!(
-            root,
-            SYS_open,
-            root.put_string(directory)?,
-            libc::O_TMPFILE | libc::O_RDWR,
-            0o600
-        )?,
+    let open_in = |directory: &[u8]| {
+        let flags = libc::O_TMPFILE | libc::O_RDWR;
+        syscall!(root, SYS_open, root.put_string(directory).ok()?, flags, 0o600).ok()
+    };
+    // The directory may have been deleted too.
+    let number = match directory.and_then(|it| open_in(it).or_else(|| open_in(b"/"))) {
+        Some(number) => number,
         None => syscall!(root, SYS_memfd_create, root.put_string(name)?, libc::MFD_ALLOW_SEALING)?,
     };
     syscall!(root, SYS_ftruncate, number, size)?;

@@ -230,6 +230,8 @@ fn compare(seeds: std::ops::Range<usize>, route: &str) {
 fn random_programs_print_the_same_after_moves_and_checkpoints() {
     needs_python!();
     compare(0..5, "n2 n3 checkpoint");
+    // This seed examines a deleted file after its checkpoint.
+    compare(521..522, "n2 checkpoint");
 }
 
 /// Half of the seeds end their route at the origin, and half in a checkpoint.

@@ -101,7 +101,7 @@ requests() {
         SCRIPT_FILENAME=$PWD/page.php REQUEST_METHOD=GET cgi-fcgi -bind -connect "$PWD/php" </dev/null >"page$client" &
         clients+=($!)
     done
-    for client in "${clients[@]}"; do wait "$client" || return; done
+    for client in "${clients[@]}"; do wait "$client" || { echo "a client ended with $?"; wc -c page?; cat log; return 1; } >&2; done
     tail -qn 1 page?
 }
 
