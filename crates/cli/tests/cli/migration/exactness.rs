@@ -226,6 +226,26 @@ fn compare(seeds: std::ops::Range<usize>, route: &str) {
     cluster.end();
 }
 
+/// About one move in twenty stops the program inside `connect`.
+#[test]
+fn a_connect_in_progress_succeeds_after_a_move() {
+    needs_python!();
+    let cluster = Cluster::new("2");
+    let script = "import socket
+listener = socket.create_server(('127.0.0.1', 0)); print('up', flush=True)
+while True:
+    with socket.create_connection(listener.getsockname()) as client, listener.accept()[0] as server:
+        client.send(b'x'); assert server.recv(1) == b'x'";
+    cluster.good(&["run", "-d", "--name=it", "--place=home", "--", "python3", "-c", script]);
+    eventually("it runs", || cluster.good(&["logs", "it"]) == "up\n");
+    for to in ["n2", "n1"].repeat(40) {
+        let moved = migrate(&cluster, "8192", to);
+        assert_eq!(moved.code, 0, "{moved:?} {:?}", cluster.0.output(&["logs", "it"]));
+    }
+    cluster.good(&["rm", "-f", "it"]);
+    cluster.end();
+}
+
 #[test]
 fn random_programs_print_the_same_after_moves_and_checkpoints() {
     needs_python!();
