@@ -246,6 +246,8 @@ pub fn is_own_folder(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{Read, Write};
+    use std::process::Stdio;
 
     #[test]
     fn a_new_process_is_seen_and_its_end_too() {
@@ -253,10 +255,14 @@ mod tests {
         let scope = Scope { mark: Some(mark.clone()), ..Scope::default() };
         let before = Snapshot::take(&scope);
         let (name, value) = mark.split_once('=').expect("mark");
-        let mut child =
-            std::process::Command::new("sleep").arg("60").env(name, value).spawn().expect("sleep");
+        let mut command = std::process::Command::new("cat");
+        command.arg("-u").env(name, value).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("cat");
+        // `spawn` can return before /proc shows the new environment. An echo proves that the exec is complete.
+        child.stdin.as_mut().expect("input").write_all(b".").expect("write");
+        child.stdout.as_mut().expect("output").read_exact(&mut [0]).expect("read");
         let new = Snapshot::take(&scope).new_since(&before);
-        assert!(new.len() == 1 && new[0].contains("sleep 60"), "{new:?}");
+        assert!(new.len() == 1 && new[0].contains("cat -u"), "{new:?}");
         child.kill().expect("kill");
         child.wait().expect("wait");
         assert!(left_over(&before, &scope, Duration::from_secs(10)).is_empty());
