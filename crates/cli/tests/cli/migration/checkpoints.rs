@@ -268,18 +268,18 @@ fn locks_on_memfds_and_deleted_files_survive_checkpoints_and_moves() {
 fn a_restored_daemon_has_its_socket_before_any_process_resumes() {
     needs_containers!();
     let cluster = Cluster::new("1");
-    // Binding many names takes longer than the first program needs to get going.
-    let script = "import os, socket, time
-new = lambda: socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    // Binding many names takes longer than the first program needs to get going. Its probe has the wrong type, so it
+    // never connects, and fails with ECONNREFUSED instead while the name is not bound.
+    let script = "import errno, os, socket, time
 if os.fork() == 0:
     os.fork() and os._exit(0)
-    servers = [new() for _ in range(200)]
+    servers = [socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(200)]
     for number, server in enumerate(servers): server.bind(f'name{number}')
     open('ready', 'w').close(); time.sleep(1000)
 os.wait()
 while not os.path.exists('ready'): time.sleep(.01)
 while not os.path.exists('stop'):
-    with new() as client: client.connect('name199')
+    with socket.socket(socket.AF_UNIX) as probe: assert probe.connect_ex('name199') == errno.EPROTOTYPE
     time.sleep(.01)";
     start_movable(&cluster, "--nodes=1", &format!("exec python3 -c \"{script}\""));
     eventually("it runs", || cluster.0.output(&["exec", "it", "test", "-e", "ready"]).code == 0);
