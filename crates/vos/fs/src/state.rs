@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Version of the form; raised when a type of the core or of a tree changes.
-pub const FORM: u32 = 4;
+pub const FORM: u32 = 5;
 /// Most bytes of a state.
 pub const MAX_STATE: usize = 64 << 20;
 

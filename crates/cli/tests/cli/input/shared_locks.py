@@ -92,6 +92,20 @@ def read_in_turns() -> None:
     open("read", "w").close()
 
 
+def read_under_another_lock() -> None:
+    """Reads through a file that stays open, and through new ones."""
+    with open("shared", "r+b", buffering=0) as file, open("lock", "w") as lock:
+        for turn in TURNS:
+            file.read(1)
+            open(f"store-{turn}", "w").close()
+            await_file(f"stored-{turn}")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            with open("shared", "rb") as new:
+                print(os.pread(file.fileno(), 1, 0)[0], new.read(1)[0], sep="", end="")
+            fcntl.flock(lock, fcntl.LOCK_UN)
+    open("read", "w").close()
+
+
 def create(mode: str) -> None:
     sqlite3.connect("db").executescript(f"pragma journal_mode={mode}; create table t(n unique, filler)")
     with open("counter", "w") as counter:

@@ -72,6 +72,10 @@ stores() {
             host store_in_turns &
             same "$("$side" read_in_turns)" 123
             wait $!
+            rm store* read
+            host store_in_turns &
+            same "$("$side" read_under_another_lock)" 112233
+            wait $!
         )
     done
 }

@@ -132,6 +132,9 @@ impl Core {
         }
         let version = (&found.attributes).into();
         let keep = self.interests.open_content(client, inode, now, version, found.life);
+        if matches!(found.life, Life::Shared | Life::Watched) {
+            self.short_leases.opened(now, inode);
+        }
         let mut direct = false;
         if writes {
             let writers = self.writers.entry(inode).or_default();

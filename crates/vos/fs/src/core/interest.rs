@@ -293,6 +293,12 @@ impl Interests {
         all.filter(move |held| held.has_pages(now)).map(|held| held.client)
     }
 
+    /// Whether a client has a file open, or may still use its pages.
+    pub(super) fn may_get_pages(&self, inode: InodeId, now: Instant) -> bool {
+        let mut all = self.content.get(&inode).into_iter().flatten();
+        all.any(|held| held.opens > 0 || now < held.until)
+    }
+
     /// The client itself has changed the content.
     pub fn own_change(&mut self, client: ClientId, inode: InodeId, version: Version) {
         if let Some(held) = self.content_of(client, inode) {

@@ -648,6 +648,7 @@ impl Core {
             self.interests.expire(now);
             self.contention.expire(now);
             self.short_leases.prune(now);
+            self.short_leases.prune_cached(now, &self.interests);
         }
     }
 

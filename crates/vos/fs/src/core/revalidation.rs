@@ -2,12 +2,13 @@
 //!
 //! The host reports the changes in watched folders. Everything else has a short lease, and is looked up again.
 
-use super::interest::Instant;
+use super::interest::{Instant, Interests};
 use super::{Command, Core, SHARED_LEASE};
 use crate::messages::{InodeId, Stale};
 use crate::tree::Outside;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 /// The leases on shared files and names that are not watched.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,6 +18,8 @@ pub(super) struct ShortLeases {
     present: HashSet<Stale>,
     /// The other names, at the start of the last revalidation.
     checked_absent: HashSet<Stale>,
+    /// The shared files whose pages a client may have, watched or not, and since when.
+    cached: HashMap<InodeId, Instant>,
     /// Expired ones are dropped at this count.
     prune_at: usize,
     /// Operations with an older stamp may have missed the last revalidation.
@@ -33,6 +36,16 @@ impl ShortLeases {
             self.expiry.insert(key, now + Instant::from(SHARED_LEASE));
         }
         stamp >= self.stamp
+    }
+
+    /// A client has opened a shared file.
+    pub(super) fn opened(&mut self, now: Instant, inode: InodeId) {
+        self.cached.entry(inode).or_insert(now);
+    }
+
+    /// Forgets the files that no client has open or in its cache.
+    pub(super) fn prune_cached(&mut self, now: Instant, interests: &Interests) {
+        self.cached.retain(|inode, _| interests.may_get_pages(*inode, now));
     }
 
     /// A client has been told that a name exists, or the server has removed it and recalled it from all.
@@ -73,6 +86,17 @@ impl Core {
         expiry.keys().cloned().collect()
     }
 
+    /// The files for [`crate::tree::Tree::unsettled`], each with the time for which its pages may have been cached.
+    pub fn cached_shared_files(&mut self, now: Instant) -> Vec<(InodeId, Duration)> {
+        self.short_leases.prune_cached(now, &self.interests);
+        let cached = self.short_leases.cached.iter();
+        let with_pages =
+            cached.filter(|(it, _)| self.interests.with_pages(**it, now).next().is_some());
+        with_pages
+            .map(|(it, since)| (*it, Duration::from_millis(now.saturating_sub(*since))))
+            .collect()
+    }
+
     /// Recalls what has changed. The pages of a `newly_locked` file are dropped in any case, because stores to a
     /// mapping and two writes within one clock tick can leave the same timestamps.
     pub(super) fn revalidated(
@@ -89,6 +113,11 @@ impl Core {
         let ShortLeases { checked_absent, present, .. } = &mut self.short_leases;
         outside.stale.retain(|it| !checked_absent.remove(it) || present.contains(it));
         outside.stale.extend(newly_locked.map(Stale::Content));
+        for stale in &outside.stale {
+            if let Stale::Content(inode) = stale {
+                self.short_leases.cached.entry(*inode).and_modify(|since| *since = now);
+            }
+        }
         let delegations = self.recall_shared_delegations(now, out);
         self.outside_recalls.extend(delegations);
         self.changed_outside(now, outside, out);

@@ -4,7 +4,7 @@ use super::{FileServer, Shared, decide, lock, step};
 use crate::core::locks::SavedLocks;
 use crate::core::{Command, Core, Event};
 use crate::coverage::Coverage;
-use crate::messages::{ClientId, InodeId, LockFamily};
+use crate::messages::{ClientId, InodeId, LockFamily, Stale};
 use crate::tree::Outside;
 use dvs_journal::Journal;
 use dvs_journal::store::Key;
@@ -24,8 +24,12 @@ pub(super) fn lock_host(
         if wanted == keep {
             return Outside::default();
         }
-        let leases = lock(&shared.core).begin_revalidation(shared.clock.monotonic());
-        shared.tree.revalidate(&leases)
+        let (mut core, now) = (lock(&shared.core), shared.clock.monotonic());
+        let (leases, cached) = (core.begin_revalidation(now), core.cached_shared_files(now));
+        drop(core);
+        let mut outside = shared.tree.revalidate(&leases);
+        outside.stale.extend(shared.tree.unsettled(&cached).into_iter().map(Stale::Content));
+        outside
     });
     decide(shared, Event::HostLocked { inode, family, result })
 }

@@ -414,6 +414,10 @@ pub trait Tree: Send + Sync {
     fn revalidate(&self, _leases: &[Stale]) -> Outside {
         Outside::default()
     }
+    /// Which of these files an outsider may have changed through a mapping, each within the given time before now.
+    fn unsettled(&self, _files: &[(InodeId, std::time::Duration)]) -> Vec<InodeId> {
+        Vec::new()
+    }
     /// Changes the server's own locks on a file of the host to `wanted`, without waiting.
     ///
     /// # Errors

@@ -12,7 +12,19 @@ use crate::tree::{Outside, Result, Tree};
 use dvs_sys::{filelock, flock::flock, hostfile};
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
+use std::time::Duration;
+
+const TMPFS: u64 = libc::TMPFS_MAGIC as u64;
+
+/// How long a page of the host can stay dirty: twice what the kernel is set to.
+static WRITEBACK_DELAY: LazyLock<Duration> = LazyLock::new(|| {
+    let setting = |name: &str, default: u64| {
+        let text = std::fs::read_to_string(format!("/proc/sys/vm/dirty_{name}_centisecs"));
+        text.ok().and_then(|it| it.trim().parse().ok()).unwrap_or(default)
+    };
+    Duration::from_millis(2 * 10 * (setting("expire", 3000) + setting("writeback", 500)))
+});
 
 /// By inode number.
 pub(super) type HostLocks = Mutex<HashMap<(u64, LockFamily), HostLock>>;
@@ -162,6 +174,23 @@ impl HostTree {
             let _ = own.change(&Coverage::default());
             self.keep_lock(key, None);
         }
+    }
+
+    /// Whether the host may have stored to a mapping of the file within this time.
+    ///
+    /// Only the first store to a clean page sets the change time. A tmpfs never cleans its pages.
+    pub(super) fn may_have_stores(&self, inode: InodeId, within: Duration) -> bool {
+        let Some(record) = self.record(inode).ok().filter(|it| self.is_on_host(it)) else {
+            return false;
+        };
+        let examine = || {
+            let fd = self.descriptor(&record).ok()?;
+            let changed = hostfile::status(fd.as_fd()).ok()?.changed.0;
+            let age = dvs_sys::clock::real() / 1_000_000_000 - changed;
+            let is_recent = age <= (within + *WRITEBACK_DELAY).as_secs().cast_signed() + 1;
+            Some(is_recent || hostfile::file_system(fd.as_fd()).ok()?.magic == TMPFS)
+        };
+        examine().unwrap_or(true)
     }
 
     /// Adds the current state of leased names and attributes in the host's folders.

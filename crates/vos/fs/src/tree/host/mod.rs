@@ -483,6 +483,14 @@ impl Tree for HostTree {
         outside
     }
 
+    fn unsettled(&self, files: &[(InodeId, std::time::Duration)]) -> Vec<InodeId> {
+        files
+            .iter()
+            .filter(|(inode, time)| self.may_have_stores(*inode, *time))
+            .map(|it| it.0)
+            .collect()
+    }
+
     fn lock_host(
         &self,
         inode: InodeId,
