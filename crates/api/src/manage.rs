@@ -476,6 +476,13 @@ pub enum ManageRequest {
         /// The client wants the input's descriptor. See [`Settings::input_once`].
         with_input: bool,
     },
+    /// Like `Restore`, although files around a lock of the checkpoint have changed.
+    RestoreIgnoringChanges {
+        /// The container.
+        container: String,
+        /// The name of the checkpoint.
+        name: String,
+    },
 }
 
 impl ManageRequest {
@@ -501,6 +508,7 @@ impl ManageRequest {
             | Self::Mounts(name)
             | Self::Checkpoint { container: name, .. }
             | Self::Restore { container: name, .. }
+            | Self::RestoreIgnoringChanges { container: name, .. }
             | Self::Snapshot { container: name, .. } => Some(name),
             Self::Usage(name) => name.as_mut(),
             Self::Run(..)

@@ -4,7 +4,7 @@ use crate::error::Result;
 use crate::tracee::{SCRATCH, Tracee, syscall};
 use dvs_sys::ptrace::Registers;
 use dvs_sys::words::Words;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 /// `syscall`, then `exit_group(127)` as in a shell whose `execve` fails.
 const CODE: [u8; 14] = [0x0f, 0x05, 0xbf, 127, 0, 0, 0, 0xb8, 231, 0, 0, 0, 0x0f, 0x05];
@@ -53,10 +53,7 @@ impl Tracee {
     /// The call could not be set up, and the process has been killed.
     pub fn resume_in(mut self, call: &ExecCall, files: &[(i32, OwnedFd)]) -> Result<()> {
         self.condemn();
-        self.open_channel(files.iter().map(|file| file.0 + 1).max().unwrap_or(0))?;
-        for (number, file) in files {
-            self.place(self.give(file.as_fd())?, &[(*number, false)])?;
-        }
+        self.install(files)?;
         self.close_channel()?;
         let (length, protection) = (call.memory(0).len(), libc::PROT_READ | libc::PROT_WRITE);
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;

@@ -3,7 +3,7 @@
 //! The first release cannot decode them, so it refuses such a dump.
 
 use crate::segments::Segment;
-use crate::supplement::ObjectAttributes;
+use crate::supplement::{Location, ObjectAttributes};
 use crate::{Record, Result, Sink};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -28,12 +28,12 @@ pub(crate) enum Instruction {
     /// The pid of each session leader that has a terminal, and its number. The next layout recreates all descendants.
     Terminals(Vec<(u32, u32)>),
     CreateSegment(Segment),
-    /// Creates the entry of `Image::objects` with this index. `directory` is that of an `O_TMPFILE` file.
+    /// Creates the entry of `Image::objects` with this index.
     CreateObject {
         index: usize,
         name: ByteBuf,
         size: u64,
-        directory: Option<ByteBuf>,
+        location: Option<Location>,
     },
     /// Creates a name in a tmpfs.
     CreateName(ByteBuf, NameKind),

@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod archive;
+mod connection;
 mod content;
 mod devices;
 mod dump;
@@ -94,6 +95,17 @@ pub trait Sandbox: Sync {
     fn reuse_tmpfile(&self, _process: u32, _inode: Option<u64>) {}
     /// Whether a listening socket stands in for one of another node.
     fn is_remote_listener(&self, socket: &std::os::fd::OwnedFd) -> bool;
+    /// A listening Unix socket that shows this path as its name. Nobody finds it there, and its file is open to all.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    fn hidden_listener(&self, _kind: i32, _path: &[u8]) -> Result<std::os::fd::OwnedFd> {
+        error::unsupported("the destination cannot restore the name of a Unix connection")
+    }
+    /// While the result exists, programs that connect to an abstract name of another node do not find it here.
+    fn delay_connects(&self) -> Option<std::sync::MutexGuard<'_, ()>> {
+        None
+    }
     /// The path of a directory of the shared file system.
     fn directory_path(&self, inode: u64) -> Option<Vec<u8>>;
     /// Whether a file of [`Origin::Shared`] is in a bind mount of a host folder.

@@ -8,18 +8,12 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
-/// The size and modification time of a file that is locked, or mapped privately as a library is.
+/// The size and modification time of a file that is mapped privately, as a library is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
     path: ByteBuf,
     size: u64,
     modified: [u64; 2],
-}
-
-impl std::fmt::Display for Fingerprint {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&shown(&self.path))
-    }
 }
 
 fn fingerprint(tracee: &Tracee, path: &[u8]) -> Result<Fingerprint> {
@@ -56,29 +50,36 @@ impl Frozen {
         private.into_iter().map(|path| fingerprint(self.root(), path)).collect()
     }
 
-    /// Syncs and describes the files on which the image of this tree has locks, if `is_wanted` accepts their paths.
+    /// The paths of the files on which the image of this tree has locks, if `is_wanted` accepts them. Syncs the
+    /// files that the tree can write there, because buffered writes would change their times later.
     ///
     /// # Errors
-    /// A file cannot be examined.
+    /// A file cannot be written.
     pub fn locked_files(
         &self,
         image: &Image,
         is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Result<Vec<Fingerprint>> {
-        let mut all = Vec::new();
+    ) -> Result<Vec<Vec<u8>>> {
+        let (mut locked, mut writable) = (Vec::new(), Vec::new());
         for ((tracee, _), process) in self.mappings().zip(&image.processes) {
-            let is_locked = |number| process.locks.iter().any(|lock| lock.number == number);
-            for descriptor in process.descriptors.iter().filter(|it| is_locked(it.number)) {
-                if let FileKind::Named(file) = &image.files[descriptor.file].kind
-                    && is_wanted(&file.path)
-                {
-                    // Buffered writes would change its time later.
-                    syscall!(tracee, SYS_fdatasync, descriptor.number)?;
-                    all.push(fingerprint(tracee, &file.path)?);
+            for descriptor in &process.descriptors {
+                let open = &image.files[descriptor.file];
+                let FileKind::Named(file) = &open.kind else { continue };
+                if !is_wanted(&file.path) {
+                    continue;
+                }
+                if process.locks.iter().any(|lock| lock.number == descriptor.number) {
+                    locked.push(file.path.to_vec());
+                }
+                if open.flags & libc::O_ACCMODE != libc::O_RDONLY {
+                    writable.push((tracee, descriptor.number));
                 }
             }
         }
-        Ok(all)
+        for (tracee, number) in writable.into_iter().filter(|_| !locked.is_empty()) {
+            syscall!(tracee, SYS_fdatasync, number)?;
+        }
+        Ok(locked)
     }
 
     /// `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME` as the processes see them, in nanoseconds.
@@ -102,9 +103,10 @@ impl Restorer<'_> {
     /// One is missing or has changed.
     pub fn check_files(&self, files: &[Fingerprint]) -> Result<()> {
         match files.iter().find(|file| fingerprint(self.root(), &file.path).as_ref() != Ok(file)) {
-            Some(file) => {
-                Err(failed(format!("{file} has changed since the checkpoint was created")))
-            }
+            Some(file) => Err(failed(format!(
+                "{} has changed since the checkpoint was created",
+                shown(&file.path)
+            ))),
             None => Ok(()),
         }
     }

@@ -1,5 +1,6 @@
 //! State that is stored behind an [`Image`], where a release that does not know it ignores it.
 
+use crate::connection::Endpoint;
 use crate::devices::RootDevice;
 use crate::error::{Result, failed};
 use crate::image::Image;
@@ -30,8 +31,8 @@ pub(crate) enum Supplement {
     /// By index of the process.
     Attachment(usize, Attachment),
     Terminal(Pseudoterminal),
-    /// The pid, user and group that `SO_PEERCRED` shows, by index into [`Image::channels`].
-    Creator(usize, [u32; 3]),
+    /// By index into [`Image::channels`].
+    Endpoints(usize, [Endpoint; 2]),
     /// See [`Image::annotate`].
     Annotation(ByteBuf),
     /// By index of the process.
@@ -66,8 +67,16 @@ pub(crate) struct ObjectAttributes {
     pub(crate) owner: [u32; 2],
     /// Access and modification time, as two `struct timespec`.
     pub(crate) times: [u64; 4],
-    /// The directory of a file that was created with `O_TMPFILE`.
-    pub(crate) directory: Option<ByteBuf>,
+    /// `None` for a memfd.
+    pub(crate) location: Option<Location>,
+}
+
+/// Where a file without a name was.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Location {
+    pub(crate) directory: ByteBuf,
+    /// It was created with `O_TMPFILE`, so it can still be linked.
+    pub(crate) is_tmpfile: bool,
 }
 
 impl ObjectAttributes {
@@ -75,7 +84,7 @@ impl ObjectAttributes {
     pub(crate) fn of(stat: &[u64; 13]) -> ObjectAttributes {
         let [_, _, _, mode_and_user, group, _, _, _, _, times @ ..] = *stat;
         let owner = [(mode_and_user >> 32) as u32, group as u32];
-        ObjectAttributes { mode: mode_and_user as u32 & 0o7777, owner, times, directory: None }
+        ObjectAttributes { mode: mode_and_user as u32 & 0o7777, owner, times, location: None }
     }
 }
 
@@ -134,9 +143,9 @@ impl Image {
         })
     }
 
-    pub(crate) fn creator(&self, channel: usize) -> Option<[u32; 3]> {
+    pub(crate) fn endpoints(&self, channel: usize) -> Option<&[Endpoint; 2]> {
         self.supplements.iter().find_map(|it| match it {
-            Supplement::Creator(index, creator) if *index == channel => Some(*creator),
+            Supplement::Endpoints(index, ends) if *index == channel => Some(ends),
             _ => None,
         })
     }

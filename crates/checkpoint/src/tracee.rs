@@ -541,16 +541,21 @@ impl Tracee {
         self.condemn();
         self.close_all()?;
         self.raise_descriptor_limit()?;
-        self.open_channel(files.iter().map(|file| file.0 + 1).max().unwrap_or(0))?;
-        for (number, file) in files {
-            self.place(self.give(file.as_fd())?, &[(*number, false)])?;
-        }
+        self.install(files)?;
         let program = self.give(program)?;
         syscall!(self, SYS_fcntl, program, libc::F_SETFD, libc::FD_CLOEXEC)?;
         self.execute(program, b"", arguments)?;
         let first = &mut self.threads[0].registers;
         [first.rdi, first.rsi, first.rdx] = registers;
         self.release()
+    }
+
+    /// Opens the channel above these descriptors, and gives them to the process under their numbers.
+    pub(crate) fn install(&mut self, files: &[(i32, OwnedFd)]) -> Result<()> {
+        self.open_channel(files.iter().map(|file| file.0 + 1).max().unwrap_or(0))?;
+        files.iter().try_for_each(|(number, file)| {
+            self.place(self.give(file.as_fd())?, &[(*number, false)])
+        })
     }
 
     pub(crate) fn raise_descriptor_limit(&self) -> Result<()> {

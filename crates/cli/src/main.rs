@@ -153,7 +153,9 @@ fn execute_verb(verb: Verb) -> Result<u8, Failure> {
         Verb::Attach(arguments) => attached::attach(&arguments),
         Verb::Stop(arguments) => containers::stop(&arguments, false),
         Verb::Restart(arguments) => containers::stop(&arguments, true),
-        Verb::Start { names, checkpoint } => containers::start(&names, checkpoint.as_deref()),
+        Verb::Start { names, checkpoint, ignore_changes } => {
+            containers::start(&names, checkpoint.as_deref(), ignore_changes)
+        }
         Verb::Kill(arguments) => containers::kill(&arguments),
         Verb::Rm(arguments) => containers::remove(&arguments),
         Verb::Wait(arguments) => containers::wait(&arguments),

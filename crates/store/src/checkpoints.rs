@@ -6,6 +6,7 @@
 
 use crate::durable;
 use crate::folders::{private_folder, remove_tree};
+use crate::locked_folders::LockedFolder;
 use crate::snapshots::{self, Lock, lock};
 use dvs_api::error::reason;
 use dvs_api::names;
@@ -38,6 +39,9 @@ const CHANGE_TIMES: &str = "change-times";
 const CHANGE_TIMES_VERSION: u8 = 1;
 /// The paths that were bind mounts of host folders, each followed by NUL.
 const BIND_MOUNTS: &str = "bind-mounts";
+/// A list of [`LockedFolder`], in the same form.
+const LOCKED_FOLDERS: &str = "locked-folders";
+const LOCKED_FOLDERS_VERSION: u8 = 1;
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -192,6 +196,14 @@ impl Draft {
         self.store_list((CHANGE_TIMES, CHANGE_TIMES_VERSION), times)
     }
 
+    /// Stores the host folders in which the processes hold locks.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub fn store_locked_folders(&self, folders: &[LockedFolder]) -> Result<(), Error> {
+        self.store_list((LOCKED_FOLDERS, LOCKED_FOLDERS_VERSION), folders)
+    }
+
     fn store_list(
         &self,
         (name, version): (&str, u8),
@@ -264,6 +276,7 @@ pub struct Opened {
     /// Its description.
     pub checkpoint: Checkpoint,
     folder: PathBuf,
+    ignores_changes: bool,
     _lock: Lock,
 }
 
@@ -275,7 +288,17 @@ impl Opened {
     pub fn new(state: &Path, name: &str) -> Result<Opened, Error> {
         let folder = folder(state, name)?;
         let held = lock(&folder, libc::LOCK_SH).map_err(|error| failed(name, &error))?;
-        Ok(Opened { checkpoint: describe_in(&folder)?, folder, _lock: held })
+        Ok(Opened {
+            checkpoint: describe_in(&folder)?,
+            folder,
+            ignores_changes: false,
+            _lock: held,
+        })
+    }
+
+    /// Lets the restore go on although [`locked_folders`] have changed.
+    pub fn ignore_changes(&mut self) {
+        self.ignores_changes = true;
     }
 
     /// Sets a container's files aside, and marks its next start as a restore of this checkpoint.
@@ -284,6 +307,9 @@ impl Opened {
     /// The container's folder cannot be changed.
     pub fn begin_restore(&self, files: &Path) -> io::Result<()> {
         std::os::unix::fs::symlink(&self.folder, marker(files))?;
+        if self.ignores_changes {
+            fs::write(ignore_marker(files), [])?;
+        }
         sync_beside(files)?;
         if !has_files(&self.folder) {
             return Ok(());
@@ -342,6 +368,19 @@ pub fn change_times<T: DeserializeOwned>(folder: &Path) -> Vec<T> {
     read_list(folder, (CHANGE_TIMES, CHANGE_TIMES_VERSION))
 }
 
+/// What [`Draft::store_locked_folders`] stored there, unless the restore into `files` ignores their changes.
+#[must_use]
+pub fn locked_folders(folder: &Path, files: &Path) -> Vec<LockedFolder> {
+    if ignore_marker(files).exists() {
+        return Vec::new();
+    }
+    read_list(folder, (LOCKED_FOLDERS, LOCKED_FOLDERS_VERSION))
+}
+
+fn ignore_marker(files: &Path) -> PathBuf {
+    files.with_extension("ignore-changes")
+}
+
 fn read_list<T: DeserializeOwned>(folder: &Path, (name, version): (&str, u8)) -> Vec<T> {
     let stored =
         postcard::from_bytes::<(u8, Vec<T>)>(&fs::read(folder.join(name)).unwrap_or_default());
@@ -378,6 +417,9 @@ pub fn end_restore(files: &Path, succeeded: bool) -> io::Result<()> {
             }
             fs::rename(former(files), files)?;
             sync_beside(files)?;
+        }
+        if ignore_marker(files).exists() {
+            fs::remove_file(ignore_marker(files))?;
         }
         fs::remove_file(marker(files))?;
         sync_beside(files)?;

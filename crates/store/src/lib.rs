@@ -10,6 +10,7 @@ pub mod folders;
 pub mod fuse_recovery;
 pub mod images;
 pub mod labels;
+pub mod locked_folders;
 pub mod logs;
 pub mod module_cache;
 pub mod networks;

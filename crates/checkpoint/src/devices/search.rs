@@ -1,8 +1,8 @@
-//! Searches a process's program and C library for their [`Site`]s.
+//! Searches a process's program and libraries for their [`Site`]s.
 
 use super::sites::{REACH, Site, Text};
 use crate::error::{Result, failed, unsupported};
-use crate::image::{Backing, DELETED, NamedFile, Space};
+use crate::image::{Backing, NamedFile, Space};
 use crate::{Sandbox, tracee};
 use object::elf::{FileHeader64, SHF_EXECINSTR, SectionHeader64};
 use object::{LittleEndian, pod};
@@ -14,8 +14,6 @@ use std::sync::Mutex;
 
 /// Bytes that are read at once.
 const CHUNK: u64 = 1 << 20;
-/// How the file names of C libraries and dynamic linkers begin. Other libraries call these.
-const LIBRARIES: [&[u8]; 3] = [b"libc.", b"libc-", b"ld-"];
 
 /// The results of earlier searches, by inode and addresses. They keep the search out of the freeze.
 #[derive(Default)]
@@ -32,23 +30,12 @@ impl Search {
         space: &Space,
     ) -> Result<Vec<Site>> {
         let (mut known, mut all, mut has_other_code) = (self.0.lock().unwrap(), Vec::new(), false);
-        let is_searched = |file: &NamedFile| {
-            let name = file.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-            file.path == space.identity.executable
-                || file.path == DELETED
-                || LIBRARIES.iter().any(|it| name.starts_with(it))
-        };
         for mapping in
             space.mappings.iter().filter(|it| i32::from(it.protection) & libc::PROT_EXEC != 0)
         {
-            let (file, base) = match &mapping.backing {
-                Backing::File { file, base, shared: false, .. } if is_searched(file) => {
-                    (file, base)
-                }
-                _ => {
-                    has_other_code = true;
-                    continue;
-                }
+            let Backing::File { file, base, shared: false, .. } = &mapping.backing else {
+                has_other_code = true;
+                continue;
             };
             let key = (file.inode, mapping.range.clone());
             if !known.contains_key(&key) {
@@ -67,7 +54,7 @@ impl Search {
         }
         if all.is_empty() && has_other_code {
             return unsupported(
-                "its system calls are outside its program and C library, as in a packed program, so st_dev would change",
+                "its system calls are outside its program and libraries, as in a packed program, so st_dev would change",
             );
         }
         all.sort_by_key(Site::start);

@@ -26,7 +26,7 @@ pub fn listeners(process: u32) -> Vec<OwnedFd> {
 }
 
 /// Whether a server has shut a Unix connection to the process down, and may be waiting for the process to close it.
-fn is_awaited(process: u32) -> bool {
+fn has_half_closed_connection(process: u32) -> bool {
     sockets(process).iter().any(|socket| {
         SocketInfo::of(socket).is_ok_and(|it| it.family == libc::AF_UNIX)
             && poll::one(socket, libc::POLLRDHUP, Some(Duration::ZERO)) == Ok(libc::POLLRDHUP)
@@ -46,7 +46,7 @@ impl Clients {
     pub fn stop(sandbox: &dyn Sandbox, roots: &[u32]) -> Clients {
         let (began, mut clients) = (Instant::now(), Clients::default());
         while began.elapsed() < TIMEOUT {
-            clients.0.retain(|client| !is_awaited(client.pid));
+            clients.0.retain(|client| !has_half_closed_connection(client.pid));
             let running = task::descendants(roots.to_vec())
                 .filter(|process| TaskStat::read(*process).is_ok_and(|it| it.state != b'Z'))
                 .filter(|process| clients.0.iter().all(|it| it.pid != *process));

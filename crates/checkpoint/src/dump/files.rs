@@ -163,11 +163,12 @@ impl<'a> Dump<'a> {
             return Ok(FileKind::Channel(*index, 1));
         }
         self.channels.insert(&open.path, self.image.channels.len());
-        // A server decides by these credentials what its client may do.
-        let accepted = peer.filter(|it| sockets::is_accepted(it)).unwrap_or(open);
-        let creator =
-            sockets::peer_credentials(&self.frozen.tracees[accepted.holders[0].0], accepted)?;
-        self.image.supplements.push(Supplement::Creator(self.image.channels.len(), creator));
+        let own = sockets::endpoint(self.frozen, open)?;
+        let other = match peer {
+            Some(peer) => sockets::endpoint(self.frozen, peer)?,
+            None => own.closed_peer(dvs_sys::inet::unix_peer(&open.fd).unwrap_or_default()),
+        };
+        self.image.supplements.push(Supplement::Endpoints(self.image.channels.len(), [own, other]));
         self.image.channels.push(sockets::pair(open, peer)?);
         Ok(FileKind::Channel(self.image.channels.len() - 1, 0))
     }

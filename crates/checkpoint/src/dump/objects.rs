@@ -12,7 +12,7 @@ use crate::extension::{Instruction, Storage};
 use crate::image::{Image, MAX_OBJECT_BYTES, MemoryObject, SharedMapping};
 use crate::proc::{self, Area, Device};
 use crate::ranges::Ranges;
-use crate::supplement::{ObjectAttributes, Supplement};
+use crate::supplement::{Location, ObjectAttributes, Supplement};
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::descriptor;
 use std::collections::HashMap;
@@ -78,7 +78,7 @@ impl<'a> Objects<'a> {
         key: (Device, u64),
         path: &[u8],
         size: u64,
-        directory: Option<Vec<u8>>,
+        location: Option<Location>,
     ) -> Result<()> {
         let (index, name) = (image.objects.len(), path.strip_suffix(b" (deleted)").unwrap_or(path));
         let name =
@@ -93,13 +93,8 @@ impl<'a> Objects<'a> {
             > MAX_OBJECT_BYTES
                 - image.objects.iter().map(|it| it.content.len() as u64).sum::<u64>();
         if is_streamed {
-            Instruction::CreateObject {
-                index,
-                name: name.clone().into(),
-                size,
-                directory: directory.map(Into::into),
-            }
-            .send(self.sink)?;
+            Instruction::CreateObject { index, name: name.clone().into(), size, location }
+                .send(self.sink)?;
         }
         let content = vec![0; if is_streamed { 0 } else { size as usize }].into();
         image.objects.push(MemoryObject { name: name.into(), content, seals: 0 });
@@ -136,6 +131,18 @@ impl<'a> Objects<'a> {
         Ok(known.index)
     }
 
+    /// Where a deleted file is recreated, so that it stays on its device.
+    fn location(&self, open: &Open) -> Option<Location> {
+        let file_system = self.dumper.mounts.by_device(open.device);
+        let directory = match self.dumper.sandbox.origin(&open.path, file_system, open.inode) {
+            _ if open.path.starts_with(b"/memfd:") => return None,
+            crate::Origin::Unnamed => b"/dev/shm/".to_vec(),
+            _ => open.directory()?,
+        };
+        let is_tmpfile = open.tmpfile_directory().is_some();
+        Some(Location { directory: directory.into(), is_tmpfile })
+    }
+
     /// Copies the object of an open file, and returns its index.
     pub(super) fn file(
         &mut self,
@@ -160,17 +167,11 @@ impl<'a> Objects<'a> {
         if size != 0 && syscall!(tracee, SYS_pread64, number, DATA, 1, 0).is_err() {
             return open.refuse("a deleted file or directory that it cannot read");
         }
-        // A deleted file of the tree stays on the tree's device.
-        let file_system = self.dumper.mounts.by_device(open.device);
-        let origin = self.dumper.sandbox.origin(&open.path, file_system, open.inode);
-        let is_of_tree = file_system == "fuse" && matches!(origin, crate::Origin::Deleted);
-        let directory = if is_of_tree { open.directory() } else { open.tmpfile_directory() };
-        let attributes = ObjectAttributes {
-            directory: directory.clone().map(Into::into),
-            ..ObjectAttributes::of(&stat)
-        };
+        let location = self.location(open);
+        let attributes =
+            ObjectAttributes { location: location.clone(), ..ObjectAttributes::of(&stat) };
         image.supplements.push(Supplement::Object(image.objects.len(), attributes));
-        self.add(image, key, &open.path, size, directory)?;
+        self.add(image, key, &open.path, size, location)?;
         let copied = self.copy(image, key, tracee, Source::File(number), 0..size);
         syscall!(tracee, SYS_lseek, number, open.position, libc::SEEK_SET)?;
         let index = copied?;

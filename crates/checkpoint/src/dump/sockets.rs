@@ -1,6 +1,8 @@
 //! Unix sockets of a frozen process tree.
 
+use super::Frozen;
 use super::survey::{Class, Open};
+use crate::connection::{Endpoint, is_automatic};
 use crate::error::{Result, busy, failed, shown};
 use crate::image::{Channel, Credentials, SocketEnd, SocketOptions, UnixSocket};
 use crate::proc;
@@ -100,25 +102,22 @@ pub(super) fn unconnected(
     Ok((socket, owner))
 }
 
-/// Whether a connected socket came from `accept`, or is bound otherwise.
-pub(super) fn is_accepted(open: &Open) -> bool {
-    inet::unix_own(&open.fd).is_ok_and(|name| !name.is_empty())
-}
-
-/// `SO_PEERCRED` as the holder sees it: pid, user and group.
-pub(super) fn peer_credentials(holder: &Tracee, open: &Open) -> Result<[u32; 3]> {
-    holder.put(&[0, 0, 12])?;
-    syscall!(
-        holder,
-        SYS_getsockopt,
-        open.number(),
-        libc::SOL_SOCKET,
-        libc::SO_PEERCRED,
-        DATA,
-        DATA + 16
-    )?;
-    let [pid_and_user, group] = holder.words(DATA)?;
-    Ok([pid_and_user as u32, (pid_and_user >> 32) as u32, group as u32])
+/// Describes a connected socket of the tree.
+pub(super) fn endpoint(frozen: &Frozen, open: &Open) -> Result<Endpoint> {
+    let has_name = |name: &[u8], other: &Open| {
+        other.unix.is_some() && inet::unix_own(&other.fd).is_ok_and(|it| it == name)
+    };
+    let is_accepted = |name: &[u8]| {
+        let is_shared = || frozen.opens.iter().filter(|it| has_name(name, it)).count() > 1;
+        !name.is_empty() && (!is_automatic(name) || is_shared())
+    };
+    let (own, peer) = (inet::unix_own(&open.fd)?, inet::unix_peer(&open.fd).unwrap_or_default());
+    let is_chosen = |name: &[u8]| !name.is_empty() && !is_automatic(name);
+    let is_datagram = SocketInfo::of(&open.fd)?.kind == libc::SOCK_DGRAM;
+    if is_chosen(&own) && (is_datagram || is_chosen(&peer)) {
+        return open.refuse("a Unix connection whose client is bound to a name");
+    }
+    Endpoint::read(&frozen.tracees[open.holders[0].0], (open.number(), own), is_accepted)
 }
 
 fn end(open: &Open) -> Result<SocketEnd> {
@@ -147,11 +146,10 @@ pub struct StreamEnd {
     /// That of its peer.
     pub peer: u32,
     pub(crate) end: SocketEnd,
-    pub(crate) is_accepted: bool,
-    pub(crate) peer_credentials: [u32; 3],
+    pub(crate) endpoint: Endpoint,
 }
 
-impl super::Frozen {
+impl Frozen {
     /// Describes the external file with this index, if it is a Unix stream socket that only this tree holds.
     ///
     /// # Errors
@@ -167,13 +165,11 @@ impl super::Frozen {
                 open.number()
             ));
         };
-        let peer_credentials = peer_credentials(&self.tracees[open.holders[0].0], open)?;
         Ok(Some(StreamEnd {
             inode: state.inode,
             peer,
             end: end(open)?,
-            is_accepted: is_accepted(open),
-            peer_credentials,
+            endpoint: endpoint(self, open)?,
         }))
     }
 }

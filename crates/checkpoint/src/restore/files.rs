@@ -4,9 +4,11 @@ use super::objects::Object;
 use super::terminals::Terminals;
 use super::{Supplied, malformed, open};
 use crate::Sandbox;
+use crate::connection::Connector;
 use crate::error::{Result, busy, failed, shown};
 use crate::image::{
-    Channel, FileKind, Image, LockKind, NamedFile, OpenFile, Process, SocketOptions, UnixSocket,
+    Channel, FileKind, Image, LockKind, NamedFile, OpenFile, Process, SocketEnd, SocketOptions,
+    UnixSocket,
 };
 use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::{descriptor, inet, listener, pipe, socket, socket_options};
@@ -37,16 +39,23 @@ pub(super) fn restore(
         )?;
     }
     let root = &*tracees[0];
-    let channel = |(index, channel)| {
-        let creator = image.creator(index);
-        let process = creator.and_then(|[pid, ..]| image.pids().position(|it| it == pid));
-        let (user, group) =
-            (image.processes[0].credentials.uids[3], image.processes[0].credentials.gids[3]);
-        create_channel(
-            &*tracees[process.unwrap_or(0)],
-            channel,
-            creator.map_or([user, group], |[_, ids @ ..]| ids),
-        )
+    let mut connector =
+        Connector::new(sandbox, image.pids().zip(tracees.iter().map(|it| &**it)).collect());
+    let credentials = &image.processes[0].credentials;
+    let channel = |(index, channel): (usize, &Channel)| match (channel, image.endpoints(index)) {
+        (Channel::Pipe { capacity, content }, _) => {
+            create_pipe(root, *capacity, content, [credentials.uids[3], credentials.gids[3]])
+        }
+        (Channel::Sockets { kind, ends }, Some(endpoints)) => {
+            fill_sockets(connector.connect(*kind, endpoints)?, ends)
+        }
+        // An image of commit e8034d70.
+        (Channel::Sockets { kind, ends }, None) => {
+            let create = || syscall!(root, SYS_socketpair, libc::AF_UNIX, *kind, 0, DATA);
+            root.as_user([credentials.uids[3], credentials.gids[3]], create)
+                .unwrap_or_else(|_| create())?;
+            fill_sockets(root.take_pair()?, ends)
+        }
     };
     let mut shared = Shared {
         sandbox,
@@ -57,6 +66,7 @@ pub(super) fn restore(
         supplied,
         terminals,
     };
+    drop(connector);
     for (process, attachment) in image.attachments() {
         attachment.restore(tracees.get(process).ok_or_else(malformed)?)?;
     }
@@ -236,55 +246,46 @@ fn set_options(fd: &OwnedFd, options: &SocketOptions) -> Result<()> {
     Ok(socket::set_buffers(fd, options.buffers)?)
 }
 
-/// `owner` is the user and group of a pipe, or those that both sockets show as their peer's.
-pub(super) fn create_channel(
+fn does_not_fit<T>() -> Result<T> {
+    busy("the unread data of a pipe or socket does not fit on the destination")
+}
+
+fn create_pipe(
     root: &Tracee,
-    channel: &Channel,
-    owner: [u32; 2],
+    capacity: usize,
+    content: &[u8],
+    [user, group]: [u32; 2],
 ) -> Result<[OwnedFd; 2]> {
-    let does_not_fit =
-        || busy("the unread data of a pipe or socket does not fit on the destination");
-    match channel {
-        Channel::Pipe { capacity, content } => {
-            syscall!(root, SYS_pipe2, DATA, libc::O_NONBLOCK)?;
-            // The owner decides who may reopen it through /proc. Without the right it stays as it is.
-            let [uid, gid] = owner;
-            let _ = syscall!(root, SYS_fchown, root.words::<1>(DATA)?[0] as u32, uid, gid);
-            let ends = root.take_pair()?;
-            pipe::set_capacity(&ends[1], *capacity)?;
-            if !content.is_empty() && pipe::write(&ends[1], content)? != content.len() {
-                return does_not_fit();
-            }
-            Ok(ends)
-        }
-        Channel::Sockets { kind, ends } => {
-            let create = || syscall!(root, SYS_socketpair, libc::AF_UNIX, *kind, 0, DATA);
-            match root.as_user(owner, create) {
-                // A ghost that has dropped its privileges. Its own ids grant nothing new.
-                Err(error) if error.errno == libc::EPERM => create(),
-                created => created?,
-            }?;
-            let fds = root.take_pair()?;
-            for (fd, end) in fds.iter().zip(ends) {
-                end.options.iter().try_for_each(|options| set_options(fd, options))?;
-            }
-            for (peer, end) in fds.iter().rev().zip(ends).filter(|(_, end)| !end.unread.is_empty())
-            {
-                if socket::send_now(peer, &[IoSlice::new(&end.unread)])? != end.unread.len() {
-                    return does_not_fit();
-                }
-            }
-            for (fd, end) in fds.iter().zip(ends) {
-                if end.shutdown & 1 != 0 {
-                    socket::end_reading(fd);
-                }
-                if end.shutdown & 2 != 0 {
-                    socket::end_writing(fd);
-                }
-            }
-            Ok(fds)
+    syscall!(root, SYS_pipe2, DATA, libc::O_NONBLOCK)?;
+    // The owner decides who may reopen it through /proc. Without the right it stays as it is.
+    let _ = syscall!(root, SYS_fchown, root.words::<1>(DATA)?[0] as u32, user, group);
+    let ends = root.take_pair()?;
+    pipe::set_capacity(&ends[1], capacity)?;
+    if !content.is_empty() && pipe::write(&ends[1], content)? != content.len() {
+        return does_not_fit();
+    }
+    Ok(ends)
+}
+
+/// Gives two connected sockets their options, unread data and shutdowns.
+pub(super) fn fill_sockets(fds: [OwnedFd; 2], ends: &[SocketEnd; 2]) -> Result<[OwnedFd; 2]> {
+    for (fd, end) in fds.iter().zip(ends) {
+        end.options.iter().try_for_each(|options| set_options(fd, options))?;
+    }
+    for (peer, end) in fds.iter().rev().zip(ends).filter(|(_, end)| !end.unread.is_empty()) {
+        if socket::send_now(peer, &[IoSlice::new(&end.unread)])? != end.unread.len() {
+            return does_not_fit();
         }
     }
+    for (fd, end) in fds.iter().zip(ends) {
+        if end.shutdown & 1 != 0 {
+            socket::end_reading(fd);
+        }
+        if end.shutdown & 2 != 0 {
+            socket::end_writing(fd);
+        }
+    }
+    Ok(fds)
 }
 
 /// Restores what refers to other descriptors, files or processes.

@@ -7,9 +7,10 @@ mod orphans;
 mod process;
 mod terminals;
 
+use crate::connection::Connector;
 use crate::error::{Error, Result, busy, failed, shown};
 use crate::extension::{Instruction, Storage};
-use crate::image::{Channel, DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
+use crate::image::{DELETED, Identity, Image, NamedFile, PendingSignal, Record, Space};
 use crate::proc;
 use crate::supplement::Supplement;
 use crate::tracee::{self, DATA, Tracee, syscall};
@@ -149,9 +150,8 @@ impl<'a> Restorer<'a> {
                 segment.create(self.sandbox, root).map(|()| self.segments.push(segment))
             }
             Instruction::Write(Storage::Segment(segment), pieces) => segment.write(root, &pieces),
-            Instruction::CreateObject { index, name, size, directory } => {
-                let fd =
-                    root.take(objects::create_empty(root, &name, size, directory.as_ref())?)?;
+            Instruction::CreateObject { index, name, size, location } => {
+                let fd = root.take(objects::create_empty(root, &name, size, location.as_ref())?)?;
                 self.objects.insert(index, fd);
                 Ok(())
             }
@@ -175,15 +175,16 @@ impl<'a> Restorer<'a> {
         }
     }
 
-    /// Recreates a connection between two trees, before [`Restorer::restore`].
+    /// Recreates a connection between two of these trees, before [`Restorer::restore`].
     ///
     /// # Errors
-    /// Its unread data does not fit.
-    pub fn connect(&self, ends: [&StreamEnd; 2]) -> Result<[OwnedFd; 2]> {
-        let [_, owner @ ..] = ends[usize::from(ends[1].is_accepted)].peer_credentials;
-        let channel =
-            Channel::Sockets { kind: libc::SOCK_STREAM, ends: ends.map(|it| it.end.clone()) };
-        files::create_channel(self.root(), &channel, owner)
+    /// Its unread data does not fit, or its name is in use.
+    pub fn connect(trees: &[&Restorer<'_>], ends: [&StreamEnd; 2]) -> Result<[OwnedFd; 2]> {
+        let targets = trees.iter().flat_map(|tree| &tree.targets);
+        let processes = targets.filter_map(|it| Some((it.identity()?.pid, &it.tracee))).collect();
+        let sockets = Connector::new(trees.first().ok_or_else(malformed)?.sandbox, processes)
+            .connect(libc::SOCK_STREAM, &ends.map(|it| it.endpoint.clone()))?;
+        files::fill_sockets(sockets, &ends.map(|it| it.end.clone()))
     }
 
     fn index_of(&self, pid: u32) -> Result<usize> {

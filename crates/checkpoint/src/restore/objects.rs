@@ -1,14 +1,16 @@
 //! Recreates memfds, anonymous shared memory and the deleted files of a checkpoint.
 
 use crate::content;
-use crate::error::Result;
+use crate::error::{Result, failed, shown};
 use crate::image::{Image, MemoryObject, OpenFile};
-use crate::supplement::ObjectAttributes;
-use crate::tracee::{Tracee, syscall};
+use crate::supplement::{Location, ObjectAttributes};
+use crate::tracee::{DATA, Tracee, syscall};
 use dvs_sys::descriptor;
-use serde_bytes::ByteBuf;
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// An object with its content.
 pub(super) struct Object {
@@ -36,7 +38,7 @@ impl Object {
                 root,
                 name,
                 content.len() as u64,
-                attributes.and_then(|it| it.directory.as_ref()),
+                attributes.and_then(|it| it.location.as_ref()),
             )?;
             content::non_zero(content).into_iter().try_for_each(|run| {
                 content::write(root, number, run.start as u64, &content[run])
@@ -85,22 +87,53 @@ impl Object {
     }
 }
 
-/// Creates a memfd, or an unnamed file in `directory` if that is possible, and returns its number.
+/// Creates a file without a name, or a memfd if there is no location. Returns its number.
 pub(super) fn create_empty(
     root: &Tracee,
     name: &[u8],
     size: u64,
-    directory: Option<&ByteBuf>,
+    location: Option<&Location>,
 ) -> Result<u64> {
-    let open_in = |directory: &[u8]| {
-        let flags = libc::O_TMPFILE | libc::O_RDWR;
-        syscall!(root, SYS_open, root.put_string(directory).ok()?, flags, 0o600).ok()
-    };
-    // The directory may have been deleted too.
-    let number = match directory.and_then(|it| open_in(it).or_else(|| open_in(b"/"))) {
-        Some(number) => number,
+    let number = match location {
+        Some(location) => create_unnamed(root, location)?,
         None => syscall!(root, SYS_memfd_create, root.put_string(name)?, libc::MFD_ALLOW_SEALING)?,
     };
     syscall!(root, SYS_ftruncate, number, size)?;
     Ok(number)
+}
+
+/// The directory may be deleted or read-only by now. An ancestor on the same device serves as well.
+fn create_unnamed(root: &Tracee, location: &Location) -> Result<u64> {
+    let (mut device, mut reason) = (None, String::new());
+    for directory in Path::new(OsStr::from_bytes(&location.directory)).ancestors() {
+        let directory = directory.as_os_str().as_bytes();
+        if syscall!(root, SYS_stat, root.put_string(directory)?, DATA).is_err() {
+            continue;
+        }
+        let [found] = root.words(DATA)?;
+        if *device.get_or_insert(found) != found {
+            break;
+        }
+        match create_in(root, directory, location.is_tmpfile) {
+            Ok(number) => return Ok(number),
+            Err(error) => reason = format!(": {error}"),
+        }
+    }
+    Err(failed(format!("cannot recreate a deleted file in {}{reason}", shown(&location.directory))))
+}
+
+fn create_in(root: &Tracee, directory: &[u8], is_linkable: bool) -> Result<u64> {
+    let flags = libc::O_TMPFILE | libc::O_RDWR | if is_linkable { 0 } else { libc::O_EXCL };
+    match syscall!(root, SYS_open, root.put_string(directory)?, flags, 0o600) {
+        // NFS, and FUSE before Linux 6.1.
+        Err(error) if error.errno == libc::EOPNOTSUPP && !is_linkable => {
+            let name = format!("/.dvs-restored-{}", root.process());
+            let path = root.put_string(&[directory, name.as_bytes()].concat())?;
+            let flags = libc::O_CREAT | libc::O_EXCL | libc::O_RDWR;
+            let number = syscall!(root, SYS_open, path, flags, 0o600)?;
+            syscall!(root, SYS_unlink, path)?;
+            Ok(number)
+        }
+        opened => Ok(opened?),
+    }
 }

@@ -53,6 +53,9 @@ pub(crate) enum Verb {
         /// Resume the processes of this checkpoint; its files replace the container's.
         #[arg(long, value_name = "NAME")]
         checkpoint: Option<String>,
+        /// Resume although files around a lock in a volume or shared folder have changed.
+        #[arg(long, requires = "checkpoint")]
+        ignore_changes: bool,
     },
     /// Send containers a signal, or end them at once.
     Kill(KillArguments),

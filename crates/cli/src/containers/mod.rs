@@ -189,9 +189,17 @@ pub(crate) fn prune(list: &ListArguments) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// See [`each`].
-pub(crate) fn start(arguments: &NamesArguments, checkpoint: Option<&str>) -> Result<u8, Failure> {
+pub(crate) fn start(
+    arguments: &NamesArguments,
+    checkpoint: Option<&str>,
+    ignores_changes: bool,
+) -> Result<u8, Failure> {
     each(&arguments.containers, &arguments.list, "started", |name| {
         let request = match checkpoint {
+            Some(checkpoint) if ignores_changes => ManageRequest::RestoreIgnoringChanges {
+                container: name.to_owned(),
+                name: checkpoint.to_owned(),
+            },
             Some(checkpoint) => {
                 ManageRequest::Restore { container: name.to_owned(), name: checkpoint.to_owned() }
             }

@@ -199,7 +199,11 @@ impl Sockets {
                 make_room(path)?;
             }
             calls.bind(&socket, &inet::unix_address(name)).map_err(errno)?;
-            let _ = path.map(std::fs::remove_file);
+            if let Some(path) = path {
+                // A restore connects through a descriptor of the file, as any user.
+                let _ = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777));
+                let _ = std::fs::remove_file(path);
+            }
             calls.listen(&socket, 1).map_err(errno)?;
             Ok(vec![socket])
         })

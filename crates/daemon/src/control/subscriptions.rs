@@ -74,6 +74,7 @@ pub(crate) fn manage(
     | ManageRequest::Stop { name, .. }
     | ManageRequest::Remove { name, .. }
     | ManageRequest::Rename { name, .. }
+    | ManageRequest::RestoreIgnoringChanges { container: name, .. }
     | ManageRequest::Restore { container: name, .. } = &request
         && let Err(error) = host.check_not_being_replaced(name)
     {
@@ -171,7 +172,10 @@ pub(crate) fn manage(
             done(host.create_checkpoint(&container, &name, leave_running))
         }
         ManageRequest::Restore { container, name } => {
-            done(host.start_from_checkpoint(&container, &name))
+            done(host.start_from_checkpoint(&container, &name, false))
+        }
+        ManageRequest::RestoreIgnoringChanges { container, name } => {
+            done(host.start_from_checkpoint(&container, &name, true))
         }
         ManageRequest::CheckFiles(name) => {
             answer(host.check_files(&name).map(|report| told(ManageResponse::Files(report))))

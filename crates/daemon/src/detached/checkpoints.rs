@@ -48,6 +48,7 @@ impl Host {
         self: &Arc<Self>,
         container: &str,
         name: &str,
+        ignores_changes: bool,
     ) -> Result<(), Error> {
         let entry = self.detached_files(container)?;
         if entry.is_replicated() {
@@ -58,7 +59,7 @@ impl Host {
                 "container {container} cannot start from a checkpoint: {INIT_IS_NOT_SAVED}"
             )));
         }
-        let opened = Opened::new(&self.config().state, name)?;
+        let mut opened = Opened::new(&self.config().state, name)?;
         let (info, saved) = (entry.details(false).info, &opened.checkpoint);
         // A tag can have moved to another image.
         let root = dvs_store::checkpoints::image_folder(&self.config().state, name);
@@ -69,6 +70,9 @@ impl Host {
                 "checkpoint {name} is of container {}, which had another image or command than {container}; see: dvs checkpoint ls",
                 saved.container
             )));
+        }
+        if ignores_changes {
+            opened.ignore_changes();
         }
         {
             let mut state = entry.lock();

@@ -10,9 +10,11 @@ use dvs_container::launch::LaunchSpec;
 use dvs_linux::ProgramRef;
 use dvs_linux::migration::{Expected, Saved, SharedMounts};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
+use dvs_store::locked_folders::LockedFolder;
 use dvs_sys::clock;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl Home {
     /// Saves the container's processes and files. Ends the processes unless `leave_running`.
@@ -59,7 +61,19 @@ impl Home {
         }
         let mut draft = Draft::create(state, name)?;
         let path = draft.processes();
+        let shares = self.shared_mounts(!with_files);
+        let shared = SharedMounts {
+            paths: shares.iter().map(|it| it.0.clone()).collect(),
+            ..Default::default()
+        };
         let complete = |saved: &Saved| {
+            let locked = shared.locked.lock().unwrap().clone();
+            if let Some(file) = locked.first().filter(|_| !with_files) {
+                return Err(DumpError::Busy(format!(
+                    "it has locked {}, and another container could take that lock meanwhile",
+                    file.display()
+                )));
+            }
             let is_left_out = |it: &dvs_api::protocol::ProcessInfo| {
                 it.state != 'Z' && !saved.pids.contains(&it.pid)
             };
@@ -84,6 +98,7 @@ impl Home {
                     // A moving home takes its volumes along.
                     draft.store_change_times(&tree.change_times(&numbers, !with_files))?;
                 }
+                draft.store_locked_folders(&locked_folders(&shares, &locked))?;
                 draft.store_bind_mounts(&bound_paths(&self.part.mounts))?;
                 let bytes = bytes.unwrap_or(0) + draft.image_bytes();
                 draft.commit(&Checkpoint {
@@ -102,12 +117,7 @@ impl Home {
         };
         self.part
             .personality
-            .save_checkpoint_with(
-                (first.pid, true),
-                (&path, &self.shared_mounts(!with_files)),
-                leave_running,
-                complete,
-            )
+            .save_checkpoint_with((first.pid, true), (&path, &shared), leave_running, complete)
             .map_err(|error| match error {
                 DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
                 DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
@@ -116,8 +126,10 @@ impl Home {
             })
     }
 
+    /// The mounts that others can use, each with its path on the host.
+    ///
     /// A moving container takes its anonymous and replicated volumes along, and must be able to resume.
-    fn shared_mounts(&self, is_moving: bool) -> SharedMounts {
+    fn shared_mounts(&self, is_moving: bool) -> Vec<(PathBuf, PathBuf)> {
         let (options, server) = (self.facts().options, self.files.server());
         let settings = Settings::of(&options).unwrap_or_default();
         let moves_along = |share: &ShareOption| {
@@ -133,8 +145,7 @@ impl Home {
             .iter()
             .filter(|it| it.mode != ShareMode::CopyOnWrite && !(is_moving && moves_along(it)));
         let tree = server.as_ref().and_then(|it| it.any_host_tree());
-        let paths = shares.filter_map(|share| Some(tree?.mount_point(&share.path))).collect();
-        SharedMounts { paths, refuses_locks: is_moving }
+        shares.filter_map(|it| Some((tree?.mount_point(&it.path), it.host.clone()))).collect()
     }
 
     /// Restores the first program from the checkpoint in `folder`.
@@ -145,7 +156,16 @@ impl Home {
         standard: &[OwnedFd],
     ) -> Result<ProgramRef, Failure> {
         let Checkpoint { checksum, processes, .. } = checkpoints::describe_in(folder)?;
+        let locked = self.files.kept().map(|files| checkpoints::locked_folders(folder, files));
+        let check = || match locked.iter().flatten().find(|it| it.has_changed()) {
+            Some(changed) => Err(DumpError::Failed(format!(
+                "it had locked {}, and files in that folder have changed since; add --ignore-changes if the lock does not guard them",
+                changed.lock.display()
+            ))),
+            None => Ok(()),
+        };
         let expected = Expected {
+            check: Some(&check),
             processes: Some(processes as usize),
             ignores_cpu: checkpoints::ignores_cpu(folder),
         };
@@ -162,6 +182,20 @@ impl Home {
             },
         )
     }
+}
+
+/// Reads the folder of each locked file. `shares` are paths in the container and on the host.
+fn locked_folders(shares: &[(PathBuf, PathBuf)], locked: &BTreeSet<PathBuf>) -> Vec<LockedFolder> {
+    let mut folders = BTreeMap::new();
+    for file in locked {
+        let below =
+            shares.iter().filter_map(|(path, host)| Some((file.strip_prefix(path).ok()?, host)));
+        if let Some((rest, host)) = below.min_by_key(|(rest, _)| rest.as_os_str().len()) {
+            // Without a parent, the file is shared by itself.
+            folders.insert(rest.parent().map_or(host.clone(), |it| host.join(it)), file);
+        }
+    }
+    folders.iter().map(|(host, file)| LockedFolder::read(host, file)).collect()
 }
 
 /// How far a container's clocks must lead this daemon's, so that a restored process sees no step back.

@@ -217,6 +217,15 @@ pub enum Request {
     /// May the descendants of this placed program be placed? Answer: `Done`; `EBUSY` while it could start again. Only
     /// containers with `--retry-lost` ask.
     MayPlaceDescendants(Placement),
+    /// Signal the members of a process group that a drain has moved to this node. Answer: `Done`.
+    SignalAdopted {
+        /// The group.
+        group: u32,
+        /// The signal.
+        signal: i32,
+        /// Who sends it.
+        sender: SignalSender,
+    },
 }
 
 /// How a node answers a [`Request::Look`].

@@ -160,16 +160,17 @@ held_locks() {
     dvs node stop --all >/dev/null; dvs node start --count 2 >/dev/null
     for way in --no-balance --file-server; do
         (cd /; dvs run -d --name it --nodes=1 $way -v locked:/data -w /data \
-            bash -c 'exec 3>>file; flock 3; echo one >&3; mkdir /tmp/ready; exec sleep 300' >/dev/null)
+            bash -c 'exec 3>>lock 4>>file; flock 3; echo one >&4; mkdir /tmp/ready; exec sleep 300' >/dev/null)
         await dvs exec it test -d /tmp/ready
-        [ $way = --file-server ] || same "$(dvs migrate it --to n2 2>&1 | grep -c 'it has locked /data/file')" 1
+        [ $way = --file-server ] || same "$(dvs migrate it --to n2 2>&1 | grep -c 'it has locked /data/lock')" 1
         dvs checkpoint create it saved >/dev/null
         dvs start --checkpoint saved it >/dev/null
-        same "$(dvs run -v locked:/data sh -c 'flock -n /data/file true || echo held')" held
+        same "$(dvs run -v locked:/data sh -c 'flock -n /data/lock true || echo held')" held
         dvs kill it >/dev/null; dvs wait it >/dev/null
-        dvs run -v locked:/data flock /data/file sh -c 'echo two >>/data/file'
-        same "$(dvs start --checkpoint saved it 2>&1 | grep -c '/data/file has changed')" 1
-        dvs rm it >/dev/null; dvs checkpoint rm saved >/dev/null
+        dvs run -v locked:/data flock /data/lock sh -c 'echo two >>/data/file'
+        same "$(dvs start --checkpoint saved it 2>&1 | grep -c 'locked /data/lock, and files in that folder have changed')" 1
+        dvs start --checkpoint saved --ignore-changes it >/dev/null
+        dvs rm -f it >/dev/null; dvs checkpoint rm saved >/dev/null
     done
 }
 

@@ -198,7 +198,7 @@ pub struct Home {
 
 impl Entry {
     /// Nothing of the program runs any more, and it has no exit status to show.
-    fn lose(&mut self, placement: Placement, may_retry: bool) -> Command {
+    fn retry_or_kill(&mut self, placement: Placement, may_retry: bool) -> Command {
         if may_retry {
             self.state = State::Retrying;
             return Command::Retry(placement);
@@ -427,7 +427,7 @@ impl Home {
         // Other threads that asked have been killed by the ghost's exec.
         entry.siblings.clear();
         if entry.lost {
-            return vec![entry.lose(placement, self.retry_limit > 0)];
+            return vec![entry.retry_or_kill(placement, self.retry_limit > 0)];
         }
         entry.state = State::Ghost;
         vec![Command::Release { node: entry.node, placement }]
@@ -506,7 +506,7 @@ impl Home {
         let Some(entry) = self.open.get_mut(&placement) else { return Vec::new() };
         let State::Draining { status } = entry.state else { return Vec::new() };
         if !is_complete {
-            return vec![entry.lose(placement, self.retry_limit > 0 && status != MOVED)];
+            return vec![entry.retry_or_kill(placement, self.retry_limit > 0 && status != MOVED)];
         }
         entry.state = State::Ending;
         vec![Command::Finish { pid: entry.pid, status }]
@@ -545,7 +545,8 @@ impl Home {
 
     fn cleared(&mut self, node: u16) -> Vec<Command> {
         let lost = self.open.iter_mut().filter(|it| it.1.node == node && it.1.state == State::Lost);
-        lost.map(|(placement, entry)| entry.lose(*placement, self.retry_limit > 0)).collect()
+        lost.map(|(placement, entry)| entry.retry_or_kill(*placement, self.retry_limit > 0))
+            .collect()
     }
 
     fn retry_ready(&mut self, placement: Placement, is_ready: bool) -> Vec<Command> {
@@ -554,7 +555,7 @@ impl Home {
             return Vec::new();
         };
         if !is_ready || entry.retries_left == 0 {
-            return vec![entry.lose(placement, false)];
+            return vec![entry.retry_or_kill(placement, false)];
         }
         self.retried.insert(entry.pid, entry.retries_left - 1);
         self.remove(placement);

@@ -22,13 +22,14 @@ use dvs_sys::cpu_features;
 use dvs_sys::task::TaskStatus;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long a container is frozen again and again to find an instant at which it can be saved.
@@ -59,36 +60,33 @@ pub struct Saved {
 }
 
 /// The mounts whose files others can lock and change while a saved container does not run.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub struct SharedMounts {
     /// Their paths in the container.
     pub paths: Vec<PathBuf>,
-    /// A lock there refuses the checkpoint. Otherwise a restore is refused once the locked file has changed.
-    pub refuses_locks: bool,
+    /// The files there that the frozen processes have locked.
+    pub locked: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl SharedMounts {
-    fn locked_files(&self, frozen: &Frozen, image: &Image) -> Result<Vec<Fingerprint>> {
-        let is_shared = |path: &[u8]| {
-            self.paths.iter().any(|mount| Path::new(OsStr::from_bytes(path)).starts_with(mount))
-        };
+    fn add_locks(&self, frozen: &Frozen, image: &Image) -> Result<()> {
+        let as_path = |path: &[u8]| PathBuf::from(OsStr::from_bytes(path));
+        let is_shared = |path: &[u8]| self.paths.iter().any(|it| as_path(path).starts_with(it));
         let locked = frozen.locked_files(image, is_shared)?;
-        match locked.first().filter(|_| self.refuses_locks) {
-            Some(file) => Err(Error::Busy(format!(
-                "it has locked {file}, and another container could take that lock meanwhile"
-            ))),
-            None => Ok(locked),
-        }
+        self.locked.lock().unwrap().extend(locked.iter().map(|it| as_path(it)));
+        Ok(())
     }
 }
 
 /// What the caller knows about a checkpoint that it restores.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Expected {
+#[derive(Clone, Copy, Default)]
+pub struct Expected<'a> {
     /// The number of processes in all its images.
     pub processes: Option<usize>,
     /// The CPUs are not compared.
     pub ignores_cpu: bool,
+    /// Runs once the processes have their locks again, and can still refuse the restore.
+    pub check: Option<&'a (dyn Fn() -> Result<()> + Sync)>,
 }
 
 fn text_of(refusal: Refusal) -> Error {
@@ -249,8 +247,9 @@ impl Personality {
         let mut silenced = Silenced::default();
         let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
+        shared.locked.lock().unwrap().clear();
         let (mut archive, mut pids, mut checksums) = (None, Vec::new(), Vec::new());
-        for (index, (((bytes, mut dumper, start_times), files), mut mapped)) in
+        for (index, (((bytes, mut dumper, start_times), files), mapped)) in
             checked.into_iter().zip(files).zip(mapped).enumerate()
         {
             let file = File::create(image_path(path, index)).map_err(network_error)?;
@@ -260,7 +259,7 @@ impl Personality {
             }
             dumper.refer_to(archive.clone().unwrap_or_default());
             let mut image = frozen.dump(&mut dumper, &writer)?;
-            mapped.extend(shared.locked_files(frozen, &image)?);
+            shared.add_locks(frozen, &image)?;
             self.save_history(roots[index], start_times, &mut image);
             orphans[index].into_iter().for_each(|orphan| image.set_orphan(orphan));
             let (signals, cpu_features) = (frozen.pending_signals()?, cpu_features::needed());
@@ -318,7 +317,7 @@ impl Personality {
         (path, checksum): (&Path, u32),
         spec: &LaunchSpec,
         standard: &[OwnedFd],
-        expected: Expected,
+        expected: Expected<'_>,
     ) -> Result<ProgramRef> {
         let paths = Vec::from_iter([path.into()].into_iter().chain(image_paths(path).skip(1)));
         let read = |(index, path): (usize, &PathBuf)| {
@@ -365,17 +364,17 @@ impl Personality {
             let images = || trees.iter().map(|(_, image)| image);
             let (pids, ids) =
                 (images().flat_map(Image::pids).collect(), images().flat_map(Image::ids).collect());
-            let mut files = self.supply_files(&restorers[0].0, &files, standard)?.into_iter();
+            let all = Vec::from_iter(restorers.iter().map(|(restorer, _)| restorer));
+            let mut files = self.supply_files(&all, &files, standard)?.into_iter();
             for ((restorer, _), (state, image)) in restorers.iter_mut().zip(trees) {
                 let keys = Vec::from_iter(image.segment_keys());
                 let history = image.annotation().unwrap_or_default().to_vec();
                 restorer.restore(image, files.by_ref().take(state.files.len()).collect())?;
-                // Once more, now that it has its locks.
-                restorer.check_files(&state.mapped)?;
                 let process = restorer.root().process();
                 self.restore_history(process, &history);
                 self.announce_segments(self.config.node, process, &keys);
             }
+            expected.check.map_or(Ok(()), |check| check())?;
             self.reserve_pids(pids, ids);
             restorers.iter().for_each(|(restorer, _)| restorer.bind_names());
             restorers

@@ -11,7 +11,7 @@ use crate::core::{MOVED, Placement, home};
 use crate::messages::Answer;
 use crate::ports::Launched;
 use dvs_checkpoint::image::{MAX_OBJECT_BYTES, PendingSignal};
-use dvs_checkpoint::{Error, Image, Pages, Record, Restorer, Result, Tracee};
+use dvs_checkpoint::{Error, Image, Orphan, Pages, Record, Restorer, Result, Tracee};
 use dvs_container::launch::{LaunchId, LaunchSpec, SessionSpec};
 use dvs_sys::ghost::DOORBELL;
 use dvs_sys::process;
@@ -165,7 +165,7 @@ impl Personality {
                     descendants: Vec::new(),
                     history: Vec::new(),
                     segment_keys: Vec::new(),
-                    is_orphan: false,
+                    orphan: None,
                     restore_began: Instant::now(),
                 };
                 last_answer.take().into_iter().for_each(|answered| answered(Ok(0)));
@@ -267,8 +267,8 @@ struct Arrival<'a> {
     /// The image's annotation.
     history: Vec<u8>,
     segment_keys: Vec<i32>,
-    /// The root has no ghost.
-    is_orphan: bool,
+    /// The ids of a root that has no ghost.
+    orphan: Option<Orphan>,
     restore_began: Instant,
 }
 
@@ -288,7 +288,7 @@ impl Arrival<'_> {
                 }
                 Ok(Input::Step(Step::Commit, answered)) => {
                     *last_answer = Some(answered);
-                    if self.is_orphan { Event::Commit } else { Event::Abort }
+                    if self.orphan.is_some() { Event::Commit } else { Event::Abort }
                 }
                 Ok(Input::Step(step, answered)) => {
                     let completes = matches!(step, Step::Restore(_));
@@ -371,7 +371,9 @@ impl Arrival<'_> {
                 self.restorer.restore(image, supplied)
             }
             (None, Holder::Placeholder { .. }) => {
-                self.is_orphan = true;
+                // Earlier releases send no ids.
+                let pid = self.pid;
+                self.orphan = image.orphan().or(Some(Orphan { pid, group: pid, session: 0 }));
                 self.restorer.restore(image, self.imports.supply(&state.files, Vec::new())?)
             }
             _ => Err(Error::Failed("the transfer changed its direction".into())),
@@ -434,9 +436,9 @@ impl Arrival<'_> {
 
     fn resume(mut self) -> Result<u64> {
         let (personality, process) = (self.personality, self.holder.process());
-        if self.is_orphan {
+        if let Some(ids) = self.orphan {
             self.descendants.push(self.pid);
-            personality.adopt(process);
+            personality.adopt(process, ids);
         }
         personality.announce_relocation(self.descendants, false);
         personality.migrations.note_result(process, Ok(self.name.0));

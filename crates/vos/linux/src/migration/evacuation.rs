@@ -112,22 +112,4 @@ impl Personality {
         let (_, files) = Dumper::new(&container, root, true).ok()?.check().ok()?;
         files.iter().find_map(|file| Some(carrier.origin_of(&file.fd)?.0))
     }
-
-    /// Whether a process is an orphan that has moved here. The launcher started it in place of pid 1.
-    pub(crate) fn is_adopted(&self, thread: u32) -> bool {
-        let adopted = self.migrations.adopted.lock().unwrap();
-        let incarnation = || {
-            let process = task::TaskStatus::read(thread).ok()?.process;
-            Some((process, TaskStat::read(process).ok()?.started))
-        };
-        !adopted.is_empty() && incarnation().is_some_and(|it| adopted.contains(&it))
-    }
-
-    /// Records an orphan that has moved here, and forgets those that have ended.
-    pub(super) fn adopt(&self, process: u32) {
-        let started = |process| TaskStat::read(process).ok().map(|stat| stat.started);
-        let mut adopted = self.migrations.adopted.lock().unwrap();
-        adopted.retain(|(process, time)| started(*process) == Some(*time));
-        adopted.extend(started(process).map(|time| (process, time)));
-    }
 }

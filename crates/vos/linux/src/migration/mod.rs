@@ -22,7 +22,9 @@
 //! | `pid_counter` | Exclusive use of the pid counter during a restore |
 //! | `relocation` | Routing for the pids of descendants that moved |
 
+mod adoption;
 mod checkpoints;
+mod connect_delays;
 mod destination;
 mod evacuation;
 mod exports;
@@ -85,14 +87,14 @@ pub(crate) struct Migrations {
     /// The node that a process came from, or why it could not leave.
     results: Mutex<VecDeque<(Incarnation, Result<u16, String>)>>,
     /// Orphans that have moved here.
-    adopted: Mutex<Vec<Incarnation>>,
+    adopted: Mutex<Vec<adoption::Adopted>>,
     cgroups: OnceLock<Vec<String>>,
     host_folders: OnceLock<Vec<std::path::PathBuf>>,
     room: room::Room,
     /// `None` unless the container has a total.
     memory_ceiling: Mutex<Option<u64>>,
     pub(crate) fifos: fifos::FifoUse,
-    pub(crate) connect_delays: queues::ConnectDelays,
+    pub(crate) connect_delays: connect_delays::ConnectDelays,
     adopted_ports: queues::AdoptedPorts,
     pub(crate) histories: history::Histories,
 }

@@ -36,7 +36,7 @@ impl Personality {
         let ids = |process: &u32| {
             let pid = self.pid_inside(*process)?;
             let Identity { parent, group, session, .. } = self.identity_of(pid).ok()?;
-            // An orphan that a drain has moved is in no session of the container.
+            // An orphan whose session is unknown gets a new one.
             let is_orphan = self.parent_of_body(pid).unwrap_or(parent) == 1 && session != 0;
             Some((is_orphan, Orphan { pid, group, session }))
         };

@@ -4,6 +4,7 @@
 //! after an abort the destination returns what has reached it meanwhile. A Unix listener is bound again only after the
 //! commit, so all nodes delay their `connect` calls until it is.
 
+use super::connect_delays::MAX_DELAY;
 use crate::Personality;
 use crate::messages::{Answer, Request, encode};
 use crate::supervisor::DEADLINE;
@@ -17,28 +18,8 @@ use std::os::fd::OwnedFd;
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-/// Longest delay of a `connect`, in case the source is lost.
-const MAX_DELAY: Duration = Duration::from_secs(5);
 /// How long the source waits for the destination to queue the connections. The rest follows later.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The transfers for which this node delays Unix connections, by source and number, each with its deadline.
-#[derive(Default)]
-pub(crate) struct ConnectDelays(Mutex<HashMap<(u16, u64), Instant>>);
-
-impl ConnectDelays {
-    pub(crate) fn set(&self, transfer: (u16, u64), is_active: bool) {
-        let mut delays = self.0.lock().unwrap();
-        delays.remove(&transfer);
-        delays.extend(is_active.then(|| (transfer, Instant::now() + MAX_DELAY)));
-    }
-
-    pub(crate) fn is_active(&self) -> bool {
-        let mut delays = self.0.lock().unwrap();
-        delays.retain(|_, deadline| Instant::now() < *deadline);
-        !delays.is_empty()
-    }
-}
 
 /// Each port by the source's cookie.
 type Ports = Vec<(u64, OwnedFd)>;
@@ -122,6 +103,7 @@ impl<'a> Forwarding<'a> {
 
     /// Right after the commit: empties and closes the old sockets.
     pub(super) fn take(&mut self, queues: Vec<Queue>) {
+        self.personality.migrations.connect_delays.await_admitted(&queues);
         let take =
             |Queue { pid, number, fd }| (pid, number, self.personality.empty_queue(self.to, &fd));
         self.backlogs = queues.into_iter().map(take).collect();

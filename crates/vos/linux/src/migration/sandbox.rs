@@ -7,13 +7,13 @@ use crate::files::Opener;
 use crate::image::Baseline;
 use dvs_checkpoint::image::Credentials;
 use dvs_checkpoint::{Error, Origin, Result, Sandbox, Segment, Tracee};
-use dvs_container::launch::{OPEN_FLAGS, SignalSender};
+use dvs_container::launch::{OPEN_FLAGS, SignalSender, SocketRequest};
 use dvs_fs_client::fifo::{DELETED_PREFIX, MEMORY_PREFIX};
 use dvs_sys::descriptor::set_status_flags;
 use dvs_sys::error::SysError;
 use dvs_sys::task::TaskStatus;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 /// Most locked directories that are remembered. Beyond that, every directory counts as locked.
 const MAX_LOCKED_DIRECTORIES: usize = 1 << 16;
@@ -237,6 +237,16 @@ impl Sandbox for Container<'_> {
     fn choose_segment_id(&self, id: u32) -> Result<()> {
         let chosen = self.personality.launcher.choose_segment_id(id);
         Ok(chosen.map_err(|errno| SysError::new("choosing the id of a System V segment", errno))?)
+    }
+
+    fn hidden_listener(&self, kind: i32, path: &[u8]) -> Result<OwnedFd> {
+        let request = SocketRequest::Listening { kind, name: path.to_vec().into() };
+        let made = self.personality.launcher.socket(request);
+        Ok(made.map_err(|errno| SysError::new("restoring the name of a Unix connection", errno))?)
+    }
+
+    fn delay_connects(&self) -> Option<MutexGuard<'_, ()>> {
+        self.personality.joining.lock().ok()
     }
 
     fn helper(&self) -> Result<Tracee> {

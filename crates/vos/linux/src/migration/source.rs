@@ -20,7 +20,7 @@ use crate::supervisor::ghosts::GhostToBe;
 use crate::supervisor::groups::Group;
 use dvs_checkpoint::image::{MAX_PAGE_BYTES, PendingSignal};
 use dvs_checkpoint::{
-    Clients, Dumper, Error, External, Frozen, Queue, Queues, Record, Result, Sink,
+    Clients, Dumper, Error, External, Frozen, Orphan, Queue, Queues, Record, Result, Sink,
 };
 use dvs_sys::process::pidfd_open;
 use dvs_sys::task::{self, TaskStat, TaskStatus};
@@ -353,6 +353,9 @@ impl Leg<'_> {
         };
         let (files, carried) = self.exports.export(self.link, (program, process), files)?;
         let standing = personality.standing_of(&self.status);
+        if self.route == Route::Orphan {
+            image.set_orphan(Orphan { pid, group: standing.0, session: standing.1 });
+        }
         let departure = departure.map(|(placement, lowest_open)| Departure {
             placement,
             lowest_open,

@@ -202,10 +202,10 @@ impl Personality {
         }
     }
 
-    /// Makes the replacements for the files of all trees. `restorer` is any of theirs.
+    /// Makes the replacements for the files of all trees.
     pub(super) fn supply_files(
         &self,
-        restorer: &Restorer<'_>,
+        restorers: &[&Restorer<'_>],
         files: &[&Stored],
         standard: &[OwnedFd],
     ) -> Result<Vec<Supplied>> {
@@ -235,7 +235,7 @@ impl Personality {
                         let peer = ends
                             .get(&end.peer)
                             .ok_or_else(|| network_error("the peer of a connection is missing"))?;
-                        let [own, other] = restorer.connect([end, peer])?;
+                        let [own, other] = Restorer::connect(restorers, [end, peer])?;
                         peers.insert(end.peer, other);
                         own
                     }

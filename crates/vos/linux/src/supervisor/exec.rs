@@ -383,7 +383,7 @@ impl Personality {
         let pid = self.ghosts.lock().unwrap().pid(placement);
         let watched = pid.and_then(|pid| self.unwatch_ghost(pid, placement)).is_some();
         let key = self.key_of(placement);
-        self.take_call(placement);
+        self.take_saved_exec(placement);
         self.release_streams(|holds| holds.over(placement));
         if watched {
             self.carry.finished(key);

@@ -101,7 +101,7 @@ fn has_members_here(body: &Body) -> bool {
 
 /// A process of a group.
 #[derive(Debug)]
-struct Member {
+pub(super) struct Member {
     pid: u32,
     status: TaskStatus,
 }
@@ -371,7 +371,7 @@ impl Personality {
     }
 
     /// The processes of this node in a group.
-    fn members_of(&self, group: u32) -> Vec<Member> {
+    pub(super) fn members_of(&self, group: u32) -> Vec<Member> {
         let processes = self.launcher.processes().into_iter();
         processes.filter_map(|(process, pid)| member(group, pid, process)).collect()
     }

@@ -22,6 +22,10 @@ impl Personality {
             (libc::SYS_setpgid, [target, group, ..]) => self.may_lead(call.pid, target, group),
             _ => {}
         }
+        if let Some(result) = self.regroup_adopted(call) {
+            let _ = self.listener.answer(call.id, result.into());
+            return true;
+        }
         let native = match i64::from(call.number) {
             // It may name a group of another node.
             libc::SYS_setpgid
@@ -29,7 +33,7 @@ impl Personality {
             {
                 !self.has_branch_here()
             }
-            libc::SYS_getppid if self.is_adopted(call.pid) => {
+            libc::SYS_getppid if self.adopted(call.pid).is_some() => {
                 let _ = self.listener.answer(call.id, 1);
                 return true;
             }
@@ -45,6 +49,20 @@ impl Personality {
             let _ = self.listener.proceed(call.id);
         }
         native
+    }
+
+    /// The result of a call with which an orphan that has moved here leaves its former group.
+    fn regroup_adopted(&self, call: &Notification) -> Option<u32> {
+        let leads_session = i64::from(call.number) == libc::SYS_setsid;
+        if !leads_session && i64::from(call.number) != libc::SYS_setpgid {
+            return None;
+        }
+        let pid = self.adopted(call.pid).filter(|it| it.group != it.pid)?.pid;
+        let is_own = |id: &u64| [0, pid].contains(&(*id as u32));
+        (leads_session || call.arguments[..2].iter().all(is_own)).then(|| {
+            self.detach_adopted(pid, leads_session);
+            if leads_session { pid } else { 0 }
+        })
     }
 
     /// The same for `prctl`: a placed program's parent is its ghost's.
@@ -178,6 +196,7 @@ impl Personality {
         let at = |list: &[u32]| list.get(1).copied().unwrap_or(0);
         let parent = match status.parent {
             0 => 0,
+            _ if self.adopted(process).is_some() => 1,
             // A parent outside the container (the launcher) has no number here.
             parent => TaskStatus::read(parent).map_or(0, |parent| at(&parent.ns_process)),
         };
@@ -203,14 +222,17 @@ impl Personality {
 
     /// Process group and session at home of the placed program with this pid, also if only its branch is left.
     pub(crate) fn standing(&self, pid: u32) -> Option<(u32, u32)> {
+        let adopted = self.adopted_standing(pid);
         let (bodies, branches) = (self.bodies.lock().unwrap(), self.branches.lock().unwrap());
-        bodies.by_pid(pid).or_else(|| branches.left_by(pid)).map(|body| (body.group, body.session))
+        let body = bodies.by_pid(pid).or_else(|| branches.left_by(pid));
+        body.map(|body| (body.group, body.session)).or(adopted)
     }
 
     /// Whether any group of this node stands for one of another.
     fn has_branch_here(&self) -> bool {
+        let has_adopted = self.has_adopted();
         let (bodies, branches) = (self.bodies.lock().unwrap(), self.branches.lock().unwrap());
-        !bodies.is_empty() || branches.has_left()
+        has_adopted || !bodies.is_empty() || branches.has_left()
     }
 
     /// The placed program that a process descends from.

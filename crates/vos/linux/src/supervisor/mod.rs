@@ -198,7 +198,7 @@ pub struct Personality {
     /// Threads that wait for room in the queues of unix sockets of other nodes.
     queuers: Pool,
     /// See [`crate::ports::Connecting::joining`].
-    joining: Mutex<()>,
+    pub(crate) joining: Mutex<()>,
     ticking: Mutex<bool>,
     tick_wanted: Condvar,
     stopped: AtomicBool,

@@ -52,7 +52,7 @@ fn call(line: &str) -> Option<(i64, Vec<u64>)> {
 }
 
 /// The same of a thread, by its pid outside.
-pub(super) fn call_of(thread: u32) -> Option<(i64, Vec<u64>)> {
+pub(crate) fn call_of(thread: u32) -> Option<(i64, Vec<u64>)> {
     call(&line(thread).ok()?)
 }
 

@@ -87,6 +87,9 @@ impl Personality {
             Request::MayPlaceDescendants(placement) => {
                 Answer::Done(if self.can_retry(placement) { libc::EBUSY } else { 0 })
             }
+            Request::SignalAdopted { group, signal, sender } => {
+                Answer::Done(self.signal_adopted(group, signal, sender))
+            }
             Request::Roots => Answer::Roots(self.roots()),
             Request::Sample { memory_limit } => Answer::Sample(self.sample(memory_limit)),
             Request::Identity { pid } => Answer::Identity(self.identity_of(pid)),

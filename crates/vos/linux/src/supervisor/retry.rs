@@ -104,12 +104,12 @@ impl Personality {
         carrier.retain(self.key_of(placement), exported, streams);
         // The placement may have ended meanwhile, and nobody would close the streams.
         if self.home.lock().unwrap().pid(placement).is_none() {
-            self.take_call(placement);
+            self.take_saved_exec(placement);
             drop(carrier.take_unused(self.key_of(placement)));
         }
     }
 
-    pub(super) fn take_call(&self, placement: Placement) -> Option<ExecCall> {
+    pub(super) fn take_saved_exec(&self, placement: Placement) -> Option<ExecCall> {
         self.retries.get()?.lock().unwrap().remove(&placement)
     }
 
@@ -155,8 +155,9 @@ impl Personality {
         if !self.home.lock().unwrap().has_retry_left(placement) {
             return Err("it has no retry left, has got a signal or has called setsid".into());
         }
-        let call =
-            self.take_call(placement).ok_or("it has inherited a FIFO or has been migrated")?;
+        let call = self
+            .take_saved_exec(placement)
+            .ok_or("it has inherited a FIFO or has been migrated")?;
         let streams = self.carry.carrier().and_then(|it| it.take_unused(self.key_of(placement)));
         let streams = streams.ok_or("it has used an inherited descriptor")?;
         let process = self.ghosts.lock().unwrap().of(placement).map(|ghost| ghost.process);

@@ -73,7 +73,7 @@ impl Personality {
             }
         }
         let quiet = match i64::from(call.number) {
-            libc::SYS_connect => self.is_connect_native(),
+            libc::SYS_connect => self.admit_connect(call),
             // The host's programs change files, too.
             libc::SYS_inotify_add_watch => return false,
             _ => false,
@@ -84,9 +84,10 @@ impl Personality {
         alone || quiet
     }
 
-    /// Whether the kernel alone can answer a `connect` to a name.
-    pub(crate) fn is_connect_native(&self) -> bool {
-        !self.is_named_elsewhere() && !self.migrations.connect_delays.is_active()
+    /// Whether the kernel alone can answer a `connect` to a name. The caller must then let it go on.
+    pub(crate) fn admit_connect(&self, call: &Notification) -> bool {
+        let delays = &self.migrations.connect_delays;
+        !self.is_named_elsewhere() && delays.permit(call).inspect(|_| delays.admit(call)).is_some()
     }
 
     /// Whether another node has a name, of a socket or anything else, that a program here could look for.

@@ -53,7 +53,7 @@ impl Personality {
                 let alone = self.home.lock().unwrap().is_empty()
                     && self.bodies.lock().unwrap().is_empty()
                     && self.branches.lock().unwrap().is_empty();
-                !alone || self.is_foreign(group.unsigned_abs())
+                !alone || self.may_have_moved_orphans() || self.is_foreign(group.unsigned_abs())
             }
         };
         if !needs_more {
@@ -125,15 +125,22 @@ impl Personality {
         let branch_of = self.standing(own).map(|(group, _)| group);
         let group = if target == 0 { branch_of.unwrap_or(own) } else { target.unsigned_abs() };
         let owner = self.foreign_owner(group);
-        let send = || match owner {
-            Some(owner) => self.ask_signal(owner, -group.cast_signed(), signal, sender),
-            None => self.signal_request(-group.cast_signed(), signal, sender),
+        let send = || {
+            let errno = match owner {
+                Some(owner) => self.ask_signal(owner, -group.cast_signed(), signal, sender),
+                None => self.signal_request(-group.cast_signed(), signal, sender),
+            };
+            if self.signal_moved_orphans(group, signal, sender) { 0 } else { errno }
         };
-        if branch_of == Some(group) {
+        if branch_of == Some(group) && self.adopted_standing(own).is_none() {
             return Some(self.send_around(status.process, signal, send));
         }
-        if owner.is_some() || self.lives_elsewhere_alone(group) {
+        if owner.is_some() || branch_of == Some(group) || self.lives_elsewhere_alone(group) {
             return Some(send());
+        }
+        if self.signal_moved_orphans(group, signal, sender) && self.members_of(group).is_empty() {
+            self.tell_group(group, signal, sender);
+            return Some(0);
         }
         self.tell_group(group, signal, sender);
         None

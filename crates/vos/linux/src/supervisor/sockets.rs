@@ -107,7 +107,7 @@ impl Personality {
         let leads = match bytes.map(|bytes| inet::parse(&bytes)) {
             // The kernel says what is wrong.
             None => true,
-            Some(None) => self.is_connect_native(),
+            Some(None) => self.admit_connect(call),
             Some(Some(address)) => self.leads(network, call, address) && network.expect_port(false),
         };
         if leads {

@@ -78,22 +78,9 @@ impl Personality {
                     None => Outcome::Proceed,
                 }
             }
-            libc::SYS_connect if self.migrations.connect_delays.is_active() => {
-                self.connect_later(*call, (socket, info, status), Instant::now());
-                return true;
-            }
             libc::SYS_connect => {
-                match self.connect_elsewhere(connections, call, &socket, &info, &status) {
-                    Some(Err(libc::EAGAIN))
-                        if status_flags(socket.as_fd())
-                            .is_ok_and(|flags| flags & libc::O_NONBLOCK == 0) =>
-                    {
-                        self.connect_later(*call, (socket, info, status), Instant::now());
-                        return true;
-                    }
-                    Some(result) => Outcome::Done(result.err().unwrap_or(0)),
-                    None => Outcome::Proceed,
-                }
+                self.connect_unix(*call, (socket, info, status), Instant::now());
+                return true;
             }
             _ => Outcome::Proceed,
         };
@@ -102,31 +89,34 @@ impl Personality {
     }
 
     /// Answers a connect when the server has room in its queue, and no listener is moving.
-    fn connect_later(
+    fn connect_unix(
         self: &Arc<Self>,
         call: Notification,
         (socket, info, status): (OwnedFd, SocketInfo, TaskStatus),
         since: Instant,
     ) {
+        let delays = &self.migrations.connect_delays;
+        if let (Some(connections), Some(_permit)) =
+            (self.connections.as_deref(), delays.permit(&call))
+        {
+            let blocks =
+                || status_flags(socket.as_fd()).is_ok_and(|flags| flags & libc::O_NONBLOCK == 0);
+            match self.connect_elsewhere(connections, &call, &socket, &info, &status) {
+                // Behind the others, whose servers may have room.
+                Some(Err(libc::EAGAIN)) if blocks() && since.elapsed() < QUEUE_LIMIT => {}
+                Some(result) => {
+                    return self.conclude(&call, socket, &Outcome::Done(result.err().unwrap_or(0)));
+                }
+                None => {
+                    delays.admit(&call);
+                    return self.conclude(&call, socket, &Outcome::Proceed);
+                }
+            }
+        }
         let personality = Arc::clone(self);
         let job = move || {
-            let Some(connections) = personality.connections.as_deref() else { return };
             std::thread::sleep((since.elapsed() / 4).clamp(PAUSES.0, PAUSES.1));
-            if personality.migrations.connect_delays.is_active() {
-                return personality.connect_later(call, (socket, info, status), since);
-            }
-            let blocks =
-                status_flags(socket.as_fd()).is_ok_and(|flags| flags & libc::O_NONBLOCK == 0);
-            let outcome =
-                match personality.connect_elsewhere(connections, &call, &socket, &info, &status) {
-                    // Behind the others, whose servers may have room.
-                    Some(Err(libc::EAGAIN)) if blocks && since.elapsed() < QUEUE_LIMIT => {
-                        return personality.connect_later(call, (socket, info, status), since);
-                    }
-                    Some(result) => Outcome::Done(result.err().unwrap_or(0)),
-                    None => Outcome::Proceed,
-                };
-            personality.conclude(&call, socket, &outcome);
+            personality.connect_unix(call, (socket, info, status), since);
         };
         if self.queuers.run(job).is_err() {
             let _ = self.listener.fail(call.id, libc::EAGAIN);

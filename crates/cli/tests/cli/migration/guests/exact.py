@@ -312,6 +312,60 @@ def a_program_whose_system_calls_cannot_be_found_is_refused():
 
 
 @check
+def a_library_that_makes_its_own_stat_call_sees_the_same_device():
+    code = '.globl own_stat; own_stat: mov $4, %eax; syscall; ret; .section .note.GNU-stack, ""'
+    subprocess.run('cc -nostdlib -shared -x assembler -o /tmp/own.so -'.split(), input=code.encode(), check=True)
+
+    def child():
+        library, found, device = ctypes.CDLL('/tmp/own.so'), (ctypes.c_ulong * 18)(), os.stat('/').st_dev
+        move()
+        same((library.own_stat(b'/', found), found[0]), (0, device))
+    spawn(child)[1]()
+
+
+@check
+def a_client_that_waits_for_room_in_a_queue_follows_the_listener():
+    def server():
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind('/tmp/narrow')
+            listener.listen(0)
+            os.mkdir('/tmp/narrow-listens')
+            await_file('/tmp/narrow-moved')
+            for _ in range(3):
+                listener.accept()[0].sendall(b'.')
+
+    def client():
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect('/tmp/narrow')
+            same(connection.recv(1), b'.')
+    pid, wait = spawn(server)
+    await_file('/tmp/narrow-listens')
+    clients = [spawn(client) for _ in range(3)]
+    calls = []
+    # connect and recvfrom
+    while sorted(calls) != ['42', '42', '45']:
+        calls = [open(f'/proc/{it}/syscall').read().split()[0] for it, _ in clients]
+    move(pid=pid)
+    os.mkdir('/tmp/narrow-moved')
+    for _, wait_for_client in clients:
+        wait_for_client()
+    wait()
+
+
+@check
+def a_connection_whose_client_has_a_path_is_refused():
+    def child():
+        listener, client = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
+        listener.bind('/tmp/server-end')
+        listener.listen()
+        client.bind('/tmp/client-end')
+        client.connect('/tmp/server-end')
+        with listener.accept()[0]:
+            refused('whose client is bound to a name')
+    spawn(child)[1]()
+
+
+@check
 def mapped_shared_memory_keeps_one_offset():
     file = tempfile.TemporaryFile(dir='/dev/shm', buffering=0)
     os.pwrite(file.fileno(), b'0123456789', 0)

@@ -191,6 +191,58 @@ def a_socket_pair_shows_its_creator():
 
 
 @check
+def unix_connections_keep_their_names_and_credentials():
+    def view(connection):
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        return connection.getsockname(), connection.getpeername(), struct.unpack('3i', credentials)
+
+    def connect(name, binds):
+        client = socket.socket(socket.AF_UNIX)
+        if binds:
+            client.bind('')
+        client.connect(name)
+        return client
+
+    def check_clients():
+        if not clients:
+            clients.extend((it, view(it)) for it in map(connect, names * 2, [False] * 2 + [True] * 2))
+            connect(names[0], False).close()
+        for client, before in clients:
+            same(view(client), before)
+            client.sendall(b'.')
+    names, clients, listeners = [f'/tmp/named-{os.getpid()}', f'\0named-{os.getpid()}'], [], []
+    for name in names:
+        listeners.append(socket.socket(socket.AF_UNIX))
+        listeners[-1].bind(name)
+        listeners[-1].listen()
+    call = serve(check_clients)
+    call()
+    accepted = [it.accept()[0] for it in listeners * 2 + listeners[:1]]
+    before = list(map(view, accepted))
+    for _ in travel():
+        call()
+        same((list(map(view, accepted)), [it.recv(1) for it in accepted]), (before, [b'.'] * 4 + [b'']))
+    for name in names:
+        connect(name, False).close()
+
+
+@check
+def deleted_files_stay_on_their_device_and_cannot_be_linked():
+    files = []
+    for top in '/tmp', '/dev/shm':
+        os.mkdir(folder := f'{top}/gone-{os.getpid()}')
+        files.append((top, open(f'{folder}/file', 'w+b', buffering=0)))
+        files[-1][1].write(b'content')
+        os.unlink(f'{folder}/file')
+        os.rmdir(folder)
+    for _ in travel():
+        for top, file in files:
+            same((os.fstat(file.fileno()).st_dev, os.pread(file.fileno(), 9, 0)), (os.stat(top).st_dev, b'content'))
+            # AT_FDCWD and AT_SYMLINK_FOLLOW
+            same(libc.linkat(-100, b'/proc/self/fd/%d' % file.fileno(), -100, f'{top}/again'.encode(), 0x400), -1)
+
+
+@check
 def usage_never_runs_backwards_and_the_start_time_stays():
     def read():
         own = [resource.getrusage(it)[:2] for it in scopes]
