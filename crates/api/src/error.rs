@@ -13,6 +13,22 @@ pub struct Failure {
     pub message: String,
 }
 
+impl Failure {
+    /// The answer to those who follow a container's run when a move has ended it. `place` finds the next run.
+    #[must_use]
+    pub fn moved(place: &str) -> Failure {
+        Failure { exit: EXIT_KILLED, message: format!("{MOVED}{place}") }
+    }
+
+    /// The argument of [`Failure::moved`].
+    #[must_use]
+    pub fn moved_to(&self) -> Option<&str> {
+        self.message.strip_prefix(MOVED).filter(|_| self.exit == EXIT_KILLED)
+    }
+}
+
+const MOVED: &str = "the container's home has moved; it goes on as ";
+
 /// DVS itself failed.
 pub const EXIT_DVS: u8 = 125;
 /// The program was found and cannot be executed.

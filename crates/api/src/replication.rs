@@ -391,6 +391,8 @@ pub enum ReplicationRequest {
     Waiting,
     /// Like `Move`, without comparing the CPUs.
     MoveToAnyCpu(String, String),
+    /// Result: how many connections of containers that have moved away enter at the node with this name, as a `u64`.
+    RelayedConnections(String),
 }
 
 impl Response {

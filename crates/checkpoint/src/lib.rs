@@ -30,6 +30,7 @@ mod extension;
 pub mod file;
 pub mod image;
 mod layout;
+mod page_log;
 mod partial;
 mod pause;
 mod proc;
@@ -45,11 +46,14 @@ mod tracee;
 mod vdso;
 
 pub use archive::Archive;
-pub use dump::{Clients, Dumper, External, Frozen, Queue, Queues, Sink, StreamEnd, listeners};
+pub use dump::{
+    Clients, Dumper, External, Frozen, Progress, Queue, Queues, Sink, StreamEnd, listeners,
+};
 pub use error::{Error, Result};
 pub use exec_call::ExecCall;
 pub use extension::Extension;
 pub use image::{Image, Record};
+pub use page_log::PageLog;
 pub use pause::Pause;
 pub use restore::{Orphan, Pages, Restorer, Supplied};
 pub use segments::Segment;

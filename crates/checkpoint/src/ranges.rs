@@ -26,6 +26,11 @@ impl Ranges {
         self.0.iter().cloned()
     }
 
+    pub(crate) fn contains(&self, address: u64) -> bool {
+        let next = self.0.get(self.0.partition_point(|range| range.end <= address));
+        next.is_some_and(|range| range.start <= address)
+    }
+
     pub(crate) fn union(&self, other: &Ranges) -> Ranges {
         self.iter().chain(other.iter()).collect()
     }

@@ -4,6 +4,7 @@ use crate::connection::Endpoint;
 use crate::devices::RootDevice;
 use crate::error::{Result, failed};
 use crate::image::Image;
+use crate::page_log::LoggedPages;
 use crate::protection_keys::ProtectionKeys;
 use crate::restore::Orphan;
 use crate::segments::Attachment;
@@ -41,6 +42,7 @@ pub(crate) enum Supplement {
     RootDevice(usize, RootDevice),
     /// Of the root.
     Orphan(Orphan),
+    LoggedPages(LoggedPages),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

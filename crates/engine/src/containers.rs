@@ -222,6 +222,11 @@ impl Engine {
         container: &mut ContainerDetails,
         failure: Failure,
     ) -> Result<Client, Failure> {
+        if let Some(place) = failure.moved_to() {
+            let next;
+            (next, *container) = self.find_moved(client, place)?;
+            return Ok(next);
+        }
         let until = Instant::now() + AGAIN;
         while client.is_gone() && Instant::now() < until {
             let known = &container.info;
@@ -245,6 +250,22 @@ impl Engine {
             std::thread::sleep(AGAIN_PAUSE);
         }
         Err(failure)
+    }
+
+    /// Finds a container by the place that `client` has named with [`Failure::moved`].
+    pub(crate) fn find_moved(
+        &self,
+        client: &Client,
+        place: &str,
+    ) -> Result<(Client, ContainerDetails), Failure> {
+        match (place.split_once('/'), client.remote()) {
+            // It may have moved again.
+            (Some((node, name)), _) => {
+                self.find_on(node, name).or_else(|it| self.find(name).or(Err(it)))
+            }
+            (None, Some(node)) => self.find_on(node, place),
+            (None, None) => self.find(place),
+        }
     }
 
     /// Asks a container's home what changes nothing; if it dies over it, the next daemon, once.

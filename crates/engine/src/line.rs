@@ -30,6 +30,8 @@ pub struct Line {
     unheard: VecDeque<Request>,
     /// The name of the container in which the program has started.
     started_in: Option<String>,
+    /// The container's home has moved since [`Line::take_moved`] was called.
+    has_moved: bool,
 }
 
 struct Container {
@@ -54,12 +56,18 @@ impl Line {
             request: None,
             unheard: VecDeque::new(),
             started_in: None,
+            has_moved: false,
         })
     }
 
     /// The name of the container in which the program has started.
     pub fn started_in(&self) -> Option<&str> {
         self.started_in.as_deref()
+    }
+
+    /// Whether the container's home has moved since the last call. Its input then has another descriptor.
+    pub fn take_moved(&mut self) -> bool {
+        std::mem::take(&mut self.has_moved)
     }
 
     /// To the home of a container.
@@ -175,12 +183,22 @@ impl Line {
 
     /// If the daemon has died, and the container has not, the next one is asked.
     fn go_on(&mut self, failure: Failure, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure> {
-        let container = self.container.as_mut().filter(|_| self.client.is_gone());
+        let container = self
+            .container
+            .as_mut()
+            .filter(|_| self.client.is_gone() || failure.moved_to().is_some());
         let Some((container, request)) = container.zip(self.request.as_mut()) else {
             return Err(failure);
         };
         let since = Instant::now();
         let (client, details) = loop {
+            if let Some(place) = failure.moved_to() {
+                let (client, details) = container.engine.find_moved(&self.client, place)?;
+                container.number.clone_from(&details.info.id);
+                container.door = container.engine.folders.takeover_socket(&container.number);
+                self.has_moved = true;
+                break (client, details);
+            }
             // Looked at first: one that has ended since is known to its next daemon.
             let waits = container.door.exists() || container.engine.folders.is_in_shim(&container.number)
                 // A run that was awaited has no known number, so its container's record decides.

@@ -52,6 +52,11 @@ pub trait NodeContext: Send + Sync {
         Default::default()
     }
 
+    /// The daemon that holds the connections of moving containers.
+    fn parking(&self) -> Arc<dyn dvs_net::handover::Daemon> {
+        Arc::clone(self.neighbourhood()) as _
+    }
+
     /// The level of a container that is created now.
     fn container_level(&self) -> Level {
         Level::BASE

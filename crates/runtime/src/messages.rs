@@ -301,6 +301,13 @@ pub enum Call {
     Lease,
     /// `Join` from [`Level::NEGOTIATED`] on, with the JSON for [`Description::extend`].
     JoinExtended(Box<Description>, String),
+    /// The container's home is moving. Answer: `Handover`.
+    Handover {
+        /// The container.
+        dc: u64,
+        /// What to do with its outside connections.
+        step: crate::net::handover::Step,
+    },
 }
 
 /// An answer.
@@ -341,6 +348,8 @@ pub enum Answer {
     Pool(Box<Report>),
     /// The rest of a lease.
     Lease(std::time::Duration),
+    /// See [`crate::net::handover::Step`].
+    Handover(Vec<dvs_net::handover::Outcome>),
 }
 
 /// What one part did.

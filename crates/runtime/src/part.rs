@@ -513,6 +513,10 @@ impl Part {
         publisher.ok_or(libc::ECONNREFUSED)?.connect_for(dial, client)
     }
 
+    pub(crate) fn streams(&self) -> Option<&Arc<dvs_net::streams::Streams>> {
+        self.streams.as_ref().map(|part| &part.streams)
+    }
+
     /// At home: up to `count` sockets; see [`dvs_net::Member::client_socket`].
     pub fn client_sockets(&self, count: usize) -> Vec<std::os::fd::OwnedFd> {
         std::iter::from_fn(|| self.network.as_ref()?.member.client_socket()).take(count).collect()

@@ -42,6 +42,11 @@ const BIND_MOUNTS: &str = "bind-mounts";
 /// A list of [`LockedFolder`], in the same form.
 const LOCKED_FOLDERS: &str = "locked-folders";
 const LOCKED_FOLDERS_VERSION: u8 = 1;
+/// A list of [`ParkedConnection`], in the same form.
+const CONNECTIONS: &str = "connections";
+const CONNECTIONS_VERSION: u8 = 1;
+/// The name of the log with the pre-copied memory of a moving container.
+pub const PAGES: &str = "pages";
 const DESCRIPTION: &str = "checkpoint.json";
 
 /// The description of a complete checkpoint.
@@ -65,6 +70,18 @@ pub struct Checkpoint {
     pub checksum: u32,
     /// The container's `CLOCK_MONOTONIC` and `CLOCK_BOOTTIME`, in nanoseconds.
     pub clocks: (i64, i64),
+}
+
+/// A connection of a moving container, whose outer socket waits at a node's daemon.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ParkedConnection {
+    /// Names it in the process image and at that daemon.
+    pub token: u64,
+    /// The node.
+    pub node: u16,
+    /// The bytes that have left the outer socket, and that the program has not read.
+    #[serde(with = "serde_bytes")]
+    pub unread: Vec<u8>,
 }
 
 fn folder(state: &Path, name: &str) -> Result<PathBuf, Error> {
@@ -375,6 +392,37 @@ pub fn locked_folders(folder: &Path, files: &Path) -> Vec<LockedFolder> {
         return Vec::new();
     }
     read_list(folder, (LOCKED_FOLDERS, LOCKED_FOLDERS_VERSION))
+}
+
+/// Adds the parked connections to a complete checkpoint. They do not outlive a crash, so nothing is synced.
+///
+/// # Errors
+/// Its folder cannot be written.
+pub fn store_parked_connections(
+    state: &Path,
+    name: &str,
+    list: &[ParkedConnection],
+) -> Result<(), Error> {
+    let path = folder(state, name)?.join(CONNECTIONS);
+    let bytes = postcard::to_stdvec(&(CONNECTIONS_VERSION, list)).map_err(io::Error::other);
+    bytes.and_then(|bytes| fs::write(path, bytes)).map_err(|error| failed(name, &error))
+}
+
+/// What [`store_parked_connections`] stored in a checkpoint's folder.
+#[must_use]
+pub fn parked_connections(folder: &Path) -> Vec<ParkedConnection> {
+    read_list(folder, (CONNECTIONS, CONNECTIONS_VERSION))
+}
+
+/// Moves the file `state`/[`PAGES`] into the checkpoint [`MOVING`] below `bundle`, if both exist.
+///
+/// # Errors
+/// The folders cannot be written.
+pub fn add_pages(state: &Path, bundle: &Path) -> Result<(), Error> {
+    match fs::rename(state.join(PAGES), folder(bundle, MOVING)?.join(PAGES)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(MOVING, &error)),
+        _ => Ok(()),
+    }
 }
 
 fn ignore_marker(files: &Path) -> PathBuf {

@@ -503,6 +503,16 @@ pub fn replace_standard(number: RawFd, fd: BorrowedFd<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Makes `target` mean the open file of `other`, close-on-exec. Calls in progress go on with its former file.
+///
+/// # Errors
+/// As dup3(2).
+pub fn replace(target: BorrowedFd<'_>, other: BorrowedFd<'_>) -> Result<()> {
+    // SAFETY: the number stays open at all times, and keeps its owner.
+    let done = unsafe { libc::dup3(other.as_raw_fd(), target.as_raw_fd(), libc::O_CLOEXEC) };
+    check("dup3", i64::from(done)).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

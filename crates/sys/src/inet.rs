@@ -253,7 +253,7 @@ pub fn connect_as(
     limit: std::time::Duration,
 ) -> Result<()> {
     let number = socket.as_fd().as_raw_fd();
-    set_on(socket, libc::IPPROTO_IP, libc::IP_TRANSPARENT, "setsockopt(IP_TRANSPARENT)")?;
+    make_transparent(socket)?;
     set_on(socket, libc::SOL_SOCKET, libc::SO_REUSEADDR, "setsockopt(SO_REUSEADDR)")?;
     crate::descriptor::set_send_timeout(socket.as_fd(), limit)?;
     if bind(socket, &encode(client)).is_err() {
@@ -264,6 +264,14 @@ pub fn connect_as(
     let done = unsafe { libc::connect(number, to.as_ptr().cast(), to.len() as libc::socklen_t) };
     check("connect", i64::from(done))?;
     crate::descriptor::set_send_timeout(socket.as_fd(), std::time::Duration::ZERO)
+}
+
+/// Lets a socket use any address as its own.
+///
+/// # Errors
+/// `EPERM` without `CAP_NET_ADMIN` in the namespace.
+pub fn make_transparent(socket: &impl AsFd) -> Result<()> {
+    set_on(socket, libc::IPPROTO_IP, libc::IP_TRANSPARENT, "setsockopt(IP_TRANSPARENT)")
 }
 
 fn set_on(socket: &impl AsFd, level: i32, option: i32, call: &'static str) -> Result<()> {

@@ -199,15 +199,7 @@ struct Interruptions(libc::timer_t);
 
 impl Interruptions {
     fn every(pause: Duration) -> Result<Interruptions> {
-        extern "C" fn nothing(_: i32) {}
-        // SAFETY: zero is a valid value of every field: no flags, so no `SA_RESTART`, and an empty mask.
-        let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
-        action.sa_sigaction = nothing as extern "C" fn(i32) as usize;
-        // SAFETY: the action lives across the call, and its handler does nothing.
-        let done =
-            unsafe { libc::sigaction(libc::SIGURG, &raw const action, std::ptr::null_mut()) };
-        check("sigaction", i64::from(done))?;
-        crate::signals::unblock(&[libc::SIGURG])?;
+        crate::signals::allow_interrupts()?;
         // SAFETY: zero is a valid value of every field.
         let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
         (event.sigev_notify, event.sigev_signo) = (libc::SIGEV_THREAD_ID, libc::SIGURG);

@@ -20,6 +20,28 @@ pub fn unblock(signals: &[i32]) -> Result<()> {
     mask(libc::SIG_UNBLOCK, signals)
 }
 
+/// Makes `SIGURG` interrupt the blocking calls of this thread, and do nothing else.
+///
+/// # Errors
+/// As sigaction(2).
+pub fn allow_interrupts() -> Result<()> {
+    extern "C" fn nothing(_: i32) {}
+    // SAFETY: zero is a valid value of every field: no flags, so no `SA_RESTART`, and an empty mask.
+    let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
+    action.sa_sigaction = nothing as extern "C" fn(i32) as usize;
+    // SAFETY: the action lives across the call, and its handler does nothing.
+    let done = unsafe { libc::sigaction(libc::SIGURG, &raw const action, std::ptr::null_mut()) };
+    check("sigaction", i64::from(done))?;
+    unblock(&[libc::SIGURG])
+}
+
+/// Interrupts a thread that has called [`allow_interrupts`].
+pub fn interrupt<T>(thread: &std::thread::JoinHandle<T>) {
+    use std::os::unix::thread::JoinHandleExt;
+    // SAFETY: the handle keeps the thread's id valid, also after its end.
+    unsafe { libc::pthread_kill(thread.as_pthread_t() as libc::pthread_t, libc::SIGURG) };
+}
+
 /// Ignores a signal in the whole process.
 ///
 /// # Errors

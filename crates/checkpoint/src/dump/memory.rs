@@ -169,6 +169,11 @@ impl Transfer {
         self.continued
     }
 
+    /// The pages that the destination holds.
+    pub(super) fn held(&self) -> Vec<Range<u64>> {
+        self.held.iter().collect()
+    }
+
     /// Forgets the pages that the destination drops when it applies a new layout.
     pub(super) fn updated(self, space: &Space) -> Transfer {
         let layout = Some(space.clone());

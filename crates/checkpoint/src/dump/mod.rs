@@ -18,6 +18,7 @@ use crate::devices::{RootDevice, Search};
 use crate::error::{Error, Result, busy, unsupported};
 use crate::extension::Instruction;
 use crate::image::{Image, MAX_PROCESSES, PendingSignal, Record, Timer};
+use crate::page_log::{LastRound, LoggedPages, PageLog};
 use crate::proc::{self, Mounts};
 use crate::protection_keys::ProtectionKeys;
 use crate::segments::{self, Attachment, Segment};
@@ -117,16 +118,22 @@ impl Member {
 /// The processes that a freeze has stopped so far, and those that it may take over.
 type Freezing<'a> = (&'a mut Vec<Tracee>, &'a mut Clients);
 
+/// What a [`Dumper`] has sent so far.
+#[derive(Default)]
+pub struct Progress {
+    /// By pid inside the sandbox.
+    transfers: HashMap<u32, Transfer>,
+    /// The last [`Instruction::Terminals`].
+    terminals: Vec<(u32, u32)>,
+}
+
 /// Dumps a process, and optionally its descendants.
 pub struct Dumper<'a> {
     sandbox: &'a dyn Sandbox,
     root: u32,
     with_descendants: bool,
     mounts: Mounts,
-    /// By pid inside the sandbox.
-    transfers: HashMap<u32, Transfer>,
-    /// The last [`Instruction::Terminals`].
-    terminals: Vec<(u32, u32)>,
+    progress: Progress,
     archive: Archive,
     stat_calls: Search,
 }
@@ -138,22 +145,18 @@ impl<'a> Dumper<'a> {
     /// The process is gone.
     pub fn new(sandbox: &'a dyn Sandbox, root: u32, with_descendants: bool) -> Result<Self> {
         let mounts = Mounts::read(root)?;
-        let (transfers, terminals, archive, stat_calls) = Default::default();
-        Ok(Dumper {
-            sandbox,
-            root,
-            with_descendants,
-            mounts,
-            transfers,
-            terminals,
-            archive,
-            stat_calls,
-        })
+        let (progress, archive, stat_calls) = Default::default();
+        Ok(Dumper { sandbox, root, with_descendants, mounts, progress, archive, stat_calls })
     }
 
     /// Lets the dump refer to the files of an archive that is restored before it.
     pub fn refer_to(&mut self, archive: Archive) {
         self.archive = archive;
+    }
+
+    /// Exchanges its progress, so that another dumper of the tree can go on with the same [`PageLog`].
+    pub fn swap_progress(&mut self, other: &mut Progress) {
+        std::mem::swap(&mut self.progress, other);
     }
 
     /// The System V segments that the tree has attached.
@@ -210,7 +213,7 @@ impl<'a> Dumper<'a> {
         self.send_layout(&spaces, sink)?;
         let mut bytes = 0;
         for space in &spaces {
-            let transfer = self.transfers.entry(space.pid()).or_default();
+            let transfer = self.progress.transfers.entry(space.pid()).or_default();
             if transfer.tracker.is_none()
                 && pagemap::PageMap::open(space.process).is_ok_and(|map| map.can_track_writes())
                 && space.private_bytes() >= TRACKING_THRESHOLD
@@ -381,20 +384,21 @@ impl<'a> Dumper<'a> {
     }
 
     fn send_layout(&mut self, spaces: &[AddressSpace], sink: &dyn Sink) -> Result<()> {
-        let mut old = std::mem::take(&mut self.transfers);
+        let mut old = std::mem::take(&mut self.progress.transfers);
         let terminals =
             Vec::from_iter(spaces.iter().filter_map(|it| Some((it.pid(), it.terminal?))));
-        if terminals != self.terminals {
+        if terminals != self.progress.terminals {
             old.retain(|pid, _| spaces.first().is_some_and(|root| root.pid() == *pid));
-            self.terminals.clone_from(&terminals);
+            self.progress.terminals.clone_from(&terminals);
             Instruction::Terminals(terminals).send(sink)?;
         }
         for space in spaces {
             // The destination recreates the children of a process that it recreates.
             let parent = space.space.identity.parent;
-            let has_parent = parent.is_none_or(|parent| self.transfers[&parent].is_continued());
+            let has_parent =
+                parent.is_none_or(|parent| self.progress.transfers[&parent].is_continued());
             let transfer = old.remove(&space.pid()).filter(|_| has_parent).unwrap_or_default();
-            self.transfers.insert(space.pid(), transfer.updated(&space.space));
+            self.progress.transfers.insert(space.pid(), transfer.updated(&space.space));
         }
         sink.send(Record::Layout(spaces.iter().map(|space| space.space.clone()).collect()))
     }
@@ -454,6 +458,28 @@ pub struct Frozen {
 }
 
 impl Frozen {
+    /// Like [`Frozen::dump`], after pre-copy rounds into `log`. The remaining pages go there too.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn dump_logged(
+        &mut self,
+        dumper: &mut Dumper<'_>,
+        log: &PageLog,
+        sink: &dyn Sink,
+    ) -> Result<Image> {
+        // The log has dropped this record.
+        if !dumper.progress.terminals.is_empty() {
+            Instruction::Terminals(dumper.progress.terminals.clone()).send(sink)?;
+        }
+        let mut image = self.dump(dumper, &LastRound { log, image: sink })?;
+        let present = dumper.progress.transfers.iter().map(|(pid, it)| (*pid, it.held())).collect();
+        image
+            .supplements
+            .push(Supplement::LoggedPages(LoggedPages { log_length: log.length(), present }));
+        Ok(image)
+    }
+
     pub(crate) fn root(&self) -> &Tracee {
         &self.tracees[0]
     }
@@ -536,7 +562,7 @@ impl Frozen {
             self.segments.iter().try_for_each(|segment| segment.send(helper, sink))?;
         }
         for space in &self.spaces {
-            dumper.transfers.entry(space.pid()).or_default().send_rest(space, sink)?;
+            dumper.progress.transfers.entry(space.pid()).or_default().send_rest(space, sink)?;
         }
         files::add_late_expiries(self, &mut image);
         Ok(image)

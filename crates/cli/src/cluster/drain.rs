@@ -3,10 +3,11 @@
 use crate::arguments::ListArguments;
 use crate::caller::engine;
 use crate::cluster::nodes;
-use crate::failure::{Failure, print_error};
+use crate::failure::{Failure, print_error, print_warning};
 use dvs_api::client::Client;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::protocol::{EXIT_DVS, NodeInfo, Request, Response};
+use dvs_api::replication::ReplicationRequest;
 use std::time::Duration;
 
 /// Between two looks whether nodes are empty.
@@ -30,7 +31,7 @@ pub(crate) struct NodesArguments {
 pub(crate) struct DrainArguments {
     #[command(flatten)]
     nodes: NodesArguments,
-    /// Return only when no container has a part on them any more.
+    /// Return only when no container has a part on them, and no connection enters there.
     #[arg(long)]
     wait: bool,
     /// Move running processes and detached containers to other nodes, and name what cannot move.
@@ -45,18 +46,37 @@ pub(crate) struct DrainArguments {
 pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
     let DrainArguments { nodes: arguments, wait, migrate } = arguments;
     let client = set(&arguments.nodes, true)?;
+    let mut reported = 0;
     loop {
         if *migrate && !evacuate(&client, &find(&client, &arguments.nodes)?)? {
             return Ok(EXIT_DVS);
         }
         let found = find(&client, &arguments.nodes)?;
-        if !wait || found.iter().all(|node| node.containers == 0) {
+        let connections = found.iter().map(relayed_connections).sum::<Result<u64, _>>()?;
+        if connections > 0 && std::mem::replace(&mut reported, connections) != connections {
+            let waits = if *wait { "; waiting for their end" } else { "" };
+            print_warning(&format!(
+                "connections of moved containers that still enter at {}: {connections}{waits}",
+                arguments.nodes.join(", ")
+            ));
+        }
+        if !wait || connections == 0 && found.iter().all(|node| node.containers == 0) {
             if *migrate {
                 crate::copies::status::warn_of_set_aside(&arguments.nodes);
             }
             return nodes::print_nodes(&found, &arguments.list).map(|()| 0);
         }
         std::thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// How many connections of containers that have moved away enter at a node.
+fn relayed_connections(node: &NodeInfo) -> Result<u64, Failure> {
+    let (client, _) = dvs_engine::daemons::home(engine().permanent_nodes()?)?;
+    match client.replication(ReplicationRequest::RelayedConnections(node.name.clone())) {
+        // An earlier release relays none, and does not know the request.
+        Err(failure) if failure.message.ends_with("dvs node restart --all") => Ok(0),
+        count => count,
     }
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn follow(
                 }
             }
         }
-        if answer && let Some((response, _)) = line.receive(&[])? {
+        if answer && let Some((response, descriptors)) = line.receive(&[])? {
             match response {
                 Response::Manage(ManageResponse::Output(pieces)) => {
                     for piece in &pieces {
@@ -106,6 +106,9 @@ pub(crate) fn follow(
                     }
                 }
                 Response::Manage(ManageResponse::Exit(code)) => break code,
+                Response::Manage(ManageResponse::Attached { .. }) if line.take_moved() => {
+                    typing.iter().for_each(|typing| typing.redirect(descriptors.first()));
+                }
                 // By another daemon; the way to the input is the same.
                 Response::Manage(ManageResponse::Attached { .. }) => {}
                 other => return Err(line.unexpected(&other)),

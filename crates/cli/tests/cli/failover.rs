@@ -38,6 +38,21 @@ fn a_rootless_redis_outlives_the_drain_of_each_host() {
 }
 
 #[test]
+fn connections_and_followers_go_with_a_home() {
+    scenario(&["../failover/connections"]);
+}
+
+#[test]
+fn connections_go_with_a_rootless_home() {
+    scenario(&["../failover/connections", "rootless"]);
+}
+
+#[test]
+fn pgbench_sees_no_error_while_three_hosts_are_switched_off() {
+    scenario(&["../failover/maintenance"]);
+}
+
+#[test]
 fn no_restored_or_damaged_copy_wins() {
     scenario(&["../failover/damage"]);
 }

@@ -248,10 +248,10 @@ fn tell_output(
     send_pieces(answers, pieces)?;
     while follow && !watch.is_gone() {
         // Looked at before the output is: what came before the end is told.
-        let over = matches!(entry.phase(), Phase::Exited | Phase::Removed);
-        let told = tell_more(entry.output(), &mut place, answers, over)?;
-        if over && !told {
-            break;
+        let end = entry.output_end();
+        let told = tell_more(entry.output(), &mut place, answers, end.is_some())?;
+        if let Some(end) = end.filter(|_| !told) {
+            return answers.send(&end.map_or_else(Response::Failed, |()| Response::Done), &[]);
         }
     }
     answers.send(&Response::Done, &[])

@@ -106,6 +106,10 @@ struct State {
     is_in_replacement: bool,
     /// Its home is being moved, which excludes a replacement.
     is_moving: bool,
+    /// The last run that a move has suspended.
+    suspended: Option<u64>,
+    /// The node that it has moved to.
+    moved_to: Option<String>,
     health: Health,
     restarts: Restarts,
     began: Instant,
@@ -190,12 +194,16 @@ impl Entry {
     pub(crate) fn wait_exit(&self, life: u64, patience: Duration) -> Option<Result<u8, Failure>> {
         let runs = |state: &mut State| {
             state.awaits_first_run()
+                || state.is_in_transit(life)
                 || state.life == life && matches!(state.phase, Phase::Starting | Phase::Running)
         };
         let waited = self.changed.wait_timeout_while(self.lock(), patience, runs);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if runs(&mut state) {
             return None;
+        }
+        if let Some(moved) = state.redirection(life) {
+            return Some(Err(moved));
         }
         let exit = state.record.exit.as_ref().map(|exit| exit.code);
         let name = &state.record.name;
@@ -449,6 +457,8 @@ impl Entry {
                 visited: false,
                 is_in_replacement: false,
                 is_moving: false,
+                suspended: None,
+                moved_to: None,
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),

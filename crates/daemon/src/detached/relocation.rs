@@ -2,7 +2,7 @@
 
 use super::checkpoints::END_TIMEOUT;
 use super::restart::{Next, Restarts, Run};
-use super::{Entry, MAX_DETACHED, Registry, portable, seconds};
+use super::{Entry, MAX_DETACHED, Phase, Registry, State, portable, seconds};
 use crate::state::Host;
 use dvs_api::error::{EXIT_KILLED, reason};
 use dvs_api::settings::Settings;
@@ -12,9 +12,10 @@ use dvs_store::checkpoints::{self, Opened};
 use dvs_store::durable;
 use dvs_store::folders::{private_folder, remove_tree};
 use dvs_store::record::{self, Exit, Record};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A file in the container's folder with the name of a node that may have started it.
 const DESTINATION: &str = "moved-to";
@@ -68,6 +69,23 @@ impl Registry {
             .and_then(|()| super::load(&self.state, &folder).map_err(failed))
             .inspect_err(|_| self.remove_folder(&folder))?;
         Ok(Arc::clone(entries.entry(record.name.clone()).or_insert(Arc::new(entry))))
+    }
+}
+
+impl State {
+    /// Whether a move has suspended this run, and has no outcome yet.
+    pub(super) fn is_in_transit(&self, life: u64) -> bool {
+        self.is_moving && self.suspended == Some(life)
+    }
+
+    /// Where a suspended run goes on.
+    pub(super) fn redirection(&self, life: u64) -> Option<Failure> {
+        let name = &self.record.name;
+        match &self.moved_to {
+            _ if self.suspended != Some(life) => None,
+            Some(node) => Some(Failure::moved(&format!("{node}/{name}"))),
+            None => (self.life != life).then(|| Failure::moved(name)),
+        }
     }
 }
 
@@ -143,7 +161,13 @@ impl Entry {
     }
 
     /// Saves its processes below `folder`, if it has any, and ends its run without applying the restart policy.
-    pub(crate) fn suspend(&self, host: &Host, folder: &Path) -> Result<(), Error> {
+    /// Returns when they were frozen.
+    pub(crate) fn suspend(
+        &self,
+        host: &Host,
+        folder: &Path,
+        pages: Option<OwnedFd>,
+    ) -> Result<Instant, Error> {
         if self.is_created() {
             return Err(dvs_api::ErrorKind::Conflict.error(format!(
                 "container {0} has never run; start it before it moves: dvs start {0}",
@@ -151,12 +175,19 @@ impl Entry {
             )));
         }
         let asked = self.ask_to_end(true);
+        let mut frozen = Instant::now();
         if let Ok(home) = host.home(&self.name()) {
-            home.suspend(folder).inspect_err(|_| self.cancel_end())?;
+            let life = self.life();
+            self.lock().suspended = Some(life);
+            let elapsed = home.suspend(folder, pages).inspect_err(|_| {
+                self.lock().suspended = None;
+                self.cancel_end();
+            })?;
+            frozen = Instant::now().checked_sub(elapsed).unwrap_or(frozen);
         }
         let late =
             || Failure::new(format!("container {} has not ended; see: dvs ls", self.name())).into();
-        self.wait_ended(asked, END_TIMEOUT).then_some(()).ok_or_else(late)
+        self.wait_ended(asked, END_TIMEOUT).then_some(frozen).ok_or_else(late)
     }
 
     /// Starts it with the processes that [`Entry::suspend`] has saved, or anew if there were none.
@@ -168,6 +199,19 @@ impl Entry {
         let began = self.begin(host, true);
         self.lock().checkpoint = None;
         began.map(drop)
+    }
+
+    /// Records the new home, for those who follow the suspended run.
+    pub(crate) fn set_moved_to(&self, node: &str) {
+        self.lock().moved_to = Some(node.into());
+    }
+
+    /// Whether its output has ended. A failure tells where it goes on.
+    pub(crate) fn output_end(&self) -> Option<Result<(), Failure>> {
+        let state = self.lock();
+        let has_ended = matches!(state.phase, Phase::Exited | Phase::Removed)
+            && !state.is_in_transit(state.life);
+        has_ended.then(|| state.redirection(state.life).map_or(Ok(()), Err))
     }
 
     /// Links the files of its output into a folder.

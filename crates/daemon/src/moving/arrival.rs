@@ -38,6 +38,7 @@ pub(crate) fn serve(
                 &workspace.path(&part),
                 &workspace.0.join("staging"),
             )?,
+            Step::Pages(length) => super::pages::receive(socket, length, &workspace.pages()?)?,
             Step::Commit { from, record, start } => {
                 let arrival = Arrival { host, id, from, workspace, volumes: Vec::new() };
                 let result = arrival.commit(&record, start);
@@ -101,6 +102,7 @@ impl Arrival<'_> {
             self.move_keys(self.from, host.node())?;
         }
         if start {
+            dvs_store::checkpoints::add_pages(&self.workspace.0, &self.workspace.0)?;
             entry.resume(host, &self.workspace.0)?;
         }
         host.events().tell(

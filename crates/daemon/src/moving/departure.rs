@@ -4,6 +4,7 @@ use super::{Part, Step, Workspace};
 use crate::detached::{Entry, Phase, portable};
 use crate::state::Host;
 use dvs_api::error::reason;
+use dvs_api::level::Level;
 use dvs_api::protocol::{ContainerOptions, Failure, ImageOption};
 use dvs_api::replication::{Moved, ReplicationRequest};
 use dvs_api::settings::Settings;
@@ -167,6 +168,7 @@ impl Host {
 
     fn forget_moved(&self, entry: &Arc<Entry>, to: &str) {
         let (state, anonymous) = (&self.config().state, entry.options().0.anonymous_volumes());
+        entry.set_moved_to(to);
         self.detached().remove(entry);
         for name in anonymous
             .iter()
@@ -220,19 +222,14 @@ impl Departure<'_> {
         let failed = |failure: Failure| format!("container {name} did not move to {to}: {failure}");
         let volumes =
             self.precopy().map_err(|error| ErrorKind::Unavailable.error(failed(error.failure)))?;
-        let (frozen, was_running) = (Instant::now(), self.entry.phase() != Phase::Exited);
-        if was_running {
-            let advise = |error| {
-                ErrorKind::Conflict.error(format!(
-                    "{error}; a stopped container moves without them: dvs stop {name}"
-                ))
-            };
-            self.entry.suspend(self.host, &bundle).map_err(advise)?;
-        }
+        let was_running = self.entry.phase() != Phase::Exited;
+        let (frozen, sent) =
+            if was_running { self.suspend(&bundle)? } else { (Instant::now(), Ok(())) };
         // The destination fetches them when the container starts.
         drop(volumes);
-        if let Err(failure) = self.commit(was_running) {
+        if let Err(failure) = sent.and_then(|()| self.commit(was_running)) {
             let resumed = if was_running {
+                checkpoints::add_pages(&self.workspace.0, &bundle)?;
                 self.entry.resume(self.host, &bundle)
             } else {
                 self.host.settle_departure(&self.entry)
@@ -250,6 +247,35 @@ impl Departure<'_> {
             freeze: if was_running { frozen.elapsed() } else { Duration::ZERO },
             ..self.moved
         })
+    }
+
+    /// Saves and ends the processes. Returns when they were frozen, and whether their memory has been sent.
+    fn suspend(&mut self, bundle: &Path) -> Result<(Instant, Result<(), Failure>), Error> {
+        let (name, to) = (self.entry.name(), self.to);
+        let failed = |error| Failure::new(format!("copying its memory: {}", reason(&error)));
+        let (reader, writer) = UnixStream::pair().map_err(failed)?;
+        let copy = self.workspace.pages().map_err(failed)?;
+        self.socket.set_write_timeout(Some(STEP_TIMEOUT)).map_err(failed)?;
+        let writer = (self.host.common_level() >= Level::SHARED_INIT).then(|| writer.into());
+        let (suspended, sent) = std::thread::scope(|scope| {
+            let forward = || super::pages::forward(&reader, &copy, &self.socket);
+            let sending =
+                std::thread::Builder::new().name("pages".into()).spawn_scoped(scope, forward)?;
+            let suspended = self.entry.suspend(self.host, bundle, writer);
+            // A shim that has not answered may still have the other end.
+            reader.shutdown(std::net::Shutdown::Read)?;
+            Ok((suspended, sending.join().unwrap_or_else(|it| std::panic::resume_unwind(it))))
+        })
+        .map_err(failed)?;
+        self.moved.bytes += sent.as_ref().unwrap_or(&0);
+        match (suspended, sent.map(drop).map_err(failed)) {
+            (Ok(frozen), sent) => Ok((frozen, sent)),
+            (Err(_), Err(failure)) => Err(ErrorKind::Unavailable
+                .error(format!("container {name} did not move to {to}: {failure}"))),
+            (Err(error), Ok(())) => Err(ErrorKind::Conflict.error(format!(
+                "{error}; a stopped container moves without them: dvs stop {name}"
+            ))),
+        }
     }
 
     /// Copies files while the container runs. Its volumes keep a copy at the destination while the result exists.

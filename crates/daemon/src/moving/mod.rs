@@ -1,10 +1,11 @@
 //! Moves the home of a detached container, with its files, output and processes.
 //!
-//! Files are copied while it runs. Its processes are then saved, the rest is copied, and the destination resumes them.
+//! Files and memory are copied while it runs. Its processes are then saved, the rest is copied, and the destination resumes them.
 //! If that fails, they resume at the source.
 
 pub(crate) mod arrival;
 mod departure;
+mod pages;
 
 use crate::state::Host;
 use dvs_api::protocol::{Failure, Text};
@@ -30,6 +31,8 @@ enum Step {
     Folder(Part),
     /// The destination is the home now. Reply: `()`, or the failure after which the source is the home again.
     Commit { from: u16, record: Text, start: bool },
+    /// From level 7 on: so many bytes of the log of its memory follow.
+    Pages(usize),
 }
 
 /// The temporary folder of one move.
@@ -39,6 +42,14 @@ impl Workspace {
     fn create(host: &Host, id: u64) -> Result<Workspace, Failure> {
         let workspace = Workspace(folder(host).join(format!("{id:016x}")));
         private_folder(&workspace.path(&Part::Bundle)).map(|()| workspace)
+    }
+
+    /// Opens the log of the container's memory for appending.
+    fn pages(&self) -> std::io::Result<std::fs::File> {
+        std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.0.join(dvs_store::checkpoints::PAGES))
     }
 
     fn path(&self, part: &Part) -> PathBuf {

@@ -132,6 +132,13 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
         Request::MoveToAnyCpu(container, to) => {
             Response::replication(&host.move_home(&container, &to, true)?)
         }
+        Request::RelayedConnections(node) if node == host.config().name => {
+            Response::replication(&(host.neighbourhood().relayed_connections() as u64))
+        }
+        Request::RelayedConnections(node) => {
+            let client = host.connect_to(&node)?;
+            Response::replication(&client.replication::<u64>(Request::RelayedConnections(node))?)
+        }
         Request::Settle(id) => {
             Response::replication(&begin(id).map(|_operation| host.detached().by_id(id).is_some())?)
         }

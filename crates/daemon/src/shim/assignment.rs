@@ -157,6 +157,11 @@ impl Duty {
         answer.is_some_and(|answer| answer.0)
     }
 
+    /// The daemon, as it holds the connections of moving containers.
+    pub(crate) fn parking(&self) -> Arc<dyn dvs_net::handover::Daemon> {
+        Arc::new(super::parking::RemoteParking(Arc::clone(&self.shim)))
+    }
+
     /// The container's neighbours, which the daemon knows.
     pub(crate) fn neighbours(&self) -> Arc<dyn Neighbours> {
         Arc::new(AtDaemon { shim: Arc::clone(&self.shim), id: self.id })

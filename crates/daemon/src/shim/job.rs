@@ -219,6 +219,14 @@ impl Job {
                         .inspect(|duty| reply.send(&duty.replicas.check(id, &damaged), None));
                 });
             }
+            Action::SuspendLive(folder) => {
+                if let Some((home, pages)) = self.home().zip(descriptors.pop()) {
+                    spawn("suspend", move || {
+                        reply.send(&home.suspend_live(&folder, pages), None);
+                        drop(busy);
+                    });
+                }
+            }
             Action::Ask(question) => {
                 if let Some(home) = self.home() {
                     spawn("asked", move || {

@@ -131,6 +131,8 @@ pub(super) enum Action {
     Ask(Question),
     /// Compare the copies with this id; these files fail their checksums. Reply: `Comparison`, or the failure.
     CheckCopies(u64, Vec<Vec<u8>>),
+    /// From level 7 on: [`dvs_runtime::home::Home::suspend_live`]. Descriptor: the stream for its memory.
+    SuspendLive(PathBuf),
 }
 
 /// What only a running home answers.
@@ -180,6 +182,8 @@ pub(super) enum Report {
     Growth(Growth),
     /// Has the cluster declared this node lost? Reply: `bool`.
     IsLost(u16),
+    /// A connection of a moving container.
+    Parking(super::parking::Request),
 }
 
 /// What a shim asks of its daemon when its container changes its nodes. Lists of nodes have the home first.

@@ -20,6 +20,7 @@ mod child;
 mod growth;
 mod job;
 mod messages;
+mod parking;
 mod peers;
 mod pool;
 mod process;

@@ -161,8 +161,8 @@ impl Pool {
         drop(state);
         let (own, heard) = (Arc::clone(host), Arc::clone(child));
         let listens = spawn("shim", move || {
-            while let Ok((report, _, reply)) = heard.line.receive() {
-                own.shims().heard(&own, &heard, report, reply);
+            while let Ok((report, descriptors, reply)) = heard.line.receive() {
+                own.shims().heard(&own, &heard, (report, descriptors), reply);
             }
             own.shims().bury(&own, &heard);
         });
@@ -171,7 +171,13 @@ impl Pool {
         }
     }
 
-    fn heard(&self, host: &Arc<Host>, child: &Arc<Child>, report: Report, reply: Reply) {
+    fn heard(
+        &self,
+        host: &Arc<Host>,
+        child: &Arc<Child>,
+        (report, descriptors): (Report, Vec<std::os::fd::OwnedFd>),
+        reply: Reply,
+    ) {
         let remote = self.served_by(child);
         let neighbours = |of| remote.as_ref().filter(|it| it.id() == of)?.neighbours();
         match report {
@@ -207,6 +213,12 @@ impl Pool {
             Report::Growth(request) => {
                 let (host, Some(remote)) = (Arc::clone(host), remote) else { return };
                 spawn("growth", move || growth::answer(&host, &remote, request, reply));
+            }
+            Report::Parking(request) => {
+                let daemon = Arc::clone(host.neighbourhood());
+                spawn("parking", move || {
+                    super::parking::answer(&*daemon, &request, descriptors, reply);
+                });
             }
             Report::IsLost(node) => reply.send(&host.is_declared_lost(node), None),
             Report::Traffic(links) => {

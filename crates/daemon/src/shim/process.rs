@@ -277,6 +277,17 @@ impl Shim {
         patience: Duration,
         wait: impl Fn(Pending, Duration) -> Result<T, WireError>,
     ) -> Option<T> {
+        self.ask_with(question, &[], patience, wait)
+    }
+
+    /// Like [`Shim::ask`], with descriptors.
+    pub(super) fn ask_with<T>(
+        &self,
+        question: &Report,
+        descriptors: &[std::os::fd::BorrowedFd<'_>],
+        patience: Duration,
+        wait: impl Fn(Pending, Duration) -> Result<T, WireError>,
+    ) -> Option<T> {
         let until = Instant::now() + patience;
         let rest = || until.checked_duration_since(Instant::now());
         let mut failed: Option<Arc<Line>> = None;
@@ -286,7 +297,7 @@ impl Shim {
             let waited = self.changed.wait_timeout_while(lock(&self.state), rest()?, none);
             let line = waited.unwrap_or_else(PoisonError::into_inner).0.line.clone()?;
             let rest = rest()?;
-            match line.call(question, &[]).and_then(|pending| wait(pending, rest)) {
+            match line.call(question, descriptors).and_then(|pending| wait(pending, rest)) {
                 Ok(answer) => return Some(answer),
                 Err(_) => failed = Some(line),
             }

@@ -225,6 +225,17 @@ impl Remote {
         self.ask(Question::Suspend(folder.into()))?
     }
 
+    pub(crate) fn suspend_live(
+        &self,
+        folder: &std::path::Path,
+        pages: OwnedFd,
+    ) -> Result<Duration, Error> {
+        let order = Order::About(self.id(), Action::SuspendLive(folder.into()));
+        let pending = self.child.line.call(&order, &[pages.as_fd()]);
+        drop(pages);
+        pending.and_then(|it| it.wait(CHECKPOINT_TIMEOUT)).map_err(|error| self.failure(&error))?.0
+    }
+
     pub(crate) fn check_copies(
         &self,
         id: u64,
@@ -234,7 +245,7 @@ impl Remote {
     }
 
     /// The level of a container whose home this shim is.
-    pub(super) fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> Level {
         let level = self.mark().lines().find_map(|line| line.strip_prefix(LEVEL)?.parse().ok());
         level.map_or(Level::BASE, Level)
     }

@@ -91,8 +91,20 @@ impl Served {
         !matches!(self, Served::Shim(remote) if !remote.has_taps())
     }
 
-    pub(crate) fn suspend(&self, folder: &std::path::Path) -> Result<(), dvs_api::Error> {
-        either!(self.suspend(folder))
+    /// Saves and ends the processes, by pre-copy into `pages` if the container's level allows it. Returns for how long
+    /// they have been frozen.
+    pub(crate) fn suspend(
+        &self,
+        folder: &std::path::Path,
+        pages: Option<std::os::fd::OwnedFd>,
+    ) -> Result<std::time::Duration, dvs_api::Error> {
+        let is_old =
+            matches!(self, Served::Shim(it) if it.level() < dvs_api::level::Level::SHARED_INIT);
+        let began = std::time::Instant::now();
+        match pages.filter(|_| !is_old) {
+            Some(pages) => either!(self.suspend_live(folder, pages)),
+            None => either!(self.suspend(folder)).map(|()| began.elapsed()),
+        }
     }
 
     pub(crate) fn connect_for(&self, dial: Dial, client: Ipv4Addr) -> std::io::Result<TcpStream> {

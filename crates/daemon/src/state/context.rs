@@ -89,6 +89,10 @@ impl NodeContext for Host {
         self.duty().map(|duty| duty.replicas.mirrors()).unwrap_or_default()
     }
 
+    fn parking(&self) -> Arc<dyn dvs_net::handover::Daemon> {
+        self.duty().map_or_else(|| Arc::clone(&self.neighbourhood) as _, Duty::parking)
+    }
+
     fn container_level(&self) -> Level {
         self.duty().map_or_else(|| self.common_level(), |duty| duty.level)
     }

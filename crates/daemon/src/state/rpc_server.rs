@@ -99,6 +99,10 @@ impl Host {
             Call::Linger { dc } => self
                 .part_of(dc, from)
                 .map_or_else(|| unknown(dc), |part| Answer::Unsent(part.linger())),
+            Call::Handover { dc, step } => self.part_of(dc, from).map_or_else(
+                || unknown(dc),
+                |part| Answer::Handover(part.hand_over(&step, &self.context().parking())),
+            ),
             Call::Leave { dc } => self.leave(dc, from),
             Call::Processes { dc } => {
                 self.part_of(dc, from).map_or_else(|| unknown(dc), |part| member::processes(&part))

@@ -2,19 +2,22 @@
 
 use super::Home;
 use crate::fs::bind_mounts::bound_paths;
+use crate::net::handover::Step;
 use dvs_api::protocol::{Failure, ShareMode, ShareOption};
 use dvs_api::settings::Settings;
 use dvs_api::{Error, ErrorKind};
-use dvs_checkpoint::Error as DumpError;
+use dvs_checkpoint::{Error as DumpError, PageLog};
 use dvs_container::launch::LaunchSpec;
 use dvs_linux::ProgramRef;
-use dvs_linux::migration::{Expected, Saved, SharedMounts};
+use dvs_linux::migration::{Expected, Moving, Saved, SharedMounts, Target};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
 use dvs_store::locked_folders::LockedFolder;
 use dvs_sys::clock;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 impl Home {
     /// Saves the container's processes and files. Ends the processes unless `leave_running`.
@@ -22,7 +25,7 @@ impl Home {
     /// # Errors
     /// The name is in use, the container has state that cannot be saved, or a step failed. It runs on.
     pub fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
-        self.save_processes((&self.host.config().state, name), leave_running, true)
+        self.save_processes((&self.host.config().state, name), leave_running, true, None)
     }
 
     /// Saves all processes for another home, as the checkpoint [`checkpoints::MOVING`] below `folder`, and ends them.
@@ -30,7 +33,28 @@ impl Home {
     /// # Errors
     /// As [`Home::checkpoint`].
     pub fn suspend(&self, folder: &Path) -> Result<(), Error> {
-        self.save_processes((folder, checkpoints::MOVING), false, false)
+        self.save_processes((folder, checkpoints::MOVING), false, false, None)
+    }
+
+    /// Like [`Home::suspend`], but writes the memory to `pages` by pre-copy, and parks the connections to the outside.
+    /// Returns for how long the processes have been frozen.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn suspend_live(&self, folder: &Path, pages: OwnedFd) -> Result<Duration, Error> {
+        let park = |sockets| {
+            let parked = self.park_connections(sockets);
+            if let Err(error) =
+                checkpoints::store_parked_connections(folder, checkpoints::MOVING, &parked)
+            {
+                log::warn!("the connections of container {} are reset: {error}", self.name());
+            }
+        };
+        let pages = PageLog::new(File::from(pages)).map_err(|it| Failure::new(it.to_string()))?;
+        let moving = Moving { pages, park: &park, frozen: Instant::now().into() };
+        self.hand_over(&Step::Prepare);
+        self.save_processes((folder, checkpoints::MOVING), false, false, Some(&moving))?;
+        Ok(moving.frozen.lock().unwrap().elapsed())
     }
 
     fn save_processes(
@@ -38,6 +62,7 @@ impl Home {
         (state, name): (&Path, &str),
         leave_running: bool,
         with_files: bool,
+        moving: Option<&Moving<'_>>,
     ) -> Result<(), Error> {
         let (info, action) =
             (self.info(), if with_files { "be checkpointed" } else { "move with its processes" });
@@ -117,7 +142,12 @@ impl Home {
         };
         self.part
             .personality
-            .save_checkpoint_with((first.pid, true), (&path, &shared), leave_running, complete)
+            .save_checkpoint_with(
+                (first.pid, true),
+                Target { path: &path, shared: &shared, moving },
+                leave_running,
+                complete,
+            )
             .map_err(|error| match error {
                 DumpError::Failed(reason) => refused(ErrorKind::Other, &reason),
                 DumpError::Busy(reason) | DumpError::Unsupported(reason) => {
@@ -164,23 +194,27 @@ impl Home {
             ))),
             None => Ok(()),
         };
+        let pages = folder.join(checkpoints::PAGES);
         let expected = Expected {
+            pages: Some(&pages),
             check: Some(&check),
             processes: Some(processes as usize),
             ignores_cpu: checkpoints::ignores_cpu(folder),
         };
         let image = (&*folder.join(checkpoints::PROCESSES), checksum);
-        self.part.personality.restore_checkpoint_with(image, spec, standard, expected).map_err(
-            |error| {
-                let name = folder.file_name().unwrap_or_default().to_string_lossy();
-                let subject = if checkpoints::has_files(folder) {
-                    format!("checkpoint {name}")
-                } else {
-                    "its processes".into()
-                };
-                Failure::new(format!("{subject} cannot be restored: {error}"))
-            },
-        )
+        let restored =
+            self.part.personality.restore_checkpoint_with(image, spec, standard, expected);
+        let (program, sockets) = restored.map_err(|error| {
+            let name = folder.file_name().unwrap_or_default().to_string_lossy();
+            let subject = if checkpoints::has_files(folder) {
+                format!("checkpoint {name}")
+            } else {
+                "its processes".into()
+            };
+            Failure::new(format!("{subject} cannot be restored: {error}"))
+        })?;
+        self.resume_connections(folder, sockets);
+        Ok(program)
     }
 }
 

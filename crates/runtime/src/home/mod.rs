@@ -6,6 +6,7 @@ mod built_in;
 mod checkpoints;
 mod create;
 mod drain;
+mod handover;
 mod init;
 mod launch;
 mod linger;

@@ -3,6 +3,7 @@
 pub(crate) mod datagrams;
 pub(crate) mod endpoints;
 pub(crate) mod fd_passing;
+pub mod handover;
 pub(crate) mod inherited;
 pub mod neighbours;
 pub(crate) mod publish;

@@ -97,7 +97,7 @@ impl Doors for PartDoors {
                 let socket = member.ok_or(libc::ECONNREFUSED)?.connect_inside(*port, *client)?;
                 Ok(Connected { socket, other: Other::default(), program: 0 })
             }
-            Target::Resident { .. } => Err(libc::EPROTO),
+            Target::Resident { .. } | Target::Divert(..) | Target::Parked(_) => Err(libc::EPROTO),
             Target::Listener(cookie) => {
                 let socket = self.passing.lending()?.join(from, *cookie)?;
                 Ok(Connected { socket, other: Other::default(), program: 0 })

@@ -24,6 +24,7 @@
 
 pub mod core;
 pub mod datagrams;
+pub mod handover;
 pub mod lending;
 pub mod linger;
 pub mod member;

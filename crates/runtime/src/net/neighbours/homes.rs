@@ -26,6 +26,7 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(40);
 
 /// See the module.
 pub(super) struct Homes {
+    pub(super) node: u16,
     pub(super) streams: Arc<Streams>,
     ways: Arc<Ways>,
     /// Keeps the endpoint.
@@ -45,7 +46,7 @@ impl Homes {
         let streams = Streams::start(node, fresh_number(5) >> 1, ways.clone(), ways.clone());
         let endpoint = host.dvk().dc(DcId(node.into()), NodeId(node)).bind(ENDPOINT);
         let own = ways.serve(endpoint.map_err(|error| error.to_string())?);
-        Ok(Homes { streams: streams.map_err(|error| error.to_string())?, ways, _own: own })
+        Ok(Homes { node, streams: streams.map_err(|error| error.to_string())?, ways, _own: own })
     }
 
     /// The home of a container, and its address.
@@ -118,6 +119,11 @@ impl StreamTransport for Ways {
 
 impl Doors for Ways {
     fn connect(&self, _: u16, target: &Target) -> Result<Connected, i32> {
+        if let Target::Parked(token) = *target {
+            let host = self.host.upgrade().ok_or(libc::ESHUTDOWN)?;
+            let socket = host.neighbourhood().parking.take(token)?;
+            return Ok(Connected { socket, other: Other::default(), program: 0 });
+        }
         let Target::Resident { dial, client, networks } = target else { return Err(libc::EPROTO) };
         let wanted = Wanted::At(number_of(*dial.to.ip()).ok_or(libc::EPROTO)?, networks.clone());
         let found = self.host.upgrade().and_then(|host| host.neighbourhood().look_up(&wanted));

@@ -4,6 +4,7 @@
 //! container's programs on other nodes reach its neighbours through its home.
 
 mod homes;
+mod parking;
 
 use crate::context::NodeContext;
 use crate::home::Home;
@@ -83,6 +84,7 @@ pub struct Neighbourhood {
     /// By the numbers of their addresses.
     listed: Mutex<BTreeMap<u16, Listed>>,
     homes: OnceLock<Homes>,
+    parking: Arc<dvs_net::handover::Parking>,
 }
 
 impl Neighbourhood {
@@ -90,6 +92,7 @@ impl Neighbourhood {
     pub fn open(&self, host: &Arc<dyn NodeContext>) -> std::result::Result<(), Failure> {
         let homes =
             Homes::start(host).map_err(|why| Failure::new(format!("named networks: {why}")))?;
+        homes.streams.set_daemon(Arc::clone(host.neighbourhood()) as _);
         self.homes.get_or_init(|| homes);
         Ok(())
     }

@@ -7,6 +7,7 @@ use super::messages::Refusal;
 use super::sandbox::Container;
 use super::stored_files::{Silenced, Stored};
 use super::tmpfs;
+use crate::core::migration::wants_another_round;
 use crate::messages::{Answer, Request};
 use crate::ports::LaunchFailure;
 use crate::supervisor::DEADLINE;
@@ -14,15 +15,16 @@ use crate::{Personality, ProgramRef};
 use dvs_checkpoint::file::{self, Writer};
 use dvs_checkpoint::image::PendingSignal;
 use dvs_checkpoint::{
-    Archive, Clients, Dumper, Error, Fingerprint, Frozen, Image, Pages, Queues, Record, Restorer,
-    Result, Tracee,
+    Archive, Clients, Dumper, Error, Fingerprint, Frozen, Image, PageLog, Pages, Progress, Queues,
+    Record, Restorer, Result, Tracee,
 };
 use dvs_container::launch::LaunchSpec;
+use dvs_net::handover::Token;
 use dvs_sys::cpu_features;
 use dvs_sys::task::TaskStatus;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
@@ -78,6 +80,27 @@ impl SharedMounts {
     }
 }
 
+/// What a moving home adds to a checkpoint.
+pub struct Moving<'a> {
+    /// Takes the memory, most of it before the freeze.
+    pub pages: PageLog,
+    /// Gets the sockets of the outside connections, once it is certain that the processes end.
+    pub park: &'a (dyn Fn(Vec<(Token, OwnedFd)>) + Sync),
+    /// When the last freeze began.
+    pub frozen: Mutex<Instant>,
+}
+
+/// Where and how a checkpoint is saved.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    /// The file of the first tree.
+    pub path: &'a Path,
+    /// See there.
+    pub shared: &'a SharedMounts,
+    /// See there.
+    pub moving: Option<&'a Moving<'a>>,
+}
+
 /// What the caller knows about a checkpoint that it restores.
 #[derive(Clone, Copy, Default)]
 pub struct Expected<'a> {
@@ -87,6 +110,8 @@ pub struct Expected<'a> {
     pub ignores_cpu: bool,
     /// Runs once the processes have their locks again, and can still refuse the restore.
     pub check: Option<&'a (dyn Fn() -> Result<()> + Sync)>,
+    /// The file that [`Moving::pages`] has been written to.
+    pub pages: Option<&'a Path>,
 }
 
 fn text_of(refusal: Refusal) -> Error {
@@ -131,7 +156,12 @@ impl Personality {
         leave_running: bool,
         complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
-        self.save_checkpoint_with(trees, (path, &SharedMounts::default()), leave_running, complete)
+        self.save_checkpoint_with(
+            trees,
+            Target { path, shared: &SharedMounts::default(), moving: None },
+            leave_running,
+            complete,
+        )
     }
 
     /// Like [`Personality::save_checkpoint`].
@@ -141,7 +171,7 @@ impl Personality {
     pub fn save_checkpoint_with(
         self: &Arc<Self>,
         (pid, all_trees): (u32, bool),
-        target: (&Path, &SharedMounts),
+        target: Target<'_>,
         leave_running: bool,
         mut complete: impl FnMut(&Saved) -> Result<()> + Send,
     ) -> Result<()> {
@@ -159,7 +189,7 @@ impl Personality {
         // Held over all attempts, so that the tree does not spread again between them.
         let (first, _leaving) = gather(pid)?;
         // Starts at the first refusal, because gathering the processes can take longer than the whole wait.
-        let mut busy_since = None;
+        let (mut busy_since, mut progress) = (None, HashMap::new());
         loop {
             self.gather(&Job::default(), first).map_err(text_of)?;
             let fetched = if all_trees { self.fetch_orphans() } else { Ok(()) };
@@ -175,7 +205,7 @@ impl Personality {
             let save = || {
                 self.save_trees(
                     (&roots, busy_since.is_some()),
-                    target,
+                    (target, &mut progress),
                     leave_running,
                     &mut complete,
                 )
@@ -211,7 +241,7 @@ impl Personality {
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),
-        (path, shared): (&Path, &SharedMounts),
+        (target, progress): (Target<'_>, &mut HashMap<u32, Progress>),
         leave_running: bool,
         complete: &mut impl FnMut(&Saved) -> Result<()>,
     ) -> Result<()> {
@@ -228,37 +258,72 @@ impl Personality {
         if self.has_semaphores_or_queues() != Some(false) {
             return Err(Error::Unsupported("it uses System V semaphores or message queues".into()));
         }
-        let check = |root: &u32| {
-            let (dumper, mut start_times) =
-                (Dumper::new(&container, *root, true)?, StartTimes::new());
+        let dumpers = roots.iter().map(|root| Dumper::new(&container, *root, true));
+        let mut dumpers = dumpers.collect::<Result<Vec<_>>>()?;
+        // The next attempt goes on with the pages that this one has copied.
+        progress.retain(|root, _| roots.contains(root) && target.moving.is_some());
+        let mut swap = |dumpers: &mut [Dumper<'_>]| {
+            for (root, dumper) in roots.iter().zip(dumpers) {
+                dumper.swap_progress(progress.entry(*root).or_default());
+            }
+        };
+        swap(&mut dumpers);
+        let trees = (roots, &mut dumpers[..]);
+        let result =
+            self.dump_trees((&container, is_retry), trees, target, leave_running, complete);
+        swap(&mut dumpers);
+        result
+    }
+
+    fn dump_trees(
+        &self,
+        (container, is_retry): (&Container<'_>, bool),
+        (roots, dumpers): (&[u32], &mut [Dumper<'_>]),
+        Target { path, shared, moving }: Target<'_>,
+        leave_running: bool,
+        complete: &mut impl FnMut(&Saved) -> Result<()>,
+    ) -> Result<()> {
+        let check = |(root, dumper): (&u32, &Dumper<'_>)| {
+            let mut start_times = StartTimes::new();
             self.read_start_times(*root, &mut start_times);
-            Ok((dumper.check()?.0, dumper, start_times))
+            Ok((dumper.check()?.0, start_times))
         };
-        let checked = roots.iter().map(check).collect::<Result<Vec<_>>>()?;
-        self.check_restorable(checked.iter().map(|(bytes, ..)| bytes).sum())?;
+        let checked = roots.iter().zip(&*dumpers).map(check).collect::<Result<Vec<_>>>()?;
+        self.check_restorable(checked.iter().map(|(bytes, _)| bytes).sum())?;
+        if let Some(Moving { pages, frozen, .. }) = moving {
+            let mut rounds = Vec::new();
+            while wants_another_round(&rounds) {
+                rounds.push(dumpers.iter_mut().map(|it| it.copy_round(pages)).sum::<Result<_>>()?);
+            }
+            *frozen.lock().unwrap() = Instant::now();
+        }
         let mut clients =
-            if is_retry { Clients::stop(&container, roots) } else { Clients::default() };
+            if is_retry { Clients::stop(container, roots) } else { Clients::default() };
         // Connections that wait for a server are cut if they come from the outside, and refused otherwise.
-        let freeze = |(_, dumper, _): &(_, Dumper<'_>, _)| {
-            dumper.freeze_with(&mut clients, Queues::Internet)
-        };
-        let mut trees = checked.iter().map(freeze).collect::<Result<Vec<_>>>()?;
+        let freeze = |dumper: &Dumper<'_>| dumper.freeze_with(&mut clients, Queues::Internet);
+        let mut trees = dumpers.iter().map(freeze).collect::<Result<Vec<_>>>()?;
         let orphans = self.orphans(roots)?;
         let mut silenced = Silenced::default();
-        let files = self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced)?;
+        let mut outside = moving.map(|_| Vec::new());
+        let files =
+            self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced, outside.as_mut())?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
         shared.locked.lock().unwrap().clear();
         let (mut archive, mut pids, mut checksums) = (None, Vec::new(), Vec::new());
-        for (index, (((bytes, mut dumper, start_times), files), mapped)) in
+        for (index, (((bytes, start_times), files), mapped)) in
             checked.into_iter().zip(files).zip(mapped).enumerate()
         {
             let file = File::create(image_path(path, index)).map_err(network_error)?;
             let (writer, frozen) = (Writer::new(BufWriter::new(&file))?, &mut trees[index]);
             if index == 0 {
-                archive = Some(Archive::save(&container, &container.archived, &writer)?);
+                archive = Some(Archive::save(container, &container.archived, &writer)?);
             }
+            let dumper = &mut dumpers[index];
             dumper.refer_to(archive.clone().unwrap_or_default());
-            let mut image = frozen.dump(&mut dumper, &writer)?;
+            let mut image = match moving {
+                Some(moving) => frozen.dump_logged(dumper, &moving.pages, &writer)?,
+                None => frozen.dump(dumper, &writer)?,
+            };
             shared.add_locks(frozen, &image)?;
             self.save_history(roots[index], start_times, &mut image);
             orphans[index].into_iter().for_each(|orphan| image.set_orphan(orphan));
@@ -286,6 +351,7 @@ impl Personality {
         complete(&Saved { pids, checksum: checksums[0], clocks: trees[0].clocks()? })?;
         if !leave_running {
             silenced.0.clear();
+            moving.into_iter().zip(outside).for_each(|(moving, sockets)| (moving.park)(sockets));
             // The container ends with its first program.
             trees.into_iter().rev().try_for_each(|frozen| frozen.retire(&[]).map(drop))?;
         }
@@ -305,10 +371,12 @@ impl Personality {
         spec: &LaunchSpec,
         standard: &[OwnedFd],
     ) -> Result<ProgramRef> {
-        self.restore_checkpoint_with((path, checksum), spec, standard, Expected::default())
+        let restored =
+            self.restore_checkpoint_with((path, checksum), spec, standard, Expected::default());
+        restored.map(|(program, _)| program)
     }
 
-    /// Like [`Personality::restore_checkpoint`].
+    /// Like [`Personality::restore_checkpoint`]. Also returns the new peers of the sockets for [`Moving::park`].
     ///
     /// # Errors
     /// See there.
@@ -318,7 +386,7 @@ impl Personality {
         spec: &LaunchSpec,
         standard: &[OwnedFd],
         expected: Expected<'_>,
-    ) -> Result<ProgramRef> {
+    ) -> Result<(ProgramRef, Vec<(Token, OwnedFd)>)> {
         let paths = Vec::from_iter([path.into()].into_iter().chain(image_paths(path).skip(1)));
         let read = |(index, path): (usize, &PathBuf)| {
             self.read_state(path, (index == 0).then_some(checksum), expected.ignores_cpu)
@@ -336,6 +404,7 @@ impl Personality {
         let programs = programs.map(|(_, image)| self.start_placeholder(root(image), spec));
         let programs = programs.collect::<Result<Vec<_>>>()?;
         let first = programs.first().ok_or_else(inconsistent)?.clone();
+        let mut outside = Vec::new();
         on_own_thread(|| {
             let user = (spec.credentials.uids[1], spec.credentials.gids[1]);
             let container = Container::new(self)?.with_new_inodes().with_user(user);
@@ -350,7 +419,8 @@ impl Personality {
             let mut restorers = Vec::new();
             for (path, (state, image)) in paths.iter().zip(&trees) {
                 let placeholder = placeholders.remove(&root(image)).ok_or_else(inconsistent)?;
-                let mut restorer = Restorer::new(&container, placeholder, Pages::default());
+                let pages = Pages::default();
+                let mut restorer = Restorer::new(&container, placeholder, pages.clone());
                 file::read(open_image(path)?, |record| {
                     // The files of a tmpfs exist by now.
                     if matches!(record, Record::Layout(_)) {
@@ -358,6 +428,7 @@ impl Personality {
                     }
                     restorer.apply(record)
                 })?;
+                pages.fill(image, expected.pages.unwrap_or(Path::new("")))?;
                 restorers.push((restorer, state.signals.clone()));
             }
             let files = Vec::from_iter(trees.iter().flat_map(|(state, _)| &state.files));
@@ -365,7 +436,7 @@ impl Personality {
             let (pids, ids) =
                 (images().flat_map(Image::pids).collect(), images().flat_map(Image::ids).collect());
             let all = Vec::from_iter(restorers.iter().map(|(restorer, _)| restorer));
-            let mut files = self.supply_files(&all, &files, standard)?.into_iter();
+            let mut files = self.supply_files(&all, &files, standard, &mut outside)?.into_iter();
             for ((restorer, _), (state, image)) in restorers.iter_mut().zip(trees) {
                 let keys = Vec::from_iter(image.segment_keys());
                 let history = image.annotation().unwrap_or_default().to_vec();
@@ -381,7 +452,7 @@ impl Personality {
                 .into_iter()
                 .try_for_each(|(restorer, signals)| restorer.resume(&signals).map(drop))
         })?;
-        Ok(first)
+        Ok((first, outside))
     }
 
     /// Verifies the image of a tree, and that this node can run it.

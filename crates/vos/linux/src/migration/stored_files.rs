@@ -3,11 +3,13 @@
 use super::exports::network_error;
 use crate::Personality;
 use dvs_checkpoint::{Error, External, Frozen, Restorer, Result, StreamEnd, Supplied};
+use dvs_net::handover::Token;
 use dvs_net::member::migration::{Connection, Datagram, Port, SocketSettings, take_datagrams};
 use dvs_sys::inet::{self, SocketInfo};
 use dvs_sys::{listener, pipe, repair, task};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
@@ -27,6 +29,13 @@ pub(super) enum Stored {
     Datagrams(Port, Vec<Datagram>),
     /// A Unix connection to another tree.
     Stream(Box<StreamEnd>),
+    /// A connection of a moving container to the outside; see [`dvs_net::handover`].
+    Outside {
+        token: Token,
+        settings: SocketSettings,
+        addresses: [SocketAddr; 2],
+        is_shut_down: bool,
+    },
 }
 
 /// Connections in repair mode. Dropping the list lets them go on.
@@ -92,6 +101,26 @@ fn addresses(file: &External) -> Option<[SocketAddr; 2]> {
     Some(both.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port())))
 }
 
+/// Describes a socket that is closed in an ordinary checkpoint.
+fn store_outside(
+    file: &External,
+    settings: SocketSettings,
+    connections: &[[SocketAddr; 2]],
+    outside: &mut Vec<(Token, OwnedFd)>,
+) -> Result<Stored> {
+    let has_one_tree = |own| connections.iter().filter(|it| **it == own).count() == 1;
+    // After its own shutdown for reading, a socket cannot be read to the peer's end.
+    let can_drain = |halves: &u8| halves & (repair::READING | repair::FIN) != repair::READING;
+    let halves = repair::closed_halves(&file.fd).filter(can_drain);
+    let Some(halves) = halves.filter(|_| addresses(file).is_some_and(has_one_tree)) else {
+        return Ok(Stored::Closed(settings));
+    };
+    let token = RandomState::new().hash_one(outside.len());
+    outside.push((token, file.fd.try_clone().map_err(network_error)?));
+    let addresses = [inet::local_address(&file.fd)?, inet::peer_address(&file.fd)?];
+    Ok(Stored::Outside { token, settings, addresses, is_shut_down: halves & repair::WRITING != 0 })
+}
+
 fn cannot_hold(file: &External) -> Error {
     let is_relayed = file
         .path
@@ -110,12 +139,14 @@ fn cannot_hold(file: &External) -> Error {
 }
 
 impl Personality {
-    /// Describes the external files of each frozen tree. `process` is one of theirs.
+    /// Describes the external files of each frozen tree. `process` is one of theirs. With `outside`, the
+    /// connections to the outside are added there instead of being stored as closed.
     pub(super) fn store_files(
         &self,
         process: u32,
         trees: &[&Frozen],
         silenced: &mut Silenced,
+        mut outside: Option<&mut Vec<(Token, OwnedFd)>>,
     ) -> Result<Vec<Vec<Stored>>> {
         let externals = trees.iter().map(|it| it.externals()).collect::<Result<Vec<_>>>()?;
         check_pipes(&externals, trees)?;
@@ -127,7 +158,12 @@ impl Personality {
         for (frozen, files) in trees.iter().zip(&externals) {
             let store = |(index, file)| match frozen.stream_end(index)? {
                 Some(end) => Ok(Stored::Stream(Box::new(end))),
-                None => self.store_file(file, &connections, silenced),
+                None => match (self.store_file(file, &connections, silenced)?, &mut outside) {
+                    (Stored::Closed(settings), Some(outside)) => {
+                        store_outside(file, settings, &connections, outside)
+                    }
+                    (stored, _) => Ok(stored),
+                },
             };
             all.push(files.iter().enumerate().map(store).collect::<Result<Vec<_>>>()?);
         }
@@ -202,12 +238,13 @@ impl Personality {
         }
     }
 
-    /// Makes the replacements for the files of all trees.
+    /// Makes the replacements for the files of all trees. The peers of outside connections are added to `outside`.
     pub(super) fn supply_files(
         &self,
         restorers: &[&Restorer<'_>],
         files: &[&Stored],
         standard: &[OwnedFd],
+        outside: &mut Vec<(Token, OwnedFd)>,
     ) -> Result<Vec<Supplied>> {
         let (mut made, mut peers, ends) =
             (Vec::new(), HashMap::new(), stream_ends(files.iter().copied()));
@@ -228,6 +265,7 @@ impl Personality {
                 Stored::Connection(connection) | Stored::HalfClosed(connection, _) => {
                     self.new_socket(connection.settings())?
                 }
+                Stored::Outside { settings, .. } => self.new_socket(settings)?,
                 Stored::Closed(settings) => self.unbound_socket(settings)?,
                 Stored::Stream(end) => match peers.remove(&end.inode) {
                     Some(socket) => socket,
@@ -254,6 +292,14 @@ impl Personality {
             .try_for_each(|(connection, _, socket)| connection.restore_silently(socket))?;
         for (connection, halves, socket) in connections() {
             self.member()?.resume_with_halves(connection, socket, halves)?;
+        }
+        for (file, socket) in files.iter().zip(&made) {
+            if let Stored::Outside { token, settings, addresses, is_shut_down } = file {
+                outside.push((*token, self.member()?.reconnect(socket, settings, *addresses)?));
+                if *is_shut_down {
+                    dvs_sys::socket::end_writing(socket);
+                }
+            }
         }
         Ok(made.into_iter().map(Supplied::File).collect())
     }

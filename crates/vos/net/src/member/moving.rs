@@ -58,8 +58,8 @@ pub enum MoveError {
 
 /// The flow table and what belongs to it in this node's kernel.
 #[derive(Default)]
-pub(super) struct Moved {
-    pub(super) flows: Flows,
+pub(crate) struct Moved {
+    pub(crate) flows: Flows,
     rules: BTreeMap<End, Vec<Rule>>,
     /// The ends that are here, by their sockets' cookies.
     pub(super) sockets: HashMap<u64, End>,
@@ -234,7 +234,7 @@ impl Member {
         self.wire.others().for_each(|node| self.transport.notify(node, notice));
     }
 
-    pub(super) fn moved(&self) -> MutexGuard<'_, Moved> {
+    pub(crate) fn moved(&self) -> MutexGuard<'_, Moved> {
         self.moved.lock().unwrap()
     }
 }

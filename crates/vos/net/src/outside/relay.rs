@@ -1,12 +1,15 @@
 //! Two sockets joined to one connection: bytes, half-closes and resets pass in both directions.
 
+use crate::handover::{self, Daemon, Outcome, SocketKey, Token};
 use crate::linger::Unsent;
+use dvs_sys::signals;
 use dvs_sys::socket::{finish_at_close, keep_alive, reset_at_close, unsent};
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Most connections of one container with the outside, on one node: each is two descriptors and two threads.
@@ -20,7 +23,7 @@ const LOOK: Duration = Duration::from_secs(60);
 
 /// Those of one container.
 #[derive(Default)]
-pub(super) struct Relays(Mutex<Table>);
+pub(crate) struct Relays(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
@@ -35,13 +38,20 @@ impl Table {
     }
 }
 
-struct Relay {
+/// One connection.
+pub struct Relay {
     /// Towards the program, and towards the outside.
     ends: [TcpStream; 2],
     /// What has come from each.
     directions: [Direction; 2],
     lingers: bool,
     failed: AtomicBool,
+    /// That of the first end, once it was needed.
+    key: OnceLock<Option<SocketKey>>,
+    /// Its container's home is moving.
+    is_diverted: AtomicBool,
+    /// Its second end has been exchanged.
+    is_parked: AtomicBool,
     all: Arc<Relays>,
     number: u64,
 }
@@ -50,6 +60,9 @@ struct Relay {
 struct Direction {
     bytes: AtomicU64,
     over: AtomicBool,
+    thread: OnceLock<JoinHandle<()>>,
+    /// Its thread no longer uses the parked socket.
+    has_let_go: AtomicBool,
 }
 
 impl Relays {
@@ -61,6 +74,16 @@ impl Relays {
     /// container's end waits for what the first one has sent.
     pub(super) fn start(
         self: &Arc<Self>,
+        ends: [TcpStream; 2],
+        lingers: bool,
+    ) -> std::io::Result<()> {
+        self.start_after(Vec::new(), ends, lingers)
+    }
+
+    /// Like [`Relays::start`]. The first end gets `earlier` before all else.
+    pub(crate) fn start_after(
+        self: &Arc<Self>,
+        earlier: Vec<u8>,
         ends: [TcpStream; 2],
         lingers: bool,
     ) -> std::io::Result<()> {
@@ -76,28 +99,55 @@ impl Relays {
             directions: Default::default(),
             lingers,
             failed: false.into(),
+            key: OnceLock::new(),
+            is_diverted: false.into(),
+            is_parked: false.into(),
             all: Arc::clone(self),
             number,
         });
         table.next += 1;
         table.running.insert(number, Arc::downgrade(&relay));
         drop(table);
-        let begin = |from| {
-            let relay = Arc::clone(&relay);
+        let begin = |(from, earlier): (usize, Vec<u8>)| {
+            let own = Arc::clone(&relay);
             let thread = std::thread::Builder::new().name("net-relay".into()).stack_size(STACK);
             let carry = move || {
-                relay.carry(from).unwrap_or_else(|_| relay.fail());
-                relay.directions[from].over.store(true, Ordering::SeqCst);
+                own.carry(from, earlier).unwrap_or_else(|_| own.fail());
+                own.directions[from].over.store(true, Ordering::SeqCst);
             };
-            thread.spawn(carry).map(drop)
+            thread.spawn(carry).map(|thread| drop(relay.directions[from].thread.set(thread)))
         };
-        (0..2).try_for_each(begin).inspect_err(|_| relay.fail())
+        [Vec::new(), earlier]
+            .into_iter()
+            .enumerate()
+            .try_for_each(begin)
+            .inspect_err(|_| relay.fail())
+    }
+
+    fn all(&self) -> impl Iterator<Item = Arc<Relay>> {
+        // Not under the lock, which the end of one takes.
+        let all: Vec<_> = self.0.lock().unwrap().running.values().cloned().collect();
+        all.into_iter().filter_map(|relay| relay.upgrade())
+    }
+
+    /// The relay that has the peer of a program's socket. It counts as diverted from now on.
+    pub(crate) fn facing(&self, socket: &SocketKey) -> Option<Arc<Relay>> {
+        let is_it = |relay: &Arc<Relay>| {
+            let key = relay.key.get_or_init(|| SocketKey::of(&relay.ends[0]));
+            key.is_some_and(|key| key.faces(socket, true))
+        };
+        self.all().find(is_it).inspect(|it| it.is_diverted.store(true, Ordering::SeqCst))
+    }
+
+    pub(super) fn is_diverting(&self) -> bool {
+        self.all().any(|relay| {
+            relay.is_diverted.load(Ordering::SeqCst)
+                && !relay.directions[0].over.load(Ordering::SeqCst)
+        })
     }
 
     pub(super) fn unsent(&self) -> Unsent {
-        // Not under the lock, which the end of one takes.
-        let all: Vec<_> = self.0.lock().unwrap().running.values().cloned().collect();
-        all.iter().filter_map(|relay| relay.upgrade()?.unsent()).sum()
+        self.all().filter_map(|relay| relay.unsent()).sum()
     }
 
     /// Ends all of them, and takes no more. The outside gets a reset where it has not got all.
@@ -120,16 +170,54 @@ impl Relays {
 }
 
 impl Relay {
+    /// Identifies the socket towards the outside.
+    #[must_use]
+    pub fn outer(&self) -> Option<SocketKey> {
+        SocketKey::of(&self.ends[1])
+    }
+
+    /// Hands the socket towards the outside to the daemon; see [`crate::handover`].
+    pub fn park(&self, token: Token, daemon: &dyn Daemon) -> Outcome {
+        let Ok((outer, rest)) = handover::exchange(&self.ends[1]) else { return Outcome::Lost };
+        self.is_parked.store(true, Ordering::SeqCst);
+        for Direction { over, thread, has_let_go, .. } in &self.directions {
+            while !over.load(Ordering::SeqCst) && !has_let_go.load(Ordering::SeqCst) {
+                thread.get().into_iter().for_each(signals::interrupt);
+                std::thread::sleep(Duration::from_micros(100));
+            }
+        }
+        if self.failed.load(Ordering::SeqCst) {
+            return Outcome::Lost;
+        }
+        daemon.park(token, outer, Some(rest))
+    }
+
     fn unsent(&self) -> Option<Unsent> {
-        let Direction { bytes, over } = &self.directions[0];
+        let Direction { bytes, over, .. } = &self.directions[0];
         (self.lingers && !over.load(Ordering::SeqCst))
             .then(|| Unsent::one(bytes.load(Ordering::Relaxed), unsent(&self.ends[1])))
     }
 
     /// One direction.
-    fn carry(&self, from: usize) -> std::io::Result<()> {
-        let bytes = &self.directions[from].bytes;
-        let (mut from, mut to) = (&self.ends[from], &self.ends[1 - from]);
+    fn carry(&self, from: usize, earlier: Vec<u8>) -> std::io::Result<()> {
+        let Direction { bytes, has_let_go, .. } = &self.directions[from];
+        let (mut from, to) = (&self.ends[from], &self.ends[1 - from]);
+        let before_call = || {
+            if self.is_parked.load(Ordering::SeqCst) {
+                has_let_go.store(true, Ordering::SeqCst);
+            }
+        };
+        let write_all = |mut rest: &[u8]| {
+            while !rest.is_empty() {
+                before_call();
+                match { to }.write(rest) {
+                    Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                    length => rest = &rest[length?..],
+                }
+            }
+            std::io::Result::Ok(())
+        };
+        signals::allow_interrupts()?;
         from.set_nonblocking(false)?;
         to.set_nonblocking(false)?;
         // What is carried from another node is no connection of TCP, and has no such delay.
@@ -137,8 +225,11 @@ impl Relay {
         // A program's own probes end here, so nobody else would notice a peer that has vanished.
         keep_alive(from);
         from.set_read_timeout(Some(LOOK))?;
+        write_all(&earlier)?;
+        drop(earlier);
         let mut block = vec![0; BLOCK];
         loop {
+            before_call();
             match from.read(&mut block) {
                 // An orderly end would pass off half of an answer as all of it.
                 Ok(0) if self.failed.load(Ordering::SeqCst) => return Ok(()),
@@ -147,7 +238,7 @@ impl Relay {
                     return to.shutdown(Shutdown::Write);
                 }
                 Ok(length) => {
-                    to.write_all(&block[..length])?;
+                    write_all(&block[..length])?;
                     bytes.fetch_add(length as u64, Ordering::Relaxed);
                 }
                 Err(error)

@@ -2,7 +2,8 @@
 
 use super::names;
 use super::packet::{Unreachable, refusal, turn_around, unreachable};
-use super::relay::Relays;
+use super::relay::{Relay, Relays};
+use crate::handover::SocketKey;
 use crate::linger::Unsent;
 use crate::member::Member;
 use crate::messages::Protocol;
@@ -41,7 +42,7 @@ pub(crate) struct Connections {
     flows: Mutex<HashMap<Flow, State>>,
     /// Held while one goes from there to the relays.
     joining: Mutex<()>,
-    relays: Arc<Relays>,
+    pub(crate) relays: Arc<Relays>,
 }
 
 impl Connections {
@@ -117,6 +118,18 @@ impl Member {
             |state: &&State| matches!(state, State::Ready(_, since) if since.elapsed() < HANDSHAKE);
         let connections = flows.lock().unwrap().values().filter(is_new).count() as u64;
         [Unsent { connections, progress: 0 }, relays.unsent()].into_iter().sum()
+    }
+
+    /// The relay that has the peer of a program's socket.
+    #[must_use]
+    pub fn relay_facing(&self, socket: &SocketKey) -> Option<Arc<Relay>> {
+        self.connections.relays.facing(socket)
+    }
+
+    /// Whether a relay that [`Member::relay_facing`] has found still has bytes of its program.
+    #[must_use]
+    pub fn is_diverting(&self) -> bool {
+        self.connections.relays.is_diverting()
     }
 
     /// A program asks for a connection to the outside by this frame.

@@ -63,6 +63,10 @@ pub enum Target {
     },
     /// A line for one more stand-in of a listening socket, by its `SO_COOKIE` (see [`crate::lending`]).
     Listener(u64),
+    /// No new connection: the socket of this one is to be parked under the token (see [`crate::handover`]).
+    Divert(StreamId, u64),
+    /// Between daemons: the socket that is parked under this token.
+    Parked(u64),
 }
 
 /// Who has a socket, as `SO_PEERCRED` tells it, in the container's numbers.

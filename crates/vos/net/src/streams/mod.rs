@@ -6,6 +6,7 @@
 //! errors and the bounds of records are kept. One thread waits for all sockets; messages are written to
 //! their socket by the thread that brings them.
 
+mod diverting;
 pub mod flow;
 pub mod messages;
 mod opening;
@@ -14,7 +15,9 @@ mod passing;
 use self::flow::{Flow, MAX_RECORD, PIECE};
 use self::messages::{Note, Open, Opened, Other, StreamId, Target, decode, encode};
 pub use self::opening::Opening;
+pub(crate) use self::opening::tcp_pair;
 use self::passing::{Passing, Worker};
+use crate::handover::{Daemon, SocketKey};
 use crate::linger::Unsent;
 use crate::member::Unreachable;
 use crate::messages::Protocol;
@@ -27,7 +30,7 @@ use std::collections::HashMap;
 use std::io::IoSlice;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Most connections of one node's part.
@@ -118,6 +121,10 @@ struct State {
     over: bool,
     /// Its socket leads out of the container.
     outward: bool,
+    /// Its socket has been parked, and a socket pair takes the remaining bytes.
+    is_diverted: bool,
+    /// Its socket was parked before.
+    is_resumed: bool,
     /// Bytes that have come for it.
     heard: u64,
     passing: Passing,
@@ -147,6 +154,8 @@ struct End {
     /// Descriptors can come with its messages.
     passes: bool,
     since: Instant,
+    /// That of its socket, once it was needed.
+    key: OnceLock<Option<SocketKey>>,
     state: Mutex<State>,
 }
 
@@ -169,6 +178,7 @@ pub struct Streams {
     stopped: AtomicBool,
     watched: Mutex<bool>,
     worker: Worker,
+    daemon: OnceLock<Arc<dyn Daemon>>,
 }
 
 impl std::fmt::Debug for Streams {
@@ -200,6 +210,7 @@ impl Streams {
             stopped: AtomicBool::new(false),
             watched: Mutex::new(false),
             worker: Worker::default(),
+            daemon: OnceLock::new(),
         });
         streams.epoll.add(&streams.stop, libc::EPOLLIN as u32, STOP)?;
         Ok(streams)
@@ -301,6 +312,9 @@ impl Streams {
     }
 
     fn connect(self: &Arc<Self>, from: u16, id: StreamId, target: &Target) -> Opened {
+        if let Target::Divert(stream, token) = *target {
+            return self.park(from, stream, token);
+        }
         self.forget_unwanted(TAKE_LIMIT);
         let connected = self.doors.connect(from, target);
         let Connected { socket, other, program } = match connected {
@@ -312,6 +326,9 @@ impl Streams {
             Ok(end) => {
                 if matches!(target, Target::Neighbour(dial) if dial.protocol == Protocol::Tcp) {
                     end.lead_outward();
+                } else if matches!(target, Target::Parked(_)) {
+                    end.lead_outward();
+                    end.state().is_resumed = true;
                 } else if matches!(target, Target::Port { .. }) {
                     // Only a probe tells a server that has closed from one that has ended its direction.
                     socket::keep_alive(&end.socket);
@@ -364,6 +381,7 @@ impl Streams {
             records,
             passes,
             since,
+            key: OnceLock::new(),
             state: Mutex::new(state),
         });
         {

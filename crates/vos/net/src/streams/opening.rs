@@ -85,7 +85,7 @@ impl Opening {
 }
 
 /// Two connected sockets which, unlike those of unix, can be reset.
-fn tcp_pair() -> std::io::Result<(OwnedFd, OwnedFd)> {
+pub(crate) fn tcp_pair() -> std::io::Result<(OwnedFd, OwnedFd)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let one = TcpStream::connect_timeout(&listener.local_addr()?, PAIR_LIMIT)?;
     let (other, peer) = listener.accept()?;

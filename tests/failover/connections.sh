@@ -1,0 +1,74 @@
+# shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
+# A home moves between the nodes of one host, while every kind of connection streams through it and commands follow it.
+echo 'hosts: files dns' >/run/nsswitch.conf
+ip link add outside up type bridge
+ip address add 192.0.2.1/24 dev outside
+dvs node start --count 3 >/dev/null
+dvs volume create shared >/dev/null
+dvs run -v shared:/shared -- sh -c 'cat >/shared/echo.py' <"$here/../failover/echo.py"
+shared=$(dirname "$(find "$DVS_STATE_DIR/volumes" -name echo.py)")
+start() { env -C / dvs run -d -v shared:/shared -w /shared --network net --name "$@" >/dev/null; }
+outside() { env -C "$shared" python3 echo.py "$@"; }
+listens() { dvs exec "$1" -- bash -c ': </dev/tcp/127.0.0.1/7'; }
+
+env -C "$shared" python3 echo.py serve 7007 &
+server=$!
+start peer --nodes 1 -- python3 echo.py serve 7
+eventually listens peer
+eventually bash -c ': </dev/tcp/192.0.2.1/7007'
+start it --nodes 3 --place home -p 7000:7 -- bash -c '
+    python3 echo.py serve 7 &
+    python3 echo.py check outbound 192.0.2.1 7007 & first=$!
+    python3 echo.py check to-peer peer 7 & second=$!
+    for ((line = 0; line < 1000000; line++)); do echo $line; [ -e stop ] && break; sleep 0.05; done
+    wait $first $second; until [ -e end ]; do sleep 0.05; done; exit 7'
+eventually listens it
+outside check published 127.0.0.1 7000 >published &
+clients=($!)
+dvs exec peer -- python3 echo.py check from-peer it 7 >from-peer &
+clients+=($!)
+dvs wait it >status &
+followers=($!)
+dvs logs -f it >followed &
+followers+=($!)
+(dvs attach it </dev/null >attached 2>/dev/null || echo $? >attach-status) &
+followers+=($!)
+await_progress() {
+    rm -f "$shared"/*.going
+    for name in outbound to-peer published from-peer "$@"; do eventually test -e "$shared/$name.going"; done
+}
+await_progress
+eventually test -s attached
+
+echo '== a move, and another one with the server on a third node'
+dvs migrate it --to n2
+await_progress
+dvs migrate it "$(dvs ps it --json | jq '.[] | select(.command | test("^python3 echo.py serve")) | .pid')" --to n3
+outside check relayed 127.0.0.1 7000 >relayed &
+clients+=($!)
+dvs exec peer -- python3 echo.py check from-far-peer it 7 >from-far-peer &
+clients+=($!)
+await_progress relayed from-far-peer
+for node in n3 n1 n2; do
+    dvs migrate it --to $node
+    await_progress relayed from-far-peer
+done
+
+echo '== a drain counts what enters at its node'
+dvs migrate it --to n3
+await_progress relayed from-far-peer
+timeout 2 dvs node drain --migrate --wait n2 2>warning && die 'the drain did not wait'
+says 0 'still enter at n2: 2; waiting' cat warning
+touch "$shared/stop"
+for client in "${clients[@]}"; do wait "$client"; done
+prints 'published ok from-peer ok relayed ok from-far-peer ok' cat published from-peer relayed from-far-peer
+dvs node drain --migrate --wait n2 >/dev/null
+
+touch "$shared/end"
+for follower in "${followers[@]}"; do wait "$follower"; done
+prints '7 7' cat status attach-status
+prints 'outbound ok to-peer ok' sh -c 'grep ok followed | sort'
+grep -v ok followed | cmp - <(seq 0 "$(grep -v ok followed | tail -n 1)")
+cmp followed <(dvs logs it)
+cmp attached <(tail -n "$(wc -l <attached)" followed)
+kill $server
