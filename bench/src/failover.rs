@@ -4,10 +4,11 @@ use crate::Bench;
 use crate::figures::{Compare, Report};
 use crate::scenario::{self, Figure};
 
-pub(crate) const PARTS: [&str; 6] = ["database", "files", "backup", "loss", "move", RECOVERY];
+pub(crate) const PARTS: [&str; 7] =
+    ["database", "files", "backup", "loss", "move", "checkpoints", RECOVERY];
 /// This part needs hosts with their own disks, so `recovery.sh` runs it.
 const RECOVERY: &str = "recovery";
-const FIGURES: [Figure; 13] = [
+const FIGURES: [Figure; 15] = [
     ("1", "pgbench, time for each transaction, 1 client", "µs", Some("2 x")),
     ("8", "pgbench, time for each transaction, 8 clients", "µs", Some("2 x")),
     ("select", "pgbench --select-only, 8 clients", "µs", Some("1 x")),
@@ -21,6 +22,13 @@ const FIGURES: [Figure; 13] = [
     (RECOVERY, "from booting all hosts after a power cut to a sync on three copies", "ms", None),
     ("small move", "freeze of an empty redis whose home moves", "ms", None),
     ("large move", "the same with 256 MB of keys", "ms", None),
+    (
+        "work",
+        "unit of work in 1 GB with 1,000 page writes a second, checkpoints every 10 s",
+        "µs",
+        Some("1.05 x"),
+    ),
+    ("resume", "from the loss of that home to its next output", "ms", None),
 ];
 
 pub(crate) fn measure(

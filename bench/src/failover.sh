@@ -134,4 +134,45 @@ move() {
     done
 }
 
+checkpoints() {
+    # Fills 1 GB, then computes and writes 1,000 pages a second. It prints the microseconds that each unit of work has
+    # taken over 30 s, and afterwards a line every 10 ms.
+    cat >work.py <<'END'
+import hashlib, random, time
+memory, block = bytearray(b"x") * 10**9, bytes(100_000)
+def work(seconds):
+    began, units, writes = time.monotonic(), 0, 0
+    while (spent := time.monotonic() - began) < seconds:
+        hashlib.md5(block).digest()
+        units += 1
+        while writes < spent * 1000:
+            memory[random.randrange(len(memory))] = writes % 256
+            writes += 1
+    return spent * 1e6 / units
+work(15)
+print(work(30), flush=True)
+while True:
+    work(0.01)
+    print(time.time(), flush=True)
+END
+    provide_numpy
+    start() { on 1 run -d --name work --copies 3 --restart always --image numpy "$@" -- python3 -c "$(<work.py)" >/dev/null; sleep 45; }
+    has_printed() { [ "$(on "$1" logs work)" ]; }
+    first_line() { eventually has_printed "$1"; on "$1" logs work | sed -n 1p; }
+    for _ in $(seq "$rounds"); do
+        start
+        first_line 1 | as 'dvs, no checkpoints' work
+        on 1 rm -f work
+        start --checkpoint-every 10s
+        first_line 1 | as 'dvs, copies: 3' work
+        lost=$EPOCHREALTIME
+        pull_plug 1
+        await_failover 2 work 1
+        first_line 2 | awk "{ print (\$1 - $lost) * 1000 }" | as 'dvs, copies: 3' resume
+        boot 1
+        await_cluster
+        on 1 rm -f work
+    done
+}
+
 for part in $parts; do "$part"; done

@@ -1,5 +1,6 @@
-# shellcheck shell=bash source=/dev/null disable=SC2154 # run sets here and top.
-# The script of ./scene tour: a process moves under its client, a worker pool spreads, and a database survives its host.
+# shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
+# The script of ./scene tour: a process moves under its client, a worker pool spreads, and a computation and a
+# database survive their hosts.
 # It runs under tests/images/run, on three hosts that are network namespaces of this machine.
 command -v redis-server >/dev/null || { echo 'SKIPPED: the tour needs redis-server'; exit; }
 . "$here/../failover/hosts.sh"
@@ -34,7 +35,27 @@ END
 show 1 run --cpus 0.33 --stats --no-balance -- python3 pool.py
 show 1 run --cpus 0.33 --stats -- python3 pool.py
 
-say '3. PostgreSQL survives the loss of its host and of that disk'
+say '3. A computation goes on from its last checkpoint when its host loses power'
+provide base
+show 1 run -d --name sum --copies 3 --restart on-failure --checkpoint-every 1s --image base -- sh -c \
+    'sum=0; for step in $(seq 150); do sum=$((sum + step * step)); echo "step $step, sum $sum"; sleep 0.1; done'
+has_begun() { [[ $(on 1 logs sum) = *'step 50,'* ]]; }
+eventually has_begun
+show 1 ls
+show 1 logs --tail 1 sum
+echo 'pulling the plug of n1'
+pull_plug 1
+await_failover 2 sum 1
+show 2 wait sum
+on 2 logs sum | sed -n '1s/^/its first line on the new host: /p; $s/^/its last line: /p'
+on 2 logs sum | grep -x 'step 1, sum 1' && die 'it has started again'
+prints 'step 150, sum 1136275' on 2 logs --tail 1 sum
+boot 1
+await_cluster
+await_healthy 2 sum
+on 2 rm sum >/dev/null
+
+say '4. PostgreSQL survives the loss of its host and of that disk'
 provide_postgres
 show 1 run -d --name db --copies 3 --restart always --image postgres -p 0.0.0.0:5432:5432 --publish-everywhere
 export PGHOST=10.77.0.3

@@ -70,6 +70,14 @@ provide_redis() {
     umoci config --image oci:redis --config.volume /data --config.workingdir /data
     provide redis
 }
+provide_numpy() {
+    take numpy /usr/bin/{python3,xz} "$(python3 -c 'import os; print(os.path.dirname(os.__file__))')"/{*.py,collections,ctypes,encodings,importlib,json,lib-dynload,logging,re,urllib} \
+        /usr/lib/python3/dist-packages/numpy
+    find numpy -name tests -prune -exec rm -r {} +
+    cp "$here/../failover/compute.py" numpy
+    add_layer base numpy numpy
+    provide numpy
+}
 provide_postgres() {
     pg=$(printf '%s\n' /usr/lib/postgresql/*/bin/initdb | tail -n 1) pg=${pg%/bin/initdb}
     take postgres "$pg"/bin/{postgres,initdb} "$pg"/lib/{plpgsql,dict_snowball,amcheck}.so "${pg/lib/share}" /usr/share/zoneinfo/UTC

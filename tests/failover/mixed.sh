@@ -1,5 +1,6 @@
 # shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # jq and the guests expand their own variables; run sets here and top.
-# Seeded faults, one or two in a round, hit a writing container and an idle volume on hosts with their own disks.
+# Seeded faults, one or two in a round, hit a writing container, a job and an idle volume on hosts with their own disks.
+# Both containers have periodic checkpoints, and the job checks that its memory and files are of one instant.
 # After each round the cluster must be healthy within a minute, and hold every write that ledger.py saw acknowledged.
 #   DVS_SEED               chooses the faults. An even seed uses four hosts, an odd one five
 #   DVS_TEST_FAULTS        their number: 200 in a full run, and otherwise 5
@@ -54,7 +55,7 @@ names() { local IFS=,; echo "[$*] | map(\"n\\(.)\")"; } # HOST...: a jq expressi
 survey() {
     witness=$(first_except "${touched[@]}") is_known=''
     if ask "$witness" copies ls --json >copies.new && ask "$witness" cluster status --json >status.new &&
-        holds '.lease_seconds > 0' cat status.new && holds 'length == 3' cat copies.new; then
+        holds '.lease_seconds > 0' cat status.new && holds 'length == 4' cat copies.new; then
         mv copies.new copies.json
         mv status.new status.json
         is_known=1
@@ -107,7 +108,7 @@ destroy() {
 }
 damage_file() {
     local held name file
-    local -A synced=([db]=layer/log [data]=log [idle]=large)
+    local -A synced=([db]=layer/log [data]=log [idle]=large [job]=layer/synced)
     mapfile -t held < <(jq -r "sort_by(.name)[] | select($in_sync | index(\"n$victim\")).name" copies.json)
     name=${held[variant % ${#held[@]}]}
     file=$top/state$victim/replicas/$(copies "$name" .id)/files/root/${synced[$name]}
@@ -198,13 +199,13 @@ is_healthy() {
         answers_with "$host" ".warnings == [] and .lease_seconds > 0 and (.voters | length) == $((host_count == 5 ? 5 : 3))
             and (.hosts | map(.state)) == [range($host_count) | \"live\"]" cluster status || return
     done
-    answers_with "$witness" 'length == 3 and all(.state == "healthy" and .home != null and .in_sync >= 3)' copies ls || return
+    answers_with "$witness" 'length == 4 and all(.state == "healthy" and .home != null and .in_sync >= 3)' copies ls || return
     cp answer.json copies.json
     # A container would move the idle volume and change its epoch, so its copies are read from the disks.
     for host in $(copies idle "${in_sync}[][1:]"); do
         diff -r original "$top/state$host/replicas/$(copies idle .id)/files/root" || return
     done
-    ask "$witness" exec db -- true
+    ask "$witness" exec db -- true && ask "$witness" exec job -- sh -c '! cat /mismatch 2>/dev/null'
 }
 await_writes() { touch audit; await 'the writer makes no progress' test ! -e audit; }
 verify() {
@@ -213,8 +214,8 @@ verify() {
     note "  healthy after $((SECONDS + recovery_seconds - deadline)) s, with the home on $(copies db .home)"
 }
 compare_copies() {
-    limit=$recovery_seconds ask "$witness" fs check db volume:idle >output 2>&1 || die "dvs fs check failed: $(<output)"
-    [ "$(grep -c ' copies compared, 0 repaired, 0 still different' output)" = 2 ] || die "the copies differed: $(<output)"
+    limit=$recovery_seconds ask "$witness" fs check db job volume:idle >output 2>&1 || die "dvs fs check failed: $(<output)"
+    [ "$(grep -c ' copies compared, 0 repaired, 0 still different' output)" = 3 ] || die "the copies differed: $(<output)"
 }
 
 make_base
@@ -229,8 +230,13 @@ echo small >original/small
 use_idle() { on 1 run --nodes 1 --pull never --image writer -v idle:/idle -v "$PWD/original:/original:ro" -- sh -ec "$1"; }
 on 1 volume create --copies 3 idle >/dev/null
 use_idle 'cp /original/* /idle; sync /idle/* /idle'
-on 1 run -d --name db --copies 3 --restart always --pull never --image writer -v data:/data -- "$PWD/program" 10.77.0.100 9000 >/dev/null
+on 1 run -d --name db --copies 3 --checkpoint-every 2s --restart always --pull never --image writer -v data:/data -- "$PWD/program" 10.77.0.100 9000 >/dev/null
 on 1 exec db -- sh -ec 'for folder in /data /layer; do cd $folder; touch log slots; sync log slots .; done'
+on 1 run -d --name job --copies 3 --checkpoint-every 2s --restart always --pull never --image writer -- sh -c '
+    rm -f /step; step=0
+    while echo $step >/step && sleep 0.2 && stored=$(cat /step) || exit; [ "$stored" = $step ]; do step=$((step + 1)); done
+    echo "the job is at step $step, and its file at $stored" >/mismatch; sync /mismatch /' >/dev/null
+on 1 exec job -- sh -ec 'cd /layer; seq 1000 >synced; sync synced .'
 python3 "$here/../failover/ledger.py" 10.77.0.100 9000 /data /layer >ledger.log 2>&1 &
 
 note "seed $seed: $wanted faults on $host_count hosts"

@@ -272,7 +272,11 @@ impl Client {
         ))
     }
 
-    fn set_patience(&self, patience: Option<Duration>) -> Result<(), Failure> {
+    /// Sets how long an answer may take; `None` for no limit.
+    ///
+    /// # Errors
+    /// Never in practice.
+    pub fn set_patience(&self, patience: Option<Duration>) -> Result<(), Failure> {
         self.stream
             .set_read_timeout(patience)
             .map_err(|error| Failure::new(format!("{}: {}", self.whom, reason(&error))))

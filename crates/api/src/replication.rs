@@ -393,6 +393,43 @@ pub enum ReplicationRequest {
     MoveToAnyCpu(String, String),
     /// Result: how many connections of containers that have moved away enter at the node with this name, as a `u64`.
     RelayedConnections(String),
+    /// Between daemons: a periodic checkpoint follows on this connection.
+    ReceivePeriodic(PeriodicOffer),
+    /// Result: the id and [`PeriodicStatus`] of each container with `--checkpoint-every` that runs here.
+    PeriodicStatus,
+}
+
+/// See [`ReplicationRequest::ReceivePeriodic`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeriodicOffer {
+    /// The container.
+    pub id: u64,
+    /// That of its files.
+    pub epoch: u64,
+    /// The log of pages that the home would extend.
+    pub log: u64,
+    /// The ids of the container and its volumes.
+    pub folders: Vec<u64>,
+    /// The container has `--rollback`.
+    pub may_roll_back: bool,
+}
+
+/// How the periodic checkpoints of a container's run go.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeriodicStatus {
+    /// When the last one that a backup has was taken, in milliseconds since 1970.
+    pub taken: Option<u64>,
+    /// What went wrong in the last attempt.
+    pub error: Option<String>,
+}
+
+impl PeriodicStatus {
+    /// The age of the last checkpoint, by this host's clock.
+    #[must_use]
+    pub fn age(&self) -> Option<std::time::Duration> {
+        let taken = std::time::UNIX_EPOCH + std::time::Duration::from_millis(self.taken?);
+        Some(taken.elapsed().unwrap_or_default())
+    }
 }
 
 impl Response {

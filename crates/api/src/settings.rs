@@ -84,6 +84,10 @@ pub struct Settings {
     pub sockets: Vec<PathBuf>,
     /// How often a placed program starts again after the loss of its node.
     pub retry_lost: u8,
+    /// Milliseconds between the checkpoints that go to its backups.
+    pub checkpoint_every: Option<u64>,
+    /// It resumes from such a checkpoint even if that undoes synced writes.
+    pub rollback: bool,
 }
 
 /// The [`Settings`] for resources that span a container's nodes. Every node of the container gets them.

@@ -34,13 +34,13 @@ pub(crate) struct LoggedPages {
 pub struct PageLog(Mutex<(Box<dyn Write + Send>, u64)>);
 
 impl PageLog {
-    /// Writes the header.
+    /// Goes on with a log that has `length` bytes already.
     ///
     /// # Errors
     /// The stream cannot be written.
-    pub fn new(to: impl Write + Send + 'static) -> Result<PageLog> {
-        let log = PageLog(Mutex::new((Box::new(to), 0)));
-        log.write(&[MAGIC]).map(|()| log)
+    pub fn new(to: impl Write + Send + 'static, length: u64) -> Result<PageLog> {
+        let log = PageLog(Mutex::new((Box::new(to), length)));
+        log.write(&[if length == 0 { MAGIC } else { &[] }]).map(|()| log)
     }
 
     fn write(&self, pieces: &[&[u8]]) -> Result<()> {
@@ -53,7 +53,8 @@ impl PageLog {
         Ok(())
     }
 
-    pub(crate) fn length(&self) -> u64 {
+    /// Its bytes so far.
+    pub fn length(&self) -> u64 {
         self.0.lock().unwrap().1
     }
 }
@@ -212,7 +213,7 @@ mod tests {
 
     fn random_log(random: &mut StdRng) -> (File, LoggedPages, Memory) {
         let (file, mut memory) = (tempfile::tempfile().unwrap(), Memory::new());
-        let log = PageLog::new(file.try_clone().unwrap()).unwrap();
+        let log = PageLog::new(file.try_clone().unwrap(), 0).unwrap();
         for round in 0..random.random_range(1..20) {
             let pid = random.random_range(2..4);
             let pages = (0..16).filter(|_| random.random_bool(0.3)).map(|it| it * PAGE);

@@ -102,7 +102,8 @@ impl Engine {
 
     fn report_start(&self, name: &str, Plan { options, detached, .. }: &Plan, warnings: &[String]) {
         warnings.iter().for_each(|warning| self.warn(warning));
-        let has_copies = Settings::of(options).is_ok_and(|it| it.copies.is_some());
+        let has_copies = Settings::of(options)
+            .is_ok_and(|it| it.copies.is_some() && it.checkpoint_every.is_none());
         if has_copies && detached.restart == RestartPolicy::No && !detached.remove_at_end {
             self.warn(&format!(
                 "{name} keeps its files but stays stopped if its home is lost; to have it start: dvs update --restart unless-stopped {name}"

@@ -134,6 +134,7 @@ impl Applier {
             | Change::SetAside(_)
             | Change::Trust(_)
             | Change::Spool(_)
+            | Change::Savepoint(..)
             | Change::Commit => Ok(()),
         }
     }
@@ -151,6 +152,10 @@ impl Applier {
         self.unsynced.drain().try_for_each(|(_, (file, data_only))| {
             if data_only { file.sync_data() } else { file.sync_all() }
         })
+    }
+
+    pub(crate) fn has_alias(&self, id: FileId) -> Result<bool> {
+        Ok(self.alias(id)?.is_some())
     }
 
     fn alias(&self, id: FileId) -> Result<Option<OwnedFd>> {

@@ -2,17 +2,19 @@
 
 use crate::apply::Applier;
 use crate::aside::Aside;
-use crate::change::{Change, Inspection, Reply, encode};
+use crate::change::{Change, Inspection, Reply, Target, encode};
 use crate::dirty::history::Run;
 use crate::dirty::regions::Region;
 use crate::folder::is_absent;
 use crate::frames;
 use crate::tracker::{Proof, Tracker};
+use crate::undo::{self, Undo};
 use dvs_api::coordination::{read_frame, write_frame};
 use dvs_api::error::reason;
 use dvs_fs::tree::host::snapshot::drop_checksums;
 use dvs_store::durable;
 use dvs_store::replicas::{LocalCopy, Position, Trust};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Result};
 use std::os::unix::net::UnixStream;
@@ -24,7 +26,7 @@ const SPOOL: &str = "redo.new";
 
 /// Keeps a copy up to date until a home below level 3 ends the stream.
 pub fn receive(socket: &UnixStream, copy: &mut LocalCopy) -> Result<()> {
-    copy.forget_history()?;
+    copy.forget_history().and_then(|()| undo::discard(&copy.folder))?;
     let receiver = Receiver::of_folder(&copy.root(), &copy.staging())?;
     Receiver { copy: Some(copy), ..receiver }.serve(socket)
 }
@@ -41,6 +43,8 @@ pub struct Receiver<'a> {
     copy: Option<&'a mut LocalCopy>,
     pub(crate) tracker: Option<Tracker>,
     aside: Option<Aside>,
+    undo: Option<Undo>,
+    is_patching: bool,
     sets_aside: bool,
     spool: Option<File>,
     is_resyncing: bool,
@@ -68,6 +72,8 @@ impl<'a> Receiver<'a> {
             copy: None,
             tracker: None,
             aside: None,
+            undo: None,
+            is_patching: false,
             sets_aside: false,
             spool: None,
             is_resyncing: false,
@@ -81,8 +87,15 @@ impl<'a> Receiver<'a> {
         durable::remove(&copy.folder, SPOOL)?;
         let receiver = Receiver::of_folder(&copy.root(), &copy.staging())?;
         let (tracker, aside) = (Tracker::open(copy)?, Aside::new(copy.folder.clone()));
-        let mut receiver =
-            Receiver { copy: Some(copy), tracker: Some(tracker), aside: Some(aside), ..receiver };
+        let is_intact = copy.position().is_some() && copy.trust() != Trust::Rebooted;
+        let undo = Some(Undo::open(&copy.folder, copy.description().epoch, is_intact));
+        let mut receiver = Receiver {
+            undo,
+            copy: Some(copy),
+            tracker: Some(tracker),
+            aside: Some(aside),
+            ..receiver
+        };
         receiver.redo().map(|()| receiver)
     }
 
@@ -91,6 +104,27 @@ impl<'a> Receiver<'a> {
         let theirs: Vec<Run> = postcard::from_bytes(checkpoints).map_err(io::Error::other)?;
         let records = self.tracker.as_ref().zip(self.copy.as_deref());
         records.map(|(tracker, copy)| tracker.prove(copy, &theirs)).ok_or_else(not_a_copy)
+    }
+
+    /// Returns the copy to a savepoint for which there is no [`undo::obstacle`]. The next recovery spreads the result.
+    pub fn roll_back(mut self, savepoint: u64) -> Result<()> {
+        let copy = self.copy.as_deref().ok_or_else(not_a_copy)?;
+        let (folder, mut marks) = (copy.folder.clone(), BTreeSet::new());
+        undo::replay(&folder, savepoint, |frame| {
+            marks.extend(decode(frame)?.iter().flat_map(regions_of));
+            Ok(())
+        })?;
+        if !marks.is_empty() {
+            copy.set_position(None)?;
+            drop_checksums(&folder.join("files"))?;
+            self.mark(&Vec::from_iter(
+                marks.iter().map(|(path, region)| Change::Mark(path[..].into(), *region)),
+            ))?;
+        }
+        undo::replay(&folder, savepoint, |frame| {
+            decode(frame)?.iter().try_for_each(|it| self.applier.apply(it, &mut Vec::new()))
+        })?;
+        undo::discard(&folder)
     }
 
     /// Keeps the folder up to date until the home ends the stream.
@@ -146,7 +180,9 @@ impl<'a> Receiver<'a> {
             (_, Some(aside)) if self.sets_aside => aside.before(&self.applier.root, change)?,
             _ => {}
         }
+        self.undo.iter_mut().for_each(|it| it.before(&self.applier, change, self.is_patching));
         let result = self.applier.apply(change, answers);
+        self.undo.iter_mut().for_each(|it| it.after(&self.applier, change));
         // The copy lacks something that it should have, so it may differ outside its dirty regions.
         if result.as_ref().is_err_and(is_absent) {
             self.mark(&[Change::Mark(b"".as_slice().into(), Region::Tree)])?;
@@ -179,6 +215,11 @@ impl<'a> Receiver<'a> {
             }
             (Change::Trust(trust), _) => copy.set_trust(copy.trust().max(*trust)),
             _ if self.is_resyncing => Ok(()),
+            (Change::Savepoint(savepoint, oldest), _) => {
+                let epoch = copy.description().epoch;
+                self.undo.iter_mut().for_each(|it| it.save(*savepoint, *oldest, epoch));
+                Ok(())
+            }
             (Change::Synced(position), _) => {
                 self.synced = *position;
                 Ok(())
@@ -216,17 +257,31 @@ impl<'a> Receiver<'a> {
         drop_checksums(&folder.join("files"))?;
         let answers = &mut Vec::new();
         self.applier.apply(&Change::BeginResync, answers)?;
+        self.is_patching = true;
         while !frames.fill_buf()?.is_empty() {
             let (_, frame) = read_frame(&mut frames)?;
             let changes = decode(&frame)?;
             self.mark(&changes)?;
             changes.iter().try_for_each(|change| self.change_files(change, answers))?;
         }
-        self.sets_aside = false;
+        (self.sets_aside, self.is_patching) = (false, false);
         // The aliases are named after the files of the patch's source.
         self.applier.drop_aliases()?;
         self.applier.apply(&Change::EndResync, answers)?;
         durable::remove(&folder, REDO)
+    }
+}
+
+/// The regions that a step of the undo log changes. The attributes of a file are stored before its content.
+fn regions_of(change: &Change<'_>) -> Vec<(Vec<u8>, Region)> {
+    match *change {
+        Change::SetAttributes(Target { path: Some(path), .. }, ref object) => {
+            let is_directory = object.kind() == libc::S_IFDIR;
+            vec![(path.to_vec(), if is_directory { Region::Attributes } else { Region::Tree })]
+        }
+        Change::Create(path, _) | Change::Remove(path) => vec![(path.to_vec(), Region::Tree)],
+        Change::Rename(from, to, _) => [from, to].map(|it| (it.to_vec(), Region::Tree)).into(),
+        _ => Vec::new(),
     }
 }
 

@@ -109,6 +109,8 @@ pub(crate) enum Change<'a> {
     Spool(#[serde(borrow)] &'a Bytes),
     /// Applies the stored patch atomically.
     Commit,
+    /// Level 7: begins the [savepoint](crate::undo) with the first number, and drops those before the second.
+    Savepoint(u64, u64),
 }
 
 /// What a copy has at a path.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Pure cores | [`placement`], `queue`, `worklist`, `dirty::history`, `recovery::election`, and the deadline in [`fence`] |
 //! | The home | `recovery` precedes a [`session`]; `capture`, `tracking`, `stream`, `resync` and `check` fill and drain the queues |
-//! | A backup | [`backup`], `apply`, `aside` |
+//! | A backup | [`backup`], `apply`, `aside`, [`undo`] |
 //! | Both | `change`, `folder`, and a copy's own records: `tracker`, `dirty`, `generation` |
 
 #![forbid(unsafe_code)]
@@ -33,6 +33,7 @@ mod stream;
 mod tests;
 mod tracker;
 mod tracking;
+pub mod undo;
 mod worklist;
 
 pub use generation::generation_of;

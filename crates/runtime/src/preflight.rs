@@ -45,6 +45,9 @@ pub fn check_replication(state: &Path, options: &ContainerOptions) -> Result<(),
     if settings.copies.is_none() {
         return Ok(());
     }
+    if settings.checkpoint_every.is_some() && options.nodes != Some(1) {
+        return refuse("with --checkpoint-every needs a container of one node");
+    }
     if let Some(path) = settings.sockets.first() {
         return refuse(&format!(
             "cannot take the host's socket at {} to another host; remove one of the two",

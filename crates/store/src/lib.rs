@@ -14,6 +14,7 @@ pub mod locked_folders;
 pub mod logs;
 pub mod module_cache;
 pub mod networks;
+pub mod periodic;
 pub mod record;
 mod removal;
 pub mod replicas;

@@ -7,8 +7,9 @@ use dvs_api::Failure;
 use dvs_api::client::Client;
 use dvs_api::manage::ContainerDetails;
 use dvs_api::protocol::{NodeInfo, ProcessInfo};
-use dvs_api::replication::{Catalog, ReplicationRequest};
+use dvs_api::replication::{Catalog, PeriodicStatus, ReplicationRequest};
 use dvs_api::service::Overview;
+use dvs_api::settings::Settings;
 use dvs_engine::daemons::Daemon;
 use dvs_engine::monitor::usage::{self, Meter, Row};
 use dvs_engine::{Engine, containers};
@@ -42,6 +43,8 @@ pub(super) struct Source<T> {
 pub(super) struct Host {
     pub(super) state: Source<(NodeInfo, Vec<ContainerDetails>)>,
     pub(super) load: Source<(Vec<Row>, Vec<ProcessInfo>)>,
+    /// Asked for only while it has a container with `--checkpoint-every`.
+    pub(super) checkpoints: Source<BTreeMap<u64, PeriodicStatus>>,
     /// When it was last asked for its load.
     asked: Option<Instant>,
 }
@@ -115,6 +118,14 @@ impl Collector {
             host.state.begin(&self.engine, daemon, |(client, _)| {
                 Ok((client.node()?, containers::of_node(client, true)?))
             });
+            let is_periodic = |it: &ContainerDetails| {
+                Settings::of(&it.options).is_ok_and(|it| it.checkpoint_every.is_some())
+            };
+            if host.state.value.1.iter().any(is_periodic) {
+                host.checkpoints.begin(&self.engine, daemon, |(client, _)| {
+                    client.replication(ReplicationRequest::PeriodicStatus)
+                });
+            }
         }
         if self.has_load {
             self.ask_for_loads();
@@ -129,6 +140,7 @@ impl Collector {
         for host in self.hosts.values_mut() {
             host.state.finish(limit);
             host.load.finish(limit);
+            host.checkpoints.finish(limit);
         }
     }
 

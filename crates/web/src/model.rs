@@ -62,6 +62,10 @@ pub(super) struct Container {
     pub(super) nodes: Vec<String>,
     /// Of its own files and its volumes.
     pub(super) copies: Vec<Copies>,
+    /// With `--checkpoint-every`: when the last checkpoint was taken, in milliseconds since 1970.
+    pub(super) checkpoint_time: Option<u64>,
+    /// What went wrong in the last attempt.
+    pub(super) checkpoint_error: Option<String>,
     /// Its home is slow or unreachable, so these are its last known figures.
     pub(super) stale: bool,
     /// Only in statistics.

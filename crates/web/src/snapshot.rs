@@ -100,7 +100,10 @@ impl Collector {
         let placements = dvs_engine::copies::placements_of(catalog, details);
         let has_successor =
             placements.iter().any(|it| it.kind == Kind::Container && catalog.available(it) > 0);
+        let checkpoint = placements.iter().find_map(|it| host.checkpoints.value.get(&it.id));
         Container {
+            checkpoint_time: checkpoint.and_then(|it| it.taken),
+            checkpoint_error: checkpoint.and_then(|it| it.error.clone()),
             name: info.name.clone(),
             id: details.stable_id().map(Into::into),
             home: home.into(),

@@ -118,13 +118,14 @@ impl Member {
 /// The processes that a freeze has stopped so far, and those that it may take over.
 type Freezing<'a> = (&'a mut Vec<Tracee>, &'a mut Clients);
 
-/// What a [`Dumper`] has sent so far.
+/// What a [`Dumper`] has sent and found so far.
 #[derive(Default)]
 pub struct Progress {
     /// By pid inside the sandbox.
     transfers: HashMap<u32, Transfer>,
     /// The last [`Instruction::Terminals`].
     terminals: Vec<(u32, u32)>,
+    stat_calls: Search,
 }
 
 /// Dumps a process, and optionally its descendants.
@@ -135,7 +136,6 @@ pub struct Dumper<'a> {
     mounts: Mounts,
     progress: Progress,
     archive: Archive,
-    stat_calls: Search,
 }
 
 impl<'a> Dumper<'a> {
@@ -145,8 +145,8 @@ impl<'a> Dumper<'a> {
     /// The process is gone.
     pub fn new(sandbox: &'a dyn Sandbox, root: u32, with_descendants: bool) -> Result<Self> {
         let mounts = Mounts::read(root)?;
-        let (progress, archive, stat_calls) = Default::default();
-        Ok(Dumper { sandbox, root, with_descendants, mounts, progress, archive, stat_calls })
+        let (progress, archive) = Default::default();
+        Ok(Dumper { sandbox, root, with_descendants, mounts, progress, archive })
     }
 
     /// Lets the dump refer to the files of an archive that is restored before it.
@@ -366,7 +366,7 @@ impl<'a> Dumper<'a> {
 
     fn root_device(&self, space: &AddressSpace) -> Result<RootDevice> {
         RootDevice::read(
-            (self.sandbox, &self.stat_calls),
+            (self.sandbox, &self.progress.stat_calls),
             space.process,
             &space.space,
             self.mounts.root,

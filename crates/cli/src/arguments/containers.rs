@@ -34,6 +34,12 @@ pub(crate) struct LifeArguments {
     /// With --copies: fsync waits while fewer copies are in sync, also on its volumes [default: 1].
     #[arg(long, value_name = "N", value_parser = dvs_engine::syntax::copies, requires = "copies")]
     pub(crate) min_copies: Option<u8>,
+    /// With --copies: send a checkpoint to the backups this often, and resume from it if the home is lost.
+    #[arg(long, value_name = "TIME", requires = "copies")]
+    pub(crate) checkpoint_every: Option<String>,
+    /// Resume from that checkpoint even if this undoes writes that a program has synced.
+    #[arg(long, requires = "checkpoint_every")]
+    pub(crate) rollback: bool,
     /// A label, for lists and filters.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub(crate) label: Vec<String>,
@@ -88,6 +94,8 @@ impl Default for LifeArguments {
             rm: false,
             copies: None,
             min_copies: None,
+            checkpoint_every: None,
+            rollback: false,
             restart: "no".into(),
             label: Vec::new(),
             label_file: Vec::new(),

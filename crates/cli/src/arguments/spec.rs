@@ -29,7 +29,7 @@ impl RunArguments {
         spec.limits.pids = self.pids.and_then(|pids| u32::try_from(pids).ok()).filter(|it| *it > 0);
         spec.limits.view = resources.view;
         spec.labels = life.labels()?;
-        let texts: [(&str, &[String]); 17] = [
+        let texts: [(&str, &[String]); 18] = [
             ("publish", &self.publish),
             ("add-host", &self.sandbox.add_host),
             ("secret", &self.sandbox.secret),
@@ -43,6 +43,7 @@ impl RunArguments {
             ("total-memory", resources.total_memory.as_slice()),
             ("total-pids", resources.total_pids.as_slice()),
             ("cpu-shares", resources.cpu_shares.as_slice()),
+            ("checkpoint-every", life.checkpoint_every.as_slice()),
             ("health-interval", life.health_interval.as_slice()),
             ("health-timeout", life.health_timeout.as_slice()),
             ("health-start-period", life.health_start_period.as_slice()),
@@ -101,6 +102,7 @@ impl RunArguments {
             remove_at_end: life.rm,
             copies: life.copies,
             min_copies: life.min_copies,
+            rollback: life.rollback,
             stop_timeout: life.stop_timeout,
             health: HealthSpec {
                 test: test.or(life.no_healthcheck.then_some(HealthTest::Disabled)),
@@ -147,7 +149,7 @@ mod tests {
             --memory=1g --pids=9 --total-cpus=2 --total-memory=2g --total-pids=8 --cpu-shares=7 --view=dc --vos=uml \
             --instances=2 --kernel=k --disk=d:1g --restart=always --copies=3 --min-copies=2 --stop-signal=INT \
             --stop-timeout=4 --init --health-cmd=c --health-interval=1s --health-timeout=2s --health-retries=5 \
-            --health-start-period=3s --health-start-interval=4s --retry-lost=2 -- true";
+            --health-start-period=3s --health-start-interval=4s --retry-lost=2 --checkpoint-every=9s --rollback -- true";
         let grammar = RunArguments::augment_args(clap::Command::new("run").no_binary_name(true));
         let lines =
             [line, "--detach --init=false --no-healthcheck --secret=s --config=c,uid=1 -- true"];

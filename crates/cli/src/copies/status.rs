@@ -26,7 +26,16 @@ pub(crate) fn note(overview: &Overview, container: &ContainerDetails) -> String 
     let worst = placements_of(&overview.catalog, container).into_iter().rev().max_by_key(|it| {
         (usize::from(it.copies).saturating_sub(overview.catalog.available(it)), overview.lag(it))
     });
-    worst.map(|it| format!(" ({})", summary(overview, it))).unwrap_or_default()
+    let placements = placements_of(&overview.catalog, container);
+    let checkpoint = placements.iter().find_map(|it| overview.checkpoints.get(&it.id)).map(|it| {
+        let age = it
+            .age()
+            .map_or("no checkpoint".into(), |age| format!("checkpoint {}s ago", age.as_secs()));
+        format!(", {age}{}", if it.error.is_some() { "; see: dvs copies ls" } else { "" })
+    });
+    worst
+        .map(|it| format!(" ({}{})", summary(overview, it), checkpoint.unwrap_or_default()))
+        .unwrap_or_default()
 }
 
 /// Adds the key `copies` to a container's JSON.
@@ -51,6 +60,7 @@ pub(crate) fn json(overview: &Overview, placement: &Placement) -> Value {
         "min_copies": overview.min_copies(placement),
         "in_sync": overview.catalog.available(placement),
         "lag_bytes": overview.lag(placement),
+        "checkpoint": overview.checkpoints.get(&placement.id).map(|it| json!({ "age_seconds": it.age().map(|age| age.as_secs_f64()), "error": it.error })),
         "nodes": Vec::from_iter(overview.copies(placement).into_iter().map(copy)),
     })
 }
@@ -115,6 +125,10 @@ pub(super) fn list(arguments: &ListArguments) -> Result<(), Failure> {
             stream.error.iter().for_each(|why| {
                 print_warning(&format!("the copy of {placement} on node {node}: {why}"));
             });
+        }
+        if let Some(why) = overview.checkpoints.get(&placement.id).and_then(|it| it.error.as_ref())
+        {
+            print_warning(&format!("the checkpoints of {placement}: {why}"));
         }
         if overview.waiting.contains(&placement.id) {
             print_warning(&overview.catalog.unconfirmed(placement).message);

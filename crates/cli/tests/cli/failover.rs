@@ -96,3 +96,13 @@ fn the_tour_runs() {
 fn an_interrupted_move_leaves_one_home() {
     scenario(&["../failover/interrupted"]);
 }
+
+#[test]
+fn computations_resume_from_periodic_checkpoints() {
+    scenario(&["../failover/periodic"]);
+}
+
+#[test]
+fn a_shutdown_drains_its_node_first() {
+    scenario(&["../failover/shutdown"]);
+}

@@ -21,7 +21,9 @@ const WITHOUT_EFFECT: &str = "annotations attach blkio_config cgroup cgroup_pare
     oom_kill_disable oom_score_adj pid platform post_start pre_stop pull_policy scale \
     storage_opt sysctls userns_mode uts";
 /// Keys whose value is that of a flag.
-const SCALARS: [(&str, &str); 23] = [
+const SCALARS: [(&str, &str); 25] = [
+    ("checkpoint_every", "--checkpoint-every"),
+    ("rollback", "--rollback"),
     ("copies", "--copies"),
     ("min_copies", "--min-copies"),
     ("vos", "--vos"),

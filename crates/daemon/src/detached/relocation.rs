@@ -122,8 +122,13 @@ impl Entry {
         found.findings.into_iter().map(|finding| finding.path).collect()
     }
 
-    /// Applies its restart policy after the loss of its former home.
-    pub(crate) fn fail_over(self: &Arc<Self>, host: &Arc<Host>, from: &str) -> Result<(), Failure> {
+    /// Resumes it from a periodic checkpoint after the loss of its former home, or else applies its restart policy.
+    pub(crate) fn fail_over(
+        self: &Arc<Self>,
+        host: &Arc<Host>,
+        from: &str,
+        checkpoint: Option<Opened>,
+    ) -> Result<(), Failure> {
         if self.successor_mark().is_some() {
             host.recover_replacement(self);
             return Ok(());
@@ -139,9 +144,11 @@ impl Entry {
         };
         state.record.exit = state.record.exit.take().or(state.record.ending.take()).or(Some(lost));
         self.save(&state);
+        let resumes = checkpoint.is_some();
+        state.checkpoint = checkpoint;
         drop(state);
         match self.record() {
-            record if restarts_after_loss(&record) => self.revive(host),
+            record if resumes || restarts_after_loss(&record) => self.revive(host),
             record if record.detached.remove_at_end => host.remove_detached(self),
             _ => Ok(()),
         }

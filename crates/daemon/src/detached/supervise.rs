@@ -406,6 +406,7 @@ impl Entry {
         if let Some(options) = health {
             super::health::start(self, host, life, options);
         }
+        crate::periodic::sending::start(self, host, life);
         // Written down before the container ends: should the daemon die meanwhile, its successor finds no
         // container that could tell.
         let exit = exit_of(started.program.outcome());

@@ -12,6 +12,7 @@ use dvs_api::{Error, names};
 use dvs_store::record::Record;
 use dvs_store::volumes;
 use std::fs;
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub(crate) fn serve(
         Err(error) => return answers.reply(Err(error)),
     };
     answers.reply(Ok(Response::replication(&())))?;
+    let mut piece = Vec::new();
     loop {
         match wire::receive(socket)?.0 {
             Step::Folder(Part::Volume(name)) if names::check("volume", &name).is_err() => {
@@ -38,7 +40,10 @@ pub(crate) fn serve(
                 &workspace.path(&part),
                 &workspace.0.join("staging"),
             )?,
-            Step::Pages(length) => super::pages::receive(socket, length, &workspace.pages()?)?,
+            Step::Pages(length) => {
+                crate::page_stream::read_piece(socket, length, &mut piece)?;
+                workspace.pages()?.write_all(&piece)?;
+            }
             Step::Commit { from, record, start } => {
                 let arrival = Arrival { host, id, from, workspace, volumes: Vec::new() };
                 let result = arrival.commit(&record, start);

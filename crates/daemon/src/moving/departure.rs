@@ -11,6 +11,7 @@ use dvs_api::settings::Settings;
 use dvs_api::wire;
 use dvs_api::{Error, ErrorKind};
 use dvs_store::{checkpoints, volumes};
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -253,20 +254,20 @@ impl Departure<'_> {
     fn suspend(&mut self, bundle: &Path) -> Result<(Instant, Result<(), Failure>), Error> {
         let (name, to) = (self.entry.name(), self.to);
         let failed = |error| Failure::new(format!("copying its memory: {}", reason(&error)));
-        let (reader, writer) = UnixStream::pair().map_err(failed)?;
-        let copy = self.workspace.pages().map_err(failed)?;
+        // The source needs the memory too, if the destination fails.
+        let mut copy = self.workspace.pages().map_err(failed)?;
         self.socket.set_write_timeout(Some(STEP_TIMEOUT)).map_err(failed)?;
-        let writer = (self.host.common_level() >= Level::SHARED_INIT).then(|| writer.into());
-        let (suspended, sent) = std::thread::scope(|scope| {
-            let forward = || super::pages::forward(&reader, &copy, &self.socket);
-            let sending =
-                std::thread::Builder::new().name("pages".into()).spawn_scoped(scope, forward)?;
-            let suspended = self.entry.suspend(self.host, bundle, writer);
-            // A shim that has not answered may still have the other end.
-            reader.shutdown(std::net::Shutdown::Read)?;
-            Ok((suspended, sending.join().unwrap_or_else(|it| std::panic::resume_unwind(it))))
-        })
-        .map_err(failed)?;
+        let forward = |piece: &[u8]| {
+            copy.write_all(piece)?;
+            let announced = wire::send(&self.socket, &Step::Pages(piece.len()), &[]);
+            let sent = announced
+                .map_err(std::io::Error::other)
+                .and_then(|()| (&self.socket).write_all(piece));
+            sent.inspect_err(|_| _ = self.socket.shutdown(std::net::Shutdown::Both))
+        };
+        let is_live = self.host.common_level() >= Level::SHARED_INIT;
+        let suspend = |pages| self.entry.suspend(self.host, bundle, is_live.then_some(pages));
+        let (suspended, sent) = crate::page_stream::pump(suspend, forward).map_err(failed)?;
         self.moved.bytes += sent.as_ref().unwrap_or(&0);
         match (suspended, sent.map(drop).map_err(failed)) {
             (Ok(frozen), sent) => Ok((frozen, sent)),

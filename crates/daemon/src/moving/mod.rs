@@ -5,7 +5,6 @@
 
 pub(crate) mod arrival;
 mod departure;
-mod pages;
 
 use crate::state::Host;
 use dvs_api::protocol::{Failure, Text};

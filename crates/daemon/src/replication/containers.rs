@@ -135,7 +135,8 @@ impl Host {
         self.claim(placement, force)?;
         lock(&self.replication.slot(placement.id).published).take();
         let entry = self.detached().install(placement.id, &record, None)?;
-        entry.fail_over(self, &self.replication.catalog().name_of(placement.home))
+        let checkpoint = self.checkpoint_to_resume(&entry, placement.epoch);
+        entry.fail_over(self, &self.replication.catalog().name_of(placement.home), checkpoint)
     }
 
     /// Makes this host the home of a starting container's volumes, and frees its copies for the shim.

@@ -110,7 +110,7 @@ impl Host {
     }
 
     /// Locks this host's copy, unless a container uses it.
-    pub(super) fn open_copy(&self, placement: &Placement) -> Result<LocalCopy, Failure> {
+    pub(crate) fn open_copy(&self, placement: &Placement) -> Result<LocalCopy, Failure> {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         loop {
             if let Some(user) = self.user_of(placement.id) {
@@ -133,7 +133,7 @@ impl Host {
     }
 
     /// Opens a session in the daemon, for files that no container uses.
-    pub(super) fn open_session(self: &Arc<Self>, id: u64) -> Result<Session, Failure> {
+    pub(crate) fn open_session(self: &Arc<Self>, id: u64) -> Result<Session, Failure> {
         let copy = self.open_copy(&self.own_placement(id)?)?;
         Session::open(&self.config().folder, copy, &self.own_placement(id)?, None, || {})
     }

@@ -34,6 +34,9 @@ pub(crate) fn serve(
         ReplicationRequest::Arrive(id, record) => {
             moving::arrival::serve(host, (id, &record), stream, answers)
         }
+        ReplicationRequest::ReceivePeriodic(offer) => {
+            crate::periodic::receiving::serve(host, &offer, stream, answers)
+        }
         other => answers.reply(answer(host, other)),
     }
 }
@@ -109,6 +112,11 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
                 .iter()
                 .filter_map(|(id, slot)| Some((*id, slot.activity()?))),
         )),
+        Request::PeriodicStatus => Response::replication(&Vec::from_iter(
+            lock(&host.replication.slots)
+                .iter()
+                .filter_map(|(id, slot)| Some((*id, lock(&slot.periodic).clone()?.1))),
+        )),
         Request::CreateVolume(name, copies) => Response::replication(
             &host.create_replicated_volume(name, copies, super::Copies::All)?,
         ),
@@ -161,7 +169,10 @@ fn answer(host: &Arc<Host>, request: ReplicationRequest) -> Result<Response, Err
         Request::SetAside => {
             Response::replication(&dvs_store::replicas::set_aside(&host.config().state))
         }
-        Request::Receive { .. } | Request::ReceiveVerified { .. } | Request::Arrive(..) => {
+        Request::Receive { .. }
+        | Request::ReceiveVerified { .. }
+        | Request::Arrive(..)
+        | Request::ReceivePeriodic(_) => {
             return Err(ErrorKind::InvalidInput.error("this request needs its connection"));
         }
     })

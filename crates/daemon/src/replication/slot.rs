@@ -38,6 +38,8 @@ pub(crate) struct Slot {
     pub(super) needs_scrub: AtomicBool,
     /// When this host last gave the home away because it could not use the files.
     pub(super) passed_on: Mutex<Option<Instant>>,
+    /// The run that makes periodic checkpoints, and how they go.
+    pub(crate) periodic: Mutex<Option<(u64, dvs_api::replication::PeriodicStatus)>>,
     /// The container's record as the cluster has it.
     pub(super) published: Mutex<Option<dvs_store::record::Record>>,
 }

@@ -227,6 +227,16 @@ impl Job {
                     });
                 }
             }
+            Action::Periodic(order) => {
+                if let Some((home, pages)) = self.home().zip(descriptors.pop()) {
+                    spawn("checkpoint", move || {
+                        let checkpoint =
+                            |duty: &Duty| duty.replicas.checkpoint(&home, &order, pages);
+                        self.host.duty().map(checkpoint).inspect(|saved| reply.send(saved, None));
+                        drop(busy);
+                    });
+                }
+            }
             Action::Ask(question) => {
                 if let Some(home) = self.home() {
                     spawn("asked", move || {

@@ -133,6 +133,17 @@ pub(super) enum Action {
     CheckCopies(u64, Vec<Vec<u8>>),
     /// From level 7 on: [`dvs_runtime::home::Home::suspend_live`]. Descriptor: the stream for its memory.
     SuspendLive(PathBuf),
+    /// Make a periodic checkpoint. Descriptor: the stream for its memory. Reply: `()`, or the error.
+    Periodic(PeriodicOrder),
+}
+
+/// See [`dvs_runtime::home::Home::checkpoint_periodically`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PeriodicOrder {
+    pub(crate) folder: PathBuf,
+    pub(crate) log_length: u64,
+    /// The arguments of [`dvs_replica::session::Session::savepoint`].
+    pub(crate) savepoint: (u64, u64),
 }
 
 /// What only a running home answers.

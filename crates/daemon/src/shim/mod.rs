@@ -31,6 +31,7 @@ mod starting;
 mod traffic;
 
 pub(crate) use assignment::Duty;
+pub(crate) use messages::PeriodicOrder;
 pub(crate) use pool::Pool;
 pub use process::main;
 pub(crate) use remote::Remote;

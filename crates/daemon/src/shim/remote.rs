@@ -230,8 +230,19 @@ impl Remote {
         folder: &std::path::Path,
         pages: OwnedFd,
     ) -> Result<Duration, Error> {
-        let order = Order::About(self.id(), Action::SuspendLive(folder.into()));
-        let pending = self.child.line.call(&order, &[pages.as_fd()]);
+        self.dump(Action::SuspendLive(folder.into()), pages)
+    }
+
+    pub(crate) fn checkpoint_periodically(
+        &self,
+        order: super::PeriodicOrder,
+        pages: OwnedFd,
+    ) -> Result<(), Error> {
+        self.dump(Action::Periodic(order), pages)
+    }
+
+    fn dump<T: DeserializeOwned>(&self, action: Action, pages: OwnedFd) -> Result<T, Error> {
+        let pending = self.child.line.call(&Order::About(self.id(), action), &[pages.as_fd()]);
         drop(pages);
         pending.and_then(|it| it.wait(CHECKPOINT_TIMEOUT)).map_err(|error| self.failure(&error))?.0
     }

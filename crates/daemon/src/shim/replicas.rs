@@ -1,6 +1,8 @@
 //! A shim's fence, and the replication sessions of its container.
 
+use super::PeriodicOrder;
 use crate::state::Host;
+use dvs_api::Error;
 use dvs_api::error::reason;
 use dvs_api::protocol::{ContainerOptions, Failure};
 use dvs_api::replication::{Catalog, Comparison, ReplicationRequest};
@@ -11,8 +13,10 @@ use dvs_replica::connection::Connection;
 use dvs_replica::fence::{Fence, MIN_LEASE};
 use dvs_replica::session::Session;
 use dvs_runtime::context::NodeContext;
+use dvs_runtime::home::Home;
 use dvs_runtime::messages::{Answer, Call};
 use dvs_store::replicas::LocalCopy;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -108,6 +112,25 @@ impl Replicas {
         session
             .ok_or_else(|| Failure::new("its container has just ended; try again"))?
             .check(damaged)
+    }
+
+    /// Makes a periodic checkpoint, and returns once the backups have the savepoints of its files.
+    pub(super) fn checkpoint(
+        &self,
+        home: &Home,
+        order: &PeriodicOrder,
+        pages: OwnedFd,
+    ) -> Result<(), Error> {
+        let (sessions, tickets, (number, oldest)) =
+            (self.sessions(), Mutex::new(Vec::new()), order.savepoint);
+        let mark_files =
+            || *lock(&tickets) = sessions.iter().map(|it| it.savepoint(number, oldest)).collect();
+        home.checkpoint_periodically(&order.folder, (pages, order.log_length), &mark_files)?;
+        let has_arrived = sessions
+            .iter()
+            .zip(lock(&tickets).iter())
+            .all(|(it, ticket)| it.await_applied(*ticket));
+        has_arrived.then_some(()).ok_or_else(|| Failure::new("the container has ended").into())
     }
 
     /// Sends the last changes and disarms the fence, after the container's processes have ended.

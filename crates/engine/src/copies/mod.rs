@@ -160,6 +160,34 @@ pub fn replicated_volume<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Pla
     })
 }
 
+/// Refuses `--checkpoint-every` and `--rollback` where they cannot work.
+pub(crate) fn check_checkpoints(spec: &crate::spec::RunSpec) -> Result<(), Failure> {
+    let has_one_node = spec.nodes.is_none_or(|it| it.min == 1 && it.max.is_none())
+        && (spec.nodes.is_some()
+            || spec.place.is_none() && spec.instances.is_none() && !spec.publish_everywhere);
+    Err(Failure::new(match spec.checkpoint_every {
+        None if spec.rollback => "--rollback needs --checkpoint-every TIME",
+        None => return Ok(()),
+        Some(time) if time < std::time::Duration::from_secs(1) => {
+            "--checkpoint-every takes 1s or more"
+        }
+        Some(_) if spec.copies < Some(2) => {
+            "--checkpoint-every sends checkpoints to backups; add --copies 3"
+        }
+        Some(_) if !has_one_node => {
+            "--checkpoint-every needs a container of one node; give --nodes 1"
+        }
+        Some(_)
+            if spec.program_is_init
+                || spec.program.tty
+                || spec.vos != dvs_api::guest::Vos::Linux =>
+        {
+            "--checkpoint-every cannot save a container with --init=false, --tty or --vos; remove one of the two"
+        }
+        Some(_) => return Ok(()),
+    }))
+}
+
 /// Refuses a minimum that could never be reached.
 pub fn check_minimum(copies: Option<u8>, min_copies: Option<u8>) -> Result<(), Failure> {
     match (copies.unwrap_or(1), min_copies.unwrap_or(1)) {

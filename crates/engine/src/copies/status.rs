@@ -4,7 +4,7 @@ use super::placements_of;
 use crate::Engine;
 use dvs_api::manage::ContainerDetails;
 use dvs_api::replication::{
-    Activity, BackupStatus, Catalog, Placement, ReplicationRequest, Safeguards,
+    Activity, BackupStatus, Catalog, PeriodicStatus, Placement, ReplicationRequest, Safeguards,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ pub struct Overview {
     pub catalog: Catalog,
     activities: BTreeMap<u64, Activity>,
     safeguards: BTreeMap<u64, Safeguards>,
+    /// The periodic checkpoints of running containers, by id.
+    pub checkpoints: BTreeMap<u64, PeriodicStatus>,
     /// The placements whose rebooted home waits for a second copy.
     pub waiting: BTreeSet<u64>,
 }
@@ -29,6 +31,20 @@ pub struct CopyStatus {
     pub stream: BackupStatus,
 }
 
+impl Engine {
+    /// The periodic checkpoints of the containers that run on these nodes, by id. Older releases make none.
+    pub fn checkpoints_at<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a str>,
+    ) -> BTreeMap<u64, PeriodicStatus> {
+        let daemons =
+            Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(|it| self.daemon(it)));
+        let (rows, _) =
+            self.collect(&daemons, |it| it.replication(ReplicationRequest::PeriodicStatus));
+        rows.into_iter().map(|(_, row)| row).collect()
+    }
+}
+
 impl Overview {
     /// Asks the homes of the placements that `select` returns.
     pub fn collect(engine: &Engine, select: impl Fn(&Catalog) -> Vec<&Placement>) -> Overview {
@@ -41,6 +57,7 @@ impl Overview {
             client.replication::<Vec<(u64, Activity)>>(ReplicationRequest::Activities)
         });
         engine.warn_of_all(&failures);
+        let checkpoints = engine.checkpoints_at(rows.iter().map(|it| it.0.as_str()));
         let current = rows.into_iter().filter(|(node, (id, _))| {
             catalog.get(*id).is_ok_and(|it| catalog.name_of(it.home) == *node)
         });
@@ -52,7 +69,13 @@ impl Overview {
         let lone = Vec::from_iter(lone.iter().map(|it| engine.daemon(it)));
         let (waiting, _) = engine.collect(&lone, |it| it.replication(ReplicationRequest::Waiting));
         let waiting = waiting.into_iter().map(|(_, id)| id).collect();
-        Overview { activities: current.map(|(_, row)| row).collect(), safeguards, waiting, catalog }
+        Overview {
+            activities: current.map(|(_, row)| row).collect(),
+            checkpoints,
+            safeguards,
+            waiting,
+            catalog,
+        }
     }
 
     /// `healthy`, `degraded` or `unavailable`.

@@ -4,7 +4,7 @@ use crate::Engine;
 use crate::copies::status::Overview;
 use dvs_api::manage::Usage;
 use dvs_api::protocol::NodeInfo;
-use dvs_api::replication::Placement;
+use dvs_api::replication::{PeriodicStatus, Placement};
 
 /// Asks all daemons of this user.
 pub fn collect(engine: &Engine) -> Vec<Family> {
@@ -78,6 +78,22 @@ fn of_copies(engine: &Engine, nodes: &[NodeInfo]) -> Vec<Family> {
             );
         }
     }
+    let mut periodic = |name, help, value: &dyn Fn(&PeriodicStatus) -> Option<f64>| {
+        let family = Family::add(&mut all, name, "gauge", help);
+        for (id, status) in &overview.checkpoints {
+            if let (Ok(placement), Some(value)) = (catalog.get(*id), value(status)) {
+                family.sample(&[("name", &placement.name)], value);
+            }
+        }
+    };
+    periodic(
+        "dvs_checkpoint_age_seconds",
+        "Age of the last periodic checkpoint that a backup has.",
+        &|it| it.age().map(|age| age.as_secs_f64()),
+    );
+    periodic("dvs_checkpoint_failing", "1 if the last periodic checkpoint had an error.", &|it| {
+        Some(u8::from(it.error.is_some()).into())
+    });
     all
 }
 

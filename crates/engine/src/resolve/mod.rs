@@ -243,6 +243,7 @@ fn check(spec: &RunSpec) -> Result<(), Failure> {
     spec.name.iter().try_for_each(|name| names::check("container", name))?;
     spec.hostname.iter().try_for_each(|name| names::check("host", name))?;
     crate::copies::check_minimum(spec.copies, spec.min_copies)?;
+    crate::copies::check_checkpoints(spec)?;
     let restarts = spec.restart != RestartPolicy::No;
     let has_check =
         spec.health.test.as_ref().is_some_and(|it| *it != crate::spec::HealthTest::Disabled);
@@ -279,6 +280,8 @@ fn settings(spec: &RunSpec, has_oci_image: bool) -> Settings {
     settings.max_nodes = spec.nodes.and_then(|nodes| nodes.max);
     settings.copies = spec.copies.filter(|copies| *copies > 1);
     settings.min_copies = spec.min_copies.filter(|copies| *copies > 1);
+    settings.checkpoint_every = spec.checkpoint_every.map(|it| it.as_millis() as u64);
+    settings.rollback = spec.rollback;
     settings
 }
 

@@ -138,6 +138,10 @@ pub struct RunSpec {
     pub copies: Option<u8>,
     /// `fsync` waits while fewer copies are in sync.
     pub min_copies: Option<u8>,
+    /// The time between the checkpoints that go to its backups.
+    pub checkpoint_every: Option<std::time::Duration>,
+    /// It resumes from such a checkpoint even if that undoes synced writes.
+    pub rollback: bool,
     /// The signal that asks it to end.
     pub stop_signal: Option<i32>,
     /// Seconds until it is killed after that.

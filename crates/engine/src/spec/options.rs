@@ -200,6 +200,7 @@ impl RunSpec {
             "subordinate-ids" => self.subordinate_ids = Some(true),
             "no-healthcheck" => self.health.test = Some(HealthTest::Disabled),
             "init" => self.program_is_init = false,
+            "rollback" => self.rollback = true,
             // It is the default.
             "detach" => {}
             _ => return Err(Failure::new(format!("there is no switch --{name}"))),
@@ -257,6 +258,8 @@ impl RunSpec {
             "restart" => self.restart = quantities::restart(value)?,
             "copies" => self.copies = Some(syntax::copies(value).map_err(wrong)?),
             "min-copies" => self.min_copies = Some(syntax::copies(value).map_err(wrong)?),
+            "checkpoint-every" => self.checkpoint_every = time()?,
+            "rollback" => self.rollback = truth()?,
             "stop-signal" => self.stop_signal = Some(named_signals::signal(value)?),
             "stop-timeout" => self.stop_timeout = Some(number(0..=u32::MAX)?),
             "health-cmd" => health.test = Some(HealthTest::Shell(value.into())),

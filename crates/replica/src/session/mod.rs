@@ -122,6 +122,9 @@ impl Session {
                 break Some(tracker);
             }
         };
+        if user.is_some() {
+            crate::undo::discard(&copy.folder).map_err(failed)?;
+        }
         let mut queues = Queues::new(
             placement.epoch,
             copy.position(),
@@ -241,6 +244,21 @@ impl Session {
         {
             self.stream.await_synchronous_checkpoint();
         }
+    }
+
+    /// Marks this instant for the backups' [undo logs](crate::undo), and drops the savepoints before `oldest`. Returns a
+    /// ticket for [`Session::await_applied`].
+    #[must_use]
+    pub fn savepoint(&self, number: u64, oldest: u64) -> u64 {
+        let _unchanging = lock(&self.stream.mutation);
+        self.stream.push_at(|_| [crate::change::Change::Savepoint(number, oldest)]);
+        self.stream.ticket()
+    }
+
+    /// Waits until all backups in sync have everything up to a ticket. False if the session ends first.
+    #[must_use]
+    pub fn await_applied(&self, ticket: u64) -> bool {
+        self.stream.wait_until(|state| state.queues.is_safe(ticket)).is_ok()
     }
 
     /// Whether exactly the chosen backups are in sync and verified, or the session is over.

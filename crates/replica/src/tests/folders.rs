@@ -1,6 +1,7 @@
 //! Real folders: a file server's tree takes random operations while its backup is attached, lost and compared.
 
 mod prechecks;
+mod savepoints;
 mod snapshots;
 
 use crate::backup::{Receiver, receive_folder};

@@ -2,22 +2,32 @@
 
 use super::Home;
 use crate::fs::bind_mounts::bound_paths;
-use crate::net::handover::Step;
 use dvs_api::protocol::{Failure, ShareMode, ShareOption};
 use dvs_api::settings::Settings;
+use dvs_api::sync::lock;
 use dvs_api::{Error, ErrorKind};
-use dvs_checkpoint::{Error as DumpError, PageLog};
+use dvs_checkpoint::Error as DumpError;
 use dvs_container::launch::LaunchSpec;
 use dvs_linux::ProgramRef;
-use dvs_linux::migration::{Expected, Moving, Saved, SharedMounts, Target};
+use dvs_linux::migration::{Expected, PreCopy, Saved, SharedMounts, Target};
 use dvs_store::checkpoints::{self, Checkpoint, Draft};
 use dvs_store::locked_folders::LockedFolder;
 use dvs_sys::clock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+
+/// What a checkpoint is for.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// It has the container's files too.
+    Stored {
+        leave_running: bool,
+    },
+    Move,
+    /// The function runs while the processes are frozen, and their writes have reached the file server.
+    Periodic(&'a (dyn Fn() + Sync)),
+}
 
 impl Home {
     /// Saves the container's processes and files. Ends the processes unless `leave_running`.
@@ -25,7 +35,12 @@ impl Home {
     /// # Errors
     /// The name is in use, the container has state that cannot be saved, or a step failed. It runs on.
     pub fn checkpoint(&self, name: &str, leave_running: bool) -> Result<(), Error> {
-        self.save_processes((&self.host.config().state, name), leave_running, true, None)
+        let _exclusive = lock(&self.increments);
+        self.save_processes(
+            (&self.host.config().state, name),
+            Purpose::Stored { leave_running },
+            None,
+        )
     }
 
     /// Saves all processes for another home, as the checkpoint [`checkpoints::MOVING`] below `folder`, and ends them.
@@ -33,39 +48,21 @@ impl Home {
     /// # Errors
     /// As [`Home::checkpoint`].
     pub fn suspend(&self, folder: &Path) -> Result<(), Error> {
-        self.save_processes((folder, checkpoints::MOVING), false, false, None)
+        self.save_processes((folder, checkpoints::MOVING), Purpose::Move, None)
     }
 
-    /// Like [`Home::suspend`], but writes the memory to `pages` by pre-copy, and parks the connections to the outside.
-    /// Returns for how long the processes have been frozen.
-    ///
-    /// # Errors
-    /// See there.
-    pub fn suspend_live(&self, folder: &Path, pages: OwnedFd) -> Result<Duration, Error> {
-        let park = |sockets| {
-            let parked = self.park_connections(sockets);
-            if let Err(error) =
-                checkpoints::store_parked_connections(folder, checkpoints::MOVING, &parked)
-            {
-                log::warn!("the connections of container {} are reset: {error}", self.name());
-            }
-        };
-        let pages = PageLog::new(File::from(pages)).map_err(|it| Failure::new(it.to_string()))?;
-        let moving = Moving { pages, park: &park, frozen: Instant::now().into() };
-        self.hand_over(&Step::Prepare);
-        self.save_processes((folder, checkpoints::MOVING), false, false, Some(&moving))?;
-        Ok(moving.frozen.lock().unwrap().elapsed())
-    }
-
-    fn save_processes(
+    pub(super) fn save_processes(
         &self,
         (state, name): (&Path, &str),
-        leave_running: bool,
-        with_files: bool,
-        moving: Option<&Moving<'_>>,
+        purpose: Purpose<'_>,
+        pre_copy: Option<&PreCopy<'_>>,
     ) -> Result<(), Error> {
-        let (info, action) =
-            (self.info(), if with_files { "be checkpointed" } else { "move with its processes" });
+        let (action, with_files, leave_running) = match purpose {
+            Purpose::Stored { leave_running } => ("be checkpointed", true, leave_running),
+            Purpose::Move => ("move with its processes", false, false),
+            Purpose::Periodic(_) => ("be checkpointed", false, true),
+        };
+        let info = self.info();
         let refused = |kind: ErrorKind, reason: &str| {
             kind.error(format!("container {} cannot {action}: {reason}", info.name))
         };
@@ -138,13 +135,17 @@ impl Home {
                     clocks: saved.clocks,
                 })
             };
-            store().map_err(|error| DumpError::Failed(error.failure.message))
+            store().map_err(|error| DumpError::Failed(error.failure.message))?;
+            if let Purpose::Periodic(mark_files) = purpose {
+                mark_files();
+            }
+            Ok(())
         };
         self.part
             .personality
             .save_checkpoint_with(
                 (first.pid, true),
-                Target { path: &path, shared: &shared, moving },
+                Target { path: &path, shared: &shared, pre_copy },
                 leave_running,
                 complete,
             )

@@ -97,6 +97,7 @@ impl Home {
             others: Mutex::new(others.iter().copied().collect()),
             roster: members::Roster::new(Poster::new(pm, Lane::Small), &parts),
             sizer: size::Sizer::default(),
+            increments: Default::default(),
             folder: Mutex::new(Some(folder)),
             disk_locks: Mutex::new(Some(disk_locks)),
             image: options.image.clone(),

@@ -15,6 +15,7 @@ mod members;
 mod migration;
 mod oom;
 mod pool;
+mod pre_copy;
 mod running;
 mod size;
 mod update;
@@ -116,6 +117,7 @@ pub struct Home {
     others: Mutex<BTreeSet<u16>>,
     roster: members::Roster,
     sizer: size::Sizer,
+    increments: Mutex<pre_copy::Increments>,
     folder: Mutex<Option<OwnedFolder>>,
     disk_locks: Mutex<Option<DiskLocks>>,
     image: ImageOption,

@@ -84,9 +84,11 @@ export function details() {
 }
 
 /** @param {Container} container */
-function facts({ image, command, home, ports, copies, error }) {
+function facts({ image, command, home, ports, copies, error, checkpoint_time: saved, checkpoint_error: unsaved }) {
+  const age = saved && `${Math.max(0, Math.round(((state.snapshot?.time ?? saved) - saved) / 1000))} s ago`;
+  const checkpoint = [age, unsaved].filter(Boolean).join('\n');
   const holders = copies.map((it) => `${it.name}: ${it.state}; ${Object.entries(it.nodes).map((copy) => copy.join(' ')).join(', ')}`).join('\n');
-  const rows = Object.entries({ Image: image, Command: command, Home: home, Ports: ports.join(', '), Copies: holders, Error: error });
+  const rows = Object.entries({ Image: image, Command: command, Home: home, Ports: ports.join(', '), Copies: holders, Checkpoint: checkpoint, Error: error });
   return h('dl', {}, rows.flatMap(([name, text]) => (text ? [h('dt', {}, name), h('dd', {}, text)] : [])));
 }
 

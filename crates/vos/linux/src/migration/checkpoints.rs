@@ -80,12 +80,23 @@ impl SharedMounts {
     }
 }
 
-/// What a moving home adds to a checkpoint.
-pub struct Moving<'a> {
+/// What each tree has written to a [`PageLog`], by its root. It keeps their writes tracked.
+#[derive(Default)]
+pub struct Copied(HashMap<u32, Progress>);
+
+/// Takes sockets with their tokens.
+pub type Park<'a> = dyn Fn(Vec<(Token, OwnedFd)>) + Sync + 'a;
+
+/// Makes a checkpoint by pre-copy, for a moving home or a backup.
+pub struct PreCopy<'a> {
     /// Takes the memory, most of it before the freeze.
     pub pages: PageLog,
+    /// What earlier checkpoints have written there.
+    pub copied: Mutex<Copied>,
+    /// Most rounds before the freeze.
+    pub max_rounds: usize,
     /// Gets the sockets of the outside connections, once it is certain that the processes end.
-    pub park: &'a (dyn Fn(Vec<(Token, OwnedFd)>) + Sync),
+    pub park: Option<&'a Park<'a>>,
     /// When the last freeze began.
     pub frozen: Mutex<Instant>,
 }
@@ -98,7 +109,7 @@ pub struct Target<'a> {
     /// See there.
     pub shared: &'a SharedMounts,
     /// See there.
-    pub moving: Option<&'a Moving<'a>>,
+    pub pre_copy: Option<&'a PreCopy<'a>>,
 }
 
 /// What the caller knows about a checkpoint that it restores.
@@ -110,7 +121,7 @@ pub struct Expected<'a> {
     pub ignores_cpu: bool,
     /// Runs once the processes have their locks again, and can still refuse the restore.
     pub check: Option<&'a (dyn Fn() -> Result<()> + Sync)>,
-    /// The file that [`Moving::pages`] has been written to.
+    /// The file that [`PreCopy::pages`] has been written to.
     pub pages: Option<&'a Path>,
 }
 
@@ -158,7 +169,7 @@ impl Personality {
     ) -> Result<()> {
         self.save_checkpoint_with(
             trees,
-            Target { path, shared: &SharedMounts::default(), moving: None },
+            Target { path, shared: &SharedMounts::default(), pre_copy: None },
             leave_running,
             complete,
         )
@@ -189,7 +200,7 @@ impl Personality {
         // Held over all attempts, so that the tree does not spread again between them.
         let (first, _leaving) = gather(pid)?;
         // Starts at the first refusal, because gathering the processes can take longer than the whole wait.
-        let (mut busy_since, mut progress) = (None, HashMap::new());
+        let mut busy_since = None;
         loop {
             self.gather(&Job::default(), first).map_err(text_of)?;
             let fetched = if all_trees { self.fetch_orphans() } else { Ok(()) };
@@ -205,7 +216,7 @@ impl Personality {
             let save = || {
                 self.save_trees(
                     (&roots, busy_since.is_some()),
-                    (target, &mut progress),
+                    target,
                     leave_running,
                     &mut complete,
                 )
@@ -241,7 +252,7 @@ impl Personality {
     fn save_trees(
         &self,
         (roots, is_retry): (&[u32], bool),
-        (target, progress): (Target<'_>, &mut HashMap<u32, Progress>),
+        target: Target<'_>,
         leave_running: bool,
         complete: &mut impl FnMut(&Saved) -> Result<()>,
     ) -> Result<()> {
@@ -261,10 +272,13 @@ impl Personality {
         let dumpers = roots.iter().map(|root| Dumper::new(&container, *root, true));
         let mut dumpers = dumpers.collect::<Result<Vec<_>>>()?;
         // The next attempt goes on with the pages that this one has copied.
-        progress.retain(|root, _| roots.contains(root) && target.moving.is_some());
-        let mut swap = |dumpers: &mut [Dumper<'_>]| {
+        let swap = |dumpers: &mut [Dumper<'_>]| {
+            let Some(mut copied) = target.pre_copy.map(|it| it.copied.lock().unwrap()) else {
+                return;
+            };
+            copied.0.retain(|root, _| roots.contains(root));
             for (root, dumper) in roots.iter().zip(dumpers) {
-                dumper.swap_progress(progress.entry(*root).or_default());
+                dumper.swap_progress(copied.0.entry(*root).or_default());
             }
         };
         swap(&mut dumpers);
@@ -279,7 +293,7 @@ impl Personality {
         &self,
         (container, is_retry): (&Container<'_>, bool),
         (roots, dumpers): (&[u32], &mut [Dumper<'_>]),
-        Target { path, shared, moving }: Target<'_>,
+        Target { path, shared, pre_copy }: Target<'_>,
         leave_running: bool,
         complete: &mut impl FnMut(&Saved) -> Result<()>,
     ) -> Result<()> {
@@ -290,9 +304,9 @@ impl Personality {
         };
         let checked = roots.iter().zip(&*dumpers).map(check).collect::<Result<Vec<_>>>()?;
         self.check_restorable(checked.iter().map(|(bytes, _)| bytes).sum())?;
-        if let Some(Moving { pages, frozen, .. }) = moving {
+        if let Some(PreCopy { pages, frozen, max_rounds, .. }) = pre_copy {
             let mut rounds = Vec::new();
-            while wants_another_round(&rounds) {
+            while rounds.len() < *max_rounds && wants_another_round(&rounds) {
                 rounds.push(dumpers.iter_mut().map(|it| it.copy_round(pages)).sum::<Result<_>>()?);
             }
             *frozen.lock().unwrap() = Instant::now();
@@ -304,7 +318,8 @@ impl Personality {
         let mut trees = dumpers.iter().map(freeze).collect::<Result<Vec<_>>>()?;
         let orphans = self.orphans(roots)?;
         let mut silenced = Silenced::default();
-        let mut outside = moving.map(|_| Vec::new());
+        let park = pre_copy.and_then(|it| it.park);
+        let mut outside = park.map(|_| Vec::new());
         let files =
             self.store_files(roots[0], &Vec::from_iter(&trees), &mut silenced, outside.as_mut())?;
         let mapped = trees.iter().map(|frozen| frozen.sync_files()).collect::<Result<Vec<_>>>()?;
@@ -320,8 +335,8 @@ impl Personality {
             }
             let dumper = &mut dumpers[index];
             dumper.refer_to(archive.clone().unwrap_or_default());
-            let mut image = match moving {
-                Some(moving) => frozen.dump_logged(dumper, &moving.pages, &writer)?,
+            let mut image = match pre_copy {
+                Some(it) => frozen.dump_logged(dumper, &it.pages, &writer)?,
                 None => frozen.dump(dumper, &writer)?,
             };
             shared.add_locks(frozen, &image)?;
@@ -351,7 +366,7 @@ impl Personality {
         complete(&Saved { pids, checksum: checksums[0], clocks: trees[0].clocks()? })?;
         if !leave_running {
             silenced.0.clear();
-            moving.into_iter().zip(outside).for_each(|(moving, sockets)| (moving.park)(sockets));
+            park.into_iter().zip(outside).for_each(|(park, sockets)| park(sockets));
             // The container ends with its first program.
             trees.into_iter().rev().try_for_each(|frozen| frozen.retire(&[]).map(drop))?;
         }
@@ -376,7 +391,7 @@ impl Personality {
         restored.map(|(program, _)| program)
     }
 
-    /// Like [`Personality::restore_checkpoint`]. Also returns the new peers of the sockets for [`Moving::park`].
+    /// Like [`Personality::restore_checkpoint`]. Also returns the new peers of the sockets for [`PreCopy::park`].
     ///
     /// # Errors
     /// See there.

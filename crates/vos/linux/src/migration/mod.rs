@@ -49,7 +49,7 @@ mod source;
 mod stored_files;
 mod tmpfs;
 
-pub use checkpoints::{Expected, Moving, Saved, SharedMounts, Target};
+pub use checkpoints::{Copied, Expected, Park, PreCopy, Saved, SharedMounts, Target};
 pub use evacuation::Evacuated;
 pub use messages::{MigrationRequest, MigrationStatus, Opening, Refusal, Step};
 
