@@ -42,6 +42,19 @@ pub(crate) fn marker(node: &str) -> String {
     format!("drained-{node}")
 }
 
+/// The file of the state folder that ends a drain at the node's next start.
+fn resume_marker(node: &str) -> String {
+    format!("resume-{node}")
+}
+
+/// Makes a node's next drain last only until the node starts again.
+///
+/// # Errors
+/// The state folder cannot be written.
+pub fn resume_at_next_start(state: &std::path::Path, node: &str) -> std::io::Result<()> {
+    durable::replace(state, &resume_marker(node), &[])
+}
+
 impl Standing {
     /// Whether two nodes use the same protocols and can share a container.
     pub fn is_compatible(&self, other: &Standing) -> bool {
@@ -52,6 +65,13 @@ impl Standing {
 impl Standings {
     /// Reads whether the node is drained. `protocols` are the versions that its containers use.
     pub fn load(config: &DaemonConfig, protocols: Vec<u32>) -> Standings {
+        let (state, resume) = (&config.state, resume_marker(&config.name));
+        if config.session.is_none() && state.join(&resume).exists() {
+            let resumed = durable::remove(state, &marker(&config.name));
+            if let Err(error) = resumed.and_then(|()| durable::remove(state, &resume)) {
+                log::warn!("the node stays drained: {}", reason(&error));
+            }
+        }
         let marker = config.session.is_none().then(|| config.state.join(marker(&config.name)));
         let drained = marker.as_ref().is_some_and(|file| file.exists());
         Standings {

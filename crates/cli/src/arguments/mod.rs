@@ -590,8 +590,17 @@ pub(crate) enum NodeCommand {
 A host that belongs to a cluster (dvs node join) has one node; start it with: dvs node start")]
     Start(NodeStartArguments),
     /// Stop daemons and end all that runs on them.
-    #[command(after_help = "Examples:\n  dvs node stop n1\n  dvs node stop --all --force")]
-    Stop(NodeStopArguments),
+    #[command(after_help = "Examples:
+  dvs node stop n1
+  dvs node stop --all --force
+  dvs node stop --all --force --drain 45s    before the host shuts down")]
+    Stop {
+        #[command(flatten)]
+        nodes: NodeStopArguments,
+        /// First move their work to other nodes, for at most this long. Their next start ends the drain.
+        #[arg(long, value_name = "TIME")]
+        drain: Option<String>,
+    },
     /// Replace daemons by new ones of this dvs; their containers go on.
     #[command(after_help = "Examples:
   dvs node restart --all             after an upgrade

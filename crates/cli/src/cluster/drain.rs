@@ -5,9 +5,11 @@ use crate::caller::engine;
 use crate::cluster::nodes;
 use crate::failure::{Failure, print_error, print_warning};
 use dvs_api::client::Client;
+use dvs_api::error::reason;
 use dvs_api::manage::{ManageRequest, ManageResponse};
 use dvs_api::protocol::{EXIT_DVS, NodeInfo, Request, Response};
 use dvs_api::replication::ReplicationRequest;
+use dvs_store::folders::Folders;
 use std::time::Duration;
 
 /// Between two looks whether nodes are empty.
@@ -45,26 +47,66 @@ pub(crate) struct DrainArguments {
 /// When a node is not known or not reached.
 pub(crate) fn drain(arguments: &DrainArguments) -> Result<u8, Failure> {
     let DrainArguments { nodes: arguments, wait, migrate } = arguments;
-    let client = set(&arguments.nodes, true)?;
+    let Some(found) = empty(&arguments.nodes, *migrate, *wait)? else { return Ok(EXIT_DVS) };
+    if *migrate {
+        crate::copies::status::warn_of_set_aside(&arguments.nodes);
+    }
+    nodes::print_nodes(&found, &arguments.list).map(|()| 0)
+}
+
+/// `dvs node stop --drain`. The nodes stop in any case, so only an invalid `limit` is an error.
+pub(super) fn before_stop(
+    folders: &Folders,
+    nodes: &[NodeInfo],
+    limit: &str,
+) -> Result<(), Failure> {
+    let timeout = dvs_engine::syntax::times::duration("--drain", limit)?;
+    let (state, nodes, (sender, result)) =
+        (folders.state.clone(), nodes.to_vec(), std::sync::mpsc::channel());
+    let work = move || {
+        let (client, _) = dvs_engine::daemons::home(engine().permanent_nodes()?)?;
+        let names = Vec::from_iter(nodes.iter().map(|it| it.name.clone()));
+        if !client.cluster()?.iter().any(|it| !it.down && !it.drained && !names.contains(&it.name))
+        {
+            return Ok(());
+        }
+        for node in nodes.iter().filter(|it| !it.drained) {
+            dvs_cluster::eligibility::resume_at_next_start(&state, &node.name).map_err(
+                |error| Failure::new(format!("{}: {}", state.display(), reason(&error))),
+            )?;
+        }
+        empty(&names, true, true).map(drop)
+    };
+    std::thread::spawn(move || sender.send(work()));
+    match result.recv_timeout(timeout) {
+        Ok(Ok(())) => {}
+        Ok(Err(Failure { message, .. })) => {
+            print_warning(&format!("the drain has failed: {message}"));
+        }
+        Err(_) => print_warning(&format!("the drain has not finished within {limit}")),
+    }
+    Ok(())
+}
+
+/// Drains nodes, and returns them. `None` if something cannot move.
+fn empty(names: &[String], migrate: bool, wait: bool) -> Result<Option<Vec<NodeInfo>>, Failure> {
+    let client = set(names, true)?;
     let mut reported = 0;
     loop {
-        if *migrate && !evacuate(&client, &find(&client, &arguments.nodes)?)? {
-            return Ok(EXIT_DVS);
+        if migrate && !evacuate(&client, &find(&client, names)?)? {
+            return Ok(None);
         }
-        let found = find(&client, &arguments.nodes)?;
+        let found = find(&client, names)?;
         let connections = found.iter().map(relayed_connections).sum::<Result<u64, _>>()?;
         if connections > 0 && std::mem::replace(&mut reported, connections) != connections {
-            let waits = if *wait { "; waiting for their end" } else { "" };
+            let waits = if wait { "; waiting for their end" } else { "" };
             print_warning(&format!(
                 "connections of moved containers that still enter at {}: {connections}{waits}",
-                arguments.nodes.join(", ")
+                names.join(", ")
             ));
         }
         if !wait || connections == 0 && found.iter().all(|node| node.containers == 0) {
-            if *migrate {
-                crate::copies::status::warn_of_set_aside(&arguments.nodes);
-            }
-            return nodes::print_nodes(&found, &arguments.list).map(|()| 0);
+            return Ok(Some(found));
         }
         std::thread::sleep(LOOK_AGAIN);
     }

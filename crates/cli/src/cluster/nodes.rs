@@ -44,7 +44,7 @@ pub(crate) fn command(command: NodeCommand) -> Result<u8, Failure> {
     match command {
         NodeCommand::Ls(list) => ls(&list),
         NodeCommand::Start(arguments) => start(&arguments),
-        NodeCommand::Stop(arguments) => stop(&arguments),
+        NodeCommand::Stop { nodes, drain } => stop(&nodes, drain.as_deref()),
         NodeCommand::Restart(arguments) => restart(&arguments),
         NodeCommand::Add(arguments) => add::add(&arguments),
         NodeCommand::Drain(arguments) => drain::drain(&arguments),
@@ -201,7 +201,7 @@ fn start(arguments: &NodeStartArguments) -> Result<u8, Failure> {
     Ok(0)
 }
 
-fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
+fn stop(arguments: &NodeStopArguments, drain: Option<&str>) -> Result<u8, Failure> {
     let folders = Folders::of_process();
     folders.clean_stale();
     let (reached, mut failures) = spawn::connect_folders(&folders.live_nodes());
@@ -218,6 +218,9 @@ fn stop(arguments: &NodeStopArguments) -> Result<u8, Failure> {
     let wanted = |info: &NodeInfo| arguments.all || arguments.nodes.contains(&info.name);
     let mut stopped = Vec::new();
     let mut ending: Vec<_> = reached.into_iter().filter(|(_, info)| wanted(info)).collect();
+    if let Some(limit) = drain {
+        drain::before_stop(&folders, &Vec::from_iter(ending.iter().map(|it| it.1.clone())), limit)?;
+    }
     // On all of them first: a container may need each of its nodes to end well.
     std::thread::scope(|scope| {
         for (client, _) in

@@ -120,6 +120,7 @@ const PARTS: &[Part] = &[
     (Smoke, "a service", service::balanced),
     (Smoke, "moves between kernels", moves::between_kernels),
     (Smoke, "moves between CPUs", moves::between_cpus),
+    (Smoke, "a shutdown drains its machine", moves::at_shutdown),
     (Full, "one time on all nodes", one_time),
     (Full, "time of a sleep by another node's clock", sleep),
     (Full, "one tree on all nodes", one_tree),

@@ -36,6 +36,37 @@ pub(crate) fn between_cpus(machines: &mut Machines) -> anyhow::Result<String> {
     Ok("both moved to the newer CPU, and back only with --ignore-cpu".to_owned())
 }
 
+/// The package's unit drains a machine that shuts down, and the drain ends with its next boot.
+pub(crate) fn at_shutdown(machines: &mut Machines) -> anyhow::Result<String> {
+    let counter = r#"i=0; while :; do echo $((i += 1)); sleep 1; done"#;
+    machines.on(
+        1,
+        &format!(
+            "dvs run -d --name counter --nodes 1 {} -- sh -c '{counter}'",
+            crate::image::FLAGS
+        ),
+    )?;
+    machines.guests[1].until("dvs logs counter | grep -x 3", COMMAND)?;
+    machines.guests[1].shut_down()?;
+    let rows = machines.json(0, "dvs ls --cluster --json")?;
+    let row = rows.as_array().into_iter().flatten().find(|it| it["name"] == "counter");
+    let home = row
+        .and_then(|it| it["home"].as_str())
+        .with_context(|| format!("it has not moved: {rows}"))?;
+    let logs = format!("dvs logs {home}/counter 2>/dev/null");
+    let before = machines.home(&logs)?.lines().count();
+    machines.guests[0].until(&format!("{logs} | grep -x {}", before + 2), COMMAND)?;
+    let lines = machines.home(&logs)?;
+    ensure!(
+        lines.lines().zip(1..).all(|(line, number)| line == format!("{number}")),
+        "it lost count: {lines}"
+    );
+    machines.boot(1)?;
+    machines.all_linked()?;
+    machines.on(1, &format!("dvs rm -f {home}/counter && ! dvs node ls | grep drained"))?;
+    Ok(format!("a counter went on at {home}, and n2 returned undrained"))
+}
+
 /// Starts the container on a machine, and returns the pid of its program.
 fn start(machines: &mut Machines, index: usize) -> anyhow::Result<String> {
     let run = "dvs run -d --name mover --nodes 3 --place home -w /tmp";
