@@ -5,8 +5,8 @@ make_base
 make_cluster 3
 provide base
 read -ra stop < <(sed -n 's|^ExecStop=/usr/bin/dvs ||p' "$here/../../packaging/dvs.service")
-is_drained() { holds "any(.name == \"n$1\" and .drained)" on "$1" node ls --json; }
-home_of() { query ".[] | select(.name == \"$1\").home" on 3 ls --cluster --json 2>/dev/null; }
+is_drained() { holds "any(.node == \"n$1\" and .drained)" on "$1" node ls --json; }
+home_of() { query ".[] | select(.container == \"$1\").home" on 3 ls --cluster --json 2>/dev/null; }
 restart() { boot "$1"; await_cluster; }
 
 echo '== the work moves'

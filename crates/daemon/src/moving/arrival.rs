@@ -12,7 +12,6 @@ use dvs_api::{Error, names};
 use dvs_store::record::Record;
 use dvs_store::volumes;
 use std::fs;
-use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -29,7 +28,8 @@ pub(crate) fn serve(
         Err(error) => return answers.reply(Err(error)),
     };
     answers.reply(Ok(Response::replication(&())))?;
-    let mut piece = Vec::new();
+    // The log stays open until after the reply, because freeing it takes long.
+    let (log, mut piece) = (workspace.pages()?, Vec::new());
     loop {
         match wire::receive(socket)?.0 {
             Step::Folder(Part::Volume(name)) if names::check("volume", &name).is_err() => {
@@ -42,7 +42,7 @@ pub(crate) fn serve(
             )?,
             Step::Pages(length) => {
                 crate::page_stream::read_piece(socket, length, &mut piece)?;
-                workspace.pages()?.write_all(&piece)?;
+                super::append_pages(&log, &piece)?;
             }
             Step::Commit { from, record, start } => {
                 let arrival = Arrival { host, id, from, workspace, volumes: Vec::new() };

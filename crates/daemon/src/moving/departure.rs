@@ -255,10 +255,10 @@ impl Departure<'_> {
         let (name, to) = (self.entry.name(), self.to);
         let failed = |error| Failure::new(format!("copying its memory: {}", reason(&error)));
         // The source needs the memory too, if the destination fails.
-        let mut copy = self.workspace.pages().map_err(failed)?;
+        let copy = self.workspace.pages().map_err(failed)?;
         self.socket.set_write_timeout(Some(STEP_TIMEOUT)).map_err(failed)?;
         let forward = |piece: &[u8]| {
-            copy.write_all(piece)?;
+            super::append_pages(&copy, piece)?;
             let announced = wire::send(&self.socket, &Step::Pages(piece.len()), &[]);
             let sent = announced
                 .map_err(std::io::Error::other)

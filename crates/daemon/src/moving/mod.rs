@@ -69,6 +69,14 @@ impl Drop for Workspace {
     }
 }
 
+/// Appends to a log of pages, and syncs it now and then. A sync of the container's files during the freeze would
+/// otherwise wait for the whole log.
+fn append_pages(mut log: &std::fs::File, piece: &[u8]) -> std::io::Result<()> {
+    const MAX_UNSYNCED: u64 = 8 << 20;
+    std::io::Write::write_all(&mut log, piece)?;
+    if log.metadata()?.len() % MAX_UNSYNCED < piece.len() as u64 { log.sync_data() } else { Ok(()) }
+}
+
 fn folder(host: &Host) -> PathBuf {
     host.config().state.join(format!("moves-{}", host.config().name))
 }

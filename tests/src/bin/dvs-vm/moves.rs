@@ -49,7 +49,7 @@ pub(crate) fn at_shutdown(machines: &mut Machines) -> anyhow::Result<String> {
     machines.guests[1].until("dvs logs counter | grep -x 3", COMMAND)?;
     machines.guests[1].shut_down()?;
     let rows = machines.json(0, "dvs ls --cluster --json")?;
-    let row = rows.as_array().into_iter().flatten().find(|it| it["name"] == "counter");
+    let row = rows.as_array().into_iter().flatten().find(|it| it["container"] == "counter");
     let home = row
         .and_then(|it| it["home"].as_str())
         .with_context(|| format!("it has not moved: {rows}"))?;
