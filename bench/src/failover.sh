@@ -165,6 +165,7 @@ END
         on 1 rm -f work
         start --checkpoint-every 10s
         first_line 1 | as 'dvs, copies: 3' work
+        sleep 15 # The next checkpoint follows that line.
         lost=$EPOCHREALTIME
         pull_plug 1
         await_failover 2 work 1
