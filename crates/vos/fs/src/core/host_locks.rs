@@ -205,6 +205,10 @@ impl Core {
         if keep != file.held && flushed.is_none_or(|it| !keep.covers(&it)) {
             let mut recalls = self.recall_shared_delegations(now, out);
             for inode in self.host_locks.mapped.clone() {
+                // The recall would wait for the read that has asked for the token.
+                if self.one_client && self.is_token_awaited(inode) {
+                    continue;
+                }
                 recalls.extend(self.recall(now, 0, OUTSIDE, (&[Stale::Content(inode)], None), out));
             }
             if !recalls.is_empty() {

@@ -149,6 +149,11 @@ impl Core {
         }
     }
 
+    /// Whether the next holder of a file's token waits for it. No client has dirty pages then.
+    pub(super) fn is_token_awaited(&self, inode: InodeId) -> bool {
+        self.tokens.files.get(&inode).is_some_and(|it| !it.is_granted)
+    }
+
     /// Whether another client than this one holds a file's token or has asked for it.
     pub(super) fn is_mapped_elsewhere(&self, client: ClientId, inode: InodeId) -> bool {
         let token = self.tokens.files.get(&inode).filter(|_| !self.has_old_clients);
@@ -288,7 +293,8 @@ impl Core {
             let mut foreign = self.running.values().filter(|it| it.client != first);
             is_granted = readers.is_empty()
                 && self.may_map(inode)
-                && !self.pending.contains_key(&Stale::Attributes(inode))
+                // The only client asks from a read whose pages are locked, so its recalls may wait for the grant.
+                && (self.one_client || !self.pending.contains_key(&Stale::Attributes(inode)))
                 && !foreign.any(|it| changed_file(&it.subject) == Some(inode));
             if is_granted {
                 self.reply(first, sequence, Ok(Outcome::Done), true, out);
