@@ -71,7 +71,7 @@ provide_redis() {
     provide redis
 }
 provide_numpy() {
-    take numpy /usr/bin/{python3,xz} "$(python3 -c 'import os; print(os.path.dirname(os.__file__))')"/{*.py,collections,ctypes,encodings,importlib,json,lib-dynload,logging,re,urllib} \
+    take numpy /usr/bin/{python3,xz} "$(python3 -c 'import os; print(os.path.dirname(os.__file__))')"/{*.py,collections,ctypes,encodings,importlib,json,lib-dynload,logging,re,sqlite3,urllib} \
         /usr/lib/python3/dist-packages/numpy
     find numpy -name tests -prune -exec rm -r {} +
     cp "$here/../failover/compute.py" numpy

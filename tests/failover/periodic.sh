@@ -37,10 +37,11 @@ is_undisturbed() { # CONTAINER: its result is that of a run without dvs
 echo '== refusals'
 says 125 'give --nodes 1' periodic wide --nodes 2 -- true
 says 125 '1s or more' on 1 run -d --copies 3 --checkpoint-every 10ms --image numpy -- true
+says 125 'remove --publish-everywhere' periodic wide --nodes 1 -p 80:80 --publish-everywhere -- true
 
 echo '== the results of undisturbed runs'
 periodic numpy -v work:/data -- sh -c 'python3 /compute.py /data >/result'
-periodic xz -- sh -c 'mkdir -p /data; echo >>/data/starts; i=0
+periodic xz --tmpfs /scratch -- sh -c 'exec 5>/scratch/gone; rm /scratch/gone; mkdir -p /data; echo >>/data/starts; i=0
     until [ -e /enough ]; do seq $((i + 1)) $((i += 3000)); echo $i >/count; sleep 0.05; done | /usr/bin/xz -1 >/numbers.xz'
 for ((loss = 0; loss < losses; loss++)); do lose_home numpy xz; done
 eventually has_recent_checkpoint numpy
@@ -79,3 +80,17 @@ says 0 'has synced files since' on "$(home 1 syncing)" events --since 1h --until
 inside refused rm -f /refuse
 for name in syncing rolling refused; do is_undisturbed $name; done
 on 1 fs check volume:rolling-data rolling
+on 1 rm syncing rolling refused >/dev/null
+
+echo '== a backup that returns gets a checkpoint before the interval ends'
+every=1h periodic rare -- sleep 1000
+is_old() { placement 1 rare '.checkpoint.age_seconds > 3'; }
+eventually is_old
+pull_plug 3
+eventually placement 1 rare '.in_sync == 2'
+boot 3
+eventually has_recent_checkpoint rare
+
+echo "== SQLite's write-ahead log takes its first page of a replicated volume under a lock"
+on 1 run --nodes 1 --image numpy -v work:/data -- timeout 60 python3 -c 'import sqlite3
+sqlite3.connect("/data/db").executescript("pragma journal_mode=wal; pragma synchronous=off; create table t(a); insert into t values(1)")'

@@ -13,7 +13,14 @@ echo '== the work moves'
 on 1 run -d --name counter --nodes 1 --image base -p 0.0.0.0:7000:7 -- sh -c 'echo started; nc -ll -p 7 -e cat' >/dev/null
 eventually bash -c ': </dev/tcp/10.77.0.1/7000'
 says 125 '--drain' on 1 node stop --all --force --drain soon
+on 1 run -d --name talker --nodes 1 --image base -- sh -c 'until [ -e /end ]; do echo going; sleep 0.2; done; echo ended' >/dev/null
+on 3 logs -f n1/talker >followed &
+follower=$!
+eventually test -s followed
 prints n1 on 1 "${stop[@]}"
+on 3 exec "$(home_of talker)/talker" -- touch /end || true # The container may end first.
+wait $follower
+prints ended tail -n 1 followed
 new=$(home_of counter)
 prints started on 3 logs "$new/counter"
 restart 1

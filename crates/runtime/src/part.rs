@@ -239,7 +239,7 @@ impl Part {
         if description.spans_nodes() || site.lasting.is_none() {
             container.holds_files();
         }
-        if description.spans_nodes() {
+        if description.spans_nodes() || description.is_fenced && site.lasting.is_none() {
             tree_note = dvs_store::fuse_recovery::note(&site.trees, &container);
         }
         let attach = container.attach.take();

@@ -1,8 +1,9 @@
 //! Daemons and shims that were killed and cannot end.
 //!
-//! Where a container spans nodes, they have files open in the tree that they serve. A killed one closes these, and the
-//! kernel waits for its answer to that, for ever. Its keeper cuts the tree off then; but `pkill -9 dvs` or the end of a
-//! cgroup takes that along. So each such tree has a folder `RUN/trees/PID.MINOR…`, by which the next command does it.
+//! Where a container spans nodes or is being checkpointed, they have files open in the tree that they serve. A killed one
+//! closes these, and the kernel waits for its answer to that, for ever. Its keeper cuts the tree off then; but
+//! `pkill -9 dvs` or the end of a cgroup takes that along. So each such tree has a folder `RUN/trees/PID.MINOR…`,
+//! by which the next command does it.
 //!
 //! The numbers in that name hold while the folder's lock does: it is given up before the container's mounts, and a
 //! process that is stuck gives up neither.

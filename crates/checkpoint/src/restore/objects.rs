@@ -80,7 +80,8 @@ impl Object {
             syscall!(root, SYS_utimensat, number, 0, root.put(times)?, 0)?;
             syscall!(root, SYS_close, number)?;
         }
-        if seals != 0 {
+        // A file of a tmpfs is born with F_SEAL_SEAL.
+        if seals != descriptor::seals(self.fd.as_fd()).unwrap_or(0) && seals != 0 {
             descriptor::add_seals(self.fd.as_fd(), seals)?;
         }
         Ok(())

@@ -244,6 +244,7 @@ fn tell_output(
     since: Option<i64>,
     tail: Option<u64>,
 ) -> Result<(), WireError> {
+    let _following = entry.count_follower();
     let (pieces, mut place) = entry.output().all(since, tail);
     send_pieces(answers, pieces)?;
     while follow && !watch.is_gone() {
@@ -310,6 +311,7 @@ fn attach(
     let descriptors: Vec<_> = input.iter().map(AsFd::as_fd).collect();
     answers.send(&Response::Manage(ManageResponse::Attached { terminal, last }), &descriptors)?;
     stream(answers, program, move |watch, answers| {
+        let _following = entry.count_follower();
         if since.is_some() {
             let (pieces, end) = entry.output().all(since, None);
             send_pieces(answers, pieces)?;

@@ -110,6 +110,8 @@ struct State {
     suspended: Option<u64>,
     /// The node that it has moved to.
     moved_to: Option<String>,
+    /// Shared with each stream that follows its output.
+    followers: Arc<()>,
     health: Health,
     restarts: Restarts,
     began: Instant,
@@ -459,6 +461,7 @@ impl Entry {
                 is_moving: false,
                 suspended: None,
                 moved_to: None,
+                followers: Arc::default(),
                 health: Health::None,
                 restarts: Restarts::default(),
                 began: Instant::now(),

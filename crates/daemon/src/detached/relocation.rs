@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 
 /// A file in the container's folder with the name of a node that may have started it.
 const DESTINATION: &str = "moved-to";
+/// How long a client that does not read its output can hold up the end of a move.
+const REDIRECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the restart policy starts a container whose host has stopped.
 pub(super) fn restarts_after_loss(record: &Record) -> bool {
@@ -211,6 +213,21 @@ impl Entry {
     /// Records the new home, for those who follow the suspended run.
     pub(crate) fn set_moved_to(&self, node: &str) {
         self.lock().moved_to = Some(node.into());
+    }
+
+    /// Counts a stream of its output for as long as the result lives.
+    pub(crate) fn count_follower(&self) -> Arc<()> {
+        Arc::clone(&self.lock().followers)
+    }
+
+    /// After a move, waits until those streams have named the new home, because this node may stop next.
+    pub(super) fn await_redirections(&self) {
+        let is_followed =
+            |state: &State| state.moved_to.is_some() && Arc::strong_count(&state.followers) > 1;
+        let deadline = Instant::now() + REDIRECTION_TIMEOUT;
+        while is_followed(&self.lock()) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// Whether its output has ended. A failure tells where it goes on.

@@ -41,6 +41,7 @@ impl Drop for MoveGuard {
     fn drop(&mut self) {
         self.0.lock().is_moving = false;
         self.0.changed.notify_all();
+        self.0.await_redirections();
     }
 }
 

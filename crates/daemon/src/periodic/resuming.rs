@@ -52,7 +52,7 @@ impl Host {
         let claimed = Periodic::of(&self.config().state, entry.id()).claim();
         let (stamp, folder) = claimed
             .filter(|(stamp, _)| stamp.epoch == epoch)
-            .ok_or_else(|| Failure::new("this host has none of its last run"))?;
+            .ok_or_else(|| Failure::new("this host has no checkpoint of the lost run"))?;
         let opened = Opened::new(&folder, MOVING)?;
         self.prepare_copies(&entry.options().0)?;
         let (ids, mut copies) = (folders(entry.id(), settings), Vec::new());

@@ -20,9 +20,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// The first checkpoint of a run comes no later than this.
+/// A new backup gets its first checkpoint after this time, whatever the interval is.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// How long a backup may hold a checkpoint up. The container may be frozen meanwhile.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,8 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
     let Some(interval) = settings.checkpoint_every.map(Duration::from_millis) else { return };
     let (entry, host) = (Arc::clone(entry), Arc::clone(host));
     let run = move || {
-        let (slot, mut pause) = (host.replication.slot(entry.id()), interval.min(FIRST_DELAY));
+        let slot = host.replication.slot(entry.id());
+        let (mut due, mut offered) = (Instant::now(), Vec::new());
         let store = Periodic::of(&host.config().state, entry.id());
         let mut sender = Sender {
             host: &host,
@@ -45,7 +46,15 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
         };
         let _ = sender.store.clear();
         *lock(&slot.periodic) = Some((life, PeriodicStatus::default()));
+        let mut pause = FIRST_DELAY;
         while entry.pause_in_run(life, pause) {
+            let backups = sender.backups();
+            let has_new = backups.iter().any(|it| !offered.contains(it));
+            offered = backups;
+            if !has_new && Instant::now() < due {
+                pause = due.saturating_duration_since(Instant::now()).min(FIRST_DELAY);
+                continue;
+            }
             let (taken, error) =
                 sender.attempt().unwrap_or_else(|failure| (None, Some(failure.message)));
             let _ = sender.store.clear();
@@ -55,7 +64,7 @@ pub(crate) fn start(entry: &Arc<Entry>, host: &Arc<Host>, life: u64) {
                 }
                 *status = PeriodicStatus { taken: taken.or(status.taken), error };
             }
-            pause = interval;
+            (due, pause) = (Instant::now() + interval, FIRST_DELAY);
         }
         lock(&slot.periodic).take_if(|it| it.0 == life);
     };
@@ -128,19 +137,22 @@ impl Backups {
 }
 
 impl Sender<'_> {
-    /// Connects to the hosts that could take the container over with all its files. Also returns its epoch.
+    /// The nodes that could take the container over with all its files.
+    fn backups(&self) -> Vec<String> {
+        let (catalog, folders) =
+            (self.host.replication.catalog(), folders(self.entry.id(), &self.settings));
+        let has_all = |node: &u16| {
+            folders.iter().all(|id| catalog.get(*id).is_ok_and(|it| it.in_sync.contains(node)))
+        };
+        let nodes = catalog.live.iter().filter(|it| **it != self.host.node() && has_all(it));
+        nodes.map(|it| catalog.name_of(*it)).collect()
+    }
+
+    /// Connects to those. Also returns the container's epoch.
     fn connect(&self) -> Result<(u64, Backups, Vec<Holding>), Failure> {
         let (host, id) = (self.host, self.entry.id());
-        let (epoch, catalog) = (host.own_placement(id)?.epoch, host.replication.catalog());
+        let (epoch, nodes) = (host.own_placement(id)?.epoch, self.backups());
         let (folders, may_roll_back) = (folders(id, &self.settings), self.settings.rollback);
-        let is_backup = |node: &&u16| {
-            **node != host.node()
-                && folders
-                    .iter()
-                    .all(|id| catalog.get(*id).is_ok_and(|it| it.in_sync.contains(node)))
-        };
-        let nodes =
-            Vec::from_iter(catalog.live.iter().filter(is_backup).map(|it| catalog.name_of(*it)));
         let offer = PeriodicOffer { id, epoch, log: self.chain.log(), folders, may_roll_back };
         let connect = |node: &String| {
             let client = host.connect_to(node)?;
@@ -158,7 +170,7 @@ impl Sender<'_> {
                     holdings.push(holding);
                     backups.connected.push((node.clone(), socket));
                 }
-                Err(failure) => backups.error = Some(format!("node {node}: {failure}")),
+                Err(failure) => backups.error = Some(format!("none was sent to {node}: {failure}")),
             }
         }
         Ok((epoch, backups, holdings))

@@ -163,8 +163,7 @@ pub fn replicated_volume<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Pla
 /// Refuses `--checkpoint-every` and `--rollback` where they cannot work.
 pub(crate) fn check_checkpoints(spec: &crate::spec::RunSpec) -> Result<(), Failure> {
     let has_one_node = spec.nodes.is_none_or(|it| it.min == 1 && it.max.is_none())
-        && (spec.nodes.is_some()
-            || spec.place.is_none() && spec.instances.is_none() && !spec.publish_everywhere);
+        && (spec.nodes.is_some() || spec.place.is_none() && spec.instances.is_none());
     Err(Failure::new(match spec.checkpoint_every {
         None if spec.rollback => "--rollback needs --checkpoint-every TIME",
         None => return Ok(()),
@@ -173,6 +172,9 @@ pub(crate) fn check_checkpoints(spec: &crate::spec::RunSpec) -> Result<(), Failu
         }
         Some(_) if spec.copies < Some(2) => {
             "--checkpoint-every sends checkpoints to backups; add --copies 3"
+        }
+        Some(_) if spec.publish_everywhere => {
+            "--checkpoint-every needs a container of one node, so its ports are on its home only; remove --publish-everywhere"
         }
         Some(_) if !has_one_node => {
             "--checkpoint-every needs a container of one node; give --nodes 1"
