@@ -9,7 +9,7 @@ import pathlib
 import sys
 import time
 
-import numpy  # type: ignore[import-not-found,unused-ignore]
+import numpy
 
 data, mode = pathlib.Path(sys.argv[1]), "".join(sys.argv[2:])
 with open(data / "starts", "a") as starts:

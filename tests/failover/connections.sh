@@ -1,4 +1,4 @@
-# shellcheck shell=bash source=/dev/null disable=SC2016,SC2154 # The guests expand their own variables; run sets here and top.
+# shellcheck shell=bash source=/dev/null disable=SC2016,SC2094,SC2154 # The guests expand their own variables; run sets here and top.
 # A home moves between the nodes of one host, while every kind of connection streams through it and commands follow it.
 echo 'hosts: files dns' >/run/nsswitch.conf
 ip link add outside up type bridge
