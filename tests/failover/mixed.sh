@@ -152,7 +152,8 @@ inject() { # uses kind, role, peer_role, scope and variant
         full) fill_disk "$victim"; undo+=("attach_disk $victim" "free_disk $victim") ;;
         hang) hang_disk "$victim"; undo+=("resume_disk $victim") ;;
         drain)
-            if operate node drain --migrate --wait "n$victim"; then cut_power "$victim"; fi
+            # The writer never closes its connection, for which --wait would wait.
+            if operate node drain --migrate "n$victim"; then cut_power "$victim"; fi
             finally+=("node resume n$victim") ;;
         node-restart) witness=$victim operate node restart "n$victim" || true ;;
         restart) operate restart db || finally+=('start db') ;;
