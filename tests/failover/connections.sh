@@ -72,3 +72,13 @@ grep -v ok followed | cmp - <(seq 0 "$(grep -v ok followed | tail -n 1)")
 cmp followed <(dvs logs it)
 cmp attached <(tail -n "$(wc -l <attached)" followed)
 kill $server
+
+echo '== unread input prevents a move'
+start reader --nodes 1 -i -- sh -c 'until [ -e read ]; do sleep 0.05; done; read -r line; echo "$line"'
+echo typed | dvs attach reader >typed &
+has_input() { dvs exec reader -- bash -c 'read -t 0 </proc/"$(pgrep -of "^sh -c until")"/fd/0'; }
+eventually has_input
+says 125 'input that it has not read' dvs migrate reader --to n3
+touch "$shared/read"
+wait $!
+prints typed cat typed
