@@ -32,7 +32,15 @@ next() { echo $(($1 % host_count + 1)); }
 pids() { ip netns pids "$1" | xargs -r ps -o pid=,comm= -p | awk -v name="${2:-.}" '$2 ~ name { print $1 }'; }
 signal() { pids "$1" "${3:-}" | xargs -r kill "-$2" 2>/dev/null || true; } # HOST SIGNAL [PATTERN]
 cable() { ip link set "port$1" "$2"; }
-is_dead() { signal "$1" KILL; [ -z "$(pids "$1")" ]; }
+# A shim that is killed during a checkpoint waits for its own file system, until the next dvs command aborts that.
+free_shims() {
+    local note
+    for note in "$top/run$1"/trees/*; do
+        note=${note##*/}
+        if grep -qs request_wait_answer "/proc/${note%%.*}"/task/*/wchan; then on "$1" node stop --all >/dev/null 2>&1 || true; fi
+    done
+}
+is_dead() { signal "$1" KILL; free_shims "$1"; [ -z "$(pids "$1")" ]; }
 crash() {
     local victims
     signal "$1" STOP
@@ -43,6 +51,7 @@ crash() {
     for _ in {1..20}; do
         find /sys/fs/cgroup -ignore_readdir_race -regextype posix-extended -type d -regex ".*/dvs-[^/]*\.($victims)" -delete 2>/dev/null && break
         sleep 0.1
+        free_shims "$1"
     done
 }
 pull_plug() { cable "$1" down; crash "$1"; }
